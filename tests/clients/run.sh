@@ -10,6 +10,7 @@
 #   outages              those for a group, while its leader is killed, hangs or is cut off, and through rollouts; needs root
 #   cluster-outages      the same for a node of a cluster
 #   repeats              Redisson under Sentinel runs nothing twice in 20 depositions, restarts and kills each; needs root
+#   lost-replies         a release whose reply is lost leaves the next holder its lock, with each library
 #   large                Redisson with thousands of readers and values, on one server and through a follower
 #   failovers            Redisson keeps its master in a healthy group, and no lock is stuck after five kills of the leader
 #   histories            clients of two libraries compete, and their answers are checked
@@ -94,6 +95,7 @@ suite manual . '[0-9]+ passed' python3 -B "$PWD/tests/clients/manual/run.py" "$w
 suite outages . '[0-9]+ passed' python3 -B "$PWD/tests/clients/manual/outages.py" "$work" group
 suite cluster-outages . '[0-9]+ passed' python3 -B "$PWD/tests/clients/manual/outages.py" "$work" cluster
 suite repeats . '[0-9]+ passed' python3 -B "$PWD/tests/clients/manual/repeats.py" "$work"
+suite lost-replies . '[0-9]+ passed' python3 -B "$PWD/tests/clients/libraries/lost_replies.py" "$work"
 suite large . '[0-9]+ passed' python3 -B "$PWD/tests/clients/libraries/large.py" "$work" server group
 suite failovers . '[0-9]+ passed' python3 -B "$PWD/tests/clients/libraries/failovers.py" "$work"
 suite histories programs 'operations' bash history/run.sh "$python" 5

@@ -32,6 +32,8 @@ class Case:
         return len(held) < (PERMITS if kind.endswith("semaphore") else 1)
 
 
+SHEDLOCK_DEFAULTS = Case("java", "shedlock-provider-redis-spring", polls=True)
+
 CASES = [
     *(
         case
@@ -46,7 +48,8 @@ CASES = [
             Case("java", "redisson", "expirable-semaphore", client=client),
         )
     ),
-    Case("java", "shedlock-provider-redis-spring", polls=True),
+    SHEDLOCK_DEFAULTS,
+    Case("java", "shedlock-provider-redis-spring", "safe-update", polls=True),
     Case("java", "spring-integration-redis", "spin"),
     Case("java", "spring-integration-redis", "pub-sub"),
     Case("go", "redsync"),

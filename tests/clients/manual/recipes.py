@@ -28,7 +28,8 @@ ANY_NODE = ("docs/server/clients.md", "Any node")
 SENTINEL = ("docs/server/clients.md", "Sentinel")
 REPLICATED = ("docs/server/clients.md", "Replicated servers")
 AS_CLUSTER = ("docs/server/clients.md", "As a cluster")
-SPRING = ("docs/server/clients.md", "Spring and ShedLock")
+SPRING = ("docs/server/clients.md", "Spring")
+SHEDLOCK = ("docs/server/clients.md", "ShedLock")
 UNKNOWN = ("docs/server/clients.md", "Redisson")
 JAVA = "java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp lib/*"
 
@@ -78,6 +79,7 @@ HOLDERS = {
         sentinel=SENTINEL,
         replicated=REPLICATED,
         spring=SPRING,
+        shedlock=SHEDLOCK,
         unknown=UNKNOWN,
         cluster=CLUSTER_CLIENTS,
     ),

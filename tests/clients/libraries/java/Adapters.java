@@ -126,7 +126,7 @@ public class Adapters {
     }
 
     static Adapter openShedLock(Target target) {
-        var provider = new RedisLockProvider(connectSpring(target));
+        var provider = new RedisLockProvider.Builder(connectSpring(target)).safeUpdate(target.kind.equals("safe-update")).build();
         var ttl = Duration.ofMillis(target.ttl);
         var held = new AtomicReference<SimpleLock>();
         return new Adapter(

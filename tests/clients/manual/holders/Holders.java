@@ -14,6 +14,7 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.Consumer;
+import java.util.function.Function;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.provider.redis.spring.RedisLockProvider;
 import net.javacrumbs.shedlock.support.KeepAliveLockProvider;
@@ -102,12 +103,18 @@ public class Holders {
         return new LockConfiguration(Instant.now(), name, TTL, Duration.ZERO);
     }
 
-    void useShedLock(LettuceConnectionFactory connections) {
-        var provider = new RedisLockProvider(connections);
+    static RedisLockProvider safeProvider(LettuceConnectionFactory connections) {
+        RECIPE(shedlock)
+        return provider;
+    }
+
+    void useShedLock(LettuceConnectionFactory connections, Function<LettuceConnectionFactory, RedisLockProvider> renewer) {
+        // The default provider's release is unsafe after a lost reply, as `lost_replies.py` shows.
+        var provider = safeProvider(connections);
         // A reset fails only the first command of a connection, so the renewals have their own.
         var own = new LettuceConnectionFactory(connections.getSentinelConfiguration(), connections.getClientConfiguration());
         own.afterPropertiesSet();
-        var renewing = new KeepAliveLockProvider(new RedisLockProvider(own), Executors.newScheduledThreadPool(1));
+        var renewing = new KeepAliveLockProvider(renewer.apply(own), Executors.newScheduledThreadPool(1));
         hold(held -> renewing.lock(shedLock(held)).orElseThrow());
         for (int thread = 0; thread < 2; thread++) {
             repeat(() -> provider.lock(shedLock(TAG + "turns-" + name)).ifPresent(lock -> {
@@ -130,11 +137,11 @@ public class Holders {
     static void spring() {
         RECIPE(spring)
         new Holders("spring").useSpring(connections);
-        new Holders("shedlock").useShedLock(connections);
+        new Holders("shedlock").useShedLock(connections, Holders::safeProvider);
         var defaults = new LettuceConnectionFactory(sentinels);
         defaults.afterPropertiesSet();
         new Holders("spring-defaults").useSpring(defaults);
-        new Holders("shedlock-defaults").useShedLock(defaults);
+        new Holders("shedlock-defaults").useShedLock(defaults, RedisLockProvider::new);
     }
 
     static void cluster() {
