@@ -58,6 +58,7 @@ mod spaces;
 mod tests;
 mod thread_state;
 pub(crate) mod ticks;
+mod timeless;
 mod transactions;
 
 use std::ops::Deref;
@@ -86,6 +87,7 @@ pub(crate) use self::moves::ShardCounts;
 #[cfg(feature = "histograms")]
 pub(crate) use self::observe::metrics;
 use self::observe::{Observers, Scan};
+pub(crate) use self::queued::{Joined, Turn};
 use self::queued::{QueueHandler, QueuedKeys};
 pub(crate) use self::records::{Arrival, Departure, Leaving, Records};
 use self::registry::Registry;
@@ -448,7 +450,6 @@ impl<L: Layout> Engine<L> {
     /// Locks each map by itself, for the time that it takes to move its content.
     #[cold]
     fn trim(&self) {
-        self.queues.trim();
         self.sessions.trim();
         self.spaces.trim();
         self.detector.trim();

@@ -9,6 +9,7 @@ mod engine;
 mod error;
 mod events;
 mod fence;
+pub mod locks;
 mod manager;
 pub mod node;
 mod queue;
@@ -38,6 +39,7 @@ pub use self::error::{
 };
 pub use self::events::{Event, EventKind, Missed};
 pub use self::fence::{Fence, Fenced, StaleToken};
+pub use self::locks::Locks;
 #[cfg(feature = "retry")]
 pub use self::manager::Retry;
 pub use self::manager::{

@@ -37,6 +37,7 @@ pub(crate) mod engine_ref;
 mod events;
 mod lease;
 mod lost;
+mod multi_lease;
 mod query;
 mod reassign;
 pub(crate) mod remote;
@@ -55,12 +56,13 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 pub use self::acquire::Acquire;
-pub use self::acquire_all::{AcquireAll, MultiLease};
+pub use self::acquire_all::AcquireAll;
 pub use self::builder::Builder;
 pub use self::durable::{Durable, Flush};
 pub use self::events::Events;
 pub use self::lease::Lease;
 pub use self::lost::Lost;
+pub use self::multi_lease::MultiLease;
 #[cfg(feature = "retry")]
 pub use self::retry::Retry;
 pub use self::session::Session;

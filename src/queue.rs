@@ -2,7 +2,8 @@
 //!
 //! A key's *queue* holds the state of the key that the table cannot hold:
 //!
-//! - the acquisitions that wait for the key ([`Waiter`]);
+//! - the acquisitions that wait for the key ([`Waiter`]), and behind them the light ones
+//!   ([`Line`]);
 //! - leases in a session or with options, once the queue has taken them over from the table; those
 //!   with several entries; and those beyond the table's limit for one key ([`Holder`]);
 //! - plain leases that were handed to a waiter, or are among many sharers ([`Light`]), some of them
@@ -49,6 +50,7 @@ mod request;
 mod session_slots;
 mod session_state;
 mod signal;
+mod tickets;
 mod transaction;
 mod wait_list;
 mod waiter;
@@ -69,14 +71,17 @@ pub(crate) use self::ranges::{IntervalIndex, LockName, RangeAsk, RangeLock, Rang
 pub(crate) use self::request::{Acquired, LeaseOptions, PlainRequest, WaitPolicy};
 pub(crate) use self::session_state::SessionCore;
 pub(crate) use self::signal::Signal;
+use self::tickets::Line;
+pub(crate) use self::tickets::{LightRequest, Ticket, TicketState, Tickets};
 pub(crate) use self::transaction::{
     Age, HolderCache, Phase, Published, Rank, Steps, TransactionCore, Undone, Work,
 };
 use self::wait_list::{Class, WaitList};
 pub(crate) use self::waiter::{Entered, Waiter};
 use crate::error::AcquireError;
+use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicU64, AtomicUsize, MODELLED, Mutex, MutexGuard, Ordering};
-use crate::table::{BY_TOKEN, Contents, Pin, table_can_hold};
+use crate::table::{BY_TOKEN, Contents, InSession, Pin, table_can_hold};
 use crate::types::{Key, Loss, Mode};
 
 const STRIPES: usize = if MODELLED { 4 } else { 64 };
@@ -209,7 +214,11 @@ pub(crate) struct KeyQueue {
     pub(crate) holders: Holders,
     /// While lanes are open, the queue has no waiter, and `holders` lacks the leases in them.
     pub(crate) lanes: Option<OpenLanes>,
+    /// Its only lease belongs to that set, and has that token (`engine/session/deferred/sets.rs`).
+    pub(crate) set: Option<(InSession, u64)>,
     waiters: WaitList,
+    /// The light waiters. They come after all others.
+    pub(crate) line: Line,
     /// The holders that wait for a stronger mode, in order. They come before all other waiters.
     upgraders: WaitList,
     /// The lease of one of many upgraders has ended, so all of them are tried when the queue is
@@ -237,8 +246,7 @@ impl KeyQueue {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.holders.is_empty()
-            && self.waiters.is_empty()
-            && self.upgraders.is_empty()
+            && !self.has_waiters()
             && self.delayed_until.is_none()
             && self.watches.is_empty()
             && self.lanes.is_none()
@@ -265,11 +273,12 @@ impl KeyQueue {
         }
     }
 
+    #[inline]
     pub(crate) fn head(&self) -> Option<&Arc<Waiter>> {
         self.waiters.first()
     }
 
-    /// All waiters, in order.
+    /// All waiters that are not light, in order.
     pub(crate) fn waiters(&self) -> impl Iterator<Item = &Arc<Waiter>> {
         self.upgraders.iter().chain(self.waiters.iter())
     }
@@ -361,7 +370,7 @@ impl KeyQueue {
     /// Whether there is a waiter that comes before a new acquisition.
     #[inline]
     pub(crate) fn has_waiters(&self) -> bool {
-        !self.upgraders.is_empty() || !self.waiters.is_empty()
+        !self.line.is_empty() || !self.upgraders.is_empty() || !self.waiters.is_empty()
     }
 
     #[inline]
@@ -380,21 +389,25 @@ impl KeyQueue {
             && self.watches.is_empty()
     }
 
-    /// The first waiter, if it wants a plain exclusive lease, its caller is still there, and the
-    /// queue has nothing else to do.
-    #[inline]
-    pub(crate) fn plain_head(&self) -> Option<&Arc<Waiter>> {
-        let is_quiescent = !self.has_upgraders()
+    /// The mode of the first waiter, light or not, that is no upgrader.
+    #[inline(always)]
+    pub(crate) fn first_mode(&self, tickets: &Tickets) -> Option<Mode> {
+        match self.head() {
+            Some(head) => Some(head.request.mode),
+            None => Some(tickets.first(&self.line)?.request.mode),
+        }
+    }
+
+    /// Whether the queue has nothing to do at that tick but to grant its key in order.
+    #[inline(always)]
+    pub(crate) fn is_simple(&self, now: u64) -> bool {
+        self.holders.are_light()
+            && self.holders.lights().due() > now
+            && !self.has_upgraders()
             && !self.has_reentrants()
             && self.delayed_until.is_none()
-            && self.wants.is_none();
-        self.head().filter(|head| {
-            let request = &head.request;
-            is_quiescent
-                && request.mode == Mode::Exclusive
-                && request.fits_table()
-                && Arc::strong_count(head) > 1
-        })
+            && self.wants.is_none()
+            && self.lanes.is_none()
     }
 
     /// Whether a new request in that mode has to wait at that tick, even if the queue is served.
@@ -537,6 +550,7 @@ impl KeyQueue {
 #[derive(Debug, Default)]
 pub(crate) struct Stripe {
     pub(crate) queues: HashMap<Key, Box<KeyQueue>, RandomState>,
+    pub(crate) tickets: Tickets,
     /// The first waiters of some of these queues may wait for the authority or for tokens.
     pub(crate) wants_authority: bool,
     closed: bool,
@@ -585,10 +599,11 @@ impl Stripe {
         let Some(mut queue) = self.queues.remove(&key) else {
             return;
         };
-        debug_assert!(queue.is_empty() && queue.timer.is_none());
+        debug_assert!(queue.is_empty() && queue.timer.is_none() && queue.set.is_none());
         (queue.wants, queue.slot_ticket, queue.retry) = (None, None, None);
         queue.last = None;
         self.spare = Some(queue);
+        shrink(&mut self.queues);
     }
 }
 
@@ -622,8 +637,19 @@ impl Queues {
     /// Locks the stripe of a key's queue.
     #[inline]
     pub(crate) fn lock(&self, hash: u64) -> MutexGuard<'_, Stripe> {
-        // By the high bits of the hash: the low bits choose the key's bucket.
-        self.stripes[(hash >> 58) as usize % STRIPES].lock()
+        self.stripes[Self::stripe_of(hash) as usize].lock()
+    }
+
+    /// By the high bits of the hash: the low bits choose the key's bucket.
+    #[inline]
+    pub(crate) fn stripe_of(hash: u64) -> u32 {
+        (hash >> 58) as u32 % STRIPES as u32
+    }
+
+    /// Locks the stripe of a light waiter.
+    #[inline]
+    pub(crate) fn lock_for(&self, ticket: Ticket) -> MutexGuard<'_, Stripe> {
+        self.stripes[ticket.stripe as usize].lock()
     }
 
     /// All stripes. Lock only one at a time.
@@ -646,21 +672,65 @@ impl Queues {
     /// `of_key` others wait for the same key.
     #[inline]
     pub(crate) fn admit(&self, waiter: &Waiter, of_key: usize) -> Result<(), AcquireError> {
-        let full = |limit| Err(AcquireError::QueueFull { limit });
+        self.count(of_key)
+            .map_err(|limit| AcquireError::QueueFull { limit })?;
+        let position = waiter.request.work.as_ref().and_then(|work| work.position);
+        let number = position.unwrap_or_else(|| self.take_number());
+        waiter.number.store(number, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// The same for a light waiter of that queue. `None` if there are too many.
+    #[inline]
+    pub(crate) fn admit_light(&self, queue: &KeyQueue) -> Option<u64> {
+        self.count(queue.waiters.len() + queue.line.len()).ok()?;
+        Some(self.take_number())
+    }
+
+    /// Fails with the limit that one more waiter would exceed.
+    #[inline]
+    fn count(&self, of_key: usize) -> Result<(), usize> {
         if of_key >= self.max_per_key {
-            return full(self.max_per_key);
+            return Err(self.max_per_key);
         }
         let increment = |waiting| (waiting < self.max).then_some(waiting + 1);
         let counted = self
             .waiting
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment);
-        if counted.is_err() {
-            return full(self.max);
-        }
-        let position = waiter.request.work.as_ref().and_then(|work| work.position);
-        let number = position.unwrap_or_else(|| self.take_number());
+        counted.map(drop).map_err(|_| self.max)
+    }
+
+    /// Puts `waiter` in the place of the queue's first light waiter, with its number and its waker.
+    pub(crate) fn replace_light(
+        &self,
+        queue: &mut KeyQueue,
+        tickets: &mut Tickets,
+        waiter: Arc<Waiter>,
+    ) {
+        let number = tickets.first(&queue.line).and_then(|light| light.number);
+        let number = number.unwrap_or_else(|| {
+            self.waiting.fetch_add(1, Ordering::Relaxed);
+            self.take_number()
+        });
         waiter.number.store(number, Ordering::Relaxed);
-        Ok(())
+        let inflated = TicketState::Inflated(Arc::clone(&waiter));
+        waiter.set_first_waker(tickets.pop(&mut queue.line, inflated));
+        let class = Class::new(None, waiter.request.mode);
+        queue.waiters.insert(class, waiter);
+    }
+
+    /// Takes a light waiter out of its line, if it is still there. Returns whether it was the
+    /// first.
+    pub(crate) fn unlink(&self, stripe: &mut Stripe, ticket: Ticket) -> bool {
+        let waiter = stripe.tickets.get(ticket.slot);
+        if !matches!(waiter.state, TicketState::Waiting(_)) {
+            return false;
+        }
+        if waiter.number.is_some() {
+            self.uncount();
+        }
+        let queue = stripe.queues.get_mut(&waiter.request.plain.key);
+        queue.is_some_and(|queue| stripe.tickets.unlink(&mut queue.line, ticket.slot))
     }
 
     #[inline]
@@ -675,6 +745,7 @@ impl Queues {
         queue: &mut KeyQueue,
         waiter: &Arc<Waiter>,
     ) -> Result<(), AcquireError> {
+        debug_assert!(queue.line.is_empty(), "it would pass the light waiters");
         let request = &waiter.request;
         self.admit(waiter, queue.waiters.len())?;
         if request.reentrant {
@@ -718,7 +789,7 @@ impl Queues {
         found
     }
 
-    /// Takes out the [`plain_head`](KeyQueue::plain_head), which has its answer.
+    /// Takes out the first waiter, which has its answer and is not reentrant.
     #[inline(always)]
     pub(crate) fn remove_head(&self, queue: &mut KeyQueue) {
         queue.waiters.remove_first();
@@ -730,13 +801,19 @@ impl Queues {
     pub(crate) fn close(&self) -> Vec<Waker> {
         let mut wakers = vec![];
         for stripe in &self.stripes {
-            let mut stripe = stripe.lock();
+            let stripe = &mut *stripe.lock();
             stripe.closed = true;
             for (key, mut queue) in stripe.queues.drain() {
                 queue.close_lanes(key);
                 for waiter in queue.waiters() {
                     self.waiting.fetch_sub(1, Ordering::Relaxed);
                     wakers.extend(waiter.answer(Err(AcquireError::Closed)));
+                }
+                while let Some(light) = stripe.tickets.first(&queue.line) {
+                    if light.number.is_some() {
+                        self.uncount();
+                    }
+                    wakers.push(stripe.tickets.pop(&mut queue.line, TicketState::Closed));
                 }
                 let of_holders = queue.holders.iter().flat_map(Holder::watches);
                 for signal in of_holders.chain(queue.watches.iter().map(|watch| &watch.1)) {

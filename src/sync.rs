@@ -9,6 +9,7 @@ pub(crate) mod failpoint;
 pub(crate) mod hint;
 pub(crate) mod process;
 pub(crate) mod shrink;
+pub(crate) mod spare;
 pub(crate) mod wake;
 
 /// Whether this is a build for models, which use small sizes.

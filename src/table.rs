@@ -280,6 +280,14 @@ impl Handle {
         Head(self.location as u32)
     }
 
+    /// Of a lease in the table: whether it is in one of the last lives before their count wraps.
+    #[inline(always)]
+    pub(crate) fn ends_round<L: Layout>(self) -> bool {
+        /// More than one, since marks and copies take lives too.
+        const LAST_LIVES: u64 = 256;
+        self.state::<L>().life() >= (1 << L::LIFE_BITS) - LAST_LIVES
+    }
+
     /// Whether no cell was behind that of the lease.
     pub(crate) fn was_alone(self) -> bool {
         self.head().is_alone()

@@ -12,7 +12,7 @@ mod victim;
 
 pub use self::holder_id::HolderId;
 pub(crate) use self::interval::{Interval, Point};
-pub(crate) use self::key::{BucketHasher, MAX_SLOTS};
+pub(crate) use self::key::{BucketHasher, MAX_SLOTS, sort_by_key};
 pub use self::key::{HashSeed, Key, KeyHash, RowKey, ToKey};
 pub use self::loss::Loss;
 pub use self::mode::Mode;

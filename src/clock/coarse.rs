@@ -118,6 +118,8 @@ enum Real {
     System(SystemClock),
     /// Counts the time for which the machine is suspended.
     Boot(BootClock),
+    /// Always at its origin.
+    Still,
 }
 
 /// The timers by which the ticker sleeps.
@@ -304,13 +306,29 @@ impl CoarseClock {
     /// Creates a clock without a ticker. Only [`ticked`](Self::ticked) and
     /// [`at_most`](Self::at_most) may be called.
     pub(crate) fn stopped() -> Self {
+        let clock = Self::without_ticker(Real::System(SystemClock::new()));
+        clock.shared.word.stop();
+        clock
+    }
+
+    /// Returns a clock that shows its origin for ever, by one load.
+    pub(crate) fn still() -> Self {
+        let clock = Self::without_ticker(Real::Still);
+        clock.shared.word.tick(0);
+        clock.shared.word.mark_used();
+        clock
+    }
+
+    pub(crate) fn stands_still(&self) -> bool {
+        matches!(self.shared.real, Real::Still)
+    }
+
+    fn without_ticker(real: Real) -> Self {
         let timers = Timers {
             sleep: sleep_or_stop,
             tick: Duration::ZERO,
         };
-        let clock = Self::start(COARSEST, Real::System(SystemClock::new()), timers, |_| None);
-        clock.shared.word.stop();
-        clock
+        Self::start(COARSEST, real, timers, |_| None)
     }
 
     /// Returns the reading in nanoseconds if the ticker is running, and else a number above all
@@ -379,6 +397,7 @@ impl Shared {
         let now = match &self.real {
             Real::System(clock) => clock.now(),
             Real::Boot(clock) => clock.now(),
+            Real::Still => Timestamp::ZERO,
         };
         now.as_nanos()
     }
@@ -458,7 +477,7 @@ impl Clock for CoarseClock {
 
     fn counting_suspend(&self) -> Option<Arc<dyn Clock>> {
         let counts = match &self.shared.real {
-            Real::System(_) => self.counting_suspend_by(BootClock::new()?),
+            Real::System(_) | Real::Still => self.counting_suspend_by(BootClock::new()?),
             Real::Boot(_) => self.clone(),
         };
         Some(Arc::new(counts))

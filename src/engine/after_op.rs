@@ -24,6 +24,9 @@ use crate::table::{Due, Layout, Moved};
 /// end.
 const WAKES_AT_ONCE: usize = 64;
 
+/// A thread keeps the memory of a list of this many ends.
+const KEPT_ENDS: usize = 8;
+
 /// Does all deferred work in the thread's state, including the work that this causes in turn.
 #[cold]
 pub(super) fn do_deferred_work<L: Layout>(engine: &Engine<L>, thread: &mut ThreadState) {
@@ -64,23 +67,27 @@ fn schedule_moved<L: Layout>(engine: &Engine<L>, thread: &mut ThreadState) {
 
 /// Serves the queues of the leases that this operation has ended.
 fn follow_ends<L: Layout>(engine: &Engine<L>, thread: &mut ThreadState) {
-    let mut lease_ends = std::mem::take(&mut thread.lease_ends).into_iter();
+    let mut list = std::mem::take(&mut thread.lease_ends);
     // If a panic cuts this loop off, the ends that are left stay noted, including the one under
     // way.
-    let mut rest = guard((&mut *thread, &mut lease_ends), |(thread, lease_ends)| {
-        thread.lease_ends.extend(lease_ends);
+    let mut rest = guard((&mut *thread, &mut list[..]), |(thread, lease_ends)| {
+        thread.lease_ends.extend_from_slice(lease_ends);
     });
     while let (thread, lease_ends) = &mut *rest
-        && let Some(end) = lease_ends.as_mut_slice().first_mut()
+        && let Some(end) = lease_ends.first_mut()
     {
         engine
             .queues()
-            .lock(thread, end.key, end.hash)
+            .lock_to_serve(thread, end.key, end.hash)
             .lease_ended(end);
         between_keys(engine, thread);
-        lease_ends.next();
+        lease_ends.split_off_first_mut();
     }
     ScopeGuard::into_inner(rest);
+    if thread.lease_ends.is_empty() && list.capacity() <= KEPT_ENDS {
+        list.clear();
+        thread.lease_ends = list;
+    }
 }
 
 /// Serves the owners of the timers that this operation has found due.

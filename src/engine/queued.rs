@@ -18,7 +18,9 @@
 //! The files:
 //!
 //! - `enter.rs`, `leave.rs`: an acquisition is granted the key or joins the queue; a waiter leaves.
-//! - `short_paths.rs`: the same for plain requests, and the release of a light lease.
+//! - `light_waiters.rs`: the same for plain requests.
+//! - `short_paths.rs`: the release of a light lease, and the hand-over to plain requests.
+//! - `hot_key.rs`: the fast paths of those two.
 //! - `sharing.rs`: grants and releases in the lanes of a busy key, without the lock of its queue.
 //! - `admit.rs`: a queue grants its key, to a new acquisition or to its first waiter.
 //! - `hand_over.rs`: `serve`.
@@ -36,8 +38,10 @@ mod entries;
 mod frozen;
 mod hand_over;
 mod holders;
+mod hot_key;
 mod leases;
 mod leave;
+mod light_waiters;
 mod observed;
 mod reassign;
 mod sharing;
@@ -50,14 +54,14 @@ mod watch;
 
 use std::task::Waker;
 
+pub(crate) use self::light_waiters::{Joined, Turn};
 use super::observe::Change;
 use super::session::Sessions;
 use super::thread_state::ThreadState;
 use super::{Base, Engine};
 use crate::error::AcquireError;
-use crate::queue::{KeyQueue, Queues, Stripe, Waiter};
+use crate::queue::{KeyQueue, Queues, Stripe, Tickets, Waiter};
 use crate::sync::MutexGuard;
-use crate::sync::shrink::shrink;
 use crate::table::{Due, Layout, Marked};
 use crate::types::Key;
 
@@ -98,13 +102,6 @@ impl QueuedKeys {
         }
     }
 
-    /// Frees the memory of queues that have gone.
-    pub(super) fn trim(&self) {
-        for stripe in self.0.stripes() {
-            shrink(&mut stripe.lock().queues);
-        }
-    }
-
     /// Refuses all waiters and all later acquisitions. The caller wakes the returned wakers.
     pub(super) fn close(&self) -> Vec<Waker> {
         self.0.close()
@@ -139,6 +136,22 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
     where
         'e: 'a,
     {
+        let mut locked = self.lock_to_serve(thread, key, hash);
+        locked.inflate();
+        locked
+    }
+
+    /// The same for a caller that goes on with [`LockedKey::serve_any`].
+    #[inline(always)]
+    pub(super) fn lock_to_serve<'a>(
+        self,
+        thread: &'a mut ThreadState,
+        key: Key,
+        hash: u64,
+    ) -> LockedKey<'a, L>
+    where
+        'e: 'a,
+    {
         let locked = self.lock_unnoted(thread, key, hash);
         // Under the lock, so that a cut that takes the note waits for the change.
         self.engine.table.note_change(locked.thread, key);
@@ -154,14 +167,29 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
         thread.named = self.engine.events().name_of(key).map(|name| (key, name));
     }
 
-    /// The same without a note for the key's journal.
+    /// The same without a note for the key's journal. It [inflates](LockedKey::inflate) nothing.
     #[inline(always)]
     fn lock_unnoted<'a>(self, thread: &'a mut ThreadState, key: Key, hash: u64) -> LockedKey<'a, L>
     where
         'e: 'a,
     {
+        self.locked(self.engine.queues.0.lock(hash), thread, key, hash)
+    }
+
+    /// The same for a caller that has locked the key's stripe.
+    #[inline(always)]
+    fn locked<'a>(
+        self,
+        stripe: MutexGuard<'a, Stripe>,
+        thread: &'a mut ThreadState,
+        key: Key,
+        hash: u64,
+    ) -> LockedKey<'a, L>
+    where
+        'e: 'a,
+    {
         LockedKey {
-            stripe: self.engine.queues.0.lock(hash),
+            stripe,
             base: self.engine,
             queues: &self.engine.queues,
             sessions: &self.engine.sessions,
@@ -230,6 +258,21 @@ impl<L: Layout> LockedKey<'_, L> {
             key: self.key,
             hash: self.hash,
         })
+    }
+
+    /// The key's queue as it is, for a caller that handles lanes and light waiters too.
+    #[inline(always)]
+    fn queue_and_tickets(&mut self) -> Option<(LockedQueue<'_, L>, &mut Tickets)> {
+        let stripe = &mut *self.stripe;
+        let queued = LockedQueue {
+            queue: stripe.queues.get_mut(&self.key)?,
+            base: self.base,
+            queues: self.queues,
+            thread: self.thread,
+            key: self.key,
+            hash: self.hash,
+        };
+        Some((queued, &mut stripe.tickets))
     }
 
     /// The key's queue, or a new one. The caller puts the mark, or drops the queue again with

@@ -149,6 +149,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
     /// Ends the session of each `acquire_all` that has some of its keys, and waits for others. (One
     /// that is granted its last key at this moment stays.)
     pub(super) fn close_gathering(self) {
+        self.open_gathering_sets();
         for core in self.engine.sessions.all() {
             let holds = core.book.lock().leases() > 0;
             if holds && core.close_gathering() {
@@ -204,6 +205,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
             return;
         }
         if core.gathers() {
+            self.inflate_waiter(thread, &core);
             let waiters = core.book.lock().waiters.clone();
             for waiter in waiters.iter().filter_map(Weak::upgrade) {
                 thread.wakes.extend(waiter.ask());
@@ -223,9 +225,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
             // Set even if the session is over: the thread that has found it over may leave the rest
             // to the timer.
             let due = if core.gathers() {
-                let now = self.engine.time.tick_of(self.engine.time.now());
-                let until = core.until().max(now + 1);
-                self.engine.time.part(now, core.ttl, 3).min(until)
+                self.next_poll(core, self.engine.time.tick_of(self.engine.time.now()))
             } else {
                 core.deadline()
             };
@@ -234,9 +234,25 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         }
     }
 
+    /// The tick after `now` at which the future of an `acquire_all` is woken.
+    fn next_poll(self, core: &SessionCore, now: u64) -> u64 {
+        let until = core.until().max(now + 1);
+        self.engine.time.part(now, core.ttl, 3).min(until)
+    }
+
+    /// Brings the light waiter of an `acquire_all` into the book of its session.
+    fn inflate_waiter(self, thread: &mut ThreadState, core: &SessionCore) {
+        let awaited = core.book.lock().awaited;
+        if let Some(key) = awaited {
+            let hash = self.engine.table.hash(key);
+            drop(self.engine.queues().lock(thread, key, hash));
+        }
+    }
+
     /// Ends the leases of a session, and refuses the acquisitions that wait in it. The session is
     /// over.
     fn wind_up(self, thread: &mut ThreadState, core: &Arc<SessionCore>) {
+        self.inflate_waiter(thread, core);
         let (mut held, mut waiters, mut watches) = {
             let mut book = core.book.lock();
             // A session that is closed while it opens gets its timer afterwards.

@@ -113,6 +113,7 @@ pub(crate) struct Timeline {
     term: Term,
     /// The clock may go on while the machine is suspended.
     counts_suspend: bool,
+    is_timeless: bool,
     /// The limits of TTLs, in nanoseconds.
     min_nanos: u64,
     max_nanos: u64,
@@ -131,6 +132,7 @@ impl Timeline {
             None => (CoarseClock::stopped(), Source::Other(clock)),
         };
         let mut time = Self {
+            is_timeless: ticking.stands_still(),
             ticking,
             source,
             tick,
@@ -179,6 +181,13 @@ impl Timeline {
             Source::Coarse(clock) => clock.is_real_time(),
             Source::Other(clock) => clock.is_real_time(),
         }
+    }
+
+    /// Whether the engine is that of a [`Locks`](crate::Locks). Its clock stands still for ever,
+    /// and only guards end its leases.
+    #[inline(always)]
+    pub(crate) fn is_timeless(&self) -> bool {
+        self.is_timeless
     }
 
     #[inline]

@@ -12,7 +12,10 @@
 //! | state | a poll finds | next state |
 //! |---|---|---|
 //! | `New` | the key free, or an error | `Done` |
-//! | `New` | the key held | `Waiting` |
+//! | `New` | the key held | `Light` if the request is plain, or else `Waiting` |
+//! | `Light` | no answer | `Light` |
+//! | `Light` | a lease that is surely in force | `Done` |
+//! | `Light` | anything else | `Waiting`, within the same poll |
 //! | `Waiting` | no answer | `Waiting` |
 //! | `Waiting` | a lease in force, or an error | `Done` |
 //! | `Waiting` | a lease that is over | `New`, within the same poll |
@@ -24,7 +27,7 @@ use std::fmt;
 use std::future::{Future, poll_fn};
 use std::mem::ManuallyDrop;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
 use super::coordinated::{self, Pending};
@@ -32,10 +35,11 @@ use super::engine_ref::EngineRef;
 use super::remote::Wait;
 use super::{Lease, LockManager};
 use crate::engine::block_on::block_on;
-use crate::engine::{Denied, Engine, Located};
+use crate::engine::{Conflict, Denied, Engine, Joined, Located, Turn};
 use crate::error::AcquireError;
 use crate::queue::{
-    Acquired, Entered, LeaseOptions, PlainRequest, Request, SessionCore, WaitPolicy, Waiter,
+    Acquired, Entered, LeaseOptions, LightRequest, PlainRequest, Request, SessionCore, Ticket,
+    WaitPolicy, Waiter,
 };
 use crate::snapshot::Holder;
 use crate::sync::Arc;
@@ -165,6 +169,14 @@ enum Extras {
 }
 
 impl Extras {
+    /// Has the table keep the name, after a short grant has failed.
+    #[inline(never)]
+    fn pin_name(&mut self, engine: &Engine, key: Key) {
+        if let Self::Name(name) = self {
+            *self = Self::pinned(key, engine.shards().pin_given(key, name.given()));
+        }
+    }
+
     /// [`Acquire::enter`] fills in the rest of the request.
     fn pinned(key: Key, name: Option<table::Pin>) -> Self {
         let plain = PlainRequest {
@@ -263,8 +275,17 @@ type Answer = Result<Acquired, AcquireError>;
 #[derive(Debug)]
 pub(super) enum State {
     New,
-    Waiting(Arc<Waiter>),
     Done,
+    /// A light waiter (`queue/tickets.rs`). It has no ticket only while it joins.
+    Light(Option<Ticket>),
+    Waiting(Arc<Waiter>),
+}
+
+impl State {
+    #[inline(always)]
+    fn waits(&self) -> bool {
+        matches!(self, Self::Light(_) | Self::Waiting(_))
+    }
 }
 
 impl<'m> Acquire<'m> {
@@ -316,6 +337,12 @@ impl<'m> Acquire<'m> {
         }
     }
 
+    /// Goes on with a waiter that is in the queue already.
+    pub(super) fn with_waiter(mut self, waiter: Arc<Waiter>) -> Self {
+        *self.state = State::Waiting(waiter);
+        self
+    }
+
     /// Lets a coordinating node take such a request to the node of its key.
     pub(crate) fn on_any_node(mut self) -> Self {
         self.is_local = false;
@@ -363,7 +390,7 @@ impl<'m> Acquire<'m> {
 
     /// Grants the lease if its key is not in use.
     #[inline(always)]
-    fn grant_fast(&self, engine: &'m Engine) -> Option<Located<'m>> {
+    fn grant_fast<'e>(&self, engine: &'e Engine) -> Option<Located<'e>> {
         let (plain, mode) = (self.plain, self.mode);
         if !self.is_bare() || !table_can_hold(mode) {
             return None;
@@ -418,10 +445,7 @@ impl<'m> Acquire<'m> {
             {
                 return Ok(Entered::Granted(acquired));
             }
-            *extras = Extras::pinned(
-                self.plain.key,
-                engine.shards().pin_given(self.plain.key, name.given()),
-            );
+            extras.pin_name(engine, self.plain.key);
         }
         let is_plain = !self.reentrant && self.extras.is_none() && table_can_hold(mode);
         match (&*self.session, &self.options) {
@@ -703,6 +727,7 @@ impl<'m> Acquire<'m> {
     /// An owned acquisition does not keep the manager running. When the last
     /// [`LockManager`](crate::LockManager) handle is dropped, it fails with
     /// [`Closed`](AcquireError::Closed).
+    #[inline]
     pub fn into_owned(mut self) -> Acquire<'static> {
         self.take(self.engine.to_owned_ref())
     }
@@ -807,12 +832,12 @@ impl<'m> Acquire<'m> {
         if self.engine.is_closed() {
             return None;
         }
-        if let State::Waiting(waiter) = &*self.state
-            && waiter.is_answered()
-        {
-            return None;
-        }
         let engine = self.engine.get();
+        match &*self.state {
+            State::Light(Some(ticket)) if engine.queues().is_answered(*ticket) => return None,
+            State::Waiting(waiter) if waiter.is_answered() => return None,
+            _ => {}
+        }
         let now = engine.time.now();
         let seen = engine.leases().live(self.plain.key, now)?;
         Some(Holder::within_term(engine, &seen, now))
@@ -832,22 +857,100 @@ impl<'m> Acquire<'m> {
     fn block_until(&mut self, deadline: impl FnOnce() -> Option<Instant>) -> Answer {
         if let State::New = *self.state
             && !self.is_coordinated()
-            && let Poll::Ready(answer) = self.begin()
+            && !self.engine.is_closed()
+            && let Poll::Ready(answer) = self.begin_any(Waker::noop())
         {
             return answer;
         }
         let engine = self.engine.clone();
-        let future = poll_fn(|context| self.poll_slow(context));
+        let future = poll_fn(|context| self.poll_any(context));
         let answer = block_on(future, deadline(), Some(engine.get()));
         answer.unwrap_or(Err(AcquireError::TimedOut))
     }
 
-    /// Grants the lease or joins the queue.
-    fn begin(&mut self) -> Poll<Answer> {
-        *self.state = State::Done;
+    /// Grants the lease or joins the queue. A light waiter has `waker` from the start.
+    #[inline(always)]
+    fn begin(&mut self, waker: &Waker) -> Poll<Answer> {
         if self.engine.is_closed() {
+            *self.state = State::Done;
             return Poll::Ready(Err(AcquireError::Closed));
         }
+        if self.extras.is_none()
+            && let Some(request) = self.light_request()
+            && let Some(ticket) = self.engine.get().queues().join_fast(&request, waker)
+        {
+            self.step(State::Light(Some(ticket)));
+            return Poll::Pending;
+        }
+        self.begin_any(waker)
+    }
+
+    /// Leaves a state that has nothing to drop.
+    #[inline(always)]
+    fn step(&mut self, next: State) {
+        debug_assert!(!matches!(*self.state, State::Waiting(_)));
+        self.state = ManuallyDrop::new(next);
+    }
+
+    #[inline(never)]
+    fn begin_any(&mut self, waker: &Waker) -> Poll<Answer> {
+        match self.begin_light(waker) {
+            Some(Joined::Blocked) => Poll::Pending,
+            Some(Joined::Granted(acquired)) => {
+                self.step(State::Done);
+                Poll::Ready(Ok(acquired))
+            }
+            None => self.begin_slow(),
+        }
+    }
+
+    /// `None` if the request is not plain, apart from its `extras`.
+    #[inline(always)]
+    fn light_request(&self) -> Option<LightRequest> {
+        let is_plain = !self.reentrant
+            && self.session.is_none()
+            && self.options.is_none()
+            && !matches!(self.mode, Mode::Permit { .. });
+        (is_plain && self.engine.get().queues().has_light_waiters()).then_some(LightRequest {
+            plain: self.plain,
+            mode: self.mode,
+            waits: self.waits,
+            set: None,
+        })
+    }
+
+    /// `None` if the request is not plain, or its case is not simple.
+    #[inline(always)]
+    fn begin_light(&mut self, waker: &Waker) -> Option<Joined> {
+        let request = self.light_request()?;
+        let engine = self.engine.get();
+        let queues = engine.queues();
+        let given = match self.extras.as_deref() {
+            None => Given::Pinned,
+            Some(Extras::Name(name)) => name.given(),
+            Some(_) => return None,
+        };
+        // A lane may grant the other modes although the key has a queue.
+        if self.mode != Mode::Exclusive || !queues.seems_queued(self.plain.key) {
+            match queues.grant_plain(&self.plain, self.mode, given) {
+                Ok(acquired) => return Some(Joined::Granted(acquired)),
+                Err(Conflict::Other) if engine.observers.is_on() => return None,
+                Err(_) => {}
+            }
+        }
+        if let Some(extras) = self.extras.as_deref_mut() {
+            extras.pin_name(engine, self.plain.key);
+        }
+        *self.state = State::Light(None);
+        let State::Light(ticket) = &mut *self.state else {
+            return None;
+        };
+        queues.join_light(&request, Some(waker), ticket)
+    }
+
+    #[inline(never)]
+    fn begin_slow(&mut self) -> Poll<Answer> {
+        *self.state = State::Done;
         match self.enter(true)? {
             Entered::Waiting(waiter) => {
                 *self.state = State::Waiting(waiter);
@@ -861,10 +964,11 @@ impl<'m> Acquire<'m> {
     #[inline(never)]
     fn give_up(&mut self) {
         let _extras = (self.session.take(), self.extras.take());
-        if let State::Waiting(waiter) = std::mem::replace(&mut *self.state, State::Done)
-            && !self.engine.is_closed()
-        {
-            self.engine.get().queues().leave(&waiter);
+        let queues = self.engine.get().queues();
+        match std::mem::replace(&mut *self.state, State::Done) {
+            State::Light(Some(ticket)) => queues.return_ticket(ticket),
+            State::Waiting(waiter) if !self.engine.is_closed() => queues.leave(&waiter),
+            _ => {}
         }
     }
 
@@ -873,7 +977,7 @@ impl<'m> Acquire<'m> {
         Lease::with_engine(self.engine.clone(), key, OwnerId(owner), acquired)
     }
 
-    /// [`poll_slow`](Self::poll_slow) with the address of the cell. This result has a tag of its
+    /// [`poll_light`](Self::poll_light) with the address of the cell. This result has a tag of its
     /// own, so the caller copies an error as a whole. With the tag inside the error, it would write
     /// the guard in pieces on the fast path too.
     #[inline(never)]
@@ -882,21 +986,61 @@ impl<'m> Acquire<'m> {
         engine: &'m Engine,
         context: &Context<'_>,
     ) -> Poll<Result<Located<'m>, AcquireError>> {
-        self.poll_slow(context)
+        self.poll_light(context)
             .map_ok(|acquired| engine.locate(acquired))
+    }
+
+    /// The same for an owned acquisition.
+    #[inline]
+    fn poll_owned(&mut self, context: &Context<'_>) -> Poll<Answer> {
+        if !self.engine.is_closed()
+            && let Some((acquired, _)) = self.grant_fast(self.engine.get())
+        {
+            self.step(State::Done);
+            return Poll::Ready(Ok(acquired));
+        }
+        self.poll_any(context)
+    }
+
+    #[inline(never)]
+    fn poll_any(&mut self, context: &Context<'_>) -> Poll<Answer> {
+        self.poll_light(context)
+    }
+
+    /// The first poll, and those of a light waiter. Falls back on `poll_slow`.
+    #[inline(always)]
+    fn poll_light(&mut self, context: &Context<'_>) -> Poll<Answer> {
+        match *self.state {
+            State::New if self.is_coordinated() => return self.poll_coordinated(context),
+            State::New => {
+                let polled = self.begin(context.waker());
+                if !matches!(*self.state, State::Waiting(_)) {
+                    return polled;
+                }
+            }
+            State::Light(Some(ticket)) => {
+                match self
+                    .engine
+                    .get()
+                    .queues()
+                    .poll_ticket(ticket, context.waker())
+                {
+                    Turn::Pending => return Poll::Pending,
+                    Turn::Granted(acquired) => {
+                        self.step(State::Done);
+                        return Poll::Ready(Ok(acquired));
+                    }
+                    Turn::Inflated(waiter) => *self.state = State::Waiting(waiter),
+                }
+            }
+            _ => {}
+        }
+        self.poll_slow(context)
     }
 
     #[inline(never)]
     fn poll_slow(&mut self, context: &Context<'_>) -> Poll<Answer> {
         loop {
-            if let State::New = *self.state {
-                if self.is_coordinated() {
-                    return self.poll_coordinated(context);
-                }
-                if let answer @ Poll::Ready(_) = self.begin() {
-                    return answer;
-                }
-            }
             let State::Waiting(waiter) = &*self.state else {
                 return Poll::Pending;
             };
@@ -906,10 +1050,14 @@ impl<'m> Acquire<'m> {
                 && !self.engine.still_grants(self.plain.key, &acquired)
             {
                 // The lease may last through its owner's other entries. This entry leaves no trace.
-                if !self.engine.is_closed() {
-                    self.engine.get().queues().leave(waiter);
+                if self.engine.is_closed() {
+                    *self.state = State::Done;
+                    return Poll::Ready(Err(AcquireError::Closed));
                 }
-                *self.state = State::New;
+                self.engine.get().queues().leave(waiter);
+                if let answer @ Poll::Ready(_) = self.begin_slow() {
+                    return answer;
+                }
                 continue;
             }
             let answer = ready!(waiter.poll(context));
@@ -1009,7 +1157,7 @@ impl<'m> Future for Acquire<'m> {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let PlainRequest { key, owner, .. } = self.plain;
         let EngineRef::Borrowed(engine, _) = self.engine else {
-            let acquired = ready!(self.poll_slow(context))?;
+            let acquired = ready!(self.poll_owned(context))?;
             let engine = self.engine.clone();
             return Poll::Ready(Ok(Lease::with_engine(
                 engine,
@@ -1019,8 +1167,7 @@ impl<'m> Future for Acquire<'m> {
             )));
         };
         let located = if let Some(located) = self.grant_fast(engine) {
-            // The old state has nothing to drop.
-            std::mem::forget(std::mem::replace(&mut *self.state, State::Done));
+            self.step(State::Done);
             located
         } else {
             ready!(self.poll_located(engine, context))?
@@ -1032,7 +1179,7 @@ impl<'m> Future for Acquire<'m> {
 impl Drop for Acquire<'_> {
     #[inline(always)]
     fn drop(&mut self) {
-        let waits = matches!(*self.state, State::Waiting(_));
+        let waits = self.state.waits();
         if waits || self.session.is_some() || self.extras.is_some() {
             self.give_up();
         }
@@ -1045,7 +1192,7 @@ impl fmt::Debug for Acquire<'_> {
             .field("key", &self.plain.key)
             .field("owner", &self.plain.owner)
             .field("ttl", &self.plain.ttl)
-            .field("waiting", &matches!(*self.state, State::Waiting(_)))
+            .field("waiting", &self.state.waits())
             .finish_non_exhaustive()
     }
 }

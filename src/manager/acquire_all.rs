@@ -5,8 +5,8 @@
 //! 1968). The keys are held in a session of their own. It gets its deadline when the last key has
 //! been granted: one deadline for all.
 //!
-//! If no key is in use, all are granted at once, and the session is made only when something needs
-//! it (`engine/session/deferred.rs`).
+//! That session is made only when something needs it. Until then a record has the keys, and the
+//! future waits as a light waiter (`engine/session/deferred/sets.rs`).
 //!
 //! # While some keys are missing
 //!
@@ -33,31 +33,25 @@
 
 use std::fmt;
 use std::future::Future;
-use std::ops::Range;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use crate::coordinator;
-use crate::engine::Member;
-use crate::engine::Op;
+use crate::engine::Turn;
 use crate::engine::block_on::block_on;
 use crate::engine::ticks::BadTtl;
-use crate::error::{AcquireError, RenewError, SessionError};
-use crate::manager::Lost;
-use crate::manager::Session;
+use crate::error::AcquireError;
 use crate::manager::coordinated::{self, Pending};
-use crate::manager::durable::{Durable, Losses};
 use crate::manager::engine_ref::EngineRef;
-use crate::manager::lease::bad_ttl;
-use crate::manager::remote::{Wait, blocking};
-use crate::manager::{Acquire, LockManager};
-use crate::queue::{PlainRequest, Request, WaitPolicy};
+use crate::manager::multi_lease::{Backing, CoordinatedSet, DeferredSet, SPARE};
+use crate::manager::{Acquire, LockManager, MultiLease, Session};
+use crate::queue::{LightRequest, PlainRequest, Request, Ticket, WaitPolicy, Waiter};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
-use crate::table::{self, BY_TOKEN, InSession};
-use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp, ToKey};
+use crate::sync::spare::SpareList;
+use crate::table::{self, InSession};
+use crate::types::{FencingToken, Key, Mode, OwnerId, ToKey, sort_by_key};
 
 impl LockManager {
     /// Waits until all `keys` are free, and then acquires all of them for `owner`: all or nothing.
@@ -82,9 +76,9 @@ impl LockManager {
     ///
     /// Those of [`acquire`](Self::acquire), and
     /// [`CapacityExceeded`](AcquireError::CapacityExceeded) if there is no capacity for one of the
-    /// keys. [`Deadlock`](AcquireError::Deadlock) if `owner` holds one of the keys already, unless
-    /// by an `acquire_all` of another thread or task, which is waited for. After an error, the
-    /// acquisition holds none of the keys.
+    /// keys. After an error, the acquisition holds none of the keys. Like `acquire`, it waits for a
+    /// lease of its own owner, which may be another task's, unless
+    /// [`deadlock_detection`](crate::Builder::deadlock_detection) is on.
     ///
     /// # Examples
     ///
@@ -99,6 +93,7 @@ impl LockManager {
     /// both.release()?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
+    #[inline]
     pub fn acquire_all<K: ToKey>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -107,17 +102,21 @@ impl LockManager {
     ) -> AcquireAll<'_> {
         let (seed, mut names) = (&self.engine.seed, Vec::new());
         let given = keys.into_iter();
-        let mut keys = Vec::with_capacity(given.size_hint().0);
-        for asked in given {
-            let key = asked.to_key(seed);
-            if let Some(name) = self.engine.shards().name_of(key, &asked) {
-                names.push((key, name));
+        let mut keys = SPARE.take_list();
+        if self.engine.shards().wants_names() {
+            for asked in given {
+                let key = asked.to_key(seed);
+                let name = self.engine.shards().name_of(key, &asked);
+                names.extend(name.map(|name| (key, name)));
+                keys.push((key, FencingToken::MIN));
             }
-            keys.push((key, FencingToken::MIN));
+            names.sort_unstable_by_key(|name| name.0);
+        } else {
+            keys.extend(given.map(|asked| (asked.to_key(seed), FencingToken::MIN)));
         }
-        keys.sort_unstable_by_key(|key| key.0);
-        keys.dedup_by_key(|key| key.0);
-        names.sort_unstable_by_key(|name| name.0);
+        if !sort_by_key(&mut keys, |key| key.0) {
+            keys.dedup_by_key(|key| key.0);
+        }
         AcquireAll {
             engine: EngineRef::Borrowed(&self.engine, None),
             keys,
@@ -125,7 +124,6 @@ impl LockManager {
             owner: owner.into(),
             ttl,
             state: State::Untried,
-            thread: None,
         }
     }
 }
@@ -139,6 +137,8 @@ impl LockManager {
 /// May be dropped at any time. All keys that have been granted are then released.
 #[must_use = "an acquisition does nothing until it is awaited or waited for"]
 pub struct AcquireAll<'m> {
+    /// Dropped before the names, which its leases may need.
+    state: State<'m>,
     engine: EngineRef<'m>,
     /// Sorted, without duplicates, and with space for their tokens.
     keys: Vec<(Key, FencingToken)>,
@@ -146,26 +146,41 @@ pub struct AcquireAll<'m> {
     names: Vec<(Key, table::Pin)>,
     owner: OwnerId,
     ttl: Duration,
-    state: State<'m>,
-    /// The number of the thread that blocks on it. A task is known by the address of its waker
-    /// instead.
-    thread: Option<usize>,
 }
 
 enum State<'m> {
     Untried,
-    /// The keys have to be acquired one by one.
+    Gathering(Gathering<'m>),
+    /// The keys have to be acquired one by one, in a session.
     New,
     Under(Box<Underway<'m>>),
     Coordinated(Pending<(Arc<coordinator::Holder>, Vec<FencingToken>)>),
     Done,
 }
 
-/// Some keys are held, and the acquisition waits for one. The fields are dropped in this order.
+/// A record has some keys, and the acquisition waits for the next as a light waiter.
+struct Gathering<'m> {
+    set: DeferredSet<'m>,
+    /// The number of those keys.
+    held: usize,
+    ticket: Option<Ticket>,
+}
+
+impl Drop for Gathering<'_> {
+    fn drop(&mut self) {
+        if let Some(ticket) = self.ticket {
+            self.set.engine.get().queues().return_ticket(ticket);
+        }
+    }
+}
+
+/// The same in a session. The fields are dropped in this order.
 struct Underway<'m> {
     next: Acquire<'m>,
     held: Vec<(Key, FencingToken)>,
     session: Session<'m>,
+    /// The record from which the session was made. It ends the session.
+    set: Option<DeferredSet<'m>>,
 }
 
 impl<'m> AcquireAll<'m> {
@@ -174,6 +189,7 @@ impl<'m> AcquireAll<'m> {
     /// # Errors
     ///
     /// See [`LockManager::acquire_all`](crate::LockManager::acquire_all).
+    #[inline]
     pub fn wait(mut self) -> Result<MultiLease<'m>, AcquireError> {
         self.block(None)
     }
@@ -222,19 +238,29 @@ impl<'m> AcquireAll<'m> {
     pub fn holder(&self) -> Option<Holder> {
         match &self.state {
             State::Under(underway) => underway.next.holder(),
+            State::Gathering(Gathering { held, ticket, .. }) => {
+                let engine = self.engine.get();
+                if self.engine.is_closed() || engine.queues().is_answered((*ticket)?) {
+                    return None;
+                }
+                let now = engine.time.now();
+                let seen = engine.leases().live(self.keys[*held].0, now)?;
+                Some(Holder::within_term(engine, &seen, now))
+            }
             _ => None,
         }
     }
 
+    #[inline(always)]
     fn block(&mut self, timeout: Option<Duration>) -> Result<MultiLease<'m>, AcquireError> {
-        // Counts down, so that no waker has such an address. A thread's own addresses pass to later
-        // threads.
-        static NEXT: AtomicUsize = AtomicUsize::new(usize::MAX);
-        thread_local!(static THREAD: usize = NEXT.fetch_sub(1, Ordering::Relaxed));
-        let caller = *self.thread.insert(THREAD.with(|number| *number));
-        if let Some(all) = self.grant_fast(caller) {
-            return Ok(all);
+        match self.grant_fast() {
+            Some(set) => Ok(self.guard_of(set)),
+            None => self.block_slow(timeout),
         }
+    }
+
+    #[inline(never)]
+    fn block_slow(&mut self, timeout: Option<Duration>) -> Result<MultiLease<'m>, AcquireError> {
         let engine = self.engine.clone();
         // `None` if the sum overflows: then there is no limit.
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
@@ -242,29 +268,130 @@ impl<'m> AcquireAll<'m> {
         answer.unwrap_or(Err(AcquireError::TimedOut))
     }
 
-    /// Grants all keys at once, if this is the first attempt and none of them is in use.
-    #[inline]
-    fn grant_fast(&mut self, caller: usize) -> Option<MultiLease<'m>> {
+    /// Grants all keys at once, if this is the first attempt and none of them is in use. The caller
+    /// gives the result to a guard.
+    #[inline(never)]
+    fn grant_fast(&mut self) -> Option<InSession> {
         if !matches!(self.state, State::Untried) {
             return None;
         }
-        self.state = State::New;
-        if self.engine.is_closed() {
-            return None;
-        }
-        let (plain, sessions) = (self.plain(Key::from_raw(0)), self.engine.get().sessions());
-        let record = sessions.grant_set(&plain, &mut self.keys, caller)?;
-        self.state = State::Done;
-        let set = DeferredSet {
-            engine: self.engine.clone(),
-            record: Some(record),
-            unwinding: std::thread::panicking(),
+        // The old states have nothing to drop.
+        std::mem::forget(std::mem::replace(&mut self.state, State::Done));
+        let plain = self.plain(Key::from_raw(0));
+        let granted = if self.engine.is_closed() {
+            None
+        } else {
+            self.engine
+                .get()
+                .sessions()
+                .grant_set(&plain, &mut self.keys)
         };
-        Some(MultiLease {
-            backing: Backing::Deferred(set),
+        let state = match granted {
+            Some((set, held)) if held == self.keys.len() => return Some(set),
+            Some((set, held)) => State::Gathering(Gathering {
+                set: self.deferred(set),
+                held,
+                ticket: None,
+            }),
+            None => State::New,
+        };
+        std::mem::forget(std::mem::replace(&mut self.state, state));
+        None
+    }
+
+    #[inline(always)]
+    fn deferred(&self, set: InSession) -> DeferredSet<'m> {
+        DeferredSet {
+            engine: self.engine.clone(),
+            record: Some(set),
+            unwinding: std::thread::panicking(),
+        }
+    }
+
+    #[inline(always)]
+    fn guard_of(&mut self, set: InSession) -> MultiLease<'m> {
+        MultiLease {
+            backing: Backing::Deferred(self.deferred(set)),
             owner: self.owner,
             held: std::mem::take(&mut self.keys),
-        })
+        }
+    }
+
+    /// Takes the next keys for a record, and returns it when it has all. `None` if the acquisition
+    /// goes on in a session.
+    #[inline(never)]
+    fn gather(&mut self, context: &Context<'_>) -> Poll<Option<InSession>> {
+        let engine = self.engine.get();
+        let plain = self.plain(Key::from_raw(0));
+        let State::Gathering(gathering) = &mut self.state else {
+            return Poll::Ready(None);
+        };
+        let set = gathering.set.record.expect("it leaves with this state");
+        let waiter = loop {
+            let before = gathering.held;
+            let (key, token) = &mut self.keys[before];
+            if let Some(ticket) = gathering.ticket {
+                match engine.queues().poll_ticket(ticket, context.waker()) {
+                    Turn::Pending if engine.sessions().keep_set(set) => return Poll::Pending,
+                    Turn::Pending => {
+                        self.state = State::New;
+                        return Poll::Ready(None);
+                    }
+                    Turn::Granted(acquired) => *token = FencingToken::granted(acquired.token),
+                    Turn::Inflated(waiter) => break Some(waiter),
+                }
+                gathering.ticket = None;
+                gathering.held += 1;
+            } else {
+                let request = LightRequest {
+                    plain: PlainRequest { key: *key, ..plain },
+                    mode: Mode::Exclusive,
+                    waits: WaitPolicy::ForNoSlot,
+                    set: Some(set),
+                };
+                let ticket = &mut gathering.ticket;
+                if engine
+                    .queues()
+                    .join_light(&request, Some(context.waker()), ticket)
+                    .is_some()
+                {
+                    return Poll::Pending;
+                }
+                // The key may have been released meanwhile.
+            }
+            let rest = &mut self.keys[gathering.held..];
+            match engine.sessions().extend_set(set, &plain, rest) {
+                Some(more) if more == rest.len() => {
+                    gathering.set.record = None;
+                    self.state = State::Done;
+                    return Poll::Ready(Some(set));
+                }
+                Some(more) if gathering.held + more > before => gathering.held += more,
+                _ => break None,
+            }
+        };
+        gathering.ticket = None;
+        gathering.set.record = None;
+        let held = gathering.held;
+        self.go_on_in_session(set, held, waiter);
+        Poll::Ready(None)
+    }
+
+    /// Makes the session of a record with so many keys. `waiter` waits for the next one.
+    #[cold]
+    fn go_on_in_session(&mut self, set: InSession, held: usize, waiter: Option<Arc<Waiter>>) {
+        let core = self.engine.get().sessions().session_of_set(set);
+        let session = Session::new(self.engine.clone(), core).kept_open();
+        let mut next = self.ask(&session, held);
+        if let Some(waiter) = waiter {
+            next = next.with_waiter(waiter);
+        }
+        self.state = State::Under(Box::new(Underway {
+            next,
+            held: self.keys[..held].to_vec(),
+            session,
+            set: Some(self.deferred(set)),
+        }));
     }
 
     /// Returns the same acquisition without the borrow of the manager, for a task of its own.
@@ -279,38 +406,26 @@ impl<'m> AcquireAll<'m> {
             owner: self.owner,
             ttl: self.ttl,
             state: State::Untried,
-            thread: None,
         }
     }
 
-    fn begin(&self, caller: usize) -> Result<Underway<'m>, AcquireError> {
+    fn begin(&self) -> Result<Underway<'m>, AcquireError> {
         if self.engine.is_closed() {
             return Err(AcquireError::Closed);
         }
         let engine = self.engine.get();
         // Only this future has the session, and its drop ends it.
         let core = engine.sessions().open(self.owner, self.ttl, true)?;
-        core.book.lock().caller = Some(caller);
         let session = Session::new(self.engine.clone(), core);
-        self.refuse_own(0..self.keys.len(), caller)?;
         Ok(Underway {
             next: self.ask(&session, 0),
             held: Vec::with_capacity(self.keys.len()),
             session,
+            set: None,
         })
     }
 
-    /// Fails if the owner holds one of the keys at these indices: it would wait for itself.
-    fn refuse_own(&self, indices: Range<usize>, caller: usize) -> Result<(), AcquireError> {
-        let mut keys = self.keys.get(indices).into_iter().flatten();
-        keys.try_for_each(|key| {
-            self.engine
-                .get()
-                .queues()
-                .refuse_own(self.plain(key.0), caller)
-        })
-    }
-
+    #[inline]
     fn plain(&self, key: Key) -> PlainRequest {
         PlainRequest {
             key,
@@ -335,7 +450,9 @@ impl<'m> AcquireAll<'m> {
     /// meanwhile.
     fn complete(&self, underway: Underway<'m>) -> Result<Option<MultiLease<'m>>, AcquireError> {
         let engine = self.engine.get();
-        let Underway { session, held, .. } = underway;
+        let Underway {
+            session, held, set, ..
+        } = underway;
         let now = engine.time.now();
         let term = engine.authority().term_end_of(session.core());
         let deadline = match engine.terms().deadline_within(term, now, self.ttl) {
@@ -372,7 +489,7 @@ impl<'m> AcquireAll<'m> {
         // Until now, the timer was set near the end of the manager's time.
         engine.sessions().set_timer(session.core());
         Ok(Some(MultiLease {
-            backing: Backing::Session(session),
+            backing: set.map_or(Backing::Session(session), Backing::Deferred),
             owner: self.owner,
             held,
         }))
@@ -431,7 +548,7 @@ impl<'m> AcquireAll<'m> {
         let State::Coordinated(pending) = &mut self.state else {
             return Poll::Pending;
         };
-        let granted = std::task::ready!(pending.poll(context));
+        let granted = ready!(pending.poll(context));
         self.finish(granted.map(|granted| self.guard(granted)))
     }
 }
@@ -439,11 +556,25 @@ impl<'m> AcquireAll<'m> {
 impl<'m> Future for AcquireAll<'m> {
     type Output = Result<MultiLease<'m>, AcquireError>;
 
+    #[inline]
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let caller = self.thread.unwrap_or(context.waker().data().addr());
-        if let Some(all) = self.grant_fast(caller) {
-            return Poll::Ready(Ok(all));
+        let set = match self.grant_fast() {
+            None => ready!(self.gather(context)),
+            set => set,
+        };
+        match set {
+            Some(set) => Poll::Ready(Ok(self.guard_of(set))),
+            None => self.poll_slow(context),
         }
+    }
+}
+
+impl<'m> AcquireAll<'m> {
+    /// Acquires the keys one by one in a session, or by the coordinator.
+    fn poll_slow(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<MultiLease<'m>, AcquireError>> {
         if self.engine.get().coordinator().is_some() {
             return self.poll_coordinated(context);
         }
@@ -451,7 +582,7 @@ impl<'m> Future for AcquireAll<'m> {
             let (mut underway, begins) = match std::mem::replace(&mut self.state, State::Done) {
                 State::Coordinated(_) | State::Done => return Poll::Pending,
                 State::Under(underway) => (underway, false),
-                State::Untried | State::New => match self.begin(caller) {
+                State::Untried | State::Gathering(_) | State::New => match self.begin() {
                     Ok(underway) => (Box::new(underway), true),
                     Err(error) => return self.finish(Err(error)),
                 },
@@ -484,10 +615,6 @@ impl<'m> Future for AcquireAll<'m> {
                         let key = lease.key();
                         underway.held.push((key, lease.detach()));
                         let at = underway.held.len();
-                        // The owner may have got the next key during the wait.
-                        if !begins && let Err(error) = self.refuse_own(at..at + 1, caller) {
-                            return self.finish(Err(error));
-                        }
                         underway.next = self.ask(&underway.session, at);
                     }
                 }
@@ -511,339 +638,6 @@ impl fmt::Debug for AcquireAll<'_> {
             )
             .field("owner", &self.owner)
             .field("ttl", &self.ttl)
-            .finish_non_exhaustive()
-    }
-}
-
-/// Leases on several keys with one deadline, as one guard: dropping it releases all of them.
-///
-/// If one lease is revoked, replaced, transferred or released by its token, the set is lost:
-/// [`is_live`](Self::is_live), [`lost`](Self::lost), [`renew`](Self::renew) and
-/// [`release`](Self::release) report it. The other keys stay held until the guard is dropped or the
-/// deadline passes.
-#[must_use = "dropping it releases the leases"]
-pub struct MultiLease<'m> {
-    backing: Backing<'m>,
-    owner: OwnerId,
-    held: Vec<(Key, FencingToken)>,
-}
-
-/// The holder of a [`MultiLease`]'s leases. Dropping it releases them.
-enum Backing<'m> {
-    Session(Session<'m>),
-    Deferred(DeferredSet<'m>),
-    Coordinated(CoordinatedSet<'m>),
-}
-
-struct CoordinatedSet<'m> {
-    engine: EngineRef<'m>,
-    holder: Arc<coordinator::Holder>,
-}
-
-impl Drop for CoordinatedSet<'_> {
-    fn drop(&mut self) {
-        self.holder.abandon();
-    }
-}
-
-/// Leases that were granted at once.
-struct DeferredSet<'m> {
-    engine: EngineRef<'m>,
-    /// `None` once they are released.
-    record: Option<InSession>,
-    /// The thread was panicking already when it asked.
-    unwinding: bool,
-}
-
-impl DeferredSet<'_> {
-    /// Returns `false` if only the session can release the leases.
-    #[inline]
-    fn release_fast(&mut self) -> bool {
-        let engine = &self.engine;
-        let release =
-            |&mut set: &mut _| !engine.is_closed() && engine.get().sessions().release_set(set);
-        self.record.take_if(release).is_some()
-    }
-
-    #[cold]
-    fn end(&mut self) {
-        let has_failed = std::thread::panicking() && !self.unwinding;
-        if self.engine.is_closed() || !has_failed && self.release_fast() {
-            return;
-        }
-        if let Some(set) = self.record {
-            let sessions = self.engine.get().sessions();
-            // An error says that it has expired, which is as good.
-            let _ = sessions.end_everywhere(&sessions.session_of_set(set), has_failed);
-            sessions.forget_set(set);
-        }
-    }
-}
-
-impl Drop for DeferredSet<'_> {
-    #[inline]
-    fn drop(&mut self) {
-        if self.record.is_some() {
-            self.end();
-        }
-    }
-}
-
-impl MultiLease<'_> {
-    /// The session of the leases, which is made now if there is none.
-    fn session(&self) -> Session<'_> {
-        let (engine, core) = match &self.backing {
-            Backing::Coordinated(_) => unreachable!("each caller asks the holder instead"),
-            Backing::Session(session) => (session.engine_ref(), Arc::clone(session.core())),
-            Backing::Deferred(DeferredSet { engine, record, .. }) => {
-                let set = record.expect("a guard has its record until it is consumed");
-                (engine, engine.get().sessions().session_of_set(set))
-            }
-        };
-        Session::new(engine.clone(), core).kept_open()
-    }
-
-    /// Returns the deadline, if the leases are in force and have no session.
-    fn deadline_fast(&self) -> Option<Timestamp> {
-        if let Backing::Coordinated(CoordinatedSet { holder, .. }) = &self.backing {
-            return Some(
-                holder
-                    .deadline()
-                    .unwrap_or_else(|| holder.coordinator.now()),
-            );
-        }
-
-        let Backing::Deferred(set) = &self.backing else {
-            return None;
-        };
-        let (engine, now) = (set.engine.get(), set.engine.get().time.now());
-        let deadline = engine.sessions().deadline_of_set(set.record?)?;
-        let is_live = !set.engine.is_closed() && engine.time.is_before(now, deadline);
-        (is_live && engine.time.vouches_for_all(now))
-            .then(|| engine.time.start_of(deadline.min(engine.time.safe_tick())))
-    }
-
-    /// Returns the keys with their fencing tokens, in the order in which they were acquired.
-    #[must_use]
-    pub fn tokens(&self) -> &[(Key, FencingToken)] {
-        &self.held
-    }
-
-    /// Returns the fencing token of a key, or `None` if the key is not among them.
-    ///
-    /// `key` is the result of [`LockManager::key`](crate::LockManager::key). Takes time in the
-    /// logarithm of the number of keys.
-    #[must_use]
-    pub fn token(&self, key: Key) -> Option<FencingToken> {
-        let at = self.held.binary_search_by_key(&key, |held| held.0).ok()?;
-        Some(self.held[at].1)
-    }
-
-    /// Waits until all leases are durable, like [`Lease::durable`](crate::Lease::durable).
-    pub fn durable(&self) -> Durable {
-        if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
-            return Durable::coordinated(engine.get(), holder.spawn_confirm(None));
-        }
-
-        let session = self.session();
-        let leases: Vec<_> = self
-            .held
-            .iter()
-            .map(|(key, token)| (*key, token.get()))
-            .collect();
-        Durable::of_guard(
-            session.engine_ref().get(),
-            &leases,
-            &[],
-            session.core().deadline(),
-            (Member::Guard(BY_TOKEN), Losses::Fail),
-        )
-    }
-
-    /// Returns the owner that the leases were granted to.
-    #[must_use]
-    pub fn owner(&self) -> OwnerId {
-        self.owner
-    }
-
-    /// Returns the deadline of all leases on the manager's clock: when they end unless they are
-    /// renewed.
-    #[must_use]
-    pub fn deadline(&self) -> Timestamp {
-        self.deadline_fast().unwrap_or_else(|| {
-            let session = self.session();
-            let time = &session.engine_ref().get().time;
-            // On a node the deadline says how long all keys are safe.
-            let is_lost = || time.is_confined() && lost_token(&session).is_some();
-            let elsewhere = blocking(session.ask_moved(Op::Check, Wait::Block)).ok();
-            let elsewhere = elsewhere
-                .filter(|_| !is_lost())
-                .unwrap_or(time.tick_of(time.now()));
-            session
-                .deadline()
-                .min(time.start_of(elsewhere.min(time.last_tick())))
-        })
-    }
-
-    /// Returns `true` if all leases are in force; see [`Lease::is_live`](crate::Lease::is_live).
-    #[must_use]
-    pub fn is_live(&self) -> bool {
-        if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
-            return coordinated::live_until(engine.get(), holder, Wait::Block).is_some();
-        }
-
-        if self.deadline_fast().is_some() {
-            return true;
-        }
-        let session = self.session();
-        session.is_live()
-            && blocking(session.ask_moved(Op::Check, Wait::Block)).is_ok()
-            && lost_token(&session).is_none()
-    }
-
-    /// Renews all leases: makes them last for `ttl` from now at least, and returns their deadline.
-    ///
-    /// Never shortens them. Takes constant time after the first call, whatever the number of
-    /// leases. The term of a reservation applies as in [`Session::keep_alive`].
-    ///
-    /// # Errors
-    ///
-    /// Those of [`Lease::renew`](crate::Lease::renew), with the token of the lease that was lost,
-    /// or else of the first key.
-    pub fn renew(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
-        blocking(self.renew_with(ttl, Wait::Block))
-    }
-
-    /// Like [`renew`](Self::renew), but awaits the answers for locks that have
-    /// [moved](crate::Node::forward_with).
-    ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    ///
-    /// # Cancel safety
-    ///
-    /// May be dropped at any time. A call that was polled continues.
-    pub async fn renew_async(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
-        self.renew_with(ttl, Wait::Yield).await
-    }
-
-    async fn renew_with(&self, ttl: Duration, wait: Wait) -> Result<Timestamp, RenewError> {
-        if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
-            let (engine, token) = (
-                engine.get(),
-                self.held.first().map_or(FencingToken::MIN, |held| held.1),
-            );
-            engine
-                .time
-                .renewal(engine.time.now(), ttl)
-                .map_err(|bad| bad_ttl(ttl, bad))?;
-            return coordinated::renew(engine, holder, token, ttl, wait).await;
-        }
-        let session = &self.session();
-        let engine = session.engine_ref();
-        if engine.is_closed() {
-            return Err(RenewError::Closed);
-        }
-        let expired =
-            || lost_token(session).map_or(Ok(()), |token| Err(RenewError::Expired { token }));
-        expired()?;
-        let deadline = session
-            .prolong(ttl, wait)
-            .await
-            .map_err(|bad| bad_ttl(ttl, bad))?;
-        expired()?;
-        deadline.map_err(|error| match error {
-            SessionError::AuthorityLost => RenewError::AuthorityLost,
-            SessionError::Unanswered => RenewError::Unanswered,
-            SessionError::NotServed { state, epoch } => RenewError::NotServed { state, epoch },
-            SessionError::Over | SessionError::Closed => RenewError::Expired {
-                token: self.held.first().map_or(FencingToken::MIN, |held| held.1),
-            },
-        })
-    }
-
-    /// Returns a future that resolves when the first of the leases is lost. A transfer counts as
-    /// [`Revoked`](crate::Loss::Revoked).
-    pub fn lost(&self) -> Lost {
-        if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
-            return Lost::new(holder.signal()).of(engine.get());
-        }
-
-        self.session().lost()
-    }
-
-    /// Releases all leases.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`Session::close`]. [`SessionError::Over`] also if only one lease was lost before.
-    #[inline]
-    pub fn release(mut self) -> Result<(), SessionError> {
-        if self.release_fast() {
-            return Ok(());
-        }
-        blocking(self.release_slow(Wait::Block))
-    }
-
-    /// Like [`release`](Self::release), but awaits the answers for locks that have
-    /// [moved](crate::Node::forward_with).
-    ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping it is like dropping the guard.
-    pub async fn release_async(mut self) -> Result<(), SessionError> {
-        if self.release_fast() {
-            return Ok(());
-        }
-        self.release_slow(Wait::Yield).await
-    }
-
-    #[inline]
-    fn release_fast(&mut self) -> bool {
-        match &mut self.backing {
-            Backing::Deferred(set) => set.release_fast(),
-            Backing::Coordinated(_) | Backing::Session(_) => false,
-        }
-    }
-
-    async fn release_slow(&self, wait: Wait) -> Result<(), SessionError> {
-        if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
-            return coordinated::await_ending(engine.get(), holder.end(), wait)
-                .await
-                .map_err(coordinated::session_error);
-        }
-
-        let session = self.session();
-        // After the end, a lease that is over could not be distinguished from one that has ended
-        // with the session.
-        let checked = session.ask_moved(Op::Check, wait).await;
-        session.end(wait).await?;
-        checked?;
-        lost_token(&session).map_or(Ok(()), |_| Err(SessionError::Over))
-    }
-}
-
-/// Returns the token of a lease that was lost before the others.
-fn lost_token(session: &Session<'_>) -> Option<FencingToken> {
-    let (token, _) = session.core().book.lock().lost?;
-    Some(FencingToken::granted(token))
-}
-
-impl fmt::Debug for MultiLease<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MultiLease")
-            .field("held", &self.held)
-            .field(
-                "deadline",
-                &self
-                    .deadline_fast()
-                    .unwrap_or_else(|| self.session().deadline()),
-            )
             .finish_non_exhaustive()
     }
 }

@@ -544,13 +544,27 @@ impl Builder {
     /// options, nothing else can fail but the allocation of the first few hundred KiB.
     pub(crate) fn build_or_without_driver(self) -> LockManager {
         let name = self.thread_name.clone();
-        let (engine, _) = self.engine().unwrap_or_else(|_| {
-            std::alloc::handle_alloc_error(std::alloc::Layout::new::<[u64; MIN_BUCKETS]>())
-        });
+        let engine = self.valid_engine();
         let driver = Driver::spawn(&engine, name).ok();
         let locks = LockManager::assemble(engine);
         locks.driven_by(driver, None);
         locks
+    }
+
+    /// The engine of a [`Locks`](crate::Locks).
+    pub(crate) fn timeless(seed: HashSeed) -> Arc<Engine> {
+        Self::default()
+            .clock(CoarseClock::still())
+            .hash_seed(seed)
+            .valid_engine()
+    }
+
+    /// The engine of options that are valid. Only its allocation can fail.
+    fn valid_engine(self) -> Arc<Engine> {
+        let (engine, _) = self.engine().unwrap_or_else(|_| {
+            std::alloc::handle_alloc_error(std::alloc::Layout::new::<[u64; MIN_BUCKETS]>())
+        });
+        engine
     }
 }
 

@@ -32,6 +32,7 @@ impl EngineRef<'_> {
     }
 
     /// Returns the same reference without the borrow.
+    #[inline]
     pub(crate) fn to_owned_ref(&self) -> EngineRef<'static> {
         EngineRef::Owned(match self {
             Self::Borrowed(engine, _) => engine.share(),

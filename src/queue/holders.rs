@@ -653,6 +653,13 @@ impl Holders {
         self.lights.insert(new);
     }
 
+    /// Puts one exclusive light lease in the place of another.
+    #[inline(always)]
+    pub(crate) fn replace_exclusive(&mut self, new: Light) {
+        debug_assert!(new.is_exclusive() && self.lights.iter().all(Light::is_exclusive));
+        self.lights.replace_only(new);
+    }
+
     /// False if there is no such light lease.
     #[inline(always)]
     pub(crate) fn remove_light(&mut self, token: u64) -> bool {

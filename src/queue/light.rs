@@ -38,6 +38,11 @@ impl Light {
         }
     }
 
+    #[inline(always)]
+    pub(crate) fn is_exclusive(&self) -> bool {
+        self.mode.kind() == Mode::Exclusive.kind()
+    }
+
     pub(crate) fn contents(&self, key: Key) -> Contents {
         Contents {
             key,
@@ -87,6 +92,18 @@ impl Lights {
         self.by_token.iter()
     }
 
+    #[inline(always)]
+    pub(crate) fn oldest(&self) -> Option<&Light> {
+        self.by_token.front()
+    }
+
+    #[inline(always)]
+    pub(super) fn replace_only(&mut self, new: Light) {
+        debug_assert_eq!(self.len(), 1);
+        self.due = new.deadline;
+        self.by_token[0] = new;
+    }
+
     /// Whether the oldest of them blocks that mode, and is live at that tick.
     #[inline]
     pub(crate) fn blocks(&self, mode: Mode, now: u64) -> bool {
@@ -94,7 +111,7 @@ impl Lights {
         self.due > now && self.by_token.front().is_some_and(excludes)
     }
 
-    #[inline]
+    #[inline(never)]
     fn index_of(&self, token: u64) -> Option<usize> {
         if self.by_token.back()?.token == token {
             return Some(self.len() - 1);
@@ -105,12 +122,15 @@ impl Lights {
         index.ok()
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn get(&self, token: u64) -> Option<&Light> {
-        self.by_token.get(self.index_of(token)?)
+        match self.by_token.front()? {
+            oldest if oldest.token == token => Some(oldest),
+            _ => self.by_token.get(self.index_of(token)?),
+        }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn insert(&mut self, new: Light) {
         self.due = self.due.min(new.deadline);
         if self
@@ -120,18 +140,24 @@ impl Lights {
         {
             self.by_token.push_back(new);
         } else {
-            let index = self
-                .by_token
-                .partition_point(|lease| lease.token < new.token);
-            self.by_token.insert(index, new);
+            self.insert_slow(new);
         }
     }
 
-    #[inline]
+    #[inline(never)]
+    fn insert_slow(&mut self, new: Light) {
+        let index = self
+            .by_token
+            .partition_point(|lease| lease.token < new.token);
+        self.by_token.insert(index, new);
+    }
+
+    #[inline(always)]
     pub(super) fn remove(&mut self, token: u64) -> Option<Light> {
-        let old = match self.index_of(token)? {
-            last if last + 1 == self.len() => self.by_token.pop_back(),
-            index => self.by_token.remove(index),
+        let old = if self.by_token.front()?.token == token {
+            self.by_token.pop_front()
+        } else {
+            self.by_token.remove(self.index_of(token)?)
         };
         if self.is_empty() {
             self.due = u64::MAX;

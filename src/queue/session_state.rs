@@ -51,8 +51,8 @@ pub(crate) struct Book {
     pub(crate) waiters: Vec<Weak<Waiter>>,
     /// The signals that are set when the session ends.
     pub(crate) watches: Vec<Weak<Signal>>,
-    /// Of an `acquire_all`: an address that identifies its thread or task.
-    pub(crate) caller: Option<usize>,
+    /// The key for which it may have a light waiter, which `waiters` lacks.
+    pub(crate) awaited: Option<Key>,
     /// Its leases are those of a finished `acquire_all`, whose holder needs all of them.
     sealed: bool,
     /// The token of the first of these that was lost, and how.

@@ -63,6 +63,11 @@ impl Waiter {
         self.number.load(Ordering::Relaxed)
     }
 
+    /// Gives a new waiter the waker that it had as a light one.
+    pub(super) fn set_first_waker(&self, waker: Waker) {
+        *self.answer.lock() = Answer::Waiting(Some(waker));
+    }
+
     /// Takes the answer. If there is none yet, the context's task is woken when it comes.
     #[inline(always)]
     pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<Result<Acquired, AcquireError>> {

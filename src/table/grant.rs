@@ -207,6 +207,27 @@ impl<L: Layout> Table<L> {
         .granted()
     }
 
+    /// The same with the thread's stamp in a table without gates, if the word rules out the key.
+    #[inline(always)]
+    pub(crate) fn grant_if_absent(&self, local: &mut Local, ask: &Ask) -> Option<Granted> {
+        self.grant_with(
+            local,
+            ask,
+            |local| local.last.stamp.of_mode(ask.mode),
+            Checks::Ungated,
+            #[inline(always)]
+            |_, _, word| {
+                if word.is_empty() {
+                    return Ok(Head::EMPTY);
+                }
+                unlikely();
+                let head = word.head();
+                head.rules_out(ask.hash).then_some(head).ok_or(None)
+            },
+        )
+        .granted()
+    }
+
     /// All fast grants: loads the bucket, lets `walk` decide, and links the thread's next free
     /// cell.
     #[inline(always)]

@@ -251,20 +251,28 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// The word of the key's bucket, if its chain is the key's mark and a few dead cells. The
-    /// answer is only a hint, unless a CAS on that word succeeds.
+    /// The word of the key's bucket and the cell behind the first, if the first is the key's mark.
+    /// The answer is only a hint, unless a CAS on that word succeeds.
     #[inline(always)]
-    pub(crate) fn only_mark(&self, local: &Local, key: Key, hash: u64) -> Option<BucketWord<L>> {
+    pub(crate) fn mark_in_front(
+        &self,
+        local: &Local,
+        key: Key,
+        hash: u64,
+    ) -> Option<(BucketWord<L>, u32)> {
         let word = local.array.bucket(hash).load::<L>();
         if !word.is_normal() || word.cell() == 0 {
             return None;
         }
         let cell = self.cell(word.cell());
-        if cell.state::<L>().tag() != MARK || cell.key() != key {
-            return None;
-        }
+        (cell.state::<L>().tag() == MARK && cell.key() == key).then(|| (word, cell.next()))
+    }
+
+    /// The same word if the chain is the key's mark and a few dead cells.
+    #[inline(always)]
+    pub(crate) fn only_mark(&self, local: &Local, key: Key, hash: u64) -> Option<BucketWord<L>> {
         // The lease that the first waiter has found is usually one of these.
-        let mut at = cell.next();
+        let (word, mut at) = self.mark_in_front(local, key, hash)?;
         for _ in 0..=DEAD_ALLOWED {
             if at == 0 || self.cell(at).state::<L>().tag() != DEAD {
                 break;
@@ -287,10 +295,10 @@ impl<L: Layout> Table<L> {
         bucket.change(word, raised).then_some(token)
     }
 
-    /// A token for a lease in a lane of the key's queue, which knows that no lease conflicts.
+    /// A token for a lease of the key's queue or of a lane, which knows that no lease conflicts.
     /// `None` if the case is not that simple. The table has no limit on leases.
     #[inline(always)]
-    pub(crate) fn issue_in_lane(
+    pub(crate) fn issue_unopposed(
         &self,
         local: &Local,
         ask: &Ask,

@@ -24,6 +24,8 @@
 //! 10⁻²⁰. If two names did coincide they would share one lock; a key never has two holders.
 
 mod hash;
+mod hasher;
+mod order;
 mod row;
 mod seed;
 #[cfg(feature = "serde")]
@@ -36,6 +38,7 @@ mod to_key;
 use std::{fmt, str};
 
 pub use hash::KeyHash;
+pub(crate) use order::sort_by_key;
 pub use row::RowKey;
 pub(crate) use seed::BucketHasher;
 pub use seed::HashSeed;

@@ -1,6 +1,6 @@
 //! The everyday calls of `tenure`, each uncontended and with its release.
 //!
-//! The benchmark `node` times them, and `benches/instructions.rs` counts their instructions.
+//! The benchmark `node` times them, and `benches/instructions` counts their instructions.
 
 use std::array;
 use std::collections::VecDeque;

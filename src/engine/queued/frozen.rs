@@ -42,6 +42,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             }
             let (mut locked, mut tokens) =
                 (self.lock_unnoted(thread, key, table.hash(key)), vec![]);
+            locked.inflate();
             locked.scan(&mut |part, now| {
                 if let Scanned::Lease(lease) = part {
                     tokens.push(lease.token);

@@ -5,7 +5,7 @@
 //! does the rest, in this order:
 //!
 //! 1. `follow_ends` (`after_op.rs`) locks the key, and calls [`LockedKey::lease_ended`], which
-//!    calls `serve`.
+//!    calls `serve`, unless `short_paths.rs` can do the rest.
 //! 2. `serve` ends the queue's own leases that are over (`sweep` in `holders.rs`).
 //! 3. It calls `admit` (`admit.rs`) for the first waiter, which grants the key if that is free.
 //! 4. `answer` gives the waiter its lease, and takes it out of the queue. If the key is shared, the
@@ -35,7 +35,7 @@ impl<L: Layout> LockedKey<'_, L> {
         }
         self.thread.vacated += 1;
         failpoint!("queue/hearing");
-        self.serve();
+        self.serve_any();
     }
 
     /// Called when the wheel has found the key due.
@@ -83,6 +83,11 @@ impl<L: Layout> LockedKey<'_, L> {
         if queued.thread.observed && queued.thread.last_end.is_none() {
             queued.thread.last_end = queued.queue.last;
         }
+        self.drop_queue();
+    }
+
+    /// Drops a queue that is empty and has no timer.
+    pub(super) fn drop_queue(&mut self) {
         self.base.table.take_mark(self.thread, self.key, self.hash);
         // The queue goes after its mark: a mark without a queue would stay for ever.
         failpoint!("queue/emptied");
@@ -94,6 +99,7 @@ impl<L: Layout> LockedKey<'_, L> {
 impl<L: Layout> LockedQueue<'_, L> {
     /// Returns the resource that the first waiter now lacks, if any. The caller calls `tidy`.
     fn serve_waiters(&mut self) -> Option<Shortage> {
+        debug_assert!(self.queue.line.is_empty() && self.queue.set.is_none());
         (self.queue.wants, self.queue.retry) = (None, None);
         let wants = self.answer_waiters();
         self.set_wants(wants);
@@ -249,13 +255,13 @@ impl<L: Layout> LockedQueue<'_, L> {
         }
     }
 
-    /// Makes sure that the queue has a timer.
+    /// Makes sure that the queue has a timer, unless none would ever fire.
     #[inline]
     pub(super) fn need_timer(&mut self) -> Result<(), Refused> {
-        match self.queue.timer {
-            Some(_) => Ok(()),
-            None => self.make_timer(),
+        if self.queue.timer.is_some() || self.base.time.is_timeless() {
+            return Ok(());
         }
+        self.make_timer()
     }
 
     #[inline(never)]

@@ -5,7 +5,7 @@
 //! key has them soon, and a key that keeps changing its mode seldom pays for them. They close after
 //! a short time, so that an idle key needs no memory (I9).
 //!
-//! An engine that is observed, or has a limit on leases, opens none.
+//! An engine that is observed, has a limit on leases, or is timeless opens none.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             return None;
         }
         let ask = plain.ask(hash, deadline, mode);
-        let token = table.issue_in_lane(thread, &ask, checks)?;
+        let token = table.issue_unopposed(thread, &ask, checks)?;
         let lease = Light::of(&ask.contents(token), table.time_of_grant(thread));
         let Seat(seat) = open.hold(thread.lane, lease);
         drop(lane);
@@ -82,7 +82,9 @@ impl<L: Layout> QueueHandler<'_, L> {
             let deadline = engine.time.deadline(now, plain.ttl).ok()?;
             locked.changing(|locked| locked.open_lane(mode, deadline))
         };
-        !engine.counts_leases() && self.with_key_fast(plain.key, open).is_some()
+        !engine.counts_leases()
+            && !engine.time.is_timeless()
+            && self.with_key_fast(plain.key, open).is_some()
     }
 }
 

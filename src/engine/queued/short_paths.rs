@@ -6,26 +6,40 @@
 //!
 //! - A request waits, and a live lease blocks the first waiter, or the request itself if there is
 //!   none.
-//! - A sharer is released, there is no waiter, and other leases stay.
-//! - The last lease is released, the first waiter wants a plain exclusive lease, and the queue has
-//!   nothing else to do.
+//! - A sharer is released, other leases stay, and there is no waiter that they would admit.
+//! - A lease ends or a waiter leaves, the next waiters want plain leases, and the queue has nothing
+//!   else to do.
 //!
 //! An engine that is observed takes none of them. One with a limit on leases grants only by
 //! `admit`.
 
+use super::light_waiters::Joined;
 use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::engine::after_op;
 use crate::engine::grant::{Conflict, Denied};
-use crate::engine::thread_state::ThreadState;
-use crate::queue::{Acquired, Entered, Light, PlainRequest, Request, Seat, Waiter};
-use crate::routing::Routes;
+use crate::engine::session::Sessions;
+use crate::engine::thread_state::{self, ThreadState};
+use crate::queue::{
+    Acquired, Entered, Light, LightRequest, PlainRequest, Request, Seat, Stripe, TicketState,
+    Tickets, Waiter,
+};
 use crate::sync::failpoint::failpoint;
-use crate::table::{Ask, FIRST_ENTRY, Given, Handle, Layout};
+use crate::sync::{Arc, MutexGuard, wake};
+use crate::table::{Ask, FIRST_ENTRY, Given, Handle, InSession, Layout, Refused};
 use crate::types::{Key, Mode};
+
+/// Why a short path has granted nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum NoGrant {
+    /// A live lease is in the way, whose end serves the queue.
+    Blocked,
+    /// `serve` has to decide.
+    NotSimple,
+}
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Like [`with_key`](Self::with_key), if the engine has fast paths. `f` also gets a reading of
-    /// the clock, which was taken under the lock.
+    /// the clock, which was taken under the lock. Nothing is [inflated](LockedKey::inflate).
     #[inline(always)]
     pub(super) fn with_key_fast<R>(
         self,
@@ -33,9 +47,25 @@ impl<L: Layout> QueueHandler<'_, L> {
         f: impl FnOnce(&mut LockedKey<'_, L>, u64) -> Option<R>,
     ) -> Option<R> {
         let engine = self.engine;
-        let mut state = engine.take_fast()?;
-        let mut locked = self.lock_unnoted(&mut state, key, engine.table.hash(key));
+        let state = thread_state::take_or_switch(engine.observers.fast_id())?;
+        let hash = engine.table.hash(key);
+        let stripe = engine.queues.0.lock(hash);
         let now = engine.time.now();
+        self.with_locked(state, stripe, (key, hash), now, f)
+    }
+
+    /// The rest of that, once the lock is held and the clock is read.
+    #[inline(always)]
+    fn with_locked<R>(
+        self,
+        mut state: Box<ThreadState>,
+        stripe: MutexGuard<'_, Stripe>,
+        (key, hash): (Key, u64),
+        now: u64,
+        f: impl FnOnce(&mut LockedKey<'_, L>, u64) -> Option<R>,
+    ) -> Option<R> {
+        let engine = self.engine;
+        let mut locked = self.locked(stripe, &mut state, key, hash);
         let thread = &mut *locked.thread;
         (thread.now, thread.reading) = (engine.time.tick_of(now), now);
         (thread.observed, thread.vacated) = (false, 0);
@@ -46,25 +76,31 @@ impl<L: Layout> QueueHandler<'_, L> {
         };
         drop(locked);
         if state.has_deferred_work() || engine.counts_leases() {
-            engine.with_state(state, now, |_| ());
-        } else {
+            self.finish_slow(state, now);
+        } else if state.has_notifications() || !engine.time.is_coarse() {
             after_op::put(state);
+        } else {
+            // No user code has run, not even a clock.
+            thread_state::put_back(state);
         }
         result
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn finish_slow(self, state: Box<ThreadState>, now: u64) {
+        self.engine.with_state(state, now, |_| ());
     }
 
     /// On a node: whether the key's shard is open. If so, the key is noted for its journal.
     #[inline(never)]
     fn note_if_served(self, thread: &mut ThreadState, key: Key) -> bool {
-        let table = &self.engine.table;
-        // Only a shard without a journal has a fast gate that is open.
-        let is_plain = |routes: &Routes| routes.fast_gate(key).load().is_open();
-        if table.routes.as_ref().is_some_and(is_plain) {
+        if self.is_open(key) {
             return true;
         }
         let is_served = self.engine.shards().check(key).is_ok();
         if is_served {
-            table.note_change(thread, key);
+            self.engine.table.note_change(thread, key);
         }
         is_served
     }
@@ -139,6 +175,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         request: impl Fn() -> Request,
     ) -> Result<Entered, Denied> {
         let joined = self.with_key_fast(plain.key, |locked, now| {
+            locked.inflate();
             let has_to_wait = locked.blocks(plain, mode, conflict);
             let waiter = has_to_wait.then(|| Waiter::new(request(), locked.hash, now))?;
             let joined = locked.join(&waiter, false);
@@ -152,12 +189,18 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// Releases a light lease that is live at that reading. If this returns false, nothing has
     /// happened.
-    #[inline(never)]
+    #[inline(always)]
     pub(crate) fn release_light(self, handle: Handle, lease: (Key, u64), now: u64) -> bool {
+        if handle.seat().is_some() {
+            return self.release_seated(handle, lease, now);
+        }
+        self.release_in_queue(lease)
+    }
+
+    #[inline(never)]
+    fn release_seated(self, handle: Handle, lease: (Key, u64), now: u64) -> bool {
         let is_live = |deadline| self.engine.time.is_before(now, deadline);
-        if handle.seat().is_some()
-            && let Some(mut state) = self.engine.take_fast()
-        {
+        if let Some(mut state) = self.engine.take_fast() {
             let is_released = self.release_in_lane(&mut state, handle, lease, is_live);
             self.engine.finish_release(state);
             if is_released {
@@ -167,11 +210,60 @@ impl<L: Layout> QueueHandler<'_, L> {
         self.release_in_queue(lease)
     }
 
+    /// The same for a lease that is in no lane.
     #[inline(never)]
-    fn release_in_queue(self, (key, token): (Key, u64)) -> bool {
-        let release =
-            |locked: &mut LockedKey<'_, L>, now| locked.end_light(token, now).then_some(());
-        self.with_key_fast(key, release).is_some()
+    pub(crate) fn release_in_queue(self, (key, token): (Key, u64)) -> bool {
+        let engine = self.engine;
+        let Some(mut state) = thread_state::take_or_switch(engine.observers.fast_id()) else {
+            return false;
+        };
+        let hash = engine.table.hash(key);
+        let mut stripe = engine.queues.0.lock(hash);
+        let now = engine.time.now();
+        let Some(waker) = self.hand_over_fast(&mut state, &mut stripe, (key, hash), token, now)
+        else {
+            return self.release_locked(state, stripe, (key, hash), token, now);
+        };
+        drop(stripe);
+        if state.reports.is_empty() && engine.time.is_coarse() {
+            thread_state::put_back(state);
+            wake::wake_one(waker);
+        } else {
+            state.wakes.push(waker);
+            after_op::put(state);
+        }
+        true
+    }
+
+    #[inline(never)]
+    fn release_locked(
+        self,
+        state: Box<ThreadState>,
+        stripe: MutexGuard<'_, Stripe>,
+        key: (Key, u64),
+        token: u64,
+        now: u64,
+    ) -> bool {
+        let released = self.with_locked(
+            state,
+            stripe,
+            key,
+            now,
+            #[inline(always)]
+            |locked, now| locked.end_light(token, now).then_some(()),
+        );
+        released.is_some()
+    }
+
+    /// Releases the light lease of a set whose record is free.
+    pub(in crate::engine) fn release_set_lease(self, (key, token): (Key, u64)) {
+        if !self.release_in_queue((key, token)) {
+            // Taking the lock ends the lease.
+            let engine = self.engine;
+            engine.with(engine.time.now(), |thread| {
+                self.lock(thread, key, engine.table.hash(key)).serve();
+            });
+        }
     }
 
     /// The deadline of the lease, if it is light. It closes no lane.
@@ -192,24 +284,11 @@ impl<L: Layout> LockedKey<'_, L> {
     /// Whether a new request has to wait, even if the queue is served.
     #[inline(always)]
     fn blocks(&mut self, plain: &PlainRequest, mode: Mode, conflict: Conflict) -> bool {
-        let first = match self.stripe.get_light(self.key) {
-            Some(queue) if queue.is_closed_to(mode, self.thread.now) => return true,
-            Some(queue) if queue.has_upgraders() || queue.has_reentrants() => return false,
-            Some(queue) => queue.head().map_or(mode, |head| head.request.mode),
-            None if conflict == Conflict::Held => return !self.stripe.is_closed(),
-            None => return false,
+        let Some(mut queued) = self.light_queue() else {
+            return conflict == Conflict::Held && !self.stripe.is_closed();
         };
-        // The leases that came before the first waiter are still in the table.
-        let ask = Ask {
-            admitted: true,
-            ..plain.ask(self.hash, 0, first)
-        };
-        !matches!(first, Mode::Permit { .. })
-            && self
-                .base
-                .table
-                .conflicting_lease(self.thread, &ask)
-                .is_some()
+        let first = queued.queue.head().map_or(mode, |head| head.request.mode);
+        queued.is_closed_to(plain, first)
     }
 
     /// [`QueueHandler::release_light`] within another operation.
@@ -220,66 +299,173 @@ impl<L: Layout> LockedKey<'_, L> {
 
     #[inline(always)]
     fn end_light(&mut self, token: u64, now: u64) -> bool {
-        self.changing(|locked| {
-            let Some(queue) = locked.stripe.get_open(locked.key) else {
-                return false;
-            };
-            // A lease that the queue has held since before its lanes opened leaves them open.
-            if queue.lanes.is_some() && queue.holders.lights().get(token).is_none() {
-                queue.close_lanes(locked.key);
-            }
-            let mut queued = LockedQueue {
-                base: locked.base,
-                queues: locked.queues,
-                thread: locked.thread,
-                queue,
-                key: locked.key,
-                hash: locked.hash,
-            };
-            let holders = &mut queued.queue.holders;
-            if holders.lights().due() <= queued.thread.now || !holders.remove_light(token) {
-                return false;
-            }
-            queued.thread.counters.add_end();
-            queued.base.table.uncount(|| queued.key);
-            let is_settled = if queued.queue.lanes.is_some() {
+        let sessions = self.sessions;
+        self.changing(
+            #[inline(always)]
+            |locked| {
+                let Some((mut queued, tickets)) = locked.queue_and_tickets() else {
+                    return false;
+                };
+                let queue = &mut *queued.queue;
+                // A lease that the queue has held since before its lanes opened leaves them open.
+                if queue.lanes.is_some() && queue.holders.lights().get(token).is_none() {
+                    queue.close_lanes(queued.key);
+                }
+                if queue.holders.lights().due() <= queued.thread.now
+                    || !queue.holders.remove_light(token)
+                {
+                    return false;
+                }
+                queue.set = None;
+                queued.thread.counters.add_end();
+                queued.base.table.uncount(|| queued.key);
+                let is_settled = || {
+                    !queue.has_waiters()
+                        || !queue.has_upgraders()
+                            && !queue.holders.lights().is_empty()
+                            && queue.first_mode(tickets) == Some(Mode::Exclusive)
+                };
+                if queue.lanes.is_some() || !queue.holders.is_empty() && is_settled() {
+                    return true;
+                }
+                if queued.pass_on(tickets, sessions, now) == Err(NoGrant::NotSimple) {
+                    locked.thread.vacated += 1;
+                    locked.serve_slow();
+                } else if queued.queue.is_empty() {
+                    queued.drop_timer();
+                    locked.drop_queue();
+                }
                 true
-            } else if queued.queue.holders.is_empty() {
-                queued.pass_on(now).is_some()
-            } else {
-                !queued.queue.has_waiters()
-            };
-            if !is_settled {
-                locked.thread.vacated += 1;
-                locked.serve();
-            }
-            true
-        })
+            },
+        )
+    }
+
+    /// [`serve`](Self::serve) for a queue that may have light waiters.
+    pub(super) fn serve_any(&mut self) {
+        let is_plain =
+            !self.thread.observed && !self.base.table.exact && self.check_served().is_ok();
+        if is_plain && self.changing(Self::serve_fast) {
+            self.thread.vacated = 0;
+        } else {
+            self.serve_slow();
+        }
+    }
+
+    fn serve_fast(&mut self) -> bool {
+        let sessions = self.sessions;
+        let now = self.refresh_now();
+        let Some((mut queued, tickets)) = self.queue_and_tickets() else {
+            return false;
+        };
+        if queued.pass_on(tickets, sessions, now) == Err(NoGrant::NotSimple) {
+            return false;
+        }
+        if queued.queue.is_empty() {
+            queued.drop_timer();
+            self.drop_queue();
+        }
+        true
+    }
+
+    #[cold]
+    fn serve_slow(&mut self) {
+        self.inflate();
+        self.serve();
     }
 }
 
 impl<L: Layout> LockedQueue<'_, L> {
-    /// Grants a light lease that the queue admits. `None` if the table or the manager does not;
-    /// then nothing has happened.
+    /// Whether a live lease blocks the mode of the `first` waiter, so that a new request has to
+    /// wait even if the queue is served.
     #[inline(always)]
-    fn grant_light(&mut self, plain: &PlainRequest, mode: Mode, now: u64) -> Option<Acquired> {
-        let base = self.base;
-        if base.counts_leases() || self.queue.timer.is_none() {
+    pub(super) fn is_closed_to(&mut self, plain: &PlainRequest, first: Mode) -> bool {
+        // The leases in lanes end without serving the queue.
+        if self.queue.has_upgraders() || self.queue.lanes.is_some() {
+            return false;
+        }
+        self.queue.holders.lights().blocks(first, self.thread.now)
+            || self.is_closed_slow(plain, first)
+    }
+
+    #[inline(never)]
+    fn is_closed_slow(&mut self, plain: &PlainRequest, first: Mode) -> bool {
+        if self.queue.has_reentrants() || matches!(first, Mode::Permit { .. }) {
+            return false;
+        }
+        let holders = &self.queue.holders;
+        if let Some(oldest) = holders.iter().next()
+            && !first.is_compatible(oldest.mode)
+            && oldest.until() > self.thread.now
+            && holders.next_due().is_none_or(|due| due > self.thread.now)
+        {
+            return true;
+        }
+        // The leases that came before the first waiter are still in the table.
+        let ask = Ask {
+            admitted: true,
+            ..plain.ask(self.hash, 0, first)
+        };
+        let held = self.base.table.conflicting_lease(self.thread, &ask);
+        held.is_some()
+    }
+
+    /// Grants a new request beside the queue's leases, if that is simple. There is no waiter.
+    #[inline(never)]
+    pub(super) fn share_light(&mut self, request: &LightRequest, now: u64) -> Option<Joined> {
+        if !self.queue.is_simple(self.thread.now) || self.queue.holders.is_empty() {
             return None;
         }
-        let deadline = base.time.deadline(now, plain.ttl).ok()?;
+        let acquired = self.grant_light(&request.plain, request.mode, now);
+        acquired.ok().map(Joined::Granted)
+    }
+
+    /// Grants a light lease, if the key's leases admit it. The queue is simple.
+    #[inline(always)]
+    fn grant_light(
+        &mut self,
+        plain: &PlainRequest,
+        mode: Mode,
+        now: u64,
+    ) -> Result<Acquired, NoGrant> {
+        let base = self.base;
+        let holders = &self.queue.holders;
+        if !holders.is_empty() && (mode == Mode::Exclusive || !holders.admit(mode)) {
+            return Err(NoGrant::Blocked);
+        }
+        let deadline = if base.time.is_timeless() {
+            base.time.last_tick()
+        } else {
+            self.need_timer().map_err(|_| NoGrant::NotSimple)?;
+            let deadline = base.time.deadline(now, plain.ttl);
+            deadline.map_err(|_| NoGrant::NotSimple)?
+        };
         let ask = Ask {
             admitted: true,
             ..plain.ask(self.hash, deadline, mode)
         };
         let token = match base.table.issue_fast(self.thread, &ask) {
             Some(token) => token,
-            // A copy: the original stays in registers.
-            None => base.table.issue(self.thread, &{ ask }, false).ok()?,
+            None => self.issue_slow(plain, mode)?,
         };
         let acquired = self.hold_light(&ask, token);
-        self.set_timer_by(deadline);
-        Some(acquired)
+        if !base.time.is_timeless() {
+            self.set_timer_by(deadline);
+        }
+        Ok(acquired)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn issue_slow(&mut self, plain: &PlainRequest, mode: Mode) -> Result<u64, NoGrant> {
+        let ask = Ask {
+            admitted: true,
+            ..plain.ask(self.hash, 0, mode)
+        };
+        match self.base.table.issue(self.thread, &ask, false) {
+            Ok(token) => Ok(token),
+            Err(Refused::Held(_)) => Err(NoGrant::Blocked),
+            Err(_) => Err(NoGrant::NotSimple),
+        }
     }
 
     /// Holds and counts the lease that the table has issued that token for.
@@ -298,14 +484,71 @@ impl<L: Layout> LockedQueue<'_, L> {
         }
     }
 
-    /// Hands a key without leases to its first waiter. `None` if the case is not that simple; then
-    /// nothing has happened.
+    /// Grants the key to the next waiters, as far as that is simple.
     #[inline(always)]
-    fn pass_on(&mut self, now: u64) -> Option<()> {
-        let plain = self.queue.plain_head()?.request.plain;
-        let acquired = self.grant_light(&plain, Mode::Exclusive, now)?;
+    fn pass_on(
+        &mut self,
+        tickets: &mut Tickets,
+        sessions: &Sessions,
+        now: u64,
+    ) -> Result<(), NoGrant> {
+        if self.base.counts_leases() || !self.queue.is_simple(self.thread.now) {
+            return Err(NoGrant::NotSimple);
+        }
+        while self.queue.head().is_some() {
+            if self.pass_to_head(now)? == Mode::Exclusive {
+                return Ok(());
+            }
+        }
+        while let Some(first) = tickets.first(&self.queue.line) {
+            let request = &first.request;
+            let acquired = match request.set {
+                None => self.grant_light(&request.plain, request.mode, now)?,
+                Some(set) => self.grant_to_set(&request.plain, (sessions, set), now)?,
+            };
+            let is_last = request.mode == Mode::Exclusive;
+            if first.number.is_some() {
+                self.queues.0.uncount();
+                let waited = now.saturating_sub(first.since);
+                self.base.metrics.waited(self.thread, waited);
+            }
+            let waker = tickets.pop(&mut self.queue.line, TicketState::Granted(acquired));
+            self.thread.wakes.push(waker);
+            failpoint!("handover/popped");
+            if is_last {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    #[inline(never)]
+    fn grant_to_set(
+        &mut self,
+        plain: &PlainRequest,
+        (sessions, set): (&Sessions, InSession),
+        now: u64,
+    ) -> Result<Acquired, NoGrant> {
+        let (key, tick) = (self.key, self.thread.now);
+        let grant = || self.grant_light(plain, Mode::Exclusive, now);
+        let granted = sessions.grant_to_set(set, key, tick, grant);
+        let acquired = granted.unwrap_or(Err(NoGrant::NotSimple))?;
+        self.queue.set = Some((set, acquired.token));
+        Ok(acquired)
+    }
+
+    /// Grants the key to the first waiter, which is not light, and returns its mode.
+    #[inline(never)]
+    fn pass_to_head(&mut self, now: u64) -> Result<Mode, NoGrant> {
+        let head = self.queue.head().ok_or(NoGrant::NotSimple)?;
+        let Request { plain, mode, .. } = head.request;
+        let is_abandoned = Arc::strong_count(head) == 1;
+        if is_abandoned || !head.request.fits_table() || matches!(mode, Mode::Permit { .. }) {
+            return Err(NoGrant::NotSimple);
+        }
+        let acquired = self.grant_light(&plain, mode, now)?;
         failpoint!("handover/granted");
-        let head = self.queue.head()?;
+        let head = self.queue.head().ok_or(NoGrant::NotSimple)?;
         let waited = now.saturating_sub(head.since);
         if let Some(waker) = head.answer(Ok(acquired)) {
             self.thread.wakes.push(waker);
@@ -313,6 +556,6 @@ impl<L: Layout> LockedQueue<'_, L> {
         failpoint!("handover/settled");
         self.queues.0.remove_head(self.queue);
         self.base.metrics.waited(self.thread, waited);
-        Some(())
+        Ok(mode)
     }
 }

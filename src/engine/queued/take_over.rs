@@ -4,11 +4,12 @@ use scopeguard::{ScopeGuard, guard};
 
 use super::{LockedKey, LockedQueue};
 use crate::engine::observe::Change;
-use crate::engine::session::Backing;
+use crate::engine::session::{Backing, Sessions};
 use crate::events::EventKind;
 use crate::queue::{Entry, Holder, KeyQueue, Light};
 use crate::sync::failpoint::failpoint;
 use crate::table::{Contents, FIRST_ENTRY, Layout, Marked, Refused, UNKNOWN_TIME};
+use crate::types::Loss;
 
 impl<L: Layout> LockedKey<'_, L> {
     /// Moves the key's live leases that are `selected` from the table into its queue. Token, owner,
@@ -45,6 +46,25 @@ impl<L: Layout> LockedKey<'_, L> {
         if self.sessions.is_used() && !self.stripe.is_closed() && !self.has_queue() {
             self.take_over_session_lease_slow();
         }
+    }
+
+    /// If the table holds the lease of a set that has no session, makes a queue that holds it as a
+    /// light lease (`session/deferred/sets.rs`). The key has no queue.
+    pub(super) fn take_over_set_lease(&mut self) -> bool {
+        let (base, key) = (self.base, self.key);
+        let Some(lease) = base.table.session_lease(self.thread, key, self.hash) else {
+            return false;
+        };
+        let Some(contents) = (self.sessions).mark_set_lease(base, key, &lease, self.thread.now)
+        else {
+            return false;
+        };
+        let mut queued = self.queue_or_new();
+        let light = Light::of(&contents, UNKNOWN_TIME);
+        queued.queue.holders.insert_light(light);
+        queued.queue.set = Some((lease.holder, lease.token));
+        queued.set_timer_by(contents.deadline);
+        true
     }
 
     /// Serves a key whose deferred lease is due. False if its queue can't go on by itself, because
@@ -123,6 +143,25 @@ impl<L: Layout> LockedKey<'_, L> {
 }
 
 impl<L: Layout> LockedQueue<'_, L> {
+    /// Gives the light lease of a set to the session of that set, or ends it if the set is gone.
+    pub(super) fn inflate_set_lease(&mut self, sessions: &Sessions) {
+        let Some((set, token)) = self.queue.set.take() else {
+            return;
+        };
+        self.queue.holders.inflate();
+        let name = (self.key, token);
+        let Some((session, slot)) = sessions.set_of_lease(self.base, set, name) else {
+            // The thread that has released the set serves the queue.
+            return self.end_holder(token, Loss::Released);
+        };
+        if let Some(light) = self.queue.holders.remove(token) {
+            session.book.lock().queue_lease(slot, name, self.hash);
+            let entry = Entry::plain(u64::MAX);
+            let holder = Sessions::holder_in(self.base, session, token, light.deadline, entry);
+            self.queue.holders.insert(holder);
+        }
+    }
+
     /// Moves the sharers that the table holds into the queue as light leases, so that grants need
     /// not walk past them. The queue has a timer.
     #[cold]

@@ -4,9 +4,8 @@ use std::ops::Bound;
 
 use super::{LockedQueue, QueueHandler};
 use crate::engine::deadlock::{Blocker, BlockerQuery};
-use crate::engine::{Seen, report};
 use crate::error::{AcquireError, Cycle};
-use crate::queue::{KeyQueue, PlainRequest, Rank, Request, Shortage, Waiter};
+use crate::queue::{KeyQueue, Rank, Request, Shortage, Waiter};
 use crate::sync::Arc;
 use crate::table::{Contents, Layout};
 use crate::types::{Key, Mode, OwnerId, Prevention};
@@ -56,7 +55,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         })
     }
 
-    /// The same for a caller that reads only the waiters.
+    /// The same for a caller that reads only the waiters that are not light.
     fn read_queue<R>(self, key: Key, read: impl FnOnce(&KeyQueue) -> R) -> Option<R> {
         let mut stripe = self.engine.queues.0.lock(self.engine.table.hash(key));
         stripe.get_open(key).map(|queue| read(queue))
@@ -144,55 +143,26 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 
     pub(in crate::engine) fn all_waiters(self, all: &mut Vec<Arc<Waiter>>) {
+        let mut keys = vec![];
         for stripe in self.engine.queues.0.stripes() {
-            all.extend(
-                stripe
-                    .lock()
-                    .queues
-                    .values()
-                    .flat_map(|queue| queue.waiters())
-                    .cloned(),
-            );
+            let stripe = stripe.lock();
+            let awaited = stripe
+                .queues
+                .iter()
+                .filter(|(_, queue)| queue.has_waiters());
+            keys.extend(awaited.map(|(&key, _)| key));
+        }
+        for key in keys {
+            self.with_queue(key, |queued| {
+                all.extend(queued.queue.waiters().cloned());
+                Some(())
+            });
         }
     }
 
     /// The next number in the order of arrival, which is also the order of age.
     pub(crate) fn take_number(self) -> u64 {
         self.engine.queues.0.take_number()
-    }
-
-    /// Fails with a deadlock if the owner has a lease on the key. An `acquire_all` of another
-    /// `caller` does not count: the threads or tasks of one owner take turns.
-    pub(crate) fn refuse_own(self, plain: PlainRequest, caller: usize) -> Result<(), AcquireError> {
-        let engine = self.engine;
-        let now = engine.time.now();
-        let is_in_the_way = |lease: &Seen| {
-            let name = engine.name(plain.key, lease.contents.token);
-            let other = engine.with(now, |thread| {
-                self.with_holder(thread, &name, |queued| {
-                    let session = queued.queue.holders.get(name.token)?.session.as_ref()?;
-                    session.book.lock().caller
-                })
-            });
-            match other {
-                Some(other) => other.is_none_or(|other| other == caller),
-                // The table holds it, or it has ended.
-                None => lease.handle.queued_code().is_none(),
-            }
-        };
-        let holders = engine.leases().all_live(plain.key, now);
-        if !holders
-            .iter()
-            .any(|lease| lease.contents.owner == plain.owner && is_in_the_way(lease))
-        {
-            return Ok(());
-        }
-        let cycle = Box::new(Cycle {
-            waits: vec![(OwnerId(plain.owner), plain.key)],
-        });
-        engine.detector.keep(&cycle);
-        report::deliver(vec![engine.metrics.deadlock(&cycle)]);
-        Err(AcquireError::Deadlock { cycle })
     }
 }
 

@@ -10,7 +10,7 @@
 //! A record changes its kind like this:
 //!
 //! - `Unfinished` becomes `WithOptions` or `Set` when all its keys are granted. If a key is in use,
-//!   its cells end, and it is `Free`.
+//!   it becomes a `Set` that waits for it (`deferred/sets.rs`), or its cells end and it is `Free`.
 //! - An unread `WithOptions`, or a `Set` without a session, is `Free` when its guard releases it in
 //!   time. Its cells end.
 //! - `WithOptions` passes its lease to the key's queue when a thread locks that queue, or when the
@@ -36,6 +36,8 @@
 //! - *A grant* against *the timer*. Both set the timer under the lock of the list, to no later tick
 //!   than any record is due.
 
+mod sets;
+
 use std::sync::atomic;
 use std::time::Duration;
 
@@ -56,9 +58,6 @@ pub(super) const LISTS: usize = if MODELLED { 1 } else { 16 };
 /// A list has this many records at most, since its timer scans all of them. Further leases begin in
 /// their queues.
 const MOST_RECORDS: usize = 1_024;
-
-/// A set has this many keys at most, since its list is locked while they are granted.
-const MOST_KEYS: usize = 256;
 
 /// A free record keeps capacity for this many keys.
 const KEPT_KEYS: usize = 16;
@@ -85,7 +84,7 @@ struct Record {
     due: u64,
     owner: u64,
     /// Sorted by key.
-    leases: Vec<InTable>,
+    leases: Vec<RecordedLease>,
 }
 
 #[derive(Debug)]
@@ -109,16 +108,15 @@ enum Kind {
     Set {
         ttl: Duration,
         deadline: u64,
-        /// An address that identifies its thread or task.
-        caller: usize,
+        /// The key that it waits for, if it still gathers.
+        awaited: Option<Key>,
         session: Option<Arc<SessionCore>>,
     },
 }
 
 #[derive(Clone, Copy, Debug)]
-struct InTable {
+struct RecordedLease {
     key: Key,
-    hash: u64,
     /// 0 before the grant.
     token: u64,
     handle: Handle,
@@ -226,7 +224,7 @@ impl Record {
     }
 }
 
-impl<L: Layout> SessionHandler<'_, L> {
+impl<'e, L: Layout> SessionHandler<'e, L> {
     /// Grants a lease with those options, if the key has no other lease and no queue. `None` if the
     /// case is not that simple.
     #[inline(never)]
@@ -245,51 +243,27 @@ impl<L: Layout> SessionHandler<'_, L> {
         self.with_stamp(plain, |thread, now| {
             let deadline = thread.last.stamp.deadline;
             let due = lease_times::first_due(time, now, plain.ttl, options, deadline)?;
+            let (mut list, name) = self.open_record(thread, own_list(), plain.owner, due)?;
+            let record = &mut list.records[name.slot as usize];
             let mut lease = [(plain.key, FencingToken::MIN)];
-            self.defer(thread, (plain, mode), &mut lease, due, |record, _| {
-                record.kind = Kind::WithOptions {
-                    ttl: plain.ttl,
-                    deadline,
-                    options: *options,
-                    mode,
-                    granted: now,
-                    unwinding: std::thread::panicking(),
-                    is_read: false,
-                };
-                let InTable { handle, token, .. } = record.leases[0];
-                Acquired {
-                    handle,
-                    token,
-                    deadline,
-                }
-            })
-        })
-    }
-
-    /// Grants all of the keys, which are sorted, and fills in their tokens. `None` if one of them
-    /// is in use, or the case is not that simple. The key of `plain` has no meaning. The caller
-    /// ends the set by [`release_set`](Self::release_set) or [`forget_set`](Self::forget_set).
-    pub(crate) fn grant_set(
-        self,
-        plain: &PlainRequest,
-        keys: &mut [(Key, FencingToken)],
-        caller: usize,
-    ) -> Option<InSession> {
-        if !(1..=MOST_KEYS).contains(&keys.len()) {
-            return None;
-        }
-        let ttl = plain.ttl;
-        self.with_stamp(plain, |thread, _| {
-            let deadline = thread.last.stamp.deadline;
-            let asked = (plain, Mode::Exclusive);
-            self.defer(thread, asked, keys, deadline, |record, set| {
-                record.kind = Kind::Set {
-                    ttl,
-                    deadline,
-                    caller,
-                    session: None,
-                };
-                set
+            if self.grant_recorded(thread, (record, name), (plain, mode), &mut lease) == 0 {
+                self.take_back(thread, &mut list, name.slot);
+                return None;
+            }
+            record.kind = Kind::WithOptions {
+                ttl: plain.ttl,
+                deadline,
+                options: *options,
+                mode,
+                granted: now,
+                unwinding: std::thread::panicking(),
+                is_read: false,
+            };
+            let RecordedLease { handle, token, .. } = record.leases[0];
+            Some(Acquired {
+                handle,
+                token,
+                deadline,
             })
         })
     }
@@ -322,68 +296,74 @@ impl<L: Layout> SessionHandler<'_, L> {
         self.engine.take_fast()
     }
 
-    /// Grants all of the keys under a new record, which `complete` fills in, or none. Fills in
-    /// their tokens.
+    /// Locks the list of that number, and adds an unfinished record.
     #[inline(always)]
-    fn defer<R>(
+    fn open_record(
         self,
         thread: &mut ThreadState,
-        (plain, mode): (&PlainRequest, Mode),
-        keys: &mut [(Key, FencingToken)],
+        number: u64,
+        owner: u64,
         due: u64,
-        complete: impl FnOnce(&mut Record, InSession) -> R,
-    ) -> Option<R> {
-        let (engine, number, stamp) = (self.engine, own_list(), thread.last.stamp);
-        engine.sessions.note_use();
-        let mut list = engine.sessions.deferred.lock(number);
+    ) -> Option<(MutexGuard<'e, List>, InSession)> {
+        self.engine.sessions.note_use();
+        let mut list = self.engine.sessions.deferred.lock(number);
         if list.timer.is_none_or(|timer| timer.set_to > due) {
             self.set_list_timer(thread, (&mut list, number), due)?;
         }
         let slot = list.take_slot()?;
-        let name = InSession {
-            session: number,
-            slot,
-        };
         let record = &mut list.records[slot as usize];
-        (record.kind, record.due, record.owner) = (Kind::Unfinished, due, plain.owner);
-        for (key, token) in keys {
-            let (key, hash) = (*key, engine.table.hash(*key));
+        (record.kind, record.due, record.owner) = (Kind::Unfinished, due, owner);
+        let session = number;
+        Some((list, InSession { session, slot }))
+    }
+
+    /// Grants the keys under that record, up to the first that is in use. Fills in their tokens,
+    /// and returns their number.
+    #[inline(always)]
+    fn grant_recorded(
+        self,
+        thread: &mut ThreadState,
+        (record, name): (&mut Record, InSession),
+        (plain, mode): (&PlainRequest, Mode),
+        keys: &mut [(Key, FencingToken)],
+    ) -> usize {
+        let table = &self.engine.table;
+        let stamp = thread.last.stamp;
+        for (held, &mut (key, ref mut token)) in keys.iter_mut().enumerate() {
             // Before the grant: if a panic interrupts that, the timer finds its cell.
             let at = record.leases.len();
             let handle = Handle {
                 location: 0,
                 state: 0,
             };
-            record.leases.push(InTable {
+            record.leases.push(RecordedLease {
                 key,
-                hash,
                 token: 0,
                 handle,
             });
             let lease = &mut record.leases[at];
-            let ask = PlainRequest { key, ..*plain }.ask(hash, stamp.deadline, mode);
-            let Some(granted) = engine.table.grant_in_session(thread, &ask, name, &stamp) else {
-                self.take_back(thread, &mut list, slot);
-                return None;
+            let ask = PlainRequest { key, ..*plain }.ask(table.hash(key), stamp.deadline, mode);
+            let Some(granted) = table.grant_in_session(thread, &ask, name, &stamp) else {
+                record.leases.pop();
+                return held;
             };
             (lease.token, lease.handle) = (granted.token, granted.handle);
             *token = FencingToken::granted(granted.token);
         }
-        Some(complete(record, name))
+        keys.len()
     }
 
     #[cold]
     fn take_back(self, thread: &mut ThreadState, list: &mut List, slot: u32) {
-        let leases = &list.records[slot as usize].leases;
-        for lease in leases.iter().take_while(|lease| lease.token != 0) {
-            self.take_out(thread, (lease.key, lease.token), lease.hash);
+        for lease in &list.records[slot as usize].leases {
+            self.take_out(thread, (lease.key, lease.token));
         }
         list.free_slot(slot);
     }
 
     /// Ends a lease that no queue can take over. So the word of its grant is enough (rule G).
     #[inline(always)]
-    fn end_unread(self, thread: &mut ThreadState, lease: &InTable) {
+    fn end_unread(self, thread: &mut ThreadState, lease: &RecordedLease) {
         let cell = self.engine.table.cell(lease.handle.cell());
         let state = cell.state::<L>().0;
         let handle = Handle {
@@ -393,7 +373,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         if self.engine.counts_leases()
             || !Table::<L>::release_by_grant_word(thread, handle, lease.token, cell)
         {
-            self.take_out(thread, (lease.key, lease.token), lease.hash);
+            self.take_out(thread, (lease.key, lease.token));
         }
     }
 
@@ -451,54 +431,11 @@ impl<L: Layout> SessionHandler<'_, L> {
         releases
     }
 
-    /// Releases a set that is live and has no session. If this returns false, nothing has happened.
-    pub(crate) fn release_set(self, set: InSession) -> bool {
-        let (engine, now) = (self.engine, self.engine.time.now());
-        let Some(mut state) = thread_state::take_or_switch(engine.observers.fast_id()) else {
-            return false;
-        };
-        let mut list = engine.sessions.deferred.lock(set.session);
-        let record = &mut list.records[set.slot as usize];
-        let is_live = |deadline| engine.time.is_before(now, deadline);
-        let releases = record.deadline().is_some_and(is_live) && engine.time.vouches_for_all(now);
-        if releases {
-            for lease in &record.leases {
-                self.end_unread(&mut state, lease);
-            }
-            list.free_slot(set.slot);
-        }
-        drop(list);
-        engine.finish(state, now);
-        releases
-    }
-
-    /// Frees the record of a set whose session has ended.
-    pub(crate) fn forget_set(self, set: InSession) {
-        let mut list = self.engine.sessions.deferred.lock(set.session);
-        list.free_slot(set.slot);
-    }
-
-    /// The deadline of a set that has no session.
-    pub(crate) fn deadline_of_set(self, set: InSession) -> Option<u64> {
-        let list = self.engine.sessions.deferred.lock(set.session);
-        list.records[set.slot as usize].deadline()
-    }
-
     /// The deadline of a lease with options. It counts only if the lease is still in its cell
     /// afterwards.
     pub(super) fn deadline_with_options(self, name: InSession, lease: (Key, u64)) -> Option<u64> {
         let mut list = self.engine.sessions.deferred.lock(name.session);
         list.find(name.slot, lease)?.0.deadline()
-    }
-
-    /// The session of a set, which the caller has not ended.
-    pub(crate) fn session_of_set(self, set: InSession) -> Arc<SessionCore> {
-        let mut list = self.engine.sessions.deferred.lock(set.session);
-        let session = self
-            .engine
-            .sessions
-            .session_of(self.engine, &mut list.records[set.slot as usize]);
-        session.expect("only its guard frees the record of a set")
     }
 
     /// Called when the timer of a list has fired.
@@ -514,6 +451,10 @@ impl<L: Layout> SessionHandler<'_, L> {
                     record.due = NEVER;
                     sets.push(Due::Session(session.id));
                 }
+                Some(session) if session.gathers() => {
+                    record.due = self.next_poll(&session, thread.now);
+                    sets.push(Due::Session(session.id));
+                }
                 Some(session) => record.due = session.deadline(),
                 None => keys.push((slot, record.leases.clone())),
             }
@@ -521,10 +462,10 @@ impl<L: Layout> SessionHandler<'_, L> {
         drop(list);
         thread.due.append(&mut sets);
         for (slot, leases) in keys {
-            let is_timed = |lease: &InTable| {
+            let is_timed = |lease: &RecordedLease| {
                 engine
                     .queues()
-                    .lock(thread, lease.key, lease.hash)
+                    .lock(thread, lease.key, engine.table.hash(lease.key))
                     .take_due()
             };
             if leases.iter().all(is_timed) {
@@ -589,40 +530,5 @@ impl Sessions {
         if found.is_some_and(|found| !matches!(found.0.kind, Kind::Set { .. })) {
             list.free_slot(name.slot);
         }
-    }
-
-    /// The session of a record that is a set. It has no timer of its own.
-    fn session_of<L: Layout>(
-        &self,
-        base: &Base<L>,
-        record: &mut Record,
-    ) -> Option<Arc<SessionCore>> {
-        let Kind::Set {
-            ttl,
-            deadline,
-            caller,
-            session,
-        } = &mut record.kind
-        else {
-            return None;
-        };
-        let open = || {
-            let mut core = SessionCore::new(self.next_id(), record.owner, *ttl, *deadline);
-            let book = core.book.get_mut();
-            book.caller = Some(*caller);
-            for lease in &record.leases {
-                let slot = book.in_table.next();
-                book.in_table.add(lease.key, lease.token, lease.hash);
-                book.in_table.unguard(slot, (lease.key, lease.token));
-            }
-            book.seal(record.leases.len());
-            let core = Arc::new(core);
-            if !self.insert(&core, || base.is_closed()) {
-                core.close();
-                core.book.lock().close();
-            }
-            core
-        };
-        Some(Arc::clone(session.get_or_insert_with(open)))
     }
 }

@@ -122,7 +122,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         let token = granted.token;
         // Also takes the lease back if the clock panics.
         let unconfirmed = guard(thread, move |thread| {
-            self.take_out(thread, (key, token), hash);
+            self.take_out(thread, (key, token));
         });
         let deadline = self.live_until(session)?;
         ScopeGuard::into_inner(unconfirmed);
@@ -157,8 +157,9 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// Ends a lease that no queue can take over, wherever its cell is by now.
     #[cold]
     #[inline(never)]
-    pub(super) fn take_out(self, thread: &mut ThreadState, (key, token): (Key, u64), hash: u64) {
+    pub(super) fn take_out(self, thread: &mut ThreadState, (key, token): (Key, u64)) {
         let table = &self.engine.table;
+        let hash = table.hash(key);
         while let Some(found) = table.session_lease(thread, key, hash)
             && found.token == token
             && !table.end_session_lease(thread, &found, key, hash)
@@ -307,11 +308,37 @@ impl Sessions {
             unguarded: false,
             ..Entry::plain(u64::MAX)
         };
-        let granted = base.time.start_of(lease.deadline).as_nanos();
+        let backing = Backing::Session(Arc::clone(&session), slot);
+        let holder = Self::holder_in(base, session, lease.token, lease.deadline, entry);
+        Some((backing, holder))
+    }
+
+    /// A lease of the session that was granted one TTL before the tick `deadline`.
+    pub(in crate::engine) fn holder_in<L: Layout>(
+        base: &Base<L>,
+        session: Arc<SessionCore>,
+        token: u64,
+        deadline: u64,
+        entry: Entry,
+    ) -> Holder {
+        let granted = base.time.start_of(deadline).as_nanos();
         let granted = granted.saturating_sub(nanos(session.ttl));
-        let mut holder = Holder::new(lease.token, session.owner, Some(granted), entry);
-        holder.session = Some(Arc::clone(&session));
-        Some((Backing::Session(session, slot), holder))
+        let mut holder = Holder::new(token, session.owner, Some(granted), entry);
+        holder.session = Some(session);
+        holder
+    }
+
+    /// The session of a set's lease, and the lease's slot there. `None` if the set is released.
+    pub(in crate::engine) fn set_of_lease<L: Layout>(
+        &self,
+        base: &Base<L>,
+        set: InSession,
+        lease: (Key, u64),
+    ) -> Option<(Arc<SessionCore>, u32)> {
+        match self.recorded(base, set, lease)? {
+            Recorded::InSet(session, slot) => Some((session, slot)),
+            Recorded::WithOptions(_) => None,
+        }
     }
 
     /// A queue that holds the session's lease on the key, for a caller that only reads. The caller

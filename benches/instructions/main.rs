@@ -13,13 +13,12 @@
 //!     target/release/instructions pair 100000
 //! ```
 
+mod waits;
+
 use std::env;
 use std::error::Error;
-use std::future::Future;
 use std::hint::black_box;
 use std::ops::RangeInclusive;
-use std::pin::pin;
-use std::task::{Context, Poll, Waker};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -66,7 +65,7 @@ const SOMETIMES: u64 = 10_000;
 const RARELY: u64 = 1_000;
 
 /// The operations, by their names in `benches/instructions.txt`, with their repetitions.
-const OPERATIONS: [(&str, Operation, u64); 29] = [
+const OPERATIONS: [(&str, Operation, u64); 28] = [
     ("pair", pair, OFTEN),
     ("pair_1k_keys", pair_1k_keys, OFTEN),
     ("pair_beside", pair_beside, OFTEN),
@@ -91,7 +90,6 @@ const OPERATIONS: [(&str, Operation, u64); 29] = [
     ("keep_alive", keep_alive, OFTEN),
     ("expiry", expiry, OFTEN),
     ("expiry_by_driver", expiry_by_driver, OFTEN),
-    ("hand_over", hand_over, SOMETIMES),
     ("large_pair", large_pair, OFTEN),
     ("large_refused", large_refused, OFTEN),
     ("large_renew_by_token", large_renew_by_token, OFTEN),
@@ -177,6 +175,13 @@ fn entries() -> impl Iterator<Item = Entry> {
         baseline: repetitions / 5,
         run: Box::new(operation),
     });
+    let waits = waits::OPERATIONS.iter().map(|&(name, operation)| Entry {
+        name: name.to_owned(),
+        // Multiples of the number of tasks.
+        repetitions: 6_400,
+        baseline: 1_280,
+        run: Box::new(operation),
+    });
     let calls = |prefix: &str, run: fn(Call, u64) -> Done| {
         CALLS.map(|(name, call, repetitions)| Entry {
             name: format!("{prefix}_{name}"),
@@ -240,6 +245,7 @@ fn entries() -> impl Iterator<Item = Entry> {
         .chain(heartbeats)
         .chain(replicated())
         .chain(operations)
+        .chain(waits)
         .chain(calls("call", everyday::<LockManager>))
         .chain(calls("shard", everyday::<Node>))
         .chain(crowds)
@@ -772,29 +778,6 @@ fn expiries(times: u64, turn: impl Fn(&LockManager, &ManualClock)) -> Done {
         assert!(locks.is_empty());
     }
     Ok(())
-}
-
-/// From a holder to a task that waits: the wait, the release and the grant.
-fn hand_over(times: u64) -> Done {
-    let locks = &manager()?;
-    let ttl = black_box(TTL);
-    measured(move || {
-        let mut context = Context::from_waker(Waker::noop());
-        let mut held = locks.try_acquire(1_u64, ME, ttl)?;
-        for _ in 0..times {
-            let mut next = pin!(locks.acquire(1_u64, ME, ttl));
-            if next.as_mut().poll(&mut context).is_ready() {
-                return Err("it did not wait".into());
-            }
-            held.release()?;
-            held = match next.as_mut().poll(&mut context) {
-                Poll::Ready(lease) => lease?,
-                Poll::Pending => return Err("it still waits".into()),
-            };
-        }
-        held.release()?;
-        Ok(())
-    })
 }
 
 /// Leaves the keys below `leases` held, and returns their tokens.

@@ -1,0 +1,146 @@
+//! The fast paths of a hot key: one whose queue stays, because a light lease passes from one light
+//! waiter to the next.
+//!
+//! They hold the lock of the queue, and leave no deferred work. If one returns `None`, nothing has
+//! happened, and `light_waiters.rs` or `short_paths.rs` decides.
+//!
+//! An exclusive lease of a queue is the only lease of its key, and the mark keeps it so. Hence its
+//! successor needs no walk of the bucket, only a token, and takes its place in the queue.
+
+use std::task::Waker;
+use std::time::Duration;
+
+use super::QueueHandler;
+use crate::engine::grant::MAX_AT_LEAST;
+use crate::engine::thread_state::ThreadState;
+use crate::queue::{
+    Acquired, Light, LightRequest, PlainRequest, Queues, Stripe, Ticket, TicketState,
+};
+use crate::routing::Routes;
+use crate::table::{Checks, FIRST_ENTRY, Handle, Layout, UNKNOWN_TIME};
+use crate::types::{Key, Mode};
+
+impl<L: Layout> QueueHandler<'_, L> {
+    /// Adds a light waiter behind a light lease.
+    #[inline(always)]
+    pub(crate) fn join_fast(self, request: &LightRequest, waker: &Waker) -> Option<Ticket> {
+        debug_assert!(self.has_light_waiters());
+        let (engine, plain) = (self.engine, &request.plain);
+        let (now, hash) = (engine.time.now(), engine.table.hash(plain.key));
+        // A key without a queue must not take the lock.
+        engine.with_fast(
+            #[inline(always)]
+            |thread| {
+                engine.table.mark_in_front(thread, plain.key, hash)?;
+                self.deadline_fast(thread, plain, now)
+            },
+        )?;
+        // Cloning and dropping a waker runs user code, so it is declared before the guard.
+        let waker = waker.clone();
+        let stripe = &mut *engine.queues.0.lock(hash);
+        let queue = stripe.queues.get_mut(&plain.key)?;
+        let lights = queue.holders.lights();
+        let held = lights.oldest()?;
+        let is_blocked = held.is_exclusive()
+            || queue.first_mode(&stripe.tickets) == Some(Mode::Exclusive) && !queue.has_upgraders();
+        if !is_blocked || !engine.time.is_before(now, lights.due()) || !self.is_open(plain.key) {
+            return None;
+        }
+        let number = if engine.time.is_timeless() {
+            None
+        } else {
+            Some(engine.queues.0.admit_light(queue)?)
+        };
+        Some(Ticket {
+            stripe: Queues::stripe_of(hash),
+            slot: (stripe.tickets).push(&mut queue.line, request, now, number, waker),
+        })
+    }
+
+    /// Releases the exclusive light lease with that token, grants the same to the first waiter, and
+    /// returns its waker. The clock was read under the lock.
+    #[inline(always)]
+    pub(super) fn hand_over_fast(
+        self,
+        thread: &mut ThreadState,
+        stripe: &mut Stripe,
+        (key, hash): (Key, u64),
+        token: u64,
+        now: u64,
+    ) -> Option<Waker> {
+        let engine = self.engine;
+        let queue = stripe.queues.get_mut(&key)?;
+        let next = stripe.tickets.first(&queue.line)?;
+        let held = queue.holders.lights().oldest()?;
+        let is_simple = held.token == token
+            && held.is_exclusive()
+            && engine.time.is_before(now, held.deadline)
+            && queue.head().is_none()
+            && next.request.mode == Mode::Exclusive
+            && next.request.set.is_none()
+            && !engine.table.labels_all();
+        if !is_simple {
+            return None;
+        }
+        debug_assert!(queue.is_simple(engine.time.tick_of(now)));
+        let plain = &next.request.plain;
+        let deadline = self.deadline_fast(thread, plain, now)?;
+        // A timer that fires too early is set again then.
+        if !engine.time.is_timeless() && queue.timer?.set_to > deadline {
+            return None;
+        }
+        // The gate refuses if the shard is frozen or has a journal.
+        let ask = plain.ask(hash, deadline, Mode::Exclusive);
+        let token = engine
+            .table
+            .issue_unopposed(thread, &ask, Checks::Unnoted)?;
+        let lease = Light::of(&ask.contents(token), UNKNOWN_TIME);
+        queue.holders.replace_exclusive(lease);
+        queue.set = None;
+        // Only a timeless engine has waiters without a number, and it keeps no statistics.
+        if next.number.is_some() {
+            thread.counters.add_end();
+            thread.counters.add_grant();
+            engine.queues.0.uncount();
+            engine
+                .metrics
+                .waited(thread, now.saturating_sub(next.since));
+        }
+        let acquired = Acquired {
+            handle: Handle::queued(Mode::Exclusive.code(), FIRST_ENTRY),
+            token,
+            deadline,
+        };
+        Some((stripe.tickets).pop(&mut queue.line, TicketState::Granted(acquired)))
+    }
+
+    /// The deadline of the request at that reading, if it is valid and the manager may grant it.
+    #[inline(always)]
+    fn deadline_fast(
+        self,
+        thread: &mut ThreadState,
+        plain: &PlainRequest,
+        now: u64,
+    ) -> Option<u64> {
+        if self.engine.time.is_timeless() {
+            return Some(self.engine.time.last_tick());
+        }
+        let is_stamped =
+            thread.last.is_of(now, plain.ttl) || self.stamp_slow(thread, plain.ttl, now);
+        let is_valid = plain.at_least <= MAX_AT_LEAST && self.engine.time.grants_all(now);
+        (is_stamped && is_valid).then_some(thread.last.stamp.deadline)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn stamp_slow(self, thread: &mut ThreadState, ttl: Duration, now: u64) -> bool {
+        self.engine.stamp(thread, now, ttl)
+    }
+
+    /// Whether the key has no shard, or an open one with a fast gate and no journal.
+    #[inline(always)]
+    pub(super) fn is_open(self, key: Key) -> bool {
+        let is_open = |routes: &Routes| routes.fast_gate(key).load().is_open();
+        self.engine.table.routes.as_ref().is_none_or(is_open)
+    }
+}

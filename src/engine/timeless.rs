@@ -1,0 +1,59 @@
+//! The fast paths of a [timeless](super::ticks::Timeline::is_timeless) engine. It has no gates,
+//! limits or observers to check, and its cells need no place in the wheel.
+
+use std::time::Duration;
+
+use super::Engine;
+use super::thread_state::{self, ThreadState};
+use crate::queue::PlainRequest;
+use crate::table::{Granted, Handle, Layout};
+use crate::types::{Key, Mode};
+
+/// The table, for a thread that grants or releases some leases in a row.
+pub(crate) struct Timeless<'a, L: Layout> {
+    engine: &'a Engine<L>,
+    thread: &'a mut ThreadState,
+}
+
+impl<L: Layout> Engine<L> {
+    /// Runs `f`, which calls no user code. `None` if the thread has no state yet.
+    #[inline(always)]
+    pub(crate) fn timeless<R>(&self, f: impl FnOnce(Timeless<'_, L>) -> Option<R>) -> Option<R> {
+        debug_assert!(self.time.is_timeless());
+        let mut state = thread_state::take_or_switch(self.id)?;
+        let result = f(Timeless {
+            engine: self,
+            thread: &mut state,
+        });
+        thread_state::put_back(state);
+        result
+    }
+}
+
+impl<L: Layout> Timeless<'_, L> {
+    /// The same if the thread has the stamp for that TTL, which any slower grant makes.
+    #[inline(always)]
+    pub(crate) fn stamped(self, ttl: Duration) -> Option<Self> {
+        self.thread.last.is_of(0, ttl).then_some(self)
+    }
+
+    /// Grants a lease with that stamp, if the word of its bucket rules out the key.
+    #[inline(always)]
+    pub(crate) fn grant(&mut self, key: Key, mode: Mode) -> Option<Granted> {
+        let table = &self.engine.table;
+        let plain = PlainRequest {
+            key,
+            owner: 0,
+            ttl: Duration::ZERO,
+            at_least: 0,
+        };
+        let ask = plain.ask(table.hash(key), self.thread.last.stamp.deadline, mode);
+        table.grant_if_absent(self.thread, &ask)
+    }
+
+    /// Releases a lease whose bucket is as its grant left it.
+    #[inline(always)]
+    pub(crate) fn release(&mut self, handle: Handle, token: u64) -> bool {
+        self.engine.table.release_fast(self.thread, handle, token)
+    }
+}

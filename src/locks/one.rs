@@ -1,0 +1,218 @@
+//! The future and the guard of one key.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker, ready};
+use std::time::{Duration, Instant};
+use std::{fmt, mem};
+
+use super::table::{Access, Held, Place, TableRef, cooperate};
+use crate::engine::block_on::block_on;
+use crate::types::{FencingToken, Key};
+
+/// The future of [`Locks::read`](super::Locks::read) and [`Locks::write`](super::Locks::write),
+/// which resolves to a [`Guard`].
+///
+/// It joins the queue of its key at the first poll. When its turn comes, the key is its own, even
+/// if it is not polled. Once it has resolved, it stays pending.
+///
+/// # Cancel safety
+///
+/// May be dropped at any time, such as by a timeout. It then loses its place in the queue, and a
+/// lock that was granted meanwhile passes on to the next waiter.
+#[must_use = "a lock is not taken until it is awaited"]
+pub struct Lock<'t> {
+    /// `None` once the guard has it.
+    table: Option<TableRef<'t>>,
+    key: Key,
+    access: Access,
+    place: Place,
+}
+
+impl<'t> Lock<'t> {
+    #[inline(always)]
+    pub(super) fn new(table: TableRef<'t>, key: Key, access: Access) -> Self {
+        Self {
+            table: Some(table),
+            key,
+            access,
+            place: Place::default(),
+        }
+    }
+
+    /// Returns the same future without the borrow of the table. It keeps its place in the queue.
+    #[inline(always)]
+    pub fn into_owned(mut self) -> Lock<'static> {
+        Lock {
+            table: self.table.take().map(TableRef::into_owned),
+            key: self.key,
+            access: self.access,
+            place: mem::take(&mut self.place),
+        }
+    }
+
+    /// Returns the guard if that needs no wait.
+    #[inline(always)]
+    #[must_use = "dropping the guard releases the lock"]
+    pub fn try_now(mut self) -> Option<Guard<'t>> {
+        if self.place.is_queued() {
+            return self.wait_timeout(Duration::ZERO);
+        }
+        let held = self.table.as_ref()?.get().try_lock(self.key, self.access)?;
+        Some(self.guard(held))
+    }
+
+    /// Blocks the thread until the key is locked.
+    ///
+    /// In a task, `.await` the lock instead. A blocked worker thread may be the one that the
+    /// holder's task needs.
+    #[inline(always)]
+    pub fn wait(mut self) -> Guard<'t> {
+        loop {
+            if let Some(guard) = self.wait_until(|| None) {
+                return guard;
+            }
+        }
+    }
+
+    /// The same for `timeout` of real time at most.
+    #[must_use = "dropping the guard releases the lock"]
+    pub fn wait_timeout(mut self, timeout: Duration) -> Option<Guard<'t>> {
+        // `None` if the sum overflows: then there is no limit.
+        self.wait_until(|| Instant::now().checked_add(timeout))
+    }
+
+    #[inline(always)]
+    fn wait_until(&mut self, deadline: impl FnOnce() -> Option<Instant>) -> Option<Guard<'t>> {
+        // The waker of a thread takes an allocation.
+        let held = match self.poll_key(&Context::from_waker(Waker::noop())) {
+            Poll::Ready(held) => held,
+            Poll::Pending => self.block(deadline())?,
+        };
+        Some(self.guard(held))
+    }
+
+    #[inline(never)]
+    fn block(&mut self, deadline: Option<Instant>) -> Option<Held> {
+        block_on(poll_fn(|context| self.poll_key(context)), deadline, None)
+    }
+
+    #[inline(always)]
+    fn poll_key(&mut self, context: &Context<'_>) -> Poll<Held> {
+        match &self.table {
+            Some(table) => table
+                .get()
+                .poll(self.key, self.access, &mut self.place, context),
+            None => Poll::Pending,
+        }
+    }
+
+    #[inline(always)]
+    fn guard(&mut self, held: Held) -> Guard<'t> {
+        Guard {
+            table: self.table.take(),
+            key: self.key,
+            held,
+        }
+    }
+}
+
+impl<'t> Future for Lock<'t> {
+    type Output = Guard<'t>;
+
+    #[inline(always)]
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Guard<'t>> {
+        let held = ready!(cooperate(
+            context,
+            #[inline(always)]
+            |context| self.poll_key(context)
+        ));
+        Poll::Ready(self.guard(held))
+    }
+}
+
+impl Drop for Lock<'_> {
+    #[inline(always)]
+    fn drop(&mut self) {
+        if let Some(table) = &self.table
+            && self.place.is_queued()
+        {
+            table.get().leave(mem::take(&mut self.place));
+        }
+    }
+}
+
+impl fmt::Debug for Lock<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Lock")
+            .field("access", &self.access)
+            .field("waiting", &self.place.is_queued())
+            .finish_non_exhaustive()
+    }
+}
+
+/// A key that is locked for reading or writing. Dropping the guard releases it, on any thread.
+///
+/// A `Guard<'static>` is *owned*: it keeps its table alive. A panic releases the lock like any
+/// drop, and poisons nothing.
+#[must_use = "dropping the guard releases the lock"]
+pub struct Guard<'t> {
+    /// `None` once another guard has the lock.
+    table: Option<TableRef<'t>>,
+    key: Key,
+    held: Held,
+}
+
+impl Guard<'_> {
+    /// Returns the fencing token, which is above that of every earlier lock on this key in this
+    /// table.
+    ///
+    /// It lets a resource reject a write that outlives its guard, such as that of a cancelled task.
+    /// The tokens of a new table start again at 1.
+    #[must_use]
+    pub fn token(&self) -> FencingToken {
+        FencingToken::granted(self.held.token)
+    }
+
+    /// Turns a write lock into a read lock with the same token. No writer comes in between, and
+    /// readers at the head of the queue go on. A read lock stays as it is.
+    ///
+    /// ```
+    /// let locks = tenure::Locks::<u64>::new();
+    /// let reading = locks.blocking_write(&7).downgrade();
+    /// assert!(locks.try_read(&7).is_some() && locks.try_write(&7).is_none());
+    /// ```
+    pub fn downgrade(mut self) -> Self {
+        if let Some(table) = &self.table {
+            table.get().downgrade(self.key, &mut self.held);
+        }
+        self
+    }
+
+    /// Returns the same guard without the borrow of the table.
+    #[inline]
+    pub fn into_owned(mut self) -> Guard<'static> {
+        Guard {
+            table: self.table.take().map(TableRef::into_owned),
+            key: self.key,
+            held: self.held,
+        }
+    }
+}
+
+impl Drop for Guard<'_> {
+    #[inline(always)]
+    fn drop(&mut self) {
+        if let Some(table) = &self.table {
+            table.get().unlock(self.key, self.held);
+        }
+    }
+}
+
+impl fmt::Debug for Guard<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Guard")
+            .field("token", &self.token())
+            .finish_non_exhaustive()
+    }
+}

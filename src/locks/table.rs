@@ -1,0 +1,460 @@
+//! Plain locks as the leases of an engine whose clock stands still. So no lease expires, the wheel
+//! never turns, and nothing needs a thread.
+//!
+//! A cell's life wraps, and the table relies on the deadline to tell two rounds of lives apart
+//! (rule H). Here time does not change it. Instead, the TTL of all later locks grows whenever a cell
+//! is about to wrap.
+
+use std::hash::Hash;
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use crossbeam_utils::CachePadded;
+
+use crate::engine::{Conflict, Engine, Joined, Turn};
+use crate::manager::Builder;
+use crate::queue::{
+    Acquired, Entered, LightRequest, PlainRequest, Request, Ticket, WaitPolicy, Waiter,
+};
+use crate::sync::Arc;
+use crate::sync::hint::unlikely;
+use crate::table::{Given, Handle, Name, Wide};
+use crate::types::{HashSeed, Key, Mode};
+
+/// The TTLs are below this many seconds, which is within the default limit.
+const TTLS: u64 = 1 << 24;
+
+/// A tick that the clock never reaches, and before which no lease ends.
+const NEXT_TICK: u64 = 1;
+
+/// The number of reference counts that owned guards use.
+const COUNTS: usize = 16;
+
+/// The state of a `Locks` and its clones.
+pub(super) struct Shared {
+    pub(super) table: Table,
+    /// A thread's owned guards share one of these. With one count for all, threads would contend
+    /// although their keys differ.
+    counted: [Arc<CachePadded<Table>>; COUNTS],
+}
+
+impl Shared {
+    pub(super) fn new(seed: HashSeed) -> Self {
+        let table = Table {
+            engine: Builder::timeless(seed),
+            rounds: Arc::default(),
+        };
+        let counted = std::array::from_fn(|_| Arc::new(CachePadded::new(table.clone())));
+        Self { table, counted }
+    }
+}
+
+/// The reference by which a future or a guard reaches its table.
+#[derive(Clone)]
+pub(super) enum TableRef<'t> {
+    Borrowed(&'t Shared),
+    Owned(Arc<CachePadded<Table>>),
+}
+
+impl TableRef<'_> {
+    #[inline(always)]
+    pub(super) fn get(&self) -> &Table {
+        match self {
+            Self::Borrowed(shared) => &shared.table,
+            Self::Owned(table) => table,
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn into_owned(self) -> TableRef<'static> {
+        static NEXT: AtomicUsize = AtomicUsize::new(0);
+        thread_local!(static OWN: usize = NEXT.fetch_add(1, Ordering::Relaxed));
+        TableRef::Owned(match self {
+            Self::Borrowed(shared) => Arc::clone(&shared.counted[OWN.with(|own| own % COUNTS)]),
+            Self::Owned(table) => table,
+        })
+    }
+}
+
+/// How [`Locks::lock_all`](super::Locks::lock_all) locks a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Access {
+    /// Beside other readers.
+    Read,
+    /// Alone.
+    Write,
+}
+
+impl Access {
+    #[inline(always)]
+    fn mode(self) -> Mode {
+        match self {
+            Self::Read => Mode::Shared,
+            Self::Write => Mode::Exclusive,
+        }
+    }
+}
+
+/// One of several keys.
+#[derive(Clone, Copy)]
+pub(super) struct Member {
+    pub(super) key: Key,
+    pub(super) access: Access,
+    pub(super) lock: Held,
+}
+
+/// A lock that is held.
+#[derive(Clone, Copy)]
+pub(super) struct Held {
+    handle: Handle,
+    pub(super) token: u64,
+}
+
+impl Held {
+    /// Takes the place of a lock that is not granted yet.
+    pub(super) const NONE: Self = Self {
+        handle: Handle {
+            location: 0,
+            state: 0,
+        },
+        token: 0,
+    };
+}
+
+/// The place of a future in a queue. At most one of the two is set.
+#[derive(Default)]
+pub(super) struct Place {
+    ticket: Option<Ticket>,
+    waiter: Option<Arc<Waiter>>,
+}
+
+impl Place {
+    #[inline(always)]
+    pub(super) fn is_queued(&self) -> bool {
+        self.ticket.is_some() || self.waiter.is_some()
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Table {
+    engine: Arc<Engine>,
+    /// Rises when the life of a cell is about to wrap. It orders nothing: millions of grants lie
+    /// between two lives that it has to tell apart.
+    rounds: Arc<CachePadded<AtomicU64>>,
+}
+
+// No user code runs in the middle of a change, and a lock is never poisoned.
+impl RefUnwindSafe for Table {}
+impl UnwindSafe for Table {}
+
+impl Table {
+    pub(super) fn len(&self) -> usize {
+        usize::try_from(self.engine.threads.totals().leases).unwrap_or(0)
+    }
+
+    #[inline(always)]
+    pub(super) fn key<Q: Hash + ?Sized>(&self, key: &Q) -> Key {
+        Key::of_hash(key, &self.engine.seed)
+    }
+
+    #[inline(always)]
+    fn ttl(&self) -> Duration {
+        Duration::from_secs(1 + self.rounds.load(Ordering::Relaxed) % TTLS)
+    }
+
+    #[inline(always)]
+    fn request(&self, key: Key, access: Access) -> LightRequest {
+        let plain = PlainRequest {
+            key,
+            owner: 0,
+            ttl: self.ttl(),
+            at_least: 0,
+        };
+        LightRequest {
+            plain,
+            mode: access.mode(),
+            waits: WaitPolicy::default(),
+            set: None,
+        }
+    }
+
+    #[inline(always)]
+    fn held(&self, Acquired { handle, token, .. }: Acquired) -> Held {
+        if handle.queued_code().is_some() {
+            return Held { handle, token };
+        }
+        self.held_in_table(handle, token)
+    }
+
+    #[inline(always)]
+    fn held_in_table(&self, handle: Handle, token: u64) -> Held {
+        if handle.ends_round::<Wide>() {
+            unlikely();
+            self.rounds.fetch_add(1, Ordering::Relaxed);
+        }
+        Held { handle, token }
+    }
+
+    /// Locks a key that is not in use.
+    #[inline(always)]
+    fn lock_fast(&self, key: Key, access: Access) -> Option<Held> {
+        let granted = self.engine.timeless(
+            #[inline(always)]
+            |table| table.stamped(self.ttl())?.grant(key, access.mode()),
+        )?;
+        Some(self.held_in_table(granted.handle, granted.token))
+    }
+
+    /// The same for the first of these keys, up to one that is in use. Returns their number.
+    #[inline(always)]
+    pub(super) fn lock_many_fast(&self, members: &mut [Member]) -> usize {
+        let locked = self.engine.timeless(
+            #[inline(always)]
+            |table| {
+                let mut table = table.stamped(self.ttl())?;
+                for (locked, member) in members.iter_mut().enumerate() {
+                    let Some(granted) = table.grant(member.key, member.access.mode()) else {
+                        return Some(locked);
+                    };
+                    member.lock = self.held_in_table(granted.handle, granted.token);
+                }
+                Some(members.len())
+            },
+        );
+        locked.unwrap_or(0)
+    }
+
+    /// Asks the table, unless the key has a queue.
+    #[inline(always)]
+    fn ask_table(&self, request: &LightRequest) -> Result<Acquired, Conflict> {
+        let queues = self.engine.queues();
+        if queues.seems_queued(request.plain.key) {
+            return Err(Conflict::Queued);
+        }
+        queues.grant_plain(&request.plain, request.mode, Given::Pinned)
+    }
+
+    #[inline(always)]
+    pub(super) fn try_lock(&self, key: Key, access: Access) -> Option<Held> {
+        self.lock_fast(key, access)
+            .or_else(|| self.try_slow(key, access))
+    }
+
+    #[inline(never)]
+    fn try_slow(&self, key: Key, access: Access) -> Option<Held> {
+        let queues = self.engine.queues();
+        let request = self.request(key, access);
+        let acquired = match self.ask_table(&request) {
+            Ok(acquired) => acquired,
+            Err(Conflict::Held) => return None,
+            Err(_) => match queues.join_light(&request, None, &mut None) {
+                Some(Joined::Granted(acquired)) => acquired,
+                Some(Joined::Blocked) => return None,
+                None => queues
+                    .enter_now(&Request::in_mode(request.plain, request.mode))
+                    .ok()?,
+            },
+        };
+        Some(self.held(acquired))
+    }
+
+    /// Locks the key, or waits for it at that place.
+    #[inline(always)]
+    pub(super) fn poll(
+        &self,
+        key: Key,
+        access: Access,
+        place: &mut Place,
+        context: &Context<'_>,
+    ) -> Poll<Held> {
+        if place.is_queued() {
+            return self.poll_queued(place, context);
+        }
+        match self.lock_fast(key, access) {
+            Some(held) => Poll::Ready(held),
+            None => self.join(key, access, place, context),
+        }
+    }
+
+    #[inline(never)]
+    pub(super) fn join(
+        &self,
+        key: Key,
+        access: Access,
+        place: &mut Place,
+        context: &Context<'_>,
+    ) -> Poll<Held> {
+        let request = self.request(key, access);
+        match self.engine.queues().join_fast(&request, context.waker()) {
+            Some(ticket) => {
+                place.ticket = Some(ticket);
+                Poll::Pending
+            }
+            None => self.join_any(key, access, place, context),
+        }
+    }
+
+    #[inline(never)]
+    fn join_any(
+        &self,
+        key: Key,
+        access: Access,
+        place: &mut Place,
+        context: &Context<'_>,
+    ) -> Poll<Held> {
+        let queues = self.engine.queues();
+        let request = self.request(key, access);
+        // The second round is for a key that was released during the first.
+        for _ in 0..2 {
+            if let Ok(acquired) = self.ask_table(&request) {
+                return Poll::Ready(self.held(acquired));
+            }
+            match queues.join_light(&request, Some(context.waker()), &mut place.ticket) {
+                Some(Joined::Granted(acquired)) => return Poll::Ready(self.held(acquired)),
+                Some(Joined::Blocked) => return Poll::Pending,
+                None => {}
+            }
+        }
+        self.join_slow(&request, place, context)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn join_slow(
+        &self,
+        light: &LightRequest,
+        place: &mut Place,
+        context: &Context<'_>,
+    ) -> Poll<Held> {
+        let request = Request::in_mode(light.plain, light.mode);
+        match self.engine.queues().enter(&request, true) {
+            Ok(Entered::Granted(acquired)) => Poll::Ready(self.held(acquired)),
+            Ok(Entered::Waiting(waiter)) => {
+                place.waiter = Some(waiter);
+                self.poll_waiter(place, context)
+            }
+            Err(_) => retry_when_full(context),
+        }
+    }
+
+    #[inline(never)]
+    pub(super) fn poll_queued(&self, place: &mut Place, context: &Context<'_>) -> Poll<Held> {
+        if let Some(ticket) = place.ticket {
+            match self.engine.queues().poll_ticket(ticket, context.waker()) {
+                Turn::Pending => return Poll::Pending,
+                Turn::Granted(Acquired { handle, token, .. }) => {
+                    place.ticket = None;
+                    return Poll::Ready(Held { handle, token });
+                }
+                Turn::Inflated(waiter) => {
+                    place.ticket = None;
+                    place.waiter = Some(waiter);
+                }
+            }
+        }
+        self.poll_waiter(place, context)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn poll_waiter(&self, place: &mut Place, context: &Context<'_>) -> Poll<Held> {
+        let Some(waiter) = &place.waiter else {
+            return Poll::Pending;
+        };
+        let answer = ready!(waiter.poll(context));
+        place.waiter = None;
+        match answer {
+            Ok(acquired) => Poll::Ready(self.held(acquired)),
+            Err(_) => retry_when_full(context),
+        }
+    }
+
+    /// Gives up that place. A lock that was granted meanwhile passes on.
+    #[inline(never)]
+    pub(super) fn leave(&self, place: Place) {
+        if let Some(ticket) = place.ticket {
+            self.engine.queues().return_ticket(ticket);
+        }
+        if let Some(waiter) = place.waiter {
+            self.engine.queues().leave(&waiter);
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn unlock(&self, key: Key, Held { handle, token }: Held) {
+        let is_released = if handle.queued_code().is_some() {
+            self.engine.queues().release_in_queue((key, token))
+        } else {
+            let released = self.engine.timeless(
+                #[inline(always)]
+                |mut table| table.release(handle, token).then_some(()),
+            );
+            released.is_some()
+        };
+        if !is_released {
+            self.unlock_slow(key, handle, token);
+        }
+    }
+
+    /// Unlocks the last key first: a waiter for an earlier one then finds the later ones free.
+    #[inline(always)]
+    pub(super) fn unlock_many(&self, mut members: &[Member]) {
+        self.engine.timeless(
+            #[inline(always)]
+            |mut table| {
+                while let [rest @ .., Member { lock, .. }] = members
+                    && table.release(lock.handle, lock.token)
+                {
+                    members = rest;
+                }
+                Some(())
+            },
+        );
+        for member in members.iter().rev() {
+            unlikely();
+            self.unlock(member.key, member.lock);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn unlock_slow(&self, key: Key, handle: Handle, token: u64) {
+        let released = self.engine.release_guarded(handle, NEXT_TICK, key, token);
+        debug_assert_eq!(released, Ok(()), "only its guard ends a lock");
+    }
+
+    pub(super) fn downgrade(&self, key: Key, held: &mut Held) {
+        let name = Name {
+            entry: held.handle.entry(),
+            ..self.engine.name(key, held.token)
+        };
+        let weaker = self.engine.leases().weaken(&name, Mode::Shared);
+        debug_assert!(weaker.is_ok(), "only its guard ends a lock");
+        held.handle = weaker.unwrap_or(held.handle);
+    }
+}
+
+/// The only error that a plain lock can meet is a table without a free cell. No release looks for
+/// such a caller, so it asks again after the other tasks have run.
+#[cold]
+fn retry_when_full(context: &Context<'_>) -> Poll<Held> {
+    context.waker().wake_by_ref();
+    Poll::Pending
+}
+
+/// Runs a poll within the budget of the Tokio task, so that a loop of free locks lets other tasks
+/// run.
+#[inline(always)]
+pub(super) fn cooperate<T>(
+    context: &mut Context<'_>,
+    poll: impl FnOnce(&Context<'_>) -> Poll<T>,
+) -> Poll<T> {
+    #[cfg(feature = "tokio")]
+    let budget = ready!(tokio::task::coop::poll_proceed(context));
+    let output = ready!(poll(context));
+    #[cfg(feature = "tokio")]
+    budget.made_progress();
+    Poll::Ready(output)
+}

@@ -1,0 +1,356 @@
+//! The guard of the leases of an `acquire_all`.
+
+use std::fmt;
+use std::time::Duration;
+
+use crate::coordinator;
+use crate::engine::{Member, Op};
+use crate::error::{RenewError, SessionError};
+use crate::manager::durable::{Durable, Losses};
+use crate::manager::engine_ref::EngineRef;
+use crate::manager::lease::bad_ttl;
+use crate::manager::remote::{Wait, blocking};
+use crate::manager::{Lost, Session, coordinated};
+use crate::sync::Arc;
+use crate::sync::spare::{Spare, SpareList};
+use crate::table::{BY_TOKEN, InSession};
+use crate::types::{FencingToken, Key, OwnerId, Timestamp};
+
+thread_local!(pub(super) static SPARE: Spare<(Key, FencingToken)> = const { Spare::new() });
+
+/// Leases on several keys with one deadline, as one guard: dropping it releases all of them.
+///
+/// If one lease is revoked, replaced, transferred or released by its token, the set is lost:
+/// [`is_live`](Self::is_live), [`lost`](Self::lost), [`renew`](Self::renew) and
+/// [`release`](Self::release) report it. The other keys stay held until the guard is dropped or the
+/// deadline passes.
+#[must_use = "dropping it releases the leases"]
+pub struct MultiLease<'m> {
+    pub(super) backing: Backing<'m>,
+    pub(super) owner: OwnerId,
+    pub(super) held: Vec<(Key, FencingToken)>,
+}
+
+/// The holder of a [`MultiLease`]'s leases. Dropping it releases them.
+pub(super) enum Backing<'m> {
+    Session(Session<'m>),
+    Deferred(DeferredSet<'m>),
+    Coordinated(CoordinatedSet<'m>),
+}
+
+pub(super) struct CoordinatedSet<'m> {
+    pub(super) engine: EngineRef<'m>,
+    pub(super) holder: Arc<coordinator::Holder>,
+}
+
+impl Drop for CoordinatedSet<'_> {
+    fn drop(&mut self) {
+        self.holder.abandon();
+    }
+}
+
+/// Leases that a record has (`engine/session/deferred/sets.rs`).
+pub(super) struct DeferredSet<'m> {
+    pub(super) engine: EngineRef<'m>,
+    /// `None` once they are released.
+    pub(super) record: Option<InSession>,
+    /// The thread was panicking already when it asked.
+    pub(super) unwinding: bool,
+}
+
+impl DeferredSet<'_> {
+    /// Returns `false` if only the session can release the leases.
+    #[inline]
+    fn release_fast(&mut self) -> bool {
+        !self.engine.is_closed() && self.engine.get().sessions().release_set(&mut self.record)
+    }
+
+    #[cold]
+    fn end(&mut self) {
+        let has_failed = std::thread::panicking() && !self.unwinding;
+        if self.engine.is_closed() || !has_failed && self.release_fast() {
+            return;
+        }
+        if let Some(set) = self.record {
+            let sessions = self.engine.get().sessions();
+            // An error says that it has expired, which is as good.
+            let _ = sessions.end_everywhere(&sessions.session_of_set(set), has_failed);
+            sessions.forget_set(set);
+        }
+    }
+}
+
+impl Drop for DeferredSet<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        if self.record.is_some() {
+            self.end();
+        }
+    }
+}
+
+impl MultiLease<'_> {
+    /// The session of the leases, which is made now if there is none.
+    fn session(&self) -> Session<'_> {
+        let (engine, core) = match &self.backing {
+            Backing::Coordinated(_) => unreachable!("each caller asks the holder instead"),
+            Backing::Session(session) => (session.engine_ref(), Arc::clone(session.core())),
+            Backing::Deferred(DeferredSet { engine, record, .. }) => {
+                let set = record.expect("a guard has its record until it is consumed");
+                (engine, engine.get().sessions().session_of_set(set))
+            }
+        };
+        Session::new(engine.clone(), core).kept_open()
+    }
+
+    /// Returns the deadline, if the leases are in force and have no session.
+    fn deadline_fast(&self) -> Option<Timestamp> {
+        if let Backing::Coordinated(CoordinatedSet { holder, .. }) = &self.backing {
+            return Some(
+                holder
+                    .deadline()
+                    .unwrap_or_else(|| holder.coordinator.now()),
+            );
+        }
+
+        let Backing::Deferred(set) = &self.backing else {
+            return None;
+        };
+        let (engine, now) = (set.engine.get(), set.engine.get().time.now());
+        let deadline = engine.sessions().deadline_of_set(set.record?)?;
+        let is_live = !set.engine.is_closed() && engine.time.is_before(now, deadline);
+        (is_live && engine.time.vouches_for_all(now))
+            .then(|| engine.time.start_of(deadline.min(engine.time.safe_tick())))
+    }
+
+    /// Returns the keys with their fencing tokens, in the order in which they were acquired.
+    #[must_use]
+    pub fn tokens(&self) -> &[(Key, FencingToken)] {
+        &self.held
+    }
+
+    /// Returns the fencing token of a key, or `None` if the key is not among them.
+    ///
+    /// `key` is the result of [`LockManager::key`](crate::LockManager::key). Takes time in the
+    /// logarithm of the number of keys.
+    #[must_use]
+    pub fn token(&self, key: Key) -> Option<FencingToken> {
+        let at = self.held.binary_search_by_key(&key, |held| held.0).ok()?;
+        Some(self.held[at].1)
+    }
+
+    /// Waits until all leases are durable, like [`Lease::durable`](crate::Lease::durable).
+    pub fn durable(&self) -> Durable {
+        if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
+            return Durable::coordinated(engine.get(), holder.spawn_confirm(None));
+        }
+
+        let session = self.session();
+        let leases: Vec<_> = self
+            .held
+            .iter()
+            .map(|(key, token)| (*key, token.get()))
+            .collect();
+        Durable::of_guard(
+            session.engine_ref().get(),
+            &leases,
+            &[],
+            session.core().deadline(),
+            (Member::Guard(BY_TOKEN), Losses::Fail),
+        )
+    }
+
+    /// Returns the owner that the leases were granted to.
+    #[must_use]
+    pub fn owner(&self) -> OwnerId {
+        self.owner
+    }
+
+    /// Returns the deadline of all leases on the manager's clock: when they end unless they are
+    /// renewed.
+    #[must_use]
+    pub fn deadline(&self) -> Timestamp {
+        self.deadline_fast().unwrap_or_else(|| {
+            let session = self.session();
+            let time = &session.engine_ref().get().time;
+            // On a node the deadline says how long all keys are safe.
+            let is_lost = || time.is_confined() && lost_token(&session).is_some();
+            let elsewhere = blocking(session.ask_moved(Op::Check, Wait::Block)).ok();
+            let elsewhere = elsewhere
+                .filter(|_| !is_lost())
+                .unwrap_or(time.tick_of(time.now()));
+            session
+                .deadline()
+                .min(time.start_of(elsewhere.min(time.last_tick())))
+        })
+    }
+
+    /// Returns `true` if all leases are in force; see [`Lease::is_live`](crate::Lease::is_live).
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
+            return coordinated::live_until(engine.get(), holder, Wait::Block).is_some();
+        }
+
+        if self.deadline_fast().is_some() {
+            return true;
+        }
+        let session = self.session();
+        session.is_live()
+            && blocking(session.ask_moved(Op::Check, Wait::Block)).is_ok()
+            && lost_token(&session).is_none()
+    }
+
+    /// Renews all leases: makes them last for `ttl` from now at least, and returns their deadline.
+    ///
+    /// Never shortens them. Takes constant time after the first call, whatever the number of
+    /// leases. The term of a reservation applies as in [`Session::keep_alive`].
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Lease::renew`](crate::Lease::renew), with the token of the lease that was lost,
+    /// or else of the first key.
+    pub fn renew(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
+        blocking(self.renew_with(ttl, Wait::Block))
+    }
+
+    /// Like [`renew`](Self::renew), but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any time. A call that was polled continues.
+    pub async fn renew_async(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
+        self.renew_with(ttl, Wait::Yield).await
+    }
+
+    async fn renew_with(&self, ttl: Duration, wait: Wait) -> Result<Timestamp, RenewError> {
+        if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
+            let (engine, token) = (
+                engine.get(),
+                self.held.first().map_or(FencingToken::MIN, |held| held.1),
+            );
+            engine
+                .time
+                .renewal(engine.time.now(), ttl)
+                .map_err(|bad| bad_ttl(ttl, bad))?;
+            return coordinated::renew(engine, holder, token, ttl, wait).await;
+        }
+        let session = &self.session();
+        let engine = session.engine_ref();
+        if engine.is_closed() {
+            return Err(RenewError::Closed);
+        }
+        let expired =
+            || lost_token(session).map_or(Ok(()), |token| Err(RenewError::Expired { token }));
+        expired()?;
+        let deadline = session
+            .prolong(ttl, wait)
+            .await
+            .map_err(|bad| bad_ttl(ttl, bad))?;
+        expired()?;
+        deadline.map_err(|error| match error {
+            SessionError::AuthorityLost => RenewError::AuthorityLost,
+            SessionError::Unanswered => RenewError::Unanswered,
+            SessionError::NotServed { state, epoch } => RenewError::NotServed { state, epoch },
+            SessionError::Over | SessionError::Closed => RenewError::Expired {
+                token: self.held.first().map_or(FencingToken::MIN, |held| held.1),
+            },
+        })
+    }
+
+    /// Returns a future that resolves when the first of the leases is lost. A transfer counts as
+    /// [`Revoked`](crate::Loss::Revoked).
+    pub fn lost(&self) -> Lost {
+        if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
+            return Lost::new(holder.signal()).of(engine.get());
+        }
+
+        self.session().lost()
+    }
+
+    /// Releases all leases.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Session::close`]. [`SessionError::Over`] also if only one lease was lost before.
+    #[inline]
+    pub fn release(mut self) -> Result<(), SessionError> {
+        if self.release_fast() {
+            return Ok(());
+        }
+        blocking(self.release_slow(Wait::Block))
+    }
+
+    /// Like [`release`](Self::release), but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping it is like dropping the guard.
+    pub async fn release_async(mut self) -> Result<(), SessionError> {
+        if self.release_fast() {
+            return Ok(());
+        }
+        self.release_slow(Wait::Yield).await
+    }
+
+    #[inline]
+    fn release_fast(&mut self) -> bool {
+        match &mut self.backing {
+            Backing::Deferred(set) => set.release_fast(),
+            Backing::Coordinated(_) | Backing::Session(_) => false,
+        }
+    }
+
+    async fn release_slow(&self, wait: Wait) -> Result<(), SessionError> {
+        if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
+            return coordinated::await_ending(engine.get(), holder.end(), wait)
+                .await
+                .map_err(coordinated::session_error);
+        }
+
+        let session = self.session();
+        // After the end, a lease that is over could not be distinguished from one that has ended
+        // with the session.
+        let checked = session.ask_moved(Op::Check, wait).await;
+        session.end(wait).await?;
+        checked?;
+        lost_token(&session).map_or(Ok(()), |_| Err(SessionError::Over))
+    }
+}
+
+/// Returns the token of a lease that was lost before the others.
+fn lost_token(session: &Session<'_>) -> Option<FencingToken> {
+    let (token, _) = session.core().book.lock().lost?;
+    Some(FencingToken::granted(token))
+}
+
+impl Drop for MultiLease<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        SPARE.keep(std::mem::take(&mut self.held));
+    }
+}
+
+impl fmt::Debug for MultiLease<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MultiLease")
+            .field("held", &self.held)
+            .field(
+                "deadline",
+                &self
+                    .deadline_fast()
+                    .unwrap_or_else(|| self.session().deadline()),
+            )
+            .finish_non_exhaustive()
+    }
+}
