@@ -32,26 +32,28 @@ pub fn check<K: ?Sized, B: Borrow<K> + Send + Sync + 'static>(
     table: impl Contender<K>,
     key: fn(u64) -> B,
 ) -> Checked<Abilities> {
-    in_time(move || all(&table, &[1, 2, 3].map(key)))
+    in_time(WAITS, move || all(&table, &[1, 2, 3].map(key)))
 }
 
 /// The slower checks, of a table that [`check`] has passed. Returns whether its leases expire.
 pub(crate) fn check_leases(table: impl Contender) -> Checked<bool> {
-    in_time(move || {
+    in_time(WAITS, move || {
         tells_keys_apart(&table)?;
         expires(&table)
     })
 }
 
-fn in_time<T: Send + 'static>(check: impl FnOnce() -> Checked<T> + Send + 'static) -> Checked<T> {
+/// Runs a check on a thread of its own. `overdue` is the fault if it does not return.
+pub fn in_time<T: Send + 'static>(
+    overdue: &'static str,
+    check: impl FnOnce() -> Checked<T> + Send + 'static,
+) -> Checked<T> {
     let (sender, receiver) = mpsc::channel();
     thread::spawn(move || sender.send(check()));
     match receiver.recv_timeout(PATIENCE) {
         Ok(checked) => checked,
         Err(RecvTimeoutError::Disconnected) => Err("one of its methods has panicked"),
-        Err(RecvTimeoutError::Timeout) => {
-            Err("a call does not return: `acquire` has to refuse a held key, and not wait for it")
-        }
+        Err(RecvTimeoutError::Timeout) => Err(overdue),
     }
 }
 
@@ -72,6 +74,8 @@ fn all<K: ?Sized, B: Borrow<K> + Sync>(
     Ok(abilities)
 }
 
+const WAITS: &str =
+    "a call does not return: `acquire` has to refuse a held key, and not wait for it";
 const REFUSES_FREE: &str = "`acquire` refuses a key that nobody holds";
 const TOKENS_FALL: &str = "its tokens do not rise: a later lease of a key needs a greater `token`";
 

@@ -1,0 +1,3 @@
+//! See `main.in`.
+
+include!("main.in");
