@@ -101,10 +101,9 @@ pub enum AcquireError {
     /// The holder of the key waits, directly or through others, for a key that this owner holds.
     /// The acquisition has left the queue. [Transactions](crate::Transaction) always detect
     /// deadlocks among themselves, other acquisitions only with
-    /// [`deadlock_detection`](crate::Builder::deadlock_detection). Three deadlocks are always
-    /// detected: a [`reentrant`](crate::Acquire::reentrant) acquisition or an
-    /// [`acquire_all`](crate::LockManager::acquire_all) that would wait for a lease of its own
-    /// owner, and two holders of a key whose upgrades exclude each other.
+    /// [`deadlock_detection`](crate::Builder::deadlock_detection). Two deadlocks are always
+    /// detected: a [`reentrant`](crate::Acquire::reentrant) acquisition that would wait for a lease
+    /// of its own owner, and two holders of a key whose upgrades exclude each other.
     Deadlock {
         /// The owners that wait for each other.
         cycle: Box<Cycle>,

@@ -105,6 +105,7 @@ pub mod manual {
     page!(guarantees, "../docs/guarantees.md");
     page!(guide, "../docs/guide.md");
     page!(performance, "../docs/performance.md");
+    page!(plain_locks, "../docs/plain-locks.md");
     page!(recipes, "../docs/recipes.md");
     page!(replicas, "../docs/replicas.md");
     page!(replication, "../docs/replication.md");

@@ -610,7 +610,7 @@ impl Stripe {
 /// The queues of all keys.
 #[derive(Debug)]
 pub(crate) struct Queues {
-    stripes: Box<[CachePadded<Mutex<Stripe>>]>,
+    stripes: Box<[CachePadded<Mutex<Stripe>>; STRIPES]>,
     pub(crate) lanes: Arc<Lanes>,
     /// The number of the next waiter. One count for all keys, so numbers give the order of arrival
     /// across keys.
@@ -623,9 +623,7 @@ pub(crate) struct Queues {
 impl Queues {
     pub(crate) fn new(max_per_key: usize, max: usize) -> Self {
         Self {
-            stripes: (0..STRIPES)
-                .map(|_| CachePadded::new(Mutex::new(Stripe::default())))
-                .collect(),
+            stripes: Box::new(std::array::from_fn(|_| CachePadded::default())),
             lanes: Lanes::new(),
             next_number: AtomicU64::new(0),
             waiting: AtomicUsize::new(0),
@@ -649,7 +647,7 @@ impl Queues {
     /// Locks the stripe of a light waiter.
     #[inline]
     pub(crate) fn lock_for(&self, ticket: Ticket) -> MutexGuard<'_, Stripe> {
-        self.stripes[ticket.stripe as usize].lock()
+        self.stripes[ticket.stripe as usize % STRIPES].lock()
     }
 
     /// All stripes. Lock only one at a time.
@@ -800,7 +798,7 @@ impl Queues {
     /// wakers.
     pub(crate) fn close(&self) -> Vec<Waker> {
         let mut wakers = vec![];
-        for stripe in &self.stripes {
+        for stripe in self.stripes() {
             let stripe = &mut *stripe.lock();
             stripe.closed = true;
             for (key, mut queue) in stripe.queues.drain() {

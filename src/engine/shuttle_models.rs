@@ -46,6 +46,7 @@ mod ranges;
 mod records;
 mod resizes;
 mod terms;
+mod tickets;
 mod together;
 mod transactions;
 

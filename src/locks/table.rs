@@ -287,7 +287,11 @@ impl Table {
         context: &Context<'_>,
     ) -> Poll<Held> {
         let request = self.request(key, access);
-        match self.engine.queues().join_fast(&request, context.waker()) {
+        match self
+            .engine
+            .queues()
+            .join_fast::<true>(&request, context.waker())
+        {
             Some(ticket) => {
                 place.ticket = Some(ticket);
                 Poll::Pending
@@ -333,7 +337,7 @@ impl Table {
             Ok(Entered::Granted(acquired)) => Poll::Ready(self.held(acquired)),
             Ok(Entered::Waiting(waiter)) => {
                 place.waiter = Some(waiter);
-                self.poll_waiter(place, context)
+                self.poll_slow(place, context)
             }
             Err(_) => retry_when_full(context),
         }
@@ -341,6 +345,18 @@ impl Table {
 
     #[inline(never)]
     pub(super) fn poll_queued(&self, place: &mut Place, context: &Context<'_>) -> Poll<Held> {
+        if let Some(ticket) = place.ticket
+            && let Some(Acquired { handle, token, .. }) = self.engine.queues().take_granted(ticket)
+        {
+            place.ticket = None;
+            return Poll::Ready(Held { handle, token });
+        }
+        self.poll_slow(place, context)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn poll_slow(&self, place: &mut Place, context: &Context<'_>) -> Poll<Held> {
         if let Some(ticket) = place.ticket {
             match self.engine.queues().poll_ticket(ticket, context.waker()) {
                 Turn::Pending => return Poll::Pending,
@@ -354,12 +370,6 @@ impl Table {
                 }
             }
         }
-        self.poll_waiter(place, context)
-    }
-
-    #[cold]
-    #[inline(never)]
-    fn poll_waiter(&self, place: &mut Place, context: &Context<'_>) -> Poll<Held> {
         let Some(waiter) = &place.waiter else {
             return Poll::Pending;
         };
@@ -385,7 +395,7 @@ impl Table {
     #[inline(always)]
     pub(super) fn unlock(&self, key: Key, Held { handle, token }: Held) {
         let is_released = if handle.queued_code().is_some() {
-            self.engine.queues().release_in_queue((key, token))
+            self.engine.queues().release_in_queue::<true>((key, token))
         } else {
             let released = self.engine.timeless(
                 #[inline(always)]

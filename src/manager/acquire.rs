@@ -877,7 +877,11 @@ impl<'m> Acquire<'m> {
         }
         if self.extras.is_none()
             && let Some(request) = self.light_request()
-            && let Some(ticket) = self.engine.get().queues().join_fast(&request, waker)
+            && let Some(ticket) = self
+                .engine
+                .get()
+                .queues()
+                .join_fast::<false>(&request, waker)
         {
             self.step(State::Light(Some(ticket)));
             return Poll::Pending;

@@ -12,11 +12,15 @@ use std::task::Waker;
 use crate::sync::facade;
 
 facade::thread_local! {
-    /// The wakers that come after the one that this thread is waking.
+    /// Whether this thread is waking a waker, and so puts off further ones.
+    static WAKING: Cell<Delay> = const { Cell::new(Delay::Off) };
+
+    /// The wakers that come after that one.
     ///
     /// Without a destructor, so that it still works in the destructors of other thread-locals. The
     /// outermost `wake_all` leaves nothing in it.
-    static WAKING: RefCell<Option<ManuallyDrop<Vec<Waker>>>> = const { RefCell::new(None) };
+    static NEXT: RefCell<ManuallyDrop<Vec<Waker>>> =
+        const { RefCell::new(ManuallyDrop::new(Vec::new())) };
 
     static DELAY: Cell<Delay> = const { Cell::new(Delay::Off) };
 
@@ -31,8 +35,20 @@ enum Delay {
     Off,
     /// It does, and there has been none so far.
     Idle,
-    /// Some is in `POSTPONED`.
+    /// Some is in `POSTPONED`, or in `NEXT`.
     Pending,
+}
+
+impl Delay {
+    /// False if it had begun before.
+    #[inline(always)]
+    fn begin(delay: &Cell<Self>) -> bool {
+        let is_first = delay.get() == Self::Off;
+        if is_first {
+            delay.set(Self::Idle);
+        }
+        is_first
+    }
 }
 
 /// Code of the user's that has been postponed.
@@ -55,15 +71,8 @@ pub(crate) struct Postponed {
 /// must be dropped after that lock has been released.
 #[inline]
 pub(crate) fn postpone() -> Postponed {
-    let begun = DELAY.try_with(|delay| {
-        let is_first = delay.get() == Delay::Off;
-        if is_first {
-            delay.set(Delay::Idle);
-        }
-        is_first
-    });
     Postponed {
-        is_first: begun == Ok(true),
+        is_first: DELAY.try_with(Delay::begin) == Ok(true),
     }
 }
 
@@ -144,60 +153,49 @@ pub(crate) fn wake_all(wakes: Vec<Waker>) {
     let Some(mut wakes) = unless_postponed(wakes, |later, wakes| later.wakes.extend(wakes)) else {
         return;
     };
-    let nested = WAKING.try_with(|waking| match &mut *waking.borrow_mut() {
-        Some(later) => {
-            later.append(&mut wakes);
-            true
-        }
-        outermost => {
-            *outermost = Some(ManuallyDrop::default());
-            false
-        }
-    });
-    if nested == Ok(true) {
-        return;
+    if WAKING.try_with(Delay::begin) != Ok(false) {
+        return finish_waking(wakes);
     }
-    finish_waking(None, wakes);
+    let _ = NEXT.try_with(|next| next.borrow_mut().append(&mut wakes));
+    let _ = WAKING.try_with(|waking| waking.set(Delay::Pending));
+    // Only a model's thread that is ending has no list.
+    wakes.into_iter().for_each(wake);
 }
 
 /// The same for one waker, without a list.
+#[inline(always)]
 pub(crate) fn wake_one(waker: Waker) {
-    let is_outermost = |waking: &RefCell<Option<_>>| {
-        let mut waking = waking.borrow_mut();
-        let is_first = waking.is_none();
-        waking.get_or_insert_default();
-        is_first
-    };
-    if postpones() || WAKING.try_with(is_outermost) != Ok(true) {
-        return wake_all(vec![waker]);
+    if postpones() || WAKING.try_with(Delay::begin) != Ok(true) {
+        return wake_later(waker);
     }
-    finish_waking(Some(waker), vec![]);
+    wake(waker);
+    if WAKING.try_with(|waking| waking.replace(Delay::Off)) == Ok(Delay::Pending) {
+        wake_all(later());
+    }
+}
+
+#[cold]
+fn wake_later(waker: Waker) {
+    wake_all(vec![waker]);
+}
+
+#[inline(always)]
+fn wake(waker: Waker) {
+    catch_panic(|| waker.wake());
 }
 
 /// Wakes these, and all that they add, for the outermost call.
-#[inline(always)]
-fn finish_waking(first: Option<Waker>, mut round: Vec<Waker>) {
-    let wake = |waker: Waker| {
-        catch_panic(|| waker.wake());
-    };
-    if let Some(first) = first {
-        wake(first);
-        round = later();
-    }
+fn finish_waking(mut round: Vec<Waker>) {
     while !round.is_empty() {
         round.into_iter().for_each(wake);
         round = later();
     }
-    let _ = WAKING.try_with(|waking| waking.borrow_mut().take());
+    let _ = WAKING.try_with(|waking| waking.set(Delay::Off));
 }
 
 /// Takes the wakers that come after the one that this thread is waking, if it is waking one.
 fn later() -> Vec<Waker> {
-    let later = WAKING.try_with(|waking| waking.borrow_mut().as_mut().map(mem::take));
-    later
-        .ok()
-        .flatten()
-        .map(ManuallyDrop::into_inner)
+    NEXT.try_with(|next| mem::take(&mut **next.borrow_mut()))
         .unwrap_or_default()
 }
 
@@ -214,9 +212,7 @@ pub(crate) fn wake_before_blocking() {
         if wakes.is_empty() {
             return;
         }
-        for waker in wakes {
-            catch_panic(|| waker.wake());
-        }
+        wakes.into_iter().for_each(wake);
     }
 }
 

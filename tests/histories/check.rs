@@ -510,11 +510,6 @@ fn must(op: &Op, event: Event) -> Step {
 fn steps_of(op: &Op, others: &Unheard) -> Vec<Step> {
     let lease = || op.ask.lease().expect("the answer is about a lease");
     let event = match (op.ask, &op.answer) {
-        // Refused like a reentrant acquisition, but before it joins a queue.
-        (Ask::Acquire(mut acquire), Answer::Deadlock) if acquire.one_of_many => {
-            acquire.reentrant = true;
-            Event::Barred(op.id, acquire)
-        }
         (Ask::Acquire(acquire), _) if acquire.waits => return waiter(op, &acquire, others),
         (Ask::Acquire(acquire), answer) => match (answer, acquire.session) {
             (&Answer::Held(blocker), _) => Event::Refuse(acquire, blocker),

@@ -583,14 +583,7 @@ impl<'m> Process<'m> {
         let Ok(all) = result else {
             let error = result.expect_err("it is one");
             for key in keys {
-                // A deadlock is about the one key that the owner holds.
-                let is_other = match &error {
-                    AcquireError::Deadlock { cycle } => cycle.waits[0].1 != shared.manager.key(key),
-                    _ => false,
-                };
-                if !is_other {
-                    self.record(key, call, denied(&error), end);
-                }
+                self.record(key, call, denied(&error), end);
             }
             return;
         };

@@ -217,9 +217,8 @@ fn the_loss_of_one_key_is_the_loss_of_the_set() {
 }
 
 #[test]
-fn a_key_that_the_owner_holds_is_a_deadlock_at_once() {
-    let (manager, _) = manual();
-    let _other = manager.try_acquire(2, 9, ms(50)).expect("free");
+fn with_detection_a_key_that_the_owner_holds_is_a_deadlock() {
+    let (manager, _) = manual_with(LockManager::builder().deadlock_detection(8));
     let share = |owner: u64, ttl| manager.acquire(3, owner, ms(ttl)).shared().try_now();
     let _shared = (share(1, 20).expect("free"), share(9, 50).expect("shared"));
     let mut all = Task::new(manager.acquire_all([1, 2, 3], 1, ms(20)));
@@ -231,8 +230,8 @@ fn a_key_that_the_owner_holds_is_a_deadlock_at_once() {
 }
 
 #[test]
-fn a_key_that_the_owner_gets_during_the_wait_is_a_deadlock() {
-    let (manager, _) = manual();
+fn with_detection_a_key_that_the_owner_gets_during_the_wait_is_a_deadlock() {
+    let (manager, _) = manual_with(LockManager::builder().deadlock_detection(8));
     let other = manager.try_acquire(1, 9, ms(50)).expect("free");
     let mut all = Task::pending(manager.acquire_all([1, 2], 1, ms(20)));
     let _own = manager.try_acquire(2, 1, ms(50)).expect("free");
@@ -245,7 +244,7 @@ fn a_key_that_the_owner_gets_during_the_wait_is_a_deadlock() {
 }
 
 #[test]
-fn threads_and_tasks_of_one_owner_take_turns_but_none_waits_for_itself() {
+fn threads_and_tasks_of_one_owner_take_turns() {
     let (manager, _) = manual();
     let all = || manager.acquire_all([1, 2], 7, ms(20));
     std::thread::scope(|scope| {
@@ -254,28 +253,13 @@ fn threads_and_tasks_of_one_owner_take_turns_but_none_waits_for_itself() {
         }
     });
     let held = all().wait().expect("free");
-    assert!(matches!(all().wait(), Err(AcquireError::Deadlock { .. })));
-    let mut task = Task::pending(async {
-        let _first = all().await.expect("its turn");
-        all().await.map(drop)
-    });
+    assert_eq!(
+        all().wait_timeout(ms(1)).map(drop),
+        Err(AcquireError::TimedOut)
+    );
+    // Two futures of one task.
+    let turn = || async { all().await.map(drop) };
+    let mut task = Task::pending(async { tokio::join!(biased; turn(), turn()) });
     drop(held);
-    assert!(matches!(
-        task.poll(),
-        Some(Err(AcquireError::Deadlock { .. }))
-    ));
-}
-
-#[test]
-fn a_new_thread_is_not_taken_for_one_that_has_ended() {
-    let (manager, _) = manual();
-    let in_a_thread = || {
-        let all = manager.acquire_all(["a"], 1, ms(100)).into_owned();
-        let thread = std::thread::spawn(|| all.wait_timeout(ms(1)));
-        thread.join().expect("it does not panic")
-    };
-    let _held = in_a_thread().expect("free");
-    for _ in 0..5 {
-        assert_eq!(in_a_thread().map(drop), Err(AcquireError::TimedOut));
-    }
+    assert_eq!(task.poll(), Some((Ok(()), Ok(()))));
 }

@@ -6,6 +6,8 @@
 //!
 //! An exclusive lease of a queue is the only lease of its key, and the mark keeps it so. Hence its
 //! successor needs no walk of the bucket, only a token, and takes its place in the queue.
+//!
+//! A caller that knows its engine to be `TIMELESS` gets them without the checks of time and gates.
 
 use std::task::Waker;
 use std::time::Duration;
@@ -23,16 +25,20 @@ use crate::types::{Key, Mode};
 impl<L: Layout> QueueHandler<'_, L> {
     /// Adds a light waiter behind a light lease.
     #[inline(always)]
-    pub(crate) fn join_fast(self, request: &LightRequest, waker: &Waker) -> Option<Ticket> {
+    pub(crate) fn join_fast<const TIMELESS: bool>(
+        self,
+        request: &LightRequest,
+        waker: &Waker,
+    ) -> Option<Ticket> {
         debug_assert!(self.has_light_waiters());
         let (engine, plain) = (self.engine, &request.plain);
-        let (now, hash) = (engine.time.now(), engine.table.hash(plain.key));
+        let (now, hash) = (self.now::<TIMELESS>(), engine.table.hash(plain.key));
         // A key without a queue must not take the lock.
         engine.with_fast(
             #[inline(always)]
             |thread| {
                 engine.table.mark_in_front(thread, plain.key, hash)?;
-                self.deadline_fast(thread, plain, now)
+                self.deadline_fast::<TIMELESS>(thread, plain, now)
             },
         )?;
         // Cloning and dropping a waker runs user code, so it is declared before the guard.
@@ -43,10 +49,12 @@ impl<L: Layout> QueueHandler<'_, L> {
         let held = lights.oldest()?;
         let is_blocked = held.is_exclusive()
             || queue.first_mode(&stripe.tickets) == Some(Mode::Exclusive) && !queue.has_upgraders();
-        if !is_blocked || !engine.time.is_before(now, lights.due()) || !self.is_open(plain.key) {
+        let is_in_force =
+            TIMELESS || engine.time.is_before(now, lights.due()) && self.is_open(plain.key);
+        if !is_blocked || !is_in_force {
             return None;
         }
-        let number = if engine.time.is_timeless() {
+        let number = if TIMELESS {
             None
         } else {
             Some(engine.queues.0.admit_light(queue)?)
@@ -60,7 +68,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// Releases the exclusive light lease with that token, grants the same to the first waiter, and
     /// returns its waker. The clock was read under the lock.
     #[inline(always)]
-    pub(super) fn hand_over_fast(
+    pub(super) fn hand_over_fast<const TIMELESS: bool>(
         self,
         thread: &mut ThreadState,
         stripe: &mut Stripe,
@@ -74,31 +82,35 @@ impl<L: Layout> QueueHandler<'_, L> {
         let held = queue.holders.lights().oldest()?;
         let is_simple = held.token == token
             && held.is_exclusive()
-            && engine.time.is_before(now, held.deadline)
             && queue.head().is_none()
-            && next.request.mode == Mode::Exclusive
-            && next.request.set.is_none()
-            && !engine.table.labels_all();
-        if !is_simple {
+            && next.request.mode == Mode::Exclusive;
+        let is_plain = TIMELESS
+            || engine.time.is_before(now, held.deadline)
+                && next.request.set.is_none()
+                && !engine.table.labels_all();
+        if !is_simple || !is_plain {
             return None;
         }
         debug_assert!(queue.is_simple(engine.time.tick_of(now)));
         let plain = &next.request.plain;
-        let deadline = self.deadline_fast(thread, plain, now)?;
+        let deadline = self.deadline_fast::<TIMELESS>(thread, plain, now)?;
         // A timer that fires too early is set again then.
-        if !engine.time.is_timeless() && queue.timer?.set_to > deadline {
+        if !TIMELESS && queue.timer?.set_to > deadline {
             return None;
         }
         // The gate refuses if the shard is frozen or has a journal.
+        let checks = if TIMELESS {
+            Checks::Ungated
+        } else {
+            Checks::Unnoted
+        };
         let ask = plain.ask(hash, deadline, Mode::Exclusive);
-        let token = engine
-            .table
-            .issue_unopposed(thread, &ask, Checks::Unnoted)?;
+        let token = engine.table.issue_unopposed(thread, &ask, checks)?;
         let lease = Light::of(&ask.contents(token), UNKNOWN_TIME);
         queue.holders.replace_exclusive(lease);
-        queue.set = None;
-        // Only a timeless engine has waiters without a number, and it keeps no statistics.
-        if next.number.is_some() {
+        debug_assert_eq!(next.number.is_none(), TIMELESS);
+        if !TIMELESS {
+            queue.set = None;
             thread.counters.add_end();
             thread.counters.add_grant();
             engine.queues.0.uncount();
@@ -114,15 +126,21 @@ impl<L: Layout> QueueHandler<'_, L> {
         Some((stripe.tickets).pop(&mut queue.line, TicketState::Granted(acquired)))
     }
 
+    #[inline(always)]
+    pub(super) fn now<const TIMELESS: bool>(self) -> u64 {
+        debug_assert!(!TIMELESS || self.engine.time.is_timeless());
+        if TIMELESS { 0 } else { self.engine.time.now() }
+    }
+
     /// The deadline of the request at that reading, if it is valid and the manager may grant it.
     #[inline(always)]
-    fn deadline_fast(
+    fn deadline_fast<const TIMELESS: bool>(
         self,
         thread: &mut ThreadState,
         plain: &PlainRequest,
         now: u64,
     ) -> Option<u64> {
-        if self.engine.time.is_timeless() {
+        if TIMELESS {
             return Some(self.engine.time.last_tick());
         }
         let is_stamped =

@@ -86,6 +86,18 @@ impl<L: Layout> QueueHandler<'_, L> {
         )
     }
 
+    /// Takes the lease of a ticket, if it has one. The engine is timeless, so that is in force.
+    #[inline(always)]
+    pub(crate) fn take_granted(self, ticket: Ticket) -> Option<Acquired> {
+        let tickets = &mut self.engine.queues.0.lock_for(ticket).tickets;
+        let TicketState::Granted(acquired) = tickets.get(ticket.slot).state else {
+            return None;
+        };
+        // It has nothing to drop.
+        mem::forget(tickets.free(ticket.slot));
+        Some(acquired)
+    }
+
     /// Takes the answer to a ticket. If there is none yet, `waker` is woken when it comes.
     #[inline(always)]
     pub(crate) fn poll_ticket(self, ticket: Ticket, waker: &Waker) -> Turn {
@@ -98,8 +110,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         let waiter = tickets.get(ticket.slot);
         if let TicketState::Granted(acquired) = waiter.state {
             let is_held = |queue: &KeyQueue| queue.holders.lights().get(acquired.token).is_some();
-            if time.is_timeless()
-                || waiter.request.set.is_some()
+            if waiter.request.set.is_some()
                 || time.is_before(now, acquired.deadline)
                     && time.vouches_for_all(now)
                     && (queues.get(&waiter.request.plain.key)).is_some_and(|queue| is_held(queue))

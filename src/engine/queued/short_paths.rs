@@ -194,7 +194,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         if handle.seat().is_some() {
             return self.release_seated(handle, lease, now);
         }
-        self.release_in_queue(lease)
+        self.release_in_queue::<false>(lease)
     }
 
     #[inline(never)]
@@ -207,25 +207,26 @@ impl<L: Layout> QueueHandler<'_, L> {
                 return true;
             }
         }
-        self.release_in_queue(lease)
+        self.release_in_queue::<false>(lease)
     }
 
     /// The same for a lease that is in no lane.
     #[inline(never)]
-    pub(crate) fn release_in_queue(self, (key, token): (Key, u64)) -> bool {
+    pub(crate) fn release_in_queue<const TIMELESS: bool>(self, (key, token): (Key, u64)) -> bool {
         let engine = self.engine;
         let Some(mut state) = thread_state::take_or_switch(engine.observers.fast_id()) else {
             return false;
         };
         let hash = engine.table.hash(key);
         let mut stripe = engine.queues.0.lock(hash);
-        let now = engine.time.now();
-        let Some(waker) = self.hand_over_fast(&mut state, &mut stripe, (key, hash), token, now)
+        let now = self.now::<TIMELESS>();
+        let Some(waker) =
+            self.hand_over_fast::<TIMELESS>(&mut state, &mut stripe, (key, hash), token, now)
         else {
             return self.release_locked(state, stripe, (key, hash), token, now);
         };
         drop(stripe);
-        if state.reports.is_empty() && engine.time.is_coarse() {
+        if TIMELESS || state.reports.is_empty() && engine.time.is_coarse() {
             thread_state::put_back(state);
             wake::wake_one(waker);
         } else {
@@ -257,7 +258,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// Releases the light lease of a set whose record is free.
     pub(in crate::engine) fn release_set_lease(self, (key, token): (Key, u64)) {
-        if !self.release_in_queue((key, token)) {
+        if !self.release_in_queue::<false>((key, token)) {
             // Taking the lock ends the lease.
             let engine = self.engine;
             engine.with(engine.time.now(), |thread| {

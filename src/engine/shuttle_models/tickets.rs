@@ -1,0 +1,100 @@
+//! Light waiters (`queue/tickets.rs`): of leases, of sets (`session/deferred/sets.rs`), and of plain
+//! locks.
+
+use shuttle::future::block_on;
+
+use super::*;
+use crate::{HashSeed, Locks};
+
+/// On a hot key, a hand-over races with a waiter that leaves, one that arrives, and a query that
+/// inflates them all.
+///
+/// Has found: a waiter that leaves keeps its grant; an inflation drops the waker; a poll keeps the
+/// old waker; a hand-over passes an inflated waiter.
+#[test]
+fn shuttle_a_ticket_keeps_its_turn() {
+    check_with_holder(LONG, |world, held| {
+        let [mut first, leaver, next] = world.queue(LONG);
+        drop(held);
+        let lease = poll(&mut first).expect("its turn").expect("granted");
+        let leaver = thread::spawn(|| drop(leaver));
+        let next = world.spawn(|world| world.go_on(next));
+        let late = world.spawn(|world| {
+            // The first operation of a thread takes no fast path.
+            drop(world.locks.try_acquire(OTHER, 2, LONG));
+            if toss() {
+                _ = world.locks.holder(KEY);
+            }
+            world.wait(4)
+        });
+        world.visits.visit(lease);
+        join(leaver);
+        assert!(join(next) < join(late), "first come, first served");
+    });
+}
+
+/// A set passes its keys to another set, while a query gives either of them a session.
+///
+/// Has found: a thread that finds no record leaves the lease; a set that has a session takes a
+/// light lease; the record does not note that a queue has its lease.
+#[test]
+fn shuttle_a_ticket_of_a_set_gets_all_keys() {
+    check(|| {
+        let world = World::new();
+        let visit = |world: &World, keys: [u64; 2]| {
+            drop(world.locks.try_acquire(100 + keys[1], 2, LONG));
+            let all = block_on(world.locks.acquire_all(keys, 1, LONG)).expect("its turn");
+            let other = world.visits.inside.swap(1, PlainOrdering::SeqCst);
+            assert!(other == 0 && all.is_live(), "I1, I3");
+            world.visits.inside.store(0, PlainOrdering::SeqCst);
+            assert_eq!(all.release(), Ok(()));
+        };
+        let second = world.spawn(move |world| visit(world, [KEY, 0]));
+        let query = world.spawn(|world| {
+            for _ in 0..either(1, 4) {
+                drop(world.locks.try_acquire(99, 2, LONG));
+            }
+            _ = world.locks.holder(either(KEY, 0));
+        });
+        visit(&world, [KEY, OTHER]);
+        visit(&world, [KEY, OTHER]);
+        join(second);
+        join(query);
+        world.settle();
+    });
+}
+
+/// Readers and writers of plain locks, of which one gives up.
+///
+/// Has found: a waiter that puts the mark does not serve the queue if the lease has ended; a writer
+/// that leaves does not let the readers behind it go on.
+#[test]
+fn shuttle_a_ticket_of_a_plain_lock_is_never_lost() {
+    check(|| {
+        let locks = Locks::<u64>::with_seed(HashSeed::new(3));
+        let reading = locks.blocking_read(&KEY);
+        let mut leaver = Box::pin(locks.write_owned(&KEY));
+        assert!(poll(&mut leaver).is_none());
+        let leaver = thread::spawn(|| drop(leaver));
+        let other = locks.blocking_read(&KEY);
+        join(leaver);
+        let token = other.token();
+        drop(other);
+        let readers = Arc::new(Plain::new(1));
+        let (writer, inside) = (
+            locks.write_all(&[0, KEY]).into_owned(),
+            Arc::clone(&readers),
+        );
+        let writer = thread::spawn(move || {
+            let writing = writer.wait();
+            assert_eq!(inside.load(PlainOrdering::SeqCst), 0, "I1");
+            assert!(writing.token(&KEY) > Some(token), "I2");
+        });
+        // Behind another reader, the release has to kill the cell.
+        let front = locks.try_read(&KEY);
+        readers.store(0, PlainOrdering::SeqCst);
+        drop((reading, front));
+        join(writer);
+        assert!(locks.is_empty() && locks.try_write(&KEY).is_some());
+    });
+}
