@@ -1,6 +1,7 @@
 //! Retries with exponential backoff and full jitter, for callers that must not wait in a queue.
 
 use std::future::{Future, ready};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use backon::{BackoffBuilder, BlockingRetryable, ExponentialBuilder, Retryable};
 use crate::error::AcquireError;
 use crate::manager::Lease;
 use crate::manager::LockManager;
-use crate::types::{OwnerId, Timestamp, ToKey};
+use crate::types::{HashSeed, Key, OwnerId, Timestamp, ToKey};
 
 /// A policy for retrying an acquisition: exponential backoff with full jitter. Needs the feature
 /// `retry`.
@@ -68,9 +69,31 @@ pub struct Retry {
 
 impl LockManager {
     /// The key, and the pin of its name, by which a node routes it meanwhile.
-    fn pinned(&self, named: impl ToKey) -> (crate::Key, Option<crate::table::Pin>) {
+    fn pinned(&self, named: impl ToKey) -> (NamedKey, Option<crate::table::Pin>) {
         let key = self.key(&named);
-        (key, self.engine.shards().pin(key, &named))
+        let shards = self.engine.shards();
+        let name = shards.wants_name_of(key).then(|| named.name()).flatten();
+        (NamedKey { key, name }, shards.pin(key, &named))
+    }
+}
+
+/// The key of all attempts. A borrow of the caller's own type would need it to be `Sync`.
+struct NamedKey {
+    key: Key,
+    name: Option<Arc<str>>,
+}
+
+impl ToKey for NamedKey {
+    fn to_key(&self, _: &HashSeed) -> Key {
+        self.key
+    }
+
+    fn name(&self) -> Option<Arc<str>> {
+        self.name.clone()
+    }
+
+    fn is_key_identity(&self) -> bool {
+        true
     }
 }
 
@@ -176,7 +199,7 @@ impl Retry {
     ) -> Result<Lease<'_>, AcquireError> {
         let (key, _pin) = locks.pinned(key);
         let owner = owner.into();
-        let attempt = || locks.try_acquire(key, owner, ttl);
+        let attempt = || locks.try_acquire(&key, owner, ttl);
         let retrying = BlockingRetryable::retry(attempt, self.delays(locks));
         retrying.sleep(sleep).when(is_transient).call()
     }
@@ -225,7 +248,7 @@ impl Retry {
     ) -> Result<Lease<'_>, AcquireError> {
         let (key, _pin) = locks.pinned(key);
         let owner = owner.into();
-        let attempt = || ready(locks.try_acquire(key, owner, ttl));
+        let attempt = || ready(locks.try_acquire(&key, owner, ttl));
         let retrying = Retryable::retry(attempt, self.delays(locks));
         retrying.sleep(sleep).when(is_transient).await
     }

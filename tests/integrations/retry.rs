@@ -274,3 +274,13 @@ fn a_task_that_is_dropped_in_its_sleep_leaves_nothing() {
 fn on_any_thread<F: Future + Send>(future: F) -> F {
     future
 }
+
+#[test]
+fn a_lease_from_a_retry_is_listed_by_name() {
+    let locks = LockManager::builder()
+        .introspection(true)
+        .build()
+        .expect("valid");
+    let _lease = Retry::new().acquire(&locks, ("orders", 42), 1, Duration::from_secs(60));
+    assert_eq!(locks.snapshot()[0].name.as_deref(), Some("orders/42"));
+}

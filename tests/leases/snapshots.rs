@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tenure::{LockManager, Mode};
+use tenure::{HashSeed, Key, LockManager, Mode, RowKey, ToKey};
 use tenure_test_support::setup::{just_under, limited, manual, manual_with, ms, pass, share};
 use tenure_test_support::task::Task;
 
@@ -189,4 +189,64 @@ fn the_age_of_a_lease_that_was_a_plain_one_is_known_under_introspection_only() {
         assert_eq!(holder.entries, 2);
         assert_eq!(holder.age, introspection.then_some(ms(5)));
     }
+}
+
+#[test]
+fn tuples_and_byte_strings_are_listed_by_name() {
+    struct Hashed;
+    impl ToKey for Hashed {
+        fn to_key(&self, seed: &HashSeed) -> Key {
+            (1, 2).to_key(seed)
+        }
+    }
+    fn listed(key: impl ToKey) -> String {
+        let manager = LockManager::builder()
+            .introspection(true)
+            .build()
+            .expect("valid");
+        let _lease = manager.try_acquire(key, 1, ms(60_000)).expect("free");
+        manager.snapshot()[0]
+            .name
+            .as_deref()
+            .expect("named")
+            .to_owned()
+    }
+    assert_eq!(listed(("orders", 42)), "orders/42");
+    assert_eq!(listed((-1, ("a", 2), b"b".as_slice())), "-1/a/2/b");
+    assert_eq!(listed((7, RowKey::new(3, 4))), "7/table 3, row 4");
+    assert_eq!(
+        listed(("user", [0xab; 16])),
+        format!("user/0x{}", "ab".repeat(16))
+    );
+    assert_eq!(listed(("user", Hashed)), "user/?");
+    assert_eq!(
+        listed(b"more than fifteen bytes".to_vec()),
+        "more than fifteen bytes"
+    );
+    assert_eq!(listed(b"t\x00\xff".as_slice()), r"t\x00\xff");
+}
+
+#[test]
+fn each_way_to_lock_lists_a_tuple_by_name() {
+    let manager = LockManager::builder()
+        .introspection(true)
+        .build()
+        .expect("valid");
+    let ttl = ms(60_000);
+    let session = manager.session(1, ttl).expect("valid");
+    let mut transaction = manager.transaction(1, ttl);
+    let _held = (
+        manager.acquire(("k", 0), 1, ttl).shared().wait(),
+        manager.acquire_all([("k", 1)], 1, ttl).wait(),
+        manager.try_acquire_all([("k", 2)], 1, ttl),
+        manager.try_acquire_many([("k", 3)], 1, ttl),
+        manager.replace(("k", 4), 1, ttl),
+        session.try_acquire(("k", 5)),
+        transaction.try_lock(("k", 6), Mode::Shared),
+        transaction.lock_all([(("k", 7), Mode::Exclusive)]).wait(),
+    );
+    let mut names: Vec<_> = manager.snapshot().into_iter().map(|key| key.name).collect();
+    names.sort();
+    let expected: Vec<_> = (0..8).map(|at| Some(format!("k/{at}").into())).collect();
+    assert_eq!(names, expected);
 }

@@ -56,10 +56,23 @@ pub trait ToKey {
     fn to_key(&self, seed: &HashSeed) -> Key;
 
     /// The name for people, of a manager that keeps names; see
-    /// [`introspection`](crate::Builder::introspection). Strings have themselves; others need none,
-    /// since a [`Key`] prints as what it came from.
+    /// [`introspection`](crate::Builder::introspection). Default: the
+    /// [`key_bytes`](Self::key_bytes), with escapes unless they are printable text.
+    ///
+    /// Integers, rows and raw identities have none, since their [`Key`] prints as their value. A
+    /// tuple has its parts, joined by `/`. A part that is hashed and has no name shows as `?`.
+    ///
+    /// ```
+    /// use tenure::ToKey;
+    ///
+    /// assert_eq!(("orders", 42).name().as_deref(), Some("orders/42"));
+    /// ```
     fn name(&self) -> Option<std::sync::Arc<str>> {
-        None
+        let bytes = self.key_bytes()?;
+        Some(match str::from_utf8(bytes) {
+            Ok(text) if !text.contains(char::is_control) => text.into(),
+            _ => bytes.escape_ascii().to_string().into(),
+        })
     }
 
     /// The bytes by which a node that [routes by ranges](crate::node::Routing::Ranges) orders the
@@ -223,6 +236,18 @@ macro_rules! text_to_key {
 }
 text_to_key!(str String);
 
+fn name_of_part(part: &impl ToKey) -> std::sync::Arc<str> {
+    part.name().unwrap_or_else(|| {
+        // The manager's seed is not known here, and a hash under another one would mislead.
+        let key = part.to_key(&HashSeed::new(0));
+        if key == part.to_key(&HashSeed::new(1)) {
+            key.to_string().into()
+        } else {
+            "?".into()
+        }
+    })
+}
+
 macro_rules! parts_to_key {
     ($($part:ident $at:tt),*) => {
         impl<$($part: ToKey),*> ToKey for ($($part,)*) {
@@ -232,10 +257,7 @@ macro_rules! parts_to_key {
             }
 
             fn name(&self) -> Option<std::sync::Arc<str>> {
-                let names = [$(self.$at.name()),*];
-                let text = |name: &Option<std::sync::Arc<str>>| name.as_deref().map(str::to_owned);
-                let names: Option<Vec<String>> = names.iter().map(text).collect();
-                Some(names?.join("/").into())
+                Some([$(name_of_part(&self.$at)),*].join("/").into())
             }
         }
     };
