@@ -147,7 +147,10 @@ impl Cluster {
         self.last_index += 1;
         let node = self.nodes.get_mut(&id).ok_or("the node is down")?;
         node.take_over();
+        // A node with another seed or other options stops at this entry.
+        let check = node.replica.settings_check();
         self.leader = Some(id);
+        self.submit(check)?;
         Ok(())
     }
 

@@ -74,7 +74,7 @@
 //!
 //! A snapshot is a [`Checkpoint`], which contains the last log index. Install it with
 //! [`Replica::from_checkpoint`]. It also contains the options and the [`HashSeed`], on which all
-//! replicas have to agree.
+//! replicas have to agree. [`Replica::settings_check`] verifies that through the log.
 //!
 //! ## Lost responses and retries
 //!
@@ -108,6 +108,7 @@ mod applying;
 mod command;
 mod limits;
 mod outcome;
+mod settings;
 
 use std::fmt;
 use std::time::Duration;
@@ -167,6 +168,8 @@ pub struct Replica {
     max_ttl: Duration,
     last_applied: u64,
     max_leases: usize,
+    /// The setting in which this replica was found to differ from its log.
+    mismatch: Option<&'static str>,
 }
 
 impl Replica {
@@ -280,6 +283,7 @@ impl Replica {
             max_ttl: max_ttl(tick),
             last_applied,
             max_leases,
+            mismatch: None,
         }
     }
 
@@ -449,6 +453,8 @@ impl Replica {
     /// - [`ReplicaError::Applied`] if the index is not above that of the last command. Nothing has
     ///   changed.
     /// - [`ReplicaError::LogIndex`] if the index can't be a token. Nothing has changed.
+    /// - [`ReplicaError::Mismatch`] if this command or an earlier one is the
+    ///   [`settings_check`](Self::settings_check) of a replica with other settings.
     /// - [`ReplicaError::OutOfMemory`] if this replica has no memory; others may have applied the
     ///   command. At most the time has advanced. Apply the command again once there is memory, and
     ///   no other one before it.
@@ -481,6 +487,7 @@ impl Replica {
                 last_applied: self.last_applied,
             });
         }
+        self.check_settings(command)?;
         self.now = self.now.max(now).min(self.end);
         self.clock.set(self.now);
         // Without this, an expired lease would count until it is reclaimed, and that moment depends

@@ -55,7 +55,7 @@ impl Replica {
             }
             Command::Upgrade { key, token, ttl } => self.upgrade(key, token, ttl, log_index),
             Command::Downgrade { key, token } => self.downgrade(key, token),
-            Command::Advance => Ok(Outcome::Advanced),
+            Command::Advance | Command::CheckSettings { .. } => Ok(Outcome::Advanced),
             Command::LiftDelay { key } => Ok(match self.engine().queues().lift_delay(key) {
                 Some(remaining) => Outcome::DelayLifted { remaining },
                 None => Outcome::NotDelayed,

@@ -96,6 +96,20 @@ pub enum Command {
         /// The key whose delay is to end.
         key: Key,
     },
+    /// Stops each replica whose settings differ from these. Otherwise it is like
+    /// [`Advance`](Self::Advance). [`Replica::settings_check`](super::Replica::settings_check)
+    /// makes it.
+    ///
+    /// Older replicas can't read this command. Propose it only once all replicas know it.
+    #[non_exhaustive]
+    CheckSettings {
+        /// A fingerprint of the seed and its key hash. It does not reveal a random seed.
+        keys: u64,
+        /// The length of a tick.
+        tick: Duration,
+        /// The number of leases that may be held.
+        max_leases: u64,
+    },
 }
 
 impl Command {

@@ -221,6 +221,11 @@ pub enum ReplicaError {
     },
     /// This replica has no memory for the command.
     OutOfMemory,
+    /// The log was written by a replica with other settings. This one applies no more commands.
+    Mismatch {
+        /// The setting that differs.
+        setting: &'static str,
+    },
 }
 
 impl fmt::Display for ReplicaError {
@@ -238,6 +243,11 @@ impl fmt::Display for ReplicaError {
                 f,
                 "index {log_index} can't be a fencing token of a replica: the log has to begin at \
                  1, and to end before 2^63 - 2^56"
+            ),
+            Self::Mismatch { setting } => write!(
+                f,
+                "the log is of replicas with another {setting}: build this replica as those, or \
+                 from a checkpoint of one"
             ),
             Self::OutOfMemory => f.write_str(
                 "no memory for the command, which was not applied: free some memory and apply it \

@@ -5,6 +5,7 @@
 
 mod edges;
 mod failover;
+mod settings;
 
 use std::collections::HashMap;
 use std::time::Duration;
