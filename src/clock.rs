@@ -101,6 +101,21 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
     /// ```
     fn is_real_time(&self) -> bool;
 
+    /// Returns `true` if the clock is that of a test or a simulation. Default: `false`.
+    ///
+    /// A manager on such a clock [replays](crate::manual::testing#replay): its default
+    /// [`hash_seed`](crate::Builder::hash_seed) is a constant, and so no secret.
+    ///
+    /// ```
+    /// use tenure::{Clock, ManualClock, SystemClock};
+    ///
+    /// assert!(ManualClock::new().is_simulated());
+    /// assert!(!SystemClock::new().is_simulated());
+    /// ```
+    fn is_simulated(&self) -> bool {
+        false
+    }
+
     /// Returns this clock if it is a coarse clock, so that a manager reads it without a virtual
     /// call.
     #[doc(hidden)]

@@ -206,7 +206,7 @@ impl<L: Layout> Engine<L> {
         let has_fast_paths = !options.origin.exact && !options.coordinates;
         let base = Base {
             seed: options.seed,
-            timers: Timers::new(options.time.start()),
+            timers: Timers::new(&options.time),
             time: options.time,
             table: table.keeping_expired(options.keep_expired),
             observers: Observers::new(options.introspection, has_fast_paths.then_some(id), is_node),
@@ -225,6 +225,7 @@ impl<L: Layout> Engine<L> {
             coordinator: OnceLock::new(),
             coordinates: options.coordinates,
             begins_slowly: options.coordinates || base.detector.goes_by_age(),
+            outbox: Outbox::new(identity::origin(base.time.is_simulated())),
             base,
             alarms: Alarms::default(),
             queues: QueuedKeys::new(options.max_waiters_per_key, options.max_waiters),
@@ -232,7 +233,6 @@ impl<L: Layout> Engine<L> {
             transactions: Transactions::new(),
             spaces: Spaces::new(),
             moves: Moves::default(),
-            outbox: Outbox::new(),
             records: OnceLock::new(),
             threads: Registry::default(),
             max_raise: options.max_raise,

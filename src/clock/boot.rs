@@ -124,6 +124,10 @@ impl Clock for Corrected {
         self.clock.resolution()
     }
 
+    fn is_simulated(&self) -> bool {
+        self.clock.is_simulated()
+    }
+
     fn is_real_time(&self) -> bool {
         true
     }

@@ -13,6 +13,9 @@ use crate::sync::{Arc, Ordering};
 /// same times have the same results. Reading the clock costs one load, and moving it one atomic
 /// operation.
 ///
+/// The manager's default [`hash_seed`](crate::Builder::hash_seed) is therefore a constant. Set a
+/// secret one if untrusted clients choose its keys.
+///
 /// After moving the clock, call [`LockManager::advance`](crate::LockManager::advance), so that
 /// waiters are granted the keys of expired leases.
 ///
@@ -89,6 +92,10 @@ impl Clock for ManualClock {
 
     fn is_real_time(&self) -> bool {
         false
+    }
+
+    fn is_simulated(&self) -> bool {
+        true
     }
 }
 

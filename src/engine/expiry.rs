@@ -17,6 +17,7 @@ use scopeguard::{ScopeGuard, guard};
 pub(super) use self::advance::ExpiryHandler;
 pub(super) use self::alarms::Alarms;
 use self::block_on::Blocked;
+use super::ticks::Timeline;
 use crate::sync::facade::thread::{self, Thread};
 use crate::sync::{AtomicU64, MODELLED};
 use crate::table::{Layout, Table, Turned};
@@ -34,15 +35,18 @@ pub(crate) struct Timers {
 }
 
 impl Timers {
-    /// The wheel begins at the tick `start`.
-    pub(super) fn new(start: u64) -> Self {
-        // A model's schedule must replay on every machine, whatever its number of processors.
-        let shards = match std::thread::available_parallelism() {
-            Ok(processors) if !MODELLED => processors.get(),
-            _ => 1,
+    pub(super) fn new(time: &Timeline) -> Self {
+        // The shards decide the order of expiries within a tick. Models and simulations must replay
+        // on every machine, whatever its number of processors.
+        let shards = if MODELLED {
+            1
+        } else if time.is_simulated() {
+            2
+        } else {
+            std::thread::available_parallelism().map_or(1, usize::from)
         };
         Self {
-            wheel: Wheel::new(shards.next_power_of_two().min(16), start),
+            wheel: Wheel::new(shards.next_power_of_two().min(16), time.start()),
             advances: CachePadded::default(),
             driver: OnceLock::new(),
             blocked: Blocked::default(),

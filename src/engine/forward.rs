@@ -30,7 +30,6 @@ mod receive;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::hash::{BuildHasher, RandomState};
 use std::ops::Bound;
 use std::sync::Weak;
 use std::time::Duration;
@@ -109,9 +108,9 @@ struct Pending {
 }
 
 impl Outbox {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(origin: u64) -> Self {
         Self {
-            origin: RandomState::new().hash_one(0_u8),
+            origin,
             courier: Mutex::default(),
             calls: Mutex::default(),
             receipts: Mutex::default(),

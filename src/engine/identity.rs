@@ -7,8 +7,9 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{LazyLock, Mutex, MutexGuard};
 use std::thread;
 
 /// No engine has this id, so no thread's state matches it.
@@ -47,6 +48,31 @@ pub(super) fn number(id: u64) -> usize {
 /// How many engines of this process are gone.
 pub(super) fn engines_gone() -> u64 {
     NUMBERS.freed.load(Ordering::Acquire)
+}
+
+/// A number that tells an engine from all others of its cluster, also in other processes.
+///
+/// The ids of holders are made of it, by a sum or an XOR with a count, and much is done in their
+/// order. A simulation can't have constants: a restarted node would pass for its predecessor. So
+/// its origins differ between runs, but give the same order. They rise from a random start, and
+/// have zeros where the counts are.
+pub(super) fn origin(is_simulated: bool) -> u64 {
+    const COUNT_BITS: u32 = 24;
+    /// Ids stay distinct far beyond `COUNT_BITS`, and origins for 2^40 steps.
+    const STEP: u64 = 1 << 40 | 1 << COUNT_BITS;
+    static NEXT: LazyLock<AtomicU64> = LazyLock::new(|| {
+        // The top bit gives all of them one length in a message. The next one leaves room to rise.
+        AtomicU64::new(1 << 63 | random() >> (COUNT_BITS + 2) << COUNT_BITS)
+    });
+    if is_simulated {
+        NEXT.fetch_add(STEP, Ordering::Relaxed)
+    } else {
+        random()
+    }
+}
+
+fn random() -> u64 {
+    RandomState::new().hash_one(0_u8)
 }
 
 /// Free numbers, lowest first, each with the high half of its next id.

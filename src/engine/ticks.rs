@@ -190,6 +190,11 @@ impl Timeline {
         self.is_timeless
     }
 
+    /// Whether each run has to give the same results.
+    pub(crate) fn is_simulated(&self) -> bool {
+        matches!(&self.source, Source::Other(clock) if clock.is_simulated())
+    }
+
     #[inline]
     pub(crate) fn is_coarse(&self) -> bool {
         matches!(self.source, Source::Coarse(_))

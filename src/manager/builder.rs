@@ -26,6 +26,8 @@ const MAX_RESOLUTION: Duration = Duration::from_secs(3600);
 /// 8 KiB: the buckets of few leases stay in the first-level cache, and two threads seldom write to
 /// the same cache line.
 const MIN_BUCKETS: usize = 1024;
+/// The default seed on a simulated clock.
+const SIMULATION_SEED: HashSeed = HashSeed::new(0x7465_6e75_7265);
 
 /// The options of a [`LockManager`], made by [`LockManager::builder`].
 ///
@@ -341,7 +343,7 @@ impl Builder {
     }
 
     /// Sets the seed with which keys are hashed. Default: a random seed, so that an attacker can't
-    /// choose keys that collide.
+    /// choose keys that collide. On a [simulated](Clock::is_simulated) clock it is a constant.
     ///
     /// The seed also chooses the bucket of each key, and tokens depend on the buckets. So managers
     /// with one seed grant the same tokens for the same calls. Keep it secret: a client that knows
@@ -519,7 +521,12 @@ impl Builder {
             time = time.of_node(self.has_shard_terms);
         }
         // A shared seed of keys may be known to all. That of the table is still a secret.
-        let table_seed = self.hash_seed.unwrap_or_else(HashSeed::random);
+        let table_seed = match self.hash_seed {
+            Some(seed) => seed,
+            // A replica has a manual clock in production. Its exact tokens depend on no bucket.
+            None if time.is_simulated() && !self.origin.exact => SIMULATION_SEED,
+            None => HashSeed::random(),
+        };
         let own_seed = table_seed.with_key_hash(self.given_hash().unwrap_or_default());
         let engine = Engine::new(Options {
             seed: self.key_seed.unwrap_or(own_seed),

@@ -255,6 +255,12 @@ impl Retry {
 
     /// Returns the sleeps of one acquisition that begins now.
     fn delays<'m>(&self, locks: &'m LockManager) -> Delays<'m> {
+        let seed = if locks.engine.time.is_simulated() {
+            let number = locks.engine.queues().take_number();
+            locks.engine.seed.derive(&number.to_le_bytes()).get() as u64
+        } else {
+            fastrand::u64(..)
+        };
         let ranges = ExponentialBuilder::new()
             .with_min_delay(self.base.min(self.cap))
             .with_max_delay(self.cap)
@@ -263,6 +269,7 @@ impl Retry {
             ranges: ranges.build(),
             locks,
             start: locks.now(),
+            jitter: fastrand::Rng::with_seed(seed),
             max_elapsed: self.max_elapsed,
         }
     }
@@ -293,6 +300,7 @@ struct Delays<'m> {
     ranges: <ExponentialBuilder as BackoffBuilder>::Backoff,
     locks: &'m LockManager,
     start: Timestamp,
+    jitter: fastrand::Rng,
     max_elapsed: Option<Duration>,
 }
 
@@ -307,13 +315,13 @@ impl Iterator for Delays<'_> {
         if left == Some(Duration::ZERO) {
             return None;
         }
-        let drawn = within(self.ranges.next()?);
+        let drawn = within(self.ranges.next()?, &mut self.jitter);
         Some(left.map_or(drawn, |left| drawn.min(left)))
     }
 }
 
 /// Returns a random time from zero to `most`, both included.
-fn within(most: Duration) -> Duration {
+fn within(most: Duration, jitter: &mut fastrand::Rng) -> Duration {
     let nanos = u64::try_from(most.as_nanos()).unwrap_or(u64::MAX);
-    Duration::from_nanos(fastrand::u64(..=nanos))
+    Duration::from_nanos(jitter.u64(..=nanos))
 }

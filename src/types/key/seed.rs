@@ -16,7 +16,8 @@ use super::{Key, KeyHash};
 /// A random seed per manager (the default) keeps clients from searching for names that collide.
 /// Nodes and replicas have to agree on their keys, and share one seed instead. Each table still
 /// chooses its buckets by a random seed of its own, unless one is set with
-/// [`Builder::hash_seed`](crate::Builder::hash_seed). `Debug` doesn't print it.
+/// [`Builder::hash_seed`](crate::Builder::hash_seed) or the clock is
+/// [simulated](crate::Clock::is_simulated). `Debug` doesn't print it.
 ///
 /// ```
 /// use tenure::{HashSeed, ToKey};
