@@ -92,6 +92,8 @@ use crate::types::Key;
 pub(crate) struct Log {
     /// Distinguishes its deltas from those of all other journals.
     origin: u64,
+    /// Orders the journals of a process by age. Addresses would give another order in each run.
+    serial: u64,
     state: Mutex<State>,
     inbox: Mutex<Inbox>,
     /// Set while a cut reads.

@@ -42,6 +42,7 @@ use crate::error::AcquireError;
 use crate::events::EventKind;
 use crate::queue::{LockName, RangeLock, RangeTable, Timer};
 use crate::routing::Span;
+use crate::sync::order::by_key;
 use crate::sync::shrink::shrink;
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, Mutex, MutexGuard};
@@ -104,7 +105,9 @@ impl Spaces {
     fn all(&self) -> Vec<Arc<SpaceCore>> {
         let mut all = vec![];
         for stripe in &self.stripes {
-            all.extend(stripe.lock().by_number.values().cloned());
+            let stripe = stripe.lock();
+            let spaces = by_key(&stripe.by_number).into_iter();
+            all.extend(spaces.map(|(_, space)| Arc::clone(space)));
         }
         all
     }
@@ -257,7 +260,8 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
         match span {
             Some(span) => self.in_span(span, f),
             None => self.with_each(|locked| {
-                let names = locked.state.table.locks().map(|entry| entry.0).collect();
+                let mut names: Vec<_> = locked.state.table.locks().map(|entry| entry.0).collect();
+                names.sort_unstable();
                 f(locked, names);
             }),
         }
@@ -310,11 +314,13 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
         let mut wakes = vec![];
         for space in self.engine.spaces.all() {
             let table = std::mem::take(&mut space.state.lock().table);
-            for (waiter, _) in table.waiters() {
+            let waiters = table.waiters().map(|(waiter, _)| (waiter.number(), waiter));
+            for (_, waiter) in by_key(waiters) {
                 self.engine.queues.uncount_waiter();
                 wakes.extend(waiter.answer(Err(AcquireError::Closed)));
             }
-            let signals = table.locks().flat_map(|(_, lock)| &lock.watches);
+            let locks = by_key(table.locks());
+            let signals = locks.iter().flat_map(|(_, lock)| &lock.watches);
             wakes.extend(signals.filter_map(|signal| signal.upgrade()?.set(Loss::Closed)));
         }
         wakes

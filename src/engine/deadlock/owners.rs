@@ -91,6 +91,8 @@ impl Owners {
             waiters.len() > 1 && waiters.iter().any(|other| other.request.work.is_none())
         });
         self.several = several;
+        // The order decides which cycle is found, so it has to be the same in each run.
+        others.sort_unstable_by_key(|other| other.number());
         others
     }
 }

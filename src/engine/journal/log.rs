@@ -12,7 +12,7 @@
 
 use std::any::Any;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::Arc;
+use std::sync::{Arc, atomic};
 use std::time::Duration;
 
 use super::delta::{Base, Delta, FORMAT, Section, Start, Version};
@@ -56,8 +56,10 @@ enum Outcome {
 
 impl Log {
     pub(crate) fn new(timeout: Duration) -> Arc<Self> {
+        static COUNT: atomic::AtomicU64 = atomic::AtomicU64::new(0);
         Arc::new(Self {
             origin: RandomState::new().hash_one(0_u8).max(1),
+            serial: COUNT.fetch_add(1, atomic::Ordering::Relaxed),
             state: Mutex::new(State::default()),
             inbox: Mutex::new(Inbox::new(timeout)),
             is_cutting: AtomicBool::new(false),

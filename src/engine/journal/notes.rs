@@ -320,11 +320,11 @@ impl<L: Layout> JournalHandler<'_, L> {
         engine.with(engine.time.now(), |thread| {
             engine.table.follow_resize(thread);
             let logs = engine.table.take_changes(thread, |keys| {
-                let mut by_log = HashMap::<_, (Arc<Log>, Vec<Key>), RandomState>::default();
+                let mut by_log = BTreeMap::new();
                 for key in keys {
                     // A key without a name is in no image: the journal keeps those.
                     if let Some(log) = routes.record_of(key, Log::of).flatten() {
-                        let (_, own) = by_log.entry(Arc::as_ptr(&log)).or_insert((log, vec![]));
+                        let (_, own) = by_log.entry(log.serial).or_insert((log, vec![]));
                         own.push(key);
                     }
                 }
@@ -400,7 +400,7 @@ fn logs_in<'s>(routes: Router<'_>, spans: impl IntoIterator<Item = &'s Span>) ->
     let map = routes.map();
     let records = spans.into_iter().flat_map(|span| map.overlapping(span));
     let mut logs: Vec<_> = records.filter_map(Log::of).collect();
-    logs.sort_unstable_by_key(Arc::as_ptr);
-    logs.dedup_by_key(|log| Arc::as_ptr(log));
+    logs.sort_unstable_by_key(|log| log.serial);
+    logs.dedup_by_key(|log| log.serial);
     logs
 }

@@ -91,7 +91,7 @@ impl ByLog {
     }
 
     fn index_slow(&mut self, log: &Arc<Log>) -> usize {
-        let found = (self.0).binary_search_by_key(&Arc::as_ptr(log), |(own, _)| Arc::as_ptr(own));
+        let found = (self.0).binary_search_by_key(&log.serial, |(own, _)| own.serial);
         found.unwrap_or_else(|at| {
             self.0.insert(at, (Arc::clone(log), vec![]));
             at

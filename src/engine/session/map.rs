@@ -10,6 +10,7 @@ use foldhash::fast::{FixedState, RandomState};
 use super::deferred::{Deferred, LISTS};
 use super::{SHARDS, Sessions, Shard};
 use crate::queue::SessionCore;
+use crate::sync::order::by_key;
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, MutexGuard, Ordering};
 use crate::types::{HolderId, Loss};
@@ -109,18 +110,20 @@ impl Sessions {
         ids.into_iter().filter_map(|(_, id)| self.get(id)).collect()
     }
 
-    /// All of them, one shard after the other.
+    /// All of them, oldest first.
     pub(in crate::engine) fn all(&self) -> Vec<Arc<SessionCore>> {
         let of_shard =
             |shard: &Mutex<Shard>| -> Vec<_> { shard.lock().values().map(Arc::clone).collect() };
-        self.shards.iter().flat_map(of_shard).collect()
+        let mut all: Vec<_> = self.shards.iter().flat_map(of_shard).collect();
+        all.sort_unstable_by_key(|core| core.id);
+        all
     }
 
     /// Ends all of them, with the manager. The caller wakes the returned wakers.
     pub(in crate::engine) fn close(&self) -> Vec<Waker> {
         let of_shard = |shard: &Mutex<Shard>| std::mem::take(&mut *shard.lock());
         let mut wakes = vec![];
-        for (_, session) in self.shards.iter().flat_map(of_shard) {
+        for (_, session) in by_key(self.shards.iter().flat_map(of_shard)) {
             session.close();
             let watches = session.book.lock().close();
             for signal in watches.iter().filter_map(Weak::upgrade) {

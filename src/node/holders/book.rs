@@ -22,6 +22,7 @@ use crate::engine::{End, Ending, Ends, Engine};
 use crate::error::TransactionError;
 use crate::queue::{Acquired, Phase};
 use crate::routing::{KnownGate, ShardJournal, Span};
+use crate::sync::order::by_key;
 use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, Ordering};
 use crate::types::{HolderId, Key, Mode};
 
@@ -407,7 +408,7 @@ impl Book {
 
     /// Adds the part of an old book that is in the span of this new one.
     pub(super) fn absorb(&mut self, engine: &Engine, ended: &Ended, old: &Self, span: &Span) {
-        for (id, record) in old.records.iter() {
+        for (id, record) in by_key(old.records.iter()) {
             let mut part = Record::new(Arc::clone(&record.core));
             part.absorb(engine, record, span);
             let is_idle = |record: &Record| record.locks().is_empty() && record.waiting().is_none();
