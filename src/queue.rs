@@ -79,6 +79,7 @@ pub(crate) use self::transaction::{
 use self::wait_list::{Class, WaitList};
 pub(crate) use self::waiter::{Entered, Waiter};
 use crate::error::AcquireError;
+use crate::sync::order::by_key;
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicU64, AtomicUsize, MODELLED, Mutex, MutexGuard, Ordering};
 use crate::table::{BY_TOKEN, Contents, InSession, Pin, table_can_hold};
@@ -801,7 +802,7 @@ impl Queues {
         for stripe in self.stripes() {
             let stripe = &mut *stripe.lock();
             stripe.closed = true;
-            for (key, mut queue) in stripe.queues.drain() {
+            for (key, mut queue) in by_key(stripe.queues.drain()) {
                 queue.close_lanes(key);
                 for waiter in queue.waiters() {
                     self.waiting.fetch_sub(1, Ordering::Relaxed);

@@ -121,8 +121,10 @@ impl Book {
     /// The same with their tokens.
     pub(crate) fn all_leases(&self) -> Vec<(Key, u64)> {
         let in_table = self.in_table.iter().map(|(lease, _)| lease);
-        let all = self.held.keys().copied().chain(in_table);
-        all.chain(self.moved.iter().copied()).collect()
+        let mut all: Vec<_> = self.held.keys().copied().collect();
+        all.sort_unstable();
+        all.extend(in_table.chain(self.moved.iter().copied()));
+        all
     }
 
     /// From now on, the loss of one lease counts for all. False if fewer than `leases` are left
@@ -154,6 +156,8 @@ impl Book {
         let in_table = std::mem::take(&mut self.in_table);
         let mut all = Vec::with_capacity(held.len() + in_table.len());
         all.extend(held);
+        // Their waiters wake in an order that is the same in each run.
+        all.sort_unstable();
         in_table.iter().for_each(|lease| all.push(lease));
         all
     }
