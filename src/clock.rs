@@ -5,6 +5,8 @@ mod coarse;
 pub(crate) mod limits;
 mod manual;
 mod system;
+#[cfg(feature = "tokio")]
+mod tokio;
 mod word;
 
 use std::fmt;
@@ -16,6 +18,8 @@ pub use coarse::CoarseClock;
 pub use manual::ManualClock;
 pub use system::SystemClock;
 
+#[cfg(feature = "tokio")]
+pub(crate) use self::tokio::TokioClock;
 use crate::Timestamp;
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 pub(crate) use boot::BootClock;

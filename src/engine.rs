@@ -73,6 +73,8 @@ use self::capacity::Capacity;
 pub(crate) use self::deadlock::Policy;
 use self::deadlock::{Detector, WaitHandler};
 pub(crate) use self::ends::{End, Ending, Ends, fingerprint};
+#[cfg(feature = "tokio")]
+pub(crate) use self::expiry::task;
 use self::expiry::{Alarms, ExpiryHandler, Timers};
 pub(crate) use self::expiry::{block_on, driver};
 pub(crate) use self::exported::{Exported, Holders, SavedSession, SavedTransaction};

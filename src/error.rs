@@ -575,6 +575,8 @@ pub enum BuildError {
         /// Which one, and its range.
         reason: &'static str,
     },
+    /// `tokio_time` was requested outside of a Tokio runtime, or in one without timers.
+    NoRuntime,
 }
 
 impl fmt::Display for AcquireError {
@@ -896,6 +898,10 @@ impl fmt::Display for BuildError {
                     "a table can't hold {max_keys} leases: choose from 1 to {limit}"
                 )
             }
+            Self::NoRuntime => f.write_str(
+                "`tokio_time` needs a Tokio runtime with timers: build the manager within one that \
+                 has `enable_time`",
+            ),
             Self::DriverNeedsRealTime => f.write_str(
                 "a driver thread sleeps in real time, which this clock does not follow: use \
                  `driver(false)` and call `advance`",

@@ -11,6 +11,7 @@ pub(crate) mod order;
 pub(crate) mod process;
 pub(crate) mod shrink;
 pub(crate) mod spare;
+pub(crate) mod task;
 pub(crate) mod wake;
 
 /// Whether this is a build for models, which use small sizes.

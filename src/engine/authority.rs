@@ -46,11 +46,14 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 pub(super) use self::handler::AuthorityHandler;
+#[cfg(feature = "tokio")]
+pub(crate) use self::keeper::step_within;
 pub(crate) use self::keeper::{Keeper, KeeperThread, end, maintain, step};
 pub(super) use self::term::TermHandler;
 use crate::engine::ticks::ENDLESS;
 use crate::queue::{Request, WaitPolicy};
 use crate::reservation::{self, Block, ReservationError, Standing};
+use crate::sync::task::TaskSlot;
 #[cfg(feature = "tracing")]
 use crate::sync::wake::call_each;
 use crate::sync::wake::{Postponed, postpone};
@@ -67,6 +70,8 @@ pub(crate) struct Authority {
     maintained_by: Mutex<Option<ThreadId>>,
     /// The keeper's own thread, if it has one.
     thread: OnceLock<Thread>,
+    /// Its task, on a paused clock of Tokio.
+    pub(super) task: TaskSlot,
     /// [`wake`](Self::wake) was called since the keeper's thread last began a step.
     woken: AtomicBool,
     /// Half of the block is granted, and the next one is wanted.
@@ -97,6 +102,7 @@ impl Default for Authority {
             keeper: Mutex::default(),
             maintained_by: Mutex::default(),
             thread: OnceLock::new(),
+            task: TaskSlot::default(),
             woken: AtomicBool::default(),
             wants_block: AtomicBool::default(),
             state: Mutex::default(),
@@ -189,6 +195,7 @@ impl Authority {
         if let Some(thread) = self.thread.get() {
             thread.unpark();
         }
+        self.task.wake();
     }
 
     /// Whether this is the keeper's thread, in a waker that it has called. If the waker blocks, the

@@ -1,12 +1,15 @@
 //! Expiry: the timing wheel, and the threads that turn it.
 //!
 //! [`Timers`] registers cells with the wheel, and wakes the thread that turns it. That is the
-//! driver (`driver.rs`) or a blocked thread (`block_on.rs`). `advance.rs` has one turn.
+//! driver (`driver.rs`), a task (`task.rs`) or a blocked thread (`block_on.rs`). `advance.rs` has
+//! one turn.
 
 mod advance;
 mod alarms;
 pub(crate) mod block_on;
 pub(crate) mod driver;
+#[cfg(feature = "tokio")]
+pub(crate) mod task;
 mod trim;
 
 use std::sync::OnceLock;
@@ -19,6 +22,7 @@ pub(super) use self::alarms::Alarms;
 use self::block_on::Blocked;
 use super::ticks::Timeline;
 use crate::sync::facade::thread::{self, Thread};
+use crate::sync::task::TaskSlot;
 use crate::sync::{AtomicU64, MODELLED};
 use crate::table::{Layout, Table, Turned};
 use crate::wheel::{Advances, Cells, Wheel};
@@ -30,6 +34,8 @@ pub(crate) struct Timers {
     /// Written at each turn of the wheel, and so on a cache line of its own.
     advances: CachePadded<Advances>,
     driver: OnceLock<Thread>,
+    /// The driver on Tokio's time.
+    task: TaskSlot,
     /// Blocked threads, which turn the wheel if there is no driver.
     blocked: Blocked,
 }
@@ -49,6 +55,7 @@ impl Timers {
             wheel: Wheel::new(shards.next_power_of_two().min(16), time.start()),
             advances: CachePadded::default(),
             driver: OnceLock::new(),
+            task: TaskSlot::default(),
             blocked: Blocked::default(),
         }
     }
@@ -98,7 +105,14 @@ impl Timers {
     pub(super) fn wake_driver(&self) {
         match self.driver.get() {
             Some(driver) => driver.unpark(),
-            None => self.blocked.wake_first(),
+            None => self.wake_without_thread(),
+        }
+    }
+
+    #[inline(never)]
+    fn wake_without_thread(&self) {
+        if !self.task.wake() {
+            self.blocked.wake_first();
         }
     }
 }

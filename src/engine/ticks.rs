@@ -168,7 +168,7 @@ impl Timeline {
     pub(crate) fn max_sleep(&self, left: Duration) -> Duration {
         // The system's timers stand still while the machine is suspended. With one long sleep, work
         // that has become due meanwhile would wait for the rest of that sleep.
-        if self.counts_suspend {
+        if self.counts_suspend && !self.is_simulated() {
             left.min(LONGEST_SLEEP)
         } else {
             left

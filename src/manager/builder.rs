@@ -6,10 +6,14 @@ use std::{fmt, io};
 
 use parking_lot::Mutex;
 
+#[cfg(feature = "tokio")]
+use crate::clock::TokioClock;
 use crate::clock::limits::{LONGEST_TTL, MAX_TICK, MIN_TICK};
 use crate::clock::{Clock, CoarseClock, counting_suspend};
 use crate::engine::authority::{DEFAULT_TOKENS, Keeper, KeeperThread};
 use crate::engine::driver::Driver;
+#[cfg(feature = "tokio")]
+use crate::engine::task::Duty;
 use crate::engine::ticks::Timeline;
 use crate::engine::{Engine, Options, Policy};
 use crate::error::BuildError;
@@ -61,6 +65,8 @@ pub struct Builder {
     max_ttl: Option<Duration>,
     tick: Duration,
     clock: Option<Arc<dyn Clock>>,
+    /// The clock is that of the runtime in which the manager is built.
+    pub(crate) tokio_time: bool,
     driver: Option<bool>,
     thread_name: String,
     hash_seed: Option<HashSeed>,
@@ -95,6 +101,7 @@ impl Default for Builder {
             max_ttl: None,
             tick: DEFAULT_TICK,
             clock: None,
+            tokio_time: false,
             driver: None,
             thread_name: "tenure-driver".to_owned(),
             hash_seed: None,
@@ -315,11 +322,43 @@ impl Builder {
     /// more than the rest of the operation.
     pub fn clock(mut self, clock: impl Clock) -> Self {
         self.clock = Some(Arc::new(clock));
+        self.tokio_time = false;
+        self
+    }
+
+    /// Follows the clock of the Tokio runtime in which [`build`](Self::build) is called, with a
+    /// task of that runtime as the driver. Needs the feature `tokio`.
+    ///
+    /// The manager then works under `start_paused` and `turmoil`, and starts no thread. Only a
+    /// [`reservation`](Self::reservation) keeps its thread, unless the clock is paused. If it is
+    /// paused at the build, each run grants the same tokens. The manual has
+    /// [the details and limits](crate::manual::testing).
+    ///
+    /// Each operation reads the clock, as with a [`SystemClock`](crate::SystemClock). Of this call
+    /// and [`clock`](Self::clock), the later one counts. Without a runtime, `build` fails with
+    /// [`BuildError::NoRuntime`].
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::LockManager;
+    ///
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let locks = LockManager::builder().tokio_time().build()?;
+    /// let lease = locks.try_acquire("a", 1, Duration::from_secs(30))?;
+    /// tokio::time::sleep(Duration::from_secs(31)).await;
+    /// assert!(!lease.is_live());
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[cfg(feature = "tokio")]
+    pub fn tokio_time(mut self) -> Self {
+        self.tokio_time = true;
         self
     }
 
     /// Sets whether a thread of the manager reclaims expired leases. Default: `true` if the clock
-    /// runs in real time.
+    /// runs in real time. With `tokio_time` the driver is a task, and the default is `true`.
     ///
     /// Without this driver thread, call [`LockManager::advance`] from your own loop. How a key with
     /// an expired lease passes to its next waiter then depends on the waiter:
@@ -370,7 +409,8 @@ impl Builder {
     /// # Errors
     ///
     /// A [`BuildError`] if an option is out of its range, a thread can't be started, there is no
-    /// memory for the first table, or the first block of tokens can't be reserved.
+    /// memory for the first table, the first block of tokens can't be reserved, or `tokio_time`
+    /// finds no runtime.
     pub fn build(self) -> Result<LockManager, BuildError> {
         self.build_with(|_| Ok(()))
     }
@@ -383,19 +423,27 @@ impl Builder {
         let driver = self.driver;
         let name = self.thread_name.clone();
         let reservation = self.reservation.take().map(Mutex::into_inner);
-        if reservation
+        let tokio_time = self.tokio_time;
+        #[cfg(feature = "tokio")]
+        if tokio_time {
+            self.clock = Some(Arc::new(
+                TokioClock::current().ok_or(BuildError::NoRuntime)?,
+            ));
+        }
+        self.counts_suspend |= reservation
             .as_ref()
-            .is_some_and(|backend| backend.has_term())
-        {
+            .is_some_and(|backend| backend.has_term());
+        if self.counts_suspend {
             self.count_suspend();
         }
         let keeper = reservation.map(|backend| Keeper::new(backend, self.tokens, self.margin));
         let (engine, real_time) = self.engine()?;
+        let can_sleep = real_time || tokio_time;
         let driver = match driver {
-            Some(true) if !real_time => return Err(BuildError::DriverNeedsRealTime.into()),
+            Some(true) if !can_sleep => return Err(BuildError::DriverNeedsRealTime.into()),
             Some(true) => true,
             Some(false) => false,
-            None => real_time,
+            None => can_sleep,
         };
         let spawn_error = |error: io::Error| BuildError::Spawn {
             reason: error.to_string(),
@@ -406,9 +454,17 @@ impl Builder {
             locks.keep(keeper)?;
         }
         prepare(&engine)?;
-        if is_kept && driver {
+        if is_kept && driver && real_time {
             let thread = KeeperThread::spawn(&engine).map_err(spawn_error)?;
             locks.driven_by(None, Some(thread));
+        }
+        #[cfg(feature = "tokio")]
+        if driver && tokio_time {
+            Duty::Driver.spawn(&engine);
+            if is_kept && !real_time {
+                Duty::Keeper.spawn(&engine);
+            }
+            return Ok(locks);
         }
         if driver {
             let driver = Driver::spawn(&engine, name).map_err(spawn_error)?;
@@ -426,9 +482,7 @@ impl Builder {
     ) -> Result<LockManager, BuildError> {
         self = self.key_seed(seed);
         (self.routes, self.has_shard_terms) = (Some(routes), has_shard_terms);
-        if has_term || has_shard_terms {
-            self.count_suspend();
-        }
+        self.counts_suspend = has_term || has_shard_terms;
         self.build_with(|engine| {
             if has_term {
                 engine.time.begin_term(0);
@@ -442,7 +496,6 @@ impl Builder {
             Some(clock) => counting_suspend(clock),
             None => Arc::new(CoarseClock::shared_counting_suspend()),
         });
-        self.counts_suspend = true;
     }
 
     pub(crate) fn has_reservation(&self) -> bool {
@@ -584,6 +637,7 @@ impl fmt::Debug for Builder {
             .field("max_ttl", &self.max_ttl)
             .field("tick", &self.tick)
             .field("clock", &self.clock)
+            .field("tokio_time", &self.tokio_time)
             .field("driver", &self.driver)
             .field("thread_name", &self.thread_name)
             .field("key_hash", &self.given_hash().unwrap_or_default())

@@ -36,6 +36,7 @@ pub struct NodeBuilder {
     has_shard_terms: bool,
     indexes_shards: bool,
     coordinates: bool,
+    tokio_time: bool,
     max_wait: Duration,
 }
 
@@ -51,6 +52,7 @@ impl NodeBuilder {
             has_shard_terms: false,
             indexes_shards: false,
             coordinates: false,
+            tokio_time: false,
             max_wait: Duration::from_secs(60),
         }
     }
@@ -64,6 +66,14 @@ impl NodeBuilder {
     /// space: see [security](crate::manual::security).
     pub fn locks(mut self, locks: Builder) -> Self {
         self.locks = locks;
+        self
+    }
+
+    /// Follows Tokio's clock and starts no thread, whichever clock [`locks`](Self::locks) has: see
+    /// [`Builder::tokio_time`]. Needs the feature `tokio`.
+    #[cfg(feature = "tokio")]
+    pub fn tokio_time(mut self) -> Self {
+        self.tokio_time = true;
         self
     }
 
@@ -215,6 +225,7 @@ impl NodeBuilder {
         let routes = routes.ok_or(BuildError::OutOfMemory)?;
         let terms = (self.has_term, self.has_shard_terms);
         self.locks.coordinates = self.coordinates;
+        self.locks.tokio_time |= self.tokio_time;
         let locks = self.locks.build_for_node(seed, routes, terms)?;
         let fingerprint = seed.derive(&identity.concat()).get();
         let holders = Holders::attach(locks.engine(), self.routing);

@@ -427,9 +427,14 @@ fn keep(engine: &Engine) {
 /// The work of the keeper's thread between two sleeps. Returns how long it may sleep; `None` for
 /// ever.
 pub(crate) fn step(engine: &Engine) -> Option<Duration> {
+    step_within(engine, CAMPAIGN_TIMEOUT)
+}
+
+/// The same, if a campaign may block for `timeout`.
+pub(crate) fn step_within(engine: &Engine, timeout: Duration) -> Option<Duration> {
     let began = Instant::now();
     engine.authority.start_step();
-    let maintained = maintain(engine, CAMPAIGN_TIMEOUT);
+    let maintained = maintain(engine, timeout);
     // If this runs within a waker, the step has only noted which tasks to wake.
     wake_before_blocking();
     match maintained {

@@ -31,6 +31,12 @@
 //! wheel from there, and if it is the keeper of the reservation, the keeper runs its steps from
 //! there. The waker may wait for a lease that expires, or for the manager's authority.
 //!
+//! # Beside a task
+//!
+//! A driver that is a task may not run: the blocked thread may be the only one of its runtime, or
+//! the runtime is gone. The wheel wakes only one sleeper, the task. So the first blocked thread
+//! turns the wheel at a fixed interval.
+//!
 //! # On a manual clock
 //!
 //! If the manager's clock does not run in real time, no thread can know how long to sleep. Then all
@@ -51,6 +57,9 @@ use crate::sync::facade::thread::{self, Thread};
 use crate::sync::failpoint::failpoint;
 use crate::sync::wake::wake_before_blocking;
 use crate::sync::{Arc, Mutex, Ordering};
+
+/// How often the first blocked thread turns the wheel if the driver is a task.
+const BESIDE_TASK: Duration = Duration::from_millis(10);
 
 /// Blocks until the future is ready. `None` once the deadline has passed. `engine` is the engine
 /// that the future waits for, if it still exists.
@@ -107,6 +116,11 @@ impl Parker {
             slept = true;
             wake_before_blocking();
             match role.turns() {
+                Some(engine) if engine.timers.task.is_used() => {
+                    engine.expiry().advance();
+                    wake_before_blocking();
+                    self.sleep(earlier(Some(BESIDE_TASK), left()));
+                }
                 Some(engine) => turn(engine, |due| self.sleep(earlier(due, left()))),
                 None => self.sleep(earlier(role.keeps(), left())),
             }
@@ -198,6 +212,9 @@ enum Role<'e> {
 impl<'e> Role<'e> {
     fn take(engine: Option<&'e Engine>, parker: &'e Arc<Parker>) -> Self {
         match engine {
+            Some(engine) if engine.timers.task.is_used() && engine.authority.is_keeper_thread() => {
+                Self::Keeper(engine)
+            }
             Some(engine) if !engine.timers.has_driver() => {
                 if !engine.time.is_real_time() {
                     return Self::Manual(engine);
