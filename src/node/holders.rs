@@ -232,6 +232,31 @@ impl Holders {
         self.sweep_at(engine, engine.time.tick_of(nanos).saturating_add(1));
     }
 
+    /// Forgets idle transactions in the order of their ids. Each frees a timer and leaves notes, so
+    /// the order of the stripes would keep a simulation from replaying.
+    fn forget_in_order(&self, engine: &Engine, tick: u64) {
+        let mut due = vec![];
+        for stripe in &self.stripes {
+            for (&id, holder) in &*stripe.lock() {
+                if holder.core.state.lock().kept_until <= tick {
+                    due.push(id);
+                }
+            }
+        }
+        due.sort_unstable();
+        for id in due {
+            let _postponed = crate::sync::wake::postpone();
+            let mut stripe = self.stripe(id);
+            if let Some(holder) = stripe.get_mut(&id)
+                && call::Call::new(engine, self, id, holder)
+                    .forget_if_idle(tick)
+                    .is_none()
+            {
+                stripe.remove(&id);
+            }
+        }
+    }
+
     /// Forgets what is due. It resets `next_sweep`, *then* reads the holders and books. A call
     /// changes one of those, *then* reads `next_sweep`. So one of the two sets the next alarm.
     fn sweep_now(&self, engine: &Engine) {
@@ -242,6 +267,9 @@ impl Holders {
             return;
         }
         self.next_sweep.store(u64::MAX, Ordering::SeqCst);
+        if time.is_simulated() {
+            self.forget_in_order(engine, tick);
+        }
         let (mut next, mut visited) = (u64::MAX, 0);
         for stripe in &self.stripes {
             let _postponed = crate::sync::wake::postpone();

@@ -11,7 +11,8 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::BuildHasher;
 
-use foldhash::fast::{FixedState, RandomState};
+use foldhash::SharedSeed;
+use foldhash::fast::{FixedState, RandomState, SeedableRandomState};
 use smallvec::{SmallVec, smallvec};
 
 use super::ended::Ended;
@@ -84,7 +85,7 @@ pub(super) struct Notes {
     /// Some were made before a split, and may be of the other half.
     pub(super) has_foreign: bool,
     /// The transactions whose lock on a key has begun, changed or ended. One may come twice.
-    pub(super) keys: HashMap<Key, SmallVec<[HolderId; 1]>, RandomState>,
+    pub(super) keys: HashMap<Key, SmallVec<[HolderId; 1]>, SeedableRandomState>,
     /// The last few of those notes, which are not in the map. Most cuts find no others.
     pub(super) recent: Vec<(Key, HolderId)>,
     /// Those whose record [is changed](Record::is_changed), and some that have ended.
@@ -143,14 +144,24 @@ pub(super) fn hash_of_start(span: &Span) -> u64 {
     FixedState::default().hash_one(span.start())
 }
 
+/// The order of the notes decides which locks get into a full delta. A simulation has to replay
+/// that, and sorting them would slow down each cut.
+fn hasher_of_notes(engine: &Engine) -> SeedableRandomState {
+    if !engine.time.is_simulated() {
+        return SeedableRandomState::random();
+    }
+    let seed = engine.seed.derive(b"tenure: notes").get() as u64;
+    SeedableRandomState::with_seed(seed, SharedSeed::global_fixed())
+}
+
 impl Shard {
-    pub(super) fn new(span: Span, journal: Option<Arc<Log>>) -> Arc<Self> {
+    pub(super) fn new(engine: &Engine, span: Span, journal: Option<Arc<Log>>) -> Arc<Self> {
         let notes = journal.clone().map(|journal| Notes {
             journal,
             span: span.clone(),
             is_queued: false,
             has_foreign: false,
-            keys: HashMap::default(),
+            keys: HashMap::with_hasher(hasher_of_notes(engine)),
             recent: vec![],
             changed: vec![],
             ends: vec![],

@@ -10,6 +10,8 @@
 //! A range is read with its space, before the book. Its note waits until the delta has the range as
 //! the record has it.
 
+use std::collections::HashMap;
+
 use smallvec::SmallVec;
 
 use super::book::{Book, Notes};
@@ -156,7 +158,8 @@ impl Book {
         };
         notes.file_recent();
         // The notes that this adds are read in the next round.
-        let mut keys = std::mem::take(&mut notes.keys);
+        let empty = HashMap::with_hasher(notes.keys.hasher().clone());
+        let mut keys = std::mem::replace(&mut notes.keys, empty);
         changed.reserve(keys.len());
         for (key, ids) in keys.extract_if(|_, _| true) {
             if self.read_key(engine, cut, key, &ids, changed) && cut.is_full() {

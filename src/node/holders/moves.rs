@@ -24,7 +24,7 @@ impl Holders {
         reason = "a call has a lifetime"
     )]
     pub(super) fn open_shard(&self, engine: &Engine, arrival: Arrival<'_>, open_gate: &dyn Fn()) {
-        let shard = Shard::new(arrival.span.clone(), arrival.journal.cloned());
+        let shard = Shard::new(engine, arrival.span.clone(), arrival.journal.cloned());
         let (transactions, now) = (engine.transactions(), engine.time.now());
         let mut book = shard.lock();
         let sessions = arrival.sessions.iter();
@@ -166,7 +166,7 @@ impl Holders {
             let journal = old.first().and_then(|(_, shard)| shard.journal.clone());
             let new = spans
                 .iter()
-                .map(|&span| Shard::new(span.clone(), journal.clone()));
+                .map(|&span| Shard::new(engine, span.clone(), journal.clone()));
             let new: Vec<_> = new.collect();
             let mut books: Vec<_> = new.iter().map(|shard| shard.lock()).collect();
             for (_, shard) in &old {
@@ -281,7 +281,7 @@ impl Holders {
         locks: &[(LockName, Steps)],
     ) {
         let id = core.id_in(&core.state.lock());
-        let left = Shard::new(self.routing.whole(), None);
+        let left = Shard::new(engine, self.routing.whole(), None);
         left.lock().state = State::Left;
         let detach = |call: &mut Call<'_>| {
             call.holder.is_published = true;
