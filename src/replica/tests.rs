@@ -15,3 +15,23 @@ fn each_replica_places_keys_in_its_own_way() {
         );
     }
 }
+
+/// Its clock is manual, but it serves clients in production.
+#[test]
+fn the_buckets_of_a_replica_have_a_random_seed() {
+    let order = || {
+        let mut replica = Replica::new(HashSeed::new(7)).expect("valid");
+        for index in 1..50 {
+            let acquire = Command::acquire(replica.key(index), 1.into(), Duration::from_secs(1));
+            replica
+                .apply(&acquire, Timestamp::ZERO, index)
+                .expect("in order");
+        }
+        replica
+            .locks
+            .iter()
+            .map(|holder| holder.key)
+            .collect::<Vec<_>>()
+    };
+    assert_ne!(order(), order());
+}
