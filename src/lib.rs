@@ -114,6 +114,9 @@ pub mod manual {
     page!(shards, "../docs/shards.md");
     page!(stores, "../docs/stores.md");
     page!(stress, "../docs/stress.md");
+    // Its example needs the feature.
+    #[cfg(any(feature = "tokio", not(doctest)))]
+    page!(testing, "../docs/testing.md");
     page!(trade_offs, "../docs/trade-offs.md");
     page!(transactions, "../docs/transactions.md");
     page!(verification, "../docs/verification.md");
