@@ -29,14 +29,14 @@ async fn serve(node: Node) -> turmoil::Result {
     let calls = network.clone();
     let server = turmoil::lookup("server");
     node.forward_with(ms(200), move |call| {
-        _ = calls.send((call.into_bytes(), server))
+        _ = calls.send((call.into_bytes(), server));
     });
     let mut buffer = vec![0; 1 << 16];
     loop {
         let (length, from) = socket.recv_from(&mut buffer).await?;
         let answers = network.clone();
         node.receive_with(&buffer[..length], move |answer| {
-            _ = answers.send((answer, from.ip()))
+            _ = answers.send((answer, from.ip()));
         })?;
     }
 }
