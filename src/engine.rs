@@ -89,7 +89,7 @@ pub(crate) use self::moves::ShardCounts;
 #[cfg(feature = "histograms")]
 pub(crate) use self::observe::metrics;
 use self::observe::{Observers, Scan};
-pub(crate) use self::queued::{Joined, Turn};
+pub(crate) use self::queued::{Joined, Placed, Turn};
 use self::queued::{QueueHandler, QueuedKeys};
 pub(crate) use self::records::{Arrival, Departure, Leaving, Records};
 use self::registry::Registry;

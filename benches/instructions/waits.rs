@@ -26,6 +26,7 @@ pub(super) const OPERATIONS: &[(&str, Operation)] = &[
     ("plain_hand_over_1_of_4", one_of_four_keys::<Locks<u64>>),
     ("plain_tasks_8", tasks::<Locks<u64>, 8>),
     ("plain_tasks_64", tasks::<Locks<u64>, 64>),
+    ("plain_readers_8", plain_readers),
     ("plain_free_4", four_free_keys::<Locks<u64>>),
     ("plain_owned", owned::<Locks<u64>>),
     ("plain_write", plain_write),
@@ -192,6 +193,29 @@ impl Table for Locks<u64> {
     fn four(&self, keys: [u64; 4]) -> impl Future<Output: Answer> + Send {
         self.write_all(&keys)
     }
+}
+
+/// Like eight [`tasks`], with one write in ten calls.
+fn plain_readers(times: u64) -> Done {
+    let locks = Locks::<u64>::build();
+    in_task(async move {
+        let run = |task: u64| {
+            let locks = locks.clone();
+            async move {
+                for turn in 0..times / 8 {
+                    let writes = (turn + 3 * task).is_multiple_of(10);
+                    let _held = if writes {
+                        locks.write(&1)
+                    } else {
+                        locks.read(&1)
+                    }
+                    .await;
+                    yield_now().await;
+                }
+            }
+        };
+        (0..8).map(run).collect::<JoinSet<_>>().join_all().await;
+    })
 }
 
 fn plain_write(times: u64) -> Done {

@@ -46,7 +46,7 @@ impl Timers {
         // on every machine, whatever its number of processors.
         let shards = if MODELLED {
             1
-        } else if time.is_simulated() {
+        } else if time.is_simulated() || time.is_timeless() {
             2
         } else {
             std::thread::available_parallelism().map_or(1, usize::from)

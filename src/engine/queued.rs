@@ -54,6 +54,7 @@ mod watch;
 
 use std::task::Waker;
 
+pub(crate) use self::hot_key::Placed;
 pub(crate) use self::light_waiters::{Joined, Turn};
 use super::observe::Change;
 use super::session::Sessions;

@@ -41,12 +41,7 @@ impl<L: Layout> Timeless<'_, L> {
     #[inline(always)]
     pub(crate) fn grant(&mut self, key: Key, mode: Mode) -> Option<Granted> {
         let table = &self.engine.table;
-        let plain = PlainRequest {
-            key,
-            owner: 0,
-            ttl: Duration::ZERO,
-            at_least: 0,
-        };
+        let plain = PlainRequest::timeless(key);
         let ask = plain.ask(table.hash(key), self.thread.last.stamp.deadline, mode);
         table.grant_if_absent(self.thread, &ask)
     }

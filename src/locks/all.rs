@@ -4,16 +4,14 @@
 //! hold a key that the other one waits for (Havender, 1968).
 
 use std::borrow::Borrow;
-use std::future::poll_fn;
 use std::hash::Hash;
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fmt, mem};
 
-use super::table::{Access, Held, Member, Place, TableRef, cooperate};
-use crate::engine::block_on::block_on;
+use super::table::{Access, Held, Member, Place, TableRef, block, cooperate};
 use crate::sync::spare::{Spare, SpareList};
 use crate::types::{FencingToken, Key, sort_by_key};
 
@@ -73,9 +71,7 @@ impl Set<'_> {
         {
             return Some(());
         }
-        // `None` if the sum overflows: then there is no limit.
-        let deadline = Instant::now().checked_add(timeout);
-        block_on(poll_fn(|context| self.poll(place, context)), deadline, None)
+        block(timeout, |context| self.poll(place, context))
     }
 
     fn unlock(&mut self) {

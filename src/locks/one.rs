@@ -1,13 +1,11 @@
 //! The future and the guard of one key.
 
-use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fmt, mem};
 
-use super::table::{Access, Held, Place, TableRef, cooperate};
-use crate::engine::block_on::block_on;
+use super::table::{Access, Held, Place, TableRef, block, cooperate};
 use crate::types::{FencingToken, Key};
 
 /// The future of [`Locks::read`](super::Locks::read) and [`Locks::write`](super::Locks::write),
@@ -69,7 +67,7 @@ impl<'t> Lock<'t> {
     #[inline(always)]
     pub fn wait(mut self) -> Guard<'t> {
         loop {
-            if let Some(guard) = self.wait_until(|| None) {
+            if let Some(guard) = self.wait_for(Duration::MAX) {
                 return guard;
             }
         }
@@ -78,23 +76,17 @@ impl<'t> Lock<'t> {
     /// The same for `timeout` of real time at most.
     #[must_use = "dropping the guard releases the lock"]
     pub fn wait_timeout(mut self, timeout: Duration) -> Option<Guard<'t>> {
-        // `None` if the sum overflows: then there is no limit.
-        self.wait_until(|| Instant::now().checked_add(timeout))
+        self.wait_for(timeout)
     }
 
     #[inline(always)]
-    fn wait_until(&mut self, deadline: impl FnOnce() -> Option<Instant>) -> Option<Guard<'t>> {
+    fn wait_for(&mut self, timeout: Duration) -> Option<Guard<'t>> {
         // The waker of a thread takes an allocation.
         let held = match self.poll_key(&Context::from_waker(Waker::noop())) {
             Poll::Ready(held) => held,
-            Poll::Pending => self.block(deadline())?,
+            Poll::Pending => block(timeout, |context| self.poll_key(context))?,
         };
         Some(self.guard(held))
-    }
-
-    #[inline(never)]
-    fn block(&mut self, deadline: Option<Instant>) -> Option<Held> {
-        block_on(poll_fn(|context| self.poll_key(context)), deadline, None)
     }
 
     #[inline(always)]

@@ -2,18 +2,20 @@
 //! never turns, and nothing needs a thread.
 //!
 //! A cell's life wraps, and the table relies on the deadline to tell two rounds of lives apart
-//! (rule H). Here time does not change it. Instead, the TTL of all later locks grows whenever a cell
-//! is about to wrap.
+//! (rule H). Here time does not change it. Instead, the TTL of all later locks grows whenever a
+//! cell is about to wrap.
 
+use std::future::poll_fn;
 use std::hash::Hash;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam_utils::CachePadded;
 
-use crate::engine::{Conflict, Engine, Joined, Turn};
+use crate::engine::block_on::block_on;
+use crate::engine::{Conflict, Engine, Joined, Placed, Turn};
 use crate::manager::Builder;
 use crate::queue::{
     Acquired, Entered, LightRequest, PlainRequest, Request, Ticket, WaitPolicy, Waiter,
@@ -167,10 +169,8 @@ impl Table {
     #[inline(always)]
     fn request(&self, key: Key, access: Access) -> LightRequest {
         let plain = PlainRequest {
-            key,
-            owner: 0,
             ttl: self.ttl(),
-            at_least: 0,
+            ..PlainRequest::timeless(key)
         };
         LightRequest {
             plain,
@@ -292,7 +292,10 @@ impl Table {
             .queues()
             .join_fast::<true>(&request, context.waker())
         {
-            Some(ticket) => {
+            Some(Placed::BesideReaders(Acquired { handle, token, .. })) => {
+                Poll::Ready(Held { handle, token })
+            }
+            Some(Placed::InLine(ticket)) => {
                 place.ticket = Some(ticket);
                 Poll::Pending
             }
@@ -454,6 +457,22 @@ fn retry_when_full(context: &Context<'_>) -> Poll<Held> {
     Poll::Pending
 }
 
+/// Blocks the thread until `poll` is ready, for that time at most.
+#[inline(never)]
+pub(super) fn block<T>(
+    timeout: Duration,
+    mut poll: impl FnMut(&Context<'_>) -> Poll<T>,
+) -> Option<T> {
+    // `None` if the sum overflows: then there is no limit.
+    let deadline = Instant::now().checked_add(timeout);
+    let future = poll_fn(|context| match poll(context) {
+        // A thread that wakes itself never sleeps until the deadline.
+        Poll::Pending if deadline.is_some_and(|end| end <= Instant::now()) => Poll::Ready(None),
+        polled => polled.map(Some),
+    });
+    block_on(future, deadline, None).flatten()
+}
+
 /// Runs a poll within the budget of the Tokio task, so that a loop of free locks lets other tasks
 /// run.
 #[inline(always)]
@@ -468,3 +487,6 @@ pub(super) fn cooperate<T>(
     budget.made_progress();
     Poll::Ready(output)
 }
+
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+mod tests;

@@ -35,7 +35,7 @@ use super::engine_ref::EngineRef;
 use super::remote::Wait;
 use super::{Lease, LockManager};
 use crate::engine::block_on::block_on;
-use crate::engine::{Conflict, Denied, Engine, Joined, Located, Turn};
+use crate::engine::{Conflict, Denied, Engine, Joined, Located, Placed, Turn};
 use crate::error::AcquireError;
 use crate::queue::{
     Acquired, Entered, LeaseOptions, LightRequest, PlainRequest, Request, SessionCore, Ticket,
@@ -877,7 +877,7 @@ impl<'m> Acquire<'m> {
         }
         if self.extras.is_none()
             && let Some(request) = self.light_request()
-            && let Some(ticket) = self
+            && let Some(Placed::InLine(ticket)) = self
                 .engine
                 .get()
                 .queues()

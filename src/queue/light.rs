@@ -113,9 +113,6 @@ impl Lights {
 
     #[inline(never)]
     fn index_of(&self, token: u64) -> Option<usize> {
-        if self.by_token.back()?.token == token {
-            return Some(self.len() - 1);
-        }
         let index = self
             .by_token
             .binary_search_by_key(&token, |lease| lease.token);
@@ -156,6 +153,8 @@ impl Lights {
     pub(super) fn remove(&mut self, token: u64) -> Option<Light> {
         let old = if self.by_token.front()?.token == token {
             self.by_token.pop_front()
+        } else if self.by_token.back()?.token == token {
+            self.by_token.pop_back()
         } else {
             self.by_token.remove(self.index_of(token)?)
         };

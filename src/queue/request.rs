@@ -15,6 +15,19 @@ pub(crate) struct PlainRequest {
     pub(crate) at_least: u64,
 }
 
+impl PlainRequest {
+    /// A request without an owner, for a grant that does not read the TTL.
+    #[inline(always)]
+    pub(crate) fn timeless(key: Key) -> Self {
+        Self {
+            key,
+            owner: 0,
+            ttl: Duration::ZERO,
+            at_least: 0,
+        }
+    }
+}
+
 /// A lease that was granted, with everything that its guard needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Acquired {

@@ -11,9 +11,9 @@
 //!   on a state succeeds only if the whole word repeats. That takes a multiple of 2^23 reuses of
 //!   this one cell (at least a quarter of a second of nothing else) while a thread sleeps between a
 //!   load and a CAS, *and* the same deadline to the tick, although time moves on. (If the clock
-//!   stands still, or a tick is minutes, only the count of reuses protects.) A stale handle is also
-//!   checked by key and token, and the tokens of one key never repeat; or, in a release by the word
-//!   of the grant, by that word.
+//!   stands still, or a tick is minutes, only the count of reuses protects. Plain locks vary their
+//!   deadlines instead: `locks/table.rs`.) A stale handle is also checked by key and token, and the
+//!   tokens of one key never repeat; or, in a release by the word of the grant, by that word.
 //! - **Deadline, 36 bits.** Ticks since the start of the cell's *era*. Eras are 2^35 ticks (397
 //!   days of 1 ms). A grant takes the era of its own deadline, so any TTL fits, and so do renewals
 //!   up to a whole era later. A renewal beyond that first rebuilds the bucket: the copies take

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tenure::node::{Node, Routing};
 use tenure::reservation::Memory;
-use tenure::{AcquireError, BuildError, Lease, LockManager, ManualClock, Mode, Timestamp};
+use tenure::{AcquireError, BuildError, Lease, LockManager, Locks, ManualClock, Mode, Timestamp};
 use tenure_test_support::setup::ms;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::time::{Instant, sleep, timeout};
@@ -170,6 +170,7 @@ fn no_thread_is_started() {
                 let locks = manager();
                 let _lease = locks.try_acquire("k", 1, ms(5));
                 wait_for(&locks, "k").await;
+                let _plain = Locks::<str>::new().write_owned("k").await;
                 assert_eq!(threads(), before);
             });
         }
@@ -280,5 +281,23 @@ fn a_lease_passes_on_whether_the_runtime_runs_is_blocked_or_is_gone() {
         passes_on(&|| runtime.block_on(async { block() }));
         drop(runtime);
         passes_on(&block);
+    }
+}
+
+#[test]
+fn a_loop_of_free_plain_locks_lets_other_tasks_run() {
+    let locks = Locks::<u64>::new();
+    for takes_several in [false, true] {
+        paused().block_on(async {
+            let other = tokio::spawn(async {});
+            for key in 0..1_000 {
+                if takes_several {
+                    drop(locks.write_all(&[key, key + 1]).await);
+                } else {
+                    drop(locks.write(&key).await);
+                }
+            }
+            assert!(other.is_finished());
+        });
     }
 }

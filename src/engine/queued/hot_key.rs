@@ -8,6 +8,7 @@
 //! successor needs no walk of the bucket, only a token, and takes its place in the queue.
 //!
 //! A caller that knows its engine to be `TIMELESS` gets them without the checks of time and gates.
+//! Such an engine has no lanes, so its readers come and go here too.
 
 use std::task::Waker;
 use std::time::Duration;
@@ -16,11 +17,18 @@ use super::QueueHandler;
 use crate::engine::grant::MAX_AT_LEAST;
 use crate::engine::thread_state::ThreadState;
 use crate::queue::{
-    Acquired, Light, LightRequest, PlainRequest, Queues, Stripe, Ticket, TicketState,
+    Acquired, KeyQueue, Light, LightRequest, PlainRequest, Queues, Ticket, TicketState, Tickets,
 };
 use crate::routing::Routes;
-use crate::table::{Checks, FIRST_ENTRY, Handle, Layout, UNKNOWN_TIME};
+use crate::table::{Checks, FIRST_ENTRY, Handle, Layout, Table, UNKNOWN_TIME};
 use crate::types::{Key, Mode};
+
+/// The answer of [`QueueHandler::join_fast`].
+pub(crate) enum Placed {
+    InLine(Ticket),
+    /// Only in a timeless engine.
+    BesideReaders(Acquired),
+}
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Adds a light waiter behind a light lease.
@@ -29,7 +37,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         self,
         request: &LightRequest,
         waker: &Waker,
-    ) -> Option<Ticket> {
+    ) -> Option<Placed> {
         debug_assert!(self.has_light_waiters());
         let (engine, plain) = (self.engine, &request.plain);
         let (now, hash) = (self.now::<TIMELESS>(), engine.table.hash(plain.key));
@@ -48,7 +56,16 @@ impl<L: Layout> QueueHandler<'_, L> {
         let lights = queue.holders.lights();
         let held = lights.oldest()?;
         let is_blocked = held.is_exclusive()
-            || queue.first_mode(&stripe.tickets) == Some(Mode::Exclusive) && !queue.has_upgraders();
+            || match queue.first_mode(&stripe.tickets) {
+                Some(first) => first == Mode::Exclusive && !queue.has_upgraders(),
+                None if TIMELESS && request.mode == Mode::Shared => {
+                    let reader = engine.with_fast(|thread| {
+                        add_reader(&engine.table, thread, queue, plain.key, hash)
+                    });
+                    return reader.map(Placed::BesideReaders);
+                }
+                None => TIMELESS,
+            };
         let is_in_force =
             TIMELESS || engine.time.is_before(now, lights.due()) && self.is_open(plain.key);
         if !is_blocked || !is_in_force {
@@ -59,10 +76,10 @@ impl<L: Layout> QueueHandler<'_, L> {
         } else {
             Some(engine.queues.0.admit_light(queue)?)
         };
-        Some(Ticket {
+        Some(Placed::InLine(Ticket {
             stripe: Queues::stripe_of(hash),
             slot: (stripe.tickets).push(&mut queue.line, request, now, number, waker),
-        })
+        }))
     }
 
     /// Releases the exclusive light lease with that token, grants the same to the first waiter, and
@@ -71,14 +88,13 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(super) fn hand_over_fast<const TIMELESS: bool>(
         self,
         thread: &mut ThreadState,
-        stripe: &mut Stripe,
+        (queue, tickets): (&mut KeyQueue, &mut Tickets),
         (key, hash): (Key, u64),
         token: u64,
         now: u64,
     ) -> Option<Waker> {
         let engine = self.engine;
-        let queue = stripe.queues.get_mut(&key)?;
-        let next = stripe.tickets.first(&queue.line)?;
+        let next = tickets.first(&queue.line)?;
         let held = queue.holders.lights().oldest()?;
         let is_simple = held.token == token
             && held.is_exclusive()
@@ -123,7 +139,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             token,
             deadline,
         };
-        Some((stripe.tickets).pop(&mut queue.line, TicketState::Granted(acquired)))
+        Some(tickets.pop(&mut queue.line, TicketState::Granted(acquired)))
     }
 
     #[inline(always)]
@@ -161,4 +177,41 @@ impl<L: Layout> QueueHandler<'_, L> {
         let is_open = |routes: &Routes| routes.fast_gate(key).load().is_open();
         self.engine.table.routes.as_ref().is_none_or(is_open)
     }
+}
+
+/// In a timeless engine: grants one more reader a key that has light readers.
+#[inline(always)]
+pub(super) fn add_reader<L: Layout>(
+    table: &Table<L>,
+    thread: &ThreadState,
+    queue: &mut KeyQueue,
+    key: Key,
+    hash: u64,
+) -> Option<Acquired> {
+    let other = queue
+        .holders
+        .lights()
+        .oldest()
+        .filter(|other| !other.is_exclusive())?;
+    let ask = PlainRequest::timeless(key).ask(hash, other.deadline, Mode::Shared);
+    let token = table.issue_unopposed(thread, &ask, Checks::Ungated)?;
+    queue
+        .holders
+        .insert_light(Light::of(&ask.contents(token), UNKNOWN_TIME));
+    thread.counters.add_grant();
+    Some(Acquired {
+        handle: Handle::queued(Mode::Shared.code(), FIRST_ENTRY),
+        token,
+        deadline: ask.deadline,
+    })
+}
+
+/// In a timeless engine: releases a light reader that is not the last. That lets no waiter go on.
+#[inline(always)]
+pub(super) fn remove_reader(thread: &ThreadState, queue: &mut KeyQueue, token: u64) -> bool {
+    let is_released = queue.holders.lights().len() > 1 && queue.holders.remove_light(token);
+    if is_released {
+        thread.counters.add_end();
+    }
+    is_released
 }

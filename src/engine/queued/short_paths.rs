@@ -13,6 +13,7 @@
 //! An engine that is observed takes none of them. One with a limit on leases grants only by
 //! `admit`.
 
+use super::hot_key::{add_reader, remove_reader};
 use super::light_waiters::Joined;
 use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::engine::after_op;
@@ -220,9 +221,24 @@ impl<L: Layout> QueueHandler<'_, L> {
         let hash = engine.table.hash(key);
         let mut stripe = engine.queues.0.lock(hash);
         let now = self.now::<TIMELESS>();
-        let Some(waker) =
-            self.hand_over_fast::<TIMELESS>(&mut state, &mut stripe, (key, hash), token, now)
-        else {
+        let Stripe {
+            queues, tickets, ..
+        } = &mut *stripe;
+        let mut next = None;
+        if let Some(queue) = queues.get_mut(&key) {
+            if TIMELESS && remove_reader(&state, queue, token) {
+                thread_state::put_back(state);
+                return true;
+            }
+            next = self.hand_over_fast::<TIMELESS>(
+                &mut state,
+                (queue, tickets),
+                (key, hash),
+                token,
+                now,
+            );
+        }
+        let Some(waker) = next else {
             return self.release_locked(state, stripe, (key, hash), token, now);
         };
         drop(stripe);
@@ -429,6 +445,13 @@ impl<L: Layout> LockedQueue<'_, L> {
         now: u64,
     ) -> Result<Acquired, NoGrant> {
         let base = self.base;
+        if mode == Mode::Shared
+            && base.time.is_timeless()
+            && let Some(reader) =
+                add_reader(&base.table, self.thread, self.queue, self.key, self.hash)
+        {
+            return Ok(reader);
+        }
         let holders = &self.queue.holders;
         if !holders.is_empty() && (mode == Mode::Exclusive || !holders.admit(mode)) {
             return Err(NoGrant::Blocked);

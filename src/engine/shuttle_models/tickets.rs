@@ -1,5 +1,5 @@
-//! Light waiters (`queue/tickets.rs`): of leases, of sets (`session/deferred/sets.rs`), and of plain
-//! locks.
+//! Light waiters (`queue/tickets.rs`): of leases, of sets (`session/deferred/sets.rs`), and of
+//! plain locks.
 
 use shuttle::future::block_on;
 
