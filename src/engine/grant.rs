@@ -35,7 +35,7 @@ use crate::queue::{Acquired, PlainRequest};
 use crate::routing::{KnownGate, SlotGate};
 pub(crate) use crate::table::CHUNK;
 use crate::table::{
-    Ask, Cell, ChainGrant, Checks, Given, Granted, LastStamp, Layout, Local, Stamp,
+    Ask, Cell, ChainGrant, Checks, Found, Given, Granted, LastStamp, Layout, Local, Stamp,
 };
 use crate::types::{FencingToken, Key, Mode};
 use crate::wheel::Wheel;
@@ -472,7 +472,15 @@ impl<L: Layout> Engine<L> {
         mode: Mode,
         given: Given<'_>,
     ) -> Result<Acquired, Conflict> {
-        let is_queued = self.table.has_mark(&mut state, plain.key, hash);
+        let has_reader = |found: Found<L>| found.contents.mode.get() == Mode::Shared;
+        // Readers that overlap leave dead cells. In a timeless engine, a queue serves them faster.
+        let is_queued = self.table.has_mark(&mut state, plain.key, hash)
+            || self.time.is_timeless()
+                && mode == Mode::Shared
+                && self
+                    .table
+                    .find(&mut state, plain.key, hash)
+                    .is_ok_and(has_reader);
         self.give_up(state);
         match mode {
             _ if !is_queued => self.grant_general(plain, mode, given),

@@ -434,6 +434,12 @@ impl Table {
     #[cold]
     #[inline(never)]
     fn unlock_slow(&self, key: Key, handle: Handle, token: u64) {
+        // The bucket has changed, or the key's queue has taken the lock over.
+        if handle.queued_code().is_none() && self.engine.release_in_place(handle, token, 0)
+            || self.engine.queues().release_in_queue::<true>((key, token))
+        {
+            return;
+        }
         let released = self.engine.release_guarded(handle, NEXT_TICK, key, token);
         debug_assert_eq!(released, Ok(()), "only its guard ends a lock");
     }

@@ -376,7 +376,7 @@ impl<L: Layout> Engine<L> {
 
     /// Releases a live lease whose cell is as the handle saw it, anywhere in its bucket.
     #[inline(always)]
-    fn release_in_place(&self, handle: Handle, token: u64, now: u64) -> bool {
+    pub(crate) fn release_in_place(&self, handle: Handle, token: u64, now: u64) -> bool {
         let Some(mut state) = self.take_fast() else {
             return false;
         };

@@ -5,7 +5,8 @@
 //! key has them soon, and a key that keeps changing its mode seldom pays for them. They close after
 //! a short time, so that an idle key needs no memory (I9).
 //!
-//! An engine that is observed, has a limit on leases, or is timeless opens none.
+//! An engine that is observed, or has a limit on leases, opens none. Nor does a timeless one, in
+//! which they would never close: its queue takes the readers instead (`hot_key.rs`).
 
 use std::time::Duration;
 
@@ -78,17 +79,29 @@ impl<L: Layout> QueueHandler<'_, L> {
     #[inline(never)]
     pub(super) fn open_lane(self, plain: &PlainRequest, mode: Mode) -> bool {
         let engine = self.engine;
+        if engine.time.is_timeless() {
+            self.with_key_fast(plain.key, |locked, _| locked.queue_readers());
+            return false;
+        }
         let open = |locked: &mut LockedKey<'_, L>, now| {
             let deadline = engine.time.deadline(now, plain.ttl).ok()?;
             locked.changing(|locked| locked.open_lane(mode, deadline))
         };
-        !engine.counts_leases()
-            && !engine.time.is_timeless()
-            && self.with_key_fast(plain.key, open).is_some()
+        !engine.counts_leases() && self.with_key_fast(plain.key, open).is_some()
     }
 }
 
 impl<L: Layout> LockedKey<'_, L> {
+    /// Gives a key without a queue one that holds its leases.
+    fn queue_readers(&mut self) -> Option<()> {
+        if self.has_queue() || !matches!(self.mark(), Marked::Yes | Marked::Ended) {
+            return None;
+        }
+        self.light_queue()?.take_over_crowd();
+        self.tidy();
+        Some(())
+    }
+
     fn open_lane(&mut self, mode: Mode, deadline: u64) -> Option<()> {
         let (base, key) = (self.base, self.key);
         let open = self

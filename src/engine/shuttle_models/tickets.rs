@@ -98,3 +98,22 @@ fn shuttle_a_ticket_of_a_plain_lock_is_never_lost() {
         assert!(locks.is_empty() && locks.try_write(&KEY).is_some());
     });
 }
+
+/// A reader of a plain lock is released while the queue takes over all of them.
+#[test]
+fn shuttle_a_ticket_follows_readers_that_move_to_the_queue() {
+    check(|| {
+        let locks = Locks::<u64>::with_seed(HashSeed::new(3));
+        let mut crowd: Vec<_> = (0..16).map(|_| locks.read_owned(&KEY).wait()).collect();
+        let (leaver, clone) = (crowd.swap_remove(either(0, 15)), locks.clone());
+        let leaver = thread::spawn(move || drop((clone.blocking_read(&KEY), leaver)));
+        crowd.push(locks.read_owned(&KEY).wait());
+        join(leaver);
+        let mut writer = Box::pin(locks.write(&KEY));
+        for reader in crowd {
+            assert!(poll(&mut writer).is_none(), "I1");
+            drop(reader);
+        }
+        assert!(poll(&mut writer).is_some() && locks.is_empty());
+    });
+}
