@@ -97,7 +97,7 @@ fn callers_are_told_the_same_in_both_forms() {
 #[test]
 fn one_constant_owner_serves_all_tasks() {
     let (locks, _clock) = manual();
-    let call = |kind: u32| -> Pin<Box<dyn Future<Output = Result<Box<dyn Send + '_>, String>>>> {
+    let call = |kind: u32| {
         let locks = &locks;
         Box::pin(async move {
             let held: Result<Box<dyn Send>, AcquireError> = match kind {

@@ -30,11 +30,11 @@ fn a_key_behaves_like_tokios_rwlock() {
         let mut waiters: Vec<(Task<Lock<'_>>, Task<TokioLock<'_>>)> = vec![];
         let mut guards: Vec<(Guard<'_>, TokioGuard<'_>)> = vec![];
         // With few writers, more readers share a key than the table holds.
-        let writers = [2, 20, 50, 95][seed as usize % 4];
+        let percent = [2, 20, 50, 95][seed as usize % 4];
         for step in 0..600 {
             let key = random.usize(..2);
             let lock = &theirs[key];
-            let writes = random.u32(..100) < writers;
+            let writes = random.u32(..100) < percent;
             let mut answers = (None, None);
             match random.u32(..20) {
                 0..4 if writes => waiters.push((
@@ -49,13 +49,13 @@ fn a_key_behaves_like_tokios_rwlock() {
                     answers = (
                         ours.try_write(&key),
                         lock.try_write().ok().map(TokioGuard::Write),
-                    )
+                    );
                 }
                 4..6 => {
                     answers = (
                         ours.try_read(&key),
                         lock.try_read().ok().map(TokioGuard::Read),
-                    )
+                    );
                 }
                 6..15 if !waiters.is_empty() => {
                     let at = random.usize(..waiters.len());
@@ -131,7 +131,7 @@ fn threads_exclude_each_other_and_tokens_rise() {
                 }
             }
             if round % 500 == 0 {
-                drop(locks.write_all(&Vec::from_iter(0..2_000)).wait());
+                drop(locks.write_all(&(0..2_000).collect::<Vec<_>>()).wait());
             }
         }
     };

@@ -89,7 +89,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         self,
         thread: &mut ThreadState,
         (queue, tickets): (&mut KeyQueue, &mut Tickets),
-        (key, hash): (Key, u64),
+        hash: u64,
         token: u64,
         now: u64,
     ) -> Option<Waker> {

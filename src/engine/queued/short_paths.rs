@@ -230,13 +230,7 @@ impl<L: Layout> QueueHandler<'_, L> {
                 thread_state::put_back(state);
                 return true;
             }
-            next = self.hand_over_fast::<TIMELESS>(
-                &mut state,
-                (queue, tickets),
-                (key, hash),
-                token,
-                now,
-            );
+            next = self.hand_over_fast::<TIMELESS>(&mut state, (queue, tickets), hash, token, now);
         }
         let Some(waker) = next else {
             return self.release_locked(state, stripe, (key, hash), token, now);
