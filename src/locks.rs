@@ -24,7 +24,7 @@ use crate::types::HashSeed;
 /// and a key that is not locked takes no memory. Waiters get a key in the order of their arrival,
 /// so a writer is not overtaken by later readers. The futures work on every async runtime.
 ///
-/// Clones share the locks. An empty table takes about 100 KiB, so keep one table with many keys,
+/// Clones share the locks. An empty table takes about 150 KiB, so keep one table with many keys,
 /// not one for each object. For locks that expire, see [`LockManager`](crate::LockManager), which
 /// has the same table and queues.
 ///
@@ -32,12 +32,13 @@ use crate::types::HashSeed;
 ///
 /// Each method takes any borrowed form of `K`, as a `HashMap` does. The key is not stored and never
 /// compared: *two keys are the same lock if their `hash` methods write the same data*. A derived
-/// `Hash` is right. One that skips a field makes keys that differ in that field share a lock.
+/// `Hash` is right. One that skips a field makes keys that differ in that field share a lock. So
+/// do the paths `/a` and `a`, since the hash of a `Path` skips its root.
 ///
 /// Up to 15 bytes of that data identify the lock exactly. More are reduced to 127 bits by `SipHash`
-/// with a secret, random seed, so a client that chooses keys can't make two of them collide. Among
-/// a billion keys, the chance of any collision is below 10⁻²⁰. Such keys would share a lock; a key
-/// never has two writers.
+/// with a secret, random seed, so a client that chooses keys can't make different data collide.
+/// Among a billion keys, the chance of any collision is below 10⁻²⁰. Such keys would share a lock;
+/// a key never has two writers.
 ///
 /// # Limits
 ///

@@ -28,6 +28,11 @@ impl<L: Layout> Engine<L> {
         thread_state::put_back(state);
         result
     }
+
+    /// Frees the calling thread's state, which would keep memory of the engine.
+    pub(crate) fn forget_thread(&self) {
+        thread_state::forget(self);
+    }
 }
 
 impl<L: Layout> Timeless<'_, L> {

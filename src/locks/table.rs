@@ -53,6 +53,12 @@ impl Shared {
     }
 }
 
+impl Drop for Shared {
+    fn drop(&mut self) {
+        self.table.engine.forget_thread();
+    }
+}
+
 /// The reference by which a future or a guard reaches its table.
 #[derive(Clone)]
 pub(super) enum TableRef<'t> {

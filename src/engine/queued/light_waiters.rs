@@ -177,6 +177,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         let was_first = engine.queues.0.unlink(&mut stripe, ticket);
         let state = stripe.tickets.free(ticket.slot);
         drop(stripe);
+        failpoint!("cancel/leaving");
         match state {
             _ if engine.is_closed() => {}
             TicketState::Waiting(_) => engine.with(engine.time.now(), |thread| {
@@ -184,10 +185,15 @@ impl<L: Layout> QueueHandler<'_, L> {
                 // The next waiter may be admitted where this one was not.
                 if was_first {
                     let hash = engine.table.hash(plain.key);
-                    self.lock_to_serve(thread, plain.key, hash).serve_any();
+                    self.lock_to_serve(thread, plain.key, hash)
+                        .changing(|locked| {
+                            failpoint!("cancel/left");
+                            locked.serve_any();
+                        });
                 }
             }),
             TicketState::Granted(acquired) if set.is_none() => {
+                failpoint!("cancel/returning");
                 let handle = (acquired.handle, None);
                 engine.release_dropped(handle, acquired.deadline, plain.key, acquired.token);
             }
@@ -215,6 +221,7 @@ impl<L: Layout> LockedKey<'_, L> {
                 return None;
             }
             marked = Some(self.make_queue(request)?);
+            failpoint!("wait/marked");
         };
         if marked.is_none() {
             let first = queued.queue.first_mode(tickets);

@@ -23,7 +23,7 @@ fn a_key_that_was_busy_leaves_no_entry() {
 /// Rule H: no state of a cell may come back after a round of lives.
 #[test]
 fn the_last_lives_of_a_cell_change_the_deadline_of_later_locks() {
-    let table = Shared::new(HashSeed::new(1)).table;
+    let table = &Shared::new(HashSeed::new(1)).table;
     let key = table.key(&1);
     let deadline = || {
         let held = table.try_lock(key, Access::Write).expect("it is free");
@@ -44,4 +44,14 @@ fn the_last_lives_of_a_cell_change_the_deadline_of_later_locks() {
 #[test]
 fn a_thread_that_finds_the_table_full_still_times_out() {
     assert!(block(Duration::from_millis(1), retry_when_full).is_none());
+}
+
+#[test]
+fn a_thread_keeps_nothing_of_a_table_that_it_drops() {
+    let locks = Locks::<u64>::new();
+    let engine = Arc::clone(&locks.shared.table.engine);
+    let before = Arc::weak_count(&engine);
+    drop(locks.blocking_write(&1));
+    drop(locks);
+    assert_eq!(Arc::weak_count(&engine), before);
 }
