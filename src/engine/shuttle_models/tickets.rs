@@ -100,6 +100,8 @@ fn shuttle_a_ticket_of_a_plain_lock_is_never_lost() {
 }
 
 /// A reader of a plain lock is released while the queue takes over all of them.
+///
+/// Has found: the last reader leaves without serving the queue.
 #[test]
 fn shuttle_a_ticket_follows_readers_that_move_to_the_queue() {
     check(|| {
