@@ -554,6 +554,10 @@ fn collections_scripts_and_scans_survive_the_leader() {
 fn subscribers_at_all_nodes_are_counted_and_stay_subscribed_through_a_failover() {
     let mut group = Group::founded();
     let nodes @ [leader, one, other] = group.roles();
+    // After a slow founding, a follower may still be letting its clients go.
+    for node in nodes {
+        group.wait_until_ready(node);
+    }
     let mut subscribers = nodes.map(|node| group.client(node));
     for subscriber in &mut subscribers {
         subscriber.ask("SUBSCRIBE news");
