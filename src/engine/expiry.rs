@@ -44,10 +44,8 @@ impl Timers {
     pub(super) fn new(time: &Timeline) -> Self {
         // The shards decide the order of expiries within a tick. Models and simulations must replay
         // on every machine, whatever its number of processors.
-        let shards = if MODELLED {
+        let shards = if MODELLED || time.is_simulated() || time.is_timeless() {
             1
-        } else if time.is_simulated() || time.is_timeless() {
-            2
         } else {
             std::thread::available_parallelism().map_or(1, usize::from)
         };

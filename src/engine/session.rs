@@ -252,7 +252,9 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
     /// Ends the leases of a session, and refuses the acquisitions that wait in it. The session is
     /// over.
     fn wind_up(self, thread: &mut ThreadState, core: &Arc<SessionCore>) {
-        self.inflate_waiter(thread, core);
+        if core.is_unfinished() {
+            self.inflate_waiter(thread, core);
+        }
         let (mut held, mut waiters, mut watches) = {
             let mut book = core.book.lock();
             // A session that is closed while it opens gets its timer afterwards.

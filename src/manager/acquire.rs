@@ -968,6 +968,13 @@ impl<'m> Acquire<'m> {
     #[inline(never)]
     fn give_up(&mut self) {
         let _extras = (self.session.take(), self.extras.take());
+        if self.state.waits() {
+            self.leave();
+        }
+    }
+
+    #[inline(never)]
+    fn leave(&mut self) {
         let queues = self.engine.get().queues();
         match std::mem::replace(&mut *self.state, State::Done) {
             State::Light(Some(ticket)) => queues.return_ticket(ticket),

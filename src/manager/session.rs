@@ -371,7 +371,20 @@ impl<'m> Session<'m> {
     fn keep_alive_slow(&self) -> Result<Timestamp, SessionError> {
         // The TTL was in range at the start. So it is too long only near the end of the manager's
         // time.
-        blocking(self.prolong(self.core.ttl, Wait::Block)).unwrap_or(Err(SessionError::Over))
+        let ttl = self.core.ttl;
+        if self.coordinator().is_some() {
+            return blocking(self.prolong(ttl, Wait::Block)).unwrap_or(Err(SessionError::Over));
+        }
+        let now = self.engine.get().time.now();
+        let wanted = self.wanted(now, ttl).unwrap_or(Err(SessionError::Over))?;
+        let deadline = self.prolong_here(now, wanted)?;
+        // Most heartbeats need no future.
+        let elsewhere = if self.engine.get().shards().has_exported() {
+            blocking(self.ask_moved(Op::Renew(ttl), Wait::Block))?
+        } else {
+            ENDLESS
+        };
+        self.safe_until(deadline, elsewhere)
     }
 
     /// Like [`keep_alive`](Self::keep_alive), but awaits the answers for locks that have
@@ -399,18 +412,11 @@ impl<'m> Session<'m> {
         ttl: Duration,
         wait: Wait,
     ) -> Result<Result<Timestamp, SessionError>, BadTtl> {
-        let (engine, time) = (self.engine.get(), &self.engine.get().time);
-        let now = time.now();
-        let deadline = match engine.terms().deadline_within(ENDLESS, now, ttl) {
-            Err(BadTtl::NoAuthority) if self.core.is_over(time.tick_of(now)) => {
-                return Ok(Err(SessionError::Over));
-            }
-            // Leases that have left do not depend on the term of this node.
-            Err(BadTtl::NoAuthority) if engine.shards().is_node() => time.deadline_of(now, ttl)?,
-            Err(BadTtl::NoAuthority) => return Ok(Err(SessionError::AuthorityLost)),
-            deadline => deadline?,
-        };
+        let engine = self.engine.get();
+        let now = engine.time.now();
+        let wanted = self.wanted(now, ttl)?;
         let prolong = async {
+            let deadline = wanted?;
             if let Some(coordinator) = self.coordinator() {
                 let renewal = coordinator.renew_session(&self.core, ttl, deadline);
                 // Boxed, so that the future of a local session stays small.
@@ -420,21 +426,51 @@ impl<'m> Session<'m> {
                     .until
                     .ok_or(SessionError::Over);
             }
-            // Also without a record: its next request may come to this node.
-            let deadline = self.core.keep_alive(time.tick_of(now), deadline);
-            self.check_known()?;
-            let deadline = deadline.ok_or(SessionError::Over)?;
-            engine.sessions().note(&self.core);
+            let deadline = self.prolong_here(now, deadline)?;
             let elsewhere = self.ask_moved(Op::Renew(ttl), wait).await?;
-            let has_all_left = elsewhere != ENDLESS && self.is_empty();
-            let here = if has_all_left {
-                deadline
-            } else {
-                self.confirm(deadline)?
-            };
-            Ok(time.start_of(here.min(elsewhere)))
+            self.safe_until(deadline, elsewhere)
         };
         Ok(prolong.await)
+    }
+
+    /// The tick to which a heartbeat at that reading prolongs the session.
+    #[inline(always)]
+    fn wanted(&self, now: u64, ttl: Duration) -> Result<Result<u64, SessionError>, BadTtl> {
+        let (engine, time) = (self.engine.get(), &self.engine.get().time);
+        let deadline = match engine.terms().deadline_within(ENDLESS, now, ttl) {
+            Err(BadTtl::NoAuthority) if self.core.is_over(time.tick_of(now)) => {
+                return Ok(Err(SessionError::Over));
+            }
+            // Leases that have left do not depend on the term of this node.
+            Err(BadTtl::NoAuthority) if engine.shards().is_node() => time.deadline_of(now, ttl)?,
+            Err(BadTtl::NoAuthority) => return Ok(Err(SessionError::AuthorityLost)),
+            deadline => deadline?,
+        };
+        Ok(Ok(deadline))
+    }
+
+    /// Prolongs the session on this node, and returns its deadline.
+    #[inline(always)]
+    fn prolong_here(&self, now: u64, wanted: u64) -> Result<u64, SessionError> {
+        let engine = self.engine.get();
+        // Also without a record: its next request may come to this node.
+        let deadline = self.core.keep_alive(engine.time.tick_of(now), wanted);
+        self.check_known()?;
+        let deadline = deadline.ok_or(SessionError::Over)?;
+        engine.sessions().note(&self.core);
+        Ok(deadline)
+    }
+
+    /// The time until which all its leases are safe, by their deadlines here and elsewhere.
+    #[inline(always)]
+    fn safe_until(&self, deadline: u64, elsewhere: u64) -> Result<Timestamp, SessionError> {
+        let has_all_left = elsewhere != ENDLESS && self.is_empty();
+        let here = if has_all_left {
+            deadline
+        } else {
+            self.confirm(deadline)?
+        };
+        Ok(self.engine.get().time.start_of(here.min(elsewhere)))
     }
 
     /// Renews or checks the leases that have moved, and drops those that are over. Returns the

@@ -221,6 +221,12 @@ impl SessionCore {
         self.word.load(Ordering::Acquire) & (GATHERS | OVER) == GATHERS
     }
 
+    /// The same, also if it has expired or was closed like that.
+    #[inline]
+    pub(crate) fn is_unfinished(&self) -> bool {
+        self.word.load(Ordering::Acquire) & GATHERS != 0
+    }
+
     /// The deadline in ticks; 0 if the session is over.
     pub(crate) fn until(&self) -> u64 {
         let word = self.word.load(Ordering::Acquire);

@@ -196,7 +196,8 @@ impl<'n> PartLock<'n> {
     fn ask_fast(&mut self) -> Option<FencingToken> {
         matches!(self.stage, Stage::New).then_some(())?;
         let token = self.address.ask_fast(&self.asked)?;
-        self.stage = Stage::Done;
+        // The old stage has nothing to drop.
+        std::mem::forget(std::mem::replace(&mut self.stage, Stage::Done));
         Some(token)
     }
 
