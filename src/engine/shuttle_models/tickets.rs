@@ -14,9 +14,13 @@ use crate::{HashSeed, Locks};
 #[test]
 fn shuttle_a_ticket_keeps_its_turn() {
     check_with_holder(LONG, |world, held| {
-        let [mut first, leaver, next] = world.queue(LONG);
+        let [mut first, second, leaver, next] = world.queue(LONG);
         drop(held);
         let lease = poll(&mut first).expect("its turn").expect("granted");
+        if toss() {
+            _ = world.locks.holder(KEY);
+        }
+        let [last] = world.queue(LONG);
         let leaver = thread::spawn(|| drop(leaver));
         let next = world.spawn(|world| world.go_on(next));
         let late = world.spawn(|world| {
@@ -28,15 +32,20 @@ fn shuttle_a_ticket_keeps_its_turn() {
             world.wait(4)
         });
         world.visits.visit(lease);
+        world.go_on(second);
         join(leaver);
-        assert!(join(next) < join(late), "first come, first served");
+        let last = world.go_on(last);
+        assert!(
+            join(next) < last && last < join(late),
+            "first come, first served"
+        );
     });
 }
 
 /// A set passes its keys to another set, while a query gives either of them a session.
 ///
-/// Has found: a thread that finds no record leaves the lease; a set that has a session takes a
-/// light lease; the record does not note that a queue has its lease.
+/// Has found: a thread that finds no record leaves the lease; the record does not note that a queue
+/// has its lease.
 #[test]
 fn shuttle_a_ticket_of_a_set_gets_all_keys() {
     check(|| {
@@ -66,8 +75,7 @@ fn shuttle_a_ticket_of_a_set_gets_all_keys() {
 
 /// Readers and writers of plain locks, of which one gives up.
 ///
-/// Has found: a waiter that puts the mark does not serve the queue if the lease has ended; a writer
-/// that leaves does not let the readers behind it go on.
+/// Has found: a writer that leaves does not let the readers behind it go on.
 #[test]
 fn shuttle_a_ticket_of_a_plain_lock_is_never_lost() {
     check(|| {
