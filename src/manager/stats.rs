@@ -65,6 +65,7 @@ pub struct Stats {
     /// Cells that were ever used, of 64 bytes each.
     pub cells: usize,
     /// Bytes of the timer wheel, which has one shard for each processor of the machine, up to 16.
+    /// On a simulated clock it has one.
     pub wheel_bytes: usize,
     /// With [`introspection`](crate::Builder::introspection), the leases: each has a name or an
     /// age. Also the names that are kept apart from leases: for waiters, for leases that have

@@ -110,7 +110,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         debug_assert!(queue.is_simple(engine.time.tick_of(now)));
         let plain = &next.request.plain;
         let deadline = self.deadline_fast::<TIMELESS>(thread, plain, now)?;
-        // A timer that fires too early is set again then.
+        // A timer that fires too early is set again then. A timeless engine has none, so a caller
+        // that does not know it to be timeless stops here, before it would count a waiter.
         if !TIMELESS && queue.timer?.set_to > deadline {
             return None;
         }
