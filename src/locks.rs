@@ -31,9 +31,10 @@ use crate::types::HashSeed;
 /// # Keys
 ///
 /// Each method takes any borrowed form of `K`, as a `HashMap` does. The key is not stored and never
-/// compared: *two keys are the same lock if their `hash` methods write the same data*. A derived
-/// `Hash` is right. One that skips a field makes keys that differ in that field share a lock. So
-/// do the paths `/a` and `a`, since the hash of a `Path` skips its root.
+/// compared: *two keys are the same lock if their `hash` methods write the same data*, in whatever
+/// pieces. A `hash` that skips a field makes keys that differ in that field share a lock. So do the
+/// paths `/a` and `a`, since the hash of a `Path` skips its root; see
+/// [the manual](crate::manual::plain_locks#keys-and-collisions).
 ///
 /// Up to 15 bytes of that data identify the lock exactly. More are reduced to 127 bits by `SipHash`
 /// with a secret, random seed, so a client that chooses keys can't make different data collide.
@@ -95,7 +96,7 @@ impl<K: ?Sized> Locks<K> {
 
     #[inline(always)]
     fn lock<Q: Hash + ?Sized>(&self, key: &Q, access: Access) -> Lock<'_> {
-        let key = self.shared.table.key(key);
+        let key = self.shared.table.key::<K>(key);
         Lock::new(TableRef::Borrowed(&self.shared), key, access)
     }
 
@@ -276,7 +277,7 @@ impl<K: ?Sized> Locks<K> {
         let table = &self.shared.table;
         let keys = keys
             .into_iter()
-            .map(|(key, access)| (table.key(key), access));
+            .map(|(key, access)| (table.key::<K>(key), access));
         LockAll::new(TableRef::Borrowed(&self.shared), keys)
     }
 }

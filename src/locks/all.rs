@@ -223,7 +223,7 @@ impl<K: ?Sized> MultiGuard<'_, K> {
     where
         K: Borrow<Q>,
     {
-        let key = self.set.table.as_ref()?.get().key(key);
+        let key = self.set.table.as_ref()?.get().key::<K>(key);
         let members = &self.set.members;
         let at = members
             .binary_search_by_key(&key, |member| member.key)

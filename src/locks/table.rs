@@ -163,8 +163,8 @@ impl Table {
     }
 
     #[inline(always)]
-    pub(super) fn key<Q: Hash + ?Sized>(&self, key: &Q) -> Key {
-        Key::of_hash(key, &self.engine.seed)
+    pub(super) fn key<K: ?Sized>(&self, key: &(impl Hash + ?Sized)) -> Key {
+        Key::of_hash::<K>(key, &self.engine.seed)
     }
 
     #[inline(always)]

@@ -1,6 +1,8 @@
 //! `Locks`: keyed locks without a TTL.
 
+use std::borrow::{Borrow, Cow};
 use std::collections::HashSet;
+use std::hash::{Hash, Hasher};
 use std::panic::catch_unwind;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -152,27 +154,66 @@ fn borrowed_forms_name_the_same_lock() {
     assert!(paths.try_write(Path::new("a/b")).is_none());
 }
 
-/// Paths and hand-written hashes leave out the borders between their parts.
+/// Bytes that are stored, and hashed, in chunks of that length.
+struct Rope<'b>(&'b [u8], usize);
+
+impl Hash for Rope<'_> {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        for chunk in self.0.chunks(self.1) {
+            match chunk.try_into() {
+                Ok(word) => hasher.write_u32(u32::from_ne_bytes(word)),
+                Err(_) => hasher.write(chunk),
+            }
+            hasher.write(&[]);
+        }
+    }
+}
+
+#[test]
+fn a_key_is_one_lock_however_its_hash_splits_its_bytes() {
+    let mut bytes = [0; 400];
+    fastrand::Rng::with_seed(1).fill(&mut bytes);
+    let locks = Locks::<Rope<'_>>::new();
+    for length in 0..bytes.len() {
+        let _held = locks.blocking_write(&Rope(&bytes[..length], usize::MAX));
+        for chunk in 1..=length {
+            let second = locks.try_write(&Rope(&bytes[..length], chunk));
+            assert!(second.is_none(), "{length} bytes in chunks of {chunk}");
+        }
+    }
+}
+
+#[test]
+fn paths_that_differ_in_their_separators_are_different_locks() {
+    fn check<K: Borrow<Path> + ?Sized>() {
+        let piece = |bits: u32, at: u32| if bits >> at & 1 == 1 { "a/" } else { "a" };
+        let path = |bits| (0..11).map(|at| piece(bits, at)).collect::<String>();
+        let paths: Vec<_> = (0..1 << 10).map(path).collect();
+        let locks = Locks::<K>::new();
+        let all = locks.write_all(paths.iter().map(Path::new)).wait();
+        assert_eq!(locks.len(), paths.len());
+        assert!(all.token(Path::new(&paths[5])).is_some());
+    }
+    check::<Path>();
+    check::<PathBuf>();
+    check::<&Path>();
+    check::<Box<Path>>();
+    check::<std::rc::Rc<Path>>();
+    check::<Arc<Path>>();
+    check::<Cow<'_, Path>>();
+}
+
 #[test]
 fn keys_that_differ_in_one_byte_or_border_are_different_locks() {
-    #[derive(PartialEq, Eq)]
-    struct Parts(Vec<Vec<u8>>);
-    impl std::hash::Hash for Parts {
-        fn hash<H: std::hash::Hasher>(&self, hasher: &mut H) {
-            self.0.iter().for_each(|part| hasher.write(part));
-        }
-    }
     let mut keys = HashSet::new();
-    for length in [1, 12, 13, 14, 15, 79, 80, 81, 95, 96, 97, 300] {
+    for length in (1..17).chain(125..130).chain(237..242).chain([400]) {
         for at in 0..length {
-            let mut bytes = vec![0; length];
-            keys.insert(Parts(vec![bytes[..at].to_vec(), bytes[at..].to_vec()]));
-            bytes[at] = 1;
-            keys.insert(Parts(bytes.chunks(7).map(<[u8]>::to_vec).collect()));
-            keys.insert(Parts(vec![bytes]));
+            let (front, back) = ("a".repeat(at), "a".repeat(length - at));
+            keys.insert((format!("{front}b{}", &back[1..]), String::new()));
+            keys.insert((front, back));
         }
     }
-    let locks = Locks::<Parts>::new();
+    let locks = Locks::<(String, String)>::new();
     let _all = locks.write_all(&keys).try_now().expect("they are free");
     assert_eq!(locks.len(), keys.len());
 }

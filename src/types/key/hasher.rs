@@ -1,39 +1,59 @@
 //! The [`Key`] of any value that implements [`Hash`].
 //!
-//! The calls that the value makes on its hasher are written down as bytes, and the key is that of
-//! these bytes: exact if they are few, or else their `SipHash`. A slice is written with its length.
-//! Otherwise a client could move the border between two slices, as in the paths `a/bc` and `ab/c`,
-//! and get one key under every seed.
+//! The bytes that the value gives its hasher are joined, and the key is that of these bytes: exact
+//! if they are few, or else their `SipHash`. It does not matter how they are split into calls, just
+//! as in the standard `HashMap`. A key in chunks, such as a rope, relies on that: otherwise two
+//! equal keys would be two locks.
 //!
-//! Bytes that don't fit the buffer are replaced by their hash. A client does not know the seed, and
-//! so can't write such a hash itself.
+//! A full buffer is replaced by its hash. A client does not know the seed, and so can't write such
+//! a hash itself.
 
+use std::any::type_name;
+use std::borrow::Cow;
 use std::hash::{Hash, Hasher};
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::Arc;
 
 use super::{HashSeed, Key};
 
-const BUFFER: usize = 96;
+const BUFFER: usize = 128;
 /// The bytes of a hash.
 const DIGEST: usize = size_of::<u128>();
-/// A longer slice is written as this length plus one, and its hash.
-const LONGEST_SLICE: usize = BUFFER - DIGEST;
 
 impl Key {
-    /// Equal values have equal keys, within one process.
+    /// The key of a borrowed form of `K`. Equal values have equal keys, within one process.
     #[inline(always)]
-    pub(crate) fn of_hash<Q: Hash + ?Sized>(value: &Q, seed: &HashSeed) -> Self {
+    pub(crate) fn of_hash<K: ?Sized>(value: &(impl Hash + ?Sized), seed: &HashSeed) -> Self {
         let mut hasher = KeyHasher {
             seed,
+            is_path: is_path::<K>(),
             length: 0,
             bytes: &mut [0; BUFFER],
         };
         value.hash(&mut hasher);
-        hasher.key()
+        Self::bytes(&hasher.bytes[..hasher.length], seed)
     }
+}
+
+/// Compares names, because a `TypeId` would need `K: 'static`. It is decided at compile time.
+#[inline(always)]
+fn is_path<K: ?Sized>() -> bool {
+    let name = type_name::<K>();
+    name == type_name::<Path>()
+        || name == type_name::<PathBuf>()
+        || name == type_name::<&Path>()
+        || name == type_name::<Box<Path>>()
+        || name == type_name::<Rc<Path>>()
+        || name == type_name::<Arc<Path>>()
+        || name == type_name::<Cow<'_, Path>>()
 }
 
 struct KeyHasher<'h> {
     seed: &'h HashSeed,
+    /// A path writes each component by one call, and only a weak checksum of their lengths. Without
+    /// separators, `a/bcdefg/h` and `abcde/f/gh` would be one key under every seed.
+    is_path: bool,
     length: usize,
     /// Borrowed, so that the length can stay in a register.
     bytes: &'h mut [u8; BUFFER],
@@ -41,29 +61,41 @@ struct KeyHasher<'h> {
 
 impl KeyHasher<'_> {
     #[inline(always)]
-    fn key(&self) -> Key {
-        Key::bytes(&self.bytes[..self.length], self.seed)
-    }
-
-    #[inline(always)]
     fn append(&mut self, bytes: &[u8]) {
-        debug_assert!(bytes.len() <= LONGEST_SLICE);
-        if self.length + bytes.len() > BUFFER {
-            let digest = self.seed.hash_long(&self.bytes[..self.length]);
-            self.bytes[..DIGEST].copy_from_slice(&digest.to_le_bytes());
-            self.length = DIGEST;
+        if let Some(space) = self.bytes[self.length..].get_mut(..bytes.len()) {
+            space.copy_from_slice(bytes);
+            self.length += bytes.len();
+        } else {
+            self.length = append_long(self.bytes, self.length, bytes, self.seed);
         }
-        self.bytes[self.length..][..bytes.len()].copy_from_slice(bytes);
-        self.length += bytes.len();
     }
 }
 
-/// The methods for signed integers call these.
+/// Appends bytes that don't fit the buffer, and returns its new length.
+#[inline(never)]
+fn append_long(
+    buffer: &mut [u8; BUFFER],
+    mut length: usize,
+    mut bytes: &[u8],
+    seed: &HashSeed,
+) -> usize {
+    while length + bytes.len() > BUFFER {
+        let (fitting, rest) = bytes.split_at(BUFFER - length);
+        buffer[length..].copy_from_slice(fitting);
+        let digest = seed.hash_long(buffer);
+        buffer[..DIGEST].copy_from_slice(&digest.to_le_bytes());
+        (length, bytes) = (DIGEST, rest);
+    }
+    buffer[length..][..bytes.len()].copy_from_slice(bytes);
+    length + bytes.len()
+}
+
+/// As the provided methods, but always inlined. The methods for signed integers call these.
 macro_rules! write_integers {
     ($($method:ident: $integer:ty),*) => {$(
         #[inline(always)]
         fn $method(&mut self, value: $integer) {
-            self.append(&value.to_le_bytes());
+            self.append(&value.to_ne_bytes());
         }
     )*};
 }
@@ -71,12 +103,9 @@ macro_rules! write_integers {
 impl Hasher for KeyHasher<'_> {
     #[inline(always)]
     fn write(&mut self, bytes: &[u8]) {
-        if bytes.len() <= LONGEST_SLICE {
-            self.write_u8(bytes.len() as u8);
-            self.append(bytes);
-        } else {
-            self.write_u8(LONGEST_SLICE as u8 + 1);
-            self.write_u128(self.seed.hash_long(bytes));
+        self.append(bytes);
+        if self.is_path {
+            self.append(b"/");
         }
     }
 
