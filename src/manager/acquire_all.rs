@@ -93,7 +93,7 @@ impl LockManager {
     /// both.release()?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    #[inline]
+    #[inline(always)]
     pub fn acquire_all<K: ToKey>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -112,7 +112,10 @@ impl LockManager {
             }
             names.sort_unstable_by_key(|name| name.0);
         } else {
-            keys.extend(given.map(|asked| (asked.to_key(seed), FencingToken::MIN)));
+            // Not by `extend`, which would look up the routing of a shard for each key.
+            for asked in given {
+                keys.push((asked.to_key(seed), FencingToken::MIN));
+            }
         }
         if !sort_by_key(&mut keys, |key| key.0) {
             keys.dedup_by_key(|key| key.0);
@@ -189,7 +192,7 @@ impl<'m> AcquireAll<'m> {
     /// # Errors
     ///
     /// See [`LockManager::acquire_all`](crate::LockManager::acquire_all).
-    #[inline]
+    #[inline(always)]
     pub fn wait(mut self) -> Result<MultiLease<'m>, AcquireError> {
         self.block(None)
     }

@@ -171,6 +171,7 @@ impl<'n> Shard<'n> {
 
     /// Waits for several keys of the span, like
     /// [`LockManager::acquire_all`](crate::LockManager::acquire_all).
+    #[inline(always)]
     pub fn acquire_all<K: ToKey>(
         &self,
         keys: impl IntoIterator<Item = K>,
