@@ -44,7 +44,7 @@ use crate::types::HashSeed;
 /// # Limits
 ///
 /// About 16 million locks can be held at once. Beyond that the `try_` methods return `None`, and
-/// the others keep trying, in no order, until another lock is released.
+/// the others keep trying, in no order, until enough other locks are released.
 ///
 /// # Examples
 ///

@@ -3,7 +3,9 @@
 use std::hint::black_box;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
+use tenure::locks::Access::{Read, Write};
 use tenure::{LockManager, Locks};
 use tokio::runtime;
 use tokio::task::{JoinSet, yield_now};
@@ -34,6 +36,10 @@ pub(super) const OPERATIONS: &[(&str, Operation)] = &[
     ("plain_text_40", plain_text),
     ("plain_try_write", plain_try_write),
     ("plain_blocking_write", plain_blocking_write),
+    ("plain_downgrade", plain_downgrade),
+    ("plain_read_all_4", plain_read_all),
+    ("plain_lock_all_4", plain_lock_all),
+    ("tokio_time", tokio_time),
 ];
 
 /// The calls that both kinds of tables have. Dropping a result releases its locks.
@@ -147,12 +153,17 @@ fn tasks<T: Table, const TASKS: u64>(times: u64) -> Done {
     })
 }
 
+/// Different keys, which are not in order.
+#[inline(always)]
+fn free_keys(turn: u64) -> [u64; 4] {
+    [3, 1, 4, 2].map(|factor| (turn + 1) * factor)
+}
+
 fn four_free_keys<T: Table>(times: u64) -> Done {
     let table = T::build();
     in_task(async move {
         for turn in 0..times {
-            let keys = [3, 1, 4, 2].map(|factor| (turn + 1) * factor);
-            assert!(black_box(&table.four(keys).await).is_granted());
+            assert!(black_box(&table.four(free_keys(turn)).await).is_granted());
         }
     })
 }
@@ -256,4 +267,52 @@ fn plain_blocking_write(times: u64) -> Done {
     let locks = &Locks::<u64>::build();
     measured(move || (0..times).for_each(|key| drop(locks.blocking_write(&key))));
     Ok(locks.is_empty().then_some(()).ok_or("a lock is left")?)
+}
+
+fn plain_downgrade(times: u64) -> Done {
+    let locks = Locks::<u64>::build();
+    in_task(async move {
+        for key in 0..times {
+            black_box(&locks.write(&key).await.downgrade());
+        }
+    })
+}
+
+fn plain_read_all(times: u64) -> Done {
+    let locks = Locks::<u64>::build();
+    in_task(async move {
+        for turn in 0..times {
+            black_box(&locks.read_all(&free_keys(turn)).await);
+        }
+    })
+}
+
+fn plain_lock_all(times: u64) -> Done {
+    let locks = Locks::<u64>::build();
+    in_task(async move {
+        for turn in 0..times {
+            let keys = free_keys(turn);
+            let accesses = keys.iter().zip([Read, Write, Read, Write]);
+            black_box(&locks.lock_all(accesses).await);
+        }
+    })
+}
+
+/// A free key of a manager on Tokio's clock. With a long tick, the machine's speed does not count.
+fn tokio_time(times: u64) -> Done {
+    let runtime = runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()?;
+    let _entered = runtime.enter();
+    let builder = LockManager::builder()
+        .hash_seed(SEED)
+        .tick(Duration::from_secs(1));
+    let locks = builder.tokio_time().build()?;
+    let calls = async {
+        for key in 0..times {
+            assert!(black_box(&locks.one(key).await).is_granted());
+        }
+    };
+    measured(|| runtime.block_on(calls));
+    Ok(())
 }
