@@ -61,6 +61,7 @@ pub(crate) mod ticks;
 mod timeless;
 mod transactions;
 
+use std::fmt;
 use std::ops::Deref;
 use std::sync::{OnceLock, Weak};
 
@@ -110,7 +111,6 @@ use crate::table::{Layout, Local, Origin, Table, Wide};
 use crate::types::HashSeed;
 
 /// Everything behind a manager.
-#[derive(Debug)]
 pub(crate) struct Engine<L: Layout = Wide> {
     /// No other engine of this process has it.
     pub(crate) id: u64,
@@ -136,6 +136,15 @@ pub(crate) struct Engine<L: Layout = Wide> {
     max_raise: u64,
     /// The number of buckets when the maps were last checked for memory to free.
     trimmed: AtomicUsize,
+}
+
+// Not derived: that would link the `Debug` of every part into each program that prints a guard.
+impl<L: Layout> fmt::Debug for Engine<L> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Engine")
+            .field("id", &self.id)
+            .finish_non_exhaustive()
+    }
 }
 
 impl<L: Layout> Deref for Engine<L> {

@@ -4,6 +4,7 @@
 
 mod checkpoint;
 mod clock;
+mod collections;
 mod coordinator;
 mod engine;
 mod error;

@@ -55,7 +55,7 @@ mod transaction;
 mod wait_list;
 mod waiter;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::ops::Bound;
 use std::sync::Weak;
 use std::task::Waker;
@@ -78,8 +78,8 @@ pub(crate) use self::transaction::{
 };
 use self::wait_list::{Class, WaitList};
 pub(crate) use self::waiter::{Entered, Waiter};
+use crate::collections::{CompactSort, SortedSet, in_key_order};
 use crate::error::AcquireError;
-use crate::sync::order::by_key;
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicU64, AtomicUsize, MODELLED, Mutex, MutexGuard, Ordering};
 use crate::table::{BY_TOKEN, Contents, InSession, Pin, table_can_hold};
@@ -238,7 +238,7 @@ pub(crate) struct KeyQueue {
     /// shortage.
     pub(crate) retry: Option<u64>,
     /// Waiters that would enter a lease of their owner, by owner and number.
-    reentrant: BTreeSet<(u64, u64)>,
+    reentrant: SortedSet<(u64, u64)>,
     /// The key's last lease that has ended. Set only while the engine is observed.
     pub(crate) last: Option<Contents>,
 }
@@ -325,7 +325,7 @@ impl KeyQueue {
             self.has_lapsed_upgrader = lapsed.is_some();
             some.extend(lapsed);
         }
-        some.sort_unstable_by_key(|waiter| waiter.number());
+        some.compact_sort_by_key(|waiter| waiter.number());
         some
     }
 
@@ -802,7 +802,7 @@ impl Queues {
         for stripe in self.stripes() {
             let stripe = &mut *stripe.lock();
             stripe.closed = true;
-            for (key, mut queue) in by_key(stripe.queues.drain()) {
+            for (key, mut queue) in in_key_order(stripe.queues.drain()) {
                 queue.close_lanes(key);
                 for waiter in queue.waiters() {
                     self.waiting.fetch_sub(1, Ordering::Relaxed);

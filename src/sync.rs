@@ -7,7 +7,6 @@
 
 pub(crate) mod failpoint;
 pub(crate) mod hint;
-pub(crate) mod order;
 pub(crate) mod process;
 pub(crate) mod shrink;
 pub(crate) mod spare;

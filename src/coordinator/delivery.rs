@@ -13,7 +13,6 @@
 //! A request that waits for a lock is never replaced, so that it keeps its place in the queue.
 //! Neither is one that has reached a wrong node: an earlier copy may be under way on the right one.
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::mem;
 use std::task::{Context, Poll, Waker};
@@ -24,6 +23,7 @@ use super::protocol::{
 };
 use super::tasks::Timer;
 use super::{Coordinator, NEVER};
+use crate::collections::{CompactSort, SortedMap};
 use crate::error::AcquireError;
 use crate::routing::Span;
 use crate::sync::Arc;
@@ -38,7 +38,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 const SILENCE_PER_CALL: Duration = Duration::from_micros(50);
 
 /// By the numbers of their calls.
-pub(super) type Inboxes = BTreeMap<u64, Inbox>;
+pub(super) type Inboxes = SortedMap<u64, Inbox>;
 
 #[derive(Default)]
 pub(super) struct Inbox {
@@ -97,7 +97,7 @@ struct Call<'c> {
     coordinator: &'c Coordinator,
     number: u64,
     op: Op,
-    open: BTreeMap<u64, Open>,
+    open: SortedMap<u64, Open>,
     outcomes: Vec<Outcome>,
     patience: Duration,
     gives_up: Timestamp,
@@ -128,7 +128,7 @@ impl Coordinator {
             coordinator: self,
             number,
             op,
-            open: BTreeMap::new(),
+            open: SortedMap::new(),
             outcomes: vec![blank; items.len()],
             patience,
             gives_up: now.saturating_add(patience),
@@ -179,7 +179,9 @@ impl Coordinator {
 impl Call<'_> {
     /// Puts items into requests, in the order of their positions.
     fn pack(&mut self, mut items: Vec<(usize, Item)>, due: Timestamp, failures: u32) {
-        items.sort_by(|one, other| one.1.target.span.start().cmp(other.1.target.span.start()));
+        items.compact_sort_by(|one, other| {
+            one.1.target.span.start().cmp(other.1.target.span.start())
+        });
         let mut batches: Vec<Batch> = vec![];
         for (index, item) in items {
             let (destination, size) = (self.coordinator.destination(&item), item.size());
@@ -201,7 +203,7 @@ impl Call<'_> {
             }
         }
         // Other nodes work on their requests while this one does.
-        batches.sort_by_key(|batch| batch.destination == Destination::Here);
+        batches.compact_sort_by_key(|batch| batch.destination == Destination::Here);
         for batch in batches {
             let (indexes, items) = batch.items.into_iter().unzip();
             let id = RequestId {

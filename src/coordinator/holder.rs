@@ -1,6 +1,5 @@
 //! The locks of one holder, and the calls for all of them.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::ops::Range;
 use std::sync::Weak;
@@ -13,6 +12,7 @@ use super::delivery::Outcome;
 use super::protocol::{Conditions, Detail, Item, Op, Target};
 use super::tasks::{Answer, Running};
 use super::{Coordinator, NEVER};
+use crate::collections::{SortedMap, SortedSet};
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{SessionCore, Signal};
 use crate::sync::wake::wake_all;
@@ -49,10 +49,10 @@ pub(super) struct State {
     /// Steps begin at 1, and go on after a restart.
     pub(super) next_step: u64,
     /// The steps that were sent and are not held yet.
-    pub(super) asked: BTreeMap<u64, Target>,
-    pub(super) held: BTreeMap<u64, Grant>,
+    pub(super) asked: SortedMap<u64, Target>,
+    pub(super) held: SortedMap<u64, Grant>,
     /// The steps in `held` of each key, in their order.
-    steps: BTreeMap<Key, SmallVec<[u64; 2]>>,
+    steps: SortedMap<Key, SmallVec<[u64; 2]>>,
     /// The last step that has locked a range.
     pub(super) last_range: u64,
     /// The first step that is lost. It is 0 if the holder is aborted or has ended.
@@ -71,11 +71,11 @@ pub(super) struct State {
     /// The end of a lease's `max_hold`.
     pub(super) held_until: Timestamp,
     /// The end of the automatic renewal of each entry that has one.
-    pub(super) renewals: BTreeMap<u64, Timestamp>,
+    pub(super) renewals: SortedMap<u64, Timestamp>,
     longest_ttl: Duration,
     pub(super) is_upgrading: bool,
     /// The mode that each guard of a lease counts on, by its number.
-    pub(super) entries: BTreeMap<u64, Mode>,
+    pub(super) entries: SortedMap<u64, Mode>,
     /// Set once a second entry was asked for, or an upgrade was given up.
     pub(super) reentry: Option<Reentry>,
     /// That of the request under way.
@@ -177,10 +177,10 @@ impl State {
         self.held.insert(step, grant);
     }
 
-    pub(super) fn take_key(&mut self, key: Key) -> BTreeMap<u64, Grant> {
+    pub(super) fn take_key(&mut self, key: Key) -> SortedMap<u64, Grant> {
         let steps = self.steps.remove(&key).into_iter().flatten();
         steps
-            .filter_map(|step| self.held.remove_entry(&step))
+            .filter_map(|step| Some((step, self.held.remove(&step)?)))
             .collect()
     }
 
@@ -229,7 +229,8 @@ impl State {
                 .iter()
                 .map(|(&step, target)| self.item(ttl, step, target)),
         );
-        for grant in held.into_values().rev() {
+        let grants: Vec<_> = held.into_values().collect();
+        for grant in grants.into_iter().rev() {
             let steps = self.steps.entry(grant.key).or_default();
             steps.pop();
             let Some(last) = steps.iter().rfind(|&&step| step < first) else {
@@ -284,9 +285,9 @@ impl Coordinator {
             age: None,
             restarts: 0,
             next_step: 1,
-            asked: BTreeMap::new(),
-            held: BTreeMap::new(),
-            steps: BTreeMap::new(),
+            asked: SortedMap::new(),
+            held: SortedMap::new(),
+            steps: SortedMap::new(),
             last_range: 0,
             failure: None,
             loss: None,
@@ -297,10 +298,10 @@ impl Coordinator {
             until: NEVER,
             renew_at: NEVER,
             held_until: NEVER,
-            renewals: BTreeMap::new(),
+            renewals: SortedMap::new(),
             longest_ttl: ttl,
             is_upgrading: false,
-            entries: BTreeMap::new(),
+            entries: SortedMap::new(),
             reentry: None,
             waker: None,
             signals: vec![],
@@ -402,7 +403,7 @@ impl Holder {
 
     /// In the order in which the keys were first locked.
     pub(crate) fn tokens(&self) -> Vec<(Key, FencingToken)> {
-        let (state, mut seen) = (self.state.lock(), BTreeSet::new());
+        let (state, mut seen) = (self.state.lock(), SortedSet::new());
         let keys = state
             .held
             .values()

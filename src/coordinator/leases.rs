@@ -1,7 +1,6 @@
 //! Leases. Each is a holder of one lock, and each of its guards is an *entry*. A guard has no room
 //! for a pointer, so it finds its entry by a number. `tally.rs` has the entries that are detached.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use super::protocol::{Ask, Conditions, Found, Item, Op, Target, TokenOp};
 use super::tasks::race;
 use super::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
 use super::{Coordinator, tally};
+use crate::collections::{SortedMap, SortedSet};
 use crate::error::{AcquireError, Cycle, TransactionError};
 use crate::queue::SessionCore;
 use crate::sync::Arc;
@@ -26,8 +26,8 @@ const ATTEMPTS: usize = 3;
 /// The entries that have a guard.
 #[derive(Default)]
 pub(super) struct Leases {
-    by_number: BTreeMap<u64, Entry>,
-    by_key: BTreeSet<(Key, OwnerId, u64)>,
+    by_number: SortedMap<u64, Entry>,
+    by_key: SortedSet<(Key, OwnerId, u64)>,
 }
 
 /// The arguments of an acquisition.
@@ -488,7 +488,7 @@ impl Entry {
         };
         let mut weaker = None;
         if let Some(mode) = needed.filter(is_weaker).filter(|_| !state.is_upgrading)
-            && let Some((_, grant)) = state.take_key(key).pop_last()
+            && let Some(grant) = state.take_key(key).into_values().last()
         {
             let (step, token) = (state.next_step, grant.token().get());
             state.next_step += 1;
@@ -559,12 +559,9 @@ impl Entry {
             .await?;
         ScopeGuard::into_inner(unfinished);
         ScopeGuard::into_inner(in_doubt);
-        holder
-            .state
-            .lock()
-            .entries
-            .entry(self.number)
-            .and_modify(|own| *own = own.join(mode));
+        if let Some(own) = holder.state.lock().entries.get_mut(&self.number) {
+            *own = own.join(mode);
+        }
         Ok(tokens.first().copied().unwrap_or(self.token))
     }
 }

@@ -14,6 +14,7 @@ use super::delivery::Outcome;
 use super::holder::{Grant, Holder, Kind, Piece, State};
 use super::protocol::{Ask, Bounds, Detail, Found, Item, Op, Target};
 use super::tasks::race;
+use crate::collections::CompactSort;
 use crate::error::{AcquireError, TransactionError};
 use crate::routing::Span;
 use crate::sync::Arc;
@@ -71,7 +72,7 @@ impl Holder {
     ) -> Result<Vec<FencingToken>, AcquireError> {
         self.check()?;
         let keys: Vec<Key> = wanted.iter().map(|(target, _)| target.key).collect();
-        wanted.sort_by_key(|(target, _)| target.key);
+        wanted.compact_sort_by_key(|(target, _)| target.key);
         wanted.dedup_by(|later, first| {
             let is_same = later.0.key == first.0.key;
             if is_same {

@@ -1,7 +1,6 @@
 //! Background work and timers, without a thread. A task is polled by the thread that wakes it: the
 //! one that brings a reply, applies a journal's entry, or advances the node.
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::mem;
 use std::pin::{Pin, pin};
@@ -10,6 +9,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use super::{Coordinator, NEVER};
+use crate::collections::SortedMap;
 use crate::sync::wake::{wake_all, wake_one};
 use crate::sync::{Arc, Mutex};
 use crate::types::Timestamp;
@@ -20,7 +20,7 @@ pub(crate) type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send + Sync>>;
 /// The tasks that are pending, by their numbers.
 #[derive(Default)]
 pub(super) struct Tasks {
-    pending: BTreeMap<u64, Arc<Task>>,
+    pending: SortedMap<u64, Arc<Task>>,
     is_closed: bool,
 }
 
@@ -114,7 +114,7 @@ impl<T: Clone> Future for Answer<T> {
 /// The futures that sleep. They share the node's alarms, which can't be cancelled.
 #[derive(Default)]
 pub(super) struct Timers {
-    sleeping: BTreeMap<(Timestamp, u64), Waker>,
+    sleeping: SortedMap<(Timestamp, u64), Waker>,
     alarm: Option<Timestamp>,
 }
 
@@ -250,10 +250,12 @@ impl Coordinator {
         let now = self.now().max(alarm);
         let mut timers = self.timers.lock();
         timers.alarm.take_if(|set| *set == alarm);
-        let later = timers.sleeping.split_off(&(now, u64::MAX));
-        let due = mem::replace(&mut timers.sleeping, later);
+        let mut due = vec![];
+        while let Some((_, waker)) = timers.sleeping.pop_first_if(|&(until, _)| until <= now) {
+            due.push(waker);
+        }
         drop(timers);
-        wake_all(due.into_values().collect());
+        wake_all(due);
         self.set_alarm();
     }
 

@@ -1,10 +1,10 @@
 //! A forwarded call, its *verdict* (the reply), and the verdicts that a holder waits for.
 
-use std::collections::BTreeMap;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::ticks::ENDLESS;
+use crate::collections::SortedMap;
 use crate::queue::{LockName, Steps};
 use crate::sync::wake::wake_one;
 use crate::sync::{Arc, Mutex};
@@ -113,7 +113,7 @@ pub(crate) struct Outcome {
     pub(crate) was_put_off: bool,
     /// The locks of checks, each with the tick until which it is safe. It has a stamp if all its
     /// pieces have the same.
-    pub(crate) checked: BTreeMap<LockName, (u64, Option<Stamp>)>,
+    pub(crate) checked: SortedMap<LockName, (u64, Option<Stamp>)>,
 }
 
 impl Outcome {
@@ -149,7 +149,7 @@ impl Answers {
             until: ENDLESS,
             failed: vec![],
             was_put_off: false,
-            checked: BTreeMap::new(),
+            checked: SortedMap::new(),
         };
         Arc::new(Self(Mutex::new(State {
             open: 1,

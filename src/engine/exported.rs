@@ -1,12 +1,12 @@
 //! The content of an export: the locks of a shard that moves, and the records of their holders.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::{End, Ends, Receipt, fingerprint};
 use crate::checkpoint::{Bounds, Content};
+use crate::collections::{CompactSort, SortedMap};
 use crate::queue::{LockName, Numbering, Phase, Steps};
 use crate::routing::Span;
 use crate::types::{HolderId, Key};
@@ -39,7 +39,7 @@ pub(crate) struct Holders {
     /// Only at a takeover, with times from now. An export has them among its transactions.
     pub(crate) ends: Ends,
     /// Only at a takeover: the smallest spans that had the locks that are lost.
-    pub(crate) homes: BTreeMap<LockName, Span>,
+    pub(crate) homes: SortedMap<LockName, Span>,
 }
 
 /// A session with an id, in an export.
@@ -112,7 +112,7 @@ impl SavedTransaction {
             let released = |token| (fingerprint((key, token)), vec![]);
             self.released.extend(tokens.into_iter().map(released));
         }
-        self.released.sort_by_key(|(lock, _)| *lock);
+        self.released.compact_sort_by_key(|(lock, _)| *lock);
         self.released.dedup_by_key(|(lock, _)| *lock);
     }
 }

@@ -28,7 +28,6 @@
 mod receipts;
 mod receive;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Bound;
 use std::sync::Weak;
@@ -37,6 +36,7 @@ use std::time::Duration;
 use self::receipts::Receipts;
 use super::Engine;
 use super::call::{Answers, Call, Failure, Member, Op, Outcome, Verdict};
+use crate::collections::{SortedMap, SortedSet};
 use crate::error::TransactionError;
 use crate::queue::{IntervalIndex, LockName, Steps};
 use crate::routing::{NotServed, ShardState, Span};
@@ -84,9 +84,9 @@ pub(super) struct Outbox {
 
 #[derive(Default)]
 struct Calls {
-    by_number: BTreeMap<u64, Pending>,
+    by_number: SortedMap<u64, Pending>,
     /// Ticks and numbers.
-    due: BTreeSet<(u64, u64)>,
+    due: SortedSet<(u64, u64)>,
     /// The numbers by the positions of their locks. The index's mode is unused.
     by_position: IntervalIndex<u64>,
     count: u64,

@@ -64,7 +64,7 @@ mod sequence;
 mod takeover;
 mod waits;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use self::cut::Round;
@@ -82,6 +82,7 @@ pub(crate) use self::sequence::Edges;
 use self::sequence::Sequence;
 pub(crate) use self::waits::{Commit, CommitFailure};
 use super::{Engine, NodeHandler};
+use crate::collections::SortedSet;
 use crate::routing::{Span, SpanMap};
 use crate::sync::{AtomicBool, Mutex};
 use crate::table::{HeldName, Layout};
@@ -119,7 +120,7 @@ struct State {
     is_purging: bool,
     led: SpanMap<Led>,
     /// The shards among those whose epoch no delta has named yet.
-    new: BTreeSet<Span>,
+    new: SortedSet<Span>,
     cuts: u64,
     /// The number of attempts at a delta.
     readings: u64,

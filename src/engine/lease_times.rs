@@ -1,9 +1,9 @@
 //! The times that follow from the options of a queue's lease. These functions change nothing.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::ticks::{Timeline, nanos};
+use crate::collections::SortedMap;
 use crate::queue::{AutoRenewal, Entry, Holder, KeyQueue, LeaseOptions, Request, delayed};
 use crate::types::Loss;
 
@@ -119,8 +119,8 @@ pub(super) fn over_and_delayed(
     time: &Timeline,
     queue: &KeyQueue,
     tick: u64,
-) -> (BTreeMap<u64, Loss>, Option<u64>) {
-    let over: BTreeMap<u64, Loss> = queue.holders.over(tick).into_iter().collect();
+) -> (SortedMap<u64, Loss>, Option<u64>) {
+    let over: SortedMap<u64, Loss> = queue.holders.over(tick).into_iter().collect();
     let left_by = |(&token, &loss)| {
         let holder = queue.holders.get(token)?;
         delayed_until(time, holder, loss, tick)

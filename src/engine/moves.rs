@@ -25,7 +25,6 @@ mod epochs;
 mod journals;
 mod scan;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +37,7 @@ use super::shards::NodeHandler;
 use super::transactions::Publishers;
 use super::{Arrival, Departure, Ends, Leaving, SavedTransaction};
 use crate::checkpoint::{Saved, SavedRange};
+use crate::collections::{CompactSort, SortedMap};
 use crate::queue::{LockName, Numbering};
 use crate::routing::{Gate, NotServed, ShardError, ShardState, Span};
 use crate::sync::wake::postpone;
@@ -74,11 +74,11 @@ impl Holders {
 
 /// The shards that are frozen. Its lock is held for every change of shards.
 #[derive(Debug, Default)]
-pub(super) struct Moves(Mutex<BTreeMap<Span, Frozen>>);
+pub(super) struct Moves(Mutex<SortedMap<Span, Frozen>>);
 
 impl<L: Layout> NodeHandler<'_, L> {
     /// Runs a change of shards; see the head of this file.
-    fn change<R>(self, change: impl FnOnce(&mut BTreeMap<Span, Frozen>) -> R) -> R {
+    fn change<R>(self, change: impl FnOnce(&mut SortedMap<Span, Frozen>) -> R) -> R {
         let _postponed = postpone();
         change(&mut self.engine.moves.0.lock())
     }
@@ -91,7 +91,7 @@ impl<L: Layout> NodeHandler<'_, L> {
             map.get(span, states)?;
         }
         let mut spans = spans.to_vec();
-        spans.sort_unstable();
+        spans.compact_sort();
         spans.dedup();
         Ok(spans)
     }
@@ -126,7 +126,11 @@ impl<L: Layout> NodeHandler<'_, L> {
     }
 
     /// Stops the grants of these frozen shards, and notes their keys.
-    fn find_keys(self, all: &mut BTreeMap<Span, Frozen>, spans: &[Span]) -> Result<(), ShardError> {
+    fn find_keys(
+        self,
+        all: &mut SortedMap<Span, Frozen>,
+        spans: &[Span],
+    ) -> Result<(), ShardError> {
         for (span, mut keys) in spans.iter().zip(self.sweep(spans)?) {
             keys.shrink_to_fit();
             let frozen = all.entry(span.clone()).or_default();
@@ -241,7 +245,7 @@ impl<L: Layout> NodeHandler<'_, L> {
     ) -> Exported {
         let (engine, time) = (self.engine, &self.engine.time);
         let (mut saver, mut names, mut sessions) =
-            (Saver::new(engine, true), vec![], BTreeMap::new());
+            (Saver::new(engine, true), vec![], SortedMap::new());
         let mut labels = vec![];
         for key in self.fetching(&frozen.keys) {
             // Before the leases: a name is dropped only after them.
@@ -283,7 +287,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         let mut transactions = leaving.transactions;
         transactions.extend((engine.transactions()).export(&content, frozen.publishers.as_deref()));
         // A guard that is being detached may be in both lists. Its record counts.
-        transactions.sort_by_key(|saved| saved.id);
+        transactions.compact_sort_by_key(|saved| saved.id);
         transactions.dedup_by_key(|saved| saved.id);
         Exported {
             span: span.clone(),
@@ -299,7 +303,7 @@ impl<L: Layout> NodeHandler<'_, L> {
                     sessions.into_values(),
                 ),
                 ends: Ends::default(),
-                homes: BTreeMap::new(),
+                homes: SortedMap::new(),
                 entries,
                 receipts: engine.forward().export_receipts(span),
             },
@@ -314,7 +318,7 @@ impl<L: Layout> NodeHandler<'_, L> {
     /// The same during a change of shards.
     fn close_within(
         self,
-        all: &mut BTreeMap<Span, Frozen>,
+        all: &mut SortedMap<Span, Frozen>,
         spans: &[Span],
     ) -> Result<(), ShardError> {
         let spans = self.sorted(spans, &[ShardState::Open, ShardState::Frozen])?;
@@ -335,7 +339,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         Ok(())
     }
 
-    fn drop_leases(self, all: &mut BTreeMap<Span, Frozen>, span: &Span) {
+    fn drop_leases(self, all: &mut SortedMap<Span, Frozen>, span: &Span) {
         let map = self.routes.map();
         let record = map.find(span.start());
         let journal = record.and_then(Log::of);

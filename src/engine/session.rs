@@ -6,7 +6,7 @@ mod leases;
 mod map;
 mod moves;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ pub(super) use self::moves::EXPIRED;
 use super::thread_state::ThreadState;
 use super::ticks::{BadTtl, ENDLESS, nanos};
 use super::{Engine, after_op};
+use crate::collections::SortedSet;
 use crate::error::AcquireError;
 use crate::queue::{PlainRequest, SessionCore};
 use crate::sync::failpoint::failpoint;
@@ -42,7 +43,7 @@ pub(in crate::engine) struct Sessions {
     deferred: Deferred,
     by_id: [Mutex<HashMap<HolderId, Arc<SessionCore>, RandomState>>; SHARDS],
     /// The owners and numbers of those of which a lease was exported.
-    exported: Mutex<BTreeSet<(u64, u64)>>,
+    exported: Mutex<SortedSet<(u64, u64)>>,
     has_exported: AtomicBool,
     next_id: AtomicU64,
     is_used: AtomicBool,

@@ -38,11 +38,11 @@ use super::observe::{Change, kind_of};
 use super::queued::QueuedKeys;
 use super::thread_state::ThreadState;
 use super::{Base, Engine};
+use crate::collections::in_key_order;
 use crate::error::AcquireError;
 use crate::events::EventKind;
 use crate::queue::{LockName, RangeLock, RangeTable, Timer};
 use crate::routing::Span;
-use crate::sync::order::by_key;
 use crate::sync::shrink::shrink;
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, Mutex, MutexGuard};
@@ -106,7 +106,7 @@ impl Spaces {
         let mut all = vec![];
         for stripe in &self.stripes {
             let stripe = stripe.lock();
-            let spaces = by_key(&stripe.by_number).into_iter();
+            let spaces = in_key_order(&stripe.by_number).into_iter();
             all.extend(spaces.map(|(_, space)| Arc::clone(space)));
         }
         all
@@ -315,11 +315,11 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
         for space in self.engine.spaces.all() {
             let table = std::mem::take(&mut space.state.lock().table);
             let waiters = table.waiters().map(|(waiter, _)| (waiter.number(), waiter));
-            for (_, waiter) in by_key(waiters) {
+            for (_, waiter) in in_key_order(waiters) {
                 self.engine.queues.uncount_waiter();
                 wakes.extend(waiter.answer(Err(AcquireError::Closed)));
             }
-            let locks = by_key(table.locks());
+            let locks = in_key_order(table.locks());
             let signals = locks.iter().flat_map(|(_, lock)| &lock.watches);
             wakes.extend(signals.filter_map(|signal| signal.upgrade()?.set(Loss::Closed)));
         }

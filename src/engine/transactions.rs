@@ -15,7 +15,6 @@ mod publishers;
 mod renewal;
 mod resumed;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
@@ -26,6 +25,7 @@ use super::Engine;
 use super::call::{Call, Member, Op};
 use super::journal::Commit;
 use super::ticks::ENDLESS;
+use crate::collections::{CompactSort, SortedMap};
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{HolderCache, LockName, Phase, Published, TransactionCore};
 use crate::sync::wake::run_unless_postponed;
@@ -53,7 +53,7 @@ pub(super) struct Transactions {
 
 #[derive(Debug, Default)]
 struct Stripe {
-    cores: BTreeMap<(u64, u64), Arc<TransactionCore>>,
+    cores: SortedMap<(u64, u64), Arc<TransactionCore>>,
     /// The number of ids that it has given out.
     begun: u64,
 }
@@ -101,7 +101,7 @@ impl HolderCache {
             self.holders.clear();
             self.holders
                 .extend(own.filter_map(|(_, core)| Some((core.token_of(key)?, Arc::clone(core)))));
-            self.holders.sort_unstable_by_key(|holder| holder.0);
+            self.holders.compact_sort_by_key(|holder| holder.0);
         }
         let index = self
             .holders
@@ -328,11 +328,11 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         }
         let mut locks: Vec<_> = std::mem::take(&mut state.locks).into_iter().collect();
         if state.has_resumed {
-            state.forfeited.extend(&locks);
+            state.forfeited.extend(locks.iter().copied());
         }
         let (waiter, is_by_id) = (state.waiter.upgrade(), state.is_by_id);
         drop(state);
-        locks.sort_unstable();
+        locks.compact_sort();
         if let Some(waiter) = waiter
             && !self
                 .engine

@@ -35,13 +35,13 @@
 //! - format 3: receipts of forwarded releases, sorted: list of: position as a string, the caller's
 //!   node and the number of its call (two `u64`), remaining
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
 use super::bytes::{Frame, MODES, Reader, Writer, index_of};
 use super::{ShardError, Span};
 use crate::checkpoint::{Bounds, Content, Renewal, Saved, SavedDelay, SavedOptions, SavedRange};
+use crate::collections::SortedMap;
 use crate::engine::{Ends, Exported, Holders, Receipt, SavedSession, SavedTransaction};
 use crate::queue::{Numbered, Numbering, Phase};
 use crate::types::Key;
@@ -376,7 +376,7 @@ impl Reader<'_> {
     fn holders(&mut self) -> Option<Holders> {
         Some(Holders {
             ends: Ends::default(),
-            homes: BTreeMap::new(),
+            homes: SortedMap::new(),
             labels: self.list(Self::name)?,
             transactions: self.list(Self::transaction)?,
             sessions: self.list(|reader| {

@@ -69,6 +69,7 @@ use self::ended::Ended;
 use self::entered::Entered;
 pub(super) use self::orders::{Address, CLOSED, Named, Outcome};
 pub(super) use self::request::{Asked, Pending, Progress, Target};
+use crate::collections::CompactSort;
 use crate::engine::Engine;
 use crate::queue::TransactionCore;
 use crate::routing::{NotServed, Routing, ShardState, ShardedLock, Span, SpanMap};
@@ -243,7 +244,7 @@ impl Holders {
                 }
             }
         }
-        due.sort_unstable();
+        due.compact_sort();
         for id in due {
             let _postponed = crate::sync::wake::postpone();
             let mut stripe = self.stripe(id);

@@ -13,9 +13,9 @@
 //! An upgrade gives the lease a new token. The other entries keep the token that their guards have.
 //! Such a *former* token names the lease until the last entry that has it is left.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::collections::{SortedMap, SortedSet};
 use crate::table::BY_TOKEN;
 use crate::types::{KINDS, Mode};
 
@@ -128,13 +128,13 @@ pub(crate) enum Entries {
 
 #[derive(Debug, Default)]
 pub(crate) struct Many {
-    by_number: BTreeMap<u64, Entry>,
+    by_number: SortedMap<u64, Entry>,
     /// Deadlines and entry numbers, for each kind of mode.
-    lasting: [BTreeSet<(u64, u64)>; KINDS],
+    lasting: [SortedSet<(u64, u64)>; KINDS],
     /// Ticks of the automatic renewals, and entry numbers.
-    renewals: BTreeSet<(u64, u64)>,
+    renewals: SortedSet<(u64, u64)>,
     /// Numbers of the entries that are left by token.
-    unguarded: BTreeSet<u64>,
+    unguarded: SortedSet<u64>,
 }
 
 impl Many {
@@ -159,7 +159,7 @@ impl Many {
     }
 
     fn summary(&self, now: u64) -> Summary {
-        let of_kind = |kind: &BTreeSet<_>| kind.last().copied().unwrap_or_default();
+        let of_kind = |kind: &SortedSet<_>| kind.last().copied().unwrap_or_default();
         let last: [(u64, u64); KINDS] = self.lasting.each_ref().map(of_kind);
         let (deadline, number) = last.into_iter().max().unwrap_or_default();
         // The joined mode of the entries that last beyond a tick. (Shared entries and permits
@@ -267,7 +267,7 @@ impl Entries {
         if many.by_number.len() <= FEW {
             return None;
         }
-        let firsts = many.lasting.iter().filter_map(BTreeSet::first);
+        let firsts = many.lasting.iter().filter_map(SortedSet::first);
         let &(deadline, number) = firsts.min()?;
         if deadline > now {
             return None;

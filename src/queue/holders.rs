@@ -2,7 +2,6 @@
 
 mod numbering;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use super::entries::{Entries, Entry};
 use super::light::{self, Light, Lights};
 use super::waiter::Waiter;
 use super::{Request, SessionCore, Signal};
+use crate::collections::{CompactSort, SortedMap, SortedSet};
 use crate::sync::Arc;
 use crate::table::{BY_TOKEN, FIRST_ENTRY, UNKNOWN_TIME};
 use crate::types::{KINDS, Loss, Mode, are_compatible};
@@ -46,7 +46,7 @@ pub(crate) struct Holder {
     numbers_end: u64,
     /// The tokens of the entries that were there when another one upgraded the lease, by their
     /// numbers.
-    former: BTreeMap<u64, u64>,
+    former: SortedMap<u64, u64>,
     /// The end of the lock-delay that follows this lease because of entries that were left or have
     /// lapsed.
     pub(crate) delayed_until: u64,
@@ -86,7 +86,7 @@ impl Holder {
             entries: Entries::One(FIRST_ENTRY, entry),
             next_number: FIRST_ENTRY + 1,
             numbers_end: 0,
-            former: BTreeMap::new(),
+            former: SortedMap::new(),
             delayed_until: 0,
             watches: vec![],
             gone: vec![],
@@ -427,7 +427,7 @@ impl Holder {
         entry.mode = mode;
         entry.times = 1;
         entry.extend(deadline);
-        let (mut entries, mut former) = (Entries::One(number, entry), BTreeMap::new());
+        let (mut entries, mut former) = (Entries::One(number, entry), SortedMap::new());
         for (other, entry) in self.entries.iter().filter(|numbered| numbered.0 != number) {
             if by_guard && self.is_good(other, now) {
                 entries.insert(other, *entry);
@@ -578,11 +578,11 @@ impl HolderDue {
 #[derive(Debug, Default)]
 struct HolderIndex {
     /// Owners and tokens.
-    owners: BTreeSet<(u64, u64)>,
+    owners: SortedSet<(u64, u64)>,
     /// Deadlines and tokens, for each kind of mode.
-    deadlines: [BTreeSet<(u64, u64)>; KINDS],
+    deadlines: [SortedSet<(u64, u64)>; KINDS],
     /// Ticks of [`Holder::maintain`], and tokens.
-    renewals: BTreeSet<(u64, u64)>,
+    renewals: SortedSet<(u64, u64)>,
 }
 
 impl HolderIndex {
@@ -609,13 +609,13 @@ impl HolderIndex {
 pub(crate) struct Holders {
     lights: Lights,
     /// Boxed, because a node of the map has capacity for eleven leases, and most queues have one.
-    by_token: BTreeMap<u64, Box<Holder>>,
+    by_token: SortedMap<u64, Box<Holder>>,
     index: Option<Box<HolderIndex>>,
     /// The number of leases in each kind of mode.
     kinds: [usize; KINDS],
     in_sessions: usize,
     /// The tokens of the leases that may have former ones.
-    upgraded: BTreeSet<u64>,
+    upgraded: SortedSet<u64>,
 }
 
 impl Holders {
@@ -854,7 +854,7 @@ impl Holders {
             }
             None => self.iter().collect(),
         };
-        holders.sort_by_key(|holder| holder.until());
+        holders.compact_sort_by_key(|holder| holder.until());
         holders.truncate(count);
         holders
     }
@@ -886,7 +886,7 @@ impl Holders {
         let mut over: Vec<_> = of_kinds
             .flat_map(|deadlines| deadlines.range(..=(now, u64::MAX)))
             .collect();
-        over.sort_unstable();
+        over.compact_sort();
         let over = over.into_iter();
         over.filter_map(|&(_, token)| visit(self.get(token)?))
             .collect()
@@ -911,7 +911,7 @@ impl Holders {
             let firsts = index
                 .deadlines
                 .iter()
-                .filter_map(BTreeSet::first)
+                .filter_map(SortedSet::first)
                 .chain(renewal);
             firsts.map(|&(tick, _)| tick).min()
         } else {

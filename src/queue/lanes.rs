@@ -32,6 +32,7 @@ use crossbeam_utils::CachePadded;
 use foldhash::fast::RandomState;
 
 use super::Light;
+use crate::collections::CompactSort;
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicUsize, MODELLED, Mutex, MutexGuard, Ordering};
 use crate::types::{Key, Mode};
@@ -216,7 +217,7 @@ impl OpenLanes {
             leases.extend(seats.filter(|lease| lease.token != 0));
             shrink(keys);
         }
-        leases.sort_unstable_by_key(|lease| lease.token);
+        leases.compact_sort_by_key(|lease| lease.token);
         leases
     }
 }

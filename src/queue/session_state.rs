@@ -1,6 +1,6 @@
 //! The state of a session: whether it lives, and the leases, waiters and signals that end with it.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use foldhash::fast::RandomState;
 
 use super::session_slots::Slots;
 use super::{Signal, Waiter, add_weak};
+use crate::collections::SortedSet;
 use crate::routing::Span;
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
 use crate::types::{Key, Loss};
@@ -59,7 +60,7 @@ pub(crate) struct Book {
     pub(crate) lost: Option<(u64, Loss)>,
     /// Its leases that have been exported or imported, by key and token. They have deadlines of
     /// their own, wherever they are.
-    pub(crate) moved: BTreeSet<(Key, u64)>,
+    pub(crate) moved: SortedSet<(Key, u64)>,
     /// Its id in the cluster, together with its owner, if it has one.
     pub(crate) number: Option<u64>,
     /// It was opened by its id, and has no guard on this node.
@@ -71,7 +72,7 @@ pub(crate) struct Book {
     pub(crate) asked_ttl: Duration,
     /// The spans that shards had when it got a record there, or when their journals read a lease
     /// of it (`engine/journal/notes.rs`).
-    pub(crate) spans: BTreeSet<Span>,
+    pub(crate) spans: SortedSet<Span>,
 }
 
 impl Book {

@@ -4,10 +4,11 @@
 //! mode that it has. The same leases block all waiters of a class. So the first of a class stands
 //! for the others, and a long list is never scanned.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::{Bound, RangeBounds};
 
 use super::{Rank, Waiter};
+use crate::collections::{SortedMap, SortedSet};
 use crate::sync::Arc;
 use crate::types::Mode;
 
@@ -34,12 +35,12 @@ struct ListItem {
 
 #[derive(Debug, Default)]
 struct Many {
-    by_number: BTreeMap<u64, ListItem>,
-    by_class: BTreeSet<(Class, u64)>,
+    by_number: SortedMap<u64, ListItem>,
+    by_class: SortedSet<(Class, u64)>,
     /// The tokens of the leases that are to be upgraded, and the numbers of their waiters.
-    upgrades: BTreeSet<(u64, u64)>,
+    upgrades: SortedSet<(u64, u64)>,
     /// The numbers of the waiters whose transactions have an age.
-    by_rank: BTreeSet<(Rank, u64)>,
+    by_rank: SortedSet<(Rank, u64)>,
 }
 
 impl Many {

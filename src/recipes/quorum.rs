@@ -58,6 +58,7 @@ pub use self::node::{Claim, Node, NodeError};
 use self::round::{Answers, Grant, Timer, deadline, grace, granted};
 #[cfg(feature = "quorum-servers")]
 pub use self::server::Server;
+use crate::collections::CompactSort;
 use crate::engine::block_on::block_on;
 use crate::{FencingToken, HashSeed};
 
@@ -336,7 +337,7 @@ impl<N: Node> Quorum<N> {
         let end = deadline(answers, majority)?;
         let end = timeout.map_or(end, |timeout| end.min(Instant::now() + timeout));
         let mut tokens: Vec<FencingToken> = granted(answers).map(|grant| grant.token).collect();
-        tokens.sort_unstable();
+        tokens.compact_sort();
         if let Some(same) = tokens
             .windows(majority)
             .find(|window| window.first() == window.last())

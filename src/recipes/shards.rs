@@ -35,10 +35,10 @@
 //! of joining.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::derived;
+use crate::collections::{CompactSort, SortedMap};
 use crate::{
     AcquireError, FencingToken, Holder, Key, LockManager, Loss, Lost, Mode, OwnerId, Session,
     SessionError, Timestamp, ToKey,
@@ -194,7 +194,7 @@ impl ShardPool {
             session: session.lock_delay(self.lock_delay),
             pool: self.clone(),
             slot: (slot, number),
-            held: BTreeMap::new(),
+            held: SortedMap::new(),
             gained: 0,
         })
     }
@@ -221,7 +221,7 @@ impl ShardPool {
                 break;
             }
         }
-        slots.sort_unstable_by_key(Slot::join_order);
+        slots.compact_sort_by_key(Slot::join_order);
         slots
     }
 
@@ -303,7 +303,7 @@ pub struct Member {
     pool: ShardPool,
     /// The member's position in the order of joining.
     slot: (FencingToken, u64),
-    held: BTreeMap<usize, Held>,
+    held: SortedMap<usize, Held>,
     /// The number of shards that it has gained so far.
     gained: u64,
 }
@@ -410,10 +410,10 @@ impl Member {
         });
         if self.held.len() > share {
             changes.lost.extend(self.give_up(self.held.len() - share));
-            changes.lost.sort_unstable();
+            changes.lost.compact_sort();
         } else if self.held.len() < share {
             let failed = self.take(share, &mut changes.gained).err();
-            changes.gained.sort_unstable();
+            changes.gained.compact_sort();
             if let Some(error) = failed
                 && changes == Changes::default()
             {
@@ -468,7 +468,7 @@ impl Member {
     /// Marks `count` shards as surplus, starting with those that were gained last.
     fn give_up(&mut self, count: usize) -> Vec<usize> {
         let mut shards: Vec<usize> = self.held.keys().copied().collect();
-        shards.sort_by_key(|shard| Reverse(self.held.get(shard).map(|held| held.number)));
+        shards.compact_sort_by_key(|shard| Reverse(self.held.get(shard).map(|held| held.number)));
         shards.truncate(count);
         for shard in &shards {
             if let Some(held) = self.held.get_mut(shard) {

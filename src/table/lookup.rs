@@ -13,6 +13,7 @@ use super::local::Local;
 use super::release::Ended;
 use super::{BucketWord, Handle, Head, Name, Table, WALK_CHECK};
 use crate::Key;
+use crate::collections::CompactSort;
 
 /// A lease found in its bucket. The bucket's word was the same before and after the walk. The
 /// deadline of the lease may have passed.
@@ -239,7 +240,7 @@ impl<L: Layout> Table<L> {
                 .iter()
                 .all(|lease| self.is_still_held(lease.cell, lease.state))
             {
-                all.sort_unstable_by_key(|lease| lease.contents.token);
+                all.compact_sort_by_key(|lease| lease.contents.token);
                 return (all, end.is_err_and(|end| end.marked));
             }
         }

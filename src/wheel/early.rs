@@ -4,16 +4,15 @@
 //! the copy of a lease takes over the registration of another cell, which is often for a later
 //! tick.
 
-use std::collections::BTreeMap;
-
 use super::Cells;
 use super::word::Word;
+use crate::collections::SortedMap;
 use crate::sync::Ordering;
 
 #[derive(Debug, Default)]
 pub(super) struct Early {
     /// No list is empty.
-    by_tick: BTreeMap<u64, Vec<u32>>,
+    by_tick: SortedMap<u64, Vec<u32>>,
     len: usize,
     /// How many entries the last purge left.
     purged_to: usize,
@@ -38,12 +37,13 @@ impl Early {
 
     /// Drops the last cell of the first tick.
     pub(super) fn pop(&mut self) {
-        if let Some(mut first) = self.by_tick.first_entry() {
-            first.get_mut().pop();
-            self.len -= 1;
-            if first.get().is_empty() {
-                first.remove();
-            }
+        let Some(first) = self.by_tick.values_mut().next() else {
+            return;
+        };
+        first.pop();
+        self.len -= 1;
+        if first.is_empty() {
+            self.by_tick.pop_first();
         }
     }
 

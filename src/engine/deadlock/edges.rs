@@ -1,9 +1,9 @@
 //! The wait-for graph, for a detector that sees several managers.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Blocker, BlockerQuery, WaitHandler, cycle_of};
+use crate::collections::{CompactSort, SortedSet};
 use crate::queue::{HolderCache, Waiter};
 use crate::snapshot::WaitEdge;
 use crate::sync::Arc;
@@ -17,7 +17,7 @@ impl<L: Layout> WaitHandler<'_, L> {
         let (_postponed, mut waiters, mut edges) = (postpone(), vec![], vec![]);
         self.engine.queues().all_waiters(&mut waiters);
         self.engine.spaces().all_waiters(&mut waiters);
-        waiters.sort_unstable_by_key(|waiter| waiter.number());
+        waiters.compact_sort_by_key(|waiter| waiter.number());
         let now = self.engine.time.now();
         for waiter in &waiters {
             let blockers = self.blockers(waiter, BlockerQuery::Edges, usize::MAX);
@@ -39,7 +39,7 @@ impl<L: Layout> WaitHandler<'_, L> {
     /// The transactions that a waiter waits for, directly or behind other waiters.
     pub(crate) fn transactions_before(self, waiter: Arc<Waiter>) -> Vec<HolderId> {
         let (_postponed, mut holders, mut ids) = (postpone(), HolderCache::default(), vec![]);
-        let (mut open, mut seen) = (vec![waiter], BTreeSet::new());
+        let (mut open, mut seen) = (vec![waiter], SortedSet::new());
         while let Some(waiter) = open.pop() {
             for blocker in self
                 .blockers(&waiter, BlockerQuery::Cycles, usize::MAX)

@@ -3,12 +3,12 @@
 //! A job runs as a waker does: when the operation that has found it due is over, and no lock is
 //! held.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Weak;
 use std::task::{Wake, Waker};
 
 use super::ExpiryHandler;
+use crate::collections::SortedMap;
 use crate::engine::Engine;
 use crate::engine::thread_state::ThreadState;
 use crate::queue::Timer;
@@ -22,7 +22,7 @@ pub(in crate::engine) struct Alarms<L: Layout>(Mutex<State<L>>);
 
 struct State<L: Layout> {
     /// By tick, and then in the order in which they were set.
-    jobs: BTreeMap<(u64, u64), Job<L>>,
+    jobs: SortedMap<(u64, u64), Job<L>>,
     count: u64,
     timer: Option<Timer>,
 }
@@ -30,7 +30,7 @@ struct State<L: Layout> {
 impl<L: Layout> Default for Alarms<L> {
     fn default() -> Self {
         Self(Mutex::new(State {
-            jobs: BTreeMap::new(),
+            jobs: SortedMap::new(),
             count: 0,
             timer: None,
         }))
@@ -107,8 +107,7 @@ impl<L: Layout> ExpiryHandler<'_, L> {
 
     pub(in crate::engine) fn alarm_fired(self, thread: &mut ThreadState) {
         let mut state = self.engine.alarms.0.lock();
-        let later = state.jobs.split_off(&(thread.now + 1, 0));
-        for job in std::mem::replace(&mut state.jobs, later).into_values() {
+        while let Some((_, job)) = state.jobs.pop_first_if(|&(due, _)| due <= thread.now) {
             thread.wakes.push(self.waker_of(job));
         }
         if let Some(timer) = state.timer.take() {

@@ -3,10 +3,10 @@
 //! longer than a sender repeats a call. It moves with the shard. A downgrade gets one too: an entry
 //! may have its old mode back under the same token, if another entry has kept that mode.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{ForwardHandler, PATIENCE};
+use crate::collections::{SortedMap, SortedSet};
 use crate::engine::call::{Call, Failure, Member, Op, Receipt};
 use crate::engine::ticks::ENDLESS;
 use crate::routing::Span;
@@ -19,8 +19,8 @@ const LIFE: Duration = PATIENCE.saturating_mul(2);
 #[derive(Default)]
 pub(super) struct Receipts {
     /// With the ticks at which they are dropped.
-    all: BTreeMap<Receipt, u64>,
-    by_tick: BTreeSet<(u64, Receipt)>,
+    all: SortedMap<Receipt, u64>,
+    by_tick: SortedSet<(u64, Receipt)>,
 }
 
 impl<L: Layout> ForwardHandler<'_, L> {

@@ -13,7 +13,6 @@
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::delta::{Delta, FORMAT, Section, Start, Version};
@@ -23,6 +22,7 @@ use super::reading::{Reading, SIZE};
 use super::records::ShardCut;
 use super::row::{FullRow, Row};
 use super::{InFlight, JournalHandler, Led, Log, Pins, State};
+use crate::collections::{SortedMap, SortedSet};
 use crate::engine::checkpoint::Saver;
 use crate::engine::observe::Scanned;
 use crate::queue::SessionCore;
@@ -68,7 +68,7 @@ pub(super) struct Round {
 /// The readings of a cut, by shard.
 #[derive(Default)]
 struct Readings {
-    by_span: BTreeMap<Span, Reading>,
+    by_span: SortedMap<Span, Reading>,
     size: usize,
 }
 
@@ -164,7 +164,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         }
         if state.new.is_empty() {
             // A tree that has become empty keeps its root.
-            state.new = BTreeSet::new();
+            state.new = SortedSet::new();
         }
         sections
     }
@@ -311,7 +311,7 @@ impl<L: Layout> JournalHandler<'_, L> {
     /// Adds the holders that were noted since the round began, for the locks that the cut has read.
     /// Their notes stay for the next round.
     fn add_new_holders(self, log: &Log, state: &State, readings: &mut Readings) {
-        for (span, reading) in &mut readings.by_span {
+        for (span, reading) in readings.by_span.iter_mut() {
             let inbox = log.inbox.lock();
             if inbox.keys.is_empty() && inbox.spaces.is_empty() {
                 return;
@@ -489,7 +489,7 @@ impl<L: Layout> JournalHandler<'_, L> {
     fn compare(self, section: &mut Section, image: &Image, mut reading: Reading) {
         reading.sort();
         // The locks that were read, and that a heartbeat in this section prolongs.
-        let mut prolonged = BTreeMap::new();
+        let mut prolonged = SortedMap::new();
         for (holder, touched) in std::mem::take(&mut reading.holders) {
             let changed = self.compare_holder(&section.span, (holder, touched), image, &reading);
             if let Some((change, locks)) = changed {

@@ -13,7 +13,6 @@
 //! A lock that another transaction has resumed is taken off the list too. Otherwise the next leader
 //! would release it at a wound or an abort of the former one (I1).
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::JournalHandler;
@@ -22,6 +21,7 @@ use super::image::{Image, Record};
 use super::listed::Listings;
 use super::notes::Core;
 use super::reading::{Reading, Touched};
+use crate::collections::SortedSet;
 use crate::engine::ticks::nanos;
 use crate::queue::{LockName, Phase, SessionCore, TransactionCore};
 use crate::routing::Span;
@@ -32,7 +32,7 @@ use crate::types::HolderId;
 struct Present {
     /// Nothing is listed or unlisted yet.
     change: HolderChange,
-    locks: BTreeSet<LockName>,
+    locks: SortedSet<LockName>,
 }
 
 impl<L: Layout> JournalHandler<'_, L> {
@@ -79,7 +79,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         let is_known = present.is_some();
         let unchanged = |old: &Record| Present {
             change: HolderChange::new(holder, old.ttl, old.kept_until, old.header.clone()),
-            locks: BTreeSet::new(),
+            locks: SortedSet::new(),
         };
         let mut present = present.or_else(|| old.map(unchanged))?;
         let (change, no_locks) = (&mut present.change, Listings::default());

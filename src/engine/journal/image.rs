@@ -3,7 +3,7 @@
 
 mod recent;
 
-use std::collections::{BTreeMap, HashMap, btree_map, hash_map};
+use std::collections::{HashMap, hash_map};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use super::delta::{
 use super::listed::{Listed, Listings};
 use super::row::Row;
 use crate::checkpoint::{Bounds, SavedRange};
+use crate::collections::{CompactSort, SortedMap, map};
 use crate::engine::ticks::nanos;
 use crate::engine::{End, Ends};
 use crate::queue::LockName;
@@ -37,7 +38,7 @@ pub(super) struct Image {
     pub(super) paused_at: Option<u64>,
     /// None of them is free.
     rows: HashMap<Key, Row, RandomState>,
-    pub(super) ranges: BTreeMap<LockName, SavedRange>,
+    pub(super) ranges: SortedMap<LockName, SavedRange>,
     records: HashMap<Holder, Record, RandomState>,
     /// The last grants, which are in neither `rows` nor `records` yet (`recent.rs`).
     recent: Vec<Grant>,
@@ -58,7 +59,7 @@ pub(super) struct Record {
     released: Option<Box<Released>>,
 }
 
-type Released = BTreeMap<u64, Vec<Bounds>>;
+type Released = SortedMap<u64, Vec<Bounds>>;
 
 impl Record {
     #[inline]
@@ -106,7 +107,7 @@ impl Record {
 
 /// The entries of one key.
 pub(super) fn of_key<T>(
-    locks: &BTreeMap<LockName, T>,
+    locks: &SortedMap<LockName, T>,
     key: Key,
 ) -> impl Iterator<Item = (&LockName, &T)> {
     let later = locks.range((key, 0)..);
@@ -146,7 +147,7 @@ fn extent_of(range: &SavedRange, routing: Routing) -> Span {
 /// deadline and the mode of each.
 fn join_range(range: &mut SavedRange, other: &SavedRange) {
     let mut parts = [range.intervals(), other.intervals()].concat();
-    parts.sort_unstable();
+    parts.compact_sort();
     parts.dedup_by(|next, before| {
         let meets = next.start <= before.end;
         if meets {
@@ -185,7 +186,7 @@ impl Image {
     pub(super) fn rows(&self) -> impl Iterator<Item = (Key, &Row)> {
         debug_assert!(self.is_filed());
         let mut rows: Vec<_> = self.rows.iter().map(|(&key, row)| (key, row)).collect();
-        rows.sort_unstable_by_key(|(key, _)| *key);
+        rows.compact_sort_by_key(|(key, _)| *key);
         rows.into_iter()
     }
 
@@ -269,7 +270,7 @@ impl Image {
         }
         // A tree that has become empty keeps its root.
         if self.ranges.is_empty() {
-            self.ranges = BTreeMap::new();
+            self.ranges = SortedMap::new();
         }
         for change in std::mem::take(&mut section.holders) {
             self.change_holder(change, routing);
@@ -437,7 +438,7 @@ impl Image {
     pub(super) fn sorted_records(&self) -> Vec<(&Holder, &Record)> {
         debug_assert!(self.is_filed());
         let mut records: Vec<_> = self.records.iter().collect();
-        records.sort_unstable_by_key(|(holder, _)| **holder);
+        records.compact_sort_by_key(|(holder, _)| **holder);
         records
     }
 
@@ -515,8 +516,8 @@ impl Image {
         for (lock, mut range) in other.ranges {
             range.remaining = convert(range.remaining);
             match self.ranges.entry(lock) {
-                btree_map::Entry::Vacant(vacant) => _ = vacant.insert(range),
-                btree_map::Entry::Occupied(known) => join_range(known.into_mut(), &range),
+                map::Entry::Vacant(vacant) => _ = vacant.insert(range),
+                map::Entry::Occupied(known) => join_range(known, &range),
             }
         }
         for (holder, mut record) in other.records {

@@ -1,10 +1,11 @@
 //! The locks that a record in an image lists, and the holders that list a lock of each key.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::HashMap;
 
 use foldhash::fast::RandomState;
 
 use super::delta::{Holder, Listing};
+use crate::collections::{SortedMap, SortedSet};
 use crate::queue::LockName;
 use crate::sync::shrink::shrink;
 use crate::types::{HolderId, Key};
@@ -18,7 +19,7 @@ pub(super) struct Listings {
         clippy::box_collection,
         reason = "an empty map is larger, and slower to drop"
     )]
-    all: Option<Box<BTreeMap<LockName, Listing>>>,
+    all: Option<Box<SortedMap<LockName, Listing>>>,
 }
 
 impl Listings {
@@ -101,7 +102,7 @@ impl Listings {
 pub(super) struct Listed {
     /// Most keys have only this one.
     first: HashMap<Key, Holder, RandomState>,
-    others: BTreeSet<(Key, Holder)>,
+    others: SortedSet<(Key, Holder)>,
 }
 
 impl Listed {

@@ -15,7 +15,7 @@
 //! The first note of a thread sets an alarm, unless one is set. That alarm is followed by a second
 //! one, for a thread that has just missed its end. No wait depends on either.
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
@@ -24,6 +24,7 @@ use foldhash::fast::RandomState;
 
 use super::waits::Wait;
 use super::{JournalHandler, Log, State};
+use crate::collections::{CompactSort, SortedMap};
 use crate::engine::Engine;
 use crate::engine::thread_state::ThreadState;
 use crate::queue::{LockName, Phase, SessionCore, TransactionCore};
@@ -61,9 +62,9 @@ pub(super) struct Inbox {
     /// The number of keys after they were last pruned.
     pruned: usize,
     /// By the name of the space.
-    pub(super) spaces: BTreeMap<Key, BTreeMap<LockName, RangeNote>>,
+    pub(super) spaces: SortedMap<Key, SortedMap<LockName, RangeNote>>,
     /// By the number of the session.
-    pub(super) sessions: BTreeMap<u64, Arc<SessionCore>>,
+    pub(super) sessions: SortedMap<u64, Arc<SessionCore>>,
     /// The shards whose records have notes.
     pub(super) records: Vec<Span>,
     /// The number of rounds that have begun.
@@ -82,7 +83,7 @@ pub(super) struct Inbox {
     /// The tick of the alarm for the oldest wait.
     pub(super) alarm: Option<u64>,
     /// The tasks that wait for a delta, by a number of their own.
-    cutters: BTreeMap<u64, Waker>,
+    cutters: SortedMap<u64, Waker>,
     next_cutter: u64,
 }
 
@@ -214,7 +215,7 @@ impl Log {
     #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
     pub(crate) fn notes(&self) -> usize {
         let inbox = self.inbox.lock();
-        let ranges = inbox.spaces.values().flat_map(BTreeMap::values);
+        let ranges = inbox.spaces.values().flat_map(SortedMap::values);
         let cores = inbox.keys.values().chain(ranges.map(|note| &note.cores));
         cores.map(|cores| 1 + cores.len()).sum::<usize>() + inbox.waits.len()
     }
@@ -320,7 +321,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         engine.with(engine.time.now(), |thread| {
             engine.table.follow_resize(thread);
             let logs = engine.table.take_changes(thread, |keys| {
-                let mut by_log = BTreeMap::new();
+                let mut by_log = SortedMap::new();
                 for key in keys {
                     // A key without a name is in no image: the journal keeps those.
                     if let Some(log) = routes.record_of(key, Log::of).flatten() {
@@ -400,7 +401,7 @@ fn logs_in<'s>(routes: Router<'_>, spans: impl IntoIterator<Item = &'s Span>) ->
     let map = routes.map();
     let records = spans.into_iter().flat_map(|span| map.overlapping(span));
     let mut logs: Vec<_> = records.filter_map(Log::of).collect();
-    logs.sort_unstable_by_key(|log| log.serial);
+    logs.compact_sort_by_key(|log| log.serial);
     logs.dedup_by_key(|log| log.serial);
     logs
 }

@@ -16,6 +16,7 @@
 //! appear as the only holder, which it never was. So the clock is read again afterwards. If a
 //! shared lease is over at that reading, its key is read again.
 
+use crate::collections::CompactSort;
 use crate::engine::thread_state::ThreadState;
 use crate::engine::{Engine, Seen};
 use crate::queue::KeyQueue;
@@ -71,7 +72,7 @@ impl<'e, L: Layout> Scan<'e, L> {
             let over = leases.iter().filter(|lease| lease.deadline <= thread.now);
             let over = over.filter(|lease| lease.mode != Mode::Exclusive.into());
             marked.extend(over.map(|lease| lease.key));
-            marked.sort_unstable();
+            marked.compact_sort();
             marked.dedup();
             let Collected { leases, marked } = &*collected;
             for lease in leases {

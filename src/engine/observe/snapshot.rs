@@ -1,10 +1,10 @@
 //! Snapshots of keys, with their holders and waiters.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::time::Duration;
 
 use super::{Scan, Scanned};
+use crate::collections::map::Entry;
+use crate::collections::{CompactSort, SortedMap};
 use crate::engine::lease_times;
 use crate::queue::KeyQueue;
 use crate::snapshot::{HolderSnapshot, KeySnapshot, WaiterSnapshot};
@@ -14,7 +14,7 @@ use crate::types::{FencingToken, Key, OwnerId};
 impl<L: Layout> Scan<'_, L> {
     /// Snapshots of all keys that are held, waited for or under a lock-delay, in their order.
     pub(crate) fn snapshot(self) -> Vec<KeySnapshot> {
-        let mut keys: BTreeMap<Key, KeySnapshot> = BTreeMap::new();
+        let mut keys: SortedMap<Key, KeySnapshot> = SortedMap::new();
         self.all(|part, now| {
             let found = match part {
                 Scanned::Lease(lease) => self.plain_snapshot(lease, now),
@@ -22,8 +22,7 @@ impl<L: Layout> Scan<'_, L> {
             };
             match keys.entry(found.key) {
                 Entry::Vacant(entry) => _ = entry.insert(found),
-                Entry::Occupied(mut entry) => {
-                    let key = entry.get_mut();
+                Entry::Occupied(key) => {
                     key.holders.extend(found.holders);
                     key.waiters.extend(found.waiters);
                     key.delayed = key.delayed.max(found.delayed);
@@ -34,7 +33,7 @@ impl<L: Layout> Scan<'_, L> {
         let mut keys: Vec<KeySnapshot> = keys.into_values().collect();
         keys.retain(|key| !key.is_empty());
         for key in &mut keys {
-            key.holders.sort_unstable_by_key(|holder| holder.token);
+            key.holders.compact_sort_by_key(|holder| holder.token);
         }
         keys
     }

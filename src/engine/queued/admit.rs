@@ -7,6 +7,7 @@
 //! holds any other lease too, with a token from the table.
 
 use super::LockedQueue;
+use crate::collections::CompactSort;
 use crate::engine::capacity::WantedKey;
 use crate::engine::grant::Denied;
 use crate::engine::lease_times;
@@ -264,7 +265,7 @@ impl<L: Layout> LockedQueue<'_, L> {
                 let queued = queue.holders.first(too_many + 1).into_iter();
                 let others = found.iter().map(|lease| Rival::InTable(&lease.contents));
                 let mut all: Vec<Rival<'_>> = queued.map(Rival::Queued).chain(others).collect();
-                all.sort_by_key(Rival::rank);
+                all.compact_sort_by_key(Rival::rank);
                 all.into_iter().nth(too_many)
             }
             (None, _) => rival(u64::MAX),

@@ -18,12 +18,12 @@
 //! its next grant.
 
 use super::{LockedKey, LockedQueue, QueueHandler};
+use crate::collections::in_key_order;
 use crate::engine::observe::Scanned;
 use crate::error::AcquireError;
 use crate::queue::{Numbering, SessionCore};
 use crate::routing::NotServed;
 use crate::sync::Arc;
-use crate::sync::order::by_key;
 use crate::sync::wake::wake_all;
 use crate::table::Layout;
 use crate::types::{Key, Loss};
@@ -66,7 +66,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(in crate::engine) fn signal_all(self, is_selected: impl Fn(Key) -> bool, loss: Loss) {
         for stripe in self.engine.queues.0.stripes() {
             let mut wakes = vec![];
-            for (&key, queue) in by_key(&stripe.lock().queues) {
+            for (&key, queue) in in_key_order(&stripe.lock().queues) {
                 if queue.signals().next().is_some() && is_selected(key) {
                     wakes.extend(
                         queue

@@ -2,6 +2,7 @@
 //! answered that it does.
 
 use super::{LockedKey, LockedQueue, QueueHandler};
+use crate::collections::CompactSort;
 use crate::engine::Seen;
 use crate::engine::thread_state::ThreadState;
 use crate::queue::{Holder, LeaveOutcome, Request};
@@ -176,7 +177,7 @@ impl<L: Layout> LockedKey<'_, L> {
                     .iter()
                     .map(|holder| Seen::reported(&base.time, key, holder)),
             );
-            seen.sort_unstable_by_key(|seen| seen.contents.token);
+            seen.compact_sort_by_key(|seen| seen.contents.token);
         }
         seen
     }

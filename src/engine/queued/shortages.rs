@@ -9,6 +9,7 @@
 //! | memory | the timer at the next tick |
 
 use super::{LockedQueue, QueueHandler};
+use crate::collections::CompactSort;
 use crate::engine::after_op;
 use crate::engine::capacity::{Capacity, WantedKey};
 use crate::engine::thread_state::ThreadState;
@@ -105,7 +106,7 @@ impl<L: Layout> QueueHandler<'_, L> {
                 stripe.wants_authority = turns.len() > before;
             }
         }
-        turns.sort_unstable();
+        turns.compact_sort();
         for (_, key) in turns {
             let hash = engine.table.hash(key);
             engine.with(engine.time.now(), |thread| {

@@ -9,8 +9,8 @@ use foldhash::fast::{FixedState, RandomState};
 
 use super::deferred::{Deferred, LISTS};
 use super::{SHARDS, Sessions, Shard};
+use crate::collections::{CompactSort, in_key_order};
 use crate::queue::SessionCore;
-use crate::sync::order::by_key;
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, MutexGuard, Ordering};
 use crate::types::{HolderId, Loss};
@@ -115,7 +115,7 @@ impl Sessions {
         let of_shard =
             |shard: &Mutex<Shard>| -> Vec<_> { shard.lock().values().map(Arc::clone).collect() };
         let mut all: Vec<_> = self.shards.iter().flat_map(of_shard).collect();
-        all.sort_unstable_by_key(|core| core.id);
+        all.compact_sort_by_key(|core| core.id);
         all
     }
 
@@ -123,7 +123,7 @@ impl Sessions {
     pub(in crate::engine) fn close(&self) -> Vec<Waker> {
         let of_shard = |shard: &Mutex<Shard>| std::mem::take(&mut *shard.lock());
         let mut wakes = vec![];
-        for (_, session) in by_key(self.shards.iter().flat_map(of_shard)) {
+        for (_, session) in in_key_order(self.shards.iter().flat_map(of_shard)) {
             session.close();
             let watches = session.book.lock().close();
             for signal in watches.iter().filter_map(Weak::upgrade) {

@@ -5,12 +5,12 @@
 //! this node if it is here, and otherwise by a forwarded call. An import notes the leases of a
 //! session with an id in the same way.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::Duration;
 
 use super::SessionHandler;
 use crate::checkpoint::{Content, Saved};
+use crate::collections::SortedMap;
 use crate::engine::Engine;
 use crate::engine::call::{Answers, Member, Op};
 use crate::engine::exported::SavedSession;
@@ -409,7 +409,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     ) -> Vec<SavedSession> {
         let (time, now) = (&self.engine.time, self.engine.time.now());
         let with_core = |&id: &HolderId| Some((id, self.engine.sessions.with_id(id)?));
-        let mut cores: BTreeMap<_, _> = recorded.iter().filter_map(with_core).collect();
+        let mut cores: SortedMap<_, _> = recorded.iter().filter_map(with_core).collect();
         for core in seen {
             self.engine.sessions.note_exported(&core);
             if let Member::Session(id) = core.member() {
@@ -492,7 +492,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         let mut book = core.book.lock();
         // The image has its deadline, so it needs its heartbeats, with or without a lease.
         book.spans.insert(span.clone());
-        book.moved.extend(&saved.leases);
+        book.moved.extend(saved.leases.iter().copied());
         drop(book);
         self.note(&core);
         Some(core)

@@ -3,10 +3,10 @@
 //! A task adds its waker, *then* checks the shard. A change opens the shard, *then* takes the
 //! wakers. Both take the mutex in between, so the task finds the shard open, or is woken.
 
-use std::collections::BTreeMap;
 use std::task::{Poll, Waker};
 
 use super::NodeHandler;
+use crate::collections::SortedMap;
 use crate::routing::Span;
 use crate::sync::Mutex;
 use crate::sync::wake::wake_all;
@@ -16,7 +16,7 @@ use crate::table::Layout;
 pub(crate) type Awaited = (Box<[u8]>, u64);
 
 #[derive(Debug, Default)]
-pub(super) struct Awaiting(Mutex<BTreeMap<Awaited, Waker>>);
+pub(super) struct Awaiting(Mutex<SortedMap<Awaited, Waker>>);
 
 impl Awaiting {
     pub(in crate::engine) fn close(&self) -> Vec<Waker> {

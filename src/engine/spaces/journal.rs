@@ -1,10 +1,9 @@
 //! The locks of spaces in journals (`engine/journal`). Their notes are made and taken under the
 //! lock of the space.
 
-use std::collections::BTreeMap;
-
 use super::{LockedSpace, SpaceCore, SpaceHandler};
 use crate::checkpoint::SavedRange;
+use crate::collections::SortedMap;
 use crate::engine::journal::{Core, RangeChange, note_range};
 use crate::queue::{LockName, RangeLock};
 use crate::routing::{Routing, Span};
@@ -36,7 +35,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     pub(in crate::engine) fn read_for_journal<T>(
         self,
         space: Key,
-        take: impl FnOnce() -> BTreeMap<LockName, T>,
+        take: impl FnOnce() -> SortedMap<LockName, T>,
     ) -> Vec<(LockName, T, Option<SavedRange>)> {
         self.with(&self.open(space), |locked| {
             let read = |(name, note)| {

@@ -16,9 +16,8 @@
 //!
 //! That mutex is taken under the lock of the space, and no lock is taken inside it.
 
-use std::collections::BTreeMap;
-
 use super::{LockedSpace, STRIPES};
+use crate::collections::SortedMap;
 use crate::error::AcquireError;
 use crate::queue::{IntervalIndex, RangeTable};
 use crate::routing::{Router, Routing, Span};
@@ -40,7 +39,7 @@ pub(super) struct RegionIndex([Mutex<IntervalIndex<u64>>; STRIPES]);
 #[derive(Debug, Default)]
 pub(super) struct Regions {
     /// The end of each, by its start.
-    ends: BTreeMap<Point, Point>,
+    ends: SortedMap<Point, Point>,
     /// Their number when all were last narrowed.
     needed: usize,
 }

@@ -14,6 +14,7 @@
 
 use super::locks::{Gone, OVER};
 use super::{LockedSpace, SpaceCore, SpaceHandler};
+use crate::collections::CompactSort;
 use crate::engine::ticks::ENDLESS;
 use crate::error::AcquireError;
 use crate::queue::{LockName, RangeLock, Waiter};
@@ -467,7 +468,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             .filter(|entry| is_in(&entry.1.interval));
         let mut waiters: Vec<_> = waiters.map(|entry| entry.0.clone()).collect();
         // In an order that is the same in each run.
-        waiters.sort_unstable_by_key(|waiter| waiter.number());
+        waiters.compact_sort_by_key(|waiter| waiter.number());
         waiters
     }
 

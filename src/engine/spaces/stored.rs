@@ -7,13 +7,13 @@
 //! *stray*. It moves into its space when that is first named. A range then covers the whole space,
 //! so that it excludes all that it did.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::shards::positions_of;
 use super::{LockedSpace, SpaceHandler, contents};
 use crate::checkpoint::{Bounds, SavedRange};
 use crate::clock::limits::LONGEST_TTL;
+use crate::collections::{CompactSort, SortedMap};
 use crate::engine::Seen;
 use crate::engine::ticks::nanos;
 use crate::queue::{LockName, RangeLock};
@@ -38,7 +38,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// Adds a snapshot of each position and range that is locked or waited for.
-    pub(in crate::engine) fn snapshot(self, keys: &mut BTreeMap<Key, KeySnapshot>) {
+    pub(in crate::engine) fn snapshot(self, keys: &mut SortedMap<Key, KeySnapshot>) {
         self.with_each(|locked| locked.snapshot(keys));
     }
 
@@ -53,7 +53,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
                 .filter(|entry| !entry.1.has_left());
             saved.extend(here.map(|(name, lock)| locked.save(name, lock, now)));
         });
-        saved.sort_unstable_by_key(SavedRange::name);
+        saved.compact_sort_by_key(SavedRange::name);
         saved
     }
 
@@ -75,7 +75,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
                 saved.push(range);
             }
         });
-        saved.sort_unstable_by_key(SavedRange::name);
+        saved.compact_sort_by_key(SavedRange::name);
         saved
     }
 
@@ -131,7 +131,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
 /// Adds another part of the same lock. Its holder was promised the deadline and the mode of each.
 fn join(lock: &mut RangeLock, other: &RangeLock) {
     let mut parts = [lock.intervals(), other.intervals()].concat();
-    parts.sort_unstable();
+    parts.compact_sort();
     lock.parts = Some(parts);
     if lock.missing().is_empty() && lock.whole == other.whole {
         lock.parts = None;
@@ -158,7 +158,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         }
     }
 
-    fn snapshot(&self, keys: &mut BTreeMap<Key, KeySnapshot>) {
+    fn snapshot(&self, keys: &mut SortedMap<Key, KeySnapshot>) {
         let age = |since: u64| Duration::from_nanos(self.now.saturating_sub(since));
         let new = |key, interval: &Interval, is_numeric| KeySnapshot {
             key,
@@ -182,7 +182,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             });
         }
         let mut waiters: Vec<_> = self.state.table.waiters().collect();
-        waiters.sort_unstable_by_key(|(waiter, ask)| (!ask.passes, waiter.number()));
+        waiters.compact_sort_by_key(|(waiter, ask)| (!ask.passes, waiter.number()));
         for (waiter, ask) in waiters {
             let found = keys.entry(waiter.key());
             let found = found.or_insert_with(|| new(waiter.key(), &ask.interval, ask.is_numeric));

@@ -1,10 +1,9 @@
 //! The transactions of guards in exports. The next node makes a record of each. If the shard comes
 //! back, the guard takes its locks again.
 
-use std::collections::BTreeMap;
-
 use super::{Publishers, TransactionHandler};
 use crate::checkpoint::Content;
+use crate::collections::{CompactSort, SortedMap};
 use crate::engine::exported::SavedTransaction;
 use crate::queue::{LockName, Phase, Steps, TransactionCore};
 use crate::sync::Arc;
@@ -17,11 +16,11 @@ impl<L: Layout> TransactionHandler<'_, L> {
         content: &Content,
         hints: Option<&Publishers>,
     ) -> Vec<SavedTransaction> {
-        let mut by_owner = BTreeMap::<u64, Vec<LockName>>::new();
+        let mut by_owner = SortedMap::<u64, Vec<LockName>>::new();
         for lease in content.by_lease().map(|entries| &entries[0]) {
             by_owner.entry(lease.owner).or_default().push(lease.name());
         }
-        let mut cores = BTreeMap::new();
+        let mut cores = SortedMap::new();
         for (&owner, leases) in &by_owner {
             let own = self.engine.transactions.publishers(owner, leases, hints);
             cores.extend(own.into_iter().map(|core| (core.id, core)));
@@ -32,7 +31,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             cores.extend(own.map(|core| (core.id, core)));
         }
         for locks in by_owner.values_mut() {
-            locks.sort_unstable();
+            locks.compact_sort();
         }
         let now = self.engine.time.now();
         let save = |core: &Arc<TransactionCore>| self.save(core, by_owner.get(&core.owner)?, now);
@@ -59,7 +58,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         if locks.is_empty() || state.is_by_id {
             return None;
         }
-        locks.sort_unstable();
+        locks.compact_sort();
         Some(SavedTransaction {
             age: state.age,
             phase: state.phase,

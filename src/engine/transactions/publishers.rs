@@ -1,11 +1,12 @@
 //! Finds the transactions of a shard's leases for its export. A lease stores only its owner, and
 //! not its transaction.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 use foldhash::fast::RandomState;
 
 use super::Transactions;
+use crate::collections::SortedMap;
 use crate::queue::{LockName, TransactionCore};
 use crate::sync::{Arc, Mutex};
 
@@ -18,7 +19,7 @@ const MANY: usize = 16;
 /// It is only a hint: an export that does not find all of an owner's leases by it asks all
 /// transactions of that owner. Its mutex is taken only during a change of shards.
 #[derive(Debug, Default)]
-pub(in crate::engine) struct Publishers(Mutex<BTreeMap<u64, HashMap<LockName, u64, RandomState>>>);
+pub(in crate::engine) struct Publishers(Mutex<SortedMap<u64, HashMap<LockName, u64, RandomState>>>);
 
 impl Transactions {
     /// The transactions of that owner that may have published one of these locks. One may come

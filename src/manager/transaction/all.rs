@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::request::{LockRequest, Target};
 use super::{Savepoint, Transaction, as_timeout};
+use crate::collections::CompactSort;
 use crate::engine::block_on::block_on;
 use crate::error::AcquireError;
 use crate::manager::coordinated;
@@ -112,7 +113,7 @@ impl<'m> Transaction<'m> {
             return coordinated::answer(engine, tries.unwrap_or(Wait::Yield), locking).await;
         }
         let keys: Vec<_> = wanted.iter().map(|wanted| wanted.key).collect();
-        wanted.sort_by_key(|wanted| wanted.key);
+        wanted.compact_sort_by_key(|wanted| wanted.key);
         let savepoints = self.state.rare().savepoints.len();
         let mut attempt = Attempt {
             before: Some(self.savepoint()),

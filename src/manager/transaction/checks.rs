@@ -8,16 +8,15 @@
 //! the lock, and gives no stamp while an intervention is under way. So it finds the loss, or each
 //! later check finds another stamp.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use crate::collections::{SortedMap, SortedSet};
 use crate::engine::{Outcome, Stamp};
 use crate::queue::LockName;
 
 /// See the head of this file. Some of the locks may have been released since.
 #[derive(Debug, Default)]
 pub(super) struct RemoteLocks {
-    ungrouped: BTreeSet<LockName>,
-    groups: BTreeMap<Stamp, Group>,
+    ungrouped: SortedSet<LockName>,
+    groups: SortedMap<Stamp, Group>,
 }
 
 #[derive(Debug)]
@@ -25,7 +24,7 @@ struct Group {
     /// No lock of it expires before this tick, and neither does the term of one.
     until: u64,
     /// A check asks for the first.
-    locks: BTreeSet<LockName>,
+    locks: SortedSet<LockName>,
 }
 
 impl RemoteLocks {
@@ -47,7 +46,7 @@ impl RemoteLocks {
     ) -> Vec<LockName> {
         self.groups.retain(|_, group| {
             if group.until <= tick {
-                self.ungrouped.append(&mut group.locks);
+                self.ungrouped.extend(std::mem::take(&mut group.locks));
             }
             while group.locks.first().is_some_and(|lock| !is_held(lock)) {
                 group.locks.pop_first();
@@ -56,7 +55,7 @@ impl RemoteLocks {
         });
         self.ungrouped.retain(is_held);
         let firsts = self.groups.values().filter_map(|group| group.locks.first());
-        let all: BTreeSet<_> = firsts.chain(&self.ungrouped).copied().collect();
+        let all: SortedSet<_> = firsts.chain(&self.ungrouped).copied().collect();
         all.into_iter().collect()
     }
 
@@ -77,7 +76,7 @@ impl RemoteLocks {
                         .iter()
                         .filter(|lock| !outcome.checked.contains_key(lock)),
                 );
-                self.ungrouped.append(&mut group.locks);
+                self.ungrouped.extend(std::mem::take(&mut group.locks));
             }
             is_same
         });
@@ -89,7 +88,7 @@ impl RemoteLocks {
         for (lock, &(until, stamp)) in &outcome.checked {
             if let Some(stamp) = stamp.filter(|_| self.ungrouped.contains(lock)) {
                 self.ungrouped.remove(lock);
-                let locks = BTreeSet::new();
+                let locks = SortedSet::new();
                 let group = self.groups.entry(stamp).or_insert(Group { until, locks });
                 group.until = group.until.min(until);
                 group.locks.insert(*lock);

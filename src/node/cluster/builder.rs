@@ -13,6 +13,7 @@ use super::shared::Shared;
 use super::stream_ends::StreamEnds;
 use super::worker::{Joining, Worker};
 use super::{Cluster, ClusterError, Handle, Hooks, Pending, Store, term};
+use crate::collections::CompactSort;
 use crate::manager::remote::never_wait_on_this_thread;
 use crate::node::{Journal, Node, NodeBuilder, Routing, Span};
 
@@ -390,7 +391,7 @@ impl Shards {
             spans.iter().all(fits),
             "all spans must fit the node's routing",
         )?;
-        spans.sort_by(|one, other| bounds(one).cmp(&bounds(other)));
+        spans.compact_sort_by(|one, other| bounds(one).cmp(&bounds(other)));
         require(
             are_in_order(&spans),
             "spans must not be empty, and must not overlap",

@@ -39,13 +39,13 @@
 //! - for each batch that changes: its recipient, its sender, its first blob, and the end of its
 //!   blobs; 0 and 0 remove it
 
-use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
 use super::SessionId;
 use super::map::{Link, Map, Membership, Settings};
 use super::record::{BlobRange, Bound, Phase, Record, are_in_order, bounds};
+use crate::collections::SortedMap;
 use crate::node::Span;
 
 const UNEVEN: u8 = 1;
@@ -175,7 +175,10 @@ fn write_extension(base: &Map, next: &Map, kept: KeptVersion) -> String {
     extension
 }
 
-fn read_extension(base: &Map, extension: &str) -> Option<(BTreeMap<Link, BlobRange>, KeptVersion)> {
+fn read_extension(
+    base: &Map,
+    extension: &str,
+) -> Option<(SortedMap<Link, BlobRange>, KeptVersion)> {
     let words = extension.strip_prefix(EXTENSION)?.split_whitespace();
     let numbers: Vec<u64> = words.map(|word| word.parse().ok()).collect::<Option<_>>()?;
     let (&version, changes) = numbers.split_first()?;
@@ -325,8 +328,8 @@ impl<'a> Reader<'a> {
     }
 
     /// The members, and the extension if there is one.
-    fn members(&mut self) -> Option<(BTreeMap<SessionId, Membership>, Option<String>)> {
-        let (mut members, mut extension) = (BTreeMap::new(), None);
+    fn members(&mut self) -> Option<(SortedMap<SessionId, Membership>, Option<String>)> {
+        let (mut members, mut extension) = (SortedMap::new(), None);
         for _ in 0..self.number()? {
             let session = self.session()?;
             let (joined, flags) = (self.number()?, self.flags(LEAVING | ONLY_ROUTES)?);

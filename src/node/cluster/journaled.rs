@@ -49,7 +49,6 @@
 //! owner's term for it, and that term is over before a takeover. A move loses no change. So a
 //! takeover need not wait for the sender's term.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -59,18 +58,19 @@ use super::map::Map;
 use super::record::{BlobRange, Phase, Record};
 use super::shared::Shared;
 use super::{SessionId, Store, StoreError, stream};
+use crate::collections::SortedMap;
 use crate::node::{Journal, ShardError, Span};
 use crate::{DurableError, Flush};
 
 pub(super) struct Journaled {
     writer: Arc<Writer>,
     /// The shards that are arriving or recovering, and were given to the writer.
-    adopted: BTreeMap<Span, Adoption>,
+    adopted: SortedMap<Span, Adoption>,
     /// The shards that were handed over, each with the epoch of its next owner. The journal still
     /// has them.
-    departed: BTreeMap<Span, u64>,
+    departed: SortedMap<Span, u64>,
     /// The last changes of departing shards, with the epoch of each.
-    flushes: BTreeMap<Span, (u64, Flush)>,
+    flushes: SortedMap<Span, (u64, Flush)>,
 }
 
 struct Adoption {
@@ -82,9 +82,9 @@ impl Journaled {
     pub(super) fn new(writer: Arc<Writer>) -> Self {
         Self {
             writer,
-            adopted: BTreeMap::new(),
-            departed: BTreeMap::new(),
-            flushes: BTreeMap::new(),
+            adopted: SortedMap::new(),
+            departed: SortedMap::new(),
+            flushes: SortedMap::new(),
         }
     }
 
@@ -157,7 +157,7 @@ impl Journaled {
         map: &Map,
         records: &[&Record],
     ) {
-        let mut sources = BTreeMap::<_, Vec<_>>::new();
+        let mut sources = SortedMap::<_, Vec<_>>::new();
         for record in records
             .iter()
             .filter(|record| self.adoption(record).is_none())

@@ -19,8 +19,7 @@
 //! entry of its own, as `Changing`. It closes each shard that another entry has taken first. Only
 //! then does the node get a term again.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +35,8 @@ use super::record::{BlobRange, Phase, Record, bounds};
 use super::shared::{Shared, Term};
 use super::term::TERMS_TO_TRY;
 use super::{ClusterError, SessionId, Store};
+use crate::collections::map::Entry;
+use crate::collections::{SortedMap, SortedSet};
 use crate::node::{Export, Node, ShardError, Span};
 use crate::{DurableError, Flush, Timestamp};
 
@@ -57,18 +58,18 @@ pub(super) struct LocalShards {
     /// The last renewal of the node's term, if that term is lost.
     lost: Option<Timestamp>,
     /// The epoch of each shard that is open or frozen on the node.
-    held: BTreeMap<Span, u64>,
-    frozen: BTreeMap<Span, Stage>,
+    held: SortedMap<Span, u64>,
+    frozen: SortedMap<Span, Stage>,
     pacing: Pacing,
     /// The blob ranges that were read, with the exports that have yet to be imported. A shard
     /// without an export has lost its leases.
-    received: BTreeMap<BlobRange, HashMap<Span, Export>>,
+    received: SortedMap<BlobRange, HashMap<Span, Export>>,
     pending_hooks: PendingHooks,
     /// How often the hand-over of a shard has failed in a row, and when its backoff ends.
-    refusals: BTreeMap<Span, (u32, Timestamp)>,
+    refusals: SortedMap<Span, (u32, Timestamp)>,
     journaled: Option<Journaled>,
     /// The shards whose locks are in this session's stream, and whose hook is complete.
-    ready: BTreeSet<Span>,
+    ready: SortedSet<Span>,
     /// The changes that the last member waits for before it leaves.
     last_flushes: Option<Vec<Flush>>,
     failed_uploads: u32,
@@ -103,14 +104,14 @@ impl LocalShards {
             former: Vec::new(),
             is_withheld: true,
             lost: None,
-            held: BTreeMap::new(),
-            frozen: BTreeMap::new(),
+            held: SortedMap::new(),
+            frozen: SortedMap::new(),
             pacing: Pacing::default(),
-            received: BTreeMap::new(),
+            received: SortedMap::new(),
             pending_hooks: PendingHooks::default(),
-            refusals: BTreeMap::new(),
+            refusals: SortedMap::new(),
             journaled,
-            ready: BTreeSet::new(),
+            ready: SortedSet::new(),
             last_flushes: None,
             failed_uploads: 0,
             backoff_until: Timestamp::ZERO,
@@ -395,7 +396,7 @@ impl LocalShards {
         if self.journaled.is_some() {
             return Ok(());
         }
-        let mut blob_ranges = BTreeMap::<_, Vec<_>>::new();
+        let mut blob_ranges = SortedMap::<_, Vec<_>>::new();
         for record in self.unsettled(map) {
             if let Some(blob_range) = record.blob_range().filter(|_| !self.has(record)) {
                 blob_ranges.entry(blob_range).or_default().push(record);
@@ -477,7 +478,7 @@ impl LocalShards {
         blobs: &mut Blobs,
         map: &Map,
     ) -> Result<(), ShardError> {
-        let mut targets = BTreeMap::<_, Vec<_>>::new();
+        let mut targets = SortedMap::<_, Vec<_>>::new();
         for record in self.unsettled(map) {
             if let Some(target) = self.target_of(map, record)
                 && self.frozen.get(&record.span) == Some(&Stage::Frozen)

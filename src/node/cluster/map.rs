@@ -28,22 +28,22 @@
 //! The store lists a dead member for up to a term, and leases that are handed to it are lost. So a
 //! shard is frozen only after its target has answered the offer.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::record::{BlobRange, Phase, Record, bounds};
 use super::records::Records;
 use super::{ClusterError, SessionId};
+use crate::collections::SortedMap;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Map {
     pub(super) settings: Settings,
     /// The members have changed, and the shards have yet to be spread evenly.
     pub(super) is_uneven: bool,
-    pub(super) members: BTreeMap<SessionId, Membership>,
+    pub(super) members: SortedMap<SessionId, Membership>,
     pub(super) shards: Records,
     /// The message batches that have yet to be read (`relay.rs`).
-    pub(super) batches: BTreeMap<Link, BlobRange>,
+    pub(super) batches: SortedMap<Link, BlobRange>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,6 +1,5 @@
 //! A store in the memory of one process.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
@@ -10,6 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::{Changes, SessionId, Store, StoreError};
+use crate::collections::SortedMap;
 
 /// A [`Store`] for members in one process: for tests and examples. Nothing outlives the process.
 ///
@@ -39,15 +39,15 @@ struct Server {
 
 #[derive(Default)]
 struct Data {
-    log: BTreeMap<u64, Vec<u8>>,
-    sessions: BTreeMap<SessionId, Session>,
-    streams: BTreeMap<SessionId, BTreeMap<u64, Vec<u8>>>,
+    log: SortedMap<u64, Vec<u8>>,
+    sessions: SortedMap<SessionId, Session>,
+    streams: SortedMap<SessionId, SortedMap<u64, Vec<u8>>>,
 }
 
 struct Session {
     renewed: Instant,
     term: Duration,
-    blobs: BTreeMap<u64, Vec<u8>>,
+    blobs: SortedMap<u64, Vec<u8>>,
 }
 
 impl Data {
@@ -107,7 +107,7 @@ impl Memory {
 
 impl Store for Memory {
     fn open_session(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
-        let (renewed, blobs) = (Instant::now(), BTreeMap::new());
+        let (renewed, blobs) = (Instant::now(), SortedMap::new());
         self.data()?.sessions.insert(
             session,
             Session {
@@ -147,7 +147,7 @@ impl Store for Memory {
         if index.checked_sub(1) != Some(data.last()) {
             return Err(StoreError::Conflict);
         }
-        data.log = data.log.split_off(&keep_from);
+        data.log.remove_below(&keep_from);
         data.log.insert(index, entry.to_vec());
         self.server.appended.notify_all();
         Ok(())
@@ -172,7 +172,7 @@ impl Store for Memory {
 
     fn remove_blobs(&self, session: SessionId, below: u64) -> Result<(), StoreError> {
         if let Ok(session) = self.data()?.session(session) {
-            session.blobs = session.blobs.split_off(&below);
+            session.blobs.remove_below(&below);
         }
         Ok(())
     }
@@ -209,7 +209,7 @@ impl Store for Memory {
             return Err(StoreError::RolledBack);
         }
         if last < number {
-            *stream = stream.split_off(&keep_from);
+            stream.remove_below(&keep_from);
             stream.insert(number, record.to_vec());
         }
         Ok(())

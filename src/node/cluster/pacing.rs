@@ -8,13 +8,12 @@
 //!
 //! The map shows none of this, so a member of any version can be the target.
 
-use std::collections::BTreeMap;
-
 use super::SessionId;
 use super::map::Map;
 use super::record::{Phase, Record};
 use super::shared::Shared;
 use crate::Timestamp;
+use crate::collections::SortedMap;
 use crate::node::{Node, Span};
 
 /// A batch may have the node's locks divided by this.
@@ -28,7 +27,7 @@ pub(super) struct Pacing {
     /// The most locks of the node since the moves began. Its table shrinks only later.
     node_locks: usize,
     /// The locks of the shards that are about to leave, when they were counted.
-    counts: BTreeMap<Span, usize>,
+    counts: SortedMap<Span, usize>,
     in_transit: Vec<Transit>,
 }
 

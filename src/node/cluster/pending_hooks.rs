@@ -1,6 +1,5 @@
 //! The hooks that the worker has asked for, and keeps waiting.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -9,6 +8,7 @@ use super::hooks::{Answer, Hook, HookKind};
 use super::map::Map;
 use super::record::{Phase, Record};
 use super::shared::Shared;
+use crate::collections::SortedMap;
 use crate::node::Span;
 
 /// The pause before a hook is asked for again. It doubles with each try.
@@ -19,10 +19,10 @@ pub(super) const DOUBLINGS: u32 = 7;
 /// One for each shard at most.
 #[derive(Default)]
 pub(super) struct PendingHooks {
-    pub(super) by_span: BTreeMap<Span, PendingHook>,
+    pub(super) by_span: SortedMap<Span, PendingHook>,
     /// The addresses of the sessions that have handed a shard over, while it is in transit. An
     /// outage of the store ends a session, but its member still has the data.
-    pub(super) senders: BTreeMap<SessionId, String>,
+    pub(super) senders: SortedMap<SessionId, String>,
 }
 
 impl PendingHooks {
@@ -107,7 +107,7 @@ pub(super) struct PendingHook {
 
 pub(super) fn kind_of(
     map: &Map,
-    senders: &BTreeMap<SessionId, String>,
+    senders: &SortedMap<SessionId, String>,
     record: &Record,
 ) -> HookKind {
     let address = |session| map.address_of(session).map(str::to_owned);

@@ -5,13 +5,13 @@
 //! of chunks. A comparison skips shared chunks. So a change of one shard reads a few hundred
 //! records, and one pointer for each few hundred others.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::slice;
 use std::sync::Arc;
 
 use super::SessionId;
 use super::record::{Bound, Phase, Record, bounds};
+use crate::collections::SortedMap;
 use crate::node::Span;
 
 /// A chunk with more records is cut in half.
@@ -22,7 +22,7 @@ const LONGEST_CHUNK: usize = 512;
 pub(super) struct Records {
     chunks: Arc<Vec<Chunk>>,
     /// The number of shards of each owner that has any.
-    owners: BTreeMap<SessionId, usize>,
+    owners: SortedMap<SessionId, usize>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -71,7 +71,7 @@ impl Chunk {
         &mut self,
         span: &Span,
         by: Option<Record>,
-        owners: &mut BTreeMap<SessionId, usize>,
+        owners: &mut SortedMap<SessionId, usize>,
     ) {
         let positions = self.overlapping(span);
         self.unsettled += usize::from(by.as_ref().is_some_and(is_unsettled));

@@ -19,7 +19,7 @@
 //! - A batch that is not read within a term is withdrawn. Members of earlier versions read none. So
 //!   the next batches to that session have one request each, until it reads one.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -29,6 +29,7 @@ use super::map::{Link, Map};
 use super::outbox::{Message, Outbox};
 use super::record::{BlobRange, Phase};
 use super::{MAX_VALUE, SessionId, Store, StoreError};
+use crate::collections::SortedMap;
 use crate::node::Span;
 use crate::node::coordination::format::is_of_coordinator;
 
@@ -44,9 +45,9 @@ pub(super) struct Relay {
     session: SessionId,
     term: Duration,
     outbox: Arc<Outbox>,
-    peers: BTreeMap<SessionId, Peer>,
+    peers: SortedMap<SessionId, Peer>,
     /// The requests for each shard that is changing, as of this version of the routes.
-    held: BTreeMap<Span, Held>,
+    held: SortedMap<Span, Held>,
     version: u64,
 }
 
@@ -87,8 +88,8 @@ impl Relay {
             session,
             term,
             outbox,
-            peers: BTreeMap::new(),
-            held: BTreeMap::new(),
+            peers: SortedMap::new(),
+            held: SortedMap::new(),
             version: 0,
         }
     }

@@ -8,17 +8,17 @@
 //! Each member counts that term on its own clock. Only the placement depends on it, and safety does
 //! not.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::SessionId;
 use super::map::Map;
 use crate::Timestamp;
+use crate::collections::{SortedMap, SortedSet};
 
 /// The active members that have a successor at their address, each with the time from which it
 /// counts as alive.
 #[derive(Default)]
-pub(super) struct Restarts(BTreeMap<SessionId, Timestamp>);
+pub(super) struct Restarts(SortedMap<SessionId, Timestamp>);
 
 /// Why a member is suspect. The one that is more likely to be alive comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,24 +27,24 @@ pub(super) enum Suspicion {
     Replaced,
 }
 
-pub(super) type Suspects = BTreeMap<SessionId, Suspicion>;
+pub(super) type Suspects = SortedMap<SessionId, Suspicion>;
 
 impl Restarts {
     pub(super) fn suspects(&mut self, map: &Map, now: Timestamp, term: Duration) -> Suspects {
-        let mut latest = BTreeMap::new();
+        let mut latest = SortedMap::new();
         for member in map.members.values() {
             let joined = latest.entry(&member.address).or_insert(0);
             *joined = member.joined.max(*joined);
         }
         let replaced = map.members.iter().filter(|&(&session, member)| {
-            map.is_active(session) && member.joined < latest[&member.address]
+            map.is_active(session) && member.joined < latest[&&member.address]
         });
         let end = |session| *self.0.get(session).unwrap_or(&now.saturating_add(term));
         self.0 = replaced
             .map(|(session, _)| (*session, end(session)))
             .collect();
         let is_replaced = |session: &SessionId| self.0.get(session).is_some_and(|end| now < *end);
-        let addresses: BTreeSet<_> = (self.0.keys().filter(|session| is_replaced(session)))
+        let addresses: SortedSet<_> = (self.0.keys().filter(|session| is_replaced(session)))
             .filter_map(|&session| map.address_of(session))
             .collect();
         let suspicion = |session: &SessionId| {

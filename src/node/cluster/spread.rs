@@ -1,19 +1,21 @@
 //! The placement of shards on members. Pure functions on a draft of the map.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 use super::SessionId;
 use super::map::Map;
 use super::record::{Phase, Record};
 use super::restarts::Suspects;
+use crate::collections::{CompactSort, SortedMap};
 
 /// The number of shards that each active member has once all moves have ended.
-fn loads(map: &Map) -> BTreeMap<SessionId, usize> {
+fn loads(map: &Map) -> SortedMap<SessionId, usize> {
     let active = map.members.keys().filter(|member| map.is_active(**member));
-    let mut loads: BTreeMap<_, _> = active.map(|member| (*member, 0)).collect();
+    let mut loads: SortedMap<_, _> = active.map(|member| (*member, 0)).collect();
     for (owner, count) in map.shards.owners() {
-        loads.entry(owner).and_modify(|load| *load = count);
+        if let Some(load) = loads.get_mut(&owner) {
+            *load = count;
+        }
     }
     for record in map.shards.unsettled() {
         if let Phase::Offered(target) | Phase::Departing(target) = record.phase
@@ -21,7 +23,9 @@ fn loads(map: &Map) -> BTreeMap<SessionId, usize> {
             && let Some(load) = loads.get_mut(&target)
         {
             *load += 1;
-            loads.entry(record.owner).and_modify(|load| *load -= 1);
+            if let Some(load) = loads.get_mut(&record.owner) {
+                *load -= 1;
+            }
         }
     }
     loads
@@ -83,7 +87,7 @@ pub(super) fn withdraw_offers(map: &mut Map) {
 /// more are handed to it.
 pub(super) fn accept_offers(map: &mut Map, session: SessionId) {
     let max_moves = map.max_moves();
-    let mut accepted = BTreeMap::<_, usize>::new();
+    let mut accepted = SortedMap::<_, usize>::new();
     for record in map.shards.unsettled() {
         if record.phase == Phase::Departing(session) {
             *accepted.entry(record.owner).or_default() += 1;
@@ -105,8 +109,8 @@ fn is_movable(map: &Map, record: &Record, max_epoch: u64) -> bool {
 
 /// Offers each pinned shard to its member, unless that is suspect. Returns how many are pinned to
 /// each.
-fn offer_pinned(map: &mut Map, suspects: &Suspects, max_epoch: u64) -> BTreeMap<SessionId, usize> {
-    let (mut counts, mut offers) = (BTreeMap::new(), Vec::new());
+fn offer_pinned(map: &mut Map, suspects: &Suspects, max_epoch: u64) -> SortedMap<SessionId, usize> {
+    let (mut counts, mut offers) = (SortedMap::new(), Vec::new());
     for record in map.shards.pinned() {
         if let Some(home) = map.home(record).filter(|home| !suspects.contains_key(home)) {
             *counts.entry(home).or_default() += 1;
@@ -140,7 +144,7 @@ pub(super) fn rebalance(map: &mut Map, suspects: &Suspects, max_epoch: u64) {
     let mut total = map.shards.len() - exhausted.count() - kept;
     // A member with more pinned shards than its share gets no quota, and the others divide the
     // rest.
-    loads.sort_by_key(|(member, _)| pins_of(member));
+    loads.compact_sort_by_key(|(member, _)| pins_of(member));
     while let [_, .., (last, _)] = &loads[..]
         && pins_of(last) > total / loads.len()
     {
@@ -148,9 +152,9 @@ pub(super) fn rebalance(map: &mut Map, suspects: &Suspects, max_epoch: u64) {
         loads.pop();
     }
     // The members with the most shards keep the remainder of the division.
-    loads.sort_by_key(|(_, load)| Reverse(*load));
+    loads.compact_sort_by_key(|(_, load)| Reverse(*load));
     let (share, remainder) = (total / loads.len(), total % loads.len());
-    let mut surplus: BTreeMap<_, _> = suspects.keys().map(|member| (*member, 0)).collect();
+    let mut surplus: SortedMap<_, _> = suspects.keys().map(|member| (*member, 0)).collect();
     let mut vacancies = Vec::new();
     for (rank, (member, load)) in loads.into_iter().enumerate() {
         let quota = share + usize::from(rank < remainder);

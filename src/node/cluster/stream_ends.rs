@@ -9,16 +9,15 @@
 //! A takeover checks after it has read the dead member's stream. So it never serves less than this
 //! member has seen there.
 
-use std::collections::BTreeMap;
-
 use parking_lot::Mutex;
 
 use super::map::Map;
 use super::{SessionId, Store, StoreError};
+use crate::collections::SortedMap;
 
 /// The number of each stream's last record. No other lock is taken under this one.
 #[derive(Default)]
-pub(super) struct StreamEnds(Mutex<BTreeMap<SessionId, u64>>);
+pub(super) struct StreamEnds(Mutex<SortedMap<SessionId, u64>>);
 
 /// The streams that had records, and have none now.
 pub(super) struct Gone(Vec<SessionId>);

@@ -11,18 +11,18 @@
 //!    after its session.
 //! 3. In later rounds, remove each of these as soon as the map allows it.
 
-use std::collections::BTreeSet;
 use std::mem;
 
 use super::map::Map;
 use super::{SessionId, Store, StoreError};
+use crate::collections::SortedSet;
 
 #[derive(Default)]
 pub(super) struct Sweeper {
     /// The sessions at the last listing.
-    sessions: BTreeSet<SessionId>,
+    sessions: SortedSet<SessionId>,
     listed: Vec<SessionId>,
-    ended: BTreeSet<SessionId>,
+    ended: SortedSet<SessionId>,
 }
 
 impl Sweeper {
@@ -37,7 +37,7 @@ impl Sweeper {
             store.remove_stream(stream)?;
             self.ended.remove(&stream);
         }
-        let sessions: BTreeSet<_> = sessions.iter().copied().collect();
+        let sessions: SortedSet<_> = sessions.iter().copied().collect();
         let listed = mem::take(&mut self.listed).into_iter();
         self.ended
             .extend(listed.filter(|stream| !sessions.contains(stream)));

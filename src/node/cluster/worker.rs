@@ -46,7 +46,6 @@
 //! dead. So a member does not just store its own locks again. It closes its shards, marks the log
 //! (`log.rs`), and stops. It keeps its session and tries again until the mark is stored.
 
-use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -67,6 +66,7 @@ use super::sweeper::Sweeper;
 use super::tokens::{self, TokenWatch};
 use super::{Cluster, ClusterError, Routes, SessionId, Store, StoreError, spread};
 use crate::Timestamp;
+use crate::collections::SortedMap;
 use crate::node::Span;
 
 /// The pause between rounds while shards are changing.
@@ -100,13 +100,13 @@ pub(super) struct Worker {
     /// The lost terms whose sessions the store may still have.
     former: Vec<Term>,
     /// When each owner that has gone may be taken over.
-    grace_periods: BTreeMap<SessionId, Timestamp>,
+    grace_periods: SortedMap<SessionId, Timestamp>,
     restarts: Restarts,
     requests: Vec<Request>,
     lookups: Vec<Lookup>,
     leave_replies: Vec<Reply<()>>,
     /// When this member first saw each blob range that is in the map.
-    blob_ranges: BTreeMap<BlobRange, Timestamp>,
+    blob_ranges: SortedMap<BlobRange, Timestamp>,
     /// The count of failures at the last read.
     failures: u64,
     last_entry_seen: Instant,
@@ -153,12 +153,12 @@ impl Worker {
             session: None,
             retained: None,
             former: Vec::new(),
-            grace_periods: BTreeMap::new(),
+            grace_periods: SortedMap::new(),
             restarts: Restarts::default(),
             requests: Vec::new(),
             lookups: Vec::new(),
             leave_replies: Vec::new(),
-            blob_ranges: BTreeMap::new(),
+            blob_ranges: SortedMap::new(),
             failures: 0,
             last_entry_seen: Instant::now(),
             next_check: Instant::now(),

@@ -13,11 +13,11 @@
 //! A job that waits for a lock flushes its shard about once a second. While that is overdue, its
 //! repeats get `Later`: this node may be deposed, and the key free on its successor.
 
-use std::collections::BTreeMap;
 use std::mem;
 use std::time::Duration;
 
 use super::Server;
+use crate::collections::{CompactSort, SortedMap};
 use crate::coordinator::Running;
 use crate::coordinator::protocol::{Reply, Request, RequestId, Verdict};
 use crate::engine::Engine;
@@ -35,7 +35,7 @@ type Respond = Box<dyn FnOnce(Reply) + Send>;
 
 #[derive(Default)]
 pub(super) struct Jobs {
-    by_id: BTreeMap<RequestId, Job>,
+    by_id: SortedMap<RequestId, Job>,
     has_alarm: bool,
 }
 
@@ -182,7 +182,7 @@ impl Server {
         }
         // Origins are random, and a run on a manual clock has to be the same each time.
         let mut idle = Vec::from_iter(idle);
-        idle.sort_by_key(|(id, job)| (job.heard, id.number));
+        idle.compact_sort_by_key(|(id, job)| (job.heard, id.number));
         for (id, Job { respond, task, .. }) in idle {
             drop(task);
             if let Some(respond) = respond {

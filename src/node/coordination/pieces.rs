@@ -1,6 +1,7 @@
 //! A range that is held in several shards of this node is served as one item for each of them, in
 //! one request and one flush.
 
+use crate::collections::CompactSort;
 use crate::coordinator::protocol::{Done, Item, Op, Request, Verdict};
 use crate::error::AcquireError;
 use crate::node::holders::Holders;
@@ -38,7 +39,9 @@ impl Pieces {
             }
             pieces.push((at, item));
         }
-        pieces.sort_by(|one, other| one.1.target.span.start().cmp(other.1.target.span.start()));
+        pieces.compact_sort_by(|one, other| {
+            one.1.target.span.start().cmp(other.1.target.span.start())
+        });
         let (items, pieces) = pieces.into_iter().unzip();
         Some(Self {
             request: Request {

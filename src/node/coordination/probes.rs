@@ -1,13 +1,12 @@
 //! The last probe of each holder that waits (`coordinator/deadlock.rs`).
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use crate::collections::{SortedMap, SortedSet};
 use crate::coordinator::protocol::{MOST_WAITS, WaitId};
 use crate::types::{HolderId, Timestamp};
 
 /// When it came, and the waits on which its holder depends.
 #[derive(Default)]
-pub(super) struct Probes(BTreeMap<HolderId, (Timestamp, Vec<WaitId>)>);
+pub(super) struct Probes(SortedMap<HolderId, (Timestamp, Vec<WaitId>)>);
 
 impl Probes {
     pub(super) fn note(&mut self, id: HolderId, waits: &[WaitId], now: Timestamp) {
@@ -20,7 +19,7 @@ impl Probes {
             .iter()
             .filter_map(|id| self.0.get(id))
             .flat_map(|(_, waits)| waits);
-        let all: BTreeSet<_> = all.filter(|&wait| Some(wait) >= own).copied().collect();
+        let all: SortedSet<_> = all.filter(|&wait| Some(wait) >= own).copied().collect();
         all.into_iter().take(MOST_WAITS).collect()
     }
 

@@ -6,11 +6,11 @@
 //!
 //! Step 2 is left out for a probe, and for the grant of a transaction, which `prepare` confirms.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Server;
 use super::pieces::Pieces;
+use crate::collections::SortedMap;
 use crate::coordinator::protocol::{
     Ask, Conditions, Detail, Done, Found, Item, MOST_BYTES, MOST_ITEMS, Op, Reply, Request,
     TokenOp, Verdict, WaitId,
@@ -247,7 +247,7 @@ impl Serving<'_> {
 
     /// None unless the operation is for a holder as a whole.
     fn parts(&self, groups: &[Group]) -> Vec<Part> {
-        let (mut parts, mut last_of) = (Vec::<Part>::new(), BTreeMap::<HolderId, usize>::new());
+        let (mut parts, mut last_of) = (Vec::<Part>::new(), SortedMap::<HolderId, usize>::new());
         if !matches!(
             self.request.op,
             Op::Prepare | Op::Commit | Op::Abort | Op::Rollback(_)

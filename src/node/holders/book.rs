@@ -8,7 +8,7 @@
 //! | replaced by a split or merge | go to the books that have replaced it | |
 //! | left | are forwarded. No directory has the book: it lives as long as a holder lists it | |
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::hash::BuildHasher;
 
 use foldhash::SharedSeed;
@@ -18,12 +18,12 @@ use smallvec::{SmallVec, smallvec};
 use super::ended::Ended;
 use super::record::{Lock, Record, Waiting};
 use super::record_map::RecordMap;
+use crate::collections::{SortedSet, in_key_order};
 use crate::engine::journal::Log;
 use crate::engine::{End, Ending, Ends, Engine};
 use crate::error::TransactionError;
 use crate::queue::{Acquired, Phase};
 use crate::routing::{KnownGate, ShardJournal, Span};
-use crate::sync::order::by_key;
 use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, Ordering};
 use crate::types::{HolderId, Key, Mode};
 
@@ -63,7 +63,7 @@ pub(super) struct Book {
     pub(super) sessions: HashMap<HolderId, SmallVec<[Span; 1]>, RandomState>,
     pub(super) ends: Ends,
     /// The requests that wait.
-    pub(super) waiting: BTreeSet<(Key, HolderId)>,
+    pub(super) waiting: SortedSet<(Key, HolderId)>,
     /// `None` without a journal.
     pub(super) notes: Option<Box<Notes>>,
 }
@@ -419,7 +419,7 @@ impl Book {
 
     /// Adds the part of an old book that is in the span of this new one.
     pub(super) fn absorb(&mut self, engine: &Engine, ended: &Ended, old: &Self, span: &Span) {
-        for (id, record) in by_key(old.records.iter()) {
+        for (id, record) in in_key_order(old.records.iter()) {
             let mut part = Record::new(Arc::clone(&record.core));
             part.absorb(engine, record, span);
             let is_idle = |record: &Record| record.locks().is_empty() && record.waiting().is_none();

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::book::{Book, Shard, State};
 use super::record::{Lock, Record};
 use super::{Holder, Holders, Plain};
+use crate::collections::CompactSort;
 use crate::coordinator::protocol::Conditions;
 use crate::engine::ticks::nanos;
 use crate::engine::{Answers, End, Ending, Ends, Engine, Op, Route, fingerprint, lost};
@@ -513,7 +514,7 @@ impl<'c> Call<'c> {
             away.clear();
         }
         // Of two calls for a lock, the exact one stays.
-        away.sort_by(|one, other| {
+        away.compact_sort_by(|one, other| {
             let order = (one.lock, &one.route).cmp(&(other.lock, &other.route));
             order.then(one.request.len().cmp(&other.request.len()))
         });

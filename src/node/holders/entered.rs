@@ -1,11 +1,10 @@
 //! Calls by token for a coordinator's lease that was entered again. `coordinator/tally.rs` has
 //! the protocol.
 
-use std::collections::BTreeSet;
-
 use super::Holders;
 use super::book::State;
 use super::call::Call;
+use crate::collections::SortedSet;
 use crate::coordinator::tally;
 use crate::engine::Engine;
 use crate::error::TransactionError;
@@ -17,7 +16,7 @@ use crate::types::{HolderId, Key};
 /// lock of its stripe, and no lock is taken inside this one.
 #[derive(Debug, Default)]
 pub(super) struct Entered {
-    holders: Mutex<BTreeSet<(Key, HolderId)>>,
+    holders: Mutex<SortedSet<(Key, HolderId)>>,
     /// Saves all other calls the mutex. It is set before the second entry is granted, and before
     /// the gate of an import opens.
     has_any: AtomicBool,

@@ -1,6 +1,5 @@
 //! Records move with their shards. Locks also pass from a guard to records, and back.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use smallvec::smallvec;
@@ -9,6 +8,7 @@ use super::Holders;
 use super::book::{Book, Shard, State};
 use super::call::Call;
 use super::record::{Lock, Record};
+use crate::collections::{CompactSort, SortedMap};
 use crate::coordinator::tally;
 use crate::engine::ticks::nanos;
 use crate::engine::{Arrival, Departure, End, Ending, Engine, Leaving, Op, SavedTransaction};
@@ -92,7 +92,7 @@ impl Holders {
         engine: &Engine,
         shard: &Arc<Shard>,
         saved: &SavedTransaction,
-        homes: &BTreeMap<LockName, Span>,
+        homes: &SortedMap<LockName, Span>,
     ) -> Vec<LockName> {
         let (transactions, id) = (engine.transactions(), saved.id);
         let is_live = |&(key, token): &LockName| {
@@ -209,15 +209,15 @@ impl Holders {
         let wounded = book.records.iter().filter(|(_, record)| is_wounded(record));
         let mut wounded: Vec<_> = wounded.map(|(id, _)| id).collect();
         drop(book);
-        wounded.sort_unstable();
+        wounded.compact_sort();
         for id in wounded {
             self.call_if_known(engine, id, |_| ());
         }
         let (now, mut book) = (engine.time.now(), shard.lock());
         book.state = State::Exported;
         let mut ids: Vec<_> = book.records.iter().map(|(id, _)| id).collect();
-        let mut saved = BTreeMap::new();
-        ids.sort_unstable();
+        let mut saved = SortedMap::new();
+        ids.compact_sort();
         for id in ids {
             book.catch_up(id);
             // The next leader has to know it also without a lock, so that it refuses late steps.
@@ -360,7 +360,7 @@ impl Holders {
 
 fn save(engine: &Engine, id: HolderId, record: &Record, now: u64) -> SavedTransaction {
     let mut locks: Vec<_> = record.locks().iter().collect();
-    locks.sort_unstable_by_key(|lock| lock.key);
+    locks.compact_sort_by_key(|lock| lock.key);
     let upgraded = locks.iter().filter(|lock| !lock.earlier().is_empty());
     let (time, core) = (&engine.time, &record.core);
     let state = core.state.lock();

@@ -20,6 +20,7 @@ use super::Holders;
 use super::book::{Book, Shard, State};
 use super::call::{Away, Call};
 use super::record::Lock;
+use crate::collections::CompactSort;
 use crate::coordinator::tally;
 use crate::engine::journal::Commit;
 use crate::engine::ticks::ENDLESS;
@@ -414,7 +415,7 @@ impl Call<'_> {
         if self.away.is_empty() && named.locks == &found[..] {
             return Ok(());
         }
-        found.sort_unstable();
+        found.compact_sort();
         self.check_named_slow(scope, named, found, op)
     }
 
@@ -432,7 +433,7 @@ impl Call<'_> {
             let is_here = |position: &[u8]| self.holders.shard_at(position).is_some();
             (self.away).retain(|away| keys.contains(&away.lock.0) || is_here(&away.route.0));
         }
-        self.away.sort_by_key(|away| away.lock);
+        self.away.compact_sort_by_key(|away| away.lock);
         let has_had_locks = !self.holder.shards.is_empty() || !self.ends.is_empty();
         let (mut released_keys, mut released_ranges) = (None, None);
         let mut elsewhere = None;

@@ -1,10 +1,11 @@
 //! The record of one transaction in one shard.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
 use foldhash::fast::RandomState;
 
+use crate::collections::{CompactSort, SortedSet};
 use crate::engine::{Engine, fingerprint};
 use crate::queue::{Acquired, LockName, Steps, TransactionCore, Undone, Waiter};
 use crate::routing::Span;
@@ -69,7 +70,7 @@ impl Lock {
 
     /// One that was granted elsewhere. It is found by its token.
     pub(super) fn adopted(engine: &Engine, (key, token): LockName, mut steps: Steps) -> Self {
-        steps.sort_by_key(|step| step.0);
+        steps.compact_sort_by_key(|step| step.0);
         let granted = Acquired {
             handle: Handle::queued(Mode::Exclusive.code(), FIRST_ENTRY),
             token,
@@ -251,7 +252,7 @@ struct Rare {
 struct Index {
     by_key: HashMap<Key, usize, RandomState>,
     /// Some of the keys may have been given up.
-    by_step: BTreeSet<(u64, Key)>,
+    by_step: SortedSet<(u64, Key)>,
 }
 
 impl Index {
@@ -417,7 +418,7 @@ impl Record {
             }
             None => self.locks.iter().filter(has_step).collect(),
         };
-        locks.sort_unstable_by_key(|lock| (lock.token, lock.key));
+        locks.compact_sort_by_key(|lock| (lock.token, lock.key));
         locks.dedup_by_key(|lock| lock.key);
         locks.into_iter().map(|lock| lock.key).collect()
     }

@@ -8,6 +8,7 @@ use super::proposal::TIMEOUT;
 use super::replica::Replica;
 use super::setup::Setup;
 use super::shared::Shared;
+use crate::collections::CompactSort;
 use crate::engine::journal::FORMAT;
 use crate::node::{Journal, Node};
 use crate::routing::{ShardError, ShardState, Span};
@@ -110,7 +111,7 @@ impl LogBuilder {
         for span in &self.spans {
             self.node.routing.check(span)?;
         }
-        self.spans.sort_unstable();
+        self.spans.compact_sort();
         if let Some([_, span]) = self
             .spans
             .windows(2)

@@ -12,6 +12,7 @@ use super::error::LogError;
 use super::proposal::{Proposal, Repeated, Timer};
 use super::setup::Setup;
 use super::state::State;
+use crate::collections::CompactSort;
 use crate::routing::Span;
 use crate::types::Timestamp;
 
@@ -157,6 +158,6 @@ fn new_shards(setup: &Setup, state: &State) -> Result<(Vec<Span>, u64), LogError
     }
     spans.retain(|span| setup.node.logs.check_free(setup.id, span).is_ok());
     spans.append(&mut continued);
-    spans.sort_unstable();
+    spans.compact_sort();
     Ok((spans, above))
 }

@@ -14,12 +14,13 @@
 //! these are. A waiter that passes is a group by itself. So is a waiter whose own transaction has a
 //! lock that would exclude the others of its group.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 
 use foldhash::fast::RandomState;
 
 use super::index::Index;
 use super::{LockName, RangeLock, RangeTable};
+use crate::collections::{SortedMap, SortedSet};
 use crate::queue::Waiter;
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
@@ -46,7 +47,7 @@ struct Group {
     mode: Mode,
     passes: bool,
     /// By their numbers. Never empty.
-    members: BTreeMap<u64, (Arc<Waiter>, RangeAsk)>,
+    members: SortedMap<u64, (Arc<Waiter>, RangeAsk)>,
 }
 
 impl Group {
@@ -79,7 +80,7 @@ pub(super) struct Waiters {
     /// The group of each waiter, by its number.
     by_number: HashMap<u64, u64, RandomState>,
     /// The groups whose first waiters may be next, in the order in which they are tried.
-    candidates: BTreeSet<(u64, u64)>,
+    candidates: SortedSet<(u64, u64)>,
     serial: u64,
 }
 
@@ -258,7 +259,7 @@ impl RangeTable {
                 interval: ask.interval.clone(),
                 mode: ask.mode,
                 passes: ask.passes,
-                members: BTreeMap::new(),
+                members: SortedMap::new(),
             }
         });
         waiters.by_number.insert(waiter.number(), id);

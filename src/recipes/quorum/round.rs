@@ -8,6 +8,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use super::{Claim, NodeError};
+use crate::collections::CompactSort;
 use crate::sync::process::Process;
 use crate::{FencingToken, LockManager};
 
@@ -42,7 +43,7 @@ pub(super) fn granted<T>(answers: &Answers<T>) -> impl Iterator<Item = &T> {
 /// The time until which a majority of the leases lasts; `None` if there are too few.
 pub(super) fn deadline(answers: &Answers<Grant>, majority: usize) -> Option<Instant> {
     let mut ends: Vec<Instant> = granted(answers).map(|grant| grant.until).collect();
-    ends.sort_unstable();
+    ends.compact_sort();
     ends.into_iter().nth_back(majority - 1)
 }
 
