@@ -59,7 +59,8 @@ fn redact_argument(text: &str) -> String {
 /// has a space.
 fn follows_a_secret_flag(unknown: &str, arguments: &[OsString]) -> bool {
     arguments.windows(2).any(|pair| {
-        let (flag, next) = (pair[0].to_string_lossy(), pair[1].to_string_lossy());
+        let flag = pair[0].to_string_lossy();
+        let next = pair[1].to_string_lossy();
         if unknown.starts_with("--") {
             FLAGS.contains(&&*flag) && next.starts_with(unknown)
         } else {

@@ -128,7 +128,8 @@ async fn serve(
     out: &mut impl Write,
 ) -> Result<(), ServerError> {
     let server = options.server().start().await?;
-    let (wait, address) = (server.recovery_wait(), server.local_addr());
+    let wait = server.recovery_wait();
+    let address = server.local_addr();
     if !wait.is_zero() {
         let _ = writeln!(
             out,

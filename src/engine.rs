@@ -384,7 +384,8 @@ impl<L: Layout> Engine<L> {
         f: impl FnOnce(&mut ThreadState) -> R,
     ) -> R {
         let thread = &mut *state;
-        (thread.now, thread.reading) = (self.time.tick_of(now), now);
+        thread.now = self.time.tick_of(now);
+        thread.reading = now;
         thread.observed = self.observers.is_on();
         thread.last_end = None;
         thread.vacated = 0;

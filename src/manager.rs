@@ -483,8 +483,10 @@ impl LockManager {
         name: Name,
         ttl: Duration,
     ) -> Result<Timestamp, RenewError> {
-        let (engine, shards) = (&*self.engine, self.engine.shards());
-        let (token, now) = (FencingToken::granted(name.token), engine.time.now());
+        let engine = &*self.engine;
+        let shards = self.engine.shards();
+        let token = FencingToken::granted(name.token);
+        let now = engine.time.now();
         let wanted = engine
             .time
             .renewal(now, ttl)
@@ -493,7 +495,8 @@ impl LockManager {
             return renewed;
         }
         let name = self.present_name(&name);
-        let (lock, space) = ((name.key, name.token), self.in_space(name.key, token));
+        let lock = (name.key, name.token);
+        let space = self.in_space(name.key, token);
         let term = engine.authority().term_end(name.key, name.token);
         let deadline = engine.terms().deadline_within(term, now, ttl);
         let deadline = deadline.map_err(|bad| {
@@ -532,7 +535,8 @@ impl LockManager {
 
     /// `NotServed` takes precedence, whatever the term of this node is.
     fn failure(&self, named: &impl ToKey, ttl: Duration, bad: BadTtl) -> RenewError {
-        let (shards, key) = (self.engine.shards(), self.key(named));
+        let shards = self.engine.shards();
+        let key = self.key(named);
         let _pin = shards.pin(key, named);
         let refusal = shards
             .refusal(key)
@@ -575,7 +579,8 @@ impl LockManager {
 
     #[inline(always)]
     fn release_by_name(&self, name: &Name) -> Result<(), ReleaseError> {
-        let (engine, token) = (&*self.engine, FencingToken::granted(name.token));
+        let engine = &*self.engine;
+        let token = FencingToken::granted(name.token);
         let _intervention = engine.leases().intervene(name);
         let now = engine.time.now();
         if engine.release_by_key_fast(name, now) {
@@ -659,7 +664,8 @@ impl LockManager {
         token: FencingToken,
         named: impl ToKey,
     ) -> Result<Holder, ValidateError> {
-        let (engine, name) = (&*self.engine, &self.engine.name(key, token.get()));
+        let engine = &*self.engine;
+        let name = &self.engine.name(key, token.get());
         if let Some(found) = self.validate_elsewhere(name, named.key_bytes()) {
             return found;
         }
@@ -718,10 +724,8 @@ impl LockManager {
     pub fn revoke(&self, key: impl ToKey) -> Result<Holder, RevokeError> {
         let raw = self.key(&key);
         if let Some(space) = self.engine.spaces().of(raw) {
-            let (now, revoked) = (
-                self.engine.time.now(),
-                self.engine.spaces().revoke(&space, raw)?,
-            );
+            let now = self.engine.time.now();
+            let revoked = self.engine.spaces().revoke(&space, raw)?;
             return Ok(self.holder_of(revoked.first().ok_or(RevokeError::NotHeld)?, now));
         }
         self.in_shard(raw, &key, || {
@@ -868,7 +872,8 @@ impl LockManager {
     /// A live lease as it may be reported: capped at the end of its term. That end may have passed.
     #[inline]
     fn capped(&self, holder: Holder) -> Holder {
-        let (engine, time) = (&*self.engine, &self.engine.time);
+        let engine = &*self.engine;
+        let time = &self.engine.time;
         if !time.is_confined() {
             return holder;
         }

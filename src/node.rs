@@ -350,8 +350,10 @@ impl Node {
 
     /// Returns what `read` has found while the key's shard was open throughout.
     fn read<T>(&self, named: &impl ToKey, read: impl Fn() -> T) -> Result<T, NotServed> {
-        let (shards, key) = (self.locks.engine().shards(), self.key(named));
-        let (_pin, spaces) = (shards.pin(key, named), self.locks.engine().spaces());
+        let shards = self.locks.engine().shards();
+        let key = self.key(named);
+        let _pin = shards.pin(key, named);
+        let spaces = self.locks.engine().spaces();
         let check = || match spaces.of(key) {
             Some(space) => spaces.check_known(&space, key),
             None => self.locks.engine().terms().check_known(key),

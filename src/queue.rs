@@ -352,7 +352,8 @@ impl KeyQueue {
 
     /// The first waiter of each class (`wait_list.rs`) among those before that waiter.
     pub(crate) fn firsts_ahead_of(&self, waiter: &Waiter) -> impl Iterator<Item = &Arc<Waiter>> {
-        let (number, is_behind) = (waiter.number(), waiter.request.upgrade.is_none());
+        let number = waiter.number();
+        let is_behind = waiter.request.upgrade.is_none();
         let earlier = self
             .waiters
             .firsts()
@@ -601,7 +602,9 @@ impl Stripe {
             return;
         };
         debug_assert!(queue.is_empty() && queue.timer.is_none() && queue.set.is_none());
-        (queue.wants, queue.slot_ticket, queue.retry) = (None, None, None);
+        queue.wants = None;
+        queue.slot_ticket = None;
+        queue.retry = None;
         queue.last = None;
         self.spare = Some(queue);
         shrink(&mut self.queues);

@@ -207,7 +207,8 @@ impl Replica {
     /// # Ok::<(), tenure::BuildError>(())
     /// ```
     pub fn with_options(seed: HashSeed, options: ReplicaOptions) -> Result<Self, BuildError> {
-        let (max_leases, tick) = (options.max_leases, options.tick);
+        let max_leases = options.max_leases;
+        let tick = options.tick;
         if !(1..=MOST_LEASES).contains(&max_leases) {
             return Err(BuildError::MaxKeys {
                 max_keys: max_leases,
@@ -245,7 +246,8 @@ impl Replica {
     pub fn from_checkpoint(checkpoint: &Checkpoint) -> Result<Self, RestoreError> {
         let content = checkpoint.content();
         let log = content.log.ok_or(RestoreError::NotOfAReplica)?;
-        let (now, max_leases) = (checkpoint.now(), log.max_leases as usize);
+        let now = checkpoint.now();
+        let max_leases = log.max_leases as usize;
         check(checkpoint, log)?;
         let clock = ManualClock::new();
         clock.set(now);

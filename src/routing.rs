@@ -247,7 +247,8 @@ impl Routes {
 
     /// Whether every key is in an open shard of this node. Takes time in the number of shards.
     pub(crate) fn serves_all_keys(&self) -> bool {
-        let (map, mut next) = (self.map(), Some(&[][..]));
+        let map = self.map();
+        let mut next = Some(&[][..]);
         for record in map.iter().filter(|record| record.gate.is_open()) {
             next = next
                 .filter(|next| *next == record.span.start())
@@ -306,7 +307,8 @@ impl Routes {
     /// stopped any, and that end.
     pub(crate) fn stop_lapsed(&self, tick: u64, then: impl FnOnce(Option<u64>)) -> (bool, u64) {
         let mut map = self.map.write().unwrap_or_else(PoisonError::into_inner);
-        let (mut has_stopped, mut next) = (false, None);
+        let mut has_stopped = false;
+        let mut next = None;
         for record in map.iter_mut().filter(|record| !record.is_stopped) {
             if record.term() > tick {
                 next = Some(record.term().min(next.unwrap_or(u64::MAX)));

@@ -120,7 +120,8 @@ impl SpaceRange {
 
 impl fmt::Display for SpaceRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (space, start) = (self.space, self.start.escape_ascii());
+        let space = self.space;
+        let start = self.start.escape_ascii();
         match (&self.numbers, self.end.as_deref()) {
             (Some(numbers), _) if numbers.start() == numbers.end() => {
                 write!(f, "{space}[{}]", numbers.start())
@@ -181,7 +182,9 @@ impl fmt::Display for KeySnapshot {
         }
         for waiter in &self.waiters {
             name(f)?;
-            let (mode, owner, age) = (waiter.mode, waiter.owner, waiter.age);
+            let mode = waiter.mode;
+            let owner = waiter.owner;
+            let age = waiter.age;
             writeln!(f, " wanted {mode} by {owner}, since {age:?}")?;
         }
         if let Some(delayed) = self.delayed {

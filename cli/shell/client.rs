@@ -70,7 +70,8 @@ impl Client {
     pub(super) fn switch_to(&mut self, endpoint: Endpoint) {
         let index = self.learn(endpoint);
         if index != self.current {
-            (self.current, self.connection) = (index, None);
+            self.current = index;
+            self.connection = None;
         }
     }
 

@@ -57,7 +57,9 @@ pub(super) fn run(args: &Args) -> io::Result<()> {
 
 /// Starts again after a failure, since a cursor is of no use on another node.
 async fn list_with_retries(client: &mut Client, pattern: Option<&[u8]>) -> io::Result<Vec<Entry>> {
-    let (start, mut first_failure, mut has_noted_failure) = (Instant::now(), None, false);
+    let start = Instant::now();
+    let mut first_failure = None;
+    let mut has_noted_failure = false;
     loop {
         let failure = match list(client, pattern).await {
             Ok(entries) => return Ok(entries),

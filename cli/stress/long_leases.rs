@@ -79,7 +79,9 @@ impl LongLeases {
 
     /// Makes a random call for a random key from `first` on.
     pub(super) fn visit(&self, first: u32, worker: &mut Worker) {
-        let (index, rng, tally) = (worker.index, &mut worker.rng, &mut worker.tally);
+        let index = worker.index;
+        let rng = &mut worker.rng;
+        let tally = &mut worker.tally;
         let key = rng.random_range(first..self.words.len() as u32);
         let word = self.words[key as usize].load(SeqCst);
         let is_custodian = key % self.workers == index;

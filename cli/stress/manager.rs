@@ -86,7 +86,8 @@ pub(super) struct Soak<'s> {
 ///
 /// The errors of building the manager or the resource.
 pub(super) fn run(args: &Args, soak: Option<Soak<'_>>) -> io::Result<Report> {
-    let (fenced, keys) = (!args.unfenced, args.checked_keys());
+    let fenced = !args.unfenced;
+    let keys = args.checked_keys();
     let directory;
     let resources = match args.resource {
         args::Kind::Memory => resource::in_memory(fenced, keys),
@@ -107,8 +108,10 @@ pub(super) fn run(args: &Args, soak: Option<Soak<'_>>) -> io::Result<Report> {
         run.fill(long_leases);
         time = time.saturating_sub(run.figures.fill).max(MIN_CHURN);
     }
-    let (subject, done) = (run.subject, Arc::new(AtomicBool::new(false)));
-    let (waits, is_done) = (args.scenario().is_some(), Arc::clone(&done));
+    let subject = run.subject;
+    let done = Arc::new(AtomicBool::new(false));
+    let waits = args.scenario().is_some();
+    let is_done = Arc::clone(&done);
     let watchdog = thread::spawn(move || Watchdog::new(subject).run(waits, &is_done));
     run.churn(time, soak);
     if let Some(long_leases) = &subject.long_leases {
@@ -158,7 +161,8 @@ impl Run<'_> {
     /// Runs `work` once for each of `--threads`.
     fn in_parallel(&mut self, doing: &str, work: impl Fn(u32) -> Tally + Copy + Send + 'static) {
         let jobs = (0..self.args.threads).map(|index| hosts::job(async move { work(index) }));
-        let (threads, bar) = (hosts::start(jobs.collect(), 1), &self.bar);
+        let threads = hosts::start(jobs.collect(), 1);
+        let bar = &self.bar;
         while !threads.is_finished() {
             let leases = self.subject.manager.len();
             bar.set_message(format!("{doing}: {leases} leases out"));
@@ -169,11 +173,13 @@ impl Run<'_> {
 
     /// The main part: all workers at work, and this thread watching them.
     fn churn(&mut self, time: Duration, mut soak: Option<Soak<'_>>) {
-        let (subject, mut jobs) = (self.subject, jobs(self.args, self.subject));
+        let subject = self.subject;
+        let mut jobs = jobs(self.args, self.subject);
         if let Some(Soak { load, .. }) = soak {
             jobs.push(hosts::job(async move { load(subject) }));
         }
-        let (begun, workers) = (Instant::now(), hosts::start(jobs, self.args.threads));
+        let begun = Instant::now();
+        let workers = hosts::start(jobs, self.args.threads);
         let mut last = (begun, 0);
         while begun.elapsed() < time {
             subject.sample_lateness();
@@ -192,10 +198,12 @@ impl Run<'_> {
 
     /// Takes the time and the number of grants at the last update, and returns those of this one.
     fn show_progress(&mut self, elapsed: Duration, last: (Instant, u64)) -> (Instant, u64) {
-        let (now, grants) = (Instant::now(), self.subject.control.grants.load(Relaxed));
+        let now = Instant::now();
+        let grants = self.subject.control.grants.load(Relaxed);
         let rate = rate(grants - last.1, now - last.0);
         let manager = &self.subject.manager;
-        let (leases, expired) = (manager.len() as u64, manager.stats().expired);
+        let leases = manager.len() as u64;
+        let expired = manager.stats().expired;
         self.figures.peak_leases = self.figures.peak_leases.max(leases);
         self.bar.set_position(elapsed.as_millis() as u64);
         self.bar.set_message(format!(
@@ -207,8 +215,11 @@ impl Run<'_> {
 
     /// Waits until every TTL has passed, and checks that nothing is left.
     fn settle(&mut self) {
-        let (subject, tally, figures) = (self.subject, &mut self.tally, &mut self.figures);
-        let (manager, ttl) = (&subject.manager, subject.control.ttl);
+        let subject = self.subject;
+        let tally = &mut self.tally;
+        let figures = &mut self.figures;
+        let manager = &subject.manager;
+        let ttl = subject.control.ttl;
         figures.memory_at_end = Memory::read();
         let waited = Instant::now();
         while !manager.is_empty() && waited.elapsed() < ttl + SETTLE {
@@ -220,8 +231,10 @@ impl Run<'_> {
         let waiters = manager.waiting() as u64;
         tally.violate_times(waiters, Violation::Ghost, "waiters are left");
         let stats = manager.stats();
-        (figures.granted, figures.expiries) = (stats.granted, stats.expired);
-        (figures.revocations, figures.max_expiry_lag) = (stats.revoked, stats.max_expiry_lag);
+        figures.granted = stats.granted;
+        figures.expiries = stats.expired;
+        figures.revocations = stats.revoked;
+        figures.max_expiry_lag = stats.max_expiry_lag;
         (figures.timer_lag, figures.late) = subject.lateness.end(stats.max_expiry_lag);
         subject.waiters.wakes.report(tally);
         checker::count_lost_writes(subject.keys, tally);

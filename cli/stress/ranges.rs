@@ -195,7 +195,8 @@ impl<L: Locks> Ranges<L> {
 
     /// Takes a random lock, unless another transaction has it and this one only tries.
     fn lock(&mut self, holder: &mut Holder<Attempt>, worker: &mut Worker) -> Outcome {
-        let (rng, rows) = (&mut worker.rng, self.table.keys.len() as u64);
+        let rng = &mut worker.rng;
+        let rows = self.table.keys.len() as u64;
         let shape = [Shape::Key, Shape::Position, Shape::Range][rng.random_range(0..3)];
         // Often a row that it has locked already.
         let first = match holder.claims.choose(rng) {
@@ -218,7 +219,8 @@ impl<L: Locks> Ranges<L> {
                 _ => Some(stuck),
             },
         };
-        let (begun, tally) = (Instant::now(), &mut worker.tally);
+        let begun = Instant::now();
+        let tally = &mut worker.tally;
         loop {
             match self.ask(&lock, holder, tally) {
                 Err(AcquireError::AcrossShards) if lock.range.end > first + 1 => {

@@ -79,7 +79,8 @@ pub(super) fn run(args: &Args, address: &str) -> io::Result<Report> {
         outage: AtomicU64::new(0),
         failure: Mutex::default(),
     }));
-    let (mut jobs, threads) = (vec![], args.threads);
+    let mut jobs = vec![];
+    let threads = args.threads;
     for index in 0..threads {
         let connect = || Client::connect(address, index as usize);
         let way = Recipe {
@@ -149,8 +150,10 @@ impl Server {
         report.column("tokens", self.has_tokens);
         report.counts(OF_LEASES, true);
         report.counts(&[Count::FailedCommands], true);
-        let (tally, outage) = (&report.tally, self.outage.load(Relaxed));
-        let (rejected, lost) = (tally[Count::RejectedWrites], tally[Count::LostWrites]);
+        let tally = &report.tally;
+        let outage = self.outage.load(Relaxed);
+        let rejected = tally[Count::RejectedWrites];
+        let lost = tally[Count::LostWrites];
         report.figure("lost_locks", "lost locks", tally[Violation::EarlyExpiry]);
         report.figure("rejected_writes", "rejected writes", rejected);
         report.figure("lost_updates", "lost updates", lost);
@@ -242,7 +245,8 @@ impl Way for Recipe {
     }
 
     async fn acquire(&mut self, worker: &mut Worker) -> Option<Holder<Lock>> {
-        let (server, tally) = (self.server, &mut worker.tally);
+        let server = self.server;
+        let tally = &mut worker.tally;
         let key = &server.keys[worker.rng.random_range(0..server.keys.len())];
         self.serial += 1;
         let lock = Lock {

@@ -132,7 +132,8 @@ impl Report {
 
 /// Whether the run has passed, and the last line of its text.
 fn verdict(tally: &Tally, mode: Option<Scenario>, unfenced: bool) -> (bool, String) {
-    let (lost, accepted) = (tally[Count::LostWrites], tally[Count::AcceptedWrites]);
+    let lost = tally[Count::LostWrites];
+    let accepted = tally[Count::AcceptedWrites];
     let failure = if tally.violations() > 0 || (lost > 0 && !unfenced) {
         "VIOLATED: see above."
     } else if tally[Count::Grants] == 0 {

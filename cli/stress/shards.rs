@@ -68,7 +68,8 @@ pub(super) fn run(args: &Args, shards: u32) -> io::Result<Report> {
     };
     let keys = checked[0];
     let mut placer = Placer::new(cluster, checked, control.seed);
-    let (bar, begun) = (progress_bar(args), Instant::now());
+    let bar = progress_bar(args);
+    let begun = Instant::now();
     let workers = hosts::start(jobs, args.threads);
     let outcome = placer.run(Duration::from_secs(args.seconds()), &bar);
     control.stop();

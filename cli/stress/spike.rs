@@ -118,13 +118,15 @@ pub(super) fn run(args: &Args) -> io::Result<Report> {
 
 /// Updates the progress bar until so many leases are out.
 fn show_progress(manager: &LockManager, aim: usize, name: &str, bar: &ProgressBar) {
-    let (mut last, mut changed) = (usize::MAX, Instant::now());
+    let mut last = usize::MAX;
+    let mut changed = Instant::now();
     // After a refused grant, the number never comes. The violation is recorded elsewhere.
     while last != aim && changed.elapsed() < STABLE_FOR * 10 {
         thread::sleep(Duration::from_millis(20));
         let leases = manager.len();
         if leases != last {
-            (last, changed) = (leases, Instant::now());
+            last = leases;
+            changed = Instant::now();
         }
         bar.set_position(leases as u64);
         bar.set_message(format!("{name}: {leases} leases out"));
@@ -134,11 +136,13 @@ fn show_progress(manager: &LockManager, aim: usize, name: &str, bar: &ProgressBa
 /// Waits until the table has its size.
 fn settle(manager: &LockManager) {
     let begun = Instant::now();
-    let (mut last, mut changed) = (0, begun);
+    let mut last = 0;
+    let mut changed = begun;
     while begun.elapsed() < SETTLE {
         let stats = manager.stats();
         if stats.resizing || stats.buckets != last {
-            (last, changed) = (stats.buckets, Instant::now());
+            last = stats.buckets;
+            changed = Instant::now();
         } else if changed.elapsed() > STABLE_FOR {
             return;
         }

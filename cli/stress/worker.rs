@@ -222,9 +222,11 @@ struct Holders<W: Way> {
 
 impl<W: Way> Holders<W> {
     async fn run(mut self) -> Tally {
-        let (control, pace) = (self.worker.control, self.pace);
+        let control = self.worker.control;
+        let pace = self.pace;
         while !control.is_stopping() {
-            let (begun, grants) = (Instant::now(), self.worker.tally[Count::Grants]);
+            let begun = Instant::now();
+            let grants = self.worker.tally[Count::Grants];
             self.resume(Some(begun)).await;
             loop {
                 for _ in 0..pace.batch.max(1) {
@@ -253,7 +255,8 @@ impl<W: Way> Holders<W> {
 
     /// Reads under new leases, and chooses the fate of their holder.
     async fn hold(&mut self, mut holder: Holder<W::Guard>) {
-        let (worker, pace) = (&mut self.worker, &self.pace);
+        let worker = &mut self.worker;
+        let pace = &self.pace;
         for claim in &mut holder.claims {
             claim.read(&mut worker.tally);
         }
@@ -281,7 +284,8 @@ impl<W: Way> Holders<W> {
     }
 
     fn park(&mut self, holder: Holder<W::Guard>, next: Next) {
-        let (ttl, worker) = (self.worker.control.ttl, &mut self.worker);
+        let ttl = self.worker.control.ttl;
+        let worker = &mut self.worker;
         let time = match next {
             Next::Work => worker.up_to(self.pace.work_time),
             Next::Renew(_) => ttl / 2,

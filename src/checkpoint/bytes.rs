@@ -139,7 +139,8 @@ impl<'de> Deserialize<'de> for Checkpoint {
 /// With the fields of its format.
 impl Serialize for Content {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let (has_ranges, has_hash) = (self.format >= WITH_RANGES, self.format == FORMAT);
+        let has_ranges = self.format >= WITH_RANGES;
+        let has_hash = self.format == FORMAT;
         let count = 8 + usize::from(has_ranges) + usize::from(has_hash);
         let mut fields = serializer.serialize_struct("Content", count)?;
         fields.serialize_field("format", &self.format)?;

@@ -232,12 +232,14 @@ impl Content {
             return Err(RestoreError::Floor { floor: self.floor });
         }
         for pair in self.leases.windows(2) {
-            let (lease, next) = (&pair[0], &pair[1]);
+            let lease = &pair[0];
+            let next = &pair[1];
             if lease.name() > next.name() || self.format == FIRST_FORMAT && lease.is_of(next) {
                 return Err(RestoreError::Order { key: next.key });
             }
             if lease.is_of(next) && (lease.owner != next.owner || next.entries != 1) {
-                let (key, reason) = (next.key, "has entries that are not of one lease");
+                let key = next.key;
+                let reason = "has entries that are not of one lease";
                 return Err(RestoreError::Lease { key, reason });
             }
         }
@@ -348,11 +350,13 @@ fn check_modes(leases: &[Saved]) -> Result<(), RestoreError> {
     let mut kinds = [0_usize; KINDS];
     // The limit that counts is that of the last request. It is not known, so the highest one is
     // used.
-    let (mut out, mut permits) = (0, 0);
+    let mut out = 0;
+    let mut permits = 0;
     for mode in &modes {
         kinds[mode.kind() as usize] += 1;
         if let Mode::Permit { of } = *mode {
-            (out, permits) = (out + 1, permits.max(of));
+            out = out + 1;
+            permits = permits.max(of);
         }
     }
     // Also of an entry that a stronger one hides.

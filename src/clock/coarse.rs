@@ -186,7 +186,8 @@ fn tick_of_timers(sleep: impl Fn(Duration), clock: &impl Clock) -> Duration {
     // Ends with a tick of the timers, so the next sleep is a whole one.
     sleep(LEAST);
     let begin = clock.now();
-    let (mut before, mut sleeps) = (begin, Vec::with_capacity(TRIES));
+    let mut before = begin;
+    let mut sleeps = Vec::with_capacity(TRIES);
     while sleeps.len() < TRIES && before.saturating_duration_since(begin) < TIMEOUT {
         sleep(LEAST);
         let now = clock.now();

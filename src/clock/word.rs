@@ -246,7 +246,8 @@ mod loom_tests {
                 })
             };
             let asked = [(); 2].map(|()| {
-                let (shared, ticker) = (shared.clone(), sleeper.thread().clone());
+                let shared = shared.clone();
+                let ticker = sleeper.thread().clone();
                 thread::spawn(move || {
                     let (_, unpark) = read(&shared.0, &shared.1);
                     if unpark {

@@ -37,7 +37,9 @@ impl Holder {
             id: awaited.id,
             step: awaited.step,
         };
-        let (coordinator, mut waits, mut pause) = (&self.coordinator, vec![own], FIRST_PAUSE);
+        let coordinator = &self.coordinator;
+        let mut waits = vec![own];
+        let mut pause = FIRST_PAUSE;
         while coordinator
             .sleep_until(coordinator.now().saturating_add(pause))
             .await

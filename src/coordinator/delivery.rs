@@ -111,7 +111,8 @@ impl Coordinator {
     /// counts from the last reply, and for a range from its last piece.
     /// Dropping the future ends the repeats.
     pub(super) async fn call(&self, op: Op, items: Vec<Item>, patience: Duration) -> Vec<Outcome> {
-        let (number, now) = (self.next_number(), self.now());
+        let number = self.next_number();
+        let now = self.now();
         let calls = {
             let mut inboxes = self.inboxes.lock();
             inboxes.insert(number, Inbox::default());
@@ -184,7 +185,8 @@ impl Call<'_> {
         });
         let mut batches: Vec<Batch> = vec![];
         for (index, item) in items {
-            let (destination, size) = (self.coordinator.destination(&item), item.size());
+            let destination = self.coordinator.destination(&item);
+            let size = item.size();
             match batches
                 .iter_mut()
                 .rfind(|batch| batch.destination == destination)
@@ -308,7 +310,8 @@ impl Call<'_> {
         let fraction = u64::from(open.failures.wrapping_mul(0x9e37_79b9));
         let item = &items[((fraction * items.len() as u64) >> 32) as usize];
         let position = item.target.span.start();
-        let (is_here, has_courier) = (host.has_shard_at(position), host.patience().is_some());
+        let is_here = host.has_shard_at(position);
+        let has_courier = host.patience().is_some();
         if !is_here && !has_courier {
             return self.fail(&open, &AcquireError::NotForwarding);
         }
@@ -329,7 +332,8 @@ impl Call<'_> {
     }
 
     fn take(&mut self, reply: Reply) {
-        let (number, now) = (reply.id.number, self.coordinator.now());
+        let number = reply.id.number;
+        let now = self.coordinator.now();
         let Some(mut open) = self.open.remove(&number) else {
             return;
         };

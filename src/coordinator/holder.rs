@@ -132,7 +132,8 @@ impl Piece {
     fn note(&mut self, outcome: &Outcome, number: u64) {
         let is_shortened = outcome.call > self.noted && outcome.at_most < self.until;
         if is_shortened || outcome.until > self.until {
-            (self.until, self.noted) = (outcome.until, number);
+            self.until = outcome.until;
+            self.noted = number;
         }
     }
 }
@@ -222,7 +223,8 @@ impl State {
 
     /// Gives up the steps from `first` on. Returns their items.
     fn take_from(&mut self, ttl: Duration, first: u64) -> Vec<Item> {
-        let (held, asked) = (self.held.split_off(&first), self.asked.split_off(&first));
+        let held = self.held.split_off(&first);
+        let asked = self.asked.split_off(&first);
         let mut items = self.items(ttl, &held);
         items.extend(
             asked
@@ -249,7 +251,8 @@ impl State {
             }
         }
         if self.held.is_empty() {
-            (self.until, self.renew_at) = (NEVER, NEVER);
+            self.until = NEVER;
+            self.renew_at = NEVER;
         }
         items
     }
@@ -403,7 +406,8 @@ impl Holder {
 
     /// In the order in which the keys were first locked.
     pub(crate) fn tokens(&self) -> Vec<(Key, FencingToken)> {
-        let (state, mut seen) = (self.state.lock(), SortedSet::new());
+        let state = self.state.lock();
+        let mut seen = SortedSet::new();
         let keys = state
             .held
             .values()
@@ -557,13 +561,16 @@ impl Holder {
     ) -> Result<Confirmed, TransactionError> {
         let now = self.coordinator.now();
         let mut state = self.state.lock();
-        let (mut wakers, mut answered, mut outcomes_left) = (vec![], Ok(()), outcomes.iter());
+        let mut wakers = vec![];
+        let mut answered = Ok(());
+        let mut outcomes_left = outcomes.iter();
         for of_step in items.chunk_by(|one, other| one.step == other.step) {
             for ((at, item), outcome) in of_step.iter().enumerate().zip(&mut outcomes_left) {
                 let Some(grant) = state.held.get_mut(&item.step) else {
                     continue;
                 };
-                let (error, piece) = (grant.lost(), &mut grant.pieces[at]);
+                let error = grant.lost();
+                let piece = &mut grant.pieces[at];
                 let loss = if piece.until <= now {
                     Loss::Expired
                 } else {
@@ -605,7 +612,8 @@ impl Holder {
     /// Gives up the steps from `first` on, and forgets their losses.
     pub(crate) fn roll_back(&self, first: u64) -> Ending {
         let mut state = self.state.lock();
-        let (items, steps) = (state.take_from(self.ttl, first), first..state.next_step);
+        let items = state.take_from(self.ttl, first);
+        let steps = first..state.next_step;
         if state.failure.take_if(|(step, _)| *step >= first).is_some() {
             state.loss = None;
         }
@@ -656,7 +664,8 @@ impl Holder {
         loss: Loss,
     ) -> (Vec<Item>, Result<(), TransactionError>) {
         let mut state = self.state.lock();
-        let (before, until) = (state.check(), state.until);
+        let before = state.check();
+        let until = state.until;
         let items = state.take_from(self.ttl, 0);
         let wakers = state.fail(0, error, loss);
         state.until = until;
@@ -724,7 +733,9 @@ impl Holder {
         let items = state.take_from(self.ttl, 0);
         state.id = self.coordinator.new_id(self.owner);
         state.restarts += 1;
-        (state.failure, state.loss, state.is_prepared) = (None, None, false);
+        state.failure = None;
+        state.loss = None;
+        state.is_prepared = false;
         drop(state);
         self.give_up(Op::Abort, items);
     }

@@ -194,7 +194,8 @@ impl Coordinator {
         target: &Target,
         request: &LeaseRequest,
     ) -> Result<Option<Entry>, AcquireError> {
-        let (key, owner) = (target.key, request.owner);
+        let key = target.key;
+        let owner = request.owner;
         let last = self.last_entry(key, owner);
         let Some(Entry { holder, .. }) = last.and_then(|number| self.entry(number)) else {
             return Ok(None);
@@ -475,7 +476,8 @@ impl Entry {
     /// Gives the lease the mode that its entries need, under one new step. The answer says whether
     /// it is in force.
     fn weaken(&self) -> Result<Ending, TransactionError> {
-        let (holder, key) = (&self.holder, self.target.key);
+        let holder = &self.holder;
+        let key = self.target.key;
         holder.check()?;
         let mut state = holder.state.lock();
         let detached = state.reentry.and_then(|reentry| reentry.mode);
@@ -490,7 +492,8 @@ impl Entry {
         if let Some(mode) = needed.filter(is_weaker).filter(|_| !state.is_upgrading)
             && let Some(grant) = state.take_key(key).into_values().last()
         {
-            let (step, token) = (state.next_step, grant.token().get());
+            let step = state.next_step;
+            let token = grant.token().get();
             state.next_step += 1;
             state.hold(step, Grant { mode, ..grant });
             weaker = Some(Item {

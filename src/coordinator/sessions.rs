@@ -151,7 +151,9 @@ impl Coordinator {
         ttl: Option<Duration>,
         deadline: u64,
     ) -> Result<Confirmed, TransactionError> {
-        let (op, mut items, mut asked) = (Op::Confirm(ttl), vec![], vec![]);
+        let op = Op::Confirm(ttl);
+        let mut items = vec![];
+        let mut asked = vec![];
         for holder in self.members(&session) {
             let first = items.len();
             items.extend(holder.begin_call(&op).unwrap_or_default());
@@ -160,7 +162,8 @@ impl Coordinator {
         let outcomes = self
             .call(op.clone(), items.clone(), self.patience_for(&op))
             .await;
-        let (mut answered, mut is_durable) = (Ok(()), true);
+        let mut answered = Ok(());
+        let mut is_durable = true;
         for (holder, own) in asked {
             match holder.end_call(&items[own.clone()], &outcomes[own]) {
                 Ok(confirmed) => is_durable &= confirmed.is_durable,

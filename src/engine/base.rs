@@ -128,10 +128,12 @@ impl<L: Layout> Base<L> {
     /// next node since.
     #[cold]
     pub(crate) fn check_traceable(&self, key: Key, deadline: u64) -> Result<(), NotServed> {
-        let (time, shards) = (&self.time, self.shards());
+        let time = &self.time;
+        let shards = self.shards();
         let is_late = || time.after(deadline, NAME_GRACE) <= time.tick_of(time.now());
         if shards.has_exported() && is_late() && shards.has_forgotten(key) {
-            let (state, epoch) = (ShardState::Closed, 0);
+            let state = ShardState::Closed;
+            let epoch = 0;
             return Err(NotServed { state, epoch });
         }
         Ok(())

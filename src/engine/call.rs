@@ -205,7 +205,8 @@ impl Answers {
     /// `None` while a verdict is missing, unless the wait is given up.
     pub(crate) fn outcome(&self) -> Option<Outcome> {
         let state = self.0.lock();
-        let (is_complete, given_up) = (state.open == 0, state.given_up);
+        let is_complete = state.open == 0;
+        let given_up = state.given_up;
         if is_complete {
             return Some(state.outcome.clone());
         }

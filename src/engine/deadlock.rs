@@ -247,7 +247,8 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     }
 
     fn begin_slow(self, waiter: Arc<Waiter>) -> Result<Entered, Denied> {
-        let (engine, postponed) = (self.engine, postpone());
+        let engine = self.engine;
+        let postponed = postpone();
         if engine.detector.is_on() {
             engine.detector.owners.lock().add(&waiter);
         }
@@ -290,7 +291,8 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     /// Lets one search at a time break cycles. A wound may begin a call, and a search may be part
     /// of one. So the call comes first.
     fn confirming(self) -> impl Sized {
-        let (detector, shards) = (&self.engine.detector, self.engine.shards());
+        let detector = &self.engine.detector;
+        let shards = self.engine.shards();
         let call = detector.prevents().then(|| shards.begin_call());
         (detector.confirming.lock(), call)
     }

@@ -260,10 +260,13 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         op: Op,
         member: Member,
     ) -> Arc<Answers> {
-        let (engine, answers) = (self.engine, Answers::new());
+        let engine = self.engine;
+        let answers = Answers::new();
         let now = engine.time.now();
         let tick = engine.time.tick_of(now);
-        let (is_on, mut numbers, mut first) = (self.is_on(), vec![], None);
+        let is_on = self.is_on();
+        let mut numbers = vec![];
+        let mut first = None;
         for (lock, route, steps) in locks {
             let Some((position, end)) = route.filter(|_| is_on) else {
                 let failure = if is_on {
@@ -275,7 +278,8 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
                 continue;
             };
             let mut calls = engine.outbox.calls.lock();
-            let (origin, number) = (engine.outbox.origin, calls.next_number());
+            let origin = engine.outbox.origin;
+            let number = calls.next_number();
             answers.add_one();
             numbers.push(number);
             first.get_or_insert(lock);
@@ -323,7 +327,8 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
     /// end.
     pub(crate) fn judge(self, outcome: &Outcome) -> Result<u64, TransactionError> {
         outcome.result().map_err(|(lock, failure)| {
-            let (key, token) = (lock.0, FencingToken::granted(lock.1));
+            let key = lock.0;
+            let token = FencingToken::granted(lock.1);
             match failure {
                 Failure::Over => TransactionError::Lost { key, token },
                 Failure::Aborted(by) => TransactionError::Aborted { by },
@@ -349,7 +354,8 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
     /// Ends the wait for these verdicts after that time. Those that are missing then count against
     /// the lock.
     pub(crate) fn give_up_after(self, patience: Duration, answers: &Arc<Answers>, lock: LockName) {
-        let (time, answers) = (&self.engine.time, Arc::downgrade(answers));
+        let time = &self.engine.time;
+        let answers = Arc::downgrade(answers);
         let due = time.after(time.tick_of(time.now()), patience);
         self.engine.expiry().alarm(due, move |_| {
             if let Some(answers) = answers.upgrade() {
@@ -360,7 +366,8 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
 
     /// `None` if the position of the lock is forgotten.
     pub(crate) fn route_of(self, lock: LockName, op: Op) -> Option<Route> {
-        let (engine, node) = (self.engine, self.engine.node()?);
+        let engine = self.engine;
+        let node = self.engine.node()?;
         if let Some(space) = engine.spaces().of(lock.0) {
             return engine.spaces().route_of(&space, lock);
         }
@@ -385,14 +392,16 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
     }
 
     fn send_now(self, numbers: &[u64]) {
-        let (engine, time) = (self.engine, &self.engine.time);
+        let engine = self.engine;
+        let time = &self.engine.time;
         let Some(courier) = self.courier() else {
             return engine.outbox.close();
         };
         let tick = time.tick_of(time.now());
         let mut calls = engine.outbox.calls.lock();
         let busy = SILENCE_PER_CALL * u32::try_from(calls.by_number.len()).unwrap_or(u32::MAX);
-        let (Calls { by_number, due, .. }, mut sent) = (&mut *calls, vec![]);
+        let Calls { by_number, due, .. } = &mut *calls;
+        let mut sent = vec![];
         for &number in numbers {
             let Some(pending) = by_number.get_mut(&number) else {
                 continue;
@@ -404,7 +413,8 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
             };
             let silence = pending.call.pause(silence) + busy;
             due.remove(&(pending.due, number));
-            (pending.due, pending.tries) = (time.after(tick, silence), pending.tries + 1);
+            pending.due = time.after(tick, silence);
+            pending.tries = pending.tries + 1;
             sent.push((Arc::clone(&courier), pending.call.clone()));
             due.insert((pending.due, number));
         }
@@ -498,7 +508,8 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
     /// Takes the verdict for the call with that number. One for another node, or for no call, is
     /// dropped.
     pub(crate) fn answer(self, origin: u64, number: u64, verdict: Verdict) {
-        let (outbox, time) = (&self.engine.outbox, &self.engine.time);
+        let outbox = &self.engine.outbox;
+        let time = &self.engine.time;
         let tick = time.tick_of(time.now());
         let mut calls = outbox.calls.lock();
         let Some(mut pending) = (origin == outbox.origin)
@@ -512,7 +523,8 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
             Verdict::Later => {
                 let pause = FIRST_PAUSE * (1 << pending.tries.saturating_sub(1).min(7));
                 let pause = pending.call.pause(pause.min(LONGEST_PAUSE));
-                (pending.heard, pending.due) = (tick, time.after(tick, pause).max(tick + 1));
+                pending.heard = tick;
+                pending.due = time.after(tick, pause).max(tick + 1);
                 let answers = pending.answers.upgrade();
                 calls.insert(pending);
                 drop(calls);
@@ -542,13 +554,13 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
             drop(calls);
             return pending.finish(until);
         };
-        let (answers, lock, number) = (
-            pending.answers.upgrade(),
-            pending.call.lock,
-            calls.next_number(),
-        );
-        (pending.call.number, pending.call.position) = (number, next);
-        (pending.heard, pending.tries) = (tick, 0);
+        let answers = pending.answers.upgrade();
+        let lock = pending.call.lock;
+        let number = calls.next_number();
+        pending.call.number = number;
+        pending.call.position = next;
+        pending.heard = tick;
+        pending.tries = 0;
         calls.insert(pending);
         drop(calls);
         if let Some(answers) = answers {

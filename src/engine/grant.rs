@@ -204,7 +204,8 @@ impl<L: Layout> Engine<L> {
     ) -> Result<Result<Located<'e>, AcquireError>, Box<ThreadState>> {
         match answer {
             ChainGrant::Granted(granted, cell) => {
-                let (deadline, bound) = (state.last.stamp.deadline, state.last.wheel_bound);
+                let deadline = state.last.stamp.deadline;
+                let bound = state.last.wheel_bound;
                 let is_watched = Wheel::is_within(granted.wheel, bound);
                 thread_state::put_back(state);
                 if !is_watched {
@@ -257,7 +258,8 @@ impl<L: Layout> Engine<L> {
         match self.conclude(state, answer, true) {
             Ok(answer) => Ok(answer?.0),
             Err(state) => {
-                let (now, plain) = (state.last.now, rest.with(&state.last));
+                let now = state.last.now;
+                let plain = rest.with(&state.last);
                 let grants = self.grants();
                 Ok(grants.grant_slow(state, (now, hash), &plain, Mode::Exclusive)?)
             }
@@ -274,7 +276,8 @@ impl<L: Layout> Engine<L> {
         rest: &Unstamped,
         mode: Mode,
     ) -> Result<Acquired, AcquireError> {
-        let (now, plain) = (state.last.now, &rest.with(&state.last));
+        let now = state.last.now;
+        let plain = &rest.with(&state.last);
         match self.try_beside(&mut state, (plain, hash), (mode, Given::Pinned), || true) {
             Some(acquired) => {
                 self.finish(state, now);
@@ -294,7 +297,8 @@ impl<L: Layout> Engine<L> {
         (mode, given): (Mode, Given<'_>),
         may_join: impl FnOnce() -> bool,
     ) -> Option<Acquired> {
-        let (now, stamp) = (thread.last.now, thread.last.stamp.of_mode(mode));
+        let now = thread.last.now;
+        let stamp = thread.last.stamp.of_mode(mode);
         let ask = plain.ask(hash, stamp.deadline, mode);
         let is_live = |deadline| self.time.is_before(now, deadline);
         let asked = (&ask, Checks::All(given));
@@ -448,7 +452,8 @@ impl<L: Layout> Engine<L> {
         mode: Mode,
         given: Given<'_>,
     ) -> Result<Acquired, Conflict> {
-        let (thread, mut wants_lanes) = (&mut *state, false);
+        let thread = &mut *state;
+        let mut wants_lanes = false;
         let may_join = || {
             wants_lanes = mode.is_intention() && !self.counts_leases() && thread.contention.count();
             !wants_lanes

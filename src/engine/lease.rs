@@ -284,7 +284,8 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
     /// Whether the request would enter a live lease of its owner if it were reentrant.
     pub(crate) fn enters(self, request: &Request, now: u64) -> bool {
         let plain = &request.plain;
-        let (key, hash) = (plain.key, self.engine.table.hash(plain.key));
+        let key = plain.key;
+        let hash = self.engine.table.hash(plain.key);
         let own =
             |lease: &Contents| lease.owner == plain.owner && lease.mode.get().covers(request.mode);
         self.engine.with(now, |thread| {

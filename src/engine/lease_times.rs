@@ -14,10 +14,12 @@ pub(super) const MIN_RENEWED_TICKS: u64 = 3;
 pub(super) fn entry(time: &Timeline, tick: u64, request: &Request, deadline: u64) -> Entry {
     let mut entry = entry_of(time, tick, request.plain.ttl, &request.options, deadline);
     entry.mode = request.mode;
-    (entry.unguarded, entry.unwinding) = (request.unguarded, request.unwinding);
+    entry.unguarded = request.unguarded;
+    entry.unwinding = request.unwinding;
     if request.session.is_some() {
         // The session is kept alive, and with it the lease.
-        (entry.deadline, entry.auto_renewal) = (entry.cap, None);
+        entry.deadline = entry.cap;
+        entry.auto_renewal = None;
     }
     entry
 }

@@ -134,7 +134,8 @@ impl<L: Layout> NodeHandler<'_, L> {
         for (span, mut keys) in spans.iter().zip(self.sweep(spans)?) {
             keys.shrink_to_fit();
             let frozen = all.entry(span.clone()).or_default();
-            (frozen.keys, frozen.has_all_keys) = (keys, true);
+            frozen.keys = keys;
+            frozen.has_all_keys = true;
         }
         Ok(())
     }
@@ -151,7 +152,9 @@ impl<L: Layout> NodeHandler<'_, L> {
         self.change(|all| {
             let map = self.routes.map();
             let record = map.get(span, &[ShardState::Frozen])?;
-            let (gate, exported_for, journal) = (record.gate, record.exported_for, Log::of(record));
+            let gate = record.gate;
+            let exported_for = record.exported_for;
+            let journal = Log::of(record);
             drop(map);
             if epoch != gate.epoch() || exported_for > 0 {
                 self.check_epoch(epoch, gate.epoch().max(exported_for))?;
@@ -243,13 +246,17 @@ impl<L: Layout> NodeHandler<'_, L> {
         frozen: &mut Frozen,
         leaving: Leaving,
     ) -> Exported {
-        let (engine, time) = (self.engine, &self.engine.time);
-        let (mut saver, mut names, mut sessions) =
-            (Saver::new(engine, true), vec![], SortedMap::new());
+        let engine = self.engine;
+        let time = &self.engine.time;
+        let mut saver = Saver::new(engine, true);
+        let mut names = vec![];
+        let mut sessions = SortedMap::new();
         let mut labels = vec![];
         for key in self.fetching(&frozen.keys) {
             // Before the leases: a name is dropped only after them.
-            let (name, before, mut last) = (self.routes.name_of(key), saver.len(), 0);
+            let name = self.routes.name_of(key);
+            let before = saver.len();
+            let mut last = 0;
             let shown = name
                 .is_none()
                 .then(|| engine.table.shown_name(key))
@@ -410,7 +417,9 @@ impl<L: Layout> NodeHandler<'_, L> {
         export: &Exported,
         journal: Option<&Arc<Log>>,
     ) -> Result<(), ShardError> {
-        let (engine, span, content) = (self.engine, &export.span, &export.content);
+        let engine = self.engine;
+        let span = &export.span;
+        let content = &export.content;
         if engine.time.authority(engine.time.now()) == Some(Duration::ZERO) {
             return Err(ShardError::NoAuthority);
         }
@@ -456,7 +465,8 @@ impl<L: Layout> NodeHandler<'_, L> {
 
     /// Gives the leases of an export their transactions and sessions, and opens the gate.
     fn open_imported(self, export: &Exported, journal: Option<&Arc<Log>>) {
-        let (engine, span) = (self.engine, &export.span);
+        let engine = self.engine;
+        let span = &export.span;
         let sessions = engine.sessions();
         let join = |saved| Some((saved, sessions.import(saved, span, journal.is_some())?));
         let joined: Vec<_> = export.holders.sessions.iter().filter_map(join).collect();
@@ -475,7 +485,9 @@ impl<L: Layout> NodeHandler<'_, L> {
         self.open_records(arrival, &|| {
             self.routes.change(span, |map| {
                 map.update(span, |record| {
-                    (record.gate, record.is_imported, record.exported_for) = (open, true, 0);
+                    record.gate = open;
+                    record.is_imported = true;
+                    record.exported_for = 0;
                     record.journal = journal.map(|log| Arc::clone(log) as _);
                 });
             });
@@ -496,7 +508,8 @@ impl<L: Layout> NodeHandler<'_, L> {
 
     /// Fails if this node has the export already, or knows of something later.
     fn check_stale(self, export: &Exported) -> Result<(), ShardError> {
-        let (span, (source_epoch, epoch)) = (&export.span, export.epochs);
+        let span = &export.span;
+        let (source_epoch, epoch) = export.epochs;
         let map = self.routes.map();
         for record in map.overlapping(span) {
             if record.is_imported && record.span == *span && record.gate.epoch() == epoch {
@@ -517,12 +530,14 @@ impl<L: Layout> NodeHandler<'_, L> {
 
     /// Fails unless a shard of this node could have had these leases.
     pub(super) fn check_content(self, export: &Exported) -> Result<(), ShardError> {
-        let (routes, (source, epoch)) = (self.routes, export.epochs);
+        let routes = self.routes;
+        let (source, epoch) = export.epochs;
         routes.routing.check(&export.span)?;
         self.check_epoch(source, 0)?;
         self.check_epoch(epoch, source)?;
         let last = routes.last_token(source);
-        let (leases, ranges) = (&export.content.leases, &export.content.ranges);
+        let leases = &export.content.leases;
+        let ranges = &export.content.ranges;
         if leases.iter().any(|lease| lease.token > last)
             || ranges.iter().any(|range| range.token > last)
         {

@@ -92,9 +92,11 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         deadline: u64,
         gathers: bool,
     ) -> Result<Arc<SessionCore>, AcquireError> {
-        let (id, now) = (self.engine.sessions.next_id(), self.engine.time.now());
+        let id = self.engine.sessions.next_id();
+        let now = self.engine.time.now();
         let core = if gathers {
-            let (until, last) = (self.poll_deadline(now, ttl), self.engine.time.last_tick());
+            let until = self.poll_deadline(now, ttl);
+            let last = self.engine.time.last_tick();
             SessionCore::gathering(id, owner.0, ttl, until, last)
         } else {
             SessionCore::new(id, owner.0, ttl, deadline)

@@ -277,7 +277,8 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     #[inline]
     pub(crate) fn for_holder<T>(self, key: Key, operation: impl Fn() -> T) -> Option<T> {
         loop {
-            let (before, result) = (self.generation(), operation());
+            let before = self.generation();
+            let result = operation();
             if self.is_exported(key) {
                 return None;
             }
@@ -332,7 +333,8 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         operation: impl Fn() -> Result<T, E>,
     ) -> Result<T, E> {
         loop {
-            let (before, result) = (self.generation(), operation());
+            let before = self.generation();
+            let result = operation();
             // A lease that was found keeps its name.
             let _pin = result
                 .is_err()

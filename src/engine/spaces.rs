@@ -158,12 +158,14 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
 
     /// The space of that name.
     pub(crate) fn open(self, name: Key) -> Arc<SpaceCore> {
-        let (engine, number) = (self.engine, Key::space(name, &self.engine.seed));
+        let engine = self.engine;
+        let number = Key::space(name, &self.engine.seed);
         let mut stripe = engine.spaces.stripe(number);
         if let Some(known) = stripe.by_number.get(&number) {
             return Arc::clone(known);
         }
-        let (regions, node) = (&engine.spaces.regions, engine.node());
+        let regions = &engine.spaces.regions;
+        let node = engine.node();
         if stripe.by_number.len() > 2 * stripe.kept {
             stripe.drop_unused(regions);
         }
@@ -401,7 +403,8 @@ impl<L: Layout> LockedSpace<'_, L> {
         // Only the copy has expired. Its next node may have renewed the lock.
         let is_copy = loss == Loss::Expired && self.is_exported(lock);
         let loss = if is_copy { Loss::Moved } else { loss };
-        let (ended, counters) = (contents(name, lock), &self.thread.counters);
+        let ended = contents(name, lock);
+        let counters = &self.thread.counters;
         counters.add_end();
         match loss {
             Loss::Expired => {
@@ -433,7 +436,8 @@ impl<L: Layout> LockedSpace<'_, L> {
 
     /// Sets the timer to the next tick at which something is due, or frees it.
     fn set_timer(&mut self) {
-        let (base, state) = (self.base, &mut *self.state);
+        let base = self.base;
+        let state = &mut *self.state;
         let first = state.table.first_due().map(|first| first.0);
         let due = first.into_iter().chain(state.retry).min();
         let set = match (due, state.timer) {

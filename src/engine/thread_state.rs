@@ -92,7 +92,8 @@ impl ThreadState {
     pub(super) fn refresh_now(&mut self, time: &Timeline) -> u64 {
         let now = time.now();
         // The thread may have turned the wheel to a later tick than this reading.
-        (self.now, self.reading) = (self.now.max(time.tick_of(now)), now);
+        self.now = self.now.max(time.tick_of(now));
+        self.reading = now;
         now
     }
 

@@ -142,7 +142,8 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
 
     /// The handler for a forwarded call.
     pub(crate) fn for_call(self, call: &Call) -> Self {
-        let (key, node) = (call.lock.0, self.engine.node());
+        let key = call.lock.0;
+        let node = self.engine.node();
         // A raw key may have the same form. Its call goes to the key's own position.
         let is_own = |position: &[u8]| position == call.position;
         let in_space = key.space_of_lock().is_some()
@@ -266,7 +267,8 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
 
     /// The transaction of that owner that is known to have the lock.
     pub(crate) fn publisher(self, owner: u64, lock: LockName) -> Option<Arc<TransactionCore>> {
-        let (all, spaces) = (&self.engine.transactions, self.engine.spaces());
+        let all = &self.engine.transactions;
+        let spaces = self.engine.spaces();
         match spaces.of(lock.0) {
             Some(space) => all.get(owner, spaces.transaction_of(&space, lock)),
             None => HolderCache::default().get(all, owner, lock),
@@ -304,7 +306,8 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
     /// Leaves the locks of a guard to their deadlines and to its automatic renewal. For a manager
     /// without records.
     pub(crate) fn abandon(self, core: &Arc<TransactionCore>) {
-        let (time, core) = (&self.engine.time, Arc::clone(core));
+        let time = &self.engine.time;
+        let core = Arc::clone(core);
         let renewed = core.state.lock().renew_until;
         let until = time.after(renewed.max(time.tick_of(time.now())) + 1, core.ttl);
         let end = move |engine: &Engine<L>| _ = engine.transactions().end(&core);
@@ -330,7 +333,8 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         if state.has_resumed {
             state.forfeited.extend(locks.iter().copied());
         }
-        let (waiter, is_by_id) = (state.waiter.upgrade(), state.is_by_id);
+        let waiter = state.waiter.upgrade();
+        let is_by_id = state.is_by_id;
         drop(state);
         locks.compact_sort();
         if let Some(waiter) = waiter
@@ -365,7 +369,8 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
     /// Lets the records of a transaction by id follow, once the thread holds no lock.
     fn follow_later(self, core: &TransactionCore, op: Op) {
         let engine = self.engine.weak_share();
-        let (owner, id) = (core.owner, core.id);
+        let owner = core.owner;
+        let id = core.id;
         run_unless_postponed(move || {
             if let Some(engine) = engine.upgrade()
                 && let Some(core) = engine.transactions.get(owner, id)

@@ -202,7 +202,8 @@ impl Short {
     const LONGEST: usize = 160;
 
     fn new(name: &[u8]) -> Option<Self> {
-        let (length, mut bytes) = (name.len() as u8, [0; Self::LONGEST]);
+        let length = name.len() as u8;
+        let mut bytes = [0; Self::LONGEST];
         bytes.get_mut(..name.len())?.copy_from_slice(name);
         Some(Self { length, bytes })
     }
@@ -391,7 +392,8 @@ impl<'m> Acquire<'m> {
     /// Grants the lease if its key is not in use.
     #[inline(always)]
     fn grant_fast<'e>(&self, engine: &'e Engine) -> Option<Located<'e>> {
-        let (plain, mode) = (self.plain, self.mode);
+        let plain = self.plain;
+        let mode = self.mode;
         if !self.is_bare() || !table_can_hold(mode) {
             return None;
         }
@@ -430,7 +432,8 @@ impl<'m> Acquire<'m> {
     /// Grants the lease, or joins the queue if the caller `may_wait`.
     #[inline(always)]
     fn enter(&mut self, may_wait: bool) -> Result<Entered, Denied> {
-        let (engine, mode) = (self.engine.get(), self.mode);
+        let engine = self.engine.get();
+        let mode = self.mode;
         if let Some(extras) = self.extras.as_deref_mut()
             && let Extras::Name(name) = extras
         {
@@ -471,8 +474,10 @@ impl<'m> Acquire<'m> {
             plain = Request::plain(self.plain);
             &mut plain
         };
-        (request.mode, request.waits) = (self.mode, self.waits);
-        (request.reentrant, request.options) = (self.reentrant, self.options.unwrap_or_default());
+        request.mode = self.mode;
+        request.waits = self.waits;
+        request.reentrant = self.reentrant;
+        request.options = self.options.unwrap_or_default();
         request.session.clone_from(&*self.session);
         engine.queues().enter(request, may_wait)
     }
@@ -669,7 +674,8 @@ impl<'m> Acquire<'m> {
             && !self.reentrant
             && table_can_hold(self.mode)
         {
-            let (plain, mode) = (self.plain, self.mode);
+            let plain = self.plain;
+            let mode = self.mode;
             // It has nothing to drop.
             std::mem::forget(self);
             let located = engine.grant_in_mode(plain, mode, coordinated::grant)?;
@@ -1087,7 +1093,8 @@ impl<'m> Acquire<'m> {
     /// manager's first chance to renew it.
     #[cold]
     fn start_renewal(&self, acquired: &Acquired) -> Acquired {
-        let (ttl, tick) = (self.plain.ttl, self.engine.get().time.tick());
+        let ttl = self.plain.ttl;
+        let tick = self.engine.get().time.tick();
         let lease = self.lease(acquired);
         let first = ttl.max(tick.saturating_mul(2));
         match lease.renew_here(first) {
@@ -1123,14 +1130,16 @@ impl Acquire<'_> {
             (State::New, Some(Extras::Request(_)) | None) => Given::Pinned,
             _ => return Err(AcquireError::TimedOut),
         };
-        let (engine, options) = (self.engine.get(), self.options.unwrap_or_default());
+        let engine = self.engine.get();
+        let options = self.options.unwrap_or_default();
         let mut request = coordinated::lease_request(&self.plain, self.mode);
         request.conditions.lock_delay = options.lock_delay;
         request.conditions.min_hold = options.min_hold;
         request.max_hold = options.max_hold;
         request.is_persistent = matches!(self.waits, WaitPolicy::Always);
         request.session.clone_from(&self.session);
-        (request.is_reentrant, request.may_wait) = (self.reentrant, may_wait);
+        request.is_reentrant = self.reentrant;
+        request.may_wait = may_wait;
         let coordinator = engine.coordinator().ok_or(AcquireError::Closed)?;
         Ok(coordinated::acquire(
             engine,

@@ -100,7 +100,8 @@ impl LockManager {
         owner: impl Into<OwnerId>,
         ttl: Duration,
     ) -> AcquireAll<'_> {
-        let (seed, mut names) = (&self.engine.seed, Vec::new());
+        let seed = &self.engine.seed;
+        let mut names = Vec::new();
         let given = keys.into_iter();
         let mut keys = SPARE.take_list();
         if self.engine.shards().wants_names() {

@@ -481,7 +481,8 @@ impl Builder {
         (has_term, has_shard_terms): (bool, bool),
     ) -> Result<LockManager, BuildError> {
         self = self.key_seed(seed);
-        (self.routes, self.has_shard_terms) = (Some(routes), has_shard_terms);
+        self.routes = Some(routes);
+        self.has_shard_terms = has_shard_terms;
         self.counts_suspend = has_term || has_shard_terms;
         self.build_with(|engine| {
             if has_term {

@@ -43,7 +43,8 @@ impl LockManager {
             .coordinator()
             .filter(|_| name.key.space_of_lock().is_none())?;
         let target = target(engine, name.key, bytes.map_or(Given::Pinned, Given::Bytes)).ok()?;
-        let (shards, position) = (engine.shards(), target.span.start());
+        let shards = engine.shards();
+        let position = target.span.start();
         // With a journal, this node may be deposed. Only a commit makes its answer true (I1).
         if !shards.is_closed_at(position) && !shards.has_journal_at(position) {
             return None;
@@ -99,7 +100,8 @@ impl LockManager {
         bytes: Option<&[u8]>,
     ) -> Option<Result<Holder, ValidateError>> {
         self.engine.coordinator()?;
-        let (key, token) = (name.key, FencingToken::granted(name.token));
+        let key = name.key;
+        let token = FencingToken::granted(name.token);
         Some(
             match self.ask_elsewhere(TokenOp::Validate, name, bytes, ANY_TTL)? {
                 Ok(Outcome {

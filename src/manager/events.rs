@@ -43,7 +43,8 @@ impl Events {
     /// Returns `None` if there is no event by then, or if the manager is gone.
     #[must_use]
     pub fn wait_timeout(&mut self, timeout: Duration) -> Option<Result<Event, Missed>> {
-        let (deadline, engine) = (Instant::now().checked_add(timeout), self.engine.upgrade());
+        let deadline = Instant::now().checked_add(timeout);
+        let engine = self.engine.upgrade();
         block_on(self.next(), deadline, engine.as_deref()).flatten()
     }
 

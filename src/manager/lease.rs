@@ -407,7 +407,9 @@ impl<'m> Lease<'m> {
             state: *self.state.get_mut(),
         };
         let deadline = *self.deadline.get_mut();
-        let (engine, key, token) = (self.engine.get(), self.key(), self.token);
+        let engine = self.engine.get();
+        let key = self.key();
+        let token = self.token;
         if engine.release_simple((handle, self.engine.cell()), deadline, token) {
             return Ok(());
         }
@@ -531,7 +533,8 @@ impl<'m> Lease<'m> {
 
     /// Takes over the exclusive lease that an upgrade has granted.
     pub(crate) fn become_upgraded(&mut self, acquired: &Acquired) {
-        let (engine, old) = (self.engine.get(), (self.key(), self.token));
+        let engine = self.engine.get();
+        let old = (self.key(), self.token);
         if engine.shards().has_exported() {
             engine
                 .sessions()
@@ -588,7 +591,8 @@ impl Drop for Lease<'_> {
     #[inline(always)]
     fn drop(&mut self) {
         if self.token != 0 && !self.engine.is_closed() {
-            let (handle, deadline) = (self.handle(), *self.deadline.get_mut());
+            let handle = self.handle();
+            let deadline = *self.deadline.get_mut();
             let engine = self.engine.get();
             engine.release_dropped(
                 (handle, self.engine.cell()),

@@ -77,7 +77,8 @@ impl Lost {
     #[must_use]
     pub fn wait_timeout(&mut self, timeout: Duration) -> Option<Loss> {
         // `None` if the sum overflows: then there is no limit.
-        let (deadline, engine) = (Instant::now().checked_add(timeout), self.engine.upgrade());
+        let deadline = Instant::now().checked_add(timeout);
+        let engine = self.engine.upgrade();
         block_on(self, deadline, engine.as_deref())
     }
 }

@@ -116,7 +116,8 @@ impl MultiLease<'_> {
         let Backing::Deferred(set) = &self.backing else {
             return None;
         };
-        let (engine, now) = (set.engine.get(), set.engine.get().time.now());
+        let engine = set.engine.get();
+        let now = set.engine.get().time.now();
         let deadline = engine.sessions().deadline_of_set(set.record?)?;
         let is_live = !set.engine.is_closed() && engine.time.is_before(now, deadline);
         (is_live && engine.time.vouches_for_all(now))
@@ -230,10 +231,8 @@ impl MultiLease<'_> {
 
     async fn renew_with(&self, ttl: Duration, wait: Wait) -> Result<Timestamp, RenewError> {
         if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
-            let (engine, token) = (
-                engine.get(),
-                self.held.first().map_or(FencingToken::MIN, |held| held.1),
-            );
+            let engine = engine.get();
+            let token = self.held.first().map_or(FencingToken::MIN, |held| held.1);
             engine
                 .time
                 .renewal(engine.time.now(), ttl)

@@ -44,7 +44,8 @@ impl LockManager {
         token: FencingToken,
         ttl: Duration,
     ) -> Result<Timestamp, RenewError> {
-        let (engine, time) = (&*self.engine, &self.engine.time);
+        let engine = &*self.engine;
+        let time = &self.engine.time;
         let name = engine.name(self.key(&key), token.get());
         let term = engine.authority().term_end(name.key, name.token);
         let deadline = engine.terms().deadline_within(term, time.now(), ttl);
@@ -95,7 +96,8 @@ impl LockManager {
         let name = engine.name(self.key(&key), token.get());
         if self.in_space(name.key, token).is_some() {
             // All locks of a space count on one counter, which is never raised.
-            let (wanted, most) = (at_least, 0);
+            let wanted = at_least;
+            let most = 0;
             (at_least <= token)
                 .then_some(())
                 .ok_or(RenewError::RaiseTooFar { wanted, most })?;
@@ -166,7 +168,8 @@ impl LockManager {
         token: FencingToken,
         owner: impl Into<OwnerId>,
     ) -> Result<(), RenewError> {
-        let (name, owner) = (self.engine.name(self.key(&key), token.get()), owner.into());
+        let name = self.engine.name(self.key(&key), token.get());
+        let owner = owner.into();
         if let Some(lock) = self.in_space(name.key, token) {
             return lock.transfer(owner);
         }

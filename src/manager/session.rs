@@ -258,8 +258,10 @@ impl<'m> Session<'m> {
             return coordinator.deadlines_in(&self.core).count();
         }
 
-        let (engine, book) = (self.engine.get(), self.core.book.lock());
-        let (leases, moved) = (book.leases(), book.moved.clone());
+        let engine = self.engine.get();
+        let book = self.core.book.lock();
+        let leases = book.leases();
+        let moved = book.moved.clone();
         drop(book);
         // Those that have come here with a deadline of their own.
         let is_here = |&(key, token): &(Key, u64)| engine.sessions().is_imported(key, token);
@@ -299,8 +301,10 @@ impl<'m> Session<'m> {
     }
 
     fn wait_for_journals(&self) -> Durable {
-        let (engine, book) = (self.engine.get(), self.core.book.lock());
-        let (mut leases, moved) = (book.all_leases(), book.moved.clone());
+        let engine = self.engine.get();
+        let book = self.core.book.lock();
+        let mut leases = book.all_leases();
+        let moved = book.moved.clone();
         // A record has the deadline of the session, with or without a lease.
         let spans = match self.span.as_deref() {
             _ if !self.is_by_id => vec![],
@@ -436,7 +440,8 @@ impl<'m> Session<'m> {
     /// The tick to which a heartbeat at that reading prolongs the session.
     #[inline(always)]
     fn wanted(&self, now: u64, ttl: Duration) -> Result<Result<u64, SessionError>, BadTtl> {
-        let (engine, time) = (self.engine.get(), &self.engine.get().time);
+        let engine = self.engine.get();
+        let time = &self.engine.get().time;
         let deadline = match engine.terms().deadline_within(ENDLESS, now, ttl) {
             Err(BadTtl::NoAuthority) if self.core.is_over(time.tick_of(now)) => {
                 return Ok(Err(SessionError::Over));
@@ -554,7 +559,8 @@ impl<'m> Session<'m> {
 
     #[inline(always)]
     fn plain(&self, key: &impl ToKey) -> PlainRequest {
-        let (named, key) = (key, Key::of_name(key, self.slot, &self.engine.get().seed));
+        let named = key;
+        let key = Key::of_name(key, self.slot, &self.engine.get().seed);
         if self.is_by_id {
             let sessions = self.engine.get().sessions();
             sessions.record_at(&self.core, key, named.key_bytes());
@@ -575,7 +581,8 @@ impl<'m> Session<'m> {
     /// acquisition fails with [`SessionOver`](AcquireError::SessionOver).
     #[inline(always)]
     pub fn acquire(&self, key: impl ToKey) -> Acquire<'m> {
-        let (engine, hold) = (self.engine.get(), |_| self.engine.clone());
+        let engine = self.engine.get();
+        let hold = |_| self.engine.clone();
         let acquire = Acquire::of_key(engine, hold, self.plain(&key), &key);
         acquire.in_session(&self.core, self.lock_delay)
     }
@@ -663,7 +670,8 @@ impl<'m> Session<'m> {
     pub async fn close_durably(self, span: impl Into<Span>) -> Result<(), SessionError> {
         let span = span.into();
         let this = self.within(span.clone()).kept_open();
-        let (engine, shards) = (this.engine.get(), this.engine.get().shards());
+        let engine = this.engine.get();
+        let shards = this.engine.get().shards();
         let (closed, flush) = loop {
             // The flush has to be one of the lead that has got the close.
             let before = shards.generation();

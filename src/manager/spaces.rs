@@ -45,7 +45,8 @@ impl InSpace<'_> {
     /// Makes a call. On a coordinating node, a success counts only once the lock's journal has
     /// committed it, as that for a key does. `None` if that has failed.
     fn durably<T>(&self, call: impl FnOnce() -> Result<T, Gone>) -> Option<Result<T, Gone>> {
-        let (engine, shards) = (self.engine, self.engine.shards());
+        let engine = self.engine;
+        let shards = self.engine.shards();
         let Some(coordinator) = engine.coordinator() else {
             return Some(call());
         };

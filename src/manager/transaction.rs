@@ -177,7 +177,8 @@ impl Transaction<'_> {
     /// An owned transaction does not keep the manager running. When the last
     /// [`LockManager`](crate::LockManager) handle is dropped, its calls fail with `Closed`.
     pub fn into_owned(mut self) -> Transaction<'static> {
-        let (owner, ttl) = (self.state.owner, self.state.ttl);
+        let owner = self.state.owner;
+        let ttl = self.state.ttl;
         let empty = spare::begin(self.engine.get(), owner, ttl);
         Transaction {
             engine: self.engine.to_owned_ref(),
@@ -315,7 +316,8 @@ impl Transaction<'_> {
     }
 
     async fn keep_alive_with(&self, wait: Wait) -> Result<Option<Timestamp>, TransactionError> {
-        let (engine, state) = (self.engine.get(), &self.state);
+        let engine = self.engine.get();
+        let state = &self.state;
         if let Some(holder) = self.state.coordinated() {
             return coordinated::answer(engine, wait, holder.keep_alive()).await;
         }
@@ -352,10 +354,8 @@ impl Transaction<'_> {
         }
 
         let engine = self.engine.get();
-        let (transactions, now) = (
-            engine.transactions(),
-            engine.time.tick_of(engine.time.now()),
-        );
+        let transactions = engine.transactions();
+        let now = engine.time.tick_of(engine.time.now());
         if self.state.check_forfeits().is_err() {
             return Some(engine.time.start_of(now));
         }
@@ -451,7 +451,8 @@ impl Transaction<'_> {
             return coordinated::answer(self.engine.get(), wait, holder.prepare()).await;
         }
 
-        let (engine, state) = (self.engine.get(), &mut self.state);
+        let engine = self.engine.get();
+        let state = &mut self.state;
         if engine.shards().is_node() {
             // So that the prepared state moves with the locks.
             state.share(engine);

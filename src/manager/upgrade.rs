@@ -85,7 +85,8 @@ impl<'m> Lease<'m> {
     /// # Ok::<(), tenure::AcquireError>(())
     /// ```
     pub fn upgrade_to(&mut self, mode: Mode, ttl: Duration) -> Upgrade<'_, 'm> {
-        let (engine, lease) = (self.engine_ref().get(), (self.key(), self.token().get()));
+        let engine = self.engine_ref().get();
+        let lease = (self.key(), self.token().get());
         // A session's lease that has left and come back has a deadline of its own, which follows
         // that of the session.
         let is_in_session =
@@ -243,7 +244,9 @@ impl Upgrading {
     /// The same request for the coordinator.
     #[cold]
     fn coordinate(&self, lease: &Lease<'_>, may_wait: bool) -> Pending<Acquired> {
-        let (mode, ttl, token) = (self.mode, self.ttl, lease.token());
+        let mode = self.mode;
+        let ttl = self.ttl;
+        let token = lease.token();
         let entry = coordinated::check(lease.engine_ref().get(), ttl, mode)
             .and(lease.coordinated().ok_or(AcquireError::Closed));
         Pending::new(async move {
@@ -310,7 +313,8 @@ impl Upgrading {
 
 /// A shard that was closed without an export has ended the lease, so no other node has it.
 fn explain(lease: &Lease<'_>, error: AcquireError) -> AcquireError {
-    let (shards, key) = (lease.engine_ref().get().shards(), lease.key());
+    let shards = lease.engine_ref().get().shards();
+    let key = lease.key();
     let is_closed = || {
         shards
             .check(key)

@@ -274,7 +274,8 @@ impl<'b> Reader<'b> {
         let rest = rest.ok_or(ShardError::NotAnExport)?;
         let (format, rest) = rest.split_first_chunk().ok_or(ShardError::Damaged)?;
         // This comes first, since a later format may have another checksum.
-        let (found, known) = (u32::from_le_bytes(*format), frame.known);
+        let found = u32::from_le_bytes(*format);
+        let known = frame.known;
         if !(1..=known).contains(&found) {
             return Err(ShardError::Format { found, known });
         }
@@ -344,7 +345,8 @@ impl<'b> Reader<'b> {
             return Some(Cow::Borrowed(rest));
         };
         let [first, last] = shared?.map(usize::from);
-        let (start, end) = (self.last.get(..first)?, self.last.len().checked_sub(last)?);
+        let start = self.last.get(..first)?;
+        let end = self.last.len().checked_sub(last)?;
         let string = [start, rest, &self.last[end..]].concat();
         self.last.clone_from(&string);
         Some(Cow::Owned(string))

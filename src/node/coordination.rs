@@ -60,7 +60,8 @@ impl Server {
             jobs: Mutex::default(),
             probes: Mutex::default(),
         });
-        let (host, origin) = (Box::new(Arc::clone(&server)), engine.forward().origin());
+        let host = Box::new(Arc::clone(&server));
+        let origin = engine.forward().origin();
         engine.set_coordinator(Coordinator::new(host, origin, engine.time.tick(), max_wait));
         server
     }

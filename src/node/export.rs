@@ -328,10 +328,8 @@ impl Reader<'_> {
         let fingerprint = u128::from_le_bytes(self.take()?);
         let span = self.span()?;
         let epochs = (self.number()?, self.number()?);
-        let (mut leases, mut transferred) = (
-            Vec::<Saved>::with_capacity(self.len() / PLAIN_BYTES),
-            vec![],
-        );
+        let mut leases = Vec::<Saved>::with_capacity(self.len() / PLAIN_BYTES);
+        let mut transferred = vec![];
         for _ in 0..self.number()? {
             let (entry, was_transferred) = self.entry()?;
             if leases.last().is_some_and(|last| last.is_of(&entry)) {
@@ -343,7 +341,8 @@ impl Reader<'_> {
             leases.push(entry);
         }
         let kept = self.list(|reader| {
-            let (key, remaining) = (reader.key()?, reader.number()?);
+            let key = reader.key()?;
+            let remaining = reader.number()?;
             Some(SavedDelay { key, remaining })
         })?;
         let names = self.list(Self::name)?;
@@ -449,7 +448,9 @@ impl Reader<'_> {
 
     /// With whether its lease was transferred.
     pub(super) fn entry(&mut self) -> Option<(Saved, bool)> {
-        let (key, owner, token) = (self.key()?, self.number()?, self.token()?);
+        let key = self.key()?;
+        let owner = self.number()?;
+        let token = self.token()?;
         let [index] = self.take()?;
         let mode = self.mode_at(index % TRANSFERRED)?;
         let entry = Saved {
@@ -476,7 +477,10 @@ impl Reader<'_> {
     }
 
     pub(super) fn range(&mut self) -> Option<SavedRange> {
-        let (space, key, owner, token) = (self.key()?, self.key()?, self.number()?, self.token()?);
+        let space = self.key()?;
+        let key = self.key()?;
+        let owner = self.number()?;
+        let token = self.token()?;
         let [index] = self.take()?;
         Some(SavedRange {
             space,
@@ -498,7 +502,8 @@ impl Reader<'_> {
             min_hold: self.number()?,
             max_hold: self.option(Self::number)?,
             renewal: self.option(|reader| {
-                let (ttl, due) = (reader.number()?, reader.number()?);
+                let ttl = reader.number()?;
+                let due = reader.number()?;
                 Some(Renewal { ttl, due })
             })?,
         })

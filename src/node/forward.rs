@@ -146,7 +146,8 @@ impl Node {
         patience: Duration,
         send: impl Fn(Forwarded) + Send + Sync + 'static,
     ) {
-        let (fingerprint, routing) = (self.fingerprint, self.routing);
+        let fingerprint = self.fingerprint;
+        let routing = self.routing;
         let logs = Arc::clone(&self.logs);
         let sender = Sender {
             engine: self.locks.engine().weak_share(),

@@ -261,7 +261,8 @@ impl Holders {
     /// Forgets what is due. It resets `next_sweep`, *then* reads the holders and books. A call
     /// changes one of those, *then* reads `next_sweep`. So one of the two sets the next alarm.
     fn sweep_now(&self, engine: &Engine) {
-        let (time, now) = (&engine.time, engine.time.precise_now());
+        let time = &engine.time;
+        let now = engine.time.precise_now();
         let tick = time.tick_of(now);
         // An earlier alarm has replaced this one.
         if self.next_sweep.load(Ordering::SeqCst) > tick {
@@ -271,7 +272,8 @@ impl Holders {
         if time.is_simulated() {
             self.forget_in_order(engine, tick);
         }
-        let (mut next, mut visited) = (u64::MAX, 0);
+        let mut next = u64::MAX;
+        let mut visited = 0;
         for stripe in &self.stripes {
             let _postponed = crate::sync::wake::postpone();
             let mut stripe = stripe.lock();

@@ -426,7 +426,8 @@ impl Node {
     /// A lock of a [transaction by id](Self::transaction_by_id) is also found by its tokens from
     /// before upgrades.
     pub fn durable(&self, key: impl ToKey, token: FencingToken) -> Durable {
-        let (engine, raw) = (self.locks.engine(), self.key(&key));
+        let engine = self.locks.engine();
+        let raw = self.key(&key);
         let _pin = engine.shards().pin(raw, &key);
         if let Err(NotServed { state, epoch }) = engine.shards().check(raw)
             && state == ShardState::Unrouted

@@ -154,7 +154,8 @@ impl Writer {
 
 impl Reader<'_> {
     fn message(&mut self) -> Option<Message> {
-        let (origin, number) = (self.number()?, self.number()?);
+        let origin = self.number()?;
+        let number = self.number()?;
         let left = match self.take()? {
             [0] => {
                 return Some(Message::Call(Call {

@@ -108,7 +108,8 @@ impl Node {
         right: impl Into<Span>,
         epoch: u64,
     ) -> Result<(), ShardError> {
-        let (left, right) = (&left.into(), &right.into());
+        let left = &left.into();
+        let right = &right.into();
         let whole = &left.join_or_fail(right)?;
         self.changer(from_ref(whole))?
             .reshape([whole], [left, right], whole, epoch)
@@ -128,7 +129,8 @@ impl Node {
         right: impl Into<Span>,
         epoch: u64,
     ) -> Result<(), ShardError> {
-        let (left, right) = (&left.into(), &right.into());
+        let left = &left.into();
+        let right = &right.into();
         let whole = &left.join_or_fail(right)?;
         self.changer(from_ref(whole))?
             .reshape([left, right], [whole], whole, epoch)

@@ -48,7 +48,8 @@ struct InShard<'s, K> {
 impl<K: ToKey> ToKey for InShard<'_, K> {
     #[inline(always)]
     fn to_key(&self, seed: &HashSeed) -> Key {
-        let (node, key) = (self.shard.node, self.named.to_key(seed));
+        let node = self.shard.node;
+        let key = self.named.to_key(seed);
         // The lock of a space finds its shards by itself.
         if self.named.is_key_identity() && node.locks.engine().spaces().of(key).is_some() {
             return key;
@@ -257,7 +258,8 @@ impl<'n> Shard<'n> {
     /// Returns the key of a name in this shard, and its gate. For the calls that are inlined.
     #[inline(always)]
     fn route(&self, key: &impl ToKey) -> (Key, SlotGate<'n>) {
-        let (node, slots) = (self.node, self.span.as_slots());
+        let node = self.node;
+        let slots = self.span.as_slots();
         let routes = node.handler().routes.routes;
         if let Some(Range { start, end }) = slots
             && let Some(gate) = routes.caller_gate(start)

@@ -427,7 +427,8 @@ impl Holder {
         entry.mode = mode;
         entry.times = 1;
         entry.extend(deadline);
-        let (mut entries, mut former) = (Entries::One(number, entry), SortedMap::new());
+        let mut entries = Entries::One(number, entry);
+        let mut former = SortedMap::new();
         for (other, entry) in self.entries.iter().filter(|numbered| numbered.0 != number) {
             if by_guard && self.is_good(other, now) {
                 entries.insert(other, *entry);
@@ -442,7 +443,9 @@ impl Holder {
             }
         }
         let alone = former.is_empty();
-        (self.token, self.entries, self.former) = (token, entries, former);
+        self.token = token;
+        self.entries = entries;
+        self.former = former;
         self.update(now);
         let others = self
             .watches
@@ -484,7 +487,8 @@ impl Holder {
 
     /// Gives the lease another owner, and takes the signals that watch for that.
     pub(crate) fn transfer(&mut self, owner: u64) -> Vec<Weak<Signal>> {
-        (self.owner, self.was_transferred) = (owner, true);
+        self.owner = owner;
+        self.was_transferred = true;
         let watches = self.watches.extract_if(.., |watch| watch.0 == TRANSFER);
         watches.map(|watch| watch.1).collect()
     }
@@ -757,9 +761,11 @@ impl Holders {
     /// Changes a lease, but not its token or its owner.
     pub(crate) fn change<R>(&mut self, token: u64, f: impl FnOnce(&mut Holder) -> R) -> Option<R> {
         let holder = self.by_token.get_mut(&self.current(token))?;
-        let (mode, due) = (holder.mode, HolderDue::of(holder));
+        let mode = holder.mode;
+        let due = HolderDue::of(holder);
         let result = f(holder);
-        let (new_mode, new_due) = (holder.mode, HolderDue::of(holder));
+        let new_mode = holder.mode;
+        let new_due = HolderDue::of(holder);
         if let Some(index) = &mut self.index
             && new_due != due
         {

@@ -141,13 +141,16 @@ impl Lanes {
         Seat(seat): Seat,
         is_live: impl Fn(u64) -> bool,
     ) -> bool {
-        let (mut lane, index) = (self.lock(seat - 1), (seat - 1) >> LANE_BITS);
+        let mut lane = self.lock(seat - 1);
+        let index = (seat - 1) >> LANE_BITS;
         if let Some(open) = lane.0.get_mut(&key)
             && let Some(lease) = open.seats.get_mut(index as usize)
             && lease.token == token
             && is_live(lease.deadline)
         {
-            (lease.token, lease.deadline, open.free) = (0, open.free.into(), index);
+            lease.token = 0;
+            lease.deadline = open.free.into();
+            open.free = index;
             return true;
         }
         false
@@ -155,7 +158,8 @@ impl Lanes {
 
     /// The deadline of the lease with that token, if it is in that seat.
     pub(crate) fn deadline(&self, (key, token): (Key, u64), Seat(seat): Seat) -> Option<u64> {
-        let (lane, index) = (self.lock(seat - 1), (seat - 1) >> LANE_BITS);
+        let lane = self.lock(seat - 1);
+        let index = (seat - 1) >> LANE_BITS;
         let lease = lane.0.get(&key)?.seats.get(index as usize)?;
         (lease.token == token).then_some(lease.deadline)
     }

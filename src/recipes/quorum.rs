@@ -260,9 +260,11 @@ impl<N: Node> Quorum<N> {
     async fn claim(&self, name: Vec<u8>, ttl: Duration) -> Result<QuorumLease<N>, QuorumError> {
         let majority = self.majority();
         let spare_nodes = self.nodes.len().saturating_sub(majority);
-        let (mut retries, mut straggler_wait) = (0, Duration::ZERO);
+        let mut retries = 0;
+        let mut straggler_wait = Duration::ZERO;
         loop {
-            let (claim, began) = (Claim::new(name.clone(), ttl), Instant::now());
+            let claim = Claim::new(name.clone(), ttl);
+            let began = Instant::now();
             let end = began + claim.safe_ttl();
             let mut answers = self.request(&claim, (began, end), straggler_wait).await;
             let failed_before = failures(&answers).count();
@@ -310,7 +312,8 @@ impl<N: Node> Quorum<N> {
             Ok(Grant::new(token, &claim, began))
         });
         let timeout = |answers: &Answers<Grant>| {
-            let (grants, answered) = (granted(answers).count(), answers.iter().flatten().count());
+            let grants = granted(answers).count();
+            let answered = answers.iter().flatten().count();
             if grants >= majority {
                 return Some(straggler_wait);
             }
@@ -355,7 +358,8 @@ impl<N: Node> Quorum<N> {
         {
             let confirmed = self.raise(claim, answers, token, end).await;
             if granted(&confirmed).count() >= majority {
-                (agreed, refusals) = (Some(token), vec![]);
+                agreed = Some(token);
+                refusals = vec![];
             }
             for (node, confirmed) in confirmed.into_iter().enumerate() {
                 if let (Some(Ok(own)), Some(Err(error))) = (&answers[node], confirmed)

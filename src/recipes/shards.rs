@@ -348,7 +348,8 @@ impl Member {
     /// Returns a future that resolves when the membership is over, to the way in which it ended.
     pub fn lost(&self) -> Lost {
         let (key, token) = self.slot_lease();
-        let (locks, engine) = (&self.pool.locks, self.pool.locks.engine());
+        let locks = &self.pool.locks;
+        let engine = self.pool.locks.engine();
         let name = engine.name(key, token.get());
         let slot = locks.lost(key, token).or_transferred(engine, &name);
         if self.session.is_live() && slot.now() != Some(Loss::Unwatched) {

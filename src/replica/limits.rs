@@ -121,10 +121,8 @@ pub(super) fn check(checkpoint: &Checkpoint, log: Log) -> Result<(), RestoreErro
     if log.last_applied > MAX_AT_LEAST {
         return bad("its log index is no token");
     }
-    let (end, most) = (
-        end(checkpoint.tick()).as_nanos(),
-        max_ttl(checkpoint.tick()).as_nanos() as u64,
-    );
+    let end = end(checkpoint.tick()).as_nanos();
+    let most = max_ttl(checkpoint.tick()).as_nanos() as u64;
     if content.now > end {
         return bad("its time is after the end");
     }

@@ -181,7 +181,8 @@ impl Candidate {
     pub(super) fn check(&self, shortest: Duration, step: Duration) -> Result<(), ConnectError> {
         check_name("shard", &self.shard)?;
         check_name("candidate", &self.name)?;
-        let (term, timeout) = (self.term, self.timeout());
+        let term = self.term;
+        let timeout = self.timeout();
         let is_whole = term.as_nanos().is_multiple_of(step.as_nanos());
         if !is_whole || !(shortest..=LONGEST_TERM).contains(&term) {
             return Err(ConnectError::Term {

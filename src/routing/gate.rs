@@ -170,7 +170,8 @@ impl Gate {
     }
 
     pub(crate) fn refusal(self) -> NotServed {
-        let (state, epoch) = (self.state(), self.epoch());
+        let state = self.state();
+        let epoch = self.epoch();
         NotServed { state, epoch }
     }
 

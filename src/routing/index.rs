@@ -119,7 +119,8 @@ impl Routes {
     /// the gate.
     #[inline(always)]
     pub(crate) fn indexed_gate_fast(&self, last: &LastIndex, key: Key) -> Option<Gate> {
-        let (number, last) = (u64::try_from(key.as_raw()).ok()?, last.0.try_borrow().ok()?);
+        let number = u64::try_from(key.as_raw()).ok()?;
+        let last = last.0.try_borrow().ok()?;
         let index = last.as_ref()?;
         if index.generation != self.generation() || !index.is_fast {
             return None;
@@ -144,7 +145,8 @@ impl Routes {
     #[cold]
     #[inline(never)]
     fn renew_index(&self, last: &LastIndex) {
-        let (map, shared) = (self.map(), &self.index);
+        let map = self.map();
+        let shared = &self.index;
         if shared.searches.fetch_add(1, Ordering::Relaxed) == map.len() / 2 {
             let index = Arc::new(Index::new(&map, self.generation(), self.indexes_shards));
             *shared.newest.lock() = Some(index);

@@ -166,7 +166,8 @@ impl Routes {
         };
         let (allowance, before) = slot.recall();
         counts.taken -= allowance.saturating_sub(before);
-        let (leases, mut lent) = (before + 1, 0);
+        let leases = before + 1;
+        let mut lent = 0;
         // A shard above its limit lends nothing: the end of a lease frees no capacity there.
         if let Some(free) = limit.checked_sub(counts.taken) {
             let slots = record.span.as_slots().map_or(1, |slots| slots.len());

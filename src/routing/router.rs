@@ -101,7 +101,8 @@ impl<'t> Router<'t> {
             _ if key == Key::UNROUTED => None,
             (Some(bytes), _) | (None, Some(bytes)) => Some(f(bytes)),
             (None, None) => {
-                let (mut f, mut result) = (Some(f), None);
+                let mut f = Some(f);
+                let mut result = None;
                 self.names
                     .read(key, &mut |name| result = f.take().map(|f| f(name)));
                 result

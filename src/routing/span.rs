@@ -162,7 +162,8 @@ impl Span {
         &'s self,
         others: impl IntoIterator<Item = &'s Self>,
     ) -> Vec<Self> {
-        let (mut parts, mut next) = (vec![], self.start());
+        let mut parts = vec![];
+        let mut next = self.start();
         for other in others.into_iter().filter(|other| self.overlaps(other)) {
             if next < other.start() {
                 parts.push(self.like(next, other.start()));

@@ -35,9 +35,11 @@ fn word(bytes: &[u8], number: usize) -> u64 {
 impl<T: Copy> SpanTree<T> {
     /// The spans are in their order. Positions outside of them have the value `gap`.
     pub(super) fn new<'s>(spans: impl Iterator<Item = (&'s Span, T)>, gap: T) -> Self {
-        let (mut bounds, mut values) = (Vec::<Box<[u8]>>::new(), vec![gap]);
+        let mut bounds = Vec::<Box<[u8]>>::new();
+        let mut values = vec![gap];
         for (span, value) in spans {
-            let (start, end) = (span.start(), span.end());
+            let start = span.start();
+            let end = span.end();
             if bounds.last().map_or(&[][..], |last| last) == start {
                 // There is no gap before this span.
                 values.pop();
@@ -102,7 +104,8 @@ impl<T: Copy> SpanTree<T> {
     /// For a position that is short, or has the word of a bound, or lacks the common ones.
     #[inline(never)]
     fn get_slow(&self, position: &[u8]) -> T {
-        let (mut first, mut end) = (0, self.bounds.len());
+        let mut first = 0;
+        let mut end = self.bounds.len();
         let mut common = self.common.iter().enumerate();
         if common.all(|(at, &common)| word(position, at) == common) {
             let word = word(position, self.common.len());

@@ -154,7 +154,8 @@ impl Account {
 
     #[cold]
     fn set_slow(&mut self, bytes: usize) {
-        let (budget, own) = (&*self.budget, (bytes, self.client));
+        let budget = &*self.budget;
+        let own = (bytes, self.client);
         let mut ledger = budget.ledger.lock();
         ledger.remove((self.bytes, self.client));
         budget.stats.client_memory.update(&mut self.bytes, bytes);

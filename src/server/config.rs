@@ -153,7 +153,8 @@ mod tests {
 
     #[test]
     fn a_port_for_other_machines_without_a_password_is_warned_of() {
-        let (mut config, public) = (Config::default(), (Ipv4Addr::UNSPECIFIED, 1).into());
+        let mut config = Config::default();
+        let public = (Ipv4Addr::UNSPECIFIED, 1).into();
         assert_eq!(config.exposure(), None);
         config.listen = public;
         assert!(

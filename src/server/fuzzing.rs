@@ -16,7 +16,8 @@ const LIMITS: Limits = Limits {
 /// Any bytes from a client: a command is parsed when it is complete, and never before. It makes no
 /// difference how they are cut into reads.
 pub fn requests(data: &[u8]) {
-    let (mut rest, mut resumed) = (data, Parser::default());
+    let mut rest = data;
+    let mut resumed = Parser::default();
     while !rest.is_empty() {
         let mut whole = Parser::default();
         let outcome = whole.parse(rest, LIMITS);
@@ -79,7 +80,8 @@ pub fn files(stripes: u8, data: &[u8]) {
         Replay::read(data),
         Entry::from_bytes(0, data),
     );
-    let (mut table, mut copy) = (Table::new(usize::from(stripes % 4)), Table::new(1));
+    let mut table = Table::new(usize::from(stripes % 4));
+    let mut copy = Table::new(1);
     let _ = table.apply(data);
     let _ = table.apply(&[&BatchWriter::default().finish(Header::default()), data].concat());
     for batch in table.to_batches() {
@@ -121,7 +123,8 @@ pub fn scripts(data: &[u8]) {
     let mut interpreter = Interpreter::new(limits);
     let lines: Vec<_> = data.splitn(3, |byte| *byte == b'\n').collect();
     let mut run = |source: &[u8]| {
-        let (sha, mut replies) = (interpreter.load(source).ok()?, Replies::default());
+        let sha = interpreter.load(source).ok()?;
+        let mut replies = Replies::default();
         interpreter.run(&sha, &[], &lines, &mut Echo, &mut replies);
         assert!(replies.bytes.ends_with(b"\r\n"));
         Some(replies.bytes)

@@ -41,11 +41,15 @@ fn search(mut pattern: &[u8], mut name: &[u8], steps: &mut usize) -> Option<bool
     {
         *steps = steps.checked_sub(1)?;
         if let [b'*', rest @ ..] = pattern {
-            (pattern, star) = (rest, Some((rest, name)));
+            pattern = rest;
+            star = Some((rest, name));
         } else if let Some(rest) = step(pattern, *byte, steps) {
-            (pattern, name) = (rest, others);
+            pattern = rest;
+            name = others;
         } else if let Some((rest, [_, later @ ..])) = star {
-            (pattern, name, star) = (rest, later, Some((rest, later)));
+            pattern = rest;
+            name = later;
+            star = Some((rest, later));
         } else {
             return Some(false);
         }
@@ -115,7 +119,8 @@ mod tests {
 
     #[test]
     fn long_matches_share_a_budget_and_short_ones_need_none() {
-        let (pattern, name) = (format!("*{}b", "a".repeat(1000)), "a".repeat(4000));
+        let pattern = format!("*{}b", "a".repeat(1000));
+        let name = "a".repeat(4000);
         let mut budget = Budget::new();
         let mut matches = |pattern: &str| budget.matches(pattern.as_bytes(), name.as_bytes());
         assert_eq!(matches(&pattern), Some(false));

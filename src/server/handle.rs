@@ -165,7 +165,8 @@ struct Supervisor {
 
 impl Supervisor {
     async fn run(mut self, stopped: oneshot::Receiver<()>) -> Result<(), ServerError> {
-        let (node, mut connections) = (self.node, JoinSet::new());
+        let node = self.node;
+        let mut connections = JoinSet::new();
         let Steps { leave, left, stop } = self.steps;
         // Other nodes still connect during the hand-over.
         let handed_over = async {

@@ -22,7 +22,9 @@ pub(super) struct Steps {
 }
 
 pub(super) fn lifecycle() -> (Steps, Lifecycle) {
-    let (leave, left, stop) = (oneshot::channel(), oneshot::channel(), oneshot::channel());
+    let leave = oneshot::channel();
+    let left = oneshot::channel();
+    let stop = oneshot::channel();
     (
         Steps {
             leave: leave.0,

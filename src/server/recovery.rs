@@ -218,7 +218,8 @@ pub fn repair(
         }
         .error(path));
     }
-    let (longest, header) = (longest_ttl.min(MAX_DURATION), &mut table.header);
+    let longest = longest_ttl.min(MAX_DURATION);
+    let header = &mut table.header;
     let recorded = Duration::from_millis(header.recovery_end.saturating_sub(header.time));
     // In an intact directory the purpose may be to shorten the wait.
     let wait = if damage.faults.is_empty() {

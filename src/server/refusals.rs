@@ -108,7 +108,8 @@ mod tests {
 
     #[test]
     fn a_line_is_due_once_in_an_interval_and_counts_the_refusals_between() {
-        let (origin, mut tally) = (Instant::now(), Tally::default());
+        let origin = Instant::now();
+        let mut tally = Tally::default();
         let lines =
             [0, 1, 9, 10, 19, 60].map(|seconds| tally.add(origin + Duration::from_secs(seconds)));
         assert_eq!(lines, [Some(1), None, None, Some(4), None, Some(6)]);

@@ -90,7 +90,8 @@ impl Parser {
     /// Prepares for the next command.
     pub(super) fn reset(&mut self) {
         self.arguments.clear();
-        (self.at, self.count) = (0, 0);
+        self.at = 0;
+        self.count = 0;
     }
 
     fn parse_array(&mut self, input: &[u8], limits: Limits) -> Result<Parsed, Malformed> {
@@ -99,7 +100,8 @@ impl Parser {
                 return Ok(Parsed::Incomplete(input.len() + 1));
             };
             // No arguments are no command, which is allowed.
-            (self.at, self.count) = (at, usize::try_from(count.max(0)).unwrap_or(usize::MAX));
+            self.at = at;
+            self.count = usize::try_from(count.max(0)).unwrap_or(usize::MAX);
             self.arguments.reserve(8);
         }
         let max_bytes = max_bytes(self.count, limits)?;
@@ -231,12 +233,14 @@ fn parse_line(
 fn inline_word(line: &[u8], mut put: impl FnMut(u8)) -> Result<usize, Malformed> {
     let digit = |byte: &u8| char::from(*byte).to_digit(16).unwrap_or(0) as u8;
     let is_end = |rest: &[u8]| rest.first().is_none_or(u8::is_ascii_whitespace);
-    let (mut at, mut quote) = (0, None);
+    let mut at = 0;
+    let mut quote = None;
     loop {
         let (byte, length) = match (quote, &line[at..]) {
             (None, rest) if is_end(rest) => return Ok(at),
             (None, [open @ (b'"' | b'\''), ..]) => {
-                (at, quote) = (at + 1, Some(*open));
+                at = at + 1;
+                quote = Some(*open);
                 continue;
             }
             (Some(b'"'), [b'\\', b'x', high, low, ..])
@@ -338,11 +342,13 @@ impl Replies {
 
     /// A number, and the end of its line.
     fn digits(&mut self, mut number: u64) {
-        let (mut line, mut at) = ([b'\r'; MAX_DIGITS + 2], MAX_DIGITS);
+        let mut line = [b'\r'; MAX_DIGITS + 2];
+        let mut at = MAX_DIGITS;
         line[MAX_DIGITS + 1] = b'\n';
         while number > 0 || at == MAX_DIGITS {
             at -= 1;
-            (line[at], number) = (b'0' + (number % 10) as u8, number / 10);
+            line[at] = b'0' + (number % 10) as u8;
+            number = number / 10;
         }
         self.bytes.extend_from_slice(&line[at..]);
     }

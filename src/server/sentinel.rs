@@ -126,7 +126,8 @@ impl Announcer {
     /// Publishes the changes since the last call.
     pub(super) fn announce(&mut self) {
         let Some(group) = &self.group else { return };
-        let (name, roles) = (&group.name, Roles::of(group));
+        let name = &group.name;
+        let roles = Roles::of(group);
         if self.first.is_none() {
             self.first.clone_from(&roles.named);
         }
@@ -153,9 +154,11 @@ impl Announcer {
         }
         let master = format!("{name} {new}");
         self.compare("slave", self.known.replicas(), roles.replicas(), &master);
-        let (before, now) = (self.known.sentinels(), roles.sentinels());
+        let before = self.known.sentinels();
+        let now = roles.sentinels();
         self.compare("sentinel", before, now, &master);
-        (self.known, self.is_down) = (roles, false);
+        self.known = roles;
+        self.is_down = false;
     }
 
     /// Announces the replicas or sentinels that are new, have failed, or are back.

@@ -45,7 +45,8 @@ pub(super) async fn open(
 ) -> Result<impl Future<Output = Result<(), ServerError>>, ServerError> {
     let stats = Arc::clone(&shards.stats);
     let (table, mut appender) = spawn_blocking(move || {
-        let (mut table, mut rewrite) = (Table::new(STRIPES), None);
+        let mut table = Table::new(STRIPES);
+        let mut rewrite = None;
         let (directory, database) = recovery::open(&path, |_, entry| {
             let Some(batch) = entry.batch() else {
                 return Ok(());

@@ -35,7 +35,8 @@ impl Topology {
                 .iter()
                 .find(|member| member.shards.contains(&shard));
             let Some(owner) = owner else { continue };
-            let (first, last) = (first_slot(shard), first_slot(shard + 1) - 1);
+            let first = first_slot(shard);
+            let last = first_slot(shard + 1) - 1;
             match ranges.last_mut() {
                 Some((address, range)) if *address == owner.address && range.1 + 1 == first => {
                     range.1 = last;

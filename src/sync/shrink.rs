@@ -43,7 +43,8 @@ impl Round {
     /// Runs `visit` on the numbers of the next stripes. It returns the number of entries that it
     /// has passed.
     pub(crate) fn step(&self, mut visit: impl FnMut(usize) -> usize) {
-        let (mut passed, next) = (0, |left: usize| left.checked_sub(1));
+        let mut passed = 0;
+        let next = |left: usize| left.checked_sub(1);
         while passed < Self::STEP
             && let Ok(left) = (self.0).fetch_update(Ordering::Relaxed, Ordering::Relaxed, next)
         {

@@ -41,7 +41,8 @@ impl<L: Layout> Table<L> {
         if word.head().has_hint() {
             return Some(behind);
         }
-        let (mut at, mut steps) = (behind, 0);
+        let mut at = behind;
+        let mut steps = 0;
         while at.cell() != 0 {
             let cell = self.cell(at.cell());
             if cell.state::<L>().is_kept() {

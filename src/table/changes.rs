@@ -133,13 +133,12 @@ impl<L: Layout> Table<L> {
     /// Moves the keys of a ring that have a lease to its locked list. Returns the last key of the
     /// ring.
     fn empty_ring(&self, local: &Local, notes: &Notes, list: &mut Vec<Key>) -> Option<Key> {
-        let (head, tail) = (
-            notes.head.load(Ordering::Relaxed),
-            notes.tail.load(Ordering::Acquire),
-        );
+        let head = notes.head.load(Ordering::Relaxed);
+        let tail = notes.tail.load(Ordering::Acquire);
         let key_at = |at: usize| {
             let [low, high, _] = &notes.ring[at % RING];
-            let (low, high) = (low.load(Ordering::Relaxed), high.load(Ordering::Relaxed));
+            let low = low.load(Ordering::Relaxed);
+            let high = high.load(Ordering::Relaxed);
             Key::from_raw(u128::from(high) << 64 | u128::from(low))
         };
         let array = &*local.array;
@@ -161,7 +160,9 @@ impl<L: Layout> Table<L> {
         local: &mut Local,
         deliver: impl FnOnce(Vec<Key>) -> R,
     ) -> R {
-        let (mut threads, mut keys, mut undecided) = (self.changes.threads.lock(), vec![], vec![]);
+        let mut threads = self.changes.threads.lock();
+        let mut keys = vec![];
+        let mut undecided = vec![];
         threads.retain_mut(|notes| {
             // First: a thread that has ended notes nothing more.
             let has_ended = Arc::get_mut(notes).is_some();

@@ -96,7 +96,8 @@ impl<L: Layout> Table<L> {
             if state.is_frozen() || matches!(state.tag(), cell::FROZEN_MARK | cell::FROZEN_SESSION)
             {
                 let copy = self.cell_for_copy(local);
-                let (cell, key) = (self.cell(copy), source.key());
+                let cell = self.cell(copy);
+                let key = source.key();
                 // Rule N.
                 self.copied_keys.add(key);
                 // Rule P.
@@ -162,7 +163,8 @@ impl<L: Layout> Table<L> {
         // Each chain has its leases in the opposite order of `moved`, so one pass from the end
         // finds them.
         for chain in chains {
-            let (mut at, mut end) = (chain.cell(), local.moved.len());
+            let mut at = chain.cell();
+            let mut end = local.moved.len();
             while at != 0 {
                 let cell = self.cell(at);
                 if cell.state::<L>().is_lease() {

@@ -65,8 +65,10 @@ impl<L: Layout> Table<L> {
     #[inline(always)]
     fn fetch_chains(&self, chains: impl Iterator<Item = (Head, bool)>) {
         // Picked without a branch, which the processor would mispredict.
-        let (mut first, mut firsts) = ([0; CHUNK], 0);
-        let (mut long, mut longs) = ([0; CHUNK], 0);
+        let mut first = [0; CHUNK];
+        let mut firsts = 0;
+        let mut long = [0; CHUNK];
+        let mut longs = 0;
         for (head, wanted) in chains {
             let wanted = wanted & (head.cell() != 0);
             first[firsts % CHUNK] = head.cell();

@@ -356,7 +356,9 @@ impl<L: Layout> Table<L> {
         if !word.is_normal() {
             return Err(None);
         }
-        let (mut keep, mut at, mut dead) = (word.head(), word.head(), 0);
+        let mut keep = word.head();
+        let mut at = word.head();
+        let mut dead = 0;
         // Rule M: the last cell is not read if it is of another key. Behind sharers it seldom is.
         if at.lacks(ask.hash) {
             return Ok(keep);
@@ -632,9 +634,13 @@ impl<L: Layout> Table<L> {
     /// Looks for leases and for a mark of the key along the chain of `word`.
     pub(super) fn walk_for_grant(&self, local: &Local, word: BucketWord<L>, ask: &Ask) -> Walk<L> {
         let bucket = local.array.bucket(ask.hash);
-        let (mut keep, mut marked) = (Head::EMPTY, false);
-        let (mut sharers, mut conflicts) = (0, Conflicts::default());
-        let (mut live, mut dead, mut steps) = (0, 0, 0);
+        let mut keep = Head::EMPTY;
+        let mut marked = false;
+        let mut sharers = 0;
+        let mut conflicts = Conflicts::default();
+        let mut live = 0;
+        let mut dead = 0;
+        let mut steps = 0;
         let mut at = word.head();
         while at.cell() != 0 {
             let cell = self.cell(at.cell());

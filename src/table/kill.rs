@@ -112,7 +112,8 @@ impl<L: Layout> Table<L> {
         if matches!(reason, KILLED_EXPIRED | KILLED_REVOKED) {
             self.keep_name_of_lost(contents.key);
         }
-        let (killed, granted) = (state.with_tag(reason), self.granted_for_report(at));
+        let killed = state.with_tag(reason);
+        let granted = self.granted_for_report(at);
         // Publishes: the lease is over, for this reason. If a renewal comes first, the deadline in
         // the state differs and this fails; if this does, the renewal fails. The same holds for a
         // downgrade, for a freeze, which would copy the lease, and for another kill. The loser has
@@ -266,7 +267,8 @@ impl<L: Layout> Table<L> {
     #[inline(always)]
     pub(super) fn report_once(&self, local: &mut Local, cell: Cell<'_>, killed: State<L>) {
         // These are read before the CAS: afterwards the cell may be in another life.
-        let (deadline, key) = (killed.deadline(cell.era()), cell.key());
+        let deadline = killed.deadline(cell.era());
+        let key = cell.key();
         // Publishes: the end is reported. The killer, a thread that skips the cell and one that
         // frees its chain may all try. The first one counts the end; the others fail, and count
         // nothing.

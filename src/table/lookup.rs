@@ -282,7 +282,8 @@ impl<L: Layout> Table<L> {
             let newest = (local.array.base + word.version()) | !local.counter_mask;
             let mut gathered = G::default();
             let mut at = word.cell();
-            let (mut steps, mut marked) = (0, false);
+            let mut steps = 0;
+            let mut marked = false;
             while at != 0 {
                 let cell = self.cell(at);
                 let state = cell.state::<L>();

@@ -172,7 +172,9 @@ impl<L: Layout> Table<L> {
     /// Whether a chain from `first` on has too many dead cells (rule 12).
     fn is_crowded(&self, bucket: super::array::Bucket<'_>, first: u32) -> bool {
         let word = bucket.load::<L>();
-        let (mut kept, mut dead, mut steps) = (0, 0, 0);
+        let mut kept = 0;
+        let mut dead = 0;
+        let mut steps = 0;
         let mut at = first;
         while at != 0 {
             if self.cell(at).state::<L>().is_kept() {

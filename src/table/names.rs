@@ -238,13 +238,16 @@ impl<L: Layout> Table<L> {
         if matches!(word.flag(), UNINIT | DONE) {
             return None;
         }
-        let (mut at, mut found, mut steps) = (word.cell(), None, 0);
+        let mut at = word.cell();
+        let mut found = None;
+        let mut steps = 0;
         while at != 0 && found.is_none() {
             let cell = self.cell(at);
             if cell.state::<L>().is_kept() && cell.key() == key {
                 found = read(at);
             }
-            (at, steps) = (cell.next(), steps + 1);
+            at = cell.next();
+            steps = steps + 1;
             if steps % WALK_CHECK == 0 && bucket.load::<L>() != word {
                 return None;
             }
@@ -260,7 +263,8 @@ impl<L: Layout> Table<L> {
 
     /// Runs `f` on the key's name, if it has one.
     pub(crate) fn with_name<R>(&self, key: Key, f: impl FnOnce(&[u8]) -> R) -> Option<R> {
-        let (names, mut buffer) = (self.names_of(key)?, labels::EMPTY);
+        let names = self.names_of(key)?;
+        let mut buffer = labels::EMPTY;
         match self.stored(names, key, &mut buffer) {
             Some(Stored::Here(length)) => Some(f(&buffer[..length])),
             Some(Stored::TooLong) | None => Some(f(&names.pins.get(key)?.0)),
@@ -269,7 +273,8 @@ impl<L: Layout> Table<L> {
 
     /// The same for a grant: `None` also while two names have that key.
     pub(super) fn with_only_name<R>(&self, key: Key, f: impl FnOnce(&[u8]) -> R) -> Option<R> {
-        let (names, mut buffer) = (self.names_of(key)?, labels::EMPTY);
+        let names = self.names_of(key)?;
+        let mut buffer = labels::EMPTY;
         match (self.stored(names, key, &mut buffer), names.pins.get(key)) {
             (_, Some((_, true))) => None,
             (Some(Stored::Here(length)), pinned) => {
@@ -288,7 +293,8 @@ impl<L: Layout> Table<L> {
         key: Key,
         f: impl FnOnce(&[u8]) -> R,
     ) -> Option<R> {
-        let (names, mut buffer) = (self.names.as_deref()?, labels::EMPTY);
+        let names = self.names.as_deref()?;
+        let mut buffer = labels::EMPTY;
         match names.labels.read(at, &mut buffer)? {
             Stored::Here(length) => Some(f(&buffer[..length])),
             Stored::TooLong => Some(f(&names.pins.get(key)?.0)),
@@ -321,7 +327,8 @@ impl<L: Layout> Table<L> {
 
     /// The same for a name that the caller shares.
     pub(crate) fn hold_name(&self, key: Key, name: &Arc<[u8]>) -> Option<Held> {
-        let (pins, stays) = (&self.names_of(key)?.pins, !Labels::<L>::fits(name));
+        let pins = &self.names_of(key)?.pins;
+        let stays = !Labels::<L>::fits(name);
         Some(pins.pin(key, (name, stays), |key| self.has_cell(key)))
     }
 

@@ -186,7 +186,8 @@ impl Pins {
     /// Keeps a pinned name until that tick. True if [`next_due`](Self::next_due) has become
     /// earlier.
     pub(super) fn keep_until(&self, key: Key, tick: u64) -> bool {
-        let (stripe, tick) = (&mut *self.stripe(key).lock(), tick.max(1));
+        let stripe = &mut *self.stripe(key).lock();
+        let tick = tick.max(1);
         let Some(name) = stripe.by_key.get_mut(&key) else {
             return false;
         };

@@ -71,7 +71,8 @@ impl<L: Layout> Table<L> {
         let Some(candidate) = self.find_fast(&local.array, (name.key, name.hash), 1) else {
             return false;
         };
-        let (found, state) = ((candidate.word.cell(), candidate.cell), candidate.state);
+        let found = (candidate.word.cell(), candidate.cell);
+        let state = candidate.state;
         let lease = candidate.cell.contents(state);
         // Publishes the end. If a renewal, a freeze or another end comes first, this fails, and
         // `release_by_key` decides.
@@ -93,7 +94,8 @@ impl<L: Layout> Table<L> {
         token: u64,
         cell: Cell<'_>,
     ) -> bool {
-        let (array, state) = (&*local.array, cell.state::<L>());
+        let array = &*local.array;
+        let state = cell.state::<L>();
         if state != handle.state() {
             return false;
         }
@@ -139,7 +141,8 @@ impl<L: Layout> Table<L> {
         token: u64,
         is_live: impl Fn(u64) -> bool,
     ) -> bool {
-        let (cell, state) = (self.cell(handle.cell()), handle.state::<L>());
+        let cell = self.cell(handle.cell());
+        let state = handle.state::<L>();
         // In the order of `release`.
         let word = local.array.bucket(handle.hash()).load_in_order::<L>();
         let lease = cell.contents(state);
@@ -179,7 +182,8 @@ impl<L: Layout> Table<L> {
             {
                 return self.release_by_key(local, name);
             }
-            let (found, lease) = ((handle.cell(), cell), cell.contents_of(name.key, state));
+            let found = (handle.cell(), cell);
+            let lease = cell.contents_of(name.key, state);
             // If another operation has come first, the next round finds out which.
             if let Some(done) = self.release_seen(local, (name.hash, word), found, state, &lease) {
                 return done;
@@ -204,7 +208,8 @@ impl<L: Layout> Table<L> {
             let killed = self.kill_seen(local, hash, (at, cell), state, lease, KILLED_RELEASED);
             return killed.then_some(Ok(()));
         }
-        let (bucket, next) = (local.array.bucket(hash), cell.behind());
+        let bucket = local.array.bucket(hash);
+        let next = cell.behind();
         let keep = self.first_kept(bucket, word, next)?;
         failpoint!("release/before");
         // Publishes: the cell, and the dead cells behind it, are unlinked. If a grant, a mark, a

@@ -140,8 +140,10 @@ impl<L: Layout> Table<L> {
         wanted: &impl Wanted,
     ) -> Option<u64> {
         let candidate = self.find_fast(&local.array, (name.key, name.hash), FEW)?;
-        let (cell, state) = (candidate.cell, candidate.state);
-        let (token, era) = (cell.token(), cell.era());
+        let cell = candidate.cell;
+        let state = candidate.state;
+        let token = cell.token();
+        let era = cell.era();
         if !candidate.is_current() || token != name.token {
             return None;
         }
@@ -257,7 +259,8 @@ impl<L: Layout> Table<L> {
         wanted: &impl Wanted,
     ) -> Option<(u64, Handle)> {
         let cell = self.unchanged(handle, key, token)?;
-        let (era, state) = (cell.era(), handle.state::<L>());
+        let era = cell.era();
+        let state = handle.state::<L>();
         let deadline = wanted.later_than(state.deadline(era))?;
         let renewed = state.with_deadline(era, deadline)?;
         failpoint!("renew/before");

@@ -202,9 +202,12 @@ impl<L: Layout> Table<L> {
     ) -> Option<SessionLease<L>> {
         loop {
             let found = self.find_for_queue(local, (key, hash), State::is_in_session)?;
-            let (at, state) = (found.at, found.state);
+            let at = found.at;
+            let state = found.state;
             let cell = self.cell(at);
-            let (token, owner, era) = (cell.token(), cell.owner(), cell.era());
+            let token = cell.token();
+            let owner = cell.owner();
+            let era = cell.era();
             // The values are of one life only if the state is unchanged.
             if cell.state::<L>() == state {
                 return Some(SessionLease {

@@ -140,7 +140,8 @@ impl<L: Layout> Table<L> {
 
     #[cold]
     fn settle_notes(&self, local: &Local, routes: Router<'_>, stripe: &mut Stripe) {
-        let (sorted, mut added) = (&mut stripe.sorted, 0);
+        let sorted = &mut stripe.sorted;
+        let mut added = 0;
         stripe.noted.retain(|&note| {
             if !self.decide(local, note) {
                 return true;
@@ -166,7 +167,8 @@ impl<L: Layout> Table<L> {
     /// now.
     #[inline]
     fn decide(&self, local: &Local, Note { key, counter }: Note) -> bool {
-        let (array, hash) = (&*local.array, self.hash(key));
+        let array = &*local.array;
+        let hash = self.hash(key);
         let word = array.bucket(hash).load::<L>();
         // If the note is of an older array, its bucket there was frozen before this one became
         // `NORMAL`. If it is of a newer one, this bucket is frozen.
@@ -196,7 +198,8 @@ impl<L: Layout> Table<L> {
     /// The keys of these spans that have a lease or a mark, or that a grant under way may give one.
     /// Some may come several times, or have none, or be of other spans. Empty without an index.
     pub(crate) fn indexed_keys(&self, local: &Local, spans: &[Span]) -> Vec<Key> {
-        let (mut keys, mut unused) = (vec![], vec![]);
+        let mut keys = vec![];
+        let mut unused = vec![];
         let Some((index, routes)) = self.indexed() else {
             return keys;
         };

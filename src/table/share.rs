@@ -33,7 +33,8 @@ impl<L: Layout> Table<L> {
         is_live: impl Fn(u64) -> bool,
         may_join: impl FnOnce() -> bool,
     ) -> Option<Granted> {
-        let (mut first, mut keep) = (0, 0);
+        let mut first = 0;
+        let mut keep = 0;
         let granted = self
             .grant_with(
                 local,
@@ -41,7 +42,8 @@ impl<L: Layout> Table<L> {
                 |_| *stamp,
                 checks,
                 |_, _, word| {
-                    let (kind, mut sharers) = (ask.mode.kind(), 0);
+                    let kind = ask.mode.kind();
+                    let mut sharers = 0;
                     let kept = self.walk_short::<true>(word, ask, |at, cell, state| {
                         sharers += 1;
                         let fits = are_compatible(kind, state.kind())
@@ -55,7 +57,8 @@ impl<L: Layout> Table<L> {
                     {
                         return Err(None);
                     }
-                    (first, keep) = (word.cell(), kept.cell());
+                    first = word.cell();
+                    keep = kept.cell();
                     Ok(kept)
                 },
             )
@@ -146,7 +149,8 @@ impl<L: Layout> Table<L> {
             if found.state.is_held() && self.cell(found.cell).change(found.state, weaker) {
                 self.note_change(local, name.key);
                 self.note_weaker(local, name.key, name.hash);
-                (found.state, found.contents.mode) = (weaker, mode.into());
+                found.state = weaker;
+                found.contents.mode = mode.into();
                 return Ok((found, true));
             }
         }

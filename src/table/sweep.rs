@@ -198,7 +198,8 @@ impl<L: Layout> Table<L> {
         self.slab.for_each(
             #[inline(always)]
             |at, cell| {
-                let (key, is_kept) = (cell.key(), || cell.state::<L>().is_kept());
+                let key = cell.key();
+                let is_kept = || cell.state::<L>().is_kept();
                 let is_found = if self.needs_name(key) {
                     let by_name = |name: &[u8]| is_meant(key, Some(name));
                     is_kept() && self.with_name_in(at, key, by_name) == Some(true)

@@ -71,7 +71,9 @@ impl<L: Layout> Table<L> {
             if state.tag() != TIMER {
                 return None;
             }
-            let (key, kind, deadline) = (cell.key(), cell.owner(), state.deadline(cell.era()));
+            let key = cell.key();
+            let kind = cell.owner();
+            let deadline = state.deadline(cell.era());
             if cell.state::<L>() != state {
                 continue;
             }

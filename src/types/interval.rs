@@ -26,7 +26,8 @@ impl Point {
     };
 
     pub(crate) fn new(bytes: &[u8]) -> Self {
-        let (mut head, length) = ([0; 16], bytes.len().min(SHORT));
+        let mut head = [0; 16];
+        let length = bytes.len().min(SHORT);
         head[..length].copy_from_slice(&bytes[..length]);
         head[SHORT] = bytes.len().min(SHORT + 1) as u8;
         let head = u128::from_be_bytes(head);
@@ -119,13 +120,15 @@ impl Interval {
 
     /// Its first and last number, if it begins and ends as an interval of numbers does.
     pub(crate) fn as_numbers(&self) -> Option<(u64, u64)> {
-        let (start, end) = (self.start.head, self.end.head);
+        let start = self.start.head;
+        let end = self.end.head;
         (start.1 == 8 && end.1 == 9).then_some((start.0, end.0))
     }
 
     /// Whether it has exactly one string.
     pub(crate) fn is_position(&self) -> bool {
-        let (mut one, mut other) = ([0; 16], [0; 16]);
+        let mut one = [0; 16];
+        let mut other = [0; 16];
         let bounds = self.start.bytes(&mut one).zip(self.end.bytes(&mut other));
         bounds.is_some_and(|(start, end)| end.strip_prefix(start) == Some(&[0]))
     }
@@ -136,7 +139,8 @@ impl Interval {
 
     /// The strings that are in both, if there are any.
     pub(crate) fn within(&self, other: &Self) -> Option<Self> {
-        let (start, end) = ((&self.start).max(&other.start), (&self.end).min(&other.end));
+        let start = (&self.start).max(&other.start);
+        let end = (&self.end).min(&other.end);
         (start < end).then(|| Self {
             start: start.clone(),
             end: end.clone(),

@@ -131,7 +131,8 @@ impl Key {
     fn decode(self, buffer: &mut [u8; 16]) -> Decoded<'_> {
         let low = self.0 as u64;
         *buffer = self.0.to_le_bytes();
-        let (tag, bytes) = (buffer[SHORT], &buffer[..SHORT]);
+        let tag = buffer[SHORT];
+        let bytes = &buffer[..SHORT];
         if self.0 == u128::from(low) {
             return Decoded::Integer(i128::from(low));
         }

@@ -80,7 +80,8 @@ const COMPATIBLE: u64 = row(SHARED, &[SHARED, INTENTION_SHARED])
 
 /// The bits of one kind.
 const fn row(kind: u64, others: &[u64]) -> u64 {
-    let (mut bits, mut at) = (0, 0);
+    let mut bits = 0;
+    let mut at = 0;
     while at < others.len() {
         bits |= 1 << (kind * 8 + others[at]);
         at += 1;

@@ -194,7 +194,8 @@ const fn checked_nanos(duration: Duration) -> Option<u64> {
 /// Seconds since the clock's origin with nine decimals, as in `31.500000000s`.
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (seconds, nanos) = (self.0 / 1_000_000_000, self.0 % 1_000_000_000);
+        let seconds = self.0 / 1_000_000_000;
+        let nanos = self.0 % 1_000_000_000;
         write!(f, "{seconds}.{nanos:09}s")
     }
 }

@@ -103,7 +103,8 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
 
     /// Takes the slots of one level that the wheel passes between `before` and now.
     fn pass(&mut self, level: usize, before: u64) {
-        let (from, to) = (range(level, before), range(level, self.now));
+        let from = range(level, before);
+        let to = range(level, self.now);
         if from < to {
             // The range of these cells begins, so the rest can't wait any longer.
             let rest = std::mem::take(&mut self.backlog.moving[level]);
@@ -199,7 +200,9 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
     /// ahead.
     #[inline(never)]
     fn fetch(&self) {
-        let (mut lists, mut due, mut count) = (self.lists, [0; AHEAD], 0);
+        let mut lists = self.lists;
+        let mut due = [0; AHEAD];
+        let mut count = 0;
         for _ in 0..AHEAD / LISTS_PER_SLOT {
             for cell in lists.iter().filter_map(|head| head.checked_sub(1)) {
                 prefetch(self.cells.wheel(cell));

@@ -34,7 +34,8 @@ pub(super) fn parse(reply: &Frame) -> Vec<Node> {
 /// `ID HOST:PORT@PORT FLAGS`, five more words, and ranges of slots.
 fn parse_line(line: &str) -> Option<Node> {
     let mut words = line.split(' ').skip(1);
-    let (address, flags) = (words.next()?.split('@').next()?, words.next()?);
+    let address = words.next()?.split('@').next()?;
+    let flags = words.next()?;
     let range = |word: &str| {
         let (first, last) = word.split_once('-').unwrap_or((word, word));
         Some((first.parse().ok()?, last.parse().ok()?))

@@ -76,7 +76,8 @@ impl<'a> Lock<'a> {
         let random = ring::rand::generate(&ring::rand::SystemRandom::new())
             .map_err(|_| io::Error::other("the system has no random numbers"))?;
         let host = sysinfo::System::host_name().unwrap_or_default();
-        let (host, random) = (host.replace(' ', "-"), u64::from_le_bytes(random.expose()));
+        let host = host.replace(' ', "-");
+        let random = u64::from_le_bytes(random.expose());
         Ok(Self {
             args,
             schedule: args.schedule(),
@@ -106,7 +107,9 @@ impl<'a> Lock<'a> {
     pub(super) async fn acquire(&mut self) -> Result<Lease, Refusal> {
         let start = now();
         let end = start + self.args.wait().unwrap_or(MAX_DURATION);
-        let (mut is_busy, mut has_noted_wait, mut has_noted_failure) = (false, false, false);
+        let mut is_busy = false;
+        let mut has_noted_wait = false;
+        let mut has_noted_failure = false;
         let mut slow_grants = 0;
         loop {
             let sent = now();
@@ -214,10 +217,8 @@ impl<'a> Lock<'a> {
     /// Renews the lease until the future is dropped. It retries after any failure: the caller
     /// watches the deadline.
     pub(super) async fn keep(&mut self, lease: &Lease) -> Infallible {
-        let (interval, limit) = (
-            self.schedule.renewal_interval(),
-            self.schedule.renewal_timeout(),
-        );
+        let interval = self.schedule.renewal_interval();
+        let limit = self.schedule.renewal_timeout();
         while !lease.is_gone.get() {
             sleep((lease.confirmed.get() + interval).saturating_sub(now())).await;
             let sent = now();
@@ -244,8 +245,10 @@ impl<'a> Lock<'a> {
         ttl: Duration,
         limit: Duration,
     ) -> Result<Frame, Failure> {
-        let (ttl, token) = (millis(ttl), lease.token.to_string());
-        let (holder, token) = (self.holder.as_bytes(), token.as_bytes());
+        let ttl = millis(ttl);
+        let token = lease.token.to_string();
+        let holder = self.holder.as_bytes();
+        let token = token.as_bytes();
         let request = [
             b"TENURE.RENEW",
             self.name,

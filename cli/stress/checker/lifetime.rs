@@ -83,7 +83,8 @@ impl Lifetime {
         let Some(end) = self.end else {
             return Ok(());
         };
-        (self.end, self.is_fixed) = (Some(deadline), is_fixed);
+        self.end = Some(deadline);
+        self.is_fixed = is_fixed;
         early("its deadline is", end.saturating_duration_since(deadline))
     }
 

@@ -34,7 +34,9 @@ pub(super) struct Figures {
 impl Figures {
     /// Compares the manager's counts with the workers', and judges its expiries.
     fn judge(&self, tally: &mut Tally) {
-        let (granted, expiries, revocations) = (self.granted, self.expiries, self.revocations);
+        let granted = self.granted;
+        let expiries = self.expiries;
+        let revocations = self.revocations;
         let counts = [Count::Grants, Count::Releases, Count::Unseen, Count::Closed];
         let [grants, releases, unseen, closed] = counts.map(|count| tally[count]);
         let outside =
@@ -89,7 +91,8 @@ impl Figures {
 
         report.counts(&[Count::LostWrites], true);
         for &violation in Violation::ALL {
-            let ((key, label), count) = (violation.names(), report.tally[violation]);
+            let (key, label) = violation.names();
+            let count = report.tally[violation];
             match violation {
                 Violation::LateExpiry => report.figure(key, label, count > 0),
                 // A soak has a verdict on it.
@@ -128,8 +131,11 @@ impl Figures {
 }
 
 fn title(args: &Args, seed: u64) -> String {
-    let (threads, keys, seconds) = (args.threads, args.keys(), args.seconds());
-    let (ttl, pause) = (millis(args.ttl), millis(args.pause()));
+    let threads = args.threads;
+    let keys = args.keys();
+    let seconds = args.seconds();
+    let ttl = millis(args.ttl);
+    let pause = millis(args.pause());
     let is_async = args.asynchronous || args.soak;
     let host = if is_async { ", async" } else { "" };
     let mode = args.scenario().map(|mode| format!("{mode:?}{host}: "));

@@ -49,7 +49,8 @@ impl Leases {
 
     /// Tries a key, as fast as it can.
     fn try_acquire(&self, worker: &mut Worker) -> Option<Holder<Guard>> {
-        let (subject, ttl) = (self.part.subject, worker.control.ttl);
+        let subject = self.part.subject;
+        let ttl = worker.control.ttl;
         if let Some(long_leases) = &subject.long_leases
             && worker.rng.random()
         {
@@ -66,8 +67,10 @@ impl Leases {
 
     /// Asks for a key under an owner of its own, and mostly waits for its turn.
     async fn wait(&self, worker: &mut Worker) -> Option<Holder<Guard>> {
-        let (subject, ttl) = (self.part.subject, worker.control.ttl);
-        let (key, owner) = (self.part.pick(worker), subject.owner());
+        let subject = self.part.subject;
+        let ttl = worker.control.ttl;
+        let key = self.part.pick(worker);
+        let owner = subject.owner();
         let of = 2 + key.number % 4;
         let mode = match (self.kind, worker.rng.random_range(0..8)) {
             (Kind::Shared, 0..6) | (Kind::Mingled, 0..3) => Mode::Shared,
@@ -114,7 +117,8 @@ impl Leases {
     ) -> Option<Holder<Guard>> {
         match answer {
             Ok(lease) => {
-                let (claim, lease) = (self.granted(request, &lease, tally), Some(lease));
+                let claim = self.granted(request, &lease, tally);
+                let lease = Some(lease);
                 return Some(Holder::new(Guard { lease, sure_ttl }, vec![claim]));
             }
             Err(AcquireError::Held { token, .. }) if self.kind == Kind::TryAcquire => {
@@ -171,11 +175,10 @@ impl Leases {
 
     /// Enters the lease once more, and leaves it.
     async fn enter_again(&self, lease: &Lease<'static>, claim: &Claim, worker: &mut Worker) {
-        let (subject, Request { key, owner, .. }) = (self.part.subject, claim.request);
-        let (request, tally) = (
-            key.request(owner, lease.mode(), subject.lifetime()),
-            &mut worker.tally,
-        );
+        let subject = self.part.subject;
+        let Request { key, owner, .. } = claim.request;
+        let request = key.request(owner, lease.mode(), subject.lifetime());
+        let tally = &mut worker.tally;
         let acquire = subject
             .manager
             .acquire(key.number, owner, worker.control.ttl);
@@ -206,7 +209,8 @@ impl Leases {
     ) {
         claim.suspend(&mut worker.tally);
         let Request { key, owner, .. } = claim.request;
-        let (part, lifetime) = (&self.part, Lifetime::from_now(self.part.subject, sure_ttl));
+        let part = &self.part;
+        let lifetime = Lifetime::from_now(self.part.subject, sure_ttl);
         let request = key.request(owner, Mode::Exclusive, lifetime);
         let upgrade = lease.upgrade(worker.control.ttl);
         let answer = part.wait(&[request], Turn::Ahead, upgrade, worker).await;
@@ -239,7 +243,8 @@ impl Leases {
         timeout: Option<Duration>,
         worker: &mut Worker,
     ) {
-        let (key, tally) = (claim.request.key, &mut worker.tally);
+        let key = claim.request.key;
+        let tally = &mut worker.tally;
         if let Some(loss) = self.part.lost(lease.lost(), key, timeout).await {
             claim.lost("signalled", tally);
             if lease.is_live() {
@@ -287,8 +292,10 @@ impl Way for Leases {
     }
 
     fn renew(&mut self, holder: &mut Holder<Guard>, worker: &mut Worker) {
-        let (subject, ttl) = (self.part.subject, worker.control.ttl);
-        let (claim, tally) = (&mut holder.claims[0], &mut worker.tally);
+        let subject = self.part.subject;
+        let ttl = worker.control.ttl;
+        let claim = &mut holder.claims[0];
+        let tally = &mut worker.tally;
         let renewal = Lifetime::from_now(subject, holder.guard.sure_ttl);
         let answer = match &holder.guard.lease {
             Some(lease) => lease.renew(ttl),
@@ -298,7 +305,8 @@ impl Way for Leases {
     }
 
     async fn release(&mut self, mut holder: Holder<Guard>, worker: &mut Worker) {
-        let (lease, claim) = (holder.guard.lease, &mut holder.claims[0]);
+        let lease = holder.guard.lease;
+        let claim = &mut holder.claims[0];
         let manager = &self.part.subject.manager;
         let is_watched = self.kind == Kind::Mingled && worker.rng.random();
         let signal = lease.as_ref().filter(|_| is_watched).map(Lease::lost);

@@ -46,7 +46,8 @@ impl LeaseSets {
     /// Opens a session, and waits for some keys in it.
     async fn session(&mut self, worker: &mut Worker) -> Result<Holder<Guard>, AcquireError> {
         let subject = self.0.subject;
-        let (owner, mut lifetime) = (subject.owner(), subject.lifetime());
+        let owner = subject.owner();
+        let mut lifetime = subject.lifetime();
         let session = subject.manager.session(owner, worker.control.ttl)?;
         let checked = lifetime.set_deadline(session.deadline(), true);
         checker::report("a session", checked, &mut worker.tally);
@@ -63,7 +64,8 @@ impl LeaseSets {
                 .0
                 .wait(&[request], Turn::InOrder, acquire, worker)
                 .await;
-            let (claims, tally) = (&mut holder.claims, &mut worker.tally);
+            let claims = &mut holder.claims;
+            let tally = &mut worker.tally;
             match answer {
                 // The session is to end the lease, not its guard.
                 Ok(lease) => claims.push(granted(request, lease.detach(), tally)),
@@ -80,8 +82,10 @@ impl LeaseSets {
 
     /// Waits for some keys at once.
     async fn multi(&self, worker: &mut Worker) -> Result<Holder<Guard>, AcquireError> {
-        let (subject, manager) = (self.0.subject, &self.0.subject.manager);
-        let (owner, mut lifetime) = (subject.owner(), subject.lifetime());
+        let subject = self.0.subject;
+        let manager = &self.0.subject.manager;
+        let owner = subject.owner();
+        let mut lifetime = subject.lifetime();
         let keys = self.0.pick_several(worker);
         let request = |key: &&'static CheckedKey| key.request(owner, Mode::Exclusive, lifetime);
         let requests: Vec<_> = keys.iter().map(request).collect();
@@ -160,7 +164,8 @@ impl Way for LeaseSets {
     }
 
     fn confirm(&mut self, holder: &mut Holder<Guard>, worker: &mut Worker) -> bool {
-        let ((set, lifetime), tally) = (&mut holder.guard, &mut worker.tally);
+        let (set, lifetime) = &mut holder.guard;
+        let tally = &mut worker.tally;
         let mut all_are_live = true;
         for claim in &mut holder.claims {
             if !self.0.subject.confirm(claim, tally) {
@@ -175,8 +180,10 @@ impl Way for LeaseSets {
     }
 
     fn renew(&mut self, holder: &mut Holder<Guard>, worker: &mut Worker) {
-        let ((set, lifetime), tally) = (&mut holder.guard, &mut worker.tally);
-        let (renewal, mut deadline) = (self.0.subject.lifetime(), None);
+        let (set, lifetime) = &mut holder.guard;
+        let tally = &mut worker.tally;
+        let renewal = self.0.subject.lifetime();
+        let mut deadline = None;
         let is_renewed = self.ask(lifetime, &holder.claims, tally, || {
             deadline = match set {
                 Set::Session(session) => session.keep_alive().ok(),
@@ -199,7 +206,8 @@ impl Way for LeaseSets {
     }
 
     async fn release(&mut self, mut holder: Holder<Guard>, worker: &mut Worker) {
-        let (subject, tally) = (self.0.subject, &mut worker.tally);
+        let subject = self.0.subject;
+        let tally = &mut worker.tally;
         holder.suspend(tally);
         let (set, mut lifetime) = holder.guard;
         let owner = match &set {

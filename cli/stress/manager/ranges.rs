@@ -24,7 +24,8 @@ pub(super) struct Guard<'m> {
 
 impl<'m> Guard<'m> {
     pub(super) fn new(manager: &'m LockManager, owner: u64, ttl: Duration) -> Self {
-        let (space, transaction) = (manager.space("rows"), manager.transaction(owner, ttl));
+        let space = manager.space("rows");
+        let transaction = manager.transaction(owner, ttl);
         Self {
             manager,
             space,
@@ -62,8 +63,11 @@ impl Locks for Guard<'_> {
     }
 
     fn ask(&mut self, lock: &Lock, _: &[Request], tally: &mut Tally) -> Outcome<Option<Grant>> {
-        let (manager, space, transaction) = (self.manager, &self.space, &mut self.transaction);
-        let (range, mode) = (lock.range.clone(), lock.mode);
+        let manager = self.manager;
+        let space = &self.space;
+        let transaction = &mut self.transaction;
+        let range = lock.range.clone();
+        let mode = lock.mode;
         // Other workers have the low numbers.
         let name = range.start | 1 << 32;
         let key = if lock.shape == Shape::Key {
@@ -71,7 +75,8 @@ impl Locks for Guard<'_> {
         } else {
             space.key(range.clone())
         };
-        let (old, begun) = (transaction.token(key), Instant::now());
+        let old = transaction.token(key);
+        let begun = Instant::now();
         let answer = match (lock.shape, lock.timeout) {
             (Shape::Key, None) => transaction.try_lock(name, mode),
             (Shape::Key, Some(timeout)) => transaction.lock(name, mode).wait_timeout(timeout),

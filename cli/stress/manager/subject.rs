@@ -161,7 +161,8 @@ fn in_step(manager: &LockManager) -> (Timestamp, Instant) {
     let begun = Instant::now();
     let mut best = (manager.now(), Instant::now());
     while begun.elapsed() < IN_STEP {
-        let (clock, real) = (manager.now(), Instant::now());
+        let clock = manager.now();
+        let real = Instant::now();
         if clock.saturating_duration_since(best.0) > real.duration_since(best.1) {
             best = (clock, real);
         }

@@ -67,7 +67,8 @@ impl Transactions {
     /// Locks a key, which the transaction may have locked before. If it is refused, the transaction
     /// may go on.
     async fn lock(&mut self, locks: &mut Locks, number: u32, mode: Mode, worker: &mut Worker) {
-        let (subject, key) = (self.0.subject, &self.0.subject.keys[number as usize]);
+        let subject = self.0.subject;
+        let key = &self.0.subject.keys[number as usize];
         let Holder { guard, claims } = locks;
         // A transaction that has locked the key already comes before the others, and one that has
         // given up a wait for it gets its old turn back.
@@ -80,10 +81,8 @@ impl Transactions {
             turn = Turn::Ahead;
         }
         let was_stale = claims.iter().any(|claim| claim.is_stale);
-        let (transaction, lifetime) = (
-            &mut guard.transaction,
-            Lifetime::from_now(subject, guard.ttl),
-        );
+        let transaction = &mut guard.transaction;
+        let lifetime = Lifetime::from_now(subject, guard.ttl);
         let request = key.request(transaction.owner(), mode, lifetime);
         let answer = if worker.rng.random_ratio(1, 4) {
             // `TimedOut` if the lock that kept this one from a stronger mode has gone meanwhile.
@@ -165,7 +164,8 @@ impl Transactions {
         claims: &mut [Claim],
         tally: &mut Tally,
     ) -> bool {
-        let (deadline, begun) = (transaction.deadline(), self.0.subject.manager.now());
+        let deadline = transaction.deadline();
+        let begun = self.0.subject.manager.now();
         let is_stale = claims.iter().any(|claim| claim.is_stale);
         let answer = transaction.commit();
         if let Err(error) = &answer {
@@ -222,7 +222,8 @@ fn record_lock(locks: &mut Locks, mut request: Request, tally: &mut Tally) {
 }
 
 fn check_number(locks: &Locks, tally: &mut Tally) {
-    let (held, known) = (locks.guard.transaction.len(), locks.claims.len());
+    let held = locks.guard.transaction.len();
+    let known = locks.claims.len();
     if held != known {
         let detail = format!("a transaction has {held} locks instead of {known}");
         tally.violate(Violation::Ghost, detail);
@@ -263,7 +264,9 @@ impl Way for Transactions {
             if locks.claims.len() + 2 <= MOST {
                 self.lock_with_parent(&mut locks, key, worker).await;
             }
-            let (guard, claims, tally) = (&mut locks.guard, &mut locks.claims, &mut worker.tally);
+            let guard = &mut locks.guard;
+            let claims = &mut locks.claims;
+            let tally = &mut worker.tally;
             match worker.rng.random_range(0..16) {
                 _ if guard.is_broken => {}
                 0 | 1 => {

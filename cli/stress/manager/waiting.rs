@@ -65,7 +65,8 @@ impl Part {
             Some(Scenario::Multi) => Some(Kind::Multi),
             Some(Scenario::Transactions) => None,
             Some(Scenario::Mixed) => {
-                let (part, parts) = ((number % MIXED_PARTS) as usize, MIXED_PARTS as usize);
+                let part = (number % MIXED_PARTS) as usize;
+                let parts = MIXED_PARTS as usize;
                 keys = &keys[keys.len() * part / parts..keys.len() * (part + 1) / parts];
                 Some(KINDS[Kind::Exclusive as usize + part].0)
             }
@@ -117,7 +118,9 @@ impl Part {
         future: F,
         worker: &mut Worker,
     ) -> F::Output {
-        let (subject, key, begun) = (self.subject, requests[0].key, Instant::now());
+        let subject = self.subject;
+        let key = requests[0].key;
+        let begun = Instant::now();
         let owner = matches!(turn, Turn::Sole | Turn::Set).then_some(requests[0].owner);
         let mut wait = Wait::new(future, &subject.waiters.wakes);
         let counter = Arc::clone(wait.counter());
@@ -146,7 +149,8 @@ impl Part {
         let ttls = (begun.elapsed().as_nanos() / subject.control.ttl.as_nanos()) as u64;
         // A TTL may be shorter in real time, if the clock of the manager lags.
         let ttls = ttls.max(requests[0].lifetime.left().is_zero().into());
-        let (keys, tally) = (requests.len() as u64, &mut worker.tally);
+        let keys = requests.len() as u64;
+        let tally = &mut worker.tally;
         tally[Count::Unseen] += keys * (revocations + ttls + u64::from(answer.is_err()));
         if let Some((queue, ticket)) = ticket {
             match answer.as_ref().ok().and_then(F::token) {
@@ -184,7 +188,8 @@ impl Part {
         wait: Wait<F>,
         worker: &mut Worker,
     ) -> (F::Output, bool) {
-        let (subject, timeout) = (self.subject, timeout(worker));
+        let subject = self.subject;
+        let timeout = timeout(worker);
         if timeout == Some(Duration::ZERO) {
             for _ in 0..worker.rng.random_range(0..MAX_SPINS) {
                 std::hint::spin_loop();

@@ -167,7 +167,8 @@ impl Watchdog {
                 continue;
             }
             if stalled {
-                (entry.idle, entry.granted) = (None, None);
+                entry.idle = None;
+                entry.granted = None;
                 entry.since = begun;
                 entry.woken.1 = begun;
             }

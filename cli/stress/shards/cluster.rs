@@ -70,7 +70,8 @@ impl Cluster {
     }
 
     fn start(&self) -> Result<Node, BuildError> {
-        let (locks, slots) = (LockManager::builder().tick(TICK), self.slots());
+        let locks = LockManager::builder().tick(TICK);
+        let slots = self.slots();
         let (routing, locks) = match self.width {
             Some(_) => (Routing::Ranges, locks.deadlock_prevention(self.prevention)),
             None => (Routing::Hashed { slots }, locks),

@@ -69,7 +69,8 @@ impl Step {
 
 impl Coordinator {
     pub(super) fn new(cluster: &'static Cluster, owner: u64, ttl: Duration) -> Self {
-        let (id, is_ending) = (HolderId::new(owner, 0), Arc::default());
+        let id = HolderId::new(owner, 0);
+        let is_ending = Arc::default();
         Self {
             cluster,
             id,
@@ -145,7 +146,8 @@ impl Locks for Coordinator {
     const NEEDS_AGE: bool = true;
 
     fn begin(&mut self, age: Option<u64>, is_renewed: bool) {
-        (self.age, self.is_renewed) = (age.unwrap_or_default(), is_renewed);
+        self.age = age.unwrap_or_default();
+        self.is_renewed = is_renewed;
     }
 
     fn handle(&mut self) -> Option<Box<dyn Handle>> {
@@ -170,7 +172,8 @@ impl Locks for Coordinator {
         } else {
             part
         };
-        let (space, range) = (node.space("rows"), lock.range.clone());
+        let space = node.space("rows");
+        let range = lock.range.clone();
         let (key, wait) = if lock.shape == Shape::Key {
             (node.key(range.start), part.lock(range.start, lock.mode))
         } else {

@@ -162,9 +162,12 @@ impl Way for Leases {
 
     async fn acquire(&mut self, worker: &mut Worker) -> Option<Holder<Guard>> {
         let request = self.request(worker);
-        let (key, owner, ttl) = (request.key.number, request.owner, worker.control.ttl);
+        let key = request.key.number;
+        let owner = request.owner;
+        let ttl = worker.control.ttl;
         let (node, number) = self.node_for(key, worker);
-        let (mut claims, kind) = (vec![], worker.rng.random_range(0..8));
+        let mut claims = vec![];
+        let kind = worker.rng.random_range(0..8);
         let (held, deadline) = if kind == 0 {
             let mut transaction = node.transaction(owner, ttl);
             for request in self.requests(request, number, worker) {
@@ -216,7 +219,8 @@ impl Way for Leases {
         let mut all_are_live = true;
         for claim in &mut holder.claims {
             let (node, number) = self.node_for(claim.key(), worker);
-            let (question, tally) = (claim.question(), &mut worker.tally);
+            let question = claim.question();
+            let tally = &mut worker.tally;
             let answer = match node.validate(claim.key(), claim.token) {
                 Err(ValidateError::NotServed { .. } | ValidateError::AuthorityLost) => continue,
                 answer => claim.validated(answer),
@@ -232,7 +236,8 @@ impl Way for Leases {
     }
 
     fn renew(&mut self, Holder { guard, claims }: &mut Holder<Guard>, worker: &mut Worker) {
-        let (claim, ttl) = (&mut claims[0], worker.control.ttl);
+        let claim = &mut claims[0];
+        let ttl = worker.control.ttl;
         let renewal = Lifetime::from_now(self.cluster, ttl);
         let (node, answer) = match &guard.held {
             Held::Lease(lease) => (Arc::clone(&guard.granter.0), lease.renew(ttl)),
@@ -255,7 +260,8 @@ impl Way for Leases {
 
     async fn release(&mut self, mut holder: Holder<Guard>, worker: &mut Worker) {
         holder.suspend(&mut worker.tally);
-        let (Holder { guard, mut claims }, control) = (holder, worker.control);
+        let Holder { guard, mut claims } = holder;
+        let control = worker.control;
         let has_ended = match guard.held {
             Held::Session(_) => false,
             Held::Transaction(transaction) => {
@@ -299,7 +305,8 @@ impl Way for Leases {
         let Some(claim) = self.released.get(index) else {
             return;
         };
-        let (key, token) = (claim.key(), claim.token);
+        let key = claim.key();
+        let token = claim.token;
         let (node, _) = self.node_for(key, worker);
         let is_live = match worker.rng.random_range(0..3) {
             0 => node.validate(key, token).is_ok(),

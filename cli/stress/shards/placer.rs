@@ -96,7 +96,8 @@ impl Placer {
             Count::Merges,
             Count::NodeCrashes,
         ];
-        let (mut heartbeat, mut crash) = (begun, begun + UPTIME);
+        let mut heartbeat = begun;
+        let mut crash = begun + UPTIME;
         while begun.elapsed() < length || kinds.iter().any(|&kind| self.tally[kind] == 0) {
             let now = Instant::now();
             if now >= heartbeat {
@@ -141,7 +142,8 @@ impl Placer {
             while !node.is_empty() && begun.elapsed() < ttl + DRAIN {
                 thread::sleep(HEARTBEAT);
             }
-            let (leases, waiters) = (node.len(), node.waiting());
+            let leases = node.len();
+            let waiters = node.waiting();
             if leases + waiters > 0 {
                 let detail =
                     format!("node {number} is left with {leases} leases and {waiters} waiters");
@@ -266,7 +268,8 @@ impl Placer {
         if to == shard.node || self.crashed == Some(to) {
             return Ok(shard);
         }
-        let (source, target) = (self.cluster.node(shard.node), self.cluster.node(to));
+        let source = self.cluster.node(shard.node);
+        let target = self.cluster.node(to);
         let epoch = shard.epoch + 1;
         source.freeze(self.span(&shard))?;
         let mut bytes = source.export(self.span(&shard), epoch)?.to_bytes();
@@ -276,7 +279,8 @@ impl Placer {
         }
         let export = Export::from_bytes(&bytes)?;
         self.with_authority(to, || target.import(&export, epoch))?;
-        (shard.node, shard.epoch) = (to, epoch);
+        shard.node = to;
+        shard.epoch = epoch;
         self.record(shard.clone());
         source.close(self.span(&shard))?;
         self.tally[Count::Moves] += 1;

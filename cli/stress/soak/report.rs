@@ -114,7 +114,8 @@ impl LatencyVerdict {
                 .collect();
             Trend::of(&series)
         };
-        let (p50_trend, p99_trend) = (trend(|seen| seen.p50_ns), trend(|seen| seen.p99_ns));
+        let p50_trend = trend(|seen| seen.p50_ns);
+        let p99_trend = trend(|seen| seen.p99_ns);
         let drifts = |trend: Option<Trend>, part: f64| {
             trend.is_some_and(|trend| trend.exceeds(part * trend.from))
         };

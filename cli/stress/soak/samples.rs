@@ -90,8 +90,10 @@ impl Samples {
         }
         self.last = now;
         let stats = subject.manager.stats();
-        let (granted, expired) = (stats.granted - self.granted, stats.expired - self.expired);
-        (self.granted, self.expired) = (stats.granted, stats.expired);
+        let granted = stats.granted - self.granted;
+        let expired = stats.expired - self.expired;
+        self.granted = stats.granted;
+        self.expired = stats.expired;
         let latency = std::array::from_fn(|kind| {
             self.empty.reset();
             subject.latencies.take(kind, &mut self.empty);

@@ -75,7 +75,8 @@ impl Waves {
             if index % AT_ONCE == 0 {
                 thread::sleep(REST);
             }
-            let (subject, tally) = (self.subject, &mut self.tally);
+            let subject = self.subject;
+            let tally = &mut self.tally;
             match self.rng.random_range(0..4) {
                 0 => {
                     let release = || lease.release();
@@ -112,7 +113,8 @@ impl Waves {
             slot.set_highest(0);
         }
         let key = FIRST_KEY + age / 2 * u64::from(WAVE) + u64::from(slot.number);
-        let (subject, ttl) = (self.subject, self.rng.random_range(TTL));
+        let subject = self.subject;
+        let ttl = self.rng.random_range(TTL);
         let request = slot.request(
             subject.owner(),
             Mode::Exclusive,

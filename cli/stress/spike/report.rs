@@ -120,7 +120,8 @@ pub(super) fn of(args: &Args, stages: &[Stage], mut tally: Tally) -> Report {
         }
     );
     let mut report = Report::new(args, title, tally);
-    let (start, last) = (&stages[0], &stages[stages.len() - 1]);
+    let start = &stages[0];
+    let last = &stages[stages.len() - 1];
     let kept = 64 * last.cells;
     let resident = last.resident_bytes.zip(start.resident_bytes);
     let other = resident.map(|(now, before)| now.saturating_sub(before + kept + 8 * last.buckets));

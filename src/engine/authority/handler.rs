@@ -155,10 +155,8 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
             return false;
         }
         let time = &self.engine.time;
-        let (was_open, old) = (
-            std::mem::replace(&mut state.is_open, true),
-            time.horizon_tick(),
-        );
+        let was_open = std::mem::replace(&mut state.is_open, true);
+        let old = time.horizon_tick();
         set(time, limit);
         drop(state);
         if !was_open || old <= time.tick_of(time.precise_now()) {
@@ -267,7 +265,8 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
 
     /// The state of the reservation, for the user.
     pub(crate) fn standing(self) -> Option<Standing> {
-        let (authority, time) = (&self.engine.authority, &self.engine.time);
+        let authority = &self.engine.authority;
+        let time = &self.engine.time;
         authority.exists.load(Ordering::Acquire).then(|| {
             let remaining = time.authority(time.now());
             authority.state.lock().standing(remaining)
@@ -291,6 +290,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
 
 /// The token at which the next block is asked for: half of the block is left.
 fn watermark(block: Block) -> u64 {
-    let (first, last) = (block.first().get(), block.last().get());
+    let first = block.first().get();
+    let last = block.last().get();
     first + (last - first) / 2
 }

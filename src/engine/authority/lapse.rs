@@ -39,7 +39,8 @@ impl<L: Layout> AuthorityHandler<'_, L> {
     /// The tick until which no other manager grants the key or range of that lock. The caller holds
     /// no lock of a space.
     pub(crate) fn term_end(self, key: Key, token: u64) -> u64 {
-        let (time, spaces) = (&self.engine.time, self.engine.spaces());
+        let time = &self.engine.time;
+        let spaces = self.engine.spaces();
         if !time.has_shard_terms() {
             return time.safe_tick();
         }
@@ -84,8 +85,10 @@ impl<L: Layout> AuthorityHandler<'_, L> {
 
     /// Notifies the watchers of the leases whose terms have lapsed, and sets the next alarm.
     fn check_terms(self) {
-        let (engine, time) = (self.engine, &self.engine.time);
-        let (tick, safe) = (time.tick_of(time.precise_now()), time.safe_tick());
+        let engine = self.engine;
+        let time = &self.engine.time;
+        let tick = time.tick_of(time.precise_now());
+        let safe = time.safe_tick();
         let by_shard = engine.node().filter(|_| time.has_shard_terms());
         let (has_lapsed, next) = by_shard.map_or((false, ENDLESS), |node| node.stop_lapsed(tick));
         self.end_if_lost();
@@ -122,7 +125,8 @@ impl<L: Layout> AuthorityHandler<'_, L> {
 
     /// Ends all leases and sessions, if the reservation is lost and its last term is over.
     pub(super) fn end_if_lost(self) {
-        let (engine, time) = (self.engine, &self.engine.time);
+        let engine = self.engine;
+        let time = &self.engine.time;
         if !engine.authority.exists.load(Ordering::Acquire) {
             return;
         }

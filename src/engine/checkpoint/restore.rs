@@ -103,7 +103,8 @@ struct Restorer<'e, L: Layout> {
 impl<L: Layout> Restorer<'_, L> {
     /// The tick at which a lease is over that had `left` nanoseconds left.
     fn resumed(self, key: Key, left: u64) -> Result<u64, RestoreError> {
-        let (time, grace) = (&self.engine.time, self.grace);
+        let time = &self.engine.time;
+        let grace = self.grace;
         let resumed = time.resumed(self.now, left.saturating_add(nanos(grace)));
         resumed.ok_or(RestoreError::TooLong { key, grace })
     }
@@ -125,7 +126,8 @@ impl<L: Layout> Restorer<'_, L> {
             mode: lease.mode.into(),
         };
         self.engine.with(self.now, |thread| {
-            let (engine, hash) = (self.engine, self.engine.table.hash(key));
+            let engine = self.engine;
+            let hash = self.engine.table.hash(key);
             engine
                 .queues()
                 .in_event_order(thread, (key, hash), |thread| {
@@ -148,7 +150,8 @@ impl<L: Layout> Restorer<'_, L> {
         leases: &[Saved],
         kept: Option<u64>,
     ) -> Result<(), RestoreError> {
-        let (engine, hash) = (self.engine, self.engine.table.hash(key));
+        let engine = self.engine;
+        let hash = self.engine.table.hash(key);
         let holders = leases
             .chunk_by(Saved::is_of)
             .map(|entries| self.holder(entries));
@@ -167,7 +170,8 @@ impl<L: Layout> Restorer<'_, L> {
     fn holder(self, entries: &[Saved]) -> Result<Holder, RestoreError> {
         let time = &self.engine.time;
         let tick = time.tick_of(self.now);
-        let (first, others) = (&entries[0], &entries[1..]);
+        let first = &entries[0];
+        let others = &entries[1..];
         let mut holder = Holder::new(first.token, first.owner, None, self.entry(first)?);
         for other in others {
             holder.enter((self.entry(other)?, false), tick, |tick, length| {
@@ -197,7 +201,8 @@ impl<L: Layout> Restorer<'_, L> {
                 .max(deadline);
         }
         if let Some(renewal) = terms.renewal.filter(|_| self.is_import) {
-            let (ttl, next) = (Duration::from_nanos(renewal.ttl), self.after(renewal.due));
+            let ttl = Duration::from_nanos(renewal.ttl);
+            let next = self.after(renewal.due);
             entry.auto_renewal = Some(AutoRenewal { ttl, next });
             entry.renew_next(self.engine.time.tick_of(self.now), next);
             if renewal.due == Renewal::UNTAKEN {

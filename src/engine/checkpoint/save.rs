@@ -64,7 +64,8 @@ impl<'e, L: Layout> Saver<'e, L> {
 
     /// Adds a part that was seen at the clock reading `seen`.
     pub(in crate::engine) fn add(&mut self, part: &Scanned<'_>, seen: u64) {
-        let (time, now) = (&self.engine.time, self.now);
+        let time = &self.engine.time;
+        let now = self.now;
         match *part {
             Scanned::Lease(lease) => self.leases.push(Saved {
                 key: lease.key,
@@ -96,7 +97,9 @@ impl<'e, L: Layout> Saver<'e, L> {
 
     /// Adds the entries of a lease, unless the checkpoint leaves it out.
     fn save_holder(&mut self, key: Key, holder: &Holder, tick: u64) {
-        let (engine, now, is_export) = (self.engine, self.now, self.is_export);
+        let engine = self.engine;
+        let now = self.now;
+        let is_export = self.is_export;
         let time = &engine.time;
         // Read once, because another thread may change it. Read even if the session is over: the
         // lease was live when the queue was read.

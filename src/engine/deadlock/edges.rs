@@ -14,7 +14,9 @@ use crate::types::{HolderId, Key, OwnerId};
 impl<L: Layout> WaitHandler<'_, L> {
     /// The edges of all waiters, in the order of their arrival.
     pub(crate) fn edges(self) -> Vec<WaitEdge> {
-        let (_postponed, mut waiters, mut edges) = (postpone(), vec![], vec![]);
+        let _postponed = postpone();
+        let mut waiters = vec![];
+        let mut edges = vec![];
         self.engine.queues().all_waiters(&mut waiters);
         self.engine.spaces().all_waiters(&mut waiters);
         waiters.compact_sort_by_key(|waiter| waiter.number());
@@ -38,8 +40,11 @@ impl<L: Layout> WaitHandler<'_, L> {
 
     /// The transactions that a waiter waits for, directly or behind other waiters.
     pub(crate) fn transactions_before(self, waiter: Arc<Waiter>) -> Vec<HolderId> {
-        let (_postponed, mut holders, mut ids) = (postpone(), HolderCache::default(), vec![]);
-        let (mut open, mut seen) = (vec![waiter], SortedSet::new());
+        let _postponed = postpone();
+        let mut holders = HolderCache::default();
+        let mut ids = vec![];
+        let mut open = vec![waiter];
+        let mut seen = SortedSet::new();
         while let Some(waiter) = open.pop() {
             for blocker in self
                 .blockers(&waiter, BlockerQuery::Cycles, usize::MAX)
@@ -63,7 +68,8 @@ impl<L: Layout> WaitHandler<'_, L> {
 
     /// Answers the waiter of that key and number with `Deadlock`. False if it waits no more.
     pub(crate) fn fail_waiter(self, key: Key, number: u64) -> bool {
-        let (engine, _postponed) = (self.engine, postpone());
+        let engine = self.engine;
+        let _postponed = postpone();
         let waiter = match engine.spaces().of(key) {
             Some(space) => engine.spaces().waiter(&space, number),
             None => engine.queues().waiter(key, number),

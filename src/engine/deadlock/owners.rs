@@ -68,7 +68,8 @@ impl Owners {
     /// The other waiters of each owner that comes before this waiter in its key's queue, outside of
     /// a transaction.
     pub(super) fn other_waits_ahead_of(&mut self, waiter: &Arc<Waiter>) -> Vec<Arc<Waiter>> {
-        let (request, mut others) = (&waiter.request, vec![]);
+        let request = &waiter.request;
+        let mut others = vec![];
         if request.upgrade.is_some() {
             return others;
         }

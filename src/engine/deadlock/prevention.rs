@@ -25,7 +25,8 @@ use crate::types::{Key, OwnerId, Prevention};
 impl<L: Layout> WaitHandler<'_, L> {
     /// Checks the waits that begin with a new waiter. The caller has postponed wakers.
     pub(super) fn prevent(self, waiter: &Arc<Waiter>) {
-        let (request, rule) = (&waiter.request, self.engine.detector.policy.prevention);
+        let request = &waiter.request;
+        let rule = self.engine.detector.policy.prevention;
         let (Some(rule), Some(rank), Some(core)) = (rule, request.rank(), request.core()) else {
             return;
         };

@@ -85,7 +85,8 @@ impl<'e, L: Layout> Search<'e, L> {
         };
         let mut at = 0;
         while let Some(step) = self.steps.get(at) {
-            let (waiter, depth) = (Arc::clone(&step.waiter), step.depth);
+            let waiter = Arc::clone(&step.waiter);
+            let depth = step.depth;
             let blockers = self
                 .blockers(&waiter, BlockerQuery::Cycles, edges)
                 .unwrap_or_default();
@@ -117,7 +118,8 @@ impl<'e, L: Layout> Search<'e, L> {
     /// A cycle through the first waiter among those that can never go on. A waiter is *stuck* if a
     /// lease that excludes it leads to a stuck one, or if all the permits that it waits for do.
     pub(super) fn find_knot(mut self) -> Option<Vec<Arc<Waiter>>> {
-        let (start, time) = (&self.steps[0].waiter, &self.waits.engine.time);
+        let start = &self.steps[0].waiter;
+        let time = &self.waits.engine.time;
         let lasts = time.part(time.tick_of(start.since), start.request.plain.ttl, 3);
         // Ages rule out such a cycle.
         let is_prevented = self.waits.engine.detector.prevents();
@@ -128,12 +130,11 @@ impl<'e, L: Layout> Search<'e, L> {
         // to.
         let mut stuck: HashMap<u64, [Vec<Vec<Arc<Waiter>>>; 2]> = HashMap::new();
         while let Some(step) = self.steps.get(stuck.len()) {
-            let (waiter, mut edges) = (Arc::clone(&step.waiter), [vec![], vec![]]);
+            let waiter = Arc::clone(&step.waiter);
+            let mut edges = [vec![], vec![]];
             let blockers = |what| self.blockers(&waiter, what, usize::MAX).unwrap_or_default();
-            let (excluding, all) = (
-                blockers(BlockerQuery::Cycles),
-                blockers(BlockerQuery::Knots),
-            );
+            let excluding = blockers(BlockerQuery::Cycles);
+            let all = blockers(BlockerQuery::Knots);
             let tokens: HashSet<_> = excluding.iter().map(Blocker::token).collect();
             for blocker in all {
                 let is_permit = !tokens.contains(&blocker.token());
@@ -207,10 +208,8 @@ impl<'e, L: Layout> Search<'e, L> {
         what: BlockerQuery,
         most: usize,
     ) -> Option<Vec<Blocker>> {
-        let (mut blockers, detector) = (
-            self.waits.blockers(waiter, what, most)?,
-            &self.waits.engine.detector,
-        );
+        let mut blockers = self.waits.blockers(waiter, what, most)?;
+        let detector = &self.waits.engine.detector;
         if detector.is_on() && !waiter.request.is_in_space() {
             let others = detector.owners.lock().other_waits_ahead_of(waiter);
             blockers.extend(others.into_iter().map(Blocker::Waiter));
@@ -258,7 +257,8 @@ impl<'e, L: Layout> Search<'e, L> {
 
     /// The waiters that have led to a step, from the first.
     fn path(&self, to: usize) -> Vec<Arc<Waiter>> {
-        let (mut path, mut at) = (vec![], Some(to));
+        let mut path = vec![];
+        let mut at = Some(to);
         while let Some(step) = at.map(|at| &self.steps[at]) {
             path.push(Arc::clone(&step.waiter));
             path.extend(step.through.clone());

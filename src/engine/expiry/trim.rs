@@ -30,7 +30,8 @@ impl<L: Layout> ExpiryHandler<'_, L> {
 
     /// Does a share of the work that is due at the clock reading `now`. False if there is none.
     pub(in crate::engine) fn trim_some(self, now: u64) -> bool {
-        let (engine, tick) = (self.engine, self.engine.time.tick_of(now));
+        let engine = self.engine;
+        let tick = self.engine.time.tick_of(now);
         if self.trim_due().is_none_or(|due| due > tick) {
             return false;
         }

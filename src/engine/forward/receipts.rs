@@ -78,7 +78,8 @@ impl<L: Layout> ForwardHandler<'_, L> {
 
     /// The receipts of a shard in their order, each with the time for which it is still needed.
     pub(in crate::engine) fn export_receipts(self, span: &Span) -> Vec<(Receipt, Duration)> {
-        let (time, now) = (&self.engine.time, self.engine.time.now());
+        let time = &self.engine.time;
+        let now = self.engine.time.now();
         let first = Receipt {
             position: span.start().into(),
             origin: 0,

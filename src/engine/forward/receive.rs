@@ -26,7 +26,8 @@ impl<L: Layout> ForwardHandler<'_, L> {
     /// Lets a heartbeat prolong a lock whose shard may serve again: it is exported and may thaw, or
     /// has no term yet.
     fn prolong_unconfirmed(self, call: &Call) {
-        let (engine, transactions) = (self.engine, self.engine.transactions().in_part());
+        let engine = self.engine;
+        let transactions = self.engine.transactions().in_part();
         if !matches!(call.op, Op::Renew(_)) || engine.shards().is_closed_at(&call.position) {
             return;
         }
@@ -43,9 +44,11 @@ impl<L: Layout> ForwardHandler<'_, L> {
 
     /// `None` unless the call's shard is open here, or is frozen and not exported.
     pub(super) fn receive_if_here(self, call: &Call) -> Option<Verdict> {
-        let (engine, time) = (self.engine, &self.engine.time);
+        let engine = self.engine;
+        let time = &self.engine.time;
         let routes = engine.node()?.routes;
-        let (mut journal, mut lasts_until) = (None, 0);
+        let mut journal = None;
+        let mut lasts_until = 0;
         let verdict = engine.shards().calling(|| {
             let map = routes.map();
             let is_here = |state| matches!(state, ShardState::Open | ShardState::Frozen);
@@ -113,7 +116,9 @@ impl<L: Layout> ForwardHandler<'_, L> {
 
     /// The tick until which the lock lasts, or why it does not. `None` if that can't be said now.
     pub(super) fn apply(self, call: &Call) -> Option<Result<u64, Failure>> {
-        let (engine, lock, op) = (self.engine, call.lock, call.op);
+        let engine = self.engine;
+        let lock = call.lock;
+        let op = call.op;
         let transactions = engine.transactions().for_call(call);
         let result = match call.member {
             Member::Guard(entry) => return self.apply_to_lease(lock, entry, op),
@@ -147,14 +152,13 @@ impl<L: Layout> ForwardHandler<'_, L> {
         entry: u64,
         op: Op,
     ) -> Option<Result<u64, Failure>> {
-        let (engine, leases) = (self.engine, self.engine.leases());
-        let (name, now) = (
-            Name {
-                entry,
-                ..engine.name(key, token)
-            },
-            engine.time.now(),
-        );
+        let engine = self.engine;
+        let leases = self.engine.leases();
+        let name = Name {
+            entry,
+            ..engine.name(key, token)
+        };
+        let now = engine.time.now();
         let deadline = || {
             leases
                 .validate(&name, now)

@@ -29,7 +29,8 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
         {
             return Ok(answer?.0);
         }
-        let (now, hash) = (self.engine.time.now(), self.engine.table.hash(plain.key));
+        let now = self.engine.time.now();
+        let hash = self.engine.table.hash(plain.key);
         Ok(self.grant_slow(thread_state::take(self.engine), (now, hash), plain, mode)?)
     }
 

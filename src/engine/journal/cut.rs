@@ -150,14 +150,17 @@ impl<L: Layout> JournalHandler<'_, L> {
     /// The first sections of the shards with a new epoch. They have no content, so that later cuts
     /// find an image to compare with.
     fn begin_epochs(self, state: &mut State) -> Vec<Section> {
-        let (now, mut sections, mut size) = (self.engine.time.now(), vec![], 0);
+        let now = self.engine.time.now();
+        let mut sections = vec![];
+        let mut size = 0;
         while size < SIZE
             && let Some(span) = state.new.pop_first()
         {
             let Some(&Led { epoch, .. }) = state.led.get(&span) else {
                 continue;
             };
-            let (bases, version) = (state.bases(&span), Version { epoch, number: 1 });
+            let bases = state.bases(&span);
+            let version = Version { epoch, number: 1 };
             let spans = bases.iter().map(|base| &base.span).chain([&span]);
             size += spans.map(size_of_head).sum::<usize>();
             sections.push(Section::new(span, version, now, Start::Bases(bases)));
@@ -425,7 +428,8 @@ impl<L: Layout> JournalHandler<'_, L> {
     /// All that a key has at one moment, and the sessions of its leases by token.
     fn read_row(self, key: Key, name: Option<Arc<[u8]>>) -> (Row, Vec<(u64, Arc<SessionCore>)>) {
         let engine = self.engine;
-        let (mut saver, mut sessions) = (Saver::new(engine, true), vec![]);
+        let mut saver = Saver::new(engine, true);
+        let mut sessions = vec![];
         engine.queues().read_for_journal(key, &mut |part, seen| {
             if let Scanned::Queue(_, queue) = &part {
                 let holders = queue.holders.iter();
@@ -438,7 +442,8 @@ impl<L: Layout> JournalHandler<'_, L> {
         if saver.len() == 0 {
             return (Row::Free, sessions);
         }
-        let (now, transferred) = (saver.now, std::mem::take(&mut saver.transferred));
+        let now = saver.now;
+        let transferred = std::mem::take(&mut saver.transferred);
         let numberings = std::mem::take(&mut saver.numberings).into_iter();
         let content = saver.finish();
         let mut row = FullRow {

@@ -82,9 +82,11 @@ impl<L: Layout> JournalHandler<'_, L> {
             locks: SortedSet::new(),
         };
         let mut present = present.or_else(|| old.map(unchanged))?;
-        let (change, no_locks) = (&mut present.change, Listings::default());
+        let change = &mut present.change;
+        let no_locks = Listings::default();
         let listed = old.map_or(&no_locks, |old| &old.locks);
-        let (mut read, mut has_lost) = (vec![], false);
+        let mut read = vec![];
+        let mut has_lost = false;
         for &key in &touched.keys {
             let own = present.locks.range((key, 0)..=(key, u64::MAX)).copied();
             let own: Vec<_> = own.filter(|&lock| reading.is_live(lock, image)).collect();
@@ -146,7 +148,8 @@ impl<L: Layout> JournalHandler<'_, L> {
         core: &TransactionCore,
         touched: &Touched,
     ) -> Option<Present> {
-        let (time, state) = (&self.engine.time, core.state.lock());
+        let time = &self.engine.time;
+        let state = core.state.lock();
         (state.number == holder.id.number()).then_some(())?;
         let header = Header::Transaction {
             age: state.age,
@@ -180,7 +183,8 @@ impl<L: Layout> JournalHandler<'_, L> {
             .iter()
             .flat_map(|&key| book.moved.range((key, 0)..=(key, u64::MAX)));
         let locks = imported.chain(&touched.leases).copied().collect();
-        let (has_id, is_closed) = (book.number.is_some(), book.closed_late.is_some());
+        let has_id = book.number.is_some();
+        let is_closed = book.closed_late.is_some();
         drop(book);
         let time = &self.engine.time;
         let state = match core.until() {

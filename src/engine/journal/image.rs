@@ -124,7 +124,8 @@ pub(super) fn range_within(
         let is_inside = slots.contains(&routes.routing.slot(range.space));
         return is_inside.then(|| range.clone());
     }
-    let (positions, whole) = (span.positions(), range.bounds.interval());
+    let positions = span.positions();
+    let whole = range.bounds.interval();
     let intervals = range.intervals().into_iter();
     let mut parts: Vec<_> = intervals.filter_map(|own| own.within(&positions)).collect();
     parts.first()?;

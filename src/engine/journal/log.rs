@@ -279,7 +279,8 @@ impl State {
     }
 
     fn apply_next(&mut self, section: &mut Section, offset: i128, routes: Router<'_>) -> Outcome {
-        let (span, version) = (&section.span, section.version);
+        let span = &section.span;
+        let version = section.version;
         let previous = Version {
             number: version.number.saturating_sub(1),
             ..version
@@ -403,7 +404,8 @@ impl State {
         offset: i128,
         routes: Router<'_>,
     ) -> Outcome {
-        let (span, version) = (section.span.clone(), section.version);
+        let span = section.span.clone();
+        let version = section.version;
         let images = self.images.overlapping(&span);
         let current = images.filter(|(_, image)| image.version >= version);
         let outdated = span.without_all(current.map(|(own, _)| own));
@@ -513,7 +515,8 @@ impl<L: Layout> JournalHandler<'_, L> {
         let is_awaited = is_own && delta.source.1 == state.cuts && state.in_flight.is_some();
         let is_undisturbed = is_awaited
             && (state.in_flight.iter()).all(|delta| delta.interrupted.iter().next().is_none());
-        let (mut result, mut deposed) = (Ok(()), vec![]);
+        let mut result = Ok(());
+        let mut deposed = vec![];
         for section in &mut delta.sections {
             let since_cut = made - i128::from(section.time);
             let outcome = state.apply(
@@ -521,7 +524,8 @@ impl<L: Layout> JournalHandler<'_, L> {
                 if is_own { 0 } else { since_cut },
                 self.node.routes,
             );
-            let (span, version) = (&section.span, section.version);
+            let span = &section.span;
+            let version = section.version;
             if outcome == Outcome::Gap {
                 let later = state.gaps.take(span, |known, _| *known).into_iter();
                 let newest = later.map(|(_, known)| known).fold(version, Version::max);
@@ -554,7 +558,8 @@ impl<L: Layout> JournalHandler<'_, L> {
 
     /// Checks a section that was read from bytes, before it is applied or installed.
     pub(crate) fn check(self, section: &Section) -> Result<(), ShardError> {
-        let (routes, span) = (self.node.routes, &section.span);
+        let routes = self.node.routes;
+        let span = &section.span;
         routes.routing.check(span).map_err(ShardError::malformed)?;
         let has_key = |key: Key, name: Option<&[u8]>| {
             // Without a name, the key would be routed by whatever name this replica has.
@@ -596,7 +601,8 @@ impl<L: Layout> JournalHandler<'_, L> {
     }
 
     fn set_purge_alarm(self, log: &Arc<Log>) {
-        let (time, log) = (&self.engine.time, Arc::downgrade(log));
+        let time = &self.engine.time;
+        let log = Arc::downgrade(log);
         let tick = time.after(time.tick_of(time.now()) + 1, PURGE_INTERVAL);
         self.engine.expiry().alarm(tick, move |engine| {
             let Some((log, node)) = log.upgrade().zip(engine.node()) else {
@@ -618,7 +624,8 @@ impl<L: Layout> JournalHandler<'_, L> {
     /// All images. Fails after a gap or a damaged entry, which a replica that installs them would
     /// not know of.
     pub(crate) fn snapshot(self, log: &Log) -> Result<Delta, ShardError> {
-        let (mut state, now) = (log.state.lock(), self.engine.time.now());
+        let mut state = log.state.lock();
+        let now = self.engine.time.now();
         state.sequence.check_gap()?;
         state.sequence.check_last_entry()?;
         for (span, _) in state.gaps.iter() {
@@ -642,7 +649,8 @@ impl<L: Layout> JournalHandler<'_, L> {
     /// The images within a span. Another log will lead them, so it fails where a takeover would.
     pub(crate) fn snapshot_of(self, log: &Log, span: &Span) -> Result<Delta, ShardError> {
         self.node.routes.routing.check(span)?;
-        let (mut state, now) = (log.state.lock(), self.engine.time.now());
+        let mut state = log.state.lock();
+        let now = self.engine.time.now();
         state.check_gaps(span)?;
         state.sequence.check_last_entry()?;
         let part = |(own, image): &(Span, Image)| {

@@ -317,7 +317,8 @@ impl<L: Layout> JournalHandler<'_, L> {
 
     /// Takes the notes of all threads to their journals. The caller has postponed wakers.
     pub(super) fn collect(self) {
-        let (engine, routes) = (self.engine, self.node.routes);
+        let engine = self.engine;
+        let routes = self.node.routes;
         engine.with(engine.time.now(), |thread| {
             engine.table.follow_resize(thread);
             let logs = engine.table.take_changes(thread, |keys| {

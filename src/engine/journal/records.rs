@@ -138,7 +138,8 @@ impl<L: Layout> ShardCut<'_, L> {
     /// only the likely one: then the caller keeps its name.
     #[inline]
     pub(crate) fn read(&mut self, key: Key, likely: Option<Likely<'_>>) -> bool {
-        let (engine, routes) = (self.journals.engine, self.journals.node.routes);
+        let engine = self.journals.engine;
+        let routes = self.journals.node.routes;
         // After a split, both halves have all notes.
         let name = likely.and_then(|likely| likely.name).map(|name| &**name);
         let is_foreign = || routes.at(key, name, |at| !self.span.has(at)) == Some(true);
@@ -161,7 +162,8 @@ impl<L: Layout> ShardCut<'_, L> {
             // A record may have a lost lock whose position is forgotten.
             None if is_foreign() => return false,
             None => {
-                let (journals, image) = (self.journals, &*self.image);
+                let journals = self.journals;
+                let image = &*self.image;
                 *self.size += journals.read_key_into(self.reading, image, self.pins, key, vec![]);
                 return false;
             }

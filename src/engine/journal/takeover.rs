@@ -64,7 +64,9 @@ impl<L: Layout> JournalHandler<'_, L> {
     /// last there. The next leader has these, even those that have ended here, so the calls of
     /// their guards have to be routed.
     pub(in crate::engine) fn keep_names(self, log: &Log, span: &Span) -> Vec<(Key, Duration)> {
-        let (engine, routes, mut kept) = (self.engine, self.node.routes, vec![]);
+        let engine = self.engine;
+        let routes = self.node.routes;
+        let mut kept = vec![];
         if !routes.has_ranges() {
             return kept;
         }
@@ -87,7 +89,8 @@ impl<L: Layout> JournalHandler<'_, L> {
         span: &Span,
         epoch: u64,
     ) -> Result<(), ShardError> {
-        let (engine, routes) = (self.engine, self.node.routes);
+        let engine = self.engine;
+        let routes = self.node.routes;
         let mut state = log.state.lock();
         state.check_gaps(span)?;
         state.sequence.check_last_entry()?;
@@ -95,7 +98,8 @@ impl<L: Layout> JournalHandler<'_, L> {
         for (_, part) in state.images.overlapping(span) {
             self.node.check_epoch(epoch, part.version.epoch)?;
         }
-        let (now, mut joined) = (engine.time.now(), Image::default());
+        let now = engine.time.now();
+        let mut joined = Image::default();
         state.images.change_in(span, |image| {
             image.file_recent();
             if let Some(time) = image.paused_at {
@@ -131,10 +135,8 @@ impl<L: Layout> JournalHandler<'_, L> {
             parts.add_row(key, row.to_full(key), needs_name);
         }
         parts.add_ranges_and_holders(image, routes);
-        let (over, over_ranges) = (
-            std::mem::take(&mut parts.over),
-            std::mem::take(&mut parts.over_ranges),
-        );
+        let over = std::mem::take(&mut parts.over);
+        let over_ranges = std::mem::take(&mut parts.over_ranges);
         let export = parts.finish(span, epoch)?;
         let led = Led {
             epoch,
@@ -189,7 +191,8 @@ impl Parts {
     }
 
     fn add_row(&mut self, key: Key, row: FullRow, needs_name: bool) {
-        let (mut kept, before) = (row.kept.unwrap_or(0), self.leases.len());
+        let mut kept = row.kept.unwrap_or(0);
+        let before = self.leases.len();
         let mut has_changed = row.kept.is_some();
         for entries in row.leases.chunk_by(Saved::is_of) {
             let token = entries[0].token;

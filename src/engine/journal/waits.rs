@@ -271,13 +271,11 @@ impl<L: Layout> JournalHandler<'_, L> {
             // It has given the lock up, unless the shard has closed since the call was carried out.
             return !self.engine.shards().is_closed_at(position);
         };
-        let (deadline, holder) = (
-            self.engine.time.nanos_until(deadline, 0),
-            Holder {
-                id,
-                is_session: false,
-            },
-        );
+        let deadline = self.engine.time.nanos_until(deadline, 0);
+        let holder = Holder {
+            id,
+            is_session: false,
+        };
         let is_active = core.state.lock().phase == Phase::Active;
         let is_durable = log.state.lock().confirmed_image(position).is_some_and(|image| {
             let header = image.record(holder).map(|record| &record.header);
@@ -352,7 +350,8 @@ impl<L: Layout> JournalHandler<'_, L> {
         is_strict: bool,
         mut add: impl FnMut(Arc<Log>, Wanted),
     ) -> Result<(), CommitFailure> {
-        let (routes, lock) = (self.node.routes, wanted.lock());
+        let routes = self.node.routes;
+        let lock = wanted.lock();
         let is_served = |record: &&Record| record.gate.state() != ShardState::Closed;
         // With a token of a later epoch, this node has been deposed, and does not know it yet.
         let is_current = |record: &&Record| {
@@ -389,7 +388,8 @@ impl<L: Layout> JournalHandler<'_, L> {
     /// The `optional` targets count only as far as they are in shards with a journal.
     fn wait(self, required: Vec<Wanted>, optional: Vec<Wanted>, until: u64) -> Arc<Commit> {
         let _postponed = postpone();
-        let (map, mut by_log) = (self.node.routes.map(), ByLog::default());
+        let map = self.node.routes.map();
+        let mut by_log = ByLog::default();
         let is_flush = matches!(required[..], [Wanted::In(_, None)]);
         let required = required.into_iter().map(|wanted| (wanted, true));
         let optional = optional.into_iter().map(|wanted| (wanted, false));
@@ -419,7 +419,8 @@ impl<L: Layout> JournalHandler<'_, L> {
             if inbox.is_stalled {
                 commit.answer(Err(CommitFailure::Stalled));
             } else {
-                let (round, commit) = (inbox.rounds + 1, Arc::downgrade(&commit));
+                let round = inbox.rounds + 1;
+                let commit = Arc::downgrade(&commit);
                 if inbox.waits.len() == inbox.waits.capacity() {
                     inbox.waits.retain(|wait| wait.commit.strong_count() > 0);
                     let remaining = inbox.waits.len();
@@ -454,9 +455,12 @@ impl<L: Layout> JournalHandler<'_, L> {
     /// Fails the waits whose time is up, and sets an alarm for the next one.
     fn watch_waits(self, log: &Arc<Log>) {
         let _postponed = postpone();
-        let (time, mut wakers) = (&self.engine.time, vec![]);
-        let (tick, mut inbox) = (time.tick_of(time.now()), log.inbox.lock());
-        let (timeout, committed_at) = (inbox.timeout, inbox.committed_at);
+        let time = &self.engine.time;
+        let mut wakers = vec![];
+        let tick = time.tick_of(time.now());
+        let mut inbox = log.inbox.lock();
+        let timeout = inbox.timeout;
+        let committed_at = inbox.committed_at;
         let due = |wait: &Wait| time.after(wait.since.max(committed_at) + 1, timeout);
         while inbox.waits.front().is_some_and(|wait| due(wait) <= tick) {
             let wait = inbox.waits.pop_front();
@@ -484,8 +488,10 @@ impl<L: Layout> JournalHandler<'_, L> {
     /// Starts the timeout anew. A round may have many deltas, and a log that commits them has not
     /// stalled.
     pub(super) fn note_commit(self, log: &Log) {
-        let (time, mut inbox) = (&self.engine.time, log.inbox.lock());
-        (inbox.committed_at, inbox.is_stalled) = (time.tick_of(time.now()), false);
+        let time = &self.engine.time;
+        let mut inbox = log.inbox.lock();
+        inbox.committed_at = time.tick_of(time.now());
+        inbox.is_stalled = false;
     }
 
     /// Answers the waits that have counted on that round.

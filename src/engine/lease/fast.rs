@@ -61,12 +61,15 @@ impl<L: Layout> Engine<L> {
         bytes: Option<&[u8]>,
         ttl: Duration,
     ) -> Option<u64> {
-        let (routes, time) = (self.table.routes.as_ref()?, &self.time);
-        let (now, generation) = (time.now(), routes.generation());
+        let routes = self.table.routes.as_ref()?;
+        let time = &self.time;
+        let now = time.now();
+        let generation = routes.generation();
         if !time.grants_all(now) || time.has_shard_terms() {
             return None;
         }
-        let (wanted, safe) = (time.renewal(now, ttl).ok()?, time.safe_tick());
+        let wanted = time.renewal(now, ttl).ok()?;
+        let safe = time.safe_tick();
         let deadline = self.with_fast(
             #[inline(always)]
             |thread| {

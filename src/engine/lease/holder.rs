@@ -76,7 +76,8 @@ impl<L: Layout> LeaseHandler<'_, L> {
         key: Key,
         release: impl Fn() -> Result<(), Ended>,
     ) -> Result<(), ReleaseFailure> {
-        let (engine, shards) = (self.engine, self.engine.shards());
+        let engine = self.engine;
+        let shards = self.engine.shards();
         loop {
             let before = shards.generation();
             if shards.is_exported(key) {

@@ -41,7 +41,8 @@ impl<'e, L: Layout> NodeHandler<'e, L> {
         self.routes.routing.check(span)?;
         let map = self.routes.map();
         let record = map.get(span, &[ShardState::Open, ShardState::Frozen])?;
-        let (gate, is_own) = (record.gate, is_of(record, log));
+        let gate = record.gate;
+        let is_own = is_of(record, log);
         drop(map);
         if !is_own {
             return Err(ShardError::OtherJournal { span: span.clone() });

@@ -131,7 +131,8 @@ impl<L: Layout> NodeHandler<'_, L> {
     }
 
     fn fetch(self, keys: &[Key]) {
-        let (engine, mut hashes) = (self.engine, [0; CHUNK]);
+        let engine = self.engine;
+        let mut hashes = [0; CHUNK];
         for (hash, key) in hashes.iter_mut().zip(keys) {
             *hash = engine.table.hash(*key);
         }

@@ -146,7 +146,8 @@ impl<'e, L: Layout> EventHandler<'e, L> {
     #[inline]
     pub(in crate::engine) fn emit_first(self, thread: &mut ThreadState, lease: &Contents) {
         // Read under the lock, so that the times rise with the order of events.
-        let (now, name) = (self.time.now(), self.name_of(lease.key));
+        let now = self.time.now();
+        let name = self.name_of(lease.key);
         self.emit_plain(thread, &[EventKind::Granted], (lease, name), now);
     }
 

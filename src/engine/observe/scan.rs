@@ -50,7 +50,8 @@ impl<'e, L: Layout> Scan<'e, L> {
 
     /// Calls `visit` for all keys, each with the clock reading at which it was seen.
     pub(in crate::engine) fn all(self, mut visit: impl FnMut(Scanned<'_>, u64)) {
-        let (bits, mut collected) = (self.class_bits(), Collected::default());
+        let bits = self.class_bits();
+        let mut collected = Collected::default();
         for class in 0..1 << bits {
             self.class((class, bits), &mut collected, &mut visit);
         }

@@ -84,7 +84,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         now: u64,
         arrival: Arrival,
     ) -> Result<Acquired, Obstacle> {
-        let (base, plain) = (self.base, &request.plain);
+        let base = self.base;
+        let plain = &request.plain;
         if self.queue.delayed_until.is_some() || !self.queue.holders.admit(request.mode) {
             return Err(self.busy(request, now));
         }
@@ -180,7 +181,8 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// Returns true if it is the slot of a lease of this very key that has just ended: so a key
     /// that passes on to its next waiter is never short of a slot.
     fn find_slot(&mut self, ask: &Ask, arrival: Arrival, now: u64) -> Result<bool, Obstacle> {
-        let (base, thread) = (self.base, &mut *self.thread);
+        let base = self.base;
+        let thread = &mut *self.thread;
         let held = |lease: Contents| Obstacle::Denied(Denied::held(&base.time, &lease, now));
         let no_slot = Obstacle::Wants(Shortage::Capacity);
         if base.capacity.has_vacated(thread) {
@@ -200,7 +202,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         if let Some(lease) = base.table.conflicting_lease(thread, ask) {
             return Err(held(lease));
         }
-        let (key, hash) = (self.key, self.hash);
+        let key = self.key;
+        let hash = self.hash;
         let taken = base.capacity.take_for_waiter(
             thread,
             number,
@@ -246,7 +249,8 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// not on where they are stored: replicas have to give the same answers.
     pub(super) fn rival(&mut self, mode: Mode, but: u64, now: u64) -> Option<Denied> {
         self.queue.holders.inflate();
-        let (time, queue) = (&self.base.time, &*self.queue);
+        let time = &self.base.time;
+        let queue = &*self.queue;
         let (mut found, _) = self.base.table.all_live(self.thread, self.key, self.hash);
         found.retain(|lease| lease.contents.token != but);
         let rival = |kinds: u64| {

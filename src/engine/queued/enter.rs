@@ -35,7 +35,9 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// Grants the request if that is possible. If not, adds the caller to the queue, provided that
     /// it `may_wait`.
     pub(crate) fn enter(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
-        let (engine, plain, mode) = (self.engine, &request.plain, request.mode);
+        let engine = self.engine;
+        let plain = &request.plain;
+        let mode = request.mode;
         let granted = if !request.fits_table() {
             engine.sessions().grant_request(request)
         } else if engine.observers.is_on() {
@@ -55,7 +57,8 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// leases that are not swept yet take slots. Only then does the caller wait for a slot.
     #[inline(never)]
     pub(super) fn enter_slow(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
-        let (engine, plain) = (self.engine, &request.plain);
+        let engine = self.engine;
+        let plain = &request.plain;
         let bad = engine
             .terms()
             .deadline(plain.key, engine.time.now(), plain.ttl)
@@ -120,7 +123,9 @@ impl<L: Layout> LockedKey<'_, L> {
     }
 
     fn grant_or_join(&mut self, request: &Request, waits_for: WaitsFor) -> Result<Entered, Denied> {
-        let (base, key, hash) = (self.base, self.key, self.hash);
+        let base = self.base;
+        let key = self.key;
+        let hash = self.hash;
         loop {
             if self.stripe.is_closed() {
                 return Err(Denied::Other(AcquireError::Closed));
@@ -247,7 +252,9 @@ impl<L: Layout> LockedKey<'_, L> {
     /// Adds a waiter to the queue. False if the key is free after all. If the caller `wants`
     /// something other than the end of a lease, it waits although the key is free.
     pub(super) fn join(&mut self, waiter: &Arc<Waiter>, wants: bool) -> Result<bool, Denied> {
-        let (base, key, hash) = (self.base, self.key, self.hash);
+        let base = self.base;
+        let key = self.key;
+        let hash = self.hash;
         let request = &waiter.request;
         if let Some(session) = &request.session
             && !session.book.lock().add_waiter(waiter)

@@ -118,10 +118,13 @@ impl<L: Layout> LockedQueue<'_, L> {
         token: u64,
         now: u64,
     ) -> Result<Acquired, Denied> {
-        let (time, tick, plain) = (&self.base.time, self.thread.now, &request.plain);
+        let time = &self.base.time;
+        let tick = self.thread.now;
+        let plain = &request.plain;
         let deadline = self.base.terms().deadline(self.key, now, plain.ttl);
         let deadline = deadline.map_err(|bad| Denied::Other(plain.refused(Some(bad))))?;
-        let (shards, key) = (self.base.shards(), self.key);
+        let shards = self.base.shards();
+        let key = self.key;
         let prepare = |holder: &mut Holder| {
             holder.skip_numbers(|| shards.lead_of(key));
             holder.has_capacity()
@@ -147,7 +150,8 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// Leaves an entry; leaving the last one frees the key. `dropped` means that the guard was
     /// dropped, maybe by a panic.
     pub(super) fn leave_entry(&mut self, name: &Name, dropped: bool) -> LeaveOutcome {
-        let (time, tick) = (&self.base.time, self.thread.now);
+        let time = &self.base.time;
+        let tick = self.thread.now;
         // A former token may go with the entry.
         let token = self.queue.holders.current(name.token);
         let left = self.change_holder(token, false, |holder| {

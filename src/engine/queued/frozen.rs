@@ -36,13 +36,14 @@ impl<L: Layout> QueueHandler<'_, L> {
         key: Key,
         visit: &mut impl FnMut(Scanned<'_>, u64),
     ) {
-        let (engine, table) = (self.engine, &self.engine.table);
+        let engine = self.engine;
+        let table = &self.engine.table;
         engine.with(engine.time.now(), |thread| {
             if !table.may_have(thread, key) {
                 return;
             }
-            let (mut locked, mut tokens) =
-                (self.lock_unnoted(thread, key, table.hash(key)), vec![]);
+            let mut locked = self.lock_unnoted(thread, key, table.hash(key));
+            let mut tokens = vec![];
             locked.inflate();
             locked.scan(&mut |part, now| {
                 if let Scanned::Lease(lease) = part {
@@ -89,7 +90,8 @@ impl<L: Layout> LockedKey<'_, L> {
     /// Visits the leases of a key whose shard has just been marked as exported, and notifies their
     /// holders.
     pub(in crate::engine) fn export(&mut self, mut visit: impl FnMut(&Scanned<'_>, u64)) {
-        let (base, key) = (self.base, self.key);
+        let base = self.base;
+        let key = self.key;
         let mut signals = vec![];
         self.scan(&mut |part, now| {
             match part {
@@ -141,7 +143,8 @@ impl<L: Layout> LockedKey<'_, L> {
     /// Ends the key's leases and refuses its waiters, and leaves no lock-delay. Its gate is closed,
     /// and the table was swept. Returns their sessions.
     pub(in crate::engine) fn evict(&mut self, loss: Loss) -> Vec<Arc<SessionCore>> {
-        let (base, key) = (self.base, self.key);
+        let base = self.base;
+        let key = self.key;
         self.serve();
         // So that subscribers and watchers learn why the leases end.
         if self.thread.observed || self.has_queue() {
@@ -167,7 +170,9 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Ends the leases that the table holds. Needs no memory.
     fn revoke_in_table(&mut self) {
-        let (base, key, hash) = (self.base, self.key, self.hash);
+        let base = self.base;
+        let key = self.key;
+        let hash = self.hash;
         while let Ok(found) = base.table.live(self.thread, key, hash) {
             let lease = found.contents;
             let _intervention = base.interventions.begin(lease.owner, key);

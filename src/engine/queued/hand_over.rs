@@ -100,7 +100,8 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// Returns the resource that the first waiter now lacks, if any. The caller calls `tidy`.
     fn serve_waiters(&mut self) -> Option<Shortage> {
         debug_assert!(self.queue.line.is_empty() && self.queue.set.is_none());
-        (self.queue.wants, self.queue.retry) = (None, None);
+        self.queue.wants = None;
+        self.queue.retry = None;
         let wants = self.answer_waiters();
         self.set_wants(wants);
         self.emit_ends();
@@ -136,7 +137,8 @@ impl<L: Layout> LockedQueue<'_, L> {
                 continue;
             }
             let head = Arc::clone(self.queue.head()?);
-            let (request, owner) = (&head.request, head.request.plain.owner);
+            let request = &head.request;
+            let owner = head.request.plain.owner;
             let session = request.session.as_ref();
             let answer = if session.is_some_and(|session| session.is_over(self.thread.now)) {
                 Err(AcquireError::SessionOver)
@@ -266,7 +268,9 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     #[inline(never)]
     fn make_timer(&mut self) -> Result<(), Refused> {
-        let (base, key, hash) = (self.base, self.key, self.hash);
+        let base = self.base;
+        let key = self.key;
+        let hash = self.hash;
         // The wheel does not visit it before it is set.
         let timer = base.table.timer(
             self.thread,

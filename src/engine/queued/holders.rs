@@ -61,7 +61,9 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// Renews the entries that the manager renews, and updates the lease's mode and deadline after
     /// entries have lapsed.
     fn maintain_holder(&mut self, token: u64, now: u64) {
-        let (time, key, tick) = (&self.base.time, self.key, self.thread.now);
+        let time = &self.base.time;
+        let key = self.key;
+        let tick = self.thread.now;
         let renew = |entry: &mut Entry| {
             let Some(AutoRenewal { ttl, .. }) = entry.auto_renewal else {
                 return;
@@ -98,7 +100,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         always: bool,
         f: impl FnOnce(&mut Holder) -> R,
     ) -> Option<R> {
-        let (key, tick) = (self.key, self.thread.now);
+        let key = self.key;
+        let tick = self.thread.now;
         let (result, renewed, lapsed) = self.queue.holders.change(token, |holder| {
             let before = (holder.mode, holder.deadline);
             let result = f(holder);
@@ -125,7 +128,9 @@ impl<L: Layout> LockedQueue<'_, L> {
             return;
         };
         self.queue.note_end(holder.token);
-        let (base, key, thread) = (self.base, self.key, &mut *self.thread);
+        let base = self.base;
+        let key = self.key;
+        let thread = &mut *self.thread;
         thread.counters.add_end();
         base.table.uncount(|| key);
         thread.vacated += 1;

@@ -39,8 +39,10 @@ impl<L: Layout> QueueHandler<'_, L> {
         waker: &Waker,
     ) -> Option<Placed> {
         debug_assert!(self.has_light_waiters());
-        let (engine, plain) = (self.engine, &request.plain);
-        let (now, hash) = (self.now::<TIMELESS>(), engine.table.hash(plain.key));
+        let engine = self.engine;
+        let plain = &request.plain;
+        let now = self.now::<TIMELESS>();
+        let hash = engine.table.hash(plain.key);
         // A key without a queue must not take the lock.
         engine.with_fast(
             #[inline(always)]

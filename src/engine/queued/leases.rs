@@ -159,7 +159,8 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// The leases in the queue and those in the table. The key is locked, so there are no others.
     fn list_leases(&mut self) -> Vec<Seen> {
-        let (base, key) = (self.base, self.key);
+        let base = self.base;
+        let key = self.key;
         let found = loop {
             let queue = self.stripe.get(key).map(|queue| &*queue);
             let (found, ..) = base.all_in_table(self.thread, (key, self.hash), queue);
@@ -196,7 +197,9 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// The same for a caller that serves the queue before and afterwards.
     pub(super) fn end_all(&mut self) -> Vec<Seen> {
-        let (base, key, hash) = (self.base, self.key, self.hash);
+        let base = self.base;
+        let key = self.key;
+        let hash = self.hash;
         if !self.has_queue() && !self.stripe.is_closed() {
             self.mark();
         }

@@ -41,7 +41,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         mode: Mode,
         given: Given<'_>,
     ) -> Option<Acquired> {
-        let (engine, hash) = (self.engine, self.engine.table.hash(plain.key));
+        let engine = self.engine;
+        let hash = self.engine.table.hash(plain.key);
         let now = engine.time.now();
         let deadline = engine.time.deadline(now, plain.ttl).ok()?;
         if plain.at_least > MAX_AT_LEAST {
@@ -127,7 +128,9 @@ impl<L: Layout> LockedKey<'_, L> {
     /// Calls `visit` for all leases of the key, with the clock reading at which they were seen.
     /// Serves no waiter.
     pub(in crate::engine) fn scan(&mut self, visit: &mut impl FnMut(Scanned<'_>, u64)) {
-        let (base, key, hash) = (self.base, self.key, self.hash);
+        let base = self.base;
+        let key = self.key;
+        let hash = self.hash;
         let queue = self.stripe.get(key).map(|queue| &*queue);
         let (found, _, now) = base.all_in_table(self.thread, (key, hash), queue);
         base.events().emit_ends(self.thread);

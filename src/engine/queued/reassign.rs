@@ -27,7 +27,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         deadline: u64,
     ) -> Result<u64, RenewalFailure> {
         self.change_in_queue(thread, name, |queued| {
-            let (holder, tick) = (queued.queue.holders.get(name.token), queued.thread.now);
+            let holder = queued.queue.holders.get(name.token);
+            let tick = queued.thread.now;
             if holder.is_some_and(|holder| holder.session.is_some()) {
                 return Err(RenewalFailure::InSession);
             }
@@ -63,7 +64,9 @@ impl<L: Layout> QueueHandler<'_, L> {
         name: &Name,
         change: impl FnOnce(&mut LockedQueue<'_, L>) -> Result<R, RenewalFailure>,
     ) -> Result<R, RenewalFailure> {
-        let (table, key, hash) = (&self.engine.table, name.key, name.hash);
+        let table = &self.engine.table;
+        let key = name.key;
+        let hash = name.hash;
         loop {
             // If it is over, that event comes before any other of the key.
             match self.in_event_order(thread, (key, hash), |thread| table.validate(thread, name)) {
@@ -85,7 +88,8 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// Ends all leases of the key, and grants it to the request, in one step: no waiter and no
     /// other caller is granted the key in between.
     pub(crate) fn replace(self, request: &Request) -> Result<Acquired, AcquireError> {
-        let (engine, plain) = (self.engine, &request.plain);
+        let engine = self.engine;
+        let plain = &request.plain;
         let bad = engine
             .terms()
             .deadline(plain.key, engine.time.now(), plain.ttl)
@@ -93,7 +97,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         if bad.is_some() || plain.at_least > MAX_AT_LEAST {
             return Err(engine.shards().refuse(plain, bad));
         }
-        let (key, hash) = (plain.key, engine.table.hash(plain.key));
+        let key = plain.key;
+        let hash = engine.table.hash(plain.key);
         let acquired = engine.with(engine.time.now(), |thread| {
             let acquired = self.lock(thread, key, hash).replace(request)?;
             if engine.table.has_mark(thread, key, hash) {
@@ -108,8 +113,10 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// Ends the lease with that token, and grants its key to the request with a new token, in one
     /// step. The lease has to cover the mode of the request.
     pub(crate) fn succeed(self, token: u64, request: &Request) -> Result<Acquired, AcquireError> {
-        let (engine, plain) = (self.engine, &request.plain);
-        let (name, now) = (engine.name(plain.key, token), engine.time.now());
+        let engine = self.engine;
+        let plain = &request.plain;
+        let name = engine.name(plain.key, token);
+        let now = engine.time.now();
         if let Err(bad) = engine.terms().deadline(plain.key, now, plain.ttl) {
             return Err(engine.shards().refuse(plain, Some(bad)));
         }

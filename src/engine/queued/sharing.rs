@@ -29,7 +29,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         mode: Mode,
         checks: Checks<'_>,
     ) -> Option<Acquired> {
-        let (table, deadline) = (&self.engine.table, thread.last.stamp.deadline);
+        let table = &self.engine.table;
+        let deadline = thread.last.stamp.deadline;
         let mut lane = self.engine.queues.0.lanes.lock(thread.lane);
         let open = lane.open_for(plain.key, mode, deadline)?;
         if !(self.engine.time).is_before(thread.last.now, open.sharing.until) {
@@ -103,7 +104,8 @@ impl<L: Layout> LockedKey<'_, L> {
     }
 
     fn open_lane(&mut self, mode: Mode, deadline: u64) -> Option<()> {
-        let (base, key) = (self.base, self.key);
+        let base = self.base;
+        let key = self.key;
         let open = self
             .stripe
             .get_open(key)
@@ -138,7 +140,8 @@ impl<L: Layout> LockedKey<'_, L> {
 impl<L: Layout> LockedQueue<'_, L> {
     /// Lets lanes grant that mode, if no waiter comes first and no lease is in the way.
     fn open_lanes(&mut self, mode: Mode, deadline: u64, is_new: bool) -> Option<()> {
-        let (base, now) = (self.base, self.thread.now);
+        let base = self.base;
+        let now = self.thread.now;
         // Readers and writers often alternate on a key, so a few readers do not justify lanes.
         let is_worth_it = is_new || mode != Mode::Shared || self.queue.is_crowded();
         if !is_worth_it || !self.queue.is_quiescent(now) {

@@ -68,8 +68,10 @@ impl<L: Layout> QueueHandler<'_, L> {
         let engine = self.engine;
         let mut locked = self.locked(stripe, &mut state, key, hash);
         let thread = &mut *locked.thread;
-        (thread.now, thread.reading) = (engine.time.tick_of(now), now);
-        (thread.observed, thread.vacated) = (false, 0);
+        thread.now = engine.time.tick_of(now);
+        thread.reading = now;
+        thread.observed = false;
+        thread.vacated = 0;
         let result = if !engine.shards().is_node() || self.note_if_served(thread, key) {
             f(&mut locked, now)
         } else {
@@ -547,7 +549,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         (sessions, set): (&Sessions, InSession),
         now: u64,
     ) -> Result<Acquired, NoGrant> {
-        let (key, tick) = (self.key, self.thread.now);
+        let key = self.key;
+        let tick = self.thread.now;
         let grant = || self.grant_light(plain, Mode::Exclusive, now);
         let granted = sessions.grant_to_set(set, key, tick, grant);
         let acquired = granted.unwrap_or(Err(NoGrant::NotSimple))?;

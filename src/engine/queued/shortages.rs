@@ -51,7 +51,8 @@ impl<L: Layout> QueueHandler<'_, L> {
     #[cold]
     #[inline(never)]
     pub(in crate::engine) fn hand_on_slots(self, thread: &mut ThreadState) {
-        let (engine, capacity) = (self.engine, &self.engine.capacity);
+        let engine = self.engine;
+        let capacity = &self.engine.capacity;
         if !capacity.is_limited() {
             return;
         }
@@ -146,7 +147,9 @@ impl<L: Layout> LockedQueue<'_, L> {
             }
             Some(Shortage::Memory) | None => false,
         };
-        let (capacity, key, hash) = (&self.base.capacity, self.key, self.hash);
+        let capacity = &self.base.capacity;
+        let key = self.key;
+        let hash = self.hash;
         if let Some(head) = self.queue.head().filter(|_| stands_by) {
             capacity.stand_by(
                 head.number(),

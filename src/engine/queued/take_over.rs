@@ -51,7 +51,8 @@ impl<L: Layout> LockedKey<'_, L> {
     /// If the table holds the lease of a set that has no session, makes a queue that holds it as a
     /// light lease (`session/deferred/sets.rs`). The key has no queue.
     pub(super) fn take_over_set_lease(&mut self) -> bool {
-        let (base, key) = (self.base, self.key);
+        let base = self.base;
+        let key = self.key;
         let Some(lease) = base.table.session_lease(self.thread, key, self.hash) else {
             return false;
         };
@@ -76,7 +77,9 @@ impl<L: Layout> LockedKey<'_, L> {
     }
 
     fn take_over_session_lease_slow(&mut self) {
-        let (base, key, hash) = (self.base, self.key, self.hash);
+        let base = self.base;
+        let key = self.key;
+        let hash = self.hash;
         while let Some(lease) = base.table.session_lease(self.thread, key, hash) {
             let Some((backing, holder)) = self.sessions.holder_of(base, key, &lease) else {
                 // It has just ended, its session has gone with the manager, or a panic has
@@ -87,7 +90,8 @@ impl<L: Layout> LockedKey<'_, L> {
             // The queue comes first: a mark without a queue would stay for ever.
             self.stripe.get_or_insert(key).holders.insert(holder);
             if base.table.mark_session_lease(&lease) {
-                let (mut queued, name) = (self.queue_or_new(), (key, lease.token));
+                let mut queued = self.queue_or_new();
+                let name = (key, lease.token);
                 match backing {
                     Backing::Session(session, slot) => {
                         if session.book.lock().queue_lease(slot, name, hash) {
@@ -117,7 +121,9 @@ impl<L: Layout> LockedKey<'_, L> {
         lock_delay_end: Option<u64>,
         emits: bool,
     ) -> Result<(), Refused> {
-        let (base, key, hash) = (self.base, self.key, self.hash);
+        let base = self.base;
+        let key = self.key;
+        let hash = self.hash;
         // On a node, a queue may be left that waits to report the end of an earlier lease.
         if !self.has_queue() {
             base.table.put_first_mark(self.thread, key, hash)?;
@@ -169,7 +175,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         if self.queue.has_watches() {
             return;
         }
-        let (table, hash) = (&self.base.table, self.hash);
+        let table = &self.base.table;
+        let hash = self.hash;
         while let Ok(found) = table.live(self.thread, self.key, hash) {
             // As in `take_over`, the lease goes into the queue first.
             let granted = table.granted_in(found.cell).unwrap_or(UNKNOWN_TIME);
@@ -184,7 +191,9 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// See [`LockedKey::take_over`].
     pub(super) fn take_over(&mut self, selected: impl Fn(&Contents) -> bool) -> bool {
-        let (base, key, hash) = (self.base, self.key, self.hash);
+        let base = self.base;
+        let key = self.key;
+        let hash = self.hash;
         while let Ok(found) = base.table.live_of(self.thread, (key, hash), &selected) {
             // The wheel has to visit the lease here too.
             if self.need_timer().is_err() {

@@ -58,7 +58,8 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// Upgrades at once, or waits before all other waiters.
     pub(crate) fn enter_upgrade(self, request: &Request) -> Result<Entered, AcquireError> {
-        let (engine, plain) = (self.engine, &request.plain);
+        let engine = self.engine;
+        let plain = &request.plain;
         if let Some(acquired) = engine.leases().upgrade_in_table(request) {
             return Ok(Entered::Granted(acquired));
         }
@@ -74,7 +75,8 @@ impl<L: Layout> QueueHandler<'_, L> {
             Ok(_) => {}
         }
         debug_assert!(plain.at_least <= MAX_AT_LEAST, "an upgrade asks for none");
-        let (key, hash) = (plain.key, engine.table.hash(plain.key));
+        let key = plain.key;
+        let hash = engine.table.hash(plain.key);
         let mut request = request.clone();
         match self.with_key(key, hash, |locked| locked.enter_upgrade(&mut request))? {
             Entered::Waiting(waiter) => Ok(self.engine.waits().begin(waiter)?),
@@ -87,7 +89,8 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// Upgrades at once, or says which lease is in the way. Never waits.
     pub(crate) fn upgrade_now(self, request: &Request) -> Result<Acquired, Denied> {
-        let (engine, key) = (self.engine, request.plain.key);
+        let engine = self.engine;
+        let key = request.plain.key;
         let token = request.upgrade.unwrap_or(1);
         self.with_key(key, engine.table.hash(key), |locked| {
             locked.take_over_token(token).map_err(Denied::Other)?;
@@ -125,7 +128,8 @@ impl<L: Layout> LockedKey<'_, L> {
         if self.stripe.is_closed() {
             return Err(AcquireError::Closed);
         }
-        let (base, token) = (self.base, request.upgrade.unwrap_or(1));
+        let base = self.base;
+        let token = request.upgrade.unwrap_or(1);
         self.take_over_token(token)?;
         let now = base.time.now();
         // Checked first: a caller without a lease does not block another upgrade, so there is no
@@ -189,7 +193,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         request: &Request,
         now: u64,
     ) -> Option<Result<Acquired, AcquireError>> {
-        let (base, plain) = (self.base, &request.plain);
+        let base = self.base;
+        let plain = &request.plain;
         let token = request.upgrade?;
         let lapsed = Some(Err(lapsed(token)));
         let token = self.queue.holders.current(token);

@@ -208,8 +208,11 @@ impl<L: Layout> LockedQueue<'_, L> {
         if !self.queue.has(waiter) {
             return None;
         }
-        let (in_table, queue, key) = (self.plain_leases(), &*self.queue, self.key);
-        let (mut found, mut named) = (vec![], 0);
+        let in_table = self.plain_leases();
+        let queue = &*self.queue;
+        let key = self.key;
+        let mut found = vec![];
+        let mut named = 0;
         let follows = !matches!(what, BlockerQuery::Edges);
         let ahead = queue.firsts_ahead_of(waiter).take_while(|_| follows);
         for behind in [None].into_iter().chain(ahead.map(Some)) {

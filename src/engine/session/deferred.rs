@@ -159,7 +159,8 @@ impl Deferred {
         for list in &*self.0 {
             let mut list = list.lock();
             if list.free.len() == list.records.len() {
-                (list.records, list.free) = (vec![], vec![]);
+                list.records = vec![];
+                list.free = vec![];
             }
         }
     }
@@ -189,7 +190,8 @@ impl List {
     #[inline]
     fn free_slot(&mut self, slot: u32) {
         let record = &mut self.records[slot as usize];
-        (record.kind, record.due) = (Kind::Free, NEVER);
+        record.kind = Kind::Free;
+        record.due = NEVER;
         record.leases.clear();
         if record.leases.capacity() > KEPT_KEYS {
             record.leases = vec![];
@@ -276,7 +278,8 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         plain: &PlainRequest,
         grant: impl FnOnce(&mut ThreadState, u64) -> Option<R>,
     ) -> Option<R> {
-        let (engine, now) = (self.engine, self.engine.time.now());
+        let engine = self.engine;
+        let now = self.engine.time.now();
         let mut state = thread_state::take_or_switch(engine.observers.fast_id())
             .or_else(|| self.take_first())?;
         // The manager must be able to grant a lease of that length now.
@@ -313,7 +316,9 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         }
         let slot = list.take_slot()?;
         let record = &mut list.records[slot as usize];
-        (record.kind, record.due, record.owner) = (Kind::Unfinished, due, owner);
+        record.kind = Kind::Unfinished;
+        record.due = due;
+        record.owner = owner;
         let session = number;
         Some((list, InSession { session, slot }))
     }
@@ -348,7 +353,8 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
                 record.leases.pop();
                 return held;
             };
-            (lease.token, lease.handle) = (granted.token, granted.handle);
+            lease.token = granted.token;
+            lease.handle = granted.handle;
             *token = FencingToken::granted(granted.token);
         }
         keys.len()
@@ -441,7 +447,9 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
 
     /// Called when the timer of a list has fired.
     pub(super) fn list_timer_fired(self, thread: &mut ThreadState, number: u64) {
-        let (engine, mut keys, mut sets) = (self.engine, vec![], vec![]);
+        let engine = self.engine;
+        let mut keys = vec![];
+        let mut sets = vec![];
         let mut list = engine.sessions.deferred.lock(number);
         for (slot, record) in (0..).zip(&mut list.records) {
             if record.due > thread.now {
@@ -517,7 +525,8 @@ impl Sessions {
             let time = &base.time;
             let mut entry =
                 lease_times::entry_of(time, time.tick_of(granted), ttl, &options, deadline);
-            (entry.mode, entry.unwinding) = (mode, unwinding);
+            entry.mode = mode;
+            entry.unwinding = unwinding;
             let holder = Holder::new(token, record.owner, Some(granted), entry);
             return Some(Recorded::WithOptions(Box::new(holder)));
         }

@@ -60,7 +60,8 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// Grants a request that is in a session or has options, if that is simple. `None` is no
     /// refusal: the queue decides then.
     pub(in crate::engine) fn grant_request(self, request: &Request) -> Option<Acquired> {
-        let (plain, mode) = (&request.plain, request.mode);
+        let plain = &request.plain;
+        let mode = request.mode;
         if request.unguarded || request.upgrade.is_some() || request.work.is_some() {
             return None;
         }
@@ -106,7 +107,8 @@ impl<L: Layout> SessionHandler<'_, L> {
         mode: Mode,
         now: u64,
     ) -> Option<Acquired> {
-        let (key, hash) = (plain.key, self.engine.table.hash(plain.key));
+        let key = plain.key;
+        let hash = self.engine.table.hash(plain.key);
         let mut book = session.book.lock();
         if book.closed || !self.engine.time.is_before(now, session.until_if_whole()) {
             return None;
@@ -139,7 +141,8 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// over for good.
     #[inline(always)]
     fn live_until(self, session: &SessionCore) -> Option<u64> {
-        let (time, until) = (&self.engine.time, session.until());
+        let time = &self.engine.time;
+        let until = session.until();
         if time.is_before(time.now_for(until), until) {
             return Some(until);
         }

@@ -234,7 +234,8 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// An id is remembered for a TTL after the last deadline of its session, and after its close.
     pub(in crate::engine) fn remembered_until(self, core: &SessionCore) -> u64 {
         let book = core.book.lock();
-        let (closed, ttl) = (book.closed_late, book.asked_ttl);
+        let closed = book.closed_late;
+        let ttl = book.asked_ttl;
         drop(book);
         let time = &self.engine.time;
         let after_close = closed.map_or(0, |tick| time.after(tick, ttl.max(core.ttl)));
@@ -285,9 +286,12 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// Renews, checks or ends the leases that have moved. The answers are for those that are on
     /// other nodes.
     pub(crate) fn apply_to_moved(self, core: &SessionCore, op: Op) -> Arc<Answers> {
-        let (engine, leases, mut away) = (self.engine, self.engine.leases(), vec![]);
+        let engine = self.engine;
+        let leases = self.engine.leases();
+        let mut away = vec![];
         for lease @ (key, token) in core.moved() {
-            let (name, now) = (engine.name(key, token), engine.time.now());
+            let name = engine.name(key, token);
+            let now = engine.time.now();
             let apply = || match op {
                 Op::Close { unclean } => leases
                     .release_session_entries(&name, unclean)
@@ -341,7 +345,8 @@ impl<L: Layout> SessionHandler<'_, L> {
 
     /// Whether that lease is here, with a deadline of its own.
     pub(crate) fn is_imported(self, key: Key, token: u64) -> bool {
-        let (engine, name) = (self.engine, self.engine.name(key, token));
+        let engine = self.engine;
+        let name = self.engine.name(key, token);
         let in_session = |holder: &Holder| holder.session.as_ref().map(drop);
         !engine.shards().is_exported(key)
             && engine.leases().owned_until(&name).is_some()
@@ -351,7 +356,8 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// Lets this node's part of a session follow a call that another node has forwarded for one of
     /// its leases.
     pub(in crate::engine) fn follow(self, id: HolderId, op: Op) {
-        let (time, now) = (&self.engine.time, self.engine.time.now());
+        let time = &self.engine.time;
+        let now = self.engine.time.now();
         match (self.engine.sessions.with_id(id), op) {
             (Some(core), Op::Renew(ttl)) => {
                 core.keep_alive(
@@ -376,7 +382,8 @@ impl<L: Layout> SessionHandler<'_, L> {
         unclean: bool,
     ) -> Result<Option<Arc<Answers>>, SessionError> {
         let mut book = core.book.lock();
-        let (has_id, is_by_id) = (book.number.is_some(), book.is_by_id);
+        let has_id = book.number.is_some();
+        let is_by_id = book.is_by_id;
         let keys = (has_id && !is_by_id).then(|| book.keys());
         let tick = self.engine.time.tick_of(self.engine.time.now());
         if is_by_id && core.is_over(tick) {
@@ -407,7 +414,8 @@ impl<L: Layout> SessionHandler<'_, L> {
         content: &Content,
         seen: impl Iterator<Item = Arc<SessionCore>>,
     ) -> Vec<SavedSession> {
-        let (time, now) = (&self.engine.time, self.engine.time.now());
+        let time = &self.engine.time;
+        let now = self.engine.time.now();
         let with_core = |&id: &HolderId| Some((id, self.engine.sessions.with_id(id)?));
         let mut cores: SortedMap<_, _> = recorded.iter().filter_map(with_core).collect();
         for core in seen {
@@ -443,7 +451,8 @@ impl<L: Layout> SessionHandler<'_, L> {
         span: &Span,
         is_takeover: bool,
     ) -> Option<Arc<SessionCore>> {
-        let (time, now) = (&self.engine.time, self.engine.time.now());
+        let time = &self.engine.time;
+        let now = self.engine.time.now();
         // An id is remembered for a TTL after its deadline. So each takes half of the time that is
         // left of an ended one.
         let half = (saved.ttl / 2).max(time.shortest_ttl());
@@ -453,7 +462,8 @@ impl<L: Layout> SessionHandler<'_, L> {
         } else {
             (saved.ttl, saved.remaining)
         };
-        let (tick, deadline) = (time.tick_of(now), time.resumed(now, nanos(remaining))?);
+        let tick = time.tick_of(now);
+        let deadline = time.resumed(now, nanos(remaining))?;
         // Without a lease in the shard, the session here has no reason to last longer.
         let is_only_known = saved.leases.is_empty() && !saved.remaining.is_zero();
         // A former leader has got no heartbeats, so its expiry says nothing against the journal.
@@ -501,7 +511,8 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// Runs once the gate is open: the session may have been closed on either node, or may last
     /// longer here.
     pub(in crate::engine) fn settle_import(self, saved: &SavedSession, core: &Arc<SessionCore>) {
-        let (engine, now) = (self.engine, self.engine.time.now());
+        let engine = self.engine;
+        let now = self.engine.time.now();
         // Its journal has opened since the import.
         self.note(core);
         for &(key, token) in &saved.leases {

@@ -38,7 +38,8 @@ impl<L: Layout> NodeHandler<'_, L> {
 
     /// Also ready once the engine is closed.
     pub(crate) fn poll_served(self, awaited: &Awaited, waker: &Waker) -> Poll<()> {
-        let (wakers, waker) = (&self.engine.shards.awaiting.0, waker.clone());
+        let wakers = &self.engine.shards.awaiting.0;
+        let waker = waker.clone();
         let old = wakers.lock().insert(awaited.clone(), waker);
         drop(old);
         if self.serves(&awaited.0) || self.engine.is_closed() {

@@ -26,14 +26,16 @@ impl<L: Layout> NodeHandler<'_, L> {
     /// Lets a shard grant until that reading. An earlier one than its present term changes nothing.
     pub(crate) fn extend_term(self, span: &Span, until: u64) -> Result<(), ShardError> {
         self.routes.routing.check(span)?;
-        let (engine, time) = (self.engine, &self.engine.time);
+        let engine = self.engine;
+        let time = &self.engine.time;
         let end = time.tick_of(until).min(time.last_tick());
         let map = self.routes.map();
         let record = map.get(span, &[ShardState::Open, ShardState::Frozen])?;
         if !time.has_shard_terms() {
             return Err(ShardError::NoShardTerms);
         }
-        let (old, is_stopped) = (record.extend_term(end), record.is_stopped);
+        let old = record.extend_term(end);
+        let is_stopped = record.is_stopped;
         drop(map);
         let tick = time.tick_of(time.precise_now());
         if end <= tick || !is_stopped && old > tick {

@@ -92,7 +92,8 @@ impl<L: Layout> LockedSpace<'_, L> {
         }: &SpaceRequest,
         own: Option<impl ExactSizeIterator<Item = LockName> + Clone>,
     ) -> Result<Entered, AcquireError> {
-        let (base, plain) = (self.base, &request.plain);
+        let base = self.base;
+        let plain = &request.plain;
         if base.is_closed() {
             return Err(AcquireError::Closed);
         }
@@ -110,7 +111,8 @@ impl<L: Layout> LockedSpace<'_, L> {
             Ok(_) => {}
         }
         self.enter_shard(&ask.interval)?;
-        let (table, mut ask) = (&self.state.table, ask.clone());
+        let table = &self.state.table;
+        let mut ask = ask.clone();
         ask.passes = table.has_to_pass(&ask, own.clone());
         let position = request.work.as_ref().and_then(|work| work.position);
         if table.admits(&ask, position.unwrap_or(u64::MAX)) {
@@ -150,7 +152,8 @@ impl<L: Layout> LockedSpace<'_, L> {
 
     /// Grants a request that no lock and no waiter blocks.
     fn grant(&mut self, request: &Request, ask: &RangeAsk) -> Result<Acquired, AcquireError> {
-        let (base, plain) = (self.base, &request.plain);
+        let base = self.base;
+        let plain = &request.plain;
         let deadline = self.deadline(ask, plain.ttl);
         let mut deadline = deadline.map_err(|bad| plain.refused(Some(bad)))?;
         let gate = self.gate(&ask.interval)?;

@@ -87,7 +87,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
             if is_position && seen.contents.owner != owner {
                 let _intervention = self.engine.interventions.begin(seen.contents.owner, name.0);
                 locked.state.table.change(name, |lock| {
-                    (lock.owner, lock.transaction) = (owner, 0);
+                    lock.owner = owner;
+                    lock.transaction = 0;
                     lock.was_transferred = true;
                 });
                 locked.set_deadline(name, seen.contents.deadline);
@@ -307,14 +308,12 @@ impl<L: Layout> SpaceHandler<'_, L> {
     ) -> Result<(), Gone> {
         self.with(space, |locked| {
             let lock = locked.owned(name, true)?;
-            let (deadline, mode) = (
-                lock.deadline,
-                if lock.mode.covers(mode) {
-                    mode
-                } else {
-                    lock.mode
-                },
-            );
+            let deadline = lock.deadline;
+            let mode = if lock.mode.covers(mode) {
+                mode
+            } else {
+                lock.mode
+            };
             locked.state.table.change(name, |lock| lock.mode = mode);
             locked.set_deadline(name, deadline);
             locked.owned(name, in_part).map(drop)

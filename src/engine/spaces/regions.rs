@@ -51,7 +51,8 @@ impl RegionIndex {
 
     /// The numbers of the spaces with a region in the span, each once.
     pub(super) fn spaces_in(&self, span: &Span) -> Vec<u64> {
-        let (mut numbers, positions) = (vec![], span.positions());
+        let mut numbers = vec![];
+        let positions = span.positions();
         for stripe in &self.0 {
             stripe.lock().find(u64::MAX, &positions, |number| {
                 numbers.push(number);
@@ -65,7 +66,8 @@ impl RegionIndex {
 
     /// Gives a new space its region, if the node has slots.
     pub(super) fn add_space(&self, number: u64, name: Key, routing: Routing) -> Regions {
-        let (mut regions, slot) = (Regions::default(), routing.slot(name));
+        let mut regions = Regions::default();
+        let slot = routing.slot(name);
         if slot < routing.slots() {
             self.replace((number, &mut regions), &[], &[Span::from(slot).positions()]);
         }
@@ -114,7 +116,8 @@ impl Regions {
 
 /// The positions of the shard that has this one; all, if there is no such shard.
 fn shard_at(routes: Router<'_>, position: &Point) -> Interval {
-    let (mut buffer, map) = ([0; 16], routes.map());
+    let mut buffer = [0; 16];
+    let map = routes.map();
     let record = position
         .bytes(&mut buffer)
         .and_then(|bytes| map.find(bytes));
@@ -186,7 +189,8 @@ impl<L: Layout> LockedSpace<'_, L> {
             return;
         };
         let old = self.state.regions.overlapping(positions);
-        let (mut parts, mut new) = (old.clone(), vec![]);
+        let mut parts = old.clone();
+        let mut new = vec![];
         while let Some(part) = parts.pop() {
             if let Some(used) = used_in(&self.state.table, &part) {
                 let shard = shard_at(routes, &used);

@@ -49,7 +49,9 @@ pub(super) fn positions_of(span: &Span) -> Interval {
 /// The gates of the shards that have a part of the interval, and whether they have all of it.
 fn gates(routes: Router<'_>, interval: &Interval) -> (Vec<Gate>, bool) {
     let span = Span::of_positions(interval);
-    let (map, mut gates, mut next) = (routes.map(), vec![], interval.start.clone());
+    let map = routes.map();
+    let mut gates = vec![];
+    let mut next = interval.start.clone();
     for record in map.overlapping(&span) {
         let positions = positions_of(&record.span);
         if positions.start <= next {
@@ -77,18 +79,18 @@ fn common_gate(routes: Router<'_>, interval: &Interval) -> Result<Gate, AcquireE
 /// Whether this node answers for a piece of the interval: its shard is open, or frozen and not
 /// exported.
 fn is_here(routes: Router<'_>, interval: &Interval) -> bool {
-    let (map, span) = (routes.map(), Span::of_positions(interval));
+    let map = routes.map();
+    let span = Span::of_positions(interval);
     let mut records = map.overlapping(&span);
     records.any(|record| record.gate.state() != ShardState::Closed && record.exported_for == 0)
 }
 
 /// The gate of the shard in which the interval begins, and whether it ends there too.
 fn first_gate(routes: Router<'_>, interval: &Interval) -> Result<(Gate, bool), NotServed> {
-    let (mut start, mut end) = ([0; 16], [0; 16]);
-    let (start, map) = (
-        interval.start.bytes(&mut start).unwrap_or_default(),
-        routes.map(),
-    );
+    let mut start = [0; 16];
+    let mut end = [0; 16];
+    let start = interval.start.bytes(&mut start).unwrap_or_default();
+    let map = routes.map();
     let record = map.find(start).ok_or(UNKNOWN)?;
     let is_within = match (record.span.end(), interval.end.bytes(&mut end)) {
         ([], _) => true,
@@ -104,7 +106,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
         span: &Span,
         mut f: impl FnMut(&mut LockedSpace<'_, L>, Vec<LockName>),
     ) {
-        let (spaces, positions) = (&self.engine.spaces, positions_of(span));
+        let spaces = &self.engine.spaces;
+        let positions = positions_of(span);
         let numbers = spaces.regions.spaces_in(span).into_iter();
         for space in numbers.filter_map(|number| spaces.get(number)) {
             self.with(&space, |locked| {
@@ -140,7 +143,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
                     .intervals()
                     .iter()
                     .flat_map(|interval| interval.without(&positions));
-                (lock.parts, lock.is_known_in_part) = (Some(rest.collect()), false);
+                lock.parts = Some(rest.collect());
+                lock.is_known_in_part = false;
                 if lock.has_left() {
                     locked.report_end(name, &mut lock, loss);
                 } else {
@@ -253,7 +257,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
 
     /// The number of locks and of waiters in the span.
     pub(crate) fn count(self, span: &Span) -> (usize, usize) {
-        let (mut locks, mut waiters) = (0, 0);
+        let mut locks = 0;
+        let mut waiters = 0;
         self.in_span(span, |locked, names| {
             locks += names.len();
             waiters += locked.waiters_in(span).len();
@@ -385,7 +390,8 @@ impl<L: Layout> LockedSpace<'_, L> {
         let Some(routes) = self.ranges().filter(|_| shards.has_exported()) else {
             return shards.is_exported(self.space.name) && self.ranges().is_none();
         };
-        let (map, span) = (routes.map(), Span::of_positions(interval));
+        let map = routes.map();
+        let span = Span::of_positions(interval);
         map.overlapping(&span).any(|record| record.exported_for > 0)
     }
 
@@ -406,10 +412,8 @@ impl<L: Layout> LockedSpace<'_, L> {
         if routes.routing != Routing::Ranges {
             return routes.term_of(self.space.name).unwrap_or(ENDLESS);
         }
-        let (map, spans) = (
-            routes.map(),
-            intervals.iter().map(Span::of_positions).collect::<Vec<_>>(),
-        );
+        let map = routes.map();
+        let spans = intervals.iter().map(Span::of_positions).collect::<Vec<_>>();
         let records = spans.iter().flat_map(|span| map.overlapping(span));
         let here = records.filter(|record| record.gate.state() != ShardState::Closed);
         here.map(Record::term).min().unwrap_or(ENDLESS)
@@ -452,7 +456,8 @@ impl<L: Layout> LockedSpace<'_, L> {
         if !lock.has_left() {
             self.report_end(name, &mut lock, loss);
         }
-        (lock.parts, lock.deadline) = (Some(vec![]), until);
+        lock.parts = Some(vec![]);
+        lock.deadline = until;
         self.state.table.insert(name, lock);
     }
 

@@ -59,7 +59,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
 
     /// The same for the export of a frozen shard, with the part of each lock that is in the shard.
     pub(in crate::engine) fn export(self, span: &Span, now: u64) -> Vec<SavedRange> {
-        let (mut saved, positions) = (vec![], positions_of(span));
+        let mut saved = vec![];
+        let positions = positions_of(span);
         self.in_span(span, |locked, names| {
             locked.notify_holders(&names, Loss::Moved);
             let locks = names.into_iter();

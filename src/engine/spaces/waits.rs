@@ -15,7 +15,9 @@ impl<L: Layout> SpaceHandler<'_, L> {
         most: usize,
     ) -> Option<Vec<Blocker>> {
         self.with_waiter(waiter, |locked, ask| {
-            let (table, number, mut found) = (&locked.state.table, waiter.number(), vec![]);
+            let table = &locked.state.table;
+            let number = waiter.number();
+            let mut found = vec![];
             table.find_conflict(ask, |(key, token), lock| {
                 found.push(Blocker::lease(lock.owner, key, token));
                 (found.len() >= most).then_some(())

@@ -53,7 +53,8 @@ impl Term {
 impl Timeline {
     /// The same for the engine of a node, whose shards may have terms of their own.
     pub(crate) fn of_node(mut self, has_shard_terms: bool) -> Self {
-        (self.term.is_node, self.term.is_by_shard) = (true, has_shard_terms);
+        self.term.is_node = true;
+        self.term.is_by_shard = has_shard_terms;
         self.change_term(|_| ());
         self
     }
@@ -62,7 +63,8 @@ impl Timeline {
         let term = &self.term;
         let mut horizon = term.horizon.lock();
         change(&mut horizon);
-        let (limit, safe) = (term.limit.load(Ordering::Acquire), self.safe_tick());
+        let limit = term.limit.load(Ordering::Acquire);
+        let safe = self.safe_tick();
         let start = |tick: u64| tick.saturating_mul(self.tick);
         let grants = match limit.min(*horizon) {
             ENDLESS => ENDLESS,

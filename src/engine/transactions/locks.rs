@@ -103,7 +103,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         token: u64,
         owner: u64,
     ) -> Result<Seen, TransactionError> {
-        let (engine, shards) = (self.engine, self.engine.shards());
+        let engine = self.engine;
+        let shards = self.engine.shards();
         if let Some(space) = engine.spaces().of(key) {
             let seen = engine.spaces().accept_part(&space, (key, token), owner);
             return seen.map_err(gone(key, token));
@@ -129,7 +130,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
     /// Finds out where a lock is. If a range has left in part, the transaction of that owner goes
     /// on with the rest.
     pub(crate) fn take_moved(self, key: Key, token: u64, owner: u64) -> Location {
-        let (spaces, name) = (self.engine.spaces(), (key, token));
+        let spaces = self.engine.spaces();
+        let name = (key, token);
         let has_left = |refusal: NotServed| refusal.state != ShardState::Frozen;
         let Some(space) = spaces.of(key) else {
             let shards = self.engine.shards();
@@ -184,7 +186,9 @@ impl<L: Layout> TransactionHandler<'_, L> {
         ttl: Duration,
         is_selected: impl Fn(LockName, &TransactionError) -> bool,
     ) -> (Result<Option<u64>, TransactionError>, Vec<LockName>) {
-        let (mut first, mut kept, mut away) = (None, Ok(()), vec![]);
+        let mut first = None;
+        let mut kept = Ok(());
+        let mut away = vec![];
         // With one deadline for all, a journal needs only one row for them.
         let now = self.engine.journals().map(|_| self.engine.time.now());
         for (key, token) in locks {
@@ -211,7 +215,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         ttl: Duration,
         now: u64,
     ) -> Result<u64, TransactionError> {
-        let (engine, name) = (self.engine, self.name(key, token));
+        let engine = self.engine;
+        let name = self.name(key, token);
         let Ok(wanted) = engine.time.renewal(now, ttl) else {
             return self.owned_until(key, token);
         };
@@ -244,7 +249,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
     }
 
     fn renew_slow(self, name: &Name, deadline: u64, now: u64) -> Result<u64, TransactionError> {
-        let (leases, lost) = (self.engine.leases(), lost(name.key, name.token));
+        let leases = self.engine.leases();
+        let lost = lost(name.key, name.token);
         leases.owned_until(name).ok_or(lost)?;
         match leases.renew_by_key(name, deadline, now) {
             Ok((deadline, _)) => Ok(deadline),

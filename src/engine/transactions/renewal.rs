@@ -83,10 +83,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         // The transaction takes a lock out before it releases it, and says so before it upgrades
         // one.
         let is_selected = |(key, token), error: &TransactionError| {
-            let (state, is_lost) = (
-                core.state.lock(),
-                matches!(error, TransactionError::Lost { .. }),
-            );
+            let state = core.state.lock();
+            let is_lost = matches!(error, TransactionError::Lost { .. });
             !(is_lost && state.upgrading == Some(key)) && state.locks.get(&key) == Some(&token)
         };
         // A grant that its task has not seen yet is not published. Read first, so that it is in one
@@ -95,7 +93,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let unseen = newest.and_then(|waiter| Some((waiter.key(), waiter.untaken()?.token)));
         let renewed = self.renew_all(core.locks().into_iter().chain(unseen), ttl, is_selected);
         let state = core.state.lock();
-        let (phase, kept) = (state.phase, state.check_forfeits());
+        let phase = state.phase;
+        let kept = state.check_forfeits();
         drop(state);
         let (first, away) = match phase {
             Phase::Aborted(by) => return Err(TransactionError::Aborted { by }),
@@ -175,7 +174,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
     /// aborted.
     pub(crate) fn restart(self, core: &TransactionCore) {
         let mut state = core.state.lock();
-        (state.phase, state.has_resumed) = (Phase::Active, false);
+        state.phase = Phase::Active;
+        state.has_resumed = false;
         state.forfeited.clear();
         // Its parts on other nodes stay as they have ended.
         let origin = self.engine.outbox.origin();
@@ -262,7 +262,9 @@ impl<L: Layout> TransactionHandler<'_, L> {
     /// Sets the timer, unless the transaction has ended. Without a cell for it, the locks end at
     /// their deadlines.
     fn set_timer(self, core: &TransactionCore) {
-        let (engine, owner, id) = (self.engine, core.owner, core.id);
+        let engine = self.engine;
+        let owner = core.owner;
+        let id = core.id;
         engine.with(engine.time.now(), |thread| {
             let mut state = core.state.lock();
             // Tick 0 stands for "at once", and may be before the wheel's first one.

@@ -121,7 +121,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
     /// Takes the locks in the records of an export from other guards here. Called before its
     /// leases are added.
     pub(in crate::engine) fn yield_to_records(self, export: &Exported) {
-        let (all, interventions) = (&self.engine.transactions, &self.engine.interventions);
+        let all = &self.engine.transactions;
+        let interventions = &self.engine.interventions;
         let records = export.holders.transactions.iter();
         let mut owners: Vec<_> = records.map(|saved| saved.id.owner().0).collect();
         owners.dedup();

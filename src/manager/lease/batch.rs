@@ -189,7 +189,8 @@ impl<'m> Lease<'m> {
         if self.engine.is_closed() {
             return Err(ReleaseError::Closed);
         }
-        let (handle, token) = (self.handle(), mem::take(&mut self.token));
+        let handle = self.handle();
+        let token = mem::take(&mut self.token);
         let deadline = *self.deadline.get_mut();
         let engine = self.engine.get();
         let released = engine.release_in_chunk(

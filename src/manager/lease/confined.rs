@@ -76,7 +76,8 @@ impl Lease<'_> {
         if self.coordinated().is_some() {
             return self.last_deadline();
         }
-        let (engine, time) = (self.engine.get(), &self.engine.get().time);
+        let engine = self.engine.get();
+        let time = &self.engine.get().time;
         // The deadline of a lease that has ended early promises nothing.
         let over = || self.known_deadline().min(time.tick_of(time.now()));
         let here = || {
@@ -100,7 +101,8 @@ impl Lease<'_> {
         }
         let engine = self.engine.get();
         engine.shards().for_holder(self.key(), || {
-            let (name, now) = (self.name(), engine.time.now());
+            let name = self.name();
+            let now = engine.time.now();
             let wanted = engine
                 .time
                 .renewal(now, ttl)
@@ -148,7 +150,8 @@ impl Lease<'_> {
     }
 
     async fn renew_moved(&self, ttl: Duration, wait: Wait) -> Result<u64, RenewError> {
-        let (engine, token) = (self.engine.get(), self.token());
+        let engine = self.engine.get();
+        let token = self.token();
         engine
             .time
             .renewal(engine.time.now(), ttl)
@@ -171,7 +174,8 @@ impl Lease<'_> {
         if self.engine.is_closed() {
             return Err(RenewError::Closed);
         }
-        let (engine, mode) = (self.engine.get(), Mode::Shared);
+        let engine = self.engine.get();
+        let mode = Mode::Shared;
         if let Some(entry) = self.coordinated() {
             let downgraded = await_ending(engine, entry.downgrade(), wait).await;
             return downgraded.map_err(|error| coordinated::renew_error(error, self.token()));
@@ -203,7 +207,8 @@ impl Lease<'_> {
 
     /// Releases the lease here, or forwards that. The guard that remains holds nothing.
     pub(super) fn begin_release(&mut self) -> Release {
-        let (engine, token) = (self.engine.get(), std::mem::take(&mut self.token));
+        let engine = self.engine.get();
+        let token = std::mem::take(&mut self.token);
         if self.engine.is_closed() {
             return Release::Done(Err(ReleaseError::Closed));
         }

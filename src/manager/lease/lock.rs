@@ -47,7 +47,8 @@ impl Lease<'_> {
             return Err(ReleaseError::Closed);
         }
         let engine = self.engine.get();
-        let (leases, lock) = (engine.leases(), (name.key, name.token));
+        let leases = engine.leases();
+        let lock = (name.key, name.token);
         let release = || {
             leases
                 .release_if_owned(&name, dropped)

@@ -126,7 +126,8 @@ impl<'m> Transaction<'m> {
                 .iter()
                 .map(|wanted| wanted.mode)
                 .fold(same[0].mode, Mode::join);
-            let (Self { engine, state }, name) = (&mut *attempt.transaction, same[0].name.clone());
+            let Self { engine, state } = &mut *attempt.transaction;
+            let name = same[0].name.clone();
             let mut request = LockRequest::new(
                 (engine.get(), state),
                 same[0].key,
@@ -183,7 +184,8 @@ impl LockAll<'_, '_> {
         if timeout.is_zero() {
             return self.try_now().map_err(as_timeout);
         }
-        let (engine, deadline) = (self.engine.clone(), Instant::now().checked_add(timeout));
+        let engine = self.engine.clone();
+        let deadline = Instant::now().checked_add(timeout);
         block_on(self, deadline, Some(engine.get())).unwrap_or(Err(AcquireError::TimedOut))
     }
 

@@ -175,7 +175,8 @@ impl LockList {
     #[inline(never)]
     fn catch_up(&mut self) {
         if self.locks.len() > FEW && self.by_key.is_none() {
-            (self.by_key, self.known) = (Some(Box::default()), 0);
+            self.by_key = Some(Box::default());
+            self.known = 0;
         }
         let new = self.locks.iter().enumerate().skip(self.known);
         for (index, lock) in new.filter(|(_, lock)| lock.token != 0) {
@@ -241,7 +242,8 @@ impl LockList {
         if self.holes <= self.len() + FIRST {
             return false;
         }
-        let (mut old, mut new) = (0, 0);
+        let mut old = 0;
+        let mut new = 0;
         for mark in marks {
             new += self.locks[old..*mark]
                 .iter()

@@ -71,7 +71,8 @@ impl State {
 
     #[cold]
     fn ask_remote_slow(&mut self, engine: &Engine, op: Op) -> Option<Asked> {
-        let (time, locks) = (&engine.time, &self.locks);
+        let time = &engine.time;
+        let locks = &self.locks;
         let is_held = |&(key, token): &LockName| {
             (locks.index_of(key)).is_some_and(|at| locks.with_holes()[at].token == token)
         };
@@ -199,7 +200,8 @@ impl State {
         let core = self.share(engine);
         let mut steps = self.steps();
         let rare = self.rare();
-        let (age, is_prepared) = (rare.age.given, rare.is_prepared);
+        let age = rare.age.given;
+        let is_prepared = rare.is_prepared;
         let mut published = core.state.lock();
         published.age = age;
         if is_prepared && published.phase == Phase::Active {

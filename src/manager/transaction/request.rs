@@ -340,7 +340,8 @@ impl<'t> LockRequest<'t> {
             }
             _ => return None,
         };
-        (self.step, self.target) = (ManuallyDrop::new(Step::Done), ManuallyDrop::new(None));
+        self.step = ManuallyDrop::new(Step::Done);
+        self.target = ManuallyDrop::new(None);
         Some(answer)
     }
 
@@ -349,7 +350,9 @@ impl<'t> LockRequest<'t> {
     pub(super) fn answer_or(self, slow: impl FnOnce(&mut LockRequest<'_>) -> Answer) -> Answer {
         // Only a copy is passed on and dropped, so that this one stays in registers.
         let mut this = ManuallyDrop::new(self);
-        let (engine, key, mode) = (this.engine, this.key, this.mode);
+        let engine = this.engine;
+        let key = this.key;
+        let mode = this.mode;
         if let Some(answer) = this.answer_fast() {
             return answer;
         }
@@ -450,7 +453,8 @@ impl<'t> LockRequest<'t> {
         let answer = self
             .state
             .lock_plain(self.engine, self.key, self.mode, is_spelled)?;
-        (self.step, self.target) = (ManuallyDrop::new(Step::Done), ManuallyDrop::new(None));
+        self.step = ManuallyDrop::new(Step::Done);
+        self.target = ManuallyDrop::new(None);
         Some(answer)
     }
 
@@ -479,7 +483,8 @@ impl<'t> LockRequest<'t> {
             {
                 Ok(Some(next)) => confirming.asked = next,
                 confirmed => {
-                    let (token, old_len) = (confirming.token, confirming.old_len);
+                    let token = confirming.token;
+                    let old_len = confirming.old_len;
                     *self.step = Step::Done;
                     return Poll::Ready(self.confirm(confirmed.map(drop), old_len).map(|()| token));
                 }
@@ -492,7 +497,9 @@ impl<'t> LockRequest<'t> {
     #[cold]
     #[inline(never)]
     fn coordinate(&self, may_wait: bool) -> Pending<FencingToken> {
-        let (engine, key, mode) = (self.engine, self.key, self.mode);
+        let engine = self.engine;
+        let key = self.key;
+        let mode = self.mode;
         let target =
             coordinated::check(engine, self.state.ttl, mode).and_then(|()| match &*self.target {
                 Some(Target::InSpace(place)) => place.target(engine, key, mode),
@@ -630,7 +637,8 @@ impl<'t> LockRequest<'t> {
 
     /// The index of the lock that the transaction has on the same key, position or range.
     fn own_lock(&mut self) -> Result<Option<usize>, AcquireError> {
-        let (engine, locks) = (self.engine, &self.state.locks);
+        let engine = self.engine;
+        let locks = &self.state.locks;
         let Some(Target::InSpace(asked)) = &*self.target else {
             return match locks.index_of(self.key) {
                 Some(_) if engine.spaces().of(self.key).is_some() => Err(AcquireError::NotInSpace),
@@ -668,12 +676,12 @@ impl<'t> LockRequest<'t> {
     }
 
     fn request(&mut self, own: Option<usize>, may_wait: bool) -> Result<Request, AcquireError> {
-        let (engine, state, key) = (self.engine, &mut *self.state, self.key);
+        let engine = self.engine;
+        let state = &mut *self.state;
+        let key = self.key;
         let mut request = Request::in_mode(state.plain(key), self.mode);
-        let (locks, is_in_space) = (
-            state.locks.len(),
-            matches!(*self.target, Some(Target::InSpace(_))),
-        );
+        let locks = state.locks.len();
+        let is_in_space = matches!(*self.target, Some(Target::InSpace(_)));
         if locks > 0 {
             request.waits = WaitPolicy::ForNoSlot;
             if may_wait {
@@ -684,7 +692,8 @@ impl<'t> LockRequest<'t> {
             state.core(engine);
         }
         if let Some(lock) = own.map(|at| *state.locks.at(at)) {
-            (request.upgrade, request.entry) = (Some(lock.token), FIRST_ENTRY);
+            request.upgrade = Some(lock.token);
+            request.entry = FIRST_ENTRY;
             request.mode = lock.mode().join(self.mode);
         }
         if let Some(Target::Named(name)) = &*self.target {
@@ -724,7 +733,8 @@ impl<'t> LockRequest<'t> {
         {
             self.state.rare().ranges = self.ranges().wrapping_add(1);
         }
-        let (engine, ranges) = (self.engine, self.ranges());
+        let engine = self.engine;
+        let ranges = self.ranges();
         let Some(index) = self.state.locks.index_of(self.key) else {
             let mut lock = Lock::new(self.key, self.mode, acquired);
             lock.set_ranges(ranges);

@@ -64,7 +64,8 @@ impl Transaction<'_> {
         if self.state.coordinated().is_some() {
             return Err(TransactionError::Coordinated);
         }
-        let (mut names, mut pins) = (vec![], vec![]);
+        let mut names = vec![];
+        let mut pins = vec![];
         for (named, token) in locks {
             let key = self.key_of(&named);
             // So that a lock that is over can be distinguished from one on another node.
@@ -73,7 +74,8 @@ impl Transaction<'_> {
         }
         names.sort_unstable();
         names.dedup();
-        let (engine, state) = (self.engine.get(), &mut self.state);
+        let engine = self.engine.get();
+        let state = &mut self.state;
         engine
             .transactions()
             .resuming(|| state.resume(engine, &names))
@@ -91,7 +93,8 @@ impl Transaction<'_> {
     /// A node that [forwards](crate::Node::forward_with) needs neither call.
     #[must_use]
     pub fn take_moved(&mut self) -> Vec<(Key, FencingToken)> {
-        let (engine, state) = (self.engine.get(), &mut self.state);
+        let engine = self.engine.get();
+        let state = &mut self.state;
         let mut moved = std::mem::take(&mut state.rare().moved);
         let names: Vec<_> = state.locks.from(0).map(Lock::name).collect();
         for (key, token) in names {
@@ -119,7 +122,8 @@ impl Lock {
     /// abort that has taken it may not have committed.
     #[cold]
     pub(super) fn forfeited(&self, engine: &Engine) -> TransactionError {
-        let (key, token) = (self.key, FencingToken::granted(self.token));
+        let key = self.key;
+        let token = FencingToken::granted(self.token);
         if engine.forward().is_on() && engine.transactions().is_exported(self.name()) {
             TransactionError::Moved { key, token }
         } else {
@@ -166,7 +170,8 @@ impl State {
         self.note_resumption(engine);
         let core = Arc::clone(self.core(engine));
         (self.rare().has_resumed, core.state.lock().has_resumed) = (true, true);
-        let (mut new, mut parts) = (Vec::<Lock>::new(), vec![]);
+        let mut new = Vec::<Lock>::new();
+        let mut parts = vec![];
         for &(key, token) in names {
             let seen = transactions.find_own(key, token.get(), self.owner);
             let seen = seen.map_err(|lost| self.explain(engine, lost))?;
@@ -239,7 +244,9 @@ impl State {
     /// whether the renewal lasts longer now.
     fn inherit(&mut self, engine: &Engine, part: &TransactionCore) -> bool {
         let former = part.state.lock();
-        let (age, phase, renew_until) = (former.age, former.phase, former.renew_until);
+        let age = former.age;
+        let phase = former.phase;
+        let renew_until = former.renew_until;
         drop(former);
         let core = Arc::clone(self.core(engine));
         let age = self.rare().age.given.or(age);
@@ -250,7 +257,8 @@ impl State {
             own.phase = Phase::Prepared;
             self.set_prepared();
         }
-        let (is_renewed_longer, is_aged) = (renew_until > own.renew_until, own.age.is_some());
+        let is_renewed_longer = renew_until > own.renew_until;
+        let is_aged = own.age.is_some();
         own.renew_until = own.renew_until.max(renew_until);
         drop(own);
         if (is_renewed_longer || is_aged) && !self.is_shared() {

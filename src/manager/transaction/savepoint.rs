@@ -122,7 +122,8 @@ impl Transaction<'_> {
     /// # Ok::<(), tenure::AcquireError>(())
     /// ```
     pub fn rollback_to(&mut self, savepoint: Savepoint) {
-        let (engine, state) = (self.engine.get(), &mut self.state);
+        let engine = self.engine.get();
+        let state = &mut self.state;
         let rare = state.rare();
         let Some(at) = rare
             .savepoints

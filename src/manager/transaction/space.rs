@@ -263,10 +263,8 @@ impl Transaction<'_> {
     /// ```
     #[must_use]
     pub fn token_at(&self, space: &Space, position: impl AsRef<[u8]>) -> Option<FencingToken> {
-        let (engine, position) = (
-            self.engine.get(),
-            bytes(&(position.as_ref()..=position.as_ref())),
-        );
+        let engine = self.engine.get();
+        let position = bytes(&(position.as_ref()..=position.as_ref()));
         (space.core.engine == engine.id).then_some(())?;
         if let Some(holder) = self.state.coordinated() {
             return holder.token_at(space.core.name, &position);
@@ -280,7 +278,8 @@ impl Transaction<'_> {
     }
 
     fn ask_in(&mut self, space: &Space, shape: Shape, mode: Mode) -> LockRequest<'_> {
-        let (engine, (key, asked)) = (self.engine.get(), space.target(shape));
+        let engine = self.engine.get();
+        let (key, asked) = space.target(shape);
         // A range moves with the record of its transaction, which needs it published.
         if engine.shards().is_node()
             && !self.state.is_shared()

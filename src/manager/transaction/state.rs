@@ -109,11 +109,15 @@ impl State {
             published,
             rare: _,
         } = self;
-        (*own_owner, *own_ttl, *slot, *published) = (owner, ttl, None, 0);
+        *own_owner = owner;
+        *own_ttl = ttl;
+        *slot = None;
+        *published = 0;
         *is_plain = true;
         *validated = engine.interventions.counter(owner).version();
         *resumptions = engine.interventions.resumptions(owner);
-        (*valid_until, *begun) = (engine.time.horizon_tick(), engine.time.now());
+        *valid_until = engine.time.horizon_tick();
+        *begun = engine.time.now();
         locks.reset();
         if engine.begins_slowly {
             self.begin_slow(engine);
@@ -154,11 +158,13 @@ impl State {
     }
 
     pub(super) fn set_prepared(&mut self) {
-        (self.rare().is_prepared, self.is_plain) = (true, false);
+        self.rare().is_prepared = true;
+        self.is_plain = false;
     }
 
     pub(super) fn set_given_up(&mut self, key: Key, number: u64) {
-        (self.rare().given_up, self.is_plain) = (Some((key, number)), false);
+        self.rare().given_up = Some((key, number));
+        self.is_plain = false;
     }
 
     /// The part that other threads see.
@@ -173,7 +179,8 @@ impl State {
 
     /// The same, with all locks published from now on.
     pub(super) fn share(&mut self, engine: &Engine) -> Arc<TransactionCore> {
-        (self.rare().is_shared, self.is_plain) = (true, false);
+        self.rare().is_shared = true;
+        self.is_plain = false;
         // The next call finds an abort again.
         let _ = self.publish(engine);
         Arc::clone(self.core(engine))
@@ -270,7 +277,8 @@ impl State {
         if engine.is_closed() {
             return Err(TransactionError::Closed);
         }
-        let (owner, forwards) = (self.owner, engine.forward().is_on());
+        let owner = self.owner;
+        let forwards = engine.forward().is_on();
         if self.locks.len() > UNWATCHED {
             let watch = &mut self.rare().watch;
             watch.get_or_insert_with(|| engine.interventions.watch(owner));
@@ -301,7 +309,8 @@ impl State {
                 safe => until = until.min(safe?),
             }
         }
-        (self.validated, self.valid_until) = (version, until);
+        self.validated = version;
+        self.valid_until = until;
         if let Some(watch) = watch {
             watch.validated = of_watch;
             if is_idle {
@@ -489,7 +498,8 @@ impl State {
 
     /// The part of that on this node. The lock stays published if it fails for good.
     fn release_one(&mut self, engine: &Engine, index: usize) -> Result<(), TransactionError> {
-        let (lock, forwards) = (*self.locks.at(index), engine.forward().is_on());
+        let lock = *self.locks.at(index);
+        let forwards = engine.forward().is_on();
         let _call = self.hold_imports(engine);
         // An import has to find a resumed lock that the guard will keep.
         if forwards || !lock.is_resumed() || !engine.transactions().is_exported(lock.name()) {
@@ -631,7 +641,9 @@ impl State {
         first: usize,
         mut now: u64,
     ) -> (Result<(), TransactionError>, Vec<LockName>) {
-        let (mut released, mut moved, mut index) = (Ok(()), vec![], first);
+        let mut released = Ok(());
+        let mut moved = vec![];
+        let mut index = first;
         while let Some(lock) = self.locks.with_holes().get(index) {
             match (lock.token != 0).then(|| self.release(engine, lock, &mut now)) {
                 None | Some(Ok(())) => {}

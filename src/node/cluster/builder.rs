@@ -338,7 +338,8 @@ impl ClusterBuilder {
         let store = self.store;
         let worker = Worker::new(Arc::clone(&shared), Arc::clone(&store), joining);
         if let Some(writer) = shared.writer.clone() {
-            let (shared, store) = (Arc::clone(&shared), Arc::clone(&store));
+            let shared = Arc::clone(&shared);
+            let store = Arc::clone(&store);
             spawn("tenure-journal", move || writer.run(&shared, &*store))?;
         }
         spawn("tenure-term", move || term::keep(&shared, &*store))?;

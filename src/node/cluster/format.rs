@@ -187,7 +187,8 @@ fn read_extension(
     };
     let mut batches = base.batches.clone();
     for &[to, from, first, end] in changes {
-        let (to, sender) = (SessionId::new(to)?, SessionId::new(from)?);
+        let to = SessionId::new(to)?;
+        let sender = SessionId::new(from)?;
         let link = Link { to, from: sender };
         if first < end {
             batches.insert(link, BlobRange { sender, first, end });
@@ -329,10 +330,12 @@ impl<'a> Reader<'a> {
 
     /// The members, and the extension if there is one.
     fn members(&mut self) -> Option<(SortedMap<SessionId, Membership>, Option<String>)> {
-        let (mut members, mut extension) = (SortedMap::new(), None);
+        let mut members = SortedMap::new();
+        let mut extension = None;
         for _ in 0..self.number()? {
             let session = self.session()?;
-            let (joined, flags) = (self.number()?, self.flags(LEAVING | ONLY_ROUTES)?);
+            let joined = self.number()?;
+            let flags = self.flags(LEAVING | ONLY_ROUTES)?;
             let member = Membership {
                 joined,
                 is_leaving: flags & LEAVING != 0,

@@ -158,7 +158,8 @@ impl Hooks {
     pub(super) fn end(&self, reason: &ClusterError) {
         let mut queue = self.0.lock();
         queue.ended.get_or_insert_with(|| reason.clone());
-        let (hooks, receivers) = (mem::take(&mut queue.hooks), mem::take(&mut queue.receivers));
+        let hooks = mem::take(&mut queue.hooks);
+        let receivers = mem::take(&mut queue.receivers);
         drop(queue);
         drop(hooks);
         for receiver in receivers {

@@ -221,7 +221,8 @@ impl Journaled {
         &mut self,
         record: &Record,
     ) -> Result<Option<Result<(), DurableError>>, ShardError> {
-        let (span, epoch) = (&record.span, record.epoch);
+        let span = &record.span;
+        let epoch = record.epoch;
         if self
             .flushes
             .get(span)
@@ -264,7 +265,8 @@ fn read(
 ) -> Result<Journal, StoreError> {
     let node = &shared.node;
     if let Some(blob_range) = blob_range {
-        let (bytes, journal) = (blobs::fetch(store, blob_range)?, Journal::in_format_1(node));
+        let bytes = blobs::fetch(store, blob_range)?;
+        let journal = Journal::in_format_1(node);
         let stop =
             blobs::items(&bytes).find(|item| item.is_empty() || journal.apply(item).is_err());
         if stop.is_some_and(<[u8]>::is_empty) {

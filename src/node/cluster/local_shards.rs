@@ -288,7 +288,8 @@ impl LocalShards {
                 .is_some_and(|record| record.owner == self.session)
         };
         if self.is_withheld && self.held.keys().all(is_own) {
-            (self.is_withheld, self.lost) = (false, None);
+            self.is_withheld = false;
+            self.lost = None;
             self.former.clear();
             self.shared.run_term();
             if let Some(journaled) = &self.journaled {
@@ -310,7 +311,8 @@ impl LocalShards {
         let shared = Arc::clone(&self.shared);
         let node = &shared.node;
         for record in self.unsettled(map) {
-            let (span, epoch) = (&record.span, record.epoch);
+            let span = &record.span;
+            let epoch = record.epoch;
             let needs_hook = match record.phase {
                 Phase::Opening | Phase::Changing if self.has(record) => continue,
                 Phase::Opening => true,
@@ -335,7 +337,8 @@ impl LocalShards {
 
     /// Splits or merges, so that the node has that shard. Of a split, the left half comes first.
     fn reshape(&mut self, map: &Map, record: &Record) -> Result<(), ShardError> {
-        let (span, epoch) = (&record.span, record.epoch);
+        let span = &record.span;
+        let epoch = record.epoch;
         let next = map.shards.at(bounds(span).1).map(|next| &next.span);
         if let Some(right) = next
             && let Some(whole) = span.join(right)
@@ -420,7 +423,9 @@ impl LocalShards {
                 if !self.pending_hooks.may_serve(&self.shared, map, record) {
                     continue;
                 }
-                let (node, span, epoch) = (&self.shared.node, &record.span, record.epoch);
+                let node = &self.shared.node;
+                let span = &record.span;
+                let epoch = record.epoch;
                 let export = self
                     .received
                     .get_mut(&blob_range)

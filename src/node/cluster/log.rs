@@ -99,7 +99,8 @@ impl Mark {
     }
 
     pub(super) fn append(self, store: &dyn Store, last: u64) -> Result<(), StoreError> {
-        let (index, piece) = (last.saturating_add(1), [self.highest_epoch, self.author]);
+        let index = last.saturating_add(1);
+        let piece = [self.highest_epoch, self.author];
         let piece = piece.map(u64::to_le_bytes);
         let (entry, _) = write_entry(index, [1, MARK], 0, piece.as_flattened());
         store.append(index, &entry, 0)
@@ -127,7 +128,8 @@ impl Log {
 
     /// Leaves a mark in a store that has lost a part of this log, or of its cluster's streams.
     pub(super) fn mark(&self, store: &dyn Store) -> Result<(), StoreError> {
-        let (changes, highest_epoch) = (store.read(0)?, self.map.highest_epoch());
+        let changes = store.read(0)?;
+        let highest_epoch = self.map.highest_epoch();
         // A cluster that was recovered or created anew is not this member's to stop.
         let is_own = Self::of_lost(&changes).is_ok_and(|found| {
             !found.is_created() || self.map.settings.descends_from(&found.map.settings)
@@ -177,7 +179,8 @@ impl Log {
             if self.is_created() {
                 return Err(self.rolled_back());
             }
-            (self.last, self.checksum) = (*index, entry.checksum);
+            self.last = *index;
+            self.checksum = entry.checksum;
         }
         if changes.last == self.last {
             Ok(())
@@ -211,7 +214,9 @@ impl Log {
             let map = if entry.flags & SNAPSHOT == 0 {
                 decode(&self.map, &change)
             } else {
-                (self.snapshot_bytes, self.tail_bytes, self.tail_entries) = (change.len(), 0, 0);
+                self.snapshot_bytes = change.len();
+                self.tail_bytes = 0;
+                self.tail_entries = 0;
                 decode(&Map::default(), &change)
             };
             let (map, kept) = map
@@ -223,7 +228,8 @@ impl Log {
             self.map = Arc::new(map);
             self.version = kept.unwrap_or(index).clamp(self.version, index);
         }
-        (self.last, self.checksum) = (index, entry.checksum);
+        self.last = index;
+        self.checksum = entry.checksum;
         Ok(())
     }
 
@@ -247,7 +253,8 @@ impl Log {
         let change = encode(if is_snapshot { &empty } else { &self.map }, next, kept);
         let format = format_of(next);
         let first = self.last.saturating_add(1);
-        let (mut index, mut previous) = (first, self.checksum);
+        let mut index = first;
+        let mut previous = self.checksum;
         let mut pieces = change.chunks(PIECE).peekable();
         while let Some(piece) = pieces.next() {
             let ends = pieces.peek().is_none();

@@ -107,7 +107,8 @@ impl Memory {
 
 impl Store for Memory {
     fn open_session(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
-        let (renewed, blobs) = (Instant::now(), SortedMap::new());
+        let renewed = Instant::now();
+        let blobs = SortedMap::new();
         self.data()?.sessions.insert(
             session,
             Session {

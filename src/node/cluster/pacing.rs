@@ -49,7 +49,8 @@ impl Pacing {
         (map, session): (&Map, SessionId),
         waiting: &[&Record],
     ) -> Vec<Span> {
-        let (node, now) = (&shared.node, shared.node.precise_now());
+        let node = &shared.node;
+        let now = shared.node.precise_now();
         (self.in_transit).retain(|transit| now < transit.overdue && transit.is_under_way(map));
         if waiting.is_empty() {
             if outgoing(map, session).next().is_none() {

@@ -60,7 +60,8 @@ impl PendingHooks {
         let Some(hooks) = &shared.hooks else {
             return Some(Answer::Completed);
         };
-        let (epoch, now) = (record.epoch, Instant::now());
+        let epoch = record.epoch;
+        let now = Instant::now();
         let is_hand_over = matches!(record.phase, Phase::Departing(_));
         let new = || PendingHook {
             epoch,

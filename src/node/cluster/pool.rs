@@ -143,7 +143,8 @@ impl<L: PooledConnection> Pool<L> {
     }
 
     fn take(&self, preferred: usize, timeout: Duration) -> Option<MutexGuard<'_, (L, Local)>> {
-        let (first, second) = (&self.pair[preferred], &self.pair[1 - preferred]);
+        let first = &self.pair[preferred];
+        let second = &self.pair[1 - preferred];
         // Only a third thread waits, and not for the connection that may be in a long `wait`.
         let free = first.try_lock().or_else(|| second.try_lock());
         free.or_else(|| self.pair[1].try_lock_for(timeout))

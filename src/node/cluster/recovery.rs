@@ -51,7 +51,8 @@ struct Progress {
 impl Recovery {
     /// The body of the thread.
     pub(super) fn run(&self, reply: &Reply<()>) {
-        let (mut progress, mut failing_since) = (Progress::default(), None);
+        let mut progress = Progress::default();
+        let mut failing_since = None;
         while !reply.is_abandoned() {
             match self.step(&mut progress) {
                 Ok(true) => return reply.send(Ok(())),

@@ -215,7 +215,8 @@ impl Registry {
         if names.is_empty() {
             return Ok(());
         }
-        let (first, end) = (names.start, names.end);
+        let first = names.start;
+        let end = names.end;
         self.request(Request::Remove { first, end }, REMOVAL_TIMEOUTS)
             .await
             .map(drop)
@@ -231,7 +232,8 @@ impl Registry {
             connection.reconnect().disconnect();
             *number += 1;
         }
-        let (number, server) = (*number, connection.reconnect().server());
+        let number = *number;
+        let server = connection.reconnect().server();
         let fail = |fault| self.fail(number, server.as_deref(), fault);
         // A little longer than the connection's own limit, whose error names the servers.
         let handle = within(self.timeout * 9 / 8, connection.handle())

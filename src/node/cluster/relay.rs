@@ -128,7 +128,8 @@ impl Relay {
             if peer.read != Some(*blob_range) {
                 let bytes = blobs::fetch(store, *blob_range)?;
                 blobs::items(&bytes).for_each(|message| receive(link.from, message));
-                (peer.read, peer.is_unresponsive) = (Some(*blob_range), false);
+                peer.read = Some(*blob_range);
+                peer.is_unresponsive = false;
             }
         }
         Ok(())

@@ -136,7 +136,8 @@ impl Request {
                 address,
                 pins,
             }) => {
-                let (record, target) = (map.shards.get(span), map.member_at(address));
+                let record = map.shards.get(span);
+                let target = map.member_at(address);
                 let pin = pin_of(map, span);
                 if self.progress == Progress::New && pin != Some(address) {
                     match (pins, target) {
@@ -256,7 +257,8 @@ impl Request {
                 map.shards.extend(halves);
             }
             Goal::Merged(Halves { left, right, whole }) => {
-                let (left, right) = (ready(map, left)?, ready(map, right)?);
+                let left = ready(map, left)?;
+                let right = ready(map, right)?;
                 if left.pin != right.pin {
                     return None;
                 }

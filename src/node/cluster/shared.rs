@@ -162,7 +162,8 @@ impl Shared {
         tracing::warn!(target: "tenure", %error, "cluster");
         let mut state = self.state.lock();
         if matches!(error, StoreError::RolledBack) {
-            (state.is_rolled_back, state.is_woken) = (true, true);
+            state.is_rolled_back = true;
+            state.is_woken = true;
             self.changed.notify_all();
         }
         state.failures += 1;

@@ -110,7 +110,8 @@ fn is_movable(map: &Map, record: &Record, max_epoch: u64) -> bool {
 /// Offers each pinned shard to its member, unless that is suspect. Returns how many are pinned to
 /// each.
 fn offer_pinned(map: &mut Map, suspects: &Suspects, max_epoch: u64) -> SortedMap<SessionId, usize> {
-    let (mut counts, mut offers) = (SortedMap::new(), Vec::new());
+    let mut counts = SortedMap::new();
+    let mut offers = Vec::new();
     for record in map.shards.pinned() {
         if let Some(home) = map.home(record).filter(|home| !suspects.contains_key(home)) {
             *counts.entry(home).or_default() += 1;
@@ -153,7 +154,8 @@ pub(super) fn rebalance(map: &mut Map, suspects: &Suspects, max_epoch: u64) {
     }
     // The members with the most shards keep the remainder of the division.
     loads.compact_sort_by_key(|(_, load)| Reverse(*load));
-    let (share, remainder) = (total / loads.len(), total % loads.len());
+    let share = total / loads.len();
+    let remainder = total % loads.len();
     let mut surplus: SortedMap<_, _> = suspects.keys().map(|member| (*member, 0)).collect();
     let mut vacancies = Vec::new();
     for (rank, (member, load)) in loads.into_iter().enumerate() {

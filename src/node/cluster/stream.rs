@@ -141,7 +141,8 @@ impl Stream {
         node: &Node,
         mut append: impl FnMut(u64, &[u8], u64) -> Result<(), E>,
     ) -> Result<(), E> {
-        let (first, time) = (self.last + 1, node.locks.engine().time.precise_now());
+        let first = self.last + 1;
+        let time = node.locks.engine().time.precise_now();
         self.adopted_bytes += change.adopted_bytes;
         if change.is_base || change.has_departure {
             self.adopted_bytes = 0;
@@ -152,7 +153,9 @@ impl Stream {
             self.tail_bytes += piece.len() + RECORD_COST;
             let ends = pieces.peek().is_none();
             if ends && change.is_base {
-                (self.keep_from, self.base_bytes, self.tail_bytes) = (first, change.bytes.len(), 0);
+                self.keep_from = first;
+                self.base_bytes = change.bytes.len();
+                self.tail_bytes = 0;
             }
             let flags =
                 flag(BEGINS, self.last == first) | flag(ENDS, ends) | flag(BASE, change.is_base);
@@ -217,7 +220,8 @@ pub(super) fn replay(
     };
     // All changes from the last base on, with their times, and the pieces of one that has not
     // ended.
-    let (mut changes, mut unfinished) = (Vec::new(), None::<Vec<u8>>);
+    let mut changes = Vec::new();
+    let mut unfinished = None::<Vec<u8>>;
     let mut last = 0;
     loop {
         let records = store.records(session, last)?;
@@ -229,7 +233,8 @@ pub(super) fn replay(
             let (flags, time, piece) =
                 parsed.ok_or_else(|| damaged(&format_args!("record {number} is damaged")))?;
             if number != last + 1 {
-                (changes, unfinished) = (Vec::new(), None);
+                changes = Vec::new();
+                unfinished = None;
             }
             last = number;
             if flags & BEGINS != 0 {
@@ -261,9 +266,8 @@ pub(super) fn replay(
 
 /// Applies the steps of a change that was made `age` nanoseconds before the end of its stream.
 fn execute(journal: &Journal, change: &[u8], age: u64) -> Result<(), ShardError> {
-    let (mut rest, span) = (Reader(change), |bytes| {
-        decode_span(bytes).ok_or(ShardError::Damaged)
-    });
+    let mut rest = Reader(change);
+    let span = |bytes| decode_span(bytes).ok_or(ShardError::Damaged);
     while let Some(kind) = rest.0.split_off_first() {
         match (*kind, rest.bytes()) {
             (APPLY, Some(bytes)) => journal.apply_aged(bytes, age)?,

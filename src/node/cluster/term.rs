@@ -149,7 +149,8 @@ impl Shared {
         let is_renewed = answer.is_ok() && !term.is_lost;
         let is_withheld = term.is_withheld;
         if is_renewed {
-            let (before, now) = (term.renewed, self.node.precise_now());
+            let before = term.renewed;
+            let now = self.node.precise_now();
             term.renewed = before.max(started);
             if now >= before.saturating_add(self.term / 4 * 3) {
                 state.outage_ended = Some(now);

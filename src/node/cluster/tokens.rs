@@ -22,7 +22,8 @@ impl TokenWatch {
     /// The shards of the node that need a new epoch soon, and can get one. It scans once in an idle
     /// pause at most.
     pub(super) fn low_shards(&mut self, shared: &Shared) -> Vec<ShardInfo> {
-        let (node, reserve) = (&shared.node, shared.token_reserve);
+        let node = &shared.node;
+        let reserve = shared.token_reserve;
         if self
             .lowest
             .is_some_and(|gate| node.handler().tokens_left(gate) >= reserve)

@@ -204,7 +204,8 @@ impl Worker {
     /// Closes the shards, and tells all other members of the loss. Returns when that is done, or
     /// the member is dropped.
     fn mark_log(&mut self, reason: &ClusterError) {
-        (self.session, self.retained) = (None, None);
+        self.session = None;
+        self.retained = None;
         loop {
             match self.log.mark(&*self.store) {
                 Ok(()) => return,
@@ -221,7 +222,8 @@ impl Worker {
             if let Some(joining) = self.joining.take() {
                 joining.reply.send(Err(reason.clone()));
             }
-            let (mut state, pause) = (self.shared.state.lock(), self.shared.idle_poll());
+            let mut state = self.shared.state.lock();
+            let pause = self.shared.idle_poll();
             (self.shared.changed).wait_while_for(&mut state, |state| !state.is_ended, pause);
             if state.is_ended {
                 return;
@@ -406,7 +408,8 @@ impl Worker {
         if self.former.is_empty() || !self.shared.has_term_for(Duration::ZERO) {
             return;
         }
-        let (now, term) = (self.shared.node.precise_now(), self.shared.term);
+        let now = self.shared.node.precise_now();
+        let term = self.shared.term;
         let is_over = |former: &mut Term| now >= former.renewed.saturating_add(term);
         for former in self.former.extract_if(.., is_over) {
             if let Err(error) = self.store.close_session(former.session) {
@@ -416,7 +419,8 @@ impl Worker {
     }
 
     fn publish_routes(&mut self) -> Result<(), ClusterError> {
-        let (map, shared) = (&self.log.map, &self.shared);
+        let map = &self.log.map;
+        let shared = &self.shared;
         if self.log.is_created() {
             map.settings.admits(&shared.settings(0))?;
         }
@@ -448,7 +452,8 @@ impl Worker {
         let Some(mut session) = self.session.take() else {
             return Ok(Next::Now);
         };
-        let (map, store) = (Arc::clone(&self.log.map), Arc::clone(&self.store));
+        let map = Arc::clone(&self.log.map);
+        let store = Arc::clone(&self.store);
         let has_stream = session.local_shards.has_stream();
         let mut draft = if matches!(self.role, Role::Left { .. }) {
             Map::clone(&map)
@@ -521,7 +526,8 @@ impl Worker {
     }
 
     fn answer_calls(&mut self, session: SessionId, sessions: &[SessionId]) {
-        let (map, max_epoch) = (&self.log.map, self.shared.node.max_epoch());
+        let map = &self.log.map;
+        let max_epoch = self.shared.node.max_epoch();
         let is_complete = map.members.keys().all(|member| sessions.contains(member));
         if map.members.contains_key(&session) && is_complete {
             if let Some(Joining { cluster, reply, .. }) = self.joining.take() {
@@ -577,7 +583,8 @@ impl Worker {
     }
 
     fn take_over(&mut self, draft: &mut Map, session: SessionId, suspects: &Suspects) {
-        let (shared, now) = (&self.shared, self.shared.node.precise_now());
+        let shared = &self.shared;
+        let now = self.shared.node.precise_now();
         let outage_ended = shared.state.lock().outage_ended;
         let grace = outage_ended.map_or(Timestamp::ZERO, |end| end.saturating_add(shared.term));
         let owners = draft.shards.owners().map(|(owner, _)| owner);
@@ -628,7 +635,8 @@ impl Worker {
         let Some(session) = &mut self.session else {
             return Ok(());
         };
-        let (map, term) = (&self.log.map, self.shared.term);
+        let map = &self.log.map;
+        let term = self.shared.term;
         let has_successors = map.has_active_member();
         match self.role {
             Role::Member | Role::Flushing { .. } if self.leave_replies.is_empty() => {}
@@ -755,7 +763,8 @@ impl Joining {
 impl Drop for Worker {
     fn drop(&mut self) {
         let reason = self.shared.stop(ClusterError::Stopped);
-        (self.session, self.retained) = (None, None);
+        self.session = None;
+        self.retained = None;
         self.shared.update(|state| state.term = None);
         self.refuse_calls(&reason);
         if let Some(joining) = &self.joining {

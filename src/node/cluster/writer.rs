@@ -76,7 +76,9 @@ impl Writer {
     }
 
     fn serve(&self, shared: &Shared, store: &dyn Store) -> Result<(), ShardError> {
-        let (mut session, mut stream, mut in_flight) = (None, None::<Stream>, None);
+        let mut session = None;
+        let mut stream = None::<Stream>;
+        let mut in_flight = None;
         loop {
             let task = self.next_task(session, stream.is_some(), &mut in_flight);
             let begin_change = || match &stream {
@@ -88,7 +90,8 @@ impl Writer {
             match task {
                 Task::End => return Ok(()),
                 Task::Begin(next) => {
-                    (session, stream) = (Some(next), Some(Stream::new(next)));
+                    session = Some(next);
+                    stream = Some(Stream::new(next));
                     if self.store(shared, store, &mut stream, &Change::base(&self.journal)?) {
                         self.control.lock().begun = session;
                         shared.update(|_| ());

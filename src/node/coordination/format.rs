@@ -273,7 +273,8 @@ impl Reader<'_> {
                 verdicts: self.at_most(MOST_ITEMS, Self::verdict)?,
             }));
         }
-        let (expected, op) = (self.option(Self::number)?, self.operation()?);
+        let expected = self.option(Self::number)?;
+        let op = self.operation()?;
         let items = self.at_most(if op.waits() { 1 } else { MOST_ITEMS }, |reader| {
             reader.item(routing)
         })?;
@@ -373,11 +374,13 @@ impl Reader<'_> {
             [0] => Detail::None,
             [1] => Detail::Name(self.whole_string()?.into()),
             [2] => {
-                let (space, start) = (self.key()?, Bound::Included(self.whole_string()?));
+                let space = self.key()?;
+                let start = Bound::Included(self.whole_string()?);
                 let end = self
                     .option(Self::whole_string)?
                     .map_or(Bound::Unbounded, Bound::Excluded);
-                let (interval, is_numeric) = (Interval::of_bytes(start, end), self.is_set()?);
+                let interval = Interval::of_bytes(start, end);
+                let is_numeric = self.is_set()?;
                 let is_valid =
                     !interval.is_empty() && (!is_numeric || interval.as_numbers().is_some());
                 Detail::InSpace(is_valid.then(|| {

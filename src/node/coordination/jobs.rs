@@ -68,7 +68,9 @@ impl Server {
         request: Arc<Request>,
         respond: Option<Respond>,
     ) -> Option<Reply> {
-        let (engine, id, is_polled) = (self.engine.upgrade()?, request.id, respond.is_none());
+        let engine = self.engine.upgrade()?;
+        let id = request.id;
+        let is_polled = respond.is_none();
         let coordinator = engine.any_coordinator()?;
         let now = coordinator.now();
         let mut jobs = self.jobs.lock();
@@ -97,7 +99,8 @@ impl Server {
             catch_panic(|| respond(interim.clone()));
         }
         let mut task = is_new.then(|| {
-            let (server, engine) = (Arc::clone(self), Arc::clone(&engine));
+            let server = Arc::clone(self);
+            let engine = Arc::clone(&engine);
             coordinator.run(async move {
                 let reply = server.carry_out(&engine, &request).await;
                 server.finish(reply);
@@ -159,7 +162,8 @@ impl Server {
     /// Makes sure that idle jobs and old probes are dropped.
     pub(super) fn sweep_later(self: &Arc<Self>, engine: &Engine) {
         if !mem::replace(&mut self.jobs.lock().has_alarm, true) {
-            let (server, time) = (Arc::clone(self), &engine.time);
+            let server = Arc::clone(self);
+            let time = &engine.time;
             let due = time.after(time.tick_of(time.now()), SWEEP_PAUSE);
             engine
                 .expiry()
@@ -173,7 +177,8 @@ impl Server {
         let (kept, idle) = mem::take(&mut jobs.by_id)
             .into_iter()
             .partition(|(_, job)| job.heard >= oldest);
-        (jobs.by_id, jobs.has_alarm) = (kept, false);
+        jobs.by_id = kept;
+        jobs.has_alarm = false;
         let has_jobs = !jobs.by_id.is_empty();
         drop(jobs);
         let has_probes = self.probes.lock().keep_since(oldest);

@@ -144,7 +144,8 @@ fn lapsed(item: &Item) -> Verdict {
 impl Serving<'_> {
     async fn verdicts(&self) -> Vec<Verdict> {
         let items = &self.request.items;
-        let (groups, mut verdicts) = (self.groups(), vec![Verdict::Elsewhere; items.len()]);
+        let groups = self.groups();
+        let mut verdicts = vec![Verdict::Elsewhere; items.len()];
         // First, since a commit drops the records.
         let lost = self.lost_steps(&groups);
         let mut calls = vec![];
@@ -357,11 +358,13 @@ impl Serving<'_> {
     }
 
     async fn lock(&self, item: &Item, ask: &Ask, shard: &Shard) -> Verdict {
-        let (address, asked) = (self.address(item, None), self.asked(item, ask));
+        let address = self.address(item, None);
+        let asked = self.asked(item, ask);
         let conditions = ask
             .lease
             .filter(|own| *own != Conditions::default() && item.token == 0);
-        let (key, lock) = (asked.key, PartLock::new(address, asked));
+        let key = asked.key;
+        let lock = PartLock::new(address, asked);
         if ask.waits {
             address.leave_renewal_to_coordinator();
         }
@@ -509,7 +512,8 @@ impl Serving<'_> {
             |one: &Part, next: &Part| id(one) == id(next) && one.span.start() < next.span.start();
         (parts.len() > FEW_PARTS && !self.has_pieces && parts.is_sorted_by(follows))
             .then_some(())?;
-        let (first, last) = (&parts.first()?.span, &parts.last()?.span);
+        let first = &parts.first()?.span;
+        let last = &parts.last()?.span;
         let whole = Part {
             span: first.like(first.start(), last.end()),
             indexes: parts

@@ -291,7 +291,8 @@ impl Book {
             Some(lock) => {
                 let token = std::mem::replace(&mut lock.token, granted.token);
                 lock.rare().earlier.push(token);
-                (lock.handle, lock.deadline) = (granted.handle, granted.deadline);
+                lock.handle = granted.handle;
+                lock.deadline = granted.deadline;
             }
             None => {
                 let mut lock = Lock::new(key, granted, smallvec![]);

@@ -97,7 +97,8 @@ impl Holder {
     /// paths need not renew that.
     #[inline]
     pub(super) fn kept_after_call(&self, engine: &Engine, now: u64) -> u64 {
-        let (time, ttl) = (&engine.time, nanos(self.core.ttl));
+        let time = &engine.time;
+        let ttl = nanos(self.core.ttl);
         time.tick_of(now.saturating_add(ttl).saturating_add(ttl / 16))
             .saturating_add(2)
             .min(time.last_tick())
@@ -197,14 +198,16 @@ impl<'c> Call<'c> {
     #[inline]
     fn begin(&mut self, now: u64, kept_for: Option<Duration>) -> u64 {
         self.now = now;
-        let (time, core) = (&self.engine.time, &self.holder.core);
+        let time = &self.engine.time;
+        let core = &self.holder.core;
         let until = match kept_for {
             Some(kept_for) => time.after(time.tick_of(now) + 1, kept_for),
             None => self.holder.kept_after_call(self.engine, now),
         };
         let mut state = core.state.lock();
         state.kept_until = state.kept_until.max(until);
-        let (phase, kept_until) = (state.phase, state.kept_until);
+        let phase = state.phase;
+        let kept_until = state.kept_until;
         drop(state);
         self.ends = self.holders.ended.of(self.id);
         self.is_prepared = phase == Phase::Prepared;
@@ -237,7 +240,8 @@ impl<'c> Call<'c> {
         if self.divided.is_empty() {
             return;
         }
-        let (id, divided) = (self.id, std::mem::take(&mut self.divided));
+        let id = self.id;
+        let divided = std::mem::take(&mut self.divided);
         self.each_record(None, |_, _, book| {
             for &lock in &divided {
                 let is_serving = book.is_serving();
@@ -331,7 +335,8 @@ impl<'c> Call<'c> {
         if state.phase == Phase::Active {
             state.phase = Phase::Prepared;
         }
-        let (phase, kept) = (state.phase, state.check_forfeits());
+        let phase = state.phase;
+        let kept = state.check_forfeits();
         drop(state);
         if let Phase::Aborted(by) = phase {
             self.take_abort(by);
@@ -394,7 +399,9 @@ impl<'c> Call<'c> {
     #[cold]
     fn refresh(&mut self) {
         self.holder.generation = self.holders.generation.load(Ordering::SeqCst);
-        let (id, mut shards, mut left) = (self.id, vec![], vec![]);
+        let id = self.id;
+        let mut shards = vec![];
+        let mut left = vec![];
         let mut visited = foldhash::HashSet::default();
         for listed in std::mem::take(&mut self.holder.shards) {
             listed.visit(|shard, book| match book.state {
@@ -628,7 +635,8 @@ impl<'c> Call<'c> {
         let mode = lock.standing_mode(&state.undone);
         drop(state);
         // A range may have to be settled again, if one of its pieces is exported.
-        let (token, is_range) = (lock.token, lock.extent().is_some());
+        let token = lock.token;
+        let is_range = lock.extent().is_some();
         if is_affected
             && mode.is_some()
             && !is_range
@@ -706,7 +714,8 @@ impl<'c> Call<'c> {
         further: &[Arc<Shard>],
     ) -> Vec<Arc<Shard>> {
         self.record_in_all(further);
-        let (until, mut shards) = (self.generation_of_end(), vec![]);
+        let until = self.generation_of_end();
+        let mut shards = vec![];
         let new = Arc::new(End::new(self.id, Ending::Aborted(by), Box::default()));
         self.each_record(None, |call, shard, book| {
             if !book.is_serving() {
@@ -746,9 +755,11 @@ impl<'c> Call<'c> {
     /// A transaction is kept for a TTL after its last call. With a lock, it is kept for a TTL after
     /// that lock's end, so that a late call finds the loss.
     pub(super) fn forget_if_idle(&mut self, tick: u64) -> Option<u64> {
-        let (time, core) = (&self.engine.time, Arc::clone(&self.holder.core));
+        let time = &self.engine.time;
+        let core = Arc::clone(&self.holder.core);
         let state = core.state.lock();
-        let (mut kept, renew_until) = (state.kept_until, state.renew_until);
+        let mut kept = state.kept_until;
+        let renew_until = state.renew_until;
         drop(state);
         if kept > tick {
             return Some(kept);

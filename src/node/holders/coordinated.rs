@@ -29,13 +29,11 @@ impl Address<'_> {
                 .try_for_each(|shard| Holders::check_stayed(self.engine, shard))
         };
         check()?;
-        let (scope, ttl) = (
-            Scope {
-                span: self.span,
-                shards,
-            },
-            self.engine.time.nearest_ttl(self.ttl),
-        );
+        let scope = Scope {
+            span: self.span,
+            shards,
+        };
+        let ttl = self.engine.time.nearest_ttl(self.ttl);
         let outcome = self
             .holders
             .call(self.engine, self.id, ttl, |call| match op {

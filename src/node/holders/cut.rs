@@ -84,7 +84,8 @@ impl Book {
         let Some(notes) = &mut self.notes else {
             return;
         };
-        (notes.is_queued, cut.is_unfinished) = (!is_done, !is_done);
+        notes.is_queued = !is_done;
+        cut.is_unfinished = !is_done;
         let mut ends = vec![];
         if is_done {
             notes.has_foreign = false;
@@ -125,7 +126,8 @@ impl Book {
         let ends = cut.add_ends(ends);
         if let Some(notes) = self.notes.as_mut().filter(|_| !ends.is_empty()) {
             notes.ends.extend(ends);
-            (notes.is_queued, cut.is_unfinished) = (true, true);
+            notes.is_queued = true;
+            cut.is_unfinished = true;
         }
     }
 
@@ -251,7 +253,8 @@ impl Book {
         let Some(record) = self.records.get_mut(&id) else {
             return self.write_ended(cut, id, keys, has_end);
         };
-        let (time, state) = (&engine.time, record.core.state.lock());
+        let time = &engine.time;
+        let state = record.core.state.lock();
         let header = Header::Transaction {
             age: state.age,
             // Its end follows, if a wound has taken it.
@@ -360,7 +363,8 @@ impl Record {
         id: HolderId,
         key: Key,
     ) -> bool {
-        let (time, state) = (&engine.time, self.core.state.lock());
+        let time = &engine.time;
+        let state = self.core.state.lock();
         let is_plain = self.is_plain() && state.undone.is_empty() && state.renew_until == 0;
         let to = Grantee {
             id,
@@ -388,7 +392,8 @@ impl Record {
         lock.is_shipped = true;
         lock.set_shipped_alone(engine, true);
         if is_new {
-            (self.is_changed, self.prolonged) = (false, 0);
+            self.is_changed = false;
+            self.prolonged = 0;
         }
         true
     }

@@ -101,7 +101,8 @@ impl Ended {
     /// Drops the strays whose time is up, and returns when the next ones are.
     pub(super) fn sweep_strays(&self, now: u64) -> Option<u64> {
         let mut strays = self.strays.lock();
-        let (due, next) = (strays.take_due(now), strays.first_due());
+        let due = strays.take_due(now);
+        let next = strays.first_due();
         drop(strays);
         for (_, end) in due.iter() {
             self.unlist(end);

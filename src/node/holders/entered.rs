@@ -96,7 +96,8 @@ impl Call<'_> {
     /// `None` unless the holder has a lease in force that has had this token. A holder without a
     /// lease on the key leaves the index.
     fn present_token(&mut self, named: LockName) -> Option<u64> {
-        let (mut has_lease, mut token) = (false, None);
+        let mut has_lease = false;
+        let mut token = None;
         self.each_record(None, |call, _, book| {
             let record = &book.records[&call.id];
             has_lease |= record.get(named.0).is_some();

@@ -62,7 +62,8 @@ impl Address<'_> {
         age: Option<u64>,
         now: u64,
     ) -> Option<&'s mut Holder> {
-        let (engine, holders) = (self.engine, self.holders);
+        let engine = self.engine;
+        let holders = self.holders;
         engine.time.renewal(now, self.ttl).ok()?;
         // This reads the generation, *then* the ends are read.
         let mut holder = Holder::new(
@@ -74,7 +75,8 @@ impl Address<'_> {
         }
         let kept_until = holder.kept_after_call(engine, now);
         let mut state = holder.core.state.lock();
-        (state.kept_until, state.age) = (kept_until, age);
+        state.kept_until = kept_until;
+        state.age = age;
         drop(state);
         holder.plain = Plain {
             until: holder.needs_call_at(engine, kept_until),
@@ -89,7 +91,8 @@ impl Address<'_> {
     /// all have one term and one journal.
     #[inline(always)]
     fn plain_scope(&self, holder: &Holder, now: u64) -> Option<std::ops::Range<usize>> {
-        let (time, shards) = (&self.engine.time, &holder.shards);
+        let time = &self.engine.time;
+        let shards = &holder.shards;
         if !time.vouches_for_all(now) || time.has_shard_terms() || self.engine.observers.is_on() {
             return None;
         }
@@ -108,7 +111,9 @@ impl Address<'_> {
     /// Grants a new lock on a key, if the table can by itself.
     pub(in crate::node) fn ask_fast(&self, asked: &Asked) -> Option<FencingToken> {
         asked.is_plain().then_some(())?;
-        let (engine, key, mode) = (self.engine, asked.key, asked.mode);
+        let engine = self.engine;
+        let key = asked.key;
+        let mode = asked.mode;
         let _postponed = postpone();
         let now = engine.time.now();
         let mut stripe = self.holders.stripe(self.id);
@@ -165,7 +170,8 @@ impl Address<'_> {
     /// A heartbeat, or else a `prepare` with its named locks.
     #[inline]
     pub(super) fn renew_fast(&self, prepared: Option<&[LockName]>) -> Option<Outcome> {
-        let (engine, time) = (self.engine, &self.engine.time);
+        let engine = self.engine;
+        let time = &self.engine.time;
         let _postponed = postpone();
         let now = time.now();
         let mut stripe = self.holders.stripe(self.id);
@@ -178,7 +184,8 @@ impl Address<'_> {
         if prepared.is_some() && !std::mem::replace(&mut holder.plain.is_prepared, true) {
             holder.core.state.lock().phase = Phase::Prepared;
         }
-        let (until, shards) = (wanted.ticks().1, &holder.shards[scope]);
+        let until = wanted.ticks().1;
+        let shards = &holder.shards[scope];
         let mut logged = SmallVec::<[_; 16]>::new();
         for shard in shards {
             let mut book = shard.lock();
@@ -221,7 +228,8 @@ impl Address<'_> {
     #[inline]
     fn end_if_in_force(&self, shards: &[Arc<Shard>], named: &[LockName], now: u64) -> Option<End> {
         let mut unmatched = Unmatched::new(named)?;
-        let (mut released, mut count) = ([0; End::FEW_LOCKS], 0);
+        let mut released = [0; End::FEW_LOCKS];
+        let mut count = 0;
         for shard in shards {
             for lock in plain_record(&mut shard.lock(), self.id)?.locks() {
                 lock.is_in_place(self.engine, now).then_some(())?;
@@ -238,7 +246,8 @@ impl Address<'_> {
     /// finds the other shards committed, as after a commit within their spans.
     #[inline]
     pub(super) fn commit_fast(&self, named: &[LockName]) -> Option<Outcome> {
-        let (engine, ended) = (self.engine, &self.holders.ended);
+        let engine = self.engine;
+        let ended = &self.holders.ended;
         let _postponed = postpone();
         let now = engine.time.now();
         let mut stripe = self.holders.stripe(self.id);

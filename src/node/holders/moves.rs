@@ -25,7 +25,8 @@ impl Holders {
     )]
     pub(super) fn open_shard(&self, engine: &Engine, arrival: Arrival<'_>, open_gate: &dyn Fn()) {
         let shard = Shard::new(engine, arrival.span.clone(), arrival.journal.cloned());
-        let (transactions, now) = (engine.transactions(), engine.time.now());
+        let transactions = engine.transactions();
+        let now = engine.time.now();
         let mut book = shard.lock();
         let sessions = arrival.sessions.iter();
         let recorded = sessions.map(|&id| (id, smallvec![shard.span.clone()]));
@@ -37,7 +38,8 @@ impl Holders {
             aborted.extend(matches!(end.ending, Ending::Aborted(_)).then_some(end.id));
         }
         drop(book);
-        let (mut guards, mut arrived) = (vec![], vec![]);
+        let mut guards = vec![];
+        let mut arrived = vec![];
         for saved in &arrival.holders.transactions {
             if let Some(core) = transactions.with_guard(saved.id) {
                 guards.push((transactions.return_to_guard(&core, saved), core));
@@ -94,7 +96,8 @@ impl Holders {
         saved: &SavedTransaction,
         homes: &SortedMap<LockName, Span>,
     ) -> Vec<LockName> {
-        let (transactions, id) = (engine.transactions(), saved.id);
+        let transactions = engine.transactions();
+        let id = saved.id;
         let is_live = |&(key, token): &LockName| {
             transactions.deadline(key, token).is_some() || engine.spaces().is_present((key, token))
         };
@@ -213,7 +216,8 @@ impl Holders {
         for id in wounded {
             self.call_if_known(engine, id, |_| ());
         }
-        let (now, mut book) = (engine.time.now(), shard.lock());
+        let now = engine.time.now();
+        let mut book = shard.lock();
         book.state = State::Exported;
         let mut ids: Vec<_> = book.records.iter().map(|(id, _)| id).collect();
         let mut saved = SortedMap::new();
@@ -362,7 +366,8 @@ fn save(engine: &Engine, id: HolderId, record: &Record, now: u64) -> SavedTransa
     let mut locks: Vec<_> = record.locks().iter().collect();
     locks.compact_sort_by_key(|lock| lock.key);
     let upgraded = locks.iter().filter(|lock| !lock.earlier().is_empty());
-    let (time, core) = (&engine.time, &record.core);
+    let time = &engine.time;
+    let core = &record.core;
     let state = core.state.lock();
     let kept_for = time.until(state.kept_until.saturating_sub(1), now);
     let kept_for = if locks.is_empty() {
@@ -412,7 +417,8 @@ impl<'c> Call<'c> {
 
     /// Adds a lock that was granted elsewhere, and publishes it.
     pub(super) fn add_lock(&mut self, shard: &Arc<Shard>, book: &mut Book, lock: Lock) {
-        let (transactions, name) = (self.engine.transactions(), lock.id());
+        let transactions = self.engine.transactions();
+        let name = lock.id();
         let record = self.record_in(shard, book);
         if record.get(lock.key).is_some() {
             return;
@@ -471,7 +477,8 @@ impl<'c> Call<'c> {
 
     /// Takes a lock out of the records without a release. False if none has it.
     pub(super) fn pass_on(&mut self, lock: LockName) -> bool {
-        let (span, mut had_it) = (self.engine.forward().span_of(lock), false);
+        let span = self.engine.forward().span_of(lock);
+        let mut had_it = false;
         self.holder.core.state.lock().unlist(lock);
         self.each_record(
             span.as_ref().filter(|span| !span.is_empty()),

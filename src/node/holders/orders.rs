@@ -277,7 +277,9 @@ impl Call<'_> {
         let Some(record) = book.records.get_mut(&self.id) else {
             return Ok(None);
         };
-        let (ttl, mut first, mut kept) = (record.core.ttl, ENDLESS, Ok(()));
+        let ttl = record.core.ttl;
+        let mut first = ENDLESS;
+        let mut kept = Ok(());
         for lock in record.locks_mut() {
             survey.locks.extend(lock.names());
             match self.renew(lock, ttl) {
@@ -330,7 +332,8 @@ impl Call<'_> {
 
     pub(super) fn keep_alive(&mut self, scope: Scope<'_>) -> Answer {
         self.check_not_aborted()?;
-        let (op, mut survey) = (Op::Renew(self.holder.core.ttl), Survey::default());
+        let op = Op::Renew(self.holder.core.ttl);
+        let mut survey = Survey::default();
         let until = self.renew_all(scope, op, &mut survey);
         self.check_running(&survey)?;
         let answers = self.forward_in(scope, op);
@@ -435,7 +438,8 @@ impl Call<'_> {
         }
         self.away.compact_sort_by_key(|away| away.lock);
         let has_had_locks = !self.holder.shards.is_empty() || !self.ends.is_empty();
-        let (mut released_keys, mut released_ranges) = (None, None);
+        let mut released_keys = None;
+        let mut released_ranges = None;
         let mut elsewhere = None;
         let known = self.away.len();
         for (at, &lock @ (key, token)) in named.locks.iter().enumerate() {
@@ -568,7 +572,8 @@ impl Call<'_> {
             return Err(aborted);
         }
         self.adopt_named(named);
-        let (mut survey, mut drafts) = (Survey::default(), SmallVec::<[Draft; 1]>::new());
+        let mut survey = Survey::default();
+        let mut drafts = SmallVec::<[Draft; 1]>::new();
         self.each_record(scope.span, |call, shard, book| {
             call.refuse_waiting(book, |_| true);
             if book.is_serving() {
@@ -674,8 +679,10 @@ impl Call<'_> {
     /// journal among them.
     #[inline]
     fn end_committed(&mut self, scope: Scope<'_>, drafts: SmallVec<[Draft; 1]>) -> Vec<Arc<Shard>> {
-        let (until, ended) = (self.generation_of_end(), &self.holders.ended);
-        let (mut logged, mut has_rest) = (vec![], scope.span.is_some() || !self.away.is_empty());
+        let until = self.generation_of_end();
+        let ended = &self.holders.ended;
+        let mut logged = vec![];
+        let mut has_rest = scope.span.is_some() || !self.away.is_empty();
         for draft in drafts {
             let ending = draft.lost.map(|lock| Ending::Lost(Box::new(lock)));
             let ending = ending.unwrap_or(Ending::Committed);
@@ -826,7 +833,8 @@ impl Call<'_> {
     /// Rolls these steps back in the records that are served, and returns their shards. The other
     /// locks of these steps are away.
     pub(super) fn undo(&mut self, steps: &Range<u64>) -> Vec<Arc<Shard>> {
-        let (time, core) = (&self.engine.time, &self.holder.core);
+        let time = &self.engine.time;
+        let core = &self.holder.core;
         // A node that has had the lock may still ask for it: it may grant another lock a TTL later,
         // and be asked for both after a further one.
         let until = time.after(time.tick_of(self.now) + 1, core.ttl.saturating_mul(3));

@@ -48,7 +48,8 @@ impl Call<'_> {
             .steps
             .first()
             .filter(|_| forwarded.op != Op::Detach)?;
-        let (book, key) = (shard.lock(), forwarded.lock.0);
+        let book = shard.lock();
+        let key = forwarded.lock.0;
         let record = book.records.get(&self.id)?;
         let is_other = record.find(forwarded.lock).is_none() && record.has_step(key, *request);
         let lock = record.get(key).filter(|_| is_other)?.id();
@@ -75,7 +76,8 @@ impl Call<'_> {
     }
 
     fn receive(&mut self, shard: &Arc<Shard>, forwarded: &engine::Call) -> Until {
-        let (lock, op) = (forwarded.lock, forwarded.op);
+        let lock = forwarded.lock;
+        let op = forwarded.op;
         let was_running = self.ends.is_empty();
         self.adopt(shard, lock, op == Op::Detach && was_running);
         let is_superseded = self.is_superseded(shard, forwarded);
@@ -154,7 +156,8 @@ impl Call<'_> {
     /// A lock that is lost is listed only for a `detach`, so that calls by id find the loss (I1).
     /// But a lost range with a piece left is always listed, so that its end releases that piece.
     fn adopt(&mut self, shard: &Arc<Shard>, lock @ (key, token): LockName, even_if_lost: bool) {
-        let (transactions, core) = (self.engine.transactions(), Arc::clone(&self.holder.core));
+        let transactions = self.engine.transactions();
+        let core = Arc::clone(&self.holder.core);
         let is_known = |book: &Book| {
             let record = book.records.get(&self.id);
             record.is_some_and(|record| record.get(key).is_some() || record.has_released(lock))
@@ -224,8 +227,10 @@ impl Call<'_> {
         forwarded: &engine::Call,
         is_superseded: bool,
     ) -> Until {
-        let (named @ (key, token), op) = (forwarded.lock, forwarded.op);
-        let (id, transactions) = (self.id, self.engine.transactions().for_call(forwarded));
+        let named @ (key, token) = forwarded.lock;
+        let op = forwarded.op;
+        let id = self.id;
+        let transactions = self.engine.transactions().for_call(forwarded);
         book.catch_up(id);
         if op == Op::Prepare {
             book.note_changed(id);

@@ -343,7 +343,9 @@ impl Call<'_> {
     /// Grants a new lock on a key, if the table can by itself.
     #[inline]
     fn ask_table(&mut self, shard: &Arc<Shard>, book: &mut Book, asked: &Asked) -> Option<u64> {
-        let (engine, key, mode) = (self.engine, asked.key, asked.mode);
+        let engine = self.engine;
+        let key = asked.key;
+        let mode = asked.mode;
         let record = self.record_in(shard, book);
 
         let is_special = self.is_prepared
@@ -354,7 +356,8 @@ impl Call<'_> {
             return None;
         }
         let granted = asked.grant(engine, shard, &record.core)?;
-        let (step, name) = ((asked.step, mode), self.name_of(asked));
+        let step = (asked.step, mode);
+        let name = self.name_of(asked);
         if self.holder.is_published {
             book.enter(self.id, key, &granted, step, Place::Key(name));
         } else {
@@ -384,7 +387,9 @@ impl Call<'_> {
     /// The key of the lock. A range gets another one if the transaction has other bounds under the
     /// same hash, or has a range there that has left in part.
     fn key_for(&self, asked: &Asked) -> Result<Key, AcquireError> {
-        let (spaces, core, mut key) = (self.engine.spaces(), &self.holder.core, asked.key);
+        let spaces = self.engine.spaces();
+        let core = &self.holder.core;
+        let mut key = asked.key;
         let Target::InSpace(place) = &asked.target else {
             let is_in_space = core.token_of(key).is_some() && spaces.of(key).is_some();
             return (!is_in_space)
@@ -408,7 +413,8 @@ impl Call<'_> {
         asked: &Asked,
         may_wait: bool,
     ) -> Attempt {
-        let (engine, step) = (self.engine, (asked.step, asked.mode));
+        let engine = self.engine;
+        let step = (asked.step, asked.mode);
         // A range that a split has divided is found by the key of its bounds.
         let is_repeat = book.records[&self.id].has_step(asked.key, step);
         let key = if is_repeat {
@@ -450,7 +456,8 @@ impl Call<'_> {
                 self.add_step(book, key, step, held);
                 return Ok(Progress::Granted(FencingToken::granted(token)));
             }
-            (request.upgrade, request.entry) = (Some(token), FIRST_ENTRY);
+            request.upgrade = Some(token);
+            request.entry = FIRST_ENTRY;
             request.mode = held.join(asked.mode);
         }
         if self.is_prepared {
@@ -554,14 +561,16 @@ impl Call<'_> {
         asked: &Asked,
         may_wait: bool,
     ) -> Result<Entered, AcquireError> {
-        let (core, key) = (&self.holder.core, request.plain.key);
+        let core = &self.holder.core;
+        let key = request.plain.key;
         let place = match &asked.target {
             Target::InSpace(place) => Some(&**place),
             _ => None,
         };
         let mut state = core.state.lock();
         state.upgrading = request.upgrade.map(|_| key);
-        let (given, locks) = (state.age, state.locks.len());
+        let given = state.age;
+        let locks = state.locks.len();
         let own = state.locks.iter().map(|(&key, &token)| (key, token));
         let own: Option<Vec<_>> = (place.is_some() && locks <= FEW_LOCKS).then(|| own.collect());
         drop(state);
@@ -620,12 +629,15 @@ impl Call<'_> {
     }
 
     fn finish_request(&mut self, pending: &Pending, is_cancelled: bool) -> Attempt {
-        let (waiting, waiter) = (&pending.waiting, pending.waiter());
+        let waiting = &pending.waiting;
+        let waiter = pending.waiter();
         if is_cancelled && !self.engine.is_closed() {
             self.engine.waits().leave(waiter, None);
         }
         let granted = waiter.untaken().map(|granted| granted.token);
-        let (id, key, mut answer) = (self.id, waiter.key(), None);
+        let id = self.id;
+        let key = waiter.key();
+        let mut answer = None;
         let mut finish_in = |shard: &Arc<Shard>, book: &mut Book| {
             let own = book.records.get(&id).and_then(|record| record.waiting());
             if own.is_some_and(|own| Arc::ptr_eq(own, waiting)) {

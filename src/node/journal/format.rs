@@ -196,7 +196,8 @@ impl Writer {
 
     #[inline]
     fn grant<'d>(&mut self, grant: &'d Grant, written: &mut Written<'d>) {
-        let (mut fixed, to) = ([0; 32], &grant.to);
+        let mut fixed = [0; 32];
+        let to = &grant.to;
         fixed[..16].copy_from_slice(&grant.lock.0.as_raw().to_le_bytes());
         fixed[16..24].copy_from_slice(&grant.lock.1.to_le_bytes());
         fixed[24..].copy_from_slice(&grant.deadline.to_le_bytes());
@@ -370,7 +371,8 @@ impl Reader<'_> {
     }
 
     fn version(&mut self) -> Option<Version> {
-        let (epoch, number) = (self.number()?, self.number()?);
+        let epoch = self.number()?;
+        let number = self.number()?;
         // The next one has to fit.
         (number < u64::MAX).then_some(Version { epoch, number })
     }
@@ -481,7 +483,8 @@ impl Reader<'_> {
     }
 
     fn full_row(&mut self) -> Option<(Key, Row)> {
-        let (key, entries) = (self.key()?, self.list(Self::entry)?);
+        let key = self.key()?;
+        let entries = self.list(Self::entry)?;
         let transferred = entries
             .iter()
             .filter(|(_, was_transferred)| *was_transferred);
@@ -503,7 +506,9 @@ impl Reader<'_> {
         if let Some(at) = self.reference()? {
             return known.heads.get(at).cloned();
         }
-        let (id, ttl, kept_until) = (self.id()?, self.time()?, self.number()?);
+        let id = self.id()?;
+        let ttl = self.time()?;
+        let kept_until = self.number()?;
         let header = self.header()?;
         let is_session = matches!(header, Header::Session { .. });
         let mut head = HolderChange::new(Holder { id, is_session }, ttl, kept_until, header);

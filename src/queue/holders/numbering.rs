@@ -110,7 +110,8 @@ impl Holder {
     /// Restores the numbering of a lease that has just been imported with the entries that last.
     pub(crate) fn renumber(&mut self, numbering: &Numbering, now: u64) {
         let lasting: Vec<Entry> = self.entries().copied().collect();
-        let (mut lasting, mut entries) = (lasting.into_iter(), None::<Entries>);
+        let mut lasting = lasting.into_iter();
+        let mut entries = None::<Entries>;
         for numbered in &numbering.entries {
             let lapsed = numbered.lapsed.map(|mode| Entry {
                 mode,
@@ -129,7 +130,8 @@ impl Holder {
             }
         }
         if let Some(entries) = entries {
-            (self.entries, self.next_number) = (entries, numbering.next);
+            self.entries = entries;
+            self.next_number = numbering.next;
         }
         self.update(now);
     }

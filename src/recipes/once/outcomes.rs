@@ -91,7 +91,8 @@ impl<T> Outcomes<T> {
         }
         let next_call = self.next_call;
         let success = self.winner(key).filter(|success| success.until.is_none())?;
-        (success.until, success.first_later_call) = (Some(until), next_call);
+        success.until = Some(until);
+        success.first_later_call = next_call;
         self.ends.insert((until, key));
         waiter
     }
@@ -210,7 +211,8 @@ impl<'o, T: Clone> Run<'o, T> {
         call: &Call<'o, T>,
         token: FencingToken,
     ) -> Result<Option<Self>, OnceError<E>> {
-        let (once, key) = (call.once, call.key);
+        let once = call.once;
+        let key = call.key;
         let began = once.locks.now();
         let mut outcomes = once.outcomes.lock();
         outcomes.forget(began);

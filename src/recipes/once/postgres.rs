@@ -147,7 +147,8 @@ impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
                 .isolation_level(IsolationLevel::ReadCommitted);
             let transaction = transaction.start().await.map_err(failed)?;
             let token = lease.token().as_i64();
-            let (mut statement, mut parameters) = (BEGIN, id.to_vec());
+            let mut statement = BEGIN;
+            let mut parameters = id.to_vec();
             parameters.push((&token, Type::INT8));
             let fingerprint = self.fingerprint.as_deref();
             if let Some(own) = &fingerprint {

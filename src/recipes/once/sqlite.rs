@@ -171,7 +171,8 @@ impl<T: FromSql + ToSql> Once<T> {
                 released => released.map_err(failed)?,
             }
             drop(running);
-            let (name, token) = (&*self.name, lease.token().as_i64());
+            let name = &*self.name;
+            let token = lease.token().as_i64();
             let kept = match self.fingerprint.as_deref() {
                 Some(own) => transaction.execute(
                     FINISH_WITH_FINGERPRINT,

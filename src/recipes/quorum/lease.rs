@@ -153,7 +153,9 @@ impl<N: Node> QuorumLease<N> {
                 .iter()
                 .map(|answer| answer.as_ref()?.as_ref().ok().copied())
         };
-        let (mut witnesses, mut silent, mut has_doubt) = (0, 0, false);
+        let mut witnesses = 0;
+        let mut silent = 0;
+        let mut has_doubt = false;
         for (part, grant) in self.parts.iter().zip(grants()) {
             match (*part, grant) {
                 (Part::Member(_) | Part::Unknown { .. }, Some(_)) => witnesses += 1,

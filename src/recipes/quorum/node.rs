@@ -161,7 +161,8 @@ impl Node for LockManager {
         &self,
         claim: &Claim,
     ) -> impl Future<Output = Result<FencingToken, NodeError>> + Send {
-        let (owner, arrived) = (OwnerId(claim.id), self.now());
+        let owner = OwnerId(claim.id);
+        let arrived = self.now();
         let granted = match self.try_acquire(&*claim.name, owner, claim.ttl) {
             Ok(lease) => Ok((lease.deadline(), lease.detach())),
             Err(AcquireError::Held {

@@ -124,7 +124,8 @@ impl Timer {
             if let Some(timeout) = timeout(&answers)
                 && now + timeout < end
             {
-                (end, alarm) = (now + timeout, None);
+                end = now + timeout;
+                alarm = None;
             }
             if end <= now || answers.iter().all(Option::is_some) {
                 return Poll::Ready(());

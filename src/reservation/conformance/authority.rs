@@ -366,7 +366,8 @@ fn while_held<R: Reservation>(
             over.store(true, Ordering::Release);
             (outcome, join(witness, keeper))
         });
-        let (outcome, kept) = (outcome?, kept?);
+        let outcome = outcome?;
+        let kept = kept?;
         if kept {
             if let Some(failure) = outcome {
                 return Err(failure);

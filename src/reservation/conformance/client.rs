@@ -106,7 +106,8 @@ impl<'a> Witness<'a> {
 
     /// Checks a block that was handed out by a call before which `highest` had been handed out.
     fn hand_out(&self, block: Block, tokens: NonZeroU64, highest: u64) -> Result<(), Failure> {
-        let (first, last) = (block.first().get(), block.last().get());
+        let first = block.first().get();
+        let last = block.last().get();
         if last.checked_sub(first) != Some(tokens.get() - 1) {
             return Err(self.failure(format!(
                 "{tokens} tokens were asked for, and {first}..={last} handed out"

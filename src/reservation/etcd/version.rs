@@ -25,7 +25,8 @@ pub(super) async fn ask(servers: Servers, limit: Duration) -> Vec<Result<(), Con
     let servers = Arc::new(servers);
     let mut asked = JoinSet::new();
     for endpoint in servers.endpoints.clone() {
-        let (servers, server) = (Arc::clone(&servers), redact(&endpoint));
+        let servers = Arc::clone(&servers);
+        let server = redact(&endpoint);
         asked.spawn(async move {
             let reason = match timeout(limit, status(&servers, &endpoint)).await {
                 Ok(Ok(version)) if keeps_renewed_leases(&version) => return Ok(()),
@@ -58,7 +59,9 @@ fn keeps_renewed_leases(version: &str) -> bool {
     let Ok([major, minor, patch]) = parts.as_deref() else {
         return false;
     };
-    let (major, minor, patch) = (*major, *minor, *patch);
+    let major = *major;
+    let minor = *minor;
+    let patch = *patch;
     match FIRST_FIXED
         .iter()
         .find(|fixed| (fixed.0, fixed.1) == (major, minor))

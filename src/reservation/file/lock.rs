@@ -196,7 +196,8 @@ fn holder(mut file: &fs::File, path: &Path) -> String {
 fn is_at(file: &fs::File, path: &Path) -> io::Result<bool> {
     use std::os::unix::fs::MetadataExt;
 
-    let (ours, theirs) = (file.metadata()?, fs::metadata(path)?);
+    let ours = file.metadata()?;
+    let theirs = fs::metadata(path)?;
     Ok((ours.dev(), ours.ino()) == (theirs.dev(), theirs.ino()))
 }
 

@@ -125,7 +125,8 @@ impl Connection {
     }
 
     async fn client_slow(&mut self) -> Result<Client, Fault> {
-        let (servers, endpoint) = (&self.servers, &self.servers.endpoints[self.server]);
+        let servers = &self.servers;
+        let endpoint = &self.servers.endpoints[self.server];
         let Some(old) = self.client.clone() else {
             let new = servers.connect(endpoint).await?;
             return Ok(self.client.insert(new).clone());
@@ -140,7 +141,8 @@ impl Connection {
         let Some(new) = Box::pin(replacement(ping(old.clone()), connect)).await? else {
             return Ok(old);
         };
-        (self.watch, self.stream) = (None, None);
+        self.watch = None;
+        self.stream = None;
         Ok(self.client.insert(new).clone())
     }
 

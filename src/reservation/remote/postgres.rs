@@ -153,7 +153,8 @@ impl Connection {
 
     /// If no server has accepted the login and one has refused it, another attempt fails as well.
     fn no_server(&self, failures: Vec<dial::Failure>) -> Fault {
-        let (mut reasons, mut last) = (Vec::new(), None);
+        let mut reasons = Vec::new();
+        let mut last = None;
         for (server, error) in failures {
             match error.map(|error| self.fault(&error)) {
                 Some(Fault::Final(error)) => last = Some(error),

@@ -32,7 +32,8 @@ pub(super) async fn replacement<T>(
     ping: impl Future<Output = bool>,
     connect: impl Future<Output = Result<T, Fault>>,
 ) -> Result<Option<T>, Fault> {
-    let (mut ping, mut connect) = (pin!(ping), pin!(connect));
+    let mut ping = pin!(ping);
+    let mut connect = pin!(connect);
     let race = match timeout(HEAD_START, &mut ping).await {
         Ok(is_alive) => Winner::Ping { is_alive },
         Err(_) => {

@@ -50,7 +50,8 @@ pub(super) struct Committer {
 impl Committer {
     /// The store gets up to `concurrency` requests at once.
     pub(super) fn new(registry: Arc<Registry>, concurrency: usize) -> Self {
-        let ((queue, queued), mut task) = (mpsc::unbounded_channel(), JoinSet::new());
+        let (queue, queued) = mpsc::unbounded_channel();
+        let mut task = JoinSet::new();
         task.spawn(run(Arc::clone(&registry), queued, concurrency));
         Self {
             registry,
@@ -99,7 +100,8 @@ async fn run(
 /// The swaps of the next request.
 fn gather(first: Queued, queue: &mut mpsc::UnboundedReceiver<Queued>) -> Vec<Queued> {
     let size = |(write, _): &Queued| write.part.as_ref().map_or(0, |(_, bytes)| bytes.len());
-    let (mut bytes, mut all) = (size(&first), vec![first]);
+    let mut bytes = size(&first);
+    let mut all = vec![first];
     while all.len() < MAX_SWAPS
         && bytes < MAX_BYTES
         && let Ok(next) = queue.try_recv()

@@ -82,7 +82,8 @@ pub(crate) async fn join(
 
 /// Tries each server at least once. A refusal, such as of a password, is not tried again.
 async fn reach(registry: &Registry, options: &ClusterConfig) -> Result<(), StoreError> {
-    let (deadline, mut tries) = (Instant::now() + JOIN_TIMEOUT, 1);
+    let deadline = Instant::now() + JOIN_TIMEOUT;
+    let mut tries = 1;
     while let Err(error) = registry.get(&format!("{}/shards", options.name)).await {
         let is_final = matches!(error, StoreError::Refused(_)) || Instant::now() > deadline;
         if is_final && tries >= options.store.servers() {
@@ -174,14 +175,12 @@ async fn join_store(
     (address, count): (&str, u32),
 ) -> Result<Cluster, ServerError> {
     // One node without passwords would open its shards to all.
-    let (key, own) = (
-        format!("{}/access", options.name),
-        if config.credentials.are_required() {
-            "with"
-        } else {
-            "without"
-        },
-    );
+    let key = format!("{}/access", options.name);
+    let own = if config.credentials.are_required() {
+        "with"
+    } else {
+        "without"
+    };
     let access = setting(registry, &key, own).await?;
     if access != own {
         let store = open_store(options)?;
@@ -277,7 +276,8 @@ impl<'m> Openings<'m> {
     }
 
     async fn follow_routes(&mut self) -> std::convert::Infallible {
-        let (member, mut reported) = (self.member, None);
+        let member = self.member;
+        let mut reported = None;
         loop {
             let version = member.cluster.routes().version();
             member.check_status();

@@ -154,7 +154,8 @@ impl Journal {
         };
         let is_swapped = self.committer.swap(write).await?;
         if is_swapped {
-            (self.head, self.committed) = (Some(new), Some(new.next));
+            self.head = Some(new);
+            self.committed = Some(new.next);
         }
         Ok(is_swapped)
     }
@@ -180,7 +181,8 @@ impl Journal {
     /// Applies the log to an empty table.
     pub(super) async fn load(&self, table: &mut Table) -> io::Result<()> {
         let head = self.head.unwrap_or_default();
-        let (mut numbers, mut batch) = (head.base.unwrap_or(head.next)..head.next, vec![]);
+        let mut numbers = head.base.unwrap_or(head.next)..head.next;
+        let mut batch = vec![];
         while !numbers.is_empty() {
             let names: Vec<_> = numbers
                 .by_ref()
@@ -235,7 +237,8 @@ impl Journal {
             let mut part = [&[0, 0, 0, 0, continues.into()], bytes].concat();
             let sum = crc32fast::hash(&part[4..]).to_le_bytes();
             part[..4].copy_from_slice(&sum);
-            let (head, name) = (if continues { old } else { new }, self.name(number));
+            let head = if continues { old } else { new };
+            let name = self.name(number);
             if !self.try_swap(self.head, head, Some((name, part))).await? {
                 return self.confirm(new).await;
             }
@@ -245,10 +248,9 @@ impl Journal {
 
     /// Removes the parts before the base. That is safe at any later time.
     pub(super) fn remove_garbage(&self) -> impl Future<Output = Result<(), StoreError>> + use<> {
-        let (committer, range) = (
-            Arc::clone(&self.committer),
-            [0, self.head.and_then(|head| head.base).unwrap_or(0)].map(|number| self.name(number)),
-        );
+        let committer = Arc::clone(&self.committer);
+        let range =
+            [0, self.head.and_then(|head| head.base).unwrap_or(0)].map(|number| self.name(number));
         async move { committer.remove(&range[0]..&range[1]).await }
     }
 }

@@ -87,7 +87,8 @@ impl router::Cluster for Member {
     }
 
     fn topology(&self) -> Topology {
-        let (routes, own) = (self.cluster.routes(), self.cluster.address());
+        let routes = self.cluster.routes();
+        let own = self.cluster.address();
         let mut others: Vec<_> = routes
             .members()
             .into_iter()

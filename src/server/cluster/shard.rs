@@ -55,7 +55,8 @@ pub(super) async fn run(
     let Some((table, writer, former)) = load(member, number, journal).await? else {
         return Ok(());
     };
-    let (node, shards) = (member.cluster.node(), &*member.shards);
+    let node = member.cluster.node();
+    let shards = &*member.shards;
     let shard = node.shard(number as u32);
     // Release only the lease that was seen: while this node was reading, the shard may have moved
     // away, and come back with a later lease.
@@ -113,7 +114,9 @@ async fn load(
     number: usize,
     journal: &mut Journal,
 ) -> Result<Option<(Table, u64, Option<FencingToken>)>, JournalError> {
-    let (node, writer, mut pause) = (member.cluster.node(), random(), POLL_INTERVALS.0);
+    let node = member.cluster.node();
+    let writer = random();
+    let mut pause = POLL_INTERVALS.0;
     let former = loop {
         let head = journal.read_head().await?;
         let holder = node.shard(number as u32).holder(LEASE).ok();
@@ -145,10 +148,8 @@ async fn load(
 
 /// Renews the lease and advances the horizon until a renewal fails. Then closes the keyspace.
 async fn keep_lease(member: &Member, number: usize, token: FencingToken) {
-    let (shard, term) = (
-        member.cluster.node().shard(number as u32),
-        member.config.term,
-    );
+    let shard = member.cluster.node().shard(number as u32);
+    let term = member.config.term;
     let mut changes = member.changes.subscribe();
     while let Some(end) = shard
         .renew(LEASE, token, term)
@@ -175,10 +176,8 @@ impl Appender<'_> {
     /// Appends a batch, or seals the head. It retries for the length of an authority lease, and new
     /// commands get an error meanwhile.
     async fn retry(&mut self, batch: Option<&[u8]>) -> Result<(), JournalError> {
-        let (shards, deadline) = (
-            &self.member.shards,
-            Instant::now() + self.member.config.term,
-        );
+        let shards = &self.member.shards;
+        let deadline = Instant::now() + self.member.config.term;
         let mut has_failed = false;
         loop {
             let written = match batch {
@@ -216,10 +215,8 @@ impl Sink for Appender<'_> {
             return Err(io::ErrorKind::Other.into());
         }
         if Header::read(&batch)?.0.ends_rewrite {
-            let (removal, stats) = (
-                self.journal.remove_garbage(),
-                Arc::clone(&self.member.shards.stats),
-            );
+            let removal = self.journal.remove_garbage();
+            let stats = Arc::clone(&self.member.shards.stats);
             // After a failure, the next rewrite removes these parts too.
             tokio::spawn(async move {
                 removal.await.map_err(|error| {

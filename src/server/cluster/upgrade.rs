@@ -42,15 +42,15 @@ pub(super) async fn load(
     shard: usize,
     table: &mut Table,
 ) -> Result<(), JournalError> {
-    let (registry, cluster, term) = (&member.registry, &member.config.name, member.config.term);
+    let registry = &member.registry;
+    let cluster = &member.config.name;
+    let term = member.config.term;
     let opened = format!("{cluster}/opened/{shard}/");
     if registry.list(&opened).await?.is_empty() {
         return Ok(());
     }
-    let (store, name) = (
-        member.config.store.clone(),
-        format!("{cluster}/shard-{shard}"),
-    );
+    let store = member.config.store.clone();
+    let name = format!("{cluster}/shard-{shard}");
     let first_token = spawn_blocking(move || {
         let manager = store.reserve(&name, term)?;
         let block = manager

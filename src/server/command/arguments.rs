@@ -37,10 +37,14 @@ impl Upper {
 /// The [key](Upper::key) of the last part of a name such as `SCRIPT|LOAD`. It is 0 if that is too
 /// long.
 pub(super) const fn key_of(name: &str) -> u128 {
-    let (name, mut letters, mut at, mut length) = (name.as_bytes(), [0; 16], 0, 0);
+    let name = name.as_bytes();
+    let mut letters = [0; 16];
+    let mut at = 0;
+    let mut length = 0;
     while at < name.len() {
         if name[at] == b'|' {
-            (letters, length) = ([0; 16], 0);
+            letters = [0; 16];
+            length = 0;
         } else if length == letters.len() {
             return 0;
         } else {

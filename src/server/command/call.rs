@@ -267,7 +267,8 @@ impl<'a> Call<'a> {
         if self.client.is_operator || !self.client.needs_operator {
             return Ok(());
         }
-        let (command, client) = (self.command.name.to_lowercase(), self.client.profile.id);
+        let command = self.command.name.to_lowercase();
+        let client = self.client.profile.id;
         tracing::warn!(command, client, "denied a command of the operator");
         Err(CommandError(format!(
             "NOPERM this user has no permissions to run the '{command}' command: send AUTH operator PASSWORD first"

@@ -134,7 +134,8 @@ pub(super) fn list(call: &mut Call<'_>) -> CommandResult {
 /// connection.
 pub(super) fn kill(call: &mut Call<'_>) -> CommandResult {
     call.check_operator()?;
-    let (mut filters, mut skips_me) = (vec![], call.args.len() > 2);
+    let mut filters = vec![];
+    let mut skips_me = call.args.len() > 2;
     match call.args[1..].as_chunks() {
         ([], [address]) => filters.push(Filter::Address(0, address)),
         (pairs, []) => {
@@ -163,7 +164,8 @@ pub(super) fn kill(call: &mut Call<'_>) -> CommandResult {
         }
         _ => return Err(SYNTAX.into()),
     }
-    let (mut clients, own) = (call.node.clients.all(), call.client.profile.id);
+    let mut clients = call.node.clients.all();
+    let own = call.client.profile.id;
     clients.retain(|client| {
         (client.id != own || !skips_me) && filters.iter().all(|filter| filter.matches(client))
     });

@@ -74,8 +74,10 @@ fn replicas(topology: &Topology) -> Vec<&str> {
 }
 
 pub(super) fn slots(call: &mut Call<'_>) -> CommandResult {
-    let (topology, replies) = (topology(call)?, &mut *call.replies);
-    let (ranges, replicas) = (topology.ranges(), replicas(&topology));
+    let topology = topology(call)?;
+    let replies = &mut *call.replies;
+    let ranges = topology.ranges();
+    let replicas = replicas(&topology);
     replies.array(ranges.len());
     for (owner, (first, last)) in ranges {
         replies.array(3 + replicas.len());
@@ -93,8 +95,10 @@ pub(super) fn slots(call: &mut Call<'_>) -> CommandResult {
 }
 
 pub(super) fn shards(call: &mut Call<'_>) -> CommandResult {
-    let (topology, replies) = (topology(call)?, &mut *call.replies);
-    let (ranges, replicas) = (topology.ranges(), replicas(&topology));
+    let topology = topology(call)?;
+    let replies = &mut *call.replies;
+    let ranges = topology.ranges();
+    let replicas = replicas(&topology);
     let masters: Vec<_> = topology
         .members
         .iter()

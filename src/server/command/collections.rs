@@ -85,16 +85,16 @@ pub(super) fn slice(
         return vec![];
     };
     let count = collection.count();
-    let (start, stop) = (from_start(start, count), from_start(stop, count));
+    let start = from_start(start, count);
+    let stop = from_start(stop, count);
     let bound = |index: i64| usize::try_from(index.max(0)).map_or(count, |index| index.min(count));
-    let (start, end) = (bound(start), bound(stop.saturating_add(1)));
+    let start = bound(start);
+    let end = bound(stop.saturating_add(1));
     let length = end.saturating_sub(start);
     // Iterate from the nearer end.
     let is_near = start <= count - end;
-    let (skipped, all) = (
-        if is_near { start } else { count - end },
-        collection.ordered(),
-    );
+    let skipped = if is_near { start } else { count - end };
+    let all = collection.ordered();
     let mut found: Vec<_> = if is_near == is_reversed {
         all.rev().skip(skipped).take(length).collect()
     } else {

@@ -98,7 +98,8 @@ pub(super) fn hello(call: &mut Call<'_>) -> CommandResult {
         };
     }
     // Nothing changes unless all options are valid.
-    let (mut credentials, mut name) = (None, None);
+    let mut credentials = None;
+    let mut name = None;
     let mut words = call.args.iter().skip(1);
     while let Some(word) = words.next() {
         let syntax_error = || {

@@ -65,7 +65,9 @@ fn try_dispatch(
     words: &[&[u8]],
     replies: &mut Replies,
 ) -> Result<Next, CommandError> {
-    let (name, args, transaction) = (words[0], &words[1..], &mut client.transaction);
+    let name = words[0];
+    let args = &words[1..];
+    let transaction = &mut client.transaction;
     let command =
         Command::find(COMMANDS, words).map_err(|error| transaction.reject(name, error))?;
     if !client.authenticated && !command.has(NO_AUTH) {
@@ -80,7 +82,8 @@ fn try_dispatch(
         );
         return Err(transaction.reject(name, CommandError(text)));
     }
-    let (is_deferred, mut shard) = (transaction.defers(command), 0);
+    let is_deferred = transaction.defers(command);
+    let mut shard = 0;
     // A group decides at `EXEC` which node runs a transaction.
     let is_routed = if node.router.is_cluster() {
         command.uses_locks() || command.has(CHANNELS)

@@ -26,7 +26,8 @@ pub(super) fn expire(call: &mut Call<'_>) -> CommandResult {
     if gt && lt {
         return Err("ERR GT and LT options at the same time are not compatible".into());
     }
-    let (command, number) = (call.command.name, integer(call.args[1])?);
+    let command = call.command.name;
+    let number = integer(call.args[1])?;
     let unit = if command.starts_with('P') { 1 } else { 1000 };
     let millis = if command.ends_with("AT") {
         number
@@ -36,7 +37,8 @@ pub(super) fn expire(call: &mut Call<'_>) -> CommandResult {
     } else {
         to_millis(number, (unit, command))?
     };
-    let (mut view, name) = (call.view(), call.args[0]);
+    let mut view = call.view();
+    let name = call.args[0];
     let is_unmet = (nx || xx || gt || lt)
         && match view.remaining(name) {
             Some(remaining) => nx || gt && millis <= remaining || lt && millis >= remaining,
@@ -57,10 +59,12 @@ fn set_ttl(view: &mut View<'_>, name: &[u8], millis: i64) -> bool {
 
 /// `GETEX name [EX | PX | EXAT | PXAT number | PERSIST]`.
 pub(super) fn getex(call: &mut Call<'_>) -> CommandResult {
-    let (mut view, name) = (call.view(), call.args[0]);
+    let mut view = call.view();
+    let name = call.args[0];
     // An option may be repeated, and its last number counts.
-    let (mut words, mut options, mut persists) =
-        (call.args[1..].iter(), None::<(&[u8], &[u8])>, false);
+    let mut words = call.args[1..].iter();
+    let mut options = None::<(&[u8], &[u8])>;
+    let mut persists = false;
     while let Some(word) = words.next() {
         match &*upper(word) {
             b"PERSIST" if options.is_none() => persists = true,
@@ -85,7 +89,8 @@ pub(super) fn getex(call: &mut Call<'_>) -> CommandResult {
 
 /// `TTL` and `PTTL`: -1 if the name has none, and -2 if it does not exist.
 pub(super) fn ttl(call: &mut Call<'_>) -> CommandResult {
-    let (mut view, name) = (call.view(), call.args[0]);
+    let mut view = call.view();
+    let name = call.args[0];
     call.replies.number(match view.remaining(name) {
         Some(millis) if call.command.name == "TTL" => millis.saturating_add(500) / 1000,
         Some(millis) => millis,

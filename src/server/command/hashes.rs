@@ -26,7 +26,9 @@ pub(super) fn set(call: &mut Call<'_>) -> CommandResult {
 }
 
 pub(super) fn setnx(call: &mut Call<'_>) -> CommandResult {
-    let (mut view, name, field) = (call.view(), call.args[0], call.args[1]);
+    let mut view = call.view();
+    let name = call.args[0];
+    let field = call.args[1];
     let is_new = view.element(name, Kind::Field, field)?.is_none();
     if is_new {
         view.store(name, &[Element::Field(field, call.args[2])])?;
@@ -36,12 +38,10 @@ pub(super) fn setnx(call: &mut Call<'_>) -> CommandResult {
 }
 
 pub(super) fn incrby(call: &mut Call<'_>) -> CommandResult {
-    let (mut view, name, field, step) = (
-        call.view(),
-        call.args[0],
-        call.args[1],
-        integer(call.args[2])?,
-    );
+    let mut view = call.view();
+    let name = call.args[0];
+    let field = call.args[1];
+    let step = integer(call.args[2])?;
     let old = view
         .element(name, Kind::Field, field)?
         .map_or(Some(0), |element| {
@@ -58,7 +58,8 @@ pub(super) fn incrby(call: &mut Call<'_>) -> CommandResult {
 
 /// `HGET` and `HMGET`.
 pub(super) fn get(call: &mut Call<'_>) -> CommandResult {
-    let (mut view, start) = (call.view(), call.replies.bytes.len());
+    let mut view = call.view();
+    let start = call.replies.bytes.len();
     if call.command.name == "HMGET" {
         call.replies.array(call.args.len() - 1);
     }
@@ -75,7 +76,8 @@ pub(super) fn get(call: &mut Call<'_>) -> CommandResult {
 pub(super) fn list(call: &mut Call<'_>) -> CommandResult {
     let mut view = call.view();
     let hash = view.collection(call.args[0], Kind::Field)?;
-    let (count, name) = (hash.map_or(0, Entry::count), call.command.name);
+    let count = hash.map_or(0, Entry::count);
+    let name = call.command.name;
     match name {
         "HGETALL" => call.replies.map(count),
         _ => call.replies.array(count),

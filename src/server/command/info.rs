@@ -112,8 +112,11 @@ impl Sections<'_> {
 
 #[rustfmt::skip]
 pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
-    let (node, stats, summary) = (call.node, &call.node.stats, call.node.summary(call.access));
-    let (uptime, channels) = (node.started.elapsed().as_secs(), node.shards.channels.sizes());
+    let node = call.node;
+    let stats = &call.node.stats;
+    let summary = call.node.summary(call.access);
+    let uptime = node.started.elapsed().as_secs();
+    let channels = node.shards.channels.sizes();
     // If a script runs this command, the interpreter is locked already.
     let (scripts, script_memory) = node.interpreter.try_lock().map_or((0, 0), |lua| (lua.cached(), lua.memory()));
     let mut sections = Sections { requested: call.args, text: String::new() };
@@ -170,7 +173,8 @@ pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
 
 /// The settings that Redis has, too.
 pub(super) fn config_get(call: &mut Call<'_>) -> CommandResult {
-    let (config, patterns) = (&call.node.config, &call.args[1..]);
+    let config = &call.node.config;
+    let patterns = &call.args[1..];
     let appendonly = if call.node.summary(call.access).is_durable {
         "yes"
     } else {

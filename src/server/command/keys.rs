@@ -74,7 +74,8 @@ fn flush(call: &mut Call<'_>, db: Option<u32>) -> CommandResult {
         return Err(SYNTAX.into());
     }
     call.check_operator()?;
-    let (command, from) = (call.command.name, call.client.profile.addresses()[0]);
+    let command = call.command.name;
+    let from = call.client.profile.addresses()[0];
     tracing::warn!(db, from, "{command} frees locks whose holders are not told");
     for mut keyspace in call.access.keyspaces() {
         keyspace.clear(db);

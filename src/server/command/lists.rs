@@ -20,7 +20,8 @@ fn end(call: &Call<'_>) -> End {
 
 /// `LPUSH` and `RPUSH`, also with an `X`.
 pub(super) fn push(call: &mut Call<'_>) -> CommandResult {
-    let (mut view, name) = (call.view(), call.args[0]);
+    let mut view = call.view();
+    let name = call.args[0];
     if view.collection(name, Kind::Item)?.is_some() || !call.command.name.ends_with('X') {
         view.push(name, end(call), &call.args[1..])?;
     }
@@ -30,7 +31,9 @@ pub(super) fn push(call: &mut Call<'_>) -> CommandResult {
 
 /// `LPOP name [count]` and `RPOP`.
 pub(super) fn pop(call: &mut Call<'_>) -> CommandResult {
-    let (mut view, name, end) = (call.view(), call.args[0], end(call));
+    let mut view = call.view();
+    let name = call.args[0];
+    let end = end(call);
     let count = match call.args[1..] {
         [] => None,
         [word] => Some(count(word)?),
@@ -51,7 +54,9 @@ pub(super) fn pop(call: &mut Call<'_>) -> CommandResult {
 
 /// `BLPOP name… timeout` and `BRPOP`.
 pub(super) fn pop_blocking(call: &mut Call<'_>) -> CommandResult {
-    let (mut view, names, end) = (call.view(), call.keys(), end(call));
+    let mut view = call.view();
+    let names = call.keys();
+    let end = end(call);
     let timeout = seconds(call.args[names.len()])?;
     for &name in &names {
         view.collection(name, Kind::Item)?;
@@ -91,7 +96,9 @@ pub(super) fn shift(call: &mut Call<'_>) -> CommandResult {
         .filter(|_| call.command.has(BLOCKING))
         .map(|word| seconds(word))
         .transpose()?;
-    let (mut view, source, destination) = (call.view(), call.args[0], call.args[1]);
+    let mut view = call.view();
+    let source = call.args[0];
+    let destination = call.args[1];
     view.collection(source, Kind::Item)?;
     match (view.shift((source, from), (destination, to))?, timeout) {
         (None, Some(timeout)) if !call.is_queued => {
@@ -115,25 +122,22 @@ pub(super) fn index(call: &mut Call<'_>) -> CommandResult {
 }
 
 pub(super) fn range(call: &mut Call<'_>) -> CommandResult {
-    let (mut view, range) = (
-        call.view(),
-        (integer(call.args[1])?, integer(call.args[2])?),
-    );
+    let mut view = call.view();
+    let range = (integer(call.args[1])?, integer(call.args[2])?);
     let found = slice(view.collection(call.args[0], Kind::Item)?, range, false);
     call.replies.bulks(found.iter().map(|item| item.member()));
     Ok(())
 }
 
 pub(super) fn trim(call: &mut Call<'_>) -> CommandResult {
-    let (mut view, name, start, stop) = (
-        call.view(),
-        call.args[0],
-        integer(call.args[1])?,
-        integer(call.args[2])?,
-    );
+    let mut view = call.view();
+    let name = call.args[0];
+    let start = integer(call.args[1])?;
+    let stop = integer(call.args[2])?;
     if let Some(list) = view.collection(name, Kind::Item)? {
         let count = list.count();
-        let (start, stop) = (from_start(start, count).max(0), from_start(stop, count));
+        let start = from_start(start, count).max(0);
+        let stop = from_start(stop, count);
         let dropped = if start > stop {
             slice(Some(list), (0, -1), false)
         } else {
@@ -150,7 +154,9 @@ pub(super) fn trim(call: &mut Call<'_>) -> CommandResult {
 
 /// `LREM name count item`.
 pub(super) fn remove(call: &mut Call<'_>) -> CommandResult {
-    let (mut view, name, count) = (call.view(), call.args[0], integer(call.args[1])?);
+    let mut view = call.view();
+    let name = call.args[0];
+    let count = integer(call.args[1])?;
     let all = view
         .collection(name, Kind::Item)?
         .into_iter()

@@ -10,8 +10,11 @@ use crate::server::table::Kind;
 
 /// `TENURE.LOCK name value PX ms [WAIT ms] [SHARED | PERMITS n]`: the token, or nil.
 pub(super) fn lock(call: &mut Call<'_>) -> CommandResult {
-    let (name, value) = (call.args[0], call.args[1]);
-    let (mut ttl, mut timeout, mut mode) = (None, None, Kind::Exclusive);
+    let name = call.args[0];
+    let value = call.args[1];
+    let mut ttl = None;
+    let mut timeout = None;
+    let mut mode = Kind::Exclusive;
     let mut words = call.args[2..].iter();
     while let Some(word) = words.next() {
         let mut number = || words.next().copied().ok_or(SYNTAX);
@@ -91,7 +94,8 @@ pub(super) fn unlock(call: &mut Call<'_>) -> CommandResult {
 
 /// `TENURE.RENEW name value PX ms [TOKEN t [ATLEAST n]]`.
 pub(super) fn renew(call: &mut Call<'_>) -> CommandResult {
-    let (name, value) = (call.args[0], call.args[1]);
+    let name = call.args[0];
+    let value = call.args[1];
     if !call.args[2].eq_ignore_ascii_case(b"PX") {
         return Err(SYNTAX.into());
     }
@@ -99,7 +103,8 @@ pub(super) fn renew(call: &mut Call<'_>) -> CommandResult {
     let renewed = match call.args[4..] {
         [] => call.view().set_ttl(name, value, Some(ttl)),
         [first, token] if first.eq_ignore_ascii_case(b"TOKEN") => {
-            let (token, mut view) = (arguments::token(token)?.get(), call.view());
+            let token = arguments::token(token)?.get();
+            let mut view = call.view();
             let has_token = view
                 .holder(name, value)
                 .is_ok_and(|holder| holder.is_some_and(|holder| holder.token() == token));

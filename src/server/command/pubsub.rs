@@ -56,7 +56,8 @@ pub(super) fn subscribe(call: &mut Call<'_>) -> CommandResult {
         call.client.profile.inbox.dismiss();
         return Err(CommandError(error));
     }
-    let (space, limit) = (space(call), call.node.config.max_memory);
+    let space = space(call);
+    let limit = call.node.config.max_memory;
     if call.is_queued && space == Space::ShardChannels {
         return Err("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client".into());
     }
@@ -95,7 +96,8 @@ pub(super) fn unsubscribe(call: &mut Call<'_>) -> CommandResult {
 }
 
 pub(super) fn publish(call: &mut Call<'_>) -> CommandResult {
-    let (space, channel) = (space(call), call.args[0]);
+    let space = space(call);
+    let channel = call.args[0];
     let message = Message {
         is_sharded: space == Space::ShardChannels,
         channel: channel.to_vec(),

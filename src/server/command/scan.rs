@@ -128,10 +128,8 @@ impl Search {
 /// Outside of a transaction, other commands run between its steps. It then finds each name that
 /// exists during the whole scan.
 pub(super) fn keys(call: &mut Call<'_>) -> CommandResult {
-    let (start, mut search) = (
-        Cursor::at(call.client.db.into()),
-        Search::new(call, Some(call.args[0])),
-    );
+    let start = Cursor::at(call.client.db.into());
+    let mut search = Search::new(call, Some(call.args[0]));
     if !call.is_queued {
         let walk = Walk {
             node: Arc::clone(call.node),
@@ -287,7 +285,8 @@ fn page(
     let position = |shard: usize, writer: u64| (writer & 0xf_ffff) << 30 | (shard as u64) << 16;
     let first = (cursor >> 16 & 0x3fff) as usize;
     for (shard, writer) in call.access.served().filter(|&(shard, _)| shard >= first) {
-        let (mut walk, start) = (Cursor::at(call.client.db.into()), position(shard, writer));
+        let mut walk = Cursor::at(call.client.db.into());
+        let start = position(shard, writer);
         if cursor & !0xffff == start {
             walk.stripe = (cursor & 0xffff) as usize;
         }
@@ -302,10 +301,8 @@ fn page(
 }
 
 pub(super) fn scan(call: &mut Call<'_>) -> CommandResult {
-    let (cursor, options) = (
-        cursor(call.args[0])?,
-        Options::parse(&call.args[1..], true)?,
-    );
+    let cursor = cursor(call.args[0])?;
+    let options = Options::parse(&call.args[1..], true)?;
     let mut search = Search::new(call, options.pattern);
     let next = page(call, cursor, options.count, |_, entry| {
         let has_type = |kind: &[u8]| kind.eq_ignore_ascii_case(type_of(entry.kind()).as_bytes());
@@ -320,7 +317,8 @@ pub(super) fn scan(call: &mut Call<'_>) -> CommandResult {
 /// in Redis.
 pub(super) fn scan_elements(call: &mut Call<'_>) -> CommandResult {
     cursor(call.args[1])?;
-    let (mut view, kind) = (call.view(), collections::kind(call));
+    let mut view = call.view();
+    let kind = collections::kind(call);
     let Some(collection) = view.collection(call.args[0], kind)? else {
         return Search::default().reply_page(0, call);
     };
@@ -345,11 +343,10 @@ pub(super) fn scan_elements(call: &mut Call<'_>) -> CommandResult {
 /// `TENURE.LOCKS cursor [MATCH pattern] [COUNT count]`: as `SCAN`, with the kind, the waiters and
 /// the holders of each name.
 pub(super) fn locks(call: &mut Call<'_>) -> CommandResult {
-    let (cursor, options) = (
-        cursor(call.args[0])?,
-        Options::parse(&call.args[1..], false)?,
-    );
-    let (mut search, db) = (Search::new(call, options.pattern), call.client.db.into());
+    let cursor = cursor(call.args[0])?;
+    let options = Options::parse(&call.args[1..], false)?;
+    let mut search = Search::new(call, options.pattern);
+    let db = call.client.db.into();
     let mut describe = |keyspace: &Keyspace, name: &[u8], entry: Option<&Entry>| {
         if !search.matches(name) {
             return;

@@ -24,7 +24,8 @@ const TOO_LARGE: &str = "OOM the script changes too much, and had no effect: spl
 
 /// `EVAL text numkeys key… argument…`, and `EVAL_RO`.
 pub(super) fn eval(call: &mut Call<'_>) -> CommandResult {
-    let (count, mut interpreter) = (key_count(call)?, call.node.interpreter.lock());
+    let count = key_count(call)?;
+    let mut interpreter = call.node.interpreter.lock();
     let sha = compile(call.node, &mut interpreter, call.args[0])?;
     run(call, &mut interpreter, &sha, count)
 }
@@ -32,7 +33,8 @@ pub(super) fn eval(call: &mut Call<'_>) -> CommandResult {
 /// `EVALSHA sha1 numkeys key… argument…`, and `EVALSHA_RO`.
 pub(super) fn evalsha(call: &mut Call<'_>) -> CommandResult {
     let sha = sha_of(call.args[0]).ok_or(UNKNOWN)?;
-    let (count, mut interpreter) = (key_count(call)?, call.node.interpreter.lock());
+    let count = key_count(call)?;
+    let mut interpreter = call.node.interpreter.lock();
     if interpreter.flags(&sha).is_none() {
         let source = with_store(call, |keyspace| keyspace.script(&sha).map(<[u8]>::to_vec));
         compile(
@@ -81,17 +83,17 @@ fn run(
     sha: &Sha,
     count: usize,
 ) -> CommandResult {
-    let (flags, (keys, args)) = (
-        interpreter.flags(sha).unwrap_or_default(),
-        call.args[2..].split_at(count),
-    );
+    let flags = interpreter.flags(sha).unwrap_or_default();
+    let (keys, args) = call.args[2..].split_at(count);
     let is_read_only = call.command.name.ends_with("_RO");
     if flags.no_cluster && call.node.router.is_cluster() {
         return Err("ERR Can not run script on cluster, 'no-cluster' flag is set.".into());
     } else if is_read_only && flags.has_shebang && !flags.no_writes {
         return Err("ERR Can not execute a script with write flag using *_ro command.".into());
     }
-    let (db, access, mut replies) = (call.client.db, call.access, std::mem::take(call.replies));
+    let db = call.client.db;
+    let access = call.access;
+    let mut replies = std::mem::take(call.replies);
     access.begin_script();
     if flags.allow_oom {
         access.open_reserve();
@@ -109,7 +111,8 @@ fn run(
     if outcome == Outcome::Preempted {
         access.end_script(false);
         replies.bytes.truncate(start);
-        (call.client.db, *call.replies) = (db, replies);
+        call.client.db = db;
+        *call.replies = replies;
         call.next = Next::Queue;
         return Ok(());
     } else if outcome == Outcome::Stopped && !script.is_refused {
@@ -123,7 +126,8 @@ fn run(
     let is_stopped = outcome == Outcome::Stopped || refusal.is_some();
     access.end_script(!is_stopped);
     call.node.stats.stopped_scripts.add(is_stopped.into());
-    (call.client.db, *call.replies) = (db, replies);
+    call.client.db = db;
+    *call.replies = replies;
     refusal.map_or(Ok(()), |error| {
         Err(error.report(&call.node.stats.refusals).into())
     })
@@ -170,8 +174,10 @@ impl Host for Script<'_, '_> {
 
 impl Script<'_, '_> {
     fn execute(&mut self, words: &[&[u8]], replies: &mut Replies) -> CommandResult {
-        let (command, args) = (self.find(words)?, &words[1..]);
-        let (node, access) = (self.call.node, self.call.access);
+        let command = self.find(words)?;
+        let args = &words[1..];
+        let node = self.call.node;
+        let access = self.call.access;
         let shard = self.shard(command.keys(args))?;
         if command.has(WRITE) && self.has_seen_blocked && !matches!(command.name, "DEL" | "UNLINK")
         {
@@ -218,7 +224,8 @@ impl Script<'_, '_> {
 
     /// The row of a command that this script may run.
     fn find(&self, words: &[&[u8]]) -> Result<&'static Command, CommandError> {
-        let (table, max) = (self.call.table, self.call.node.config.max_argument);
+        let table = self.call.table;
+        let max = self.call.node.config.max_argument;
         let command = Command::find(table, words).map_err(|CommandError(text)| {
             if text.starts_with("ERR wrong number") {
                 "ERR Wrong number of args calling Redis command from script"

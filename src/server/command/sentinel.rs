@@ -45,7 +45,8 @@ fn answer(
         write(group, &roles, call.replies);
         return Ok(());
     }
-    let (group, mut replies) = (Arc::clone(group), Replies::default());
+    let group = Arc::clone(group);
+    let mut replies = Replies::default();
     replies.is_resp3 = call.replies.is_resp3;
     call.next = Next::Await(Box::pin(async move {
         let mut master = group.master.subscribe();
@@ -189,7 +190,8 @@ pub(super) fn myid(call: &mut Call<'_>) -> CommandResult {
 pub(super) fn check_quorum(call: &mut Call<'_>) -> CommandResult {
     answer(call, named(call)?, |_, roles, replies| {
         if roles.master().is_some() {
-            let (online, quorum) = (roles.online(), roles.quorum);
+            let online = roles.online();
+            let quorum = roles.quorum;
             replies.simple(&format!(
                 "OK {online} usable Sentinels. A majority is {quorum}"
             ));

@@ -9,7 +9,8 @@ use crate::server::keyspace::{LockError, WrongType};
 use crate::server::table::{Entry, Kind};
 
 pub(super) fn set(call: &mut Call<'_>) -> CommandResult {
-    let (name, value) = (call.args[0], call.args[1]);
+    let name = call.args[0];
+    let value = call.args[1];
     let options = SetOptions::parse(&call.args[2..])?;
     let mut view = call.view();
     let mut old = None;

@@ -67,7 +67,8 @@ impl Add {
 
 /// `ZADD` and `ZINCRBY`.
 pub(super) fn add(call: &mut Call<'_>) -> CommandResult {
-    let (name, mut words) = (call.args[0], &call.args[1..]);
+    let name = call.args[0];
+    let mut words = &call.args[1..];
     let mut options = Add::parse(&mut words);
     options.incr |= call.command.name == "ZINCRBY";
     let (pairs @ [_, ..], []) = words.as_chunks() else {
@@ -81,10 +82,13 @@ pub(super) fn add(call: &mut Call<'_>) -> CommandResult {
         return Err("ERR INCR option supports a single increment-element pair".into());
     }
     let scores: Option<Vec<_>> = pairs.iter().map(|[score, _]| float(score)).collect();
-    let (scores, mut view) = (scores.ok_or(NOT_A_FLOAT)?, call.view());
+    let scores = scores.ok_or(NOT_A_FLOAT)?;
+    let mut view = call.view();
     let set = view.collection(name, Kind::Scored)?;
     // A member may be given twice.
-    let (mut changes, mut latest, mut last) = (vec![], HashMap::new(), None);
+    let mut changes = vec![];
+    let mut latest = HashMap::new();
+    let mut last = None;
     for (given, [_, member]) in scores.into_iter().zip(pairs) {
         let old = latest
             .get(member)
@@ -136,10 +140,8 @@ pub(super) fn rank(call: &mut Call<'_>) -> CommandResult {
     let set = view
         .collection(call.args[0], Kind::Scored)?
         .filter(|set| set.with_member(call.args[1]).is_some());
-    let (mut all, is_wanted) = (
-        set.into_iter().flat_map(Entry::ordered),
-        |element: &Record| element.member() == call.args[1],
-    );
+    let mut all = set.into_iter().flat_map(Entry::ordered);
+    let is_wanted = |element: &Record| element.member() == call.args[1];
     let rank = match call.command.name {
         "ZRANK" => all.position(is_wanted),
         _ => all.rev().position(is_wanted),
@@ -176,7 +178,8 @@ fn within(
 }
 
 pub(super) fn count_scores(call: &mut Call<'_>) -> CommandResult {
-    let (mut view, ranks) = (call.view(), ranks(call.args[1], call.args[2])?);
+    let mut view = call.view();
+    let ranks = ranks(call.args[1], call.args[2])?;
     call.replies
         .count(within(view.collection(call.args[0], Kind::Scored)?, ranks).count());
     Ok(())
@@ -219,14 +222,16 @@ fn limited<'e>(
 
 /// `ZRANGE`, `ZREVRANGE`, `ZRANGEBYSCORE` and `ZREVRANGEBYSCORE`.
 pub(super) fn range(call: &mut Call<'_>) -> CommandResult {
-    let (command, mut words) = (call.command.name, call.args[3..].iter());
+    let command = call.command.name;
+    let mut words = call.args[3..].iter();
     let mut by = if command.ends_with("SCORE") {
         By::Score
     } else {
         By::Index
     };
-    let (mut is_reversed, mut has_scores, mut limit) =
-        (command.starts_with("ZREV"), false, [0, -1]);
+    let mut is_reversed = command.starts_with("ZREV");
+    let mut has_scores = false;
+    let mut limit = [0, -1];
     while let Some(word) = words.next() {
         match &*upper(word) {
             b"WITHSCORES" => has_scores = true,
@@ -240,7 +245,10 @@ pub(super) fn range(call: &mut Call<'_>) -> CommandResult {
             _ => return Err(SYNTAX.into()),
         }
     }
-    let (mut view, name, start, stop) = (call.view(), call.args[0], call.args[1], call.args[2]);
+    let mut view = call.view();
+    let name = call.args[0];
+    let start = call.args[1];
+    let stop = call.args[2];
     let (min, max) = if is_reversed {
         (stop, start)
     } else {
@@ -298,7 +306,10 @@ fn reply_with_scores(elements: &[&Record], has_pairs: bool, replies: &mut Replie
 
 /// `ZREMRANGEBYSCORE` and `ZREMRANGEBYRANK`.
 pub(super) fn remove_range(call: &mut Call<'_>) -> CommandResult {
-    let (mut view, name, start, stop) = (call.view(), call.args[0], call.args[1], call.args[2]);
+    let mut view = call.view();
+    let name = call.args[0];
+    let start = call.args[1];
+    let stop = call.args[2];
     let found = if call.command.name.ends_with("SCORE") {
         let ranks = ranks(start, stop)?;
         within(view.collection(name, Kind::Scored)?, ranks)
@@ -315,7 +326,8 @@ pub(super) fn remove_range(call: &mut Call<'_>) -> CommandResult {
 
 /// `ZPOPMIN name [count]` and `ZPOPMAX`.
 pub(super) fn pop(call: &mut Call<'_>) -> CommandResult {
-    let (mut view, name) = (call.view(), call.args[0]);
+    let mut view = call.view();
+    let name = call.args[0];
     let count = match call.args[1..] {
         [] => 1,
         [word] => count(word)?,
@@ -339,7 +351,8 @@ pub(super) fn pop(call: &mut Call<'_>) -> CommandResult {
 /// `ZINTERSTORE destination count name… [WEIGHTS weight…] [AGGREGATE how]`. Fair semaphores drop
 /// expired holders with it, so the members that stay in the destination keep their tokens.
 pub(super) fn intersect(call: &mut Call<'_>) -> CommandResult {
-    let (mut view, destination) = (call.view(), call.args[0]);
+    let mut view = call.view();
+    let destination = call.args[0];
     let count = usize::try_from(integer(call.args[1])?)
         .ok()
         .filter(|count| *count > 0);

@@ -15,7 +15,8 @@ pub(super) fn get(call: &mut Call<'_>) -> CommandResult {
 }
 
 pub(super) fn mget(call: &mut Call<'_>) -> CommandResult {
-    let (mut view, start) = (call.view(), call.replies.bytes.len());
+    let mut view = call.view();
+    let start = call.replies.bytes.len();
     call.replies.array(call.args.len());
     for name in call.args {
         call.check_reply(start)?;
@@ -106,7 +107,9 @@ pub(super) fn strlen(call: &mut Call<'_>) -> CommandResult {
 }
 
 pub(super) fn getrange(call: &mut Call<'_>) -> CommandResult {
-    let (mut view, start, stop) = (call.view(), integer(call.args[1])?, integer(call.args[2])?);
+    let mut view = call.view();
+    let start = integer(call.args[1])?;
+    let stop = integer(call.args[2])?;
     let value = view.first(call.args[0])?.map_or(&[][..], Record::value);
     let index = |index: i64| {
         let distance = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX);
@@ -130,7 +133,8 @@ pub(super) fn incr(call: &mut Call<'_>) -> CommandResult {
     if call.command.name.starts_with("DECR") {
         step = step.checked_neg().ok_or("ERR decrement would overflow")?;
     }
-    let (mut view, name) = (call.view(), call.args[0]);
+    let mut view = call.view();
+    let name = call.args[0];
     let old = view
         .first(name)?
         .map_or(Some(0), |string| resp::integer(string.value()));

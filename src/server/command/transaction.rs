@@ -84,7 +84,9 @@ impl Transaction {
             let why = error.0.trim_start_matches("ERR ");
             return CommandError(format!("EXECABORT Transaction discarded because of: {why}"));
         }
-        (self.is_aborted, self.queue, self.queued_bytes) = (self.is_open, vec![], 0);
+        self.is_aborted = self.is_open;
+        self.queue = vec![];
+        self.queued_bytes = 0;
         error
     }
 }
@@ -136,8 +138,10 @@ pub(super) fn watch(call: &mut Call<'_>) -> CommandResult {
 }
 
 pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
-    let (node, access) = (call.node, call.access);
-    let (client, replies) = (&mut *call.client, &mut *call.replies);
+    let node = call.node;
+    let access = call.access;
+    let client = &mut *call.client;
+    let replies = &mut *call.replies;
     if !client.transaction.is_open {
         return Err("ERR EXEC without MULTI".into());
     }
@@ -157,7 +161,8 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
             .map_err(|cause| unserved(node, cause, route))
     }) {
         Some(Err(Some(error))) if client.patience.waits_after(&error) => {
-            (client.transaction, call.next) = (transaction, Next::Pause);
+            client.transaction = transaction;
+            call.next = Next::Pause;
             return Ok(());
         }
         Some(Err(Some(error))) => return Err(error),
@@ -173,7 +178,8 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
         call.next = Next::Forward(Box::new(forward));
         return Ok(());
     }
-    let (db, start) = (client.db, replies.bytes.len());
+    let db = client.db;
+    let start = replies.bytes.len();
     if client.share.quantum.is_some() {
         access.begin_trial();
     }
@@ -190,9 +196,12 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
 
 /// False if it is preempted.
 fn run_queue(call: &mut Call<'_>, transaction: &Transaction, route: Option<Route>) -> bool {
-    let (node, access, table) = (call.node, call.access, call.table);
+    let node = call.node;
+    let access = call.access;
+    let table = call.table;
     let limit = call.replies.bytes.len() + call.max_reply();
-    let (client, replies) = (&mut *call.client, &mut *call.replies);
+    let client = &mut *call.client;
+    let replies = &mut *call.replies;
     let start = Instant::now();
     let deadline = start + node.config.script_time.saturating_mul(SCRIPT_LIMITS);
     replies.array(transaction.queue.len());

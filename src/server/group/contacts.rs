@@ -118,7 +118,8 @@ impl Contacts {
     ) {
         self.online.send_if_modified(|contacts| {
             if let Some(contact) = contacts.get_mut(&node) {
-                (contact.report, contact.answered) = (report, Some(Instant::now()));
+                contact.report = report;
+                contact.answered = Some(Instant::now());
                 contact.knows_masters = knows_masters;
                 contact.round_trips.insert(0, round_trip);
                 contact.round_trips.truncate(5);

@@ -52,7 +52,8 @@ pub(super) async fn campaign_when_due(group: Arc<Group>) {
         jitter: jitter(),
     };
     loop {
-        let (metrics, may_campaign) = (group.metrics(), group.may_campaign.load(Ordering::Relaxed));
+        let metrics = group.metrics();
+        let may_campaign = group.may_campaign.load(Ordering::Relaxed);
         let is_leader = metrics.state == ServerState::Leader;
         // A leader whose hand-over has failed sends no heartbeats. Only the timer of `openraft`
         // ends that state.
@@ -74,7 +75,9 @@ pub(super) async fn campaign_when_due(group: Arc<Group>) {
                 timer.elections == 0 && timer.tried.is_none_or(|tried| tried < timer.heard);
             let needs_pre_vote = !is_first || !would_win(&group, &metrics);
             let _ = group.raft.trigger().elect(needs_pre_vote).await;
-            (timer.tried, timer.pre_voted, timer.jitter) = (Some(Instant::now()), None, jitter());
+            timer.tried = Some(Instant::now());
+            timer.pre_voted = None;
+            timer.jitter = jitter();
         }
         let longest = timing.heartbeat() / 2;
         sleep(if rest.is_zero() {
@@ -115,9 +118,11 @@ fn jitter() -> f64 {
 
 impl Timer {
     fn observe(&mut self, group: &Group, is_leader: bool) {
-        let (now, vote) = (Instant::now(), group.log.state().vote.map(candidacy));
+        let now = Instant::now();
+        let vote = group.log.state().vote.map(candidacy);
         if std::mem::replace(&mut self.vote, vote) != vote {
-            (self.voted, self.elections) = (Some(now), self.elections + 1);
+            self.voted = Some(now);
+            self.elections = self.elections + 1;
         } else if group.store.is_saving_vote() {
             self.voted = Some(now);
         }
@@ -128,7 +133,9 @@ impl Timer {
             group.heard.lock().map(|(_, at)| at)
         };
         if let Some(heard) = heard.filter(|heard| *heard > self.heard) {
-            (self.heard, self.elections, self.pre_voted) = (heard, 0, None);
+            self.heard = heard;
+            self.elections = 0;
+            self.pre_voted = None;
         }
     }
 
@@ -157,7 +164,8 @@ impl Timer {
     fn due(&self, group: &Group, metrics: &RaftMetrics<Types>) -> Instant {
         let timing: &Timing = &group.timing;
         let voters: Vec<_> = metrics.membership_config.voter_ids().collect();
-        let (last_leader, last) = (metrics.current_leader, log_end(group.store.last()));
+        let last_leader = metrics.current_leader;
+        let last = log_end(group.store.last());
         let is_before = |node: &&u64| {
             let contact = group
                 .contacts

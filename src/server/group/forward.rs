@@ -81,8 +81,8 @@ impl Forwarder {
     /// `client` is the client's address, for the leader's log messages. If it `resends` unanswered
     /// commands by itself, it needs no early refusal.
     pub(crate) fn new(group: Arc<Group>, client: &str, resends: bool) -> Self {
-        let ((requests, incoming), (outgoing, answers)) =
-            (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+        let (requests, incoming) = mpsc::unbounded_channel();
+        let (outgoing, answers) = mpsc::unbounded_channel();
         let shared = Arc::<Shared>::default();
         let mut relay = Relay {
             leader: group.leader.subscribe(),
@@ -206,7 +206,8 @@ impl Relay {
                 self.refuse_all();
                 continue;
             };
-            let (term, start) = (route.leader.term, Instant::now());
+            let term = route.leader.term;
+            let start = Instant::now();
             self.relay(route).await?;
             self.shared.buffered.store(0, Ordering::Relaxed);
             if self.queue.is_empty() {
@@ -247,7 +248,9 @@ impl Relay {
         let Some(request) = self.queue.front() else {
             return;
         };
-        let (db, is_resp3, bytes) = (request.db, request.is_resp3, vec![]);
+        let db = request.db;
+        let is_resp3 = request.is_resp3;
+        let bytes = vec![];
         let mut replies = Replies { bytes, is_resp3 };
         if request.is_in_doubt {
             replies.error(UNFINISHED);
@@ -301,12 +304,14 @@ impl Relay {
 
     /// Returns `Ok` once it is certain that the remaining requests have had no effect.
     async fn relay(&mut self, route: Route) -> io::Result<()> {
-        let (group, leader) = (Arc::clone(&self.group), &route.leader);
+        let group = Arc::clone(&self.group);
+        let leader = &route.leader;
         let session = route.session.as_ref().map(|(session, _)| session);
-        let ((mut reader, mut writer), mut upstream) =
-            (tokio::io::split(route.stream), Upstream::new(session));
+        let (mut reader, mut writer) = tokio::io::split(route.stream);
+        let mut upstream = Upstream::new(session);
         let mut replaced = replaced(&group, leader, session).boxed();
-        let (mut is_flushed, mut has_waited) = (true, false);
+        let mut is_flushed = true;
+        let mut has_waited = false;
         let mut left = left(&group).boxed();
         let mut has_left = false;
         let ended = loop {
@@ -420,7 +425,8 @@ async fn open(group: &Group, leader: Leader, client: &str) -> io::Result<Route> 
             session: None,
         });
     };
-    let (term, task) = (leader.term, Task::Serve(client.into()));
+    let term = leader.term;
+    let task = Task::Serve(client.into());
     let session = group.outcomes.begin_session(term);
     Ok(Route {
         leader,
@@ -458,7 +464,8 @@ async fn replaced(group: &Group, leader: &Leader, session: Option<&Session>) -> 
 
 /// Returns when the session is settled. Its pipe has closed, and the leader may still be there.
 async fn settle(group: &Group, leader: &Leader, session: &Session) {
-    let (term, task) = (session.term, Task::Settle(session.number));
+    let term = session.term;
+    let task = Task::Settle(session.number);
     let opening = encode(&Opening { term, task });
     let ask = async {
         loop {

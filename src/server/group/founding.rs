@@ -61,7 +61,8 @@ async fn try_to_found(group: &Group) -> Result<(), String> {
             Ok(())
         };
     }
-    let (mut nodes, mut first) = (BTreeMap::new(), None);
+    let mut nodes = BTreeMap::new();
+    let mut first = None;
     for (address, answer) in group.peers.iter().zip(answers) {
         let peer =
             answer.map_err(|error| format!("a new group waits for all its peers: {error}"))?;

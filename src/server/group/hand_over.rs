@@ -21,11 +21,10 @@ const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns when the leader should hand over.
 pub(super) async fn wait_for_reason(group: &Group) {
-    let (mut leaving, mut transfer_target) = (
-        group.is_leaving.subscribe(),
-        group.transfer_target.subscribe(),
-    );
-    let (since, mut reached) = (Instant::now(), Instant::now());
+    let mut leaving = group.is_leaving.subscribe();
+    let mut transfer_target = group.transfer_target.subscribe();
+    let since = Instant::now();
+    let mut reached = Instant::now();
     loop {
         let asked = async {
             tokio::select! {
@@ -80,7 +79,8 @@ fn is_linked_to_majority(group: &Group, node: u64) -> bool {
 /// log. Among equals it is the master, unless that has to yield. `None` unless this node leads.
 fn successor(group: &Group) -> Option<u64> {
     let metrics = group.metrics();
-    let (matched, heard) = (metrics.replication?, metrics.heartbeat?);
+    let matched = metrics.replication?;
+    let heard = metrics.heartbeat?;
     let silence = |node: &u64| {
         let heard = heard.get(node).copied().flatten();
         heard.map_or(Duration::MAX, |heard| heard.elapsed())
@@ -181,7 +181,8 @@ pub(crate) async fn transfer(group: Arc<Group>, to: Option<String>) -> Result<()
         return Err("that node lacks entries: TENURE.GROUP STATUS shows its lag".to_owned());
     }
     tracing::info!("handing the leadership over, as an operator has asked");
-    let (mut leader, term) = (group.leader.subscribe(), group.metrics().current_term);
+    let mut leader = group.leader.subscribe();
+    let term = group.metrics().current_term;
     group.transfer_target.send_replace(Some(node));
     scopeguard::defer!(group.transfer_target.send_replace(None););
     let next = async {

@@ -206,7 +206,8 @@ impl History {
             self.learn(&mut state, peer.node, peer.runs.present());
         }
         if let (Some(rejoin), Some(account)) = (&mut state.rejoin, peer.account) {
-            let (runs, known) = (peer.runs, peer.known);
+            let runs = peer.runs;
+            let known = peer.known;
             rejoin.note(
                 peer.node,
                 Answer {
@@ -378,7 +379,8 @@ impl History {
         if !rejoin.is_over(&own) {
             return rejoin.may_campaign(&own);
         }
-        let (log, synced) = (&self.store.log, state.runs.present().synced);
+        let log = &self.store.log;
+        let synced = state.runs.present().synced;
         state.rejoin = None;
         state.runs.begin_after(state.highest_run, random(), synced);
         state.store_runs(&self.store);
@@ -395,13 +397,12 @@ impl History {
 
     /// Keeps the file of the peers up to date. Never returns.
     pub(super) async fn keep_stored(&self) {
-        let (mut synced_runs, mut has_failed) = (vec![], false);
+        let mut synced_runs = vec![];
+        let mut has_failed = false;
         loop {
             self.known_changed.notified().await;
-            let (file, known) = (
-                self.store.log.peers.clone(),
-                self.state.lock().known.clone(),
-            );
+            let file = self.store.log.peers.clone();
+            let known = self.state.lock().known.clone();
             let runs: Vec<_> = known.values().map(|progress| progress.id).collect();
             let must_sync = runs != synced_runs;
             let written = spawn_blocking(move || file.write(&known, must_sync)).await;

@@ -153,7 +153,8 @@ async fn admit(
 
 /// Closes the pipes of that process, and returns its new ones.
 fn replace_pipes(group: &Group, process: u64) -> Arc<Pipes> {
-    let (pipes, mut accepted) = (Arc::default(), group.accepted.lock());
+    let pipes = Arc::default();
+    let mut accepted = group.accepted.lock();
     accepted.retain(|_, pipes| pipes.strong_count() > 0);
     let old = accepted.insert(process, Arc::downgrade(&pipes));
     // Under the lock, so that a third connection is not answered before this is done.
@@ -218,7 +219,8 @@ async fn answer(
                 answer = raft.append_entries(request) => answer.map(Appended::from),
                 true = is_following => Ok(Appended::All),
             };
-            let (is_low, gossip) = (group.is_low_on_disk(), group.history.gossip());
+            let is_low = group.is_low_on_disk();
+            let gossip = group.history.gossip();
             reply(stream, answer.map(|answer| ((answer, is_low), gossip))).await
         }
         Call::Vote(ballot) => {

@@ -28,7 +28,8 @@ struct Proposer<'g> {
 
 impl Proposer<'_> {
     async fn propose(&self, batch: Vec<u8>) -> io::Result<()> {
-        let (raft, batch) = (&self.group.raft, Batch(batch.into()));
+        let raft = &self.group.raft;
+        let batch = Batch(batch.into());
         loop {
             let (responder, applied) = ProgressResponder::complete_only();
             let write = raft
@@ -56,7 +57,9 @@ impl Sink for Proposer<'_> {
     /// A majority may answer heartbeats and still store nothing. Then clients must not wait for
     /// ever.
     async fn commit(&mut self, batch: Vec<u8>) -> io::Result<()> {
-        let (size, start, timing) = (batch.len(), Instant::now(), &self.group.timing);
+        let size = batch.len();
+        let start = Instant::now();
+        let timing = &self.group.timing;
         *self.group.committing.lock() = Some(start);
         scopeguard::defer!(*self.group.committing.lock() = None);
         let proposal = &self.group.machine.proposal;
@@ -93,7 +96,8 @@ impl Sink for Proposer<'_> {
 
 /// Returns when the node is leaving and is not the leader any more.
 pub(super) async fn lead_when_elected(group: &Group) -> io::Result<()> {
-    let (mut leader, mut leaving) = (group.leader.subscribe(), group.is_leaving.subscribe());
+    let mut leader = group.leader.subscribe();
+    let mut leaving = group.is_leaving.subscribe();
     let mut last_term = 0;
     loop {
         let elected = async {
@@ -132,7 +136,8 @@ pub(super) async fn lead_when_elected(group: &Group) -> io::Result<()> {
 
 /// Serves as long as it can. True if the node has stopped by its own decision.
 async fn lead(group: &Group, term: u64, has_led: bool) -> bool {
-    let (shards, mut proposer) = (&*group.shards, Proposer { group, term });
+    let shards = &*group.shards;
+    let mut proposer = Proposer { group, term };
     let mut leader = group.leader.subscribe();
     let deposed = leader.wait_for(|leader| {
         leader

@@ -134,7 +134,8 @@ impl Links {
         let mut members = self.shared.members.lock();
         let member = members.entry(node).or_default();
         if member.address != address {
-            (member.address, member.moved_to) = (address.to_owned(), None);
+            member.address = address.to_owned();
+            member.moved_to = None;
         }
     }
 
@@ -264,7 +265,8 @@ impl Link {
     }
 
     async fn connect(&self) -> io::Result<Stream> {
-        let (address, purpose) = (self.shared.address(self.node), Purpose::Raft(self.node));
+        let address = self.shared.address(self.node);
+        let purpose = Purpose::Raft(self.node);
         Ok(self.shared.dialer.connect(&address, purpose).await?.0)
     }
 
@@ -302,7 +304,8 @@ impl Link {
     /// The time limit of a call that begins now. Large entries on a slow link would be lost again
     /// and again with a fixed one.
     fn limit(&self, call: &Call) -> impl FnMut() -> Duration {
-        let (timing, start) = (&self.shared.dialer.timing, Instant::now());
+        let timing = &self.shared.dialer.timing;
+        let start = Instant::now();
         let mut online_for = Duration::ZERO;
         move || match call {
             Call::Heartbeat(..) | Call::PreVote(_) => timing.answer(),
@@ -313,7 +316,8 @@ impl Link {
                 if opened.is_some() {
                     online_for = start.elapsed();
                 }
-                let (least, size) = (timing.commit(0), request.entries.iter().map(size).sum());
+                let least = timing.commit(0);
+                let size = request.entries.iter().map(size).sum();
                 let transfer = TRANSFER_FACTOR * timing.commit(size).saturating_sub(least);
                 // The node's other connection was lost meanwhile. This one may be lost too, and TCP
                 // does not detect that while it is idle.

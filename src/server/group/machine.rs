@@ -109,7 +109,8 @@ impl Machine {
         if let Some(verdict) = keyspace.abandon() {
             self.proposal.hand_in(verdict);
         }
-        let ((mut table, is_settled), mut state) = (keyspace.end(), self.state.lock());
+        let (mut table, is_settled) = keyspace.end();
+        let mut state = self.state.lock();
         if is_settled && matches!(state.table, TableState::Lent { .. }) {
             state.table = TableState::Here(table);
         } else {
@@ -132,7 +133,8 @@ impl Machine {
 
     /// Reads the table from the log, if it is missing. Entries are applied meanwhile.
     pub(super) async fn rebuild(&self) -> io::Result<()> {
-        let (mut table, mut next) = (Table::new(STRIPES), 0);
+        let mut table = Table::new(STRIPES);
+        let mut next = 0;
         loop {
             let end = {
                 let mut state = self.state.lock();
@@ -141,7 +143,8 @@ impl Machine {
                     return Ok(());
                 };
                 if let Some(recycled) = recycled.take() {
-                    (table, next) = (recycled, base);
+                    table = recycled;
+                    next = base;
                 } else if next < base {
                     table.recycle();
                     next = base;
@@ -207,7 +210,8 @@ impl RaftStateMachine<Types> for Machine {
         while let Some((entry, responder)) = entries.try_next().await? {
             let term = entry.log_id.leader_id.term;
             let batch = {
-                let (mut state, mut applied) = (self.state.lock(), Batch::default());
+                let mut state = self.state.lock();
+                let mut applied = Batch::default();
                 match entry.payload {
                     EntryPayload::Normal(Batch(batch)) if !batch.is_empty() => {
                         size += batch.len();
@@ -257,7 +261,9 @@ impl RaftStateMachine<Types> for Machine {
         self.channels.close_all();
         let saved = {
             let mut state = self.state.lock();
-            (state.applied, state.base, state.rewrite) = (snapshot.clone(), snapshot.clone(), None);
+            state.applied = snapshot.clone();
+            state.base = snapshot.clone();
+            state.rewrite = None;
             match &mut state.table {
                 TableState::Here(table) => table.recycle(),
                 TableState::Lent { .. } => state.table = TableState::Missing(None),

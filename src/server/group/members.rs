@@ -161,7 +161,8 @@ async fn try_change(group: &Group, change: &Change) -> Result<(), String> {
 pub(super) async fn catch_up(group: &Group, node: u64) -> Result<(), String> {
     let mut heard = Instant::now();
     loop {
-        let (target, start) = (group.metrics().last_log_index, Instant::now());
+        let target = group.metrics().last_log_index;
+        let start = Instant::now();
         loop {
             let metrics = group.metrics();
             let (Some(matched), Some(heartbeats)) = (metrics.replication, metrics.heartbeat) else {

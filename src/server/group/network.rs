@@ -68,13 +68,15 @@ impl Peer {
     /// Keeps the first entries of the request, as many as the link carries in time. Returns their
     /// bytes.
     fn cut(&self, request: &mut AppendEntriesRequest<Types>) -> usize {
-        let (mut count, mut sum) = (0, 0);
+        let mut count = 0;
+        let mut sum = 0;
         while let Some(entry) = request
             .entries
             .get(count)
             .filter(|_| sum < self.append_size)
         {
-            (count, sum) = (count + 1, sum + size(entry));
+            count = count + 1;
+            sum = sum + size(entry);
         }
         request.entries.truncate(count);
         sum
@@ -147,12 +149,14 @@ impl RaftNetworkV2<Types> for Peer {
         mut request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendResult<Types>, RPCError<Types>> {
-        let (before, size) = (request.prev_log_id, self.cut(&mut request));
+        let before = request.prev_log_id;
+        let size = self.cut(&mut request);
         let last = request.entries.last().map(|entry| entry.log_id).or(before);
         let answer = if self.sends_heartbeats {
             self.heartbeat(request).await?
         } else {
-            let (start, answer) = (Instant::now(), self.call(Call::Append(request)).await);
+            let start = Instant::now();
+            let answer = self.call(Call::Append(request)).await;
             if answer.is_ok() {
                 self.adapt(size, start.elapsed());
             }

@@ -177,10 +177,8 @@ impl Group {
 
     /// The capacity of this node's log. It is lower if the disks of other voters are nearly full.
     pub(super) fn capacity(&self) -> Capacity {
-        let (own, low) = (
-            *self.log.capacity.borrow(),
-            self.links.low_on_disk.lock().clone(),
-        );
+        let own = *self.log.capacity.borrow();
+        let low = self.links.low_on_disk.lock().clone();
         if own.is_low() || low.is_empty() {
             return own;
         }

@@ -78,7 +78,8 @@ impl Outcomes {
 
     /// Records the receipts of a committed entry.
     pub(super) fn apply(&self, term: u64, batch: &[u8]) {
-        let (sessions, mut has_last) = (self.sessions.lock(), false);
+        let sessions = self.sessions.lock();
+        let mut has_last = false;
         let batch = if sessions.is_empty() { &[] } else { batch };
         for receipt in Receipt::all_of(batch) {
             let Some(mut logged) = sessions.get(&receipt.session).map(|logged| logged.lock())
@@ -86,7 +87,8 @@ impl Outcomes {
                 continue;
             };
             if receipt.is_last() {
-                (logged.has_last, has_last) = (true, true);
+                logged.has_last = true;
+                has_last = true;
             } else if receipt.numbers.end > logged.received {
                 logged
                     .receipts
@@ -160,7 +162,8 @@ mod tests {
     #[test]
     fn a_snapshot_leaves_unknown_only_the_outcomes_that_were_open() {
         let outcomes = Arc::new(Outcomes::new());
-        let (open, idle) = (outcomes.begin_session(1), outcomes.begin_session(1));
+        let open = outcomes.begin_session(1);
+        let idle = outcomes.begin_session(1);
         outcomes.skip_to(1);
         assert!(open.settled().now_or_never().is_none());
         idle.begin_anew();

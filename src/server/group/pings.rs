@@ -64,7 +64,8 @@ pub(super) async fn connect_to_members(group: Arc<Group>) {
 
 /// The commands that this node has forwarded go on in a pipe if it becomes the leader itself.
 async fn loop_back(group: Arc<Group>) {
-    let ((near, far), accepted) = (duplex(WINDOW), Arc::default());
+    let (near, far) = duplex(WINDOW);
+    let accepted = Arc::default();
     let never = || Duration::from_secs(u32::MAX.into());
     tokio::join!(
         group.loopback.run(near, &group.runtime, never, drop),

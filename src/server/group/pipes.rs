@@ -155,7 +155,8 @@ impl Pipes {
     /// Closes all pipes, also those that the other side is about to open.
     pub(super) fn close(&self) {
         let mut state = self.state.lock();
-        (state.is_closed, state.output) = (true, vec![]);
+        state.is_closed = true;
+        state.output = vec![];
         let wakers = state.ends.values_mut().filter_map(|end| {
             end.close();
             end.waker.take()
@@ -176,9 +177,12 @@ impl Pipes {
         mut on_event: impl FnMut(Event),
     ) -> io::Error {
         scopeguard::defer!(self.close());
-        let ((mut reader, writer), heard) = (tokio::io::split(stream), Mutex::new(Instant::now()));
-        let (writer, mut task) = (Arc::new(tokio::sync::Mutex::new(writer)), JoinSet::new());
-        let (pipes, shared) = (Arc::clone(self), Arc::clone(&writer));
+        let (mut reader, writer) = tokio::io::split(stream);
+        let heard = Mutex::new(Instant::now());
+        let writer = Arc::new(tokio::sync::Mutex::new(writer));
+        let mut task = JoinSet::new();
+        let pipes = Arc::clone(self);
+        let shared = Arc::clone(&writer);
         let write_data = async move {
             let _ = pipes.write(&pipes.has_data, &shared).await;
             pipes.close();
@@ -242,13 +246,15 @@ impl Pipes {
     /// Takes the complete packets off the input.
     fn receive(self: &Arc<Self>, input: &mut BytesMut) -> io::Result<Vec<Event>> {
         // Declared before the guard, so dropped after it: the drop of a pipe takes the lock.
-        let (mut events, mut wakers) = (vec![], vec![]);
+        let mut events = vec![];
+        let mut wakers = vec![];
         let mut state = self.state.lock();
         let is_valid = loop {
             let Some(mut head) = input.get(..HEAD) else {
                 break true;
             };
-            let (kind, number) = (head.get_u8(), head.get_u64_le());
+            let kind = head.get_u8();
+            let number = head.get_u64_le();
             let length = head.get_u32_le() as usize;
             let Some(mut body) = input[HEAD..].get(..length) else {
                 break length <= WINDOW;

@@ -43,7 +43,8 @@ impl Resolver {
 
     /// Resolves on a thread of its own: a runtime would wait for a blocking task at its shutdown.
     async fn look_up(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
-        let (names, (sender, answer)) = (self.clone(), oneshot::channel());
+        let names = self.clone();
+        let (sender, answer) = oneshot::channel();
         let name = address.to_owned();
         let spawned = thread::Builder::new().spawn(move || {
             let found = name.to_socket_addrs().map(Vec::from_iter);

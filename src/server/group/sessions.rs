@@ -47,7 +47,8 @@ pub(crate) async fn next_pipe(group: &Group) -> Option<Opened> {
 impl Opened {
     /// Returns the pipe if it has the commands of a client, with the client's address.
     pub(crate) async fn accept(self, group: &Group) -> Option<(Pipe, Box<str>, Receipts)> {
-        let (mut pipe, Opening { term, task }) = (self.0, decode(&self.1).ok()?);
+        let mut pipe = self.0;
+        let Opening { term, task } = decode(&self.1).ok()?;
         let writer = wait_until_serving(group, Some(term)).await;
         match (task, writer) {
             (Task::Serve(client), Some(writer)) => {
@@ -74,7 +75,8 @@ impl Opened {
 /// The writer ID of the keyspace of that Raft term, or of any. It waits while this node begins to
 /// serve, or hands over.
 pub(super) async fn wait_until_serving(group: &Group, term: Option<u64>) -> Option<u64> {
-    let (mut leader, mut serving) = (group.leader.subscribe(), group.serving.subscribe());
+    let mut leader = group.leader.subscribe();
+    let mut serving = group.serving.subscribe();
     let decided = async {
         tokio::select! {
             _ = serving.wait_for(Option::is_some) => {}

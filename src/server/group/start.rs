@@ -113,7 +113,8 @@ pub(crate) async fn open(
         shards.channels.expect_resubscriptions(Duration::ZERO);
     }
     let history = {
-        let (store, stats) = (store.clone(), Arc::clone(&shards.stats));
+        let store = store.clone();
+        let stats = Arc::clone(&shards.stats);
         spawn_blocking(move || History::open(node, store, runs, stats))
     };
     let history = Arc::new(history.await.map_err(ServerError::task)??);
@@ -127,7 +128,8 @@ pub(crate) async fn open(
         resolver: Resolver::default(),
         process: random(),
     };
-    let (contacts, (opened, incoming)) = (Arc::<Contacts>::default(), mpsc::unbounded_channel());
+    let contacts = Arc::<Contacts>::default();
+    let (opened, incoming) = mpsc::unbounded_channel();
     let links = Arc::new(Links::new(
         node,
         dialer.clone(),
@@ -218,7 +220,8 @@ async fn identify(
         None if is_public => return Err(ServerError::invalid("group-secret", PUBLIC_SECRET)),
         None => {}
     }
-    let (node, mut founder) = (random(), None);
+    let node = random();
+    let mut founder = None;
     if let Some(position) = &mut last {
         let [address] = &options.peers[..] else {
             let cause = format!(
@@ -231,7 +234,8 @@ async fn identify(
             voters: vec![[node].into()],
             addresses: [(node, address.clone())].into(),
         };
-        (position.index, founder) = (position.index + 1, Some(node));
+        position.index = position.index + 1;
+        founder = Some(node);
         log.write(Write::Append(vec![Entry {
             position: *position,
             content: Content::Members(members),
@@ -255,7 +259,8 @@ async fn run(
     lifecycle: Lifecycle,
 ) -> Result<(), ServerError> {
     let Lifecycle { leave, left, stop } = lifecycle;
-    let (mut background, mut watcher) = (JoinSet::new(), JoinSet::new());
+    let mut background = JoinSet::new();
+    let mut watcher = JoinSet::new();
     background.spawn_on(connect_to_members(Arc::clone(&group)), &thread.runtime);
     background.spawn_on(campaign_when_due(Arc::clone(&group)), &thread.runtime);
     let shared = Arc::clone(&group);

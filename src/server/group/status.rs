@@ -13,8 +13,10 @@ fn next(index: Option<u64>) -> u64 {
 
 /// In the form of `INFO`.
 pub(crate) fn status(group: &Group) -> String {
-    let (metrics, leader) = (group.metrics(), group.leader.borrow().clone());
-    let (members, is_removed) = (&metrics.membership_config, group.is_removed());
+    let metrics = group.metrics();
+    let leader = group.leader.borrow().clone();
+    let members = &metrics.membership_config;
+    let is_removed = group.is_removed();
     let role = match metrics.state {
         _ if members.get_node(&group.node).is_none() || is_removed => "outsider",
         ServerState::Leader if leader.is_some() => "leader",
@@ -22,7 +24,8 @@ pub(crate) fn status(group: &Group) -> String {
         ServerState::Follower => "follower",
         ServerState::Learner | ServerState::Shutdown => "learner",
     };
-    let (delays, own_version) = (group.timing.delays(), env!("CARGO_PKG_VERSION"));
+    let delays = group.timing.delays();
+    let own_version = env!("CARGO_PKG_VERSION");
     let mut text = format!(
         "group:{}\r\nrole:{role}\r\nleader:{}\r\nterm:{}\r\nlast_entry:{}\r\napplied_entry:{}\r\nversion:{own_version}\r\n\
          round_trip_ms:{}\r\nsync_ms:{}\r\n",
@@ -74,7 +77,8 @@ pub(crate) fn status(group: &Group) -> String {
 /// The name, help and value of each gauge.
 #[rustfmt::skip]
 pub(crate) fn gauges(group: &Group) -> [(&'static str, &'static str, u64); 6] {
-    let (metrics, leader) = (group.metrics(), group.leader.borrow().as_ref().map(|leader| leader.node));
+    let metrics = group.metrics();
+    let leader = group.leader.borrow().as_ref().map(|leader| leader.node);
     let followers = metrics.replication.iter().flat_map(|progress| progress.values());
     let slowest = followers.map(|matched| next(matched.map(|id| id.index))).min();
     let last = next(metrics.last_log_index).max(next(metrics.cluster_committed.map(|committed| committed.index)));

@@ -147,7 +147,8 @@ impl RaftLogStorage<Types> for Store {
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<Types>) -> io::Result<()> {
-        let (vote, before) = (to_vote(vote), self.log.state().vote);
+        let vote = to_vote(vote);
+        let before = self.log.state().vote;
         let saved = self.log.update(|state| state.vote = Some(vote));
         // The same vote, now committed: it adds no promise, and is synced before the winner's
         // entries.
@@ -178,20 +179,23 @@ impl RaftLogStorage<Types> for Store {
 
     /// The next append reports a failure, and is not durable before this is.
     async fn truncate_after(&mut self, last: Option<LogIdOf<Types>>) -> io::Result<()> {
-        let (mut cache, last) = (self.cache.lock(), last.map(position));
+        let mut cache = self.cache.lock();
+        let last = last.map(position);
         let index = |position: Option<Position>| position.map(|position| position.index);
         if index(last) < index(cache.last) {
             cache
                 .entries
                 .retain(|entry| Some(entry.position.index) <= index(last));
-            (cache.size, cache.last) = (cache.entries.iter().map(Entry::size).sum(), last);
+            cache.size = cache.entries.iter().map(Entry::size).sum();
+            cache.last = last;
             drop(self.log.write(Write::TruncateAfter(last)));
         }
         Ok(())
     }
 
     async fn purge(&mut self, last: LogIdOf<Types>) -> io::Result<()> {
-        let (mut cache, last) = (self.cache.lock(), position(last));
+        let mut cache = self.cache.lock();
+        let last = position(last);
         cache.drop_first_while(|entry, _| entry.position.index <= last.index);
         cache.last = cache
             .last

@@ -27,7 +27,8 @@ impl RaftThread {
     /// Call it where blocking is allowed: a failure drops a runtime.
     pub(super) fn start() -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let (handle, (stop, stopped)) = (runtime.handle().clone(), oneshot::channel());
+        let handle = runtime.handle().clone();
+        let (stop, stopped) = oneshot::channel();
         let thread = thread::Builder::new()
             .name("tenure-raft".to_owned())
             .spawn(move || _ = runtime.block_on(stopped))?;

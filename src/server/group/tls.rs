@@ -46,7 +46,8 @@ pub(super) fn configure(
     )]
     let provider = Arc::new(crypto::ring::default_provider());
     let derive = |secret: &String| {
-        let (mut seed, salt) = ([0; 32], format!("tenure group {group}"));
+        let mut seed = [0; 32];
+        let salt = format!("tenure group {group}");
         pbkdf2::derive(
             pbkdf2::PBKDF2_HMAC_SHA256,
             ROUNDS,

@@ -94,7 +94,8 @@ impl<'s> Upstream<'s> {
     }
 
     pub(super) fn send(&mut self, request: &Request) {
-        let (output, mut frames) = (&mut self.output, request.commands);
+        let output = &mut self.output;
+        let mut frames = request.commands;
         if let Some(session) = self.session {
             if self.frames.is_empty() {
                 session.begin_anew();
@@ -134,7 +135,8 @@ impl<'s> Upstream<'s> {
                     // A transaction may have changed the database or the protocol. No request is
                     // pipelined behind one.
                     if self.frames.is_empty() {
-                        (self.db, self.is_resp3) = (frame.db, frame.is_resp3);
+                        self.db = frame.db;
+                        self.is_resp3 = frame.is_resp3;
                     }
                     answer(frame);
                 }

@@ -240,7 +240,8 @@ impl Dialer {
     }
 
     async fn open(&self, address: &str) -> io::Result<Stream> {
-        let (addresses, start) = (self.resolver.resolve(address).await?, Instant::now());
+        let addresses = self.resolver.resolve(address).await?;
+        let start = Instant::now();
         let mut stream = TcpStream::connect(&addresses[..]).await?;
         self.timing.note_handshake(start.elapsed());
         stream.set_nodelay(true)?;

@@ -135,7 +135,8 @@ impl Inbox {
         if self.is_closed() {
             return false;
         }
-        let (size, capacity) = (delivery.size(), queue.deliveries.capacity());
+        let size = delivery.size();
+        let capacity = queue.deliveries.capacity();
         queue.size += size;
         queue.deliveries.push_back(delivery);
         let slots = (queue.deliveries.capacity() - capacity) * size_of::<Delivery>();
@@ -303,7 +304,8 @@ impl Channels {
     }
 
     pub(crate) fn deliver(&self, message: Message, tickets: &Tickets) {
-        let (spaces, message) = (self.spaces.lock(), Arc::new(message));
+        let spaces = self.spaces.lock();
+        let message = Arc::new(message);
         let mut is_stored = false;
         let receivers = receivers(&spaces, Space::of(&message), &message.channel);
         for (pattern, inbox) in receivers.filter(|(_, inbox)| !inbox.is_closed()) {
@@ -359,7 +361,8 @@ impl Channels {
                 Ok(counts.collect())
             }
             Query::Matching(space, pattern) => {
-                let (mut counts, mut budget) = (Counts::new(), Budget::new());
+                let mut counts = Counts::new();
+                let mut budget = Budget::new();
                 let mut room = MAX_NAMES;
                 for (name, subscribers) in &self.spaces.lock()[*space as usize] {
                     if budget.matches(pattern, name).ok_or(Limit::Pattern)? {

@@ -138,7 +138,8 @@ impl Keyspace {
     /// The name must be a list, or not exist.
     pub(super) fn pop(&mut self, db: Db, name: &[u8], end: End) -> Option<Vec<u8>> {
         let record = end.of(self.entry(db, name)?)?;
-        let (item, token) = (record.member().to_vec(), record.token());
+        let item = record.member().to_vec();
+        let token = record.token();
         self.remove_element(db, name, token);
         Some(item)
     }

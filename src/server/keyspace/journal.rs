@@ -85,7 +85,8 @@ impl Journal {
 
     /// The open batch, for a change that replies have to wait for.
     pub(super) fn change(&mut self) -> &mut BatchWriter {
-        (self.changed, self.changes) = (self.open, self.changes + 1);
+        self.changed = self.open;
+        self.changes = self.changes + 1;
         self.write_soon();
         &mut self.batch
     }
@@ -180,7 +181,8 @@ impl Journal {
         if let Some(bytes) = &bytes {
             table.record_batch(header, bytes.len());
         }
-        (self.must_write, self.must_confirm) = (false, false);
+        self.must_write = false;
+        self.must_confirm = false;
         self.open += 1;
         Some(Closed {
             number: self.open - 1,

@@ -67,7 +67,8 @@ impl Receipts {
     /// A copy with one more reply, for a command whose session can't log it in time.
     pub(crate) fn with(&self, db: u32, is_resp3: bool, write: impl FnOnce(&mut Replies)) -> Self {
         let bytes = vec![0; FRAME_HEAD];
-        let (mut receipts, mut frame) = (self.clone(), Replies { bytes, is_resp3 });
+        let mut receipts = self.clone();
+        let mut frame = Replies { bytes, is_resp3 };
         write(&mut frame);
         write_frame_head(&mut frame.bytes, db, is_resp3);
         receipts.add(&frame.bytes);

@@ -133,10 +133,8 @@ impl Access<'_> {
     /// will depend on it.
     pub(crate) fn keyspace(&self, number: usize) -> Result<RefMut<'_, Keyspace>, Unserved> {
         let cell = self.by_shard.get(number).and_then(Option::as_ref);
-        let (mut keyspace, mut used) = (
-            cell.ok_or(Unserved::Absent)?.borrow_mut(),
-            self.used.borrow_mut(),
-        );
+        let mut keyspace = cell.ok_or(Unserved::Absent)?.borrow_mut();
+        let mut used = self.used.borrow_mut();
         if !used.contains(&number) {
             if !keyspace.begin() {
                 return Err(Unserved::Absent);
@@ -267,7 +265,8 @@ impl Access<'_> {
     /// Ends the command. Returns the tickets of its reply, and whether the client's next command
     /// should wait too.
     pub(crate) fn finish(self) -> (Tickets, bool) {
-        let (mut tickets, mut is_congested) = (Tickets::new(), false);
+        let mut tickets = Tickets::new();
+        let mut is_congested = false;
         for mut keyspace in self.used() {
             keyspace.finish();
             if let Some(ticket) = keyspace.ticket() {

@@ -493,7 +493,9 @@ impl Keyspace {
             self.table.put(db, record);
             return;
         };
-        let (name, token, size) = (record.name().into(), record.token(), record.bytes().len());
+        let name = record.name().into();
+        let token = record.token();
+        let size = record.bytes().len();
         let undo = self
             .table
             .put(db, record)
@@ -638,7 +640,9 @@ impl Keyspace {
             else {
                 return false;
             };
-            let (name, token, kind) = (record.name().to_vec(), record.token(), record.kind());
+            let name = record.name().to_vec();
+            let token = record.token();
+            let kind = record.kind();
             self.expire(db, &name, token, kind);
         }
         true

@@ -55,7 +55,8 @@ impl Keyspace {
 
     /// Grants to the first waiters, as far as the holders allow.
     pub(super) fn serve_queue(&mut self, key: &QueueKey) {
-        let (db, name) = (key.0, &key.1[..]);
+        let db = key.0;
+        let name = &key.1[..];
         while let Some((position, want)) = self.waiters.first(key) {
             let own = match &want {
                 Want::Lock { value, .. } => self
@@ -132,7 +133,8 @@ impl Keyspace {
         count: usize,
         mut found: impl FnMut(&'k Entry),
     ) -> bool {
-        let (db, mut seen) = (cursor.db, 0);
+        let db = cursor.db;
+        let mut seen = 0;
         while seen < count && cursor.db == db {
             let Some((_, stripe)) = self.table.step(cursor).filter(|(of, _)| *of == db) else {
                 return false;
@@ -261,7 +263,9 @@ impl<'s> View<'s> {
         ttl: Option<Duration>,
         kind: Kind,
     ) -> Result<u64, LockError> {
-        let (keyspace, db, size) = (&mut *self.keyspace, self.db, name.len() + value.len());
+        let keyspace = &mut *self.keyspace;
+        let db = self.db;
+        let size = name.len() + value.len();
         keyspace.check_free(db, name, kind)?;
         if keyspace.is_awaited(db, name) {
             return Err(LockError::Held);
@@ -281,12 +285,14 @@ impl<'s> View<'s> {
         pairs: &[[&[u8]; 2]],
         ttl: Option<Duration>,
     ) -> Result<(), LockError> {
-        let (mut size, mut count) = (0, 0);
+        let mut size = 0;
+        let mut count = 0;
         for [name, value] in pairs {
             if self.is_blocked(name) {
                 return Err(LockError::Recovering);
             } else if !self.is_only_holder(name, value) {
-                (size, count) = (size + name.len() + value.len(), count + 1);
+                size = size + name.len() + value.len();
+                count = count + 1;
             }
         }
         if count > 0 {
@@ -425,7 +431,8 @@ impl<'s> View<'s> {
             served: sender,
             remote: None,
         };
-        let (keyspace, sender) = (&mut *self.keyspace, Arc::new(Mutex::new(Some(recipient))));
+        let keyspace = &mut *self.keyspace;
+        let sender = Arc::new(Mutex::new(Some(recipient)));
         if keyspace.waiters.is_empty() {
             // From now on, expiry has to be prompt.
             keyspace.timer.notify_one();

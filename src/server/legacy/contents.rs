@@ -75,7 +75,8 @@ impl Contents {
 
     fn read_locks(path: &Path) -> io::Result<Self> {
         let journals = journals(path)?;
-        let (snapshot, manifest) = (read(&path.join(SNAPSHOT))?, read(&path.join(MANIFEST))?);
+        let snapshot = read(&path.join(SNAPSHOT))?;
+        let manifest = read(&path.join(MANIFEST))?;
         let mut contents = Self {
             journal: journals.last().copied().unwrap_or(0),
             ..Self::default()
@@ -159,7 +160,8 @@ impl Contents {
         contents.is_final =
             snapshot.is_final || format == 1 && is_unchanged && contents.damage.is_empty();
         contents.recovery_wait = Duration::from_millis(manifest.longest);
-        (contents.locks, contents.tokens) = (snapshot.locks, snapshot.tokens);
+        contents.locks = snapshot.locks;
+        contents.tokens = snapshot.tokens;
         Ok(contents)
     }
 

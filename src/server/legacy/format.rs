@@ -147,7 +147,8 @@ impl Replay {
             .get(..HEADER)
             .and_then(|header| decode_as(2, header))
             .map(u64::from_le_bytes);
-        let (mut changes, mut damage) = (vec![], None);
+        let mut changes = vec![];
+        let mut damage = None;
         let mut at = synced.map_or(0, |_| HEADER);
         while let Some(rest) = bytes.get(at..) {
             if let Some((found, length)) = unframe(rest) {

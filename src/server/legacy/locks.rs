@@ -15,7 +15,8 @@ use crate::server::table::{BLOCKED, Db, Kind, NEVER, Record, STRIPES, Table, mil
 
 /// The old formats have no tokens of locks. So each lock gets a new one, above `contents.tokens`.
 pub(crate) fn to_table(contents: &mut Contents) -> Table {
-    let (mut table, locks) = (Table::new(STRIPES), recover(contents));
+    let mut table = Table::new(STRIPES);
+    let locks = recover(contents);
     table.header.last_token = contents.tokens;
     table.header.recovery_end = millis_up(contents.recovery_wait);
     restore(&mut table, &locks.held);
@@ -104,7 +105,9 @@ mod tests {
 
     #[test]
     fn a_lock_that_got_its_ttl_during_a_snapshot_is_not_forgotten() {
-        let (db, name, value) = (0, b"name".to_vec(), b"value".to_vec());
+        let db = 0;
+        let name = b"name".to_vec();
+        let value = b"value".to_vec();
         let lock = Saved {
             db,
             name: name.clone(),

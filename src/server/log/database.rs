@@ -152,8 +152,8 @@ impl Database {
             // A new group's log has to begin with its members.
             let is_new = table.header == Header::default();
             for (batch, index) in table.to_batches().zip(0..).filter(|_| !is_new) {
-                let (position, content) =
-                    (Position { term: 0, index }, Content::Batch(batch.into()));
+                let position = Position { term: 0, index };
+                let content = Content::Batch(batch.into());
                 database.write(&[&Write::Append(vec![Entry { position, content }])])?;
                 database.checkpoint()?;
             }
@@ -313,7 +313,9 @@ impl Database {
 
     /// Makes all these writes durable, or none. It also deletes some purged entries.
     pub(super) fn write(&mut self, writes: &[&Write]) -> io::Result<()> {
-        let (mut state, mut last, mut mark) = (self.state.clone(), self.last, self.mark);
+        let mut state = self.state.clone();
+        let mut last = self.last;
+        let mut mark = self.mark;
         let transaction = self.connection.unchecked_transaction();
         let deleted = transaction.and_then(|transaction| {
             let mut size = 0;
@@ -324,14 +326,15 @@ impl Database {
                             transaction.prepare_cached("INSERT INTO entries VALUES (?1, ?2)")?;
                         for entry in entries {
                             insert.execute((signed(entry.position.index), entry.to_bytes()))?;
-                            (last, size) = (Some(entry.position), size + entry.size());
+                            last = Some(entry.position);
+                            size = size + entry.size();
                             if let Some(Ok((header, _))) = entry.batch().map(Header::read) {
-                                (mark.time, mark.last_token) = (header.time, header.last_token);
+                                mark.time = header.time;
+                                mark.last_token = header.last_token;
                                 // Rounded up, so that the time since then is not overestimated.
-                                (mark.boot, mark.uptime) = (
-                                    self.boot,
-                                    uptime().map_or(0, |uptime| uptime.as_millis() as u64 + 1),
-                                );
+                                mark.boot = self.boot;
+                                mark.uptime =
+                                    uptime().map_or(0, |uptime| uptime.as_millis() as u64 + 1);
                             }
                         }
                     }
@@ -339,7 +342,8 @@ impl Database {
                         let from = index_after(*position);
                         transaction
                             .execute("DELETE FROM entries WHERE position >= ?1", [signed(from)])?;
-                        (last, state.version) = (*position, state.version + 1);
+                        last = *position;
+                        state.version = state.version + 1;
                     }
                     Write::Runs(runs) => {
                         transaction.execute_batch(RUNS_TABLE)?;
@@ -364,7 +368,8 @@ impl Database {
             transaction.commit().map(|()| deleted)
         });
         self.deleted = deleted.map_err(convert(&self.folder))?;
-        (self.state, self.last) = (state, last);
+        self.state = state;
+        self.last = last;
         self.mark = Mark {
             version: self.state.version,
             next: self.next(),
@@ -384,11 +389,9 @@ impl Database {
         let mut sizes = self
             .connection
             .prepare_cached("SELECT position, length(bytes) FROM entries WHERE position < ?1")?;
-        let (mut rows, mut sum, mut end) = (
-            sizes.query([signed(self.state.first())])?,
-            0,
-            self.state.first(),
-        );
+        let mut rows = sizes.query([signed(self.state.first())])?;
+        let mut sum = 0;
+        let mut end = self.state.first();
         while let Some(row) = rows.next()? {
             sum += row.get::<_, u32>(1)? as usize + 64;
             if sum >= size {
@@ -485,7 +488,8 @@ impl Found {
     /// Reports a value whose checksum is wrong. `SQLite` does not report where a row is, so its
     /// bytes are searched.
     fn locate(&mut self, folder: &Path, value: &[u8]) {
-        let (file, start) = (folder.join(ENTRIES), &value[..value.len().min(256)]);
+        let file = folder.join(ENTRIES);
+        let start = &value[..value.len().min(256)];
         let search = |bytes: Vec<u8>| {
             bytes
                 .windows(start.len().max(1))

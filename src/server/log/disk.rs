@@ -273,7 +273,8 @@ impl Disk {
         } else {
             REVIEW_INTERVAL
         };
-        (self.next_shrink, self.next_growth) = (Instant::now() + pause, Instant::now());
+        self.next_shrink = Instant::now() + pause;
+        self.next_growth = Instant::now();
         Ok(true)
     }
 

@@ -37,7 +37,8 @@ impl PeersFile {
     }
 
     pub(crate) fn write(&self, known: &Known, must_sync: bool) -> io::Result<()> {
-        let (bytes, file) = (seal(0, known), OpenOptions::new().write(true).open(&self.0));
+        let bytes = seal(0, known);
+        let file = OpenOptions::new().write(true).open(&self.0);
         let write = || {
             // In place, which needs no new space on a full disk.
             let mut file = file.or_else(|_| create_file(&self.0))?;

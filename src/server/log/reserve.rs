@@ -46,10 +46,8 @@ impl Reserve {
     /// Fills another file with zeros up to that length, with space from the reserve. Another
     /// program has hardly any time to take it in between.
     pub(super) fn extend(&mut self, path: &Path, length: u64) -> io::Result<()> {
-        let (mut file, zeros) = (
-            OpenOptions::new().append(true).open(path)?,
-            vec![0; BLOCK / 4],
-        );
+        let mut file = OpenOptions::new().append(true).open(path)?;
+        let zeros = vec![0; BLOCK / 4];
         while file.metadata()?.len() < length && self.release(zeros.len() as u64) {
             file.write_all(&zeros)?;
         }
@@ -58,7 +56,8 @@ impl Reserve {
 
     /// Frees up to that many bytes. False if it has none.
     pub(super) fn release(&mut self, size: u64) -> bool {
-        let (before, file) = (self.size, OpenOptions::new().write(true).open(&self.path));
+        let before = self.size;
+        let file = OpenOptions::new().write(true).open(&self.path);
         self.size = before.saturating_sub(size);
         // On a full disk, a file system that copies on write may refuse to cut a file, and still
         // delete it.

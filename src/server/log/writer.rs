@@ -68,11 +68,13 @@ impl Log {
         needed: Option<usize>,
         stats: Arc<Stats>,
     ) -> io::Result<Self> {
-        let ((requests, queue), (sender, capacity)) =
-            (mpsc::channel(), watch::channel(Capacity::Plenty));
-        let (stored, shared) = (database.state.clone(), Arc::<Shared>::default());
+        let (requests, queue) = mpsc::channel();
+        let (sender, capacity) = watch::channel(Capacity::Plenty);
+        let stored = database.state.clone();
+        let shared = Arc::<Shared>::default();
         *shared.synced.lock() = database.synced();
-        let (folder, gauges) = (directory.log(), Arc::<Gauges>::default());
+        let folder = directory.log();
+        let gauges = Arc::<Gauges>::default();
         if let Some(needed) = needed {
             gauges.set_needed(needed);
         }
@@ -215,7 +217,8 @@ impl Writer {
                 Err(RecvTimeoutError::Timeout) => None,
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             };
-            let (is_idle, mut writes) = (next.is_none(), vec![]);
+            let is_idle = next.is_none();
+            let mut writes = vec![];
             while let Some(Request::Write(write, done)) =
                 next.take_if(|request| matches!(request, Request::Write(..)))
             {

@@ -46,7 +46,8 @@ pub(super) fn error_to_lua(call: &Call<'_>, text: &[u8]) -> Result<Value> {
 
 /// Converts the reply at the start of `input`, and moves `input` past it.
 pub(super) fn reply_to_lua(call: &Call<'_>, input: &mut &[u8]) -> Result<Value> {
-    let (lua, fields) = (call.lua, &call.run.fields);
+    let lua = call.lua;
+    let fields = &call.run.fields;
     let malformed = || malformed(call);
     let end = input.iter().position(|&byte| byte == b'\r');
     let line = take(input, end.ok_or_else(malformed)?).ok_or_else(malformed)?;
@@ -75,7 +76,8 @@ pub(super) fn reply_to_lua(call: &Call<'_>, input: &mut &[u8]) -> Result<Value> 
             tagged(lua, &fields.verbatim_string, table)
         }
         b'*' | b'%' | b'~' => {
-            let (table, length) = (lua.create_table()?, length()?);
+            let table = lua.create_table()?;
+            let length = length()?;
             call.run.budget.expect_items(length);
             for index in 1..=length {
                 if index % 16 == 0 {
@@ -179,9 +181,11 @@ impl Writer<'_> {
         if self.scalar(table)? {
             return Ok(());
         }
-        let (fields, is_resp3) = (&self.run.fields, self.replies.is_resp3);
+        let fields = &self.run.fields;
+        let is_resp3 = self.replies.is_resp3;
         let start = self.replies.bytes.len();
-        let (mut kind, mut count) = ('*', 0_usize);
+        let mut kind = '*';
+        let mut count = 0_usize;
         if let Value::Table(map) = table.raw_get(&fields.map)? {
             for pair in map.pairs() {
                 let (key, value) = pair?;
@@ -228,7 +232,8 @@ impl Writer<'_> {
             && let Value::String(format) = verbatim.raw_get("format")?
             && let Value::String(text) = verbatim.raw_get("string")?
         {
-            let (format, text) = (format.as_bytes(), text.as_bytes());
+            let format = format.as_bytes();
+            let text = text.as_bytes();
             if self.replies.is_resp3 {
                 let bytes = &mut self.replies.bytes;
                 write!(bytes, "={}\r\n", text.len() + 4)?;

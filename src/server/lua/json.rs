@@ -167,13 +167,15 @@ fn encode_table(
 
 /// The highest key if all keys are positive integers, otherwise 0.
 fn array_length(call: &Call<'_>, table: &Table) -> Result<usize> {
-    let (mut length, mut count) = (0, 0_usize);
+    let mut length = 0;
+    let mut count = 0_usize;
     call.check()?;
     for pair in table.pairs::<Value, Value>() {
         let Some(index @ 1..) = pair?.0.as_usize() else {
             return Ok(0);
         };
-        (length, count) = (length.max(index), count + 1);
+        length = length.max(index);
+        count = count + 1;
         if count.is_multiple_of(256) {
             call.check()?;
         }
@@ -210,7 +212,8 @@ impl Decoder<'_> {
             other => return Err(self.unexpected("value", &other)),
         };
         if depth >= self.call.run.json.get().decode_depth {
-            let (depth, at) = (depth + 1, self.at);
+            let depth = depth + 1;
+            let at = self.at;
             let text = format!("Found too many nested data structures ({depth}) at character {at}");
             return Err(self.call.error(&text));
         }

@@ -225,7 +225,8 @@ impl Call<'_> {
     pub(super) fn position(&self) -> Option<Position> {
         (1..16).find_map(|level| {
             self.lua.inspect_stack(level, |frame| {
-                let (line, names) = (frame.current_line()?, frame.source());
+                let line = frame.current_line()?;
+                let names = frame.source();
                 let source = names.source.filter(|source| source != SANDBOX)?;
                 Some(Position {
                     source: source.chars().take(256).collect(),

@@ -175,7 +175,8 @@ fn brackets(pattern: &[u8]) -> Result<(Set, &[u8]), &'static str> {
             Some(_) => 1,
         };
     }
-    let (mut set, mut members) = (Set::default(), &pattern[..end]);
+    let mut set = Set::default();
+    let mut members = &pattern[..end];
     loop {
         (set, members) = match members {
             [] => return Ok((set.inverted_if(is_inverted), &pattern[end + 1..])),
@@ -243,7 +244,8 @@ impl<'a> Matcher<'a> {
 
     fn match_at(&mut self, start: usize) -> Result<Option<usize>, Failure> {
         self.choices.clear();
-        let (mut item, mut at) = (0, start);
+        let mut item = 0;
+        let mut at = start;
         loop {
             self.steps += 1;
             if self.steps >= STEPS_PER_CHECK {
@@ -259,7 +261,8 @@ impl<'a> Matcher<'a> {
             let Some((matched, end)) = matched.or_else(|| self.backtrack()) else {
                 return Ok(None);
             };
-            (item, at) = (matched + 1, end);
+            item = matched + 1;
+            at = end;
         }
     }
 
@@ -275,7 +278,8 @@ impl<'a> Matcher<'a> {
                 let count = members.count();
                 self.steps += count;
                 if count > min {
-                    let (shortest, end) = (at + min, at + count);
+                    let shortest = at + min;
+                    let end = at + count;
                     self.choices.push(Choice {
                         item,
                         shortest,
@@ -285,7 +289,8 @@ impl<'a> Matcher<'a> {
                 (count >= min).then_some(count)
             }
             Item::Lazy(_) => {
-                let (shortest, end) = (at, at);
+                let shortest = at;
+                let end = at;
                 self.choices.push(Choice {
                     item,
                     shortest,

@@ -104,7 +104,8 @@ impl Search<'_> {
 
 /// `string.find` if it has to return the bounds, otherwise `string.match`.
 fn find(call: &Call<'_>, has_bounds: bool) -> Result<MultiValue> {
-    let (text, pattern) = (call.string(0)?, call.string(1)?);
+    let text = call.string(0)?;
+    let pattern = call.string(1)?;
     let position = call.integer_or(2, 1)?;
     let distance = usize::try_from(position.unsigned_abs()).unwrap_or(usize::MAX);
     let from = if position < 0 {
@@ -140,7 +141,8 @@ fn is_true(value: &Value) -> bool {
 /// One step of `string.gmatch`: returns the next offset and the captures. Without an offset it
 /// checks the arguments.
 fn next_match(call: &Call<'_>) -> Result<MultiValue> {
-    let (text, pattern) = (call.string(0)?, call.string(1)?);
+    let text = call.string(0)?;
+    let pattern = call.string(1)?;
     let Ok(from) = usize::try_from(call.integer_or(2, -1)?) else {
         return Ok(MultiValue::new());
     };
@@ -156,7 +158,9 @@ fn next_match(call: &Call<'_>) -> Result<MultiValue> {
 
 /// `string.gsub`.
 fn substitute(call: &Call<'_>, look_up: &Value) -> Result<(Value, i64)> {
-    let (text, pattern, replacement) = (call.string(0)?, call.string(1)?, call.value(2));
+    let text = call.string(0)?;
+    let pattern = call.string(1)?;
+    let replacement = call.value(2);
     let max = call.integer_or(3, i64::MAX)?;
     let template = match type_name(replacement) {
         "string" | "number" => Some(call.string(2)?),
@@ -165,7 +169,9 @@ fn substitute(call: &Call<'_>, look_up: &Value) -> Result<(Value, i64)> {
     };
     Search::with(call, &text, &pattern, true, |search| {
         let mut output = Output::new(call);
-        let (mut count, mut copied, mut from) = (0, 0, 0);
+        let mut count = 0;
+        let mut copied = 0;
+        let mut from = 0;
         while count < max && (count == 0 || !search.is_anchored) {
             let Some(found) = search.find(from)? else {
                 break;
@@ -186,7 +192,9 @@ fn substitute(call: &Call<'_>, look_up: &Value) -> Result<(Value, i64)> {
                     output.push(&text[found.clone()])?;
                 }
             }
-            (count, copied, from) = (count + 1, found.end, found.end.max(found.start + 1));
+            count = count + 1;
+            copied = found.end;
+            from = found.end.max(found.start + 1);
         }
         output.push(&text[copied..])?;
         Ok((output.finish()?, count))

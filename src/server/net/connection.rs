@@ -133,7 +133,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let (session, mut has_read) = (&mut self.session, false);
+        let session = &mut self.session;
+        let mut has_read = false;
         loop {
             session.advance(context, self.is_reading);
             if session.is_dropped() {

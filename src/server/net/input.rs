@@ -98,6 +98,7 @@ impl<'n> Input<'n> {
             trim(&mut bytes);
             parser.arguments.shrink_to(8);
         }
-        (self.bytes, self.parser) = (bytes, parser);
+        self.bytes = bytes;
+        self.parser = parser;
     }
 }

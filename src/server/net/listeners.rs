@@ -145,7 +145,8 @@ impl Listeners {
                 Some(pipe) = async { group::next_pipe(node.router.group()?).await } => Ok(Accepted::Pipe(pipe)),
                 Some(_) = connections.join_next() => continue,
             };
-            let (node, shutdown) = (Arc::clone(node), shutdown.clone());
+            let node = Arc::clone(node);
+            let shutdown = shutdown.clone();
             match accepted {
                 Ok(Accepted::Tcp(stream, peer)) => {
                     let spare = node.router.group().map_or(0, |_| SPARE_CONNECTIONS);
@@ -238,7 +239,8 @@ async fn serve_tcp(
         .with_interval(KEEPALIVE / 6);
     let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
     if let Some(group) = node.router.group() {
-        let (mut first, is_spare) = ([0], admission.is_spare);
+        let mut first = [0];
+        let is_spare = admission.is_spare;
         let limit = match node.config.idle_timeout {
             _ if is_spare => SPARE_TIMEOUT,
             _ if tls.is_some() => HANDSHAKE_TIMEOUT,
@@ -255,7 +257,8 @@ async fn serve_tcp(
                 _ = shutdown.wait_for(|is_due| *is_due) => None,
             };
             if let Some((stream, _admission)) = forwarded {
-                let (remote, receipts) = ("another node".into(), None);
+                let remote = "another node".into();
+                let receipts = None;
                 Box::pin(serve(
                     stream,
                     &node,

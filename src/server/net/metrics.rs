@@ -93,7 +93,8 @@ async fn respond(mut stream: TcpStream, node: &Node) -> io::Result<()> {
 
 #[rustfmt::skip]
 fn text(node: &Node) -> String {
-    let (stats, summary) = (&node.stats, node.summary(&node.shards.access()));
+    let stats = &node.stats;
+    let summary = node.summary(&node.shards.access());
     let gauges = [
         ("tenure_ready", "1 if /readyz succeeds.", node.outage(&summary).is_none().into()),
         ("tenure_clients", "Clients that are connected.", stats.clients.get()),

@@ -245,7 +245,8 @@ impl<'n> Output<'n> {
         stream: &mut (impl AsyncWrite + Unpin),
         context: &mut Context<'_>,
     ) -> io::Result<bool> {
-        let (end, before) = (self.released(), self.sent);
+        let end = self.released();
+        let before = self.sent;
         while self.sent < end {
             match Pin::new(&mut *stream).poll_write(context, &self.replies.bytes[self.sent..end])? {
                 Poll::Ready(0) => return Err(io::ErrorKind::WriteZero.into()),
@@ -259,7 +260,9 @@ impl<'n> Output<'n> {
         let has_sent = self.sent > before;
         if self.sent == self.end() && self.holds.is_empty() {
             // An idle client holds no buffer.
-            (self.replies.bytes, self.sent, self.capacity) = (vec![], 0, 0);
+            self.replies.bytes = vec![];
+            self.sent = 0;
+            self.capacity = 0;
             self.holds.shrink_to(4);
             self.provisional.shrink_to(1);
         } else if self.sent > SMALL_BACKLOG && 2 * self.sent > self.end() {

@@ -135,7 +135,8 @@ impl<'n> Session<'n> {
     /// Prepares for a *turn*: one poll of the connection's task.
     pub(super) fn begin_turn(&mut self, context: &Context<'_>) {
         self.client.profile.inbox.register(context.waker());
-        (self.output.is_tight, self.must_yield) = (false, false);
+        self.output.is_tight = false;
+        self.must_yield = false;
         self.apply_back_pressure();
         if let Some(group) = self.node.router.group() {
             self.dismissal.review(group, &self.client);
@@ -370,7 +371,8 @@ impl<'n> Session<'n> {
         }
         let since = Instant::now();
         let (input, mut parser) = self.input.take();
-        let (mut done, mut unheld) = (0, 0);
+        let mut done = 0;
+        let mut unheld = 0;
         self.output.replies.bytes.reserve(256);
         while input.len() - done >= self.input.needed && self.may_execute() {
             match parser.parse(&input[done..], self.input.limits(self.client.authenticated)) {

@@ -54,7 +54,8 @@ fn etcd(text: &str) -> Result<StoreUrl, String> {
     if text.contains('@') {
         return Err("a user and a password are not supported in the URL of etcd: give store-user and store-password".to_owned());
     }
-    let (mut servers, mut demands_tls) = (Vec::new(), false);
+    let mut servers = Vec::new();
+    let mut demands_tls = false;
     for part in text.split(',').map(str::trim) {
         let (scheme, rest) = part.split_once("://").unwrap_or(("etcd", part));
         match &*scheme.to_lowercase() {

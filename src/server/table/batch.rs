@@ -164,7 +164,8 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], Damaged> {
 
 /// Takes the tag, the database and the body of the first effect off the bytes.
 fn frame<'b>(bytes: &mut &'b [u8]) -> Result<(u8, u64, &'b [u8]), Damaged> {
-    let ([tag], db) = (take(bytes)?, u64::from_le_bytes(take(bytes)?));
+    let [tag] = take(bytes)?;
+    let db = u64::from_le_bytes(take(bytes)?);
     let length = u32::from_le_bytes(take(bytes)?) as usize;
     Ok((tag, db, bytes.split_off(..length).ok_or(Damaged)?))
 }

@@ -145,13 +145,16 @@ impl Database {
 
     /// Updates the totals and deadlines after a change of the name with that hash.
     fn account(&mut self, hash: u64, before: Footprint, after: Footprint) {
-        let (sum, old, new) = (&mut self.totals, before.totals, after.totals);
+        let sum = &mut self.totals;
+        let old = before.totals;
+        let new = after.totals;
         sum.names = sum.names + new.names - old.names;
         sum.holders = sum.holders + new.holders - old.holders;
         sum.records = sum.records + new.records - old.records;
         sum.bytes = sum.bytes + new.bytes - old.bytes;
         sum.overhead = sum.overhead + new.overhead - old.overhead;
-        let (before, after) = (before.deadline, after.deadline);
+        let before = before.deadline;
+        let after = after.deadline;
         if before != after {
             if before != NEVER {
                 self.deadlines.remove(&(before, hash));
@@ -216,13 +219,15 @@ impl Table {
 
     /// The holders of a name, expired ones included.
     pub(crate) fn get(&self, db: Db, name: &[u8]) -> Option<&Entry> {
-        let (database, hash) = (self.databases.get(&db)?, self.hasher.hash_one(name));
+        let database = self.databases.get(&db)?;
+        let hash = self.hasher.hash_one(name);
         database.stripes[database.stripe_of(hash)].find(hash, |entry| entry.name() == name)
     }
 
     /// Adds a holder, or replaces the one with the same name and token and returns that.
     pub(crate) fn put(&mut self, db: Db, record: Record) -> Option<Record> {
-        let (hasher, stripes) = (&self.hasher, self.stripes);
+        let hasher = &self.hasher;
+        let stripes = self.stripes;
         let database = self
             .databases
             .entry(db)
@@ -250,12 +255,14 @@ impl Table {
     }
 
     pub(crate) fn remove(&mut self, db: Db, name: &[u8], token: u64) -> Option<Record> {
-        let (database, hash) = (self.databases.get_mut(&db)?, self.hasher.hash_one(name));
+        let database = self.databases.get_mut(&db)?;
+        let hash = self.hasher.hash_one(name);
         let entry = database.stripes[database.stripe_of(hash)]
             .find_mut(hash, |entry| entry.name() == name)?;
         let before = Footprint::of(entry);
         if let (Entry::Many(many), 2..) = (&mut *entry, before.totals.records) {
-            let (old, after) = (many.remove(token)?, Footprint::of(entry));
+            let old = many.remove(token)?;
+            let after = Footprint::of(entry);
             database.account(hash, before, after);
             return Some(old);
         } else if entry.any().token() != token {
@@ -269,7 +276,8 @@ impl Table {
 
     /// Removes all records of a name.
     pub(crate) fn delete(&mut self, db: Db, name: &[u8]) -> Option<Entry> {
-        let (database, hasher) = (self.databases.get_mut(&db)?, &self.hasher);
+        let database = self.databases.get_mut(&db)?;
+        let hasher = &self.hasher;
         let hash = hasher.hash_one(name);
         let stripe = &mut database.stripes[database.stripe_of(hash)];
         let (entry, _) = stripe
@@ -285,7 +293,8 @@ impl Table {
 
     /// Takes back a [`delete`](Self::delete). The name is free.
     pub(crate) fn reinsert(&mut self, db: Db, entry: Entry) {
-        let (hasher, stripes) = (&self.hasher, self.stripes);
+        let hasher = &self.hasher;
+        let stripes = self.stripes;
         let database = self
             .databases
             .entry(db)
@@ -495,7 +504,8 @@ impl Table {
 
     /// A whole rewrite, in batches of about a megabyte: the log of a new directory.
     pub(crate) fn to_batches(&self) -> impl Iterator<Item = Vec<u8>> {
-        let (mut cursor, mut is_first) = (Some(Cursor::default()), true);
+        let mut cursor = Some(Cursor::default());
+        let mut is_first = true;
         std::iter::from_fn(move || {
             let mut batch = BatchWriter::default();
             let is_last = self.rewrite(cursor.as_mut()?, None, &mut batch, 1 << 20);

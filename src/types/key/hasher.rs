@@ -84,7 +84,8 @@ fn append_long(
         buffer[length..].copy_from_slice(fitting);
         let digest = seed.hash_long(buffer);
         buffer[..DIGEST].copy_from_slice(&digest.to_le_bytes());
-        (length, bytes) = (DIGEST, rest);
+        length = DIGEST;
+        bytes = rest;
     }
     buffer[length..][..bytes.len()].copy_from_slice(bytes);
     length + bytes.len()

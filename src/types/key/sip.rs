@@ -69,7 +69,8 @@ struct State([u64; 4]);
 impl State {
     #[inline(always)]
     fn new(secret: u128) -> Self {
-        let (k0, k1) = (secret as u64, (secret >> 64) as u64);
+        let k0 = secret as u64;
+        let k1 = (secret >> 64) as u64;
         Self([
             k0 ^ u64::from_be_bytes(*b"somepseu"),
             k1 ^ u64::from_be_bytes(*b"dorandom") ^ 0xee,

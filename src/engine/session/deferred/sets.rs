@@ -157,7 +157,8 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// It clears `guarded` as soon as the record is free, so that no panic makes the guard use it
     /// again.
     pub(crate) fn release_set(self, guarded: &mut Option<InSession>) -> bool {
-        let (engine, now) = (self.engine, self.engine.time.now());
+        let engine = self.engine;
+        let now = self.engine.time.now();
         let Some(set) = *guarded else {
             return false;
         };

@@ -24,7 +24,8 @@ impl Handle for KvClient {
     fn send(self: Box<Self>, request: Request<'_>) -> Attempt<'_, Values> {
         Box::pin(async move {
             // etcd syncs concurrent transactions together.
-            let (mut values, mut calls) = (Values::new(), JoinSet::new());
+            let mut values = Values::new();
+            let mut calls = JoinSet::new();
             for transaction in transactions(request) {
                 let mut client = (*self).clone();
                 calls.spawn(async move { client.txn(transaction).await });

@@ -111,7 +111,8 @@ impl Requests {
     }
 
     pub(super) async fn read(&mut self, after: u64) -> Result<Changes, Fault> {
-        let (log, sessions) = (self.key("log/"), self.key("sessions/"));
+        let log = self.key("log/");
+        let sessions = self.key("sessions/");
         // A zero byte makes the next key, and `0` is the character after the slash.
         let above = GetOptions::new().with_range(self.key("log0"));
         let all = Txn::new().and_then([

@@ -333,7 +333,8 @@ impl Stream {
         }
         let size = size.unwrap_or(0) + bytes.len() as u64;
         writer.segments.push((segment, size));
-        (writer.has_begun, writer.last) = (true, frame.number);
+        writer.has_begun = true;
+        writer.last = frame.number;
         Ok(())
     }
 
@@ -355,7 +356,8 @@ impl Stream {
     /// The durable records above `after`. `None` if some are missing: the stream is damaged, or the
     /// listing is out of date.
     fn read(&self, listing: &Listing, after: u64) -> Result<Option<Content>, StoreError> {
-        let (segments, seal) = (&listing.segments, listing.seal.unwrap_or(u64::MAX));
+        let segments = &listing.segments;
+        let seal = listing.seal.unwrap_or(u64::MAX);
         // A segment may repeat the last record of the one before it, so the read begins one segment
         // early.
         let starts = || segments.iter().map(|segment| segment.after);
@@ -363,7 +365,9 @@ impl Stream {
         let first = starts().rposition(|start| Some(start) < latest);
         let segments = &segments[first.unwrap_or(0)..];
         let start = segments.first().map_or(0, |segment| segment.after);
-        let (mut records, mut last, mut keep_from) = (Vec::new(), start, 0);
+        let mut records = Vec::new();
+        let mut last = start;
+        let mut keep_from = 0;
         for (index, segment) in segments.iter().enumerate() {
             let path = self.segment_path(*segment);
             let Some(bytes) = if_found("read", &path, fs::read(&path))? else {
@@ -377,7 +381,8 @@ impl Stream {
             for frame in
                 (frames.iter()).filter(|frame| frame.number > known && frame.number <= seal)
             {
-                (last, keep_from) = (frame.number, keep_from.max(frame.keep_from));
+                last = frame.number;
+                keep_from = keep_from.max(frame.keep_from);
                 if frame.number > after {
                     records.push((frame.number, frame.record.to_vec()));
                 }
@@ -396,10 +401,8 @@ impl Stream {
     /// Step 3. Whether `last` is the final end of the stream. If not, another reader may have
     /// sealed it.
     fn seal(&self, listing: &Listing, last: u64) -> Result<bool, StoreError> {
-        let (open, seal) = (
-            self.path.join(OPEN),
-            self.path.join(format!("{SEAL}{last}")),
-        );
+        let open = self.path.join(OPEN);
+        let seal = self.path.join(format!("{SEAL}{last}"));
         if if_found("seal", &open, fs::rename(&open, seal))?.is_some() {
             return Ok(true);
         }

@@ -158,7 +158,8 @@ impl Statements {
     }
 
     pub(super) async fn open(&mut self, session: SessionId, term: Duration) -> Result<(), Fault> {
-        let (session, seconds) = (signed(session.get()), term.as_secs_f64());
+        let session = signed(session.get());
+        let seconds = term.as_secs_f64();
         self.query(OPEN, &[int(&session), (&seconds, Type::FLOAT8)])
             .await
             .map(drop)
@@ -206,7 +207,8 @@ impl Statements {
         entry: &[u8],
         keep_from: u64,
     ) -> Result<bool, Fault> {
-        let (index, keep_from) = (signed(index), signed(keep_from));
+        let index = signed(index);
+        let keep_from = signed(keep_from);
         let parameters = [
             int(&index),
             (&entry, Type::BYTEA),
@@ -223,7 +225,8 @@ impl Statements {
         number: u64,
         blob: &[u8],
     ) -> Result<bool, Fault> {
-        let (session, number) = (signed(session.get()), signed(number));
+        let session = signed(session.get());
+        let number = signed(number);
         match self
             .send(
                 PUT_BLOB,
@@ -242,7 +245,8 @@ impl Statements {
         session: SessionId,
         number: u64,
     ) -> Result<Option<Vec<u8>>, Fault> {
-        let (session, number) = (signed(session.get()), signed(number));
+        let session = signed(session.get());
+        let number = signed(number);
         let rows = self.query(BLOB, &[int(&session), int(&number)]).await?;
         rows.first().map(|row| column(row, 0)).transpose()
     }
@@ -253,10 +257,8 @@ impl Statements {
         below: u64,
     ) -> Result<(), Fault> {
         // `below` itself may not fit the column.
-        let (session, highest) = (
-            signed(session.get()),
-            below.checked_sub(1).map_or(-1, signed),
-        );
+        let session = signed(session.get());
+        let highest = below.checked_sub(1).map_or(-1, signed);
         self.query(REMOVE_BLOBS, &[int(&session), int(&highest)])
             .await
             .map(drop)

@@ -35,7 +35,8 @@ pub(crate) async fn column_types<const N: usize>(
 ) -> Result<([Type; N], Type), Error> {
     // A field of `NULL` needs no privilege for its column.
     let field = |column: &str| format!("(NULL::{table}).{column}");
-    let (keys, value) = (keys.map(field).join(", "), field(value));
+    let keys = keys.map(field).join(", ");
+    let value = field(value);
     let query = format!(
         "SELECT {keys}, {value}, ARRAY[{value}] FROM (SELECT) AS one LEFT JOIN {table} ON false"
     );
@@ -43,7 +44,8 @@ pub(crate) async fn column_types<const N: usize>(
     let kind = |index: usize| row.columns()[index].type_().clone();
     // The server describes a domain by its base type, unless it is in an array. An array of arrays
     // has the type of its elements.
-    let (plain, array) = (kind(N), kind(N + 1));
+    let plain = kind(N);
+    let array = kind(N + 1);
     let value = match array.kind() {
         Kind::Array(element) if array != plain => element.clone(),
         _ => plain,

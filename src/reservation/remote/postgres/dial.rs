@@ -162,7 +162,9 @@ fn is_refused_login((_, error): &Failure) -> bool {
 /// One configuration for each host. An inconsistent one stays whole, so that the client reports its
 /// fault.
 fn by_host(all: &Config) -> Vec<Config> {
-    let (hosts, addresses, ports) = (all.get_hosts(), all.get_hostaddrs(), all.get_ports());
+    let hosts = all.get_hosts();
+    let addresses = all.get_hostaddrs();
+    let ports = all.get_ports();
     let count = hosts.len().max(addresses.len());
     let fits = |given: usize| given == 0 || given == count;
     if count < 2

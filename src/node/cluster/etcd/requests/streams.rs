@@ -150,9 +150,12 @@ impl Requests {
         else {
             return Ok(Vec::new());
         };
-        let (prefix, began) = (self.records_key(session), Instant::now());
-        let (mut page, mut bytes) = (Vec::new(), 0);
-        let (mut next, mut count) = (first.max(next), FIRST_RECORDS);
+        let prefix = self.records_key(session);
+        let began = Instant::now();
+        let mut page = Vec::new();
+        let mut bytes = 0;
+        let mut next = first.max(next);
+        let mut count = FIRST_RECORDS;
         let mut range = GetOptions::new().with_range(self.records_end(session));
         for _ in 0..MOST_REQUESTS {
             let limited = Some(range.with_limit((count as u64).cast_signed()));
@@ -161,7 +164,8 @@ impl Requests {
             let is_last = answer.kvs().len() < count;
             for stored in answer.take_kvs() {
                 let number = number_after(&prefix, &stored)?;
-                (next, bytes) = (number.saturating_add(1), bytes + stored.value().len());
+                next = number.saturating_add(1);
+                bytes = bytes + stored.value().len();
                 page.push((number, stored.into_key_value().1));
             }
             count = PAGE_BYTES.saturating_sub(bytes) / MAX_VALUE;
@@ -178,7 +182,8 @@ impl Requests {
     }
 
     pub(in super::super) async fn streams(&mut self) -> Result<Vec<SessionId>, Fault> {
-        let (prefix, all) = (self.key("streams/"), GetOptions::new().with_prefix());
+        let prefix = self.key("streams/");
+        let all = GetOptions::new().with_prefix();
         let answer = self
             .connection
             .kv()

@@ -34,7 +34,8 @@ pub(super) struct Frame<'a> {
 
 impl Frame<'_> {
     pub(super) fn write(&self, session: SessionId, out: &mut Vec<u8>) {
-        let (start, length) = (out.len(), self.record.len() as u64);
+        let start = out.len();
+        let length = self.record.len() as u64;
         let record_sum = checksum(session, self.record);
         for field in [self.number, self.keep_from, length, record_sum] {
             out.extend(field.to_le_bytes());

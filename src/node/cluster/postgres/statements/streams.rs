@@ -115,7 +115,8 @@ impl Statements {
         session: SessionId,
         after: u64,
     ) -> Result<Vec<(u64, Vec<u8>)>, Fault> {
-        let (session, after) = (signed(session.get()), signed(after));
+        let session = signed(session.get());
+        let after = signed(after);
         let rows = self
             .query_records(RECORDS, &[int(&session), int(&after)])
             .await?;
