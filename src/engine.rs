@@ -29,82 +29,64 @@
 mod after_op;
 pub(crate) mod authority;
 mod base;
-mod call;
 mod capacity;
 pub(crate) mod checkpoint;
 mod deadlock;
-mod ends;
 mod expiry;
-mod exported;
-mod forward;
 mod grant;
 mod identity;
-pub(crate) mod journal;
 mod lease;
 mod lease_times;
-mod moves;
-mod observe;
-mod queued;
-mod records;
+pub(crate) mod observe;
+pub(crate) mod queued;
 mod registry;
 mod report;
+pub(crate) mod seam;
 mod seen;
-mod session;
-mod shards;
+pub(crate) mod session;
 #[cfg(all(test, tenure_shuttle))]
 mod shuttle_models;
-mod spaces;
+pub(crate) mod spaces;
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;
-mod thread_state;
+pub(crate) mod thread_state;
 pub(crate) mod ticks;
 mod timeless;
-mod transactions;
+pub(crate) mod transactions;
 
 use std::fmt;
 use std::ops::Deref;
-use std::sync::{OnceLock, Weak};
+use std::sync::Weak;
 
 use crossbeam_utils::CachePadded;
 
 use self::authority::{Authority, AuthorityHandler};
 use self::base::Base;
-pub(crate) use self::call::{Answers, Call, Failure, Member, Op, Outcome, Receipt, Stamp, Verdict};
 use self::capacity::Capacity;
 pub(crate) use self::deadlock::Policy;
 use self::deadlock::{Detector, WaitHandler};
-pub(crate) use self::ends::{End, Ending, Ends, fingerprint};
 #[cfg(feature = "tokio")]
 pub(crate) use self::expiry::task;
 use self::expiry::{Alarms, ExpiryHandler, Timers};
 pub(crate) use self::expiry::{block_on, driver};
-pub(crate) use self::exported::{Exported, Holders, SavedSession, SavedTransaction};
-pub(crate) use self::forward::{Courier, Parcel, Route};
-use self::forward::{ForwardHandler, Outbox};
 use self::grant::GrantHandler;
 pub(crate) use self::grant::{CHUNK, Conflict, Denied, Located, MAX_AT_LEAST};
 use self::lease::LeaseHandler;
 pub(crate) use self::lease::{Interventions, KeyWatch, RaiseFailure, ReleaseFailure};
-use self::moves::Moves;
-pub(crate) use self::moves::ShardCounts;
 #[cfg(feature = "histograms")]
 pub(crate) use self::observe::metrics;
 use self::observe::{Observers, Scan};
 pub(crate) use self::queued::{Joined, Placed, Turn};
 use self::queued::{QueueHandler, QueuedKeys};
-pub(crate) use self::records::{Arrival, Departure, Leaving, Records};
 use self::registry::Registry;
+use self::seam::{Seam, Shards};
 pub(crate) use self::seen::Seen;
 use self::session::{SessionHandler, Sessions};
-use self::shards::Shards;
-pub(crate) use self::shards::{Awaited, NodeHandler};
 pub(crate) use self::spaces::{Gone, SpaceCore, SpaceRequest};
 use self::spaces::{SpaceHandler, Spaces};
 use self::thread_state::{StateOwner, ThreadState};
 use self::ticks::Timeline;
-pub(crate) use self::transactions::{Location, lost, moved};
-use self::transactions::{TransactionHandler, Transactions};
-use crate::coordinator::Coordinator;
+use self::transactions::Transactions;
 use crate::routing::Routes;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Ordering, wake};
 use crate::table::{Layout, Local, Origin, Table, Wide};
@@ -118,15 +100,13 @@ pub(crate) struct Engine<L: Layout = Wide> {
     me: Weak<Engine<L>>,
     base: Base<L>,
     alarms: Alarms<L>,
-    queues: QueuedKeys,
-    sessions: Sessions,
-    transactions: Transactions,
+    pub(crate) queues: QueuedKeys,
+    pub(crate) sessions: Sessions,
+    pub(crate) transactions: Transactions<L>,
     spaces: Spaces,
-    moves: Moves,
-    outbox: Outbox,
-    records: OnceLock<Arc<dyn Records<L>>>,
-    /// Each node has one, for the requests that it serves.
-    coordinator: OnceLock<Arc<Coordinator>>,
+    /// Distinguishes this engine from all others of a cluster, also from an earlier one at the same
+    /// address.
+    pub(crate) origin: u64,
     /// Its guards take their locks by the coordinator.
     coordinates: bool,
     /// Each transaction needs an age, or a holder of the coordinator.
@@ -223,6 +203,7 @@ impl<L: Layout> Engine<L> {
             observers: Observers::new(options.introspection, has_fast_paths.then_some(id), is_node),
             capacity: Capacity::new(options.max_leases, L::MAX_LEASES),
             shards: Shards::new(),
+            seam: Seam::new(),
             detector: Detector::new(options.deadlocks),
             interventions: Interventions::default(),
             metrics: CachePadded::default(),
@@ -233,18 +214,15 @@ impl<L: Layout> Engine<L> {
             id,
             _identity: identity,
             me: me.clone(),
-            coordinator: OnceLock::new(),
             coordinates: options.coordinates,
             begins_slowly: options.coordinates || base.detector.goes_by_age(),
-            outbox: Outbox::new(identity::origin(base.time.is_simulated())),
+            origin: identity::origin(base.time.is_simulated()),
             base,
             alarms: Alarms::default(),
             queues: QueuedKeys::new(options.max_waiters_per_key, options.max_waiters),
             sessions: Sessions::new(),
             transactions: Transactions::new(),
             spaces: Spaces::new(),
-            moves: Moves::default(),
-            records: OnceLock::new(),
             threads: Registry::default(),
             max_raise: options.max_raise,
             trimmed: AtomicUsize::new(0),
@@ -272,11 +250,6 @@ impl<L: Layout> Engine<L> {
     }
 
     #[inline(always)]
-    pub(crate) fn transactions(&self) -> TransactionHandler<'_, L> {
-        TransactionHandler::new(self)
-    }
-
-    #[inline(always)]
     pub(crate) fn spaces(&self) -> SpaceHandler<'_, L> {
         SpaceHandler::new(self)
     }
@@ -301,48 +274,6 @@ impl<L: Layout> Engine<L> {
         ExpiryHandler::new(self)
     }
 
-    /// `None` on a plain manager.
-    #[inline(always)]
-    pub(crate) fn node(&self) -> Option<NodeHandler<'_, L>> {
-        NodeHandler::new(self)
-    }
-
-    #[inline(always)]
-    pub(crate) fn forward(&self) -> ForwardHandler<'_, L> {
-        ForwardHandler::new(self)
-    }
-
-    /// `None` on a plain manager.
-    pub(crate) fn records(&self) -> Option<&dyn Records<L>> {
-        self.records.get().map(|records| &**records)
-    }
-
-    /// Called by the builder of a node, before a shard opens.
-    pub(crate) fn set_records(&self, records: Arc<dyn Records<L>>) {
-        let is_first = self.records.set(records).is_ok();
-        debug_assert!(is_first);
-    }
-
-    /// The coordinator, if the guards take their locks by it.
-    #[inline(always)]
-    pub(crate) fn coordinator(&self) -> Option<&Arc<Coordinator>> {
-        if !self.coordinates {
-            return None;
-        }
-        crate::sync::hint::unlikely();
-        self.any_coordinator()
-    }
-
-    /// The same on any node.
-    pub(crate) fn any_coordinator(&self) -> Option<&Arc<Coordinator>> {
-        self.coordinator.get()
-    }
-
-    pub(crate) fn set_coordinator(&self, coordinator: Coordinator) {
-        let is_first = self.coordinator.set(Arc::new(coordinator)).is_ok();
-        debug_assert!(is_first);
-    }
-
     /// Another strong reference to this engine.
     pub(crate) fn share(&self) -> Arc<Self> {
         self.me.upgrade().expect("an engine lives in its Arc")
@@ -362,7 +293,7 @@ impl<L: Layout> Engine<L> {
     /// Runs `f` on this thread's state, if that is in the slot and the engine has fast paths. `f`
     /// must leave nothing to do after the operation.
     #[inline(always)]
-    fn with_fast<R>(&self, f: impl FnOnce(&mut ThreadState) -> Option<R>) -> Option<R> {
+    pub(crate) fn with_fast<R>(&self, f: impl FnOnce(&mut ThreadState) -> Option<R>) -> Option<R> {
         let mut state = self.take_fast()?;
         let result = f(&mut state);
         thread_state::put_back(state);
@@ -372,7 +303,7 @@ impl<L: Layout> Engine<L> {
     /// Runs an operation `f` at the clock reading `now`, and then its deferred work
     /// (`after_op.rs`).
     #[inline]
-    fn with<R>(&self, now: u64, f: impl FnOnce(&mut ThreadState) -> R) -> R {
+    pub(crate) fn with<R>(&self, now: u64, f: impl FnOnce(&mut ThreadState) -> R) -> R {
         self.with_state(thread_state::take(self), now, f)
     }
 
@@ -476,10 +407,9 @@ impl<L: Layout> Engine<L> {
         wakes.extend(self.spaces().close());
         wakes.extend(self.observers.close());
         wakes.extend(self.sessions.close());
-        wakes.extend(self.shards.close());
-        self.any_coordinator()
-            .inspect(|coordinator| coordinator.close());
-        self.outbox.close();
+        if let Some(host) = self.host() {
+            wakes.extend(host.close());
+        }
         thread_state::forget(self);
         wake::wake_all(wakes);
     }

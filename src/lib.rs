@@ -5,7 +5,6 @@
 mod checkpoint;
 mod clock;
 mod collections;
-mod coordinator;
 mod engine;
 mod error;
 mod events;
@@ -27,6 +26,7 @@ pub mod server;
 mod snapshot;
 mod sync;
 mod table;
+mod transaction;
 mod types;
 mod wheel;
 
@@ -44,14 +44,17 @@ pub use self::locks::Locks;
 #[cfg(feature = "retry")]
 pub use self::manager::Retry;
 pub use self::manager::{
-    Acquire, AcquireAll, Builder, ByteRange, Durable, Events, Flush, Lease, LockAll, LockManager,
-    Lost, MultiLease, Savepoint, Session, Space, SpaceLock, Stats, Transaction, TransactionHandle,
-    TransactionLock, Upgrade,
+    Acquire, AcquireAll, Builder, Durable, Events, Flush, Lease, LockManager, Lost, MultiLease,
+    Session, Stats, Upgrade,
 };
 pub use self::node::{Node, Shard, ShardState};
 pub use self::node::{confirmation::Confirmation, lock::PartLock, part::TransactionPart};
 pub use self::snapshot::{
     Holder, HolderSnapshot, KeySnapshot, SpaceRange, WaitEdge, WaiterSnapshot,
+};
+pub use self::transaction::{
+    ByteRange, LockAll, Savepoint, Space, SpaceLock, Transaction, TransactionHandle,
+    TransactionLock,
 };
 pub use self::types::{
     FencingToken, HashSeed, HolderId, Key, KeyHash, Loss, Mode, OwnerId, Prevention, RowKey,

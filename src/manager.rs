@@ -20,7 +20,6 @@
 //! - `session.rs`: `session`; [`Session`]
 //! - `spaces.rs`: the calls by key and token, for the locks of a [`Space`]
 //! - `stats.rs`: `stats`, `trim`; [`Stats`]
-//! - `transaction.rs`: `transaction`, `space`; [`Transaction`] and its types
 //!
 //! The algorithms are in `engine`. These files convert keys, owners and times, and pass on the
 //! answers.
@@ -31,8 +30,8 @@ mod batch;
 pub(crate) mod builder;
 mod by_token;
 mod checkpoint;
-mod coordinated;
-mod durable;
+pub(crate) mod coordinated;
+pub(crate) mod durable;
 pub(crate) mod engine_ref;
 mod events;
 mod lease;
@@ -48,7 +47,6 @@ mod retry;
 mod session;
 mod spaces;
 mod stats;
-mod transaction;
 mod upgrade;
 
 use std::fmt;
@@ -67,11 +65,6 @@ pub use self::multi_lease::MultiLease;
 pub use self::retry::Retry;
 pub use self::session::Session;
 pub use self::stats::Stats;
-pub use self::transaction::{
-    ByteRange, LockAll, Savepoint, Space, SpaceLock, Transaction, TransactionHandle,
-    TransactionLock,
-};
-pub(crate) use self::transaction::{InSpace, Shape, as_timeout, enter_request, key_in};
 pub use self::upgrade::Upgrade;
 use crate::engine::authority::{self, KeeperThread};
 use crate::engine::driver::Driver;
@@ -150,7 +143,7 @@ use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp, ToKey};
 /// ```
 #[derive(Clone)]
 pub struct LockManager {
-    engine: Arc<Engine>,
+    pub(crate) engine: Arc<Engine>,
     life: Arc<Life>,
 }
 
@@ -686,7 +679,9 @@ impl LockManager {
         let confirmed = engine.authority().confirm((key, token.get()), 0);
         let seen = seen.map_err(|error| match self.unless_deposed(&named, name, error) {
             // The next leader may have renewed it.
-            ValidateError::Expired { .. } if confirmed.is_none() && engine.journals().is_some() => {
+            ValidateError::Expired { .. }
+                if confirmed.is_none() && engine.journaling().is_some() =>
+            {
                 ValidateError::AuthorityLost
             }
             error => error,
@@ -892,7 +887,7 @@ impl LockManager {
         let engine = &*self.engine;
         let lock = (seen.contents.key, seen.contents.token);
         let has_left = engine.time.is_confined()
-            && engine.transactions().in_part().is_exported(lock)
+            && engine.spaces().is_piece_exported(lock)
             && !engine.spaces().has_piece_of(lock);
         let is_live = seen.contents.deadline > engine.time.tick_of(now);
         (is_live && !has_left).then(|| self.capped(Holder::of(engine, seen, now)))

@@ -6,15 +6,22 @@
 mod builder;
 mod by_id;
 mod bytes;
+mod call;
 pub mod cluster;
 mod coordination;
+mod coordinator;
+mod ends;
 mod export;
+mod exported;
 mod forward;
+pub(crate) mod handler;
 pub(crate) mod holders;
-mod journal;
+pub(crate) mod journal;
 mod log;
 mod message;
 mod moves;
+pub(crate) mod outbox;
+pub(crate) mod seam;
 mod served;
 mod shard;
 mod terms;
@@ -28,11 +35,12 @@ pub use self::builder::NodeBuilder;
 pub(crate) use self::by_id::{confirmation, lock, part};
 pub use self::export::Export;
 pub use self::forward::Forwarded;
+use self::handler::NodeHandler;
 pub use self::journal::{Journal, JournalShard, NextDelta, RaftEpochs};
 pub use self::log::{Change, LogBuilder, LogError, LogReplica, NextProposal, Proposal};
+use self::moves::ShardCounts;
 pub use self::served::Served;
 pub use self::shard::Shard;
-use crate::engine::{NodeHandler, ShardCounts};
 use crate::error::{AcquireError, BuildError};
 pub use crate::manager::{Durable, Flush};
 use crate::manager::{Lease, LockManager};
@@ -40,7 +48,6 @@ use crate::queue::PlainRequest;
 pub use crate::routing::{NotServed, Routing, ShardError, ShardState, Span};
 use crate::routing::{Record, SlotGate};
 use crate::snapshot::Holder;
-use crate::table::Wide;
 use crate::types::{Key, OwnerId, ToKey};
 
 /// A lock manager whose keys belong to shards. It grants only the keys of the shards that are open
@@ -149,13 +156,12 @@ impl Node {
     }
 
     #[inline(always)]
-    fn handler(&self) -> NodeHandler<'_, Wide> {
-        let node = self.locks.engine().node();
-        node.expect("the builder gives the engine its routes")
+    fn handler(&self) -> NodeHandler<'_> {
+        self.locks.engine().node()
     }
 
     /// The handler for a call that changes the shards in these spans.
-    fn changer(&self, spans: &[Span]) -> Result<NodeHandler<'_, Wide>, ShardError> {
+    fn changer(&self, spans: &[Span]) -> Result<NodeHandler<'_>, ShardError> {
         if self.is_managed {
             return Err(ShardError::Managed);
         }
@@ -167,7 +173,7 @@ impl Node {
 
     /// The same for a call that opens a shard without a journal. Beside a log's shards, a
     /// transaction would take its locks there for durable.
-    fn opener(&self) -> Result<NodeHandler<'_, Wide>, ShardError> {
+    fn opener(&self) -> Result<NodeHandler<'_>, ShardError> {
         if !self.logs.is_empty() {
             return Err(ShardError::ManagedByLog);
         }

@@ -102,13 +102,17 @@ fn follow_timers<L: Layout>(engine: &Engine<L>, thread: &mut ThreadState) {
         match *due {
             Due::KeyQueue { key, hash } => engine.queues().lock(thread, key, hash).timer_fired(),
             Due::Session(id) => engine.sessions().timer_fired(thread, id),
-            Due::Transaction { owner, id } => engine.transactions().timer_fired(thread, owner, id),
+            Due::Transaction { owner, id } => engine
+                .transactions
+                .hooks()
+                .timer_fired(engine, thread, owner, id),
             Due::Space(number) => engine.spaces().timer_fired(thread, number),
             Due::Alarm => engine.expiry().alarm_fired(thread),
-            Due::Changes => engine
-                .journals()
-                .into_iter()
-                .for_each(|journals| journals.follow_notes(thread)),
+            Due::Changes => {
+                if let Some(journals) = engine.journaling() {
+                    journals.follow_notes(engine, thread);
+                }
+            }
         }
         between_keys(engine, thread);
         dues.next();

@@ -17,14 +17,13 @@ use super::grant::Denied;
 use super::lease::Interventions;
 use super::observe::metrics::Metrics;
 use super::observe::{EventHandler, Observers};
-use super::shards::{ShardHandler, Shards};
+use super::seam::{Seam, ShardHandler, Shards};
 use super::thread_state::ThreadState;
 use super::ticks::Timeline;
 use crate::error::AcquireError;
 use crate::events::Stream;
 use crate::queue::KeyQueue;
-use crate::routing::NoToken;
-use crate::routing::{NotServed, ShardState};
+use crate::routing::{NoToken, NotServed, ShardState};
 use crate::sync::{AtomicBool, Ordering};
 use crate::table::{Ask, BY_TOKEN, Found, Granted, Layout, MAX_TOKEN, Name, Refused, Table};
 use crate::types::{HashSeed, Key};
@@ -34,15 +33,15 @@ use crate::types::{HashSeed, Key};
 const NAME_GRACE: Duration = Duration::from_secs(60);
 
 /// The table, and the parts that record or limit its changes.
-#[derive(Debug)]
 pub(crate) struct Base<L: Layout> {
     pub(crate) seed: HashSeed,
     pub(crate) time: Timeline,
-    pub(super) table: Table<L>,
+    pub(crate) table: Table<L>,
     pub(crate) timers: Timers,
     pub(crate) observers: Observers,
     pub(crate) capacity: Capacity,
-    pub(super) shards: Shards,
+    pub(crate) shards: Shards,
+    pub(super) seam: Seam<L>,
     pub(crate) detector: Detector,
     pub(crate) interventions: Interventions,
     /// Written by every waiter, and so apart from what the fast paths read.
@@ -82,7 +81,7 @@ impl<L: Layout> Base<L> {
     /// wheel word, loaded after the cell was published: loaded before, it could show a registration
     /// that the wheel has used up.
     #[inline(always)]
-    pub(super) fn schedule(&self, cell: u32, word: u64, deadline: u64) {
+    pub(crate) fn schedule(&self, cell: u32, word: u64, deadline: u64) {
         if !self.timers.wheel().is_linked_by(word, deadline) {
             self.schedule_slow(cell, word, deadline);
         }
@@ -141,7 +140,7 @@ impl<L: Layout> Base<L> {
 
     /// Keeps the name of a key whose lease may last for so long on another node, so that its
     /// holder's calls can be routed.
-    pub(super) fn keep_name(&self, key: Key, lasting: Duration) {
+    pub(crate) fn keep_name(&self, key: Key, lasting: Duration) {
         let time = &self.time;
         let until = || time.after(time.tick_of(time.now()), lasting.saturating_add(NAME_GRACE));
         if self.table.needs_name(key) && self.table.keep_name_until(key, until()) {

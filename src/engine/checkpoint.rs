@@ -3,7 +3,7 @@
 mod restore;
 mod save;
 
-pub(super) use self::restore::import;
+pub(crate) use self::restore::import;
 pub(crate) use self::restore::restore;
-pub(super) use self::save::Saver;
+pub(crate) use self::save::Saver;
 pub(crate) use self::save::save;

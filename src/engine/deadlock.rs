@@ -253,7 +253,11 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
             engine.detector.owners.lock().add(&waiter);
         }
         if let Some(core) = waiter.request.core() {
-            match engine.transactions().begin_wait(core, &waiter) {
+            match engine
+                .transactions
+                .hooks()
+                .begin_wait(engine, core, &waiter)
+            {
                 Ok(()) => self.prevent(&waiter),
                 Err(error) => _ = self.fail(&waiter, error),
             }
@@ -270,7 +274,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
 
     /// Fails a transaction that has a lock and would wait for a slot, behind another waiter. The
     /// slots may all be those of waiting transactions, and no search would see that cycle.
-    pub(super) fn refuse_slot(self, waiter: &Arc<Waiter>) -> bool {
+    pub(crate) fn refuse_slot(self, waiter: &Arc<Waiter>) -> bool {
         let capacity = self.engine.capacity.max();
         waiter.request.waits == WaitPolicy::ForNoSlot
             && self.engine.queues().is_behind_full(waiter)
@@ -352,7 +356,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     /// A cycle through a permit is no deadlock while another holder can release a permit. So such a
     /// cycle is not looked for when it closes, but each time that the locks of a waiting holder of
     /// a permit are renewed.
-    pub(super) fn break_knot(self, waiter: &Arc<Waiter>) {
+    pub(crate) fn break_knot(self, waiter: &Arc<Waiter>) {
         let _postponed = postpone();
         let _confirming = self.confirming();
         let knot = || Search::new(self, waiter).find_knot();
@@ -409,7 +413,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     }
 
     /// Answers a waiter with that error. False if it has its answer already.
-    pub(super) fn fail(self, waiter: &Arc<Waiter>, error: AcquireError) -> bool {
+    pub(crate) fn fail(self, waiter: &Arc<Waiter>, error: AcquireError) -> bool {
         self.leave(waiter, Some(error))
     }
 

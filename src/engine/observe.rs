@@ -20,7 +20,7 @@ mod snapshot;
 use std::task::Waker;
 
 pub(super) use self::events::{Change, EventHandler, kind_of};
-pub(super) use self::scan::{Scan, Scanned};
+pub(crate) use self::scan::{Scan, Scanned};
 use crate::events::{Event, Stream};
 use crate::queue::add_weak;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};

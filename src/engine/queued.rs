@@ -90,14 +90,14 @@ impl QueuedKeys {
     }
 
     /// Returns when every operation that holds the lock of a queue now has released it.
-    pub(super) fn synchronize(&self) {
+    pub(crate) fn synchronize(&self) {
         for stripe in self.0.stripes() {
             drop(stripe.lock());
         }
     }
 
     /// Adds the keys with a queue that `is_selected` picks.
-    pub(super) fn keys(&self, is_selected: impl Fn(Key) -> bool, keys: &mut Vec<Key>) {
+    pub(crate) fn keys(&self, is_selected: impl Fn(Key) -> bool, keys: &mut Vec<Key>) {
         for stripe in self.0.stripes() {
             keys.extend(stripe.lock().queues.keys().filter(|&&key| is_selected(key)));
         }
@@ -203,7 +203,7 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
 
     /// Runs `f` as an operation of its own, under the lock of the key's queue.
     #[inline]
-    pub(super) fn with_key<R>(
+    pub(crate) fn with_key<R>(
         self,
         key: Key,
         hash: u64,
@@ -222,7 +222,7 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
 
 /// A key whose lock is held. No other thread can make or change its queue, or grant the key while
 /// it has one.
-pub(super) struct LockedKey<'a, L: Layout> {
+pub(crate) struct LockedKey<'a, L: Layout> {
     base: &'a Base<L>,
     queues: &'a QueuedKeys,
     sessions: &'a Sessions,

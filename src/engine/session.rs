@@ -15,7 +15,6 @@ use scopeguard::{ScopeGuard, guard};
 
 use self::deferred::Deferred;
 pub(super) use self::leases::Backing;
-pub(super) use self::moves::EXPIRED;
 use super::thread_state::ThreadState;
 use super::ticks::{BadTtl, ENDLESS, nanos};
 use super::{Engine, after_op};
@@ -52,7 +51,7 @@ pub(in crate::engine) struct Sessions {
 /// The operations on sessions and on their leases.
 #[derive(Clone, Copy)]
 pub(crate) struct SessionHandler<'e, L: Layout> {
-    engine: &'e Engine<L>,
+    pub(crate) engine: &'e Engine<L>,
 }
 
 impl<'e, L: Layout> SessionHandler<'e, L> {
@@ -85,7 +84,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         self.open_until(owner, ttl, deadline, gathers)
     }
 
-    fn open_until(
+    pub(crate) fn open_until(
         self,
         owner: OwnerId,
         ttl: Duration,

@@ -220,10 +220,12 @@ impl World {
         let clock = ManualClock::new();
         let time = timeline(Arc::new(clock.clone()));
         let engine = Engine::new(options(Options::plain(time, either(4, 1)))).expect("memory");
-        let routing = engine.node().map(|node| node.routes.routing);
         Arc::new(Self {
             locks: LockManager::assemble(Arc::clone(&engine)),
-            holders: routing.map(|routing| Holders::attach(&engine, routing)),
+            holders: engine
+                .shards()
+                .is_node()
+                .then(|| crate::node::seam::attach(&engine)),
             engine,
             clock,
             visits: Arc::default(),

@@ -18,8 +18,8 @@
 //! | `waits.rs` | the queries of deadlock detection |
 
 mod grant;
-mod journal;
 mod locks;
+mod notes;
 mod regions;
 mod shards;
 mod stored;
@@ -33,9 +33,9 @@ use foldhash::fast::RandomState;
 pub(crate) use self::grant::SpaceRequest;
 pub(crate) use self::locks::Gone;
 use self::regions::{RegionIndex, Regions};
-use super::journal::RangeChange;
 use super::observe::{Change, kind_of};
 use super::queued::QueuedKeys;
+use super::seam::RangeChange;
 use super::thread_state::ThreadState;
 use super::{Base, Engine};
 use crate::collections::in_key_order;
@@ -165,13 +165,13 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
             return Arc::clone(known);
         }
         let regions = &engine.spaces.regions;
-        let node = engine.node();
+        let routes = engine.shards().routes();
         if stripe.by_number.len() > 2 * stripe.kept {
             stripe.drop_unused(regions);
         }
         let strays = stripe.strays.remove(&number).unwrap_or_default();
         let has_strays = !strays.is_empty();
-        let regions = node.map(|node| regions.add_space(number, name, node.routes.routing));
+        let regions = routes.map(|routes| regions.add_space(number, name, routes.routing));
         let state = SpaceState {
             strays,
             regions: regions.unwrap_or_default(),
@@ -271,7 +271,7 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
 
     /// Serves the waiters that wait for the authority, for tokens or for a thaw: in that span, or
     /// all.
-    pub(super) fn serve_in(self, span: Option<&Span>) {
+    pub(crate) fn serve_in(self, span: Option<&Span>) {
         let retry = |locked: &mut LockedSpace<'_, L>| {
             locked.state.retry = None;
             locked.state.table.retry_all();

@@ -853,7 +853,7 @@ impl<'m> Acquire<'m> {
     fn block(mut self, deadline: Option<Instant>) -> Answer {
         if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
             if self.is_coordinated() {
-                return self.try_coordinated().map_err(super::as_timeout);
+                return self.try_coordinated().map_err(coordinated::as_timeout);
             }
             self.waits = WaitPolicy::ForKey;
         }

@@ -37,15 +37,15 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use crate::coordinator;
+use super::coordinated::{self, Pending};
+use super::engine_ref::EngineRef;
+use super::multi_lease::{Backing, CoordinatedSet, DeferredSet, SPARE};
+use super::{Acquire, LockManager, MultiLease, Session};
 use crate::engine::Turn;
 use crate::engine::block_on::block_on;
+use crate::engine::seam::coordination::CoordinatedHolder;
 use crate::engine::ticks::BadTtl;
 use crate::error::AcquireError;
-use crate::manager::coordinated::{self, Pending};
-use crate::manager::engine_ref::EngineRef;
-use crate::manager::multi_lease::{Backing, CoordinatedSet, DeferredSet, SPARE};
-use crate::manager::{Acquire, LockManager, MultiLease, Session};
 use crate::queue::{LightRequest, PlainRequest, Request, Ticket, WaitPolicy, Waiter};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
@@ -158,7 +158,7 @@ enum State<'m> {
     /// The keys have to be acquired one by one, in a session.
     New,
     Under(Box<Underway<'m>>),
-    Coordinated(Pending<(Arc<coordinator::Holder>, Vec<FencingToken>)>),
+    Coordinated(Pending<(Arc<dyn CoordinatedHolder>, Vec<FencingToken>)>),
     Done,
 }
 
@@ -212,7 +212,7 @@ impl<'m> AcquireAll<'m> {
             && matches!(self.state, State::Untried)
         {
             let granted = self.coordinate(false).block(self.engine.get());
-            return Ok(self.guard(granted.map_err(super::as_timeout)?));
+            return Ok(self.guard(granted.map_err(coordinated::as_timeout)?));
         }
         self.block(Some(timeout))
     }
@@ -511,7 +511,10 @@ impl<'m> AcquireAll<'m> {
 /// On a coordinating node.
 impl<'m> AcquireAll<'m> {
     #[cold]
-    fn coordinate(&self, may_wait: bool) -> Pending<(Arc<coordinator::Holder>, Vec<FencingToken>)> {
+    fn coordinate(
+        &self,
+        may_wait: bool,
+    ) -> Pending<(Arc<dyn CoordinatedHolder>, Vec<FencingToken>)> {
         let engine = self.engine.get();
         let mut request =
             coordinated::lease_request(&self.plain(Key::from_raw(0)), Mode::Exclusive);
@@ -522,13 +525,15 @@ impl<'m> AcquireAll<'m> {
             .map(|key| coordinated::target(engine, key.0, table::Given::Pinned));
         let targets: Result<Vec<_>, _> =
             coordinated::check(engine, self.ttl, request.mode).and_then(|()| targets.collect());
-        let coordinator = engine.coordinator().cloned().ok_or(AcquireError::Closed);
-        Pending::new(async move { coordinator?.acquire_all(&targets?, &request).await })
+        let coordinator = engine.coordinator().ok_or(AcquireError::Closed);
+        let asking =
+            coordinator.and_then(|coordinator| Ok(coordinator.acquire_all(targets?, request)));
+        Pending::new(async move { asking?.await })
     }
 
     fn guard(
         &self,
-        (holder, tokens): (Arc<coordinator::Holder>, Vec<FencingToken>),
+        (holder, tokens): (Arc<dyn CoordinatedHolder>, Vec<FencingToken>),
     ) -> MultiLease<'m> {
         MultiLease {
             backing: Backing::Coordinated(CoordinatedSet {

@@ -5,8 +5,7 @@ use std::time::Duration;
 use super::LockManager;
 use super::coordinated::{answer, release_error, renew_error, target};
 use super::remote::{Wait, blocking};
-use crate::coordinator::protocol::{Found, TokenOp};
-use crate::coordinator::{Coordinator, Outcome};
+use crate::engine::seam::coordination::{Coordination, TokenOp, TokenReply};
 use crate::error::{ReleaseError, RenewError, TransactionError, ValidateError};
 use crate::snapshot::Holder;
 use crate::table::{Given, Name};
@@ -37,7 +36,7 @@ impl LockManager {
         name: &Name,
         bytes: Option<&[u8]>,
         ttl: Duration,
-    ) -> Option<Result<Outcome, TransactionError>> {
+    ) -> Option<Result<TokenReply, TransactionError>> {
         let engine = &*self.engine;
         let coordinator = engine
             .coordinator()
@@ -80,7 +79,7 @@ impl LockManager {
     #[inline(never)]
     fn release_coordinated(
         &self,
-        coordinator: &Coordinator,
+        coordinator: &dyn Coordination,
         name: &Name,
         bytes: Option<&[u8]>,
     ) -> Option<Result<(), ReleaseError>> {
@@ -104,10 +103,9 @@ impl LockManager {
         let token = FencingToken::granted(name.token);
         Some(
             match self.ask_elsewhere(TokenOp::Validate, name, bytes, ANY_TTL)? {
-                Ok(Outcome {
-                    result: Ok(Found::Lease(owner, mode)),
+                Ok(TokenReply {
+                    lease: Some((owner, mode)),
                     until: deadline,
-                    ..
                 }) if deadline > self.now() => {
                     let remaining = deadline.saturating_duration_since(self.now());
                     Ok(Holder {

@@ -1,5 +1,5 @@
 //! What the guards of a coordinating node share: their arguments for the
-//! [coordinator](crate::coordinator), the wait for it, and its errors as theirs.
+//! [coordinator](Coordination), the wait for it, and its errors as theirs.
 //!
 //! Such a node has no fast paths. So each guard turns to the coordinator on its slow path.
 
@@ -9,13 +9,14 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use super::remote::{Wait, blocking, may_wait};
-use crate::coordinator::protocol::{Conditions, Detail, Target};
-use crate::coordinator::{Boxed, Coordinator, Ending, Entry, Holder, LeaseRequest};
 use crate::engine::Engine;
 use crate::engine::block_on::block_on;
+use crate::engine::seam::coordination::{
+    Asking, Conditions, CoordinatedHolder, CoordinatedLease, Coordination, Detail, Ending,
+    LeaseRequest, Target,
+};
 use crate::error::{AcquireError, ReleaseError, RenewError, SessionError, TransactionError};
 use crate::queue::{Acquired, PlainRequest};
-use crate::sync::Arc;
 use crate::table::{Given, Handle};
 use crate::types::{FencingToken, Key, MAX_PERMITS, Mode, OwnerId, Timestamp};
 
@@ -23,28 +24,28 @@ use crate::types::{FencingToken, Key, MAX_PERMITS, Mode, OwnerId, Timestamp};
 const SHORTEST_HOLD: Duration = Duration::from_secs(1);
 
 /// A request for locks that is under way. Dropping it gives the request up.
-pub(super) struct Pending<T>(Box<Boxed<Result<T, AcquireError>>>);
+pub(crate) struct Pending<T>(Box<Asking<T>>);
 
 impl<T> Pending<T> {
-    pub(super) fn new(
+    pub(crate) fn new(
         request: impl Future<Output = Result<T, AcquireError>> + Send + Sync + 'static,
     ) -> Self {
         Self(Box::new(Box::pin(request)))
     }
 
     /// Must not be called again after it was ready.
-    pub(super) fn poll(&mut self, context: &Context<'_>) -> Poll<Result<T, AcquireError>> {
+    pub(crate) fn poll(&mut self, context: &Context<'_>) -> Poll<Result<T, AcquireError>> {
         (*self.0)
             .as_mut()
             .poll(&mut Context::from_waker(context.waker()))
     }
 
     /// The answer to a request that waits in no queue.
-    pub(super) async fn answer(self, engine: &Engine, wait: Wait) -> Result<T, AcquireError> {
+    pub(crate) async fn answer(self, engine: &Engine, wait: Wait) -> Result<T, AcquireError> {
         answer(engine, wait, *self.0).await
     }
 
-    pub(super) fn block(self, engine: &Engine) -> Result<T, AcquireError> {
+    pub(crate) fn block(self, engine: &Engine) -> Result<T, AcquireError> {
         blocking(self.answer(engine, Wait::Block))
     }
 }
@@ -59,7 +60,7 @@ impl<T> fmt::Debug for Pending<T> {
 /// enlarge those of other managers.
 #[cold]
 #[inline(never)]
-pub(super) fn answer<T, E: From<TransactionError>>(
+pub(crate) fn answer<T, E: From<TransactionError>>(
     engine: &Engine,
     wait: Wait,
     call: impl Future<Output = Result<T, E>>,
@@ -93,7 +94,7 @@ pub(super) async fn await_ending(
 }
 
 /// Fails for a TTL or a mode that no node would grant.
-pub(super) fn check(engine: &Engine, ttl: Duration, mode: Mode) -> Result<(), AcquireError> {
+pub(crate) fn check(engine: &Engine, ttl: Duration, mode: Mode) -> Result<(), AcquireError> {
     let plain = PlainRequest {
         key: Key::from_raw(0),
         owner: 0,
@@ -113,7 +114,7 @@ pub(super) fn check(engine: &Engine, ttl: Duration, mode: Mode) -> Result<(), Ac
 }
 
 /// A key with its place among the shards.
-pub(super) fn target(engine: &Engine, key: Key, given: Given<'_>) -> Result<Target, AcquireError> {
+pub(crate) fn target(engine: &Engine, key: Key, given: Given<'_>) -> Result<Target, AcquireError> {
     let routes = engine.shards().routes().ok_or(AcquireError::Unroutable)?;
     let name = match given {
         Given::Bytes(name) => Some(name.into()),
@@ -154,10 +155,10 @@ pub(super) fn lease_request(plain: &PlainRequest, mode: Mode) -> LeaseRequest {
 }
 
 /// The parts of the guard of an entry. With its deadline in the past, no fast path takes it.
-pub(super) fn acquired(entry: &Entry, token: FencingToken) -> Acquired {
-    let mode = entry.holder.mode().unwrap_or_default();
+pub(super) fn acquired(entry: &dyn CoordinatedLease, token: FencingToken) -> Acquired {
+    let mode = entry.holder().mode().unwrap_or_default();
     Acquired {
-        handle: Handle::queued(mode.code(), entry.number),
+        handle: Handle::queued(mode.code(), entry.number()),
         token: token.get(),
         deadline: 0,
     }
@@ -165,7 +166,7 @@ pub(super) fn acquired(entry: &Entry, token: FencingToken) -> Acquired {
 
 pub(super) fn acquire(
     engine: &Engine,
-    coordinator: &Arc<Coordinator>,
+    coordinator: &dyn Coordination,
     (key, given): (Key, Given<'_>),
     mut request: LeaseRequest,
 ) -> Pending<Acquired> {
@@ -175,10 +176,10 @@ pub(super) fn acquire(
         let longest = engine.time.nearest_ttl(max_hold.max(SHORTEST_HOLD));
         request.ttl = request.ttl.min(longest);
     }
-    let coordinator = Arc::clone(coordinator);
+    let asking = target.map(|target| coordinator.acquire(target, request));
     Pending::new(async move {
-        let entry = coordinator.acquire(target?, request).await?;
-        Ok(acquired(&entry, entry.token))
+        let entry = asking?.await?;
+        Ok(acquired(&*entry, entry.token()))
     })
 }
 
@@ -200,7 +201,7 @@ pub(super) fn grant(
 #[inline(never)]
 pub(super) fn try_acquire(
     engine: &Engine,
-    coordinator: &Arc<Coordinator>,
+    coordinator: &dyn Coordination,
     plain: &PlainRequest,
     mode: Mode,
     given: Given<'_>,
@@ -240,7 +241,11 @@ pub(super) fn session_error(error: TransactionError) -> SessionError {
 
 /// Asks the shards of a holder, and returns its deadline if its locks are in force. Without an
 /// answer, the deadline that is known decides.
-pub(super) fn live_until(engine: &Engine, holder: &Holder, wait: Wait) -> Option<Timestamp> {
+pub(super) fn live_until(
+    engine: &Engine,
+    holder: &dyn CoordinatedHolder,
+    wait: Wait,
+) -> Option<Timestamp> {
     // The holder has noted the result.
     let _ = blocking(answer(engine, wait, holder.confirm(None)));
     holder.live_until()
@@ -249,12 +254,21 @@ pub(super) fn live_until(engine: &Engine, holder: &Holder, wait: Wait) -> Option
 /// Renews the leases of a holder. The `token` is for the error.
 pub(super) async fn renew(
     engine: &Engine,
-    holder: &Arc<Holder>,
+    holder: &dyn CoordinatedHolder,
     token: FencingToken,
     ttl: Duration,
     wait: Wait,
 ) -> Result<Timestamp, RenewError> {
     let renewed = answer(engine, wait, holder.spawn_confirm(Some(ttl))).await;
     let until = renewed.map_err(|error| renew_error(error, token))?.until;
-    Ok(until.unwrap_or_else(|| holder.coordinator.now().saturating_add(ttl)))
+    Ok(until
+        .unwrap_or_else(|| Timestamp::from_nanos(engine.time.precise_now()).saturating_add(ttl)))
+}
+
+/// The error of a wait that had no time.
+pub(crate) fn as_timeout(refusal: AcquireError) -> AcquireError {
+    match refusal {
+        AcquireError::Held { .. } | AcquireError::Delayed { .. } => AcquireError::TimedOut,
+        other => other,
+    }
 }

@@ -7,10 +7,10 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use super::remote::{Wait, may_wait};
-use crate::coordinator::{Answer, Confirmed};
+use crate::engine::Engine;
 use crate::engine::block_on::block_on;
-use crate::engine::journal::{Commit, CommitFailure};
-use crate::engine::{Answers, Engine, Failure, Member, Op, Outcome};
+use crate::engine::seam::coordination::{Answer, Confirmed};
+use crate::engine::seam::{Answers, Commit, CommitFailure, Failure, Member, Op, Outcome};
 use crate::error::{DurableError, TransactionError};
 use crate::queue::LockName;
 use crate::routing::{NotServed, ShardState, Span};
@@ -95,7 +95,7 @@ impl CommitFailure {
 }
 
 /// The answer for a guard's call that waits in that way.
-pub(super) async fn outcome(
+pub(crate) async fn outcome(
     engine: &Engine,
     commit: &Commit,
     wait: Wait,
@@ -118,9 +118,9 @@ impl Durable {
         let until = engine
             .time
             .nanos_until(deadline.min(engine.time.last_tick()), 0);
-        let commit = match engine.node() {
+        let commit = match engine.host() {
             _ if engine.is_closed() => Err(DurableError::Closed),
-            Some(node) => Ok(node.journals().wait_for_all(locks, spans, until)),
+            Some(host) => Ok(host.wait_for_all(engine, locks, spans, until)),
             None => Err(DurableError::NoJournal),
         };
         Self::of(engine, commit)
@@ -134,7 +134,7 @@ impl Durable {
         deadline: u64,
         (member, losses): (Member, Losses),
     ) -> Self {
-        let forward = engine.forward();
+        let forward = engine.forwarding();
         let has_left = |lease: &&LockName| forward.is_on() && engine.shards().is_exported(lease.0);
         let (remote, here): (Vec<_>, Vec<_>) = leases.iter().partition(has_left);
         let mut durable = Self::new(engine, &here, spans, deadline);
@@ -261,7 +261,7 @@ impl RemoteCalls {
                 .time
                 .nanos_until(until.min(engine.time.last_tick()), 0)),
             Err((lease, Failure::Unanswered)) => Err(CommitFailure::NotServed(
-                engine.forward().refusal(&outcome, lease.0),
+                engine.forwarding().refusal(&outcome, lease.0),
                 None,
             )
             .into()),
@@ -272,9 +272,12 @@ impl RemoteCalls {
 
 impl Flush {
     pub(crate) fn new(engine: &Engine, span: Span) -> Self {
-        let node = engine.node().ok_or(DurableError::NoJournal);
-        let commit = node.and_then(|node| match node.routes.routing.check(&span) {
-            Ok(()) => Ok(node.journals().flush(span)),
+        let node = engine
+            .host()
+            .zip(engine.shards().routes())
+            .ok_or(DurableError::NoJournal);
+        let commit = node.and_then(|(host, routes)| match routes.routing.check(&span) {
+            Ok(()) => Ok(host.flush(engine, span)),
             Err(_) => Err(DurableError::NotServed {
                 state: ShardState::Unrouted,
                 epoch: 0,

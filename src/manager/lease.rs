@@ -182,7 +182,7 @@ impl<'m> Lease<'m> {
     /// The deadline of the lease on this manager, whatever its term is.
     fn last_deadline(&self) -> u64 {
         if let Some(entry) = self.coordinated() {
-            return self.tick_of(entry.holder.deadline().unwrap_or_default());
+            return self.tick_of(entry.holder().deadline().unwrap_or_default());
         }
 
         // The lease may have been renewed by token.
@@ -434,7 +434,10 @@ impl<'m> Lease<'m> {
     #[must_use]
     pub fn mode(&self) -> Mode {
         if let Some(entry) = self.coordinated() {
-            return entry.holder.mode().unwrap_or(self.handle().mode::<Wide>());
+            return entry
+                .holder()
+                .mode()
+                .unwrap_or(self.handle().mode::<Wide>());
         }
 
         let engine = self.engine.get();
@@ -482,7 +485,7 @@ impl<'m> Lease<'m> {
     /// ```
     pub fn lost(&self) -> Lost {
         if let Some(entry) = self.coordinated() {
-            return Lost::new(entry.holder.signal()).of(self.engine.get());
+            return Lost::new(entry.holder().signal()).of(self.engine.get());
         }
 
         let deadline = self.deadline.load(Ordering::Relaxed);

@@ -3,14 +3,14 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::coordinator;
-use crate::engine::{Member, Op};
+use super::durable::{Durable, Losses};
+use super::engine_ref::EngineRef;
+use super::lease::bad_ttl;
+use super::remote::{Wait, blocking};
+use super::{Lost, Session, coordinated};
+use crate::engine::seam::coordination::CoordinatedHolder;
+use crate::engine::seam::{Member, Op};
 use crate::error::{RenewError, SessionError};
-use crate::manager::durable::{Durable, Losses};
-use crate::manager::engine_ref::EngineRef;
-use crate::manager::lease::bad_ttl;
-use crate::manager::remote::{Wait, blocking};
-use crate::manager::{Lost, Session, coordinated};
 use crate::sync::Arc;
 use crate::sync::spare::{Spare, SpareList};
 use crate::table::{BY_TOKEN, InSession};
@@ -40,7 +40,7 @@ pub(super) enum Backing<'m> {
 
 pub(super) struct CoordinatedSet<'m> {
     pub(super) engine: EngineRef<'m>,
-    pub(super) holder: Arc<coordinator::Holder>,
+    pub(super) holder: Arc<dyn CoordinatedHolder>,
 }
 
 impl Drop for CoordinatedSet<'_> {
@@ -105,11 +105,11 @@ impl MultiLease<'_> {
 
     /// Returns the deadline, if the leases are in force and have no session.
     fn deadline_fast(&self) -> Option<Timestamp> {
-        if let Backing::Coordinated(CoordinatedSet { holder, .. }) = &self.backing {
+        if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
             return Some(
                 holder
                     .deadline()
-                    .unwrap_or_else(|| holder.coordinator.now()),
+                    .unwrap_or_else(|| Timestamp::from_nanos(engine.get().time.precise_now())),
             );
         }
 
@@ -190,7 +190,7 @@ impl MultiLease<'_> {
     #[must_use]
     pub fn is_live(&self) -> bool {
         if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
-            return coordinated::live_until(engine.get(), holder, Wait::Block).is_some();
+            return coordinated::live_until(engine.get(), &**holder, Wait::Block).is_some();
         }
 
         if self.deadline_fast().is_some() {
@@ -237,7 +237,7 @@ impl MultiLease<'_> {
                 .time
                 .renewal(engine.time.now(), ttl)
                 .map_err(|bad| bad_ttl(ttl, bad))?;
-            return coordinated::renew(engine, holder, token, ttl, wait).await;
+            return coordinated::renew(engine, &**holder, token, ttl, wait).await;
         }
         let session = &self.session();
         let engine = session.engine_ref();

@@ -9,8 +9,9 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
+use crate::engine::Engine;
 use crate::engine::block_on::block_on;
-use crate::engine::{Answers, Engine, Member, Op, Outcome};
+use crate::engine::seam::{Answers, Member, Op, Outcome};
 use crate::error::TransactionError;
 use crate::queue::LockName;
 use crate::sync::Arc;
@@ -43,7 +44,7 @@ pub(crate) enum Wait {
 
 /// Runs a call that does not [yield](Wait::Yield).
 #[inline]
-pub(super) fn blocking<T>(call: impl Future<Output = T>) -> T {
+pub(crate) fn blocking<T>(call: impl Future<Output = T>) -> T {
     match pin!(call).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => result,
         Poll::Pending => unreachable!("only `Wait::Yield` is ever pending"),
@@ -52,30 +53,30 @@ pub(super) fn blocking<T>(call: impl Future<Output = T>) -> T {
 
 /// The calls of one request that have been forwarded.
 #[derive(Clone, Debug)]
-pub(super) struct Sent {
-    pub(super) answers: Arc<Answers>,
+pub(crate) struct Sent {
+    pub(crate) answers: Arc<Answers>,
     /// A verdict that is missing counts against this lock.
-    pub(super) lock: Option<LockName>,
+    pub(crate) lock: Option<LockName>,
 }
 
 /// Forwards a call for each of these locks.
 #[cold]
-pub(super) fn send(engine: &Engine, locks: &[LockName], op: Op, member: Member) -> Sent {
+pub(crate) fn send(engine: &Engine, locks: &[LockName], op: Op, member: Member) -> Sent {
     Sent {
-        answers: engine.forward().ask(locks.iter().copied(), op, member),
+        answers: engine.forwarding().ask(locks.iter().copied(), op, member),
         lock: locks.first().copied(),
     }
 }
 
 /// Whether the locks of all these calls were in force, with the errors of a transaction.
-pub(super) async fn confirm(
+pub(crate) async fn confirm(
     engine: &Engine,
     calls: &[Sent],
     wait: Wait,
 ) -> Result<(), TransactionError> {
     for sent in calls {
         let outcome = sent.outcome(engine, wait).await;
-        engine.forward().judge(&outcome)?;
+        engine.forwarding().judge(&outcome)?;
     }
     Ok(())
 }
@@ -83,7 +84,7 @@ pub(super) async fn confirm(
 /// The same for a caller that does not yield. Not inlined: the future would enlarge the frame of
 /// each commit.
 #[inline(never)]
-pub(super) fn confirm_now(
+pub(crate) fn confirm_now(
     engine: &Engine,
     calls: &[Sent],
     wait: Wait,
@@ -93,12 +94,12 @@ pub(super) fn confirm_now(
 
 impl Sent {
     /// Waits for the verdicts until the timeout of forwarded calls.
-    pub(super) async fn outcome(&self, engine: &Engine, wait: Wait) -> Outcome {
+    pub(crate) async fn outcome(&self, engine: &Engine, wait: Wait) -> Outcome {
         if let Some(outcome) = self.answers.outcome() {
             return outcome;
         }
         let lock = self.lock.unwrap_or((crate::Key::from_raw(0), 1));
-        let patience = engine.forward().patience();
+        let patience = engine.forwarding().patience();
         let verdicts = poll_fn(|context| self.answers.poll(context));
         let outcome = match wait {
             Wait::Block if may_wait() => {
@@ -106,7 +107,7 @@ impl Sent {
             }
             Wait::Yield if !patience.is_zero() => {
                 engine
-                    .forward()
+                    .forwarding()
                     .give_up_after(patience, &self.answers, lock);
                 Some(verdicts.await)
             }

@@ -3,16 +3,15 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::coordinator::Coordinator;
+use super::durable::{Durable, Losses};
+use super::engine_ref::EngineRef;
+use super::lost::Lost;
+use super::remote::{Sent, Wait, blocking};
+use super::{Acquire, Flush, Lease, LockManager, coordinated};
+use crate::engine::seam::coordination::Coordination;
+use crate::engine::seam::{Answers, Failure, Member, Op};
 use crate::engine::ticks::{BadTtl, ENDLESS};
-use crate::engine::{Answers, Failure, Member, Op};
 use crate::error::{AcquireError, DurableError, SessionError, TransactionError};
-use crate::manager::Lease;
-use crate::manager::durable::{Durable, Losses};
-use crate::manager::engine_ref::EngineRef;
-use crate::manager::lost::Lost;
-use crate::manager::remote::{Sent, Wait, blocking};
-use crate::manager::{Acquire, Flush, LockManager, coordinated};
 use crate::queue::{PlainRequest, SessionCore, Signal, add_watch};
 use crate::routing::{ShardState, Span};
 use crate::sync::Arc;
@@ -161,7 +160,7 @@ impl<'m> Session<'m> {
 
     /// The coordinator, if it has the session's leases.
     #[inline(always)]
-    fn coordinator(&self) -> Option<&Arc<Coordinator>> {
+    fn coordinator(&self) -> Option<&dyn Coordination> {
         self.engine.get().coordinator().filter(|_| !self.is_by_id)
     }
 
@@ -219,6 +218,7 @@ impl<'m> Session<'m> {
         if let Some(coordinator) = self.coordinator() {
             return coordinator
                 .deadlines_in(&self.core)
+                .into_iter()
                 .fold(engine.time.start_of(self.core.deadline()), Ord::min);
         }
 
@@ -255,7 +255,7 @@ impl<'m> Session<'m> {
     #[must_use]
     pub fn len(&self) -> usize {
         if let Some(coordinator) = self.coordinator() {
-            return coordinator.deadlines_in(&self.core).count();
+            return coordinator.deadlines_in(&self.core).len();
         }
 
         let engine = self.engine.get();
@@ -324,7 +324,8 @@ impl<'m> Session<'m> {
                 .is_some()
         };
         leases.retain(|lease| !moved.contains(lease) || is_live(lease) || has_left(lease));
-        let skips_left = self.is_by_id && !engine.forward().is_on() && !leases.iter().all(has_left);
+        let skips_left =
+            self.is_by_id && !engine.forwarding().is_on() && !leases.iter().all(has_left);
         if skips_left || self.span.is_some() {
             leases.retain(|lease| !has_left(lease));
         }
@@ -505,7 +506,7 @@ impl<'m> Session<'m> {
         let mut unanswered = None;
         for &(lease, failure) in &outcome.failed {
             if failure == Failure::Unanswered {
-                unanswered = Some(engine.forward().refusal(&outcome, lease.0));
+                unanswered = Some(engine.forwarding().refusal(&outcome, lease.0));
             } else if notes_losses {
                 self.core.lose_moved(lease);
             }
@@ -696,7 +697,7 @@ impl<'m> Session<'m> {
     /// Lets the shards of a close remember it. Fails if another node may have the session.
     fn record_close(&self) -> Result<(), SessionError> {
         let engine = self.engine.get();
-        let Some((records, node)) = engine.records().zip(engine.node()) else {
+        let Some((records, routes)) = engine.records().zip(engine.shards().routes()) else {
             return Ok(());
         };
         let has_left = || !self.core.book.lock().moved.is_empty();
@@ -705,7 +706,7 @@ impl<'m> Session<'m> {
             return Ok(());
         }
         records.check_served(engine, self.span.as_deref())?;
-        let whole = node.routes.routing.whole();
+        let whole = routes.routing.whole();
         (engine.sessions()).record_in(&self.core, self.span.as_deref().unwrap_or(&whole));
         Ok(())
     }

@@ -51,9 +51,9 @@ impl InSpace<'_> {
             return Some(call());
         };
         let generation = shards.generation();
-        let span = engine.forward().span_of(self.name());
+        let span = engine.forwarding().span_of(self.name());
         let result = call();
-        let Some(span) = span.filter(|_| result.is_ok() && engine.journals().is_some()) else {
+        let Some(span) = span.filter(|_| result.is_ok() && engine.journaling().is_some()) else {
             return Some(result);
         };
         let flush = Flush::new(engine, span);

@@ -165,7 +165,7 @@ impl<'a, 'm> Upgrade<'a, 'm> {
                 .coordinate(self.lease, false)
                 .block(self.lease.engine_ref().get());
             self.lease
-                .become_upgraded(&upgraded.map_err(super::as_timeout)?);
+                .become_upgraded(&upgraded.map_err(coordinated::as_timeout)?);
             return Ok(());
         }
         self.upgrading.wait = Wait::Block;
@@ -253,7 +253,7 @@ impl Upgrading {
             let entry = entry?;
             match entry.upgrade(mode, ttl, may_wait).await {
                 Err(AcquireError::Aborted { .. }) => Err(AcquireError::Lapsed { token }),
-                upgraded => Ok(coordinated::acquired(&entry, upgraded?)),
+                upgraded => Ok(coordinated::acquired(&*entry, upgraded?)),
             }
         })
     }

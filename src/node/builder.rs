@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use super::coordination::Server;
-use super::holders::Holders;
-use super::{Node, Routing};
+use super::{Node, Routing, seam};
 use crate::error::BuildError;
 use crate::manager::Builder;
 use crate::routing::{EPOCH_BITS, Routes};
@@ -228,7 +227,7 @@ impl NodeBuilder {
         self.locks.tokio_time |= self.tokio_time;
         let locks = self.locks.build_for_node(seed, routes, terms)?;
         let fingerprint = seed.derive(&identity.concat()).get();
-        let holders = Holders::attach(locks.engine(), self.routing);
+        let holders = seam::attach(locks.engine());
         let logs = std::sync::Arc::default();
         Ok(Node {
             server: Server::attach(

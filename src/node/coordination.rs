@@ -21,12 +21,13 @@ use std::time::Duration;
 
 use self::jobs::Jobs;
 use self::probes::Probes;
+use super::coordinator::protocol::Request;
+use super::coordinator::{Coordinator, Host};
 use super::holders::Holders;
 use super::log::Directory;
+use super::outbox::Parcel;
 use super::{Routing, Span};
-use crate::coordinator::protocol::Request;
-use crate::coordinator::{Coordinator, Host};
-use crate::engine::{Engine, Parcel};
+use crate::engine::Engine;
 use crate::sync::{Arc, Mutex};
 use crate::types::Timestamp;
 
@@ -61,8 +62,10 @@ impl Server {
             probes: Mutex::default(),
         });
         let host = Box::new(Arc::clone(&server));
-        let origin = engine.forward().origin();
-        engine.set_coordinator(Coordinator::new(host, origin, engine.time.tick(), max_wait));
+        let origin = engine.origin;
+        let coordinator = Arc::new(Coordinator::new(host, origin, engine.time.tick(), max_wait));
+        let is_first = engine.node_state().coordinator.set(coordinator).is_ok();
+        debug_assert!(is_first, "a node has one coordinator");
         server
     }
 }
@@ -91,7 +94,7 @@ impl Host for Arc<Server> {
     }
 
     fn patience(&self) -> Option<Duration> {
-        Some(self.engine.upgrade()?.forward().courier()?.patience)
+        Some(self.engine.upgrade()?.outbox().courier()?.patience)
     }
 
     fn has_shard_at(&self, position: &[u8]) -> bool {
@@ -120,7 +123,7 @@ impl Host for Arc<Server> {
         if let Some(courier) = self
             .engine
             .upgrade()
-            .and_then(|engine| engine.forward().courier())
+            .and_then(|engine| engine.outbox().courier())
         {
             let parcel = Parcel::Request(
                 self.routing.span_at(position),

@@ -39,10 +39,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::bytes::{Frame, MODES, Reader, Writer, index_of};
+use super::call::Receipt;
+use super::ends::Ends;
+use super::exported::{Exported, SavedHolders, SavedSession, SavedTransaction};
 use super::{ShardError, Span};
 use crate::checkpoint::{Bounds, Content, Renewal, Saved, SavedDelay, SavedOptions, SavedRange};
 use crate::collections::SortedMap;
-use crate::engine::{Ends, Exported, Holders, Receipt, SavedSession, SavedTransaction};
 use crate::queue::{Numbered, Numbering, Phase};
 use crate::types::Key;
 
@@ -108,7 +110,7 @@ impl Export {
     #[must_use]
     pub fn without_holders(&self) -> Self {
         let mut export = self.clone();
-        export.shard.holders = Holders::default();
+        export.shard.holders = SavedHolders::default();
         export
     }
 
@@ -147,7 +149,7 @@ impl Export {
     }
 
     fn format(&self) -> u32 {
-        if self.shard.holders != Holders::default() {
+        if self.shard.holders != SavedHolders::default() {
             return 3;
         }
         if self.shard.content.ranges.is_empty() {
@@ -206,7 +208,7 @@ impl Writer {
         self.string(name);
     }
 
-    fn holders(&mut self, holders: &Holders) {
+    fn holders(&mut self, holders: &SavedHolders) {
         self.list(&holders.labels, Self::name);
         self.list(&holders.transactions, Self::transaction);
         self.list(&holders.sessions, |out, session| {
@@ -354,7 +356,7 @@ impl Reader<'_> {
         let holders = if format >= 3 {
             self.holders()?
         } else {
-            Holders::default()
+            SavedHolders::default()
         };
         let content = Content::of_leases(leases, kept, ranges);
         let shard = Exported {
@@ -372,8 +374,8 @@ impl Reader<'_> {
         Some((self.key()?, self.string()?.into()))
     }
 
-    fn holders(&mut self) -> Option<Holders> {
-        Some(Holders {
+    fn holders(&mut self) -> Option<SavedHolders> {
+        Some(SavedHolders {
             ends: Ends::default(),
             homes: SortedMap::new(),
             labels: self.list(Self::name)?,

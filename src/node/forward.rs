@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use super::coordination::format;
 use super::message::{self, Message};
+use super::outbox::{Courier, Parcel};
 use super::{Node, Routing, ShardError, Span};
-use crate::engine::{Courier, Engine, Parcel};
+use crate::engine::Engine;
 use crate::sync::Arc;
 
 /// A call of a guard, for the node that has its lock; see [`Node::forward_with`].
@@ -173,14 +174,14 @@ impl Node {
         });
         self.locks
             .engine()
-            .forward()
+            .outbox()
             .set_courier(Some(Courier { patience, send }));
     }
 
     /// Drops the `send` of [`forward_with`](Self::forward_with). Calls that wait for an answer
     /// fail, and so do later ones.
     pub fn stop_forwarding(&self) {
-        self.locks.engine().forward().set_courier(None);
+        self.locks.engine().outbox().set_courier(None);
     }
 
     /// Takes a [forwarded](Self::forward_with) call, and returns the answer for `receive` of its
@@ -255,7 +256,7 @@ fn receive_other(
         coordinator.receive(reply);
         return Ok(None);
     }
-    let forward = engine.forward();
+    let forward = engine.outbox();
     Ok(match message::read(fingerprint, bytes)? {
         Message::Call(call) => {
             let verdict = forward.receive(&call);

@@ -69,6 +69,8 @@ use self::ended::Ended;
 use self::entered::Entered;
 pub(super) use self::orders::{Address, CLOSED, Named, Outcome};
 pub(super) use self::request::{Asked, Pending, Progress, Target};
+use super::exported::{SavedHolders, SavedTransaction};
+use super::journal::Log;
 use crate::collections::CompactSort;
 use crate::engine::Engine;
 use crate::queue::TransactionCore;
@@ -133,9 +135,8 @@ fn stripe_of(id: HolderId) -> usize {
 }
 
 impl Holders {
-    /// Gives a node's engine its records.
-    pub(crate) fn attach(engine: &Engine, routing: Routing) -> Arc<Self> {
-        let holders = Arc::new(Self {
+    pub(super) fn new(routing: Routing) -> Self {
+        Self {
             routing,
             stripes: (0..STRIPES).map(|_| CachePadded::default()).collect(),
             directory: ShardedLock::default(),
@@ -144,9 +145,7 @@ impl Holders {
             ended: Ended::new(),
             entered: Entered::default(),
             next_sweep: AtomicU64::new(u64::MAX),
-        });
-        engine.set_records(Arc::clone(&holders) as _);
-        holders
+        }
     }
 
     #[inline]
@@ -189,8 +188,7 @@ impl Holders {
     /// The shards of a span, if this node answers for all of it.
     fn serving(&self, engine: &Engine, span: &Span) -> Result<Vec<Arc<Shard>>, NotServed> {
         let refusal = |state| {
-            let node = engine.node();
-            let epoch = node.map_or(0, |node| node.routes.map().epoch_of(span));
+            let epoch = engine.node().routes.map().epoch_of(span);
             NotServed { state, epoch }
         };
         if self.routing.check(span).is_err() {
@@ -223,7 +221,7 @@ impl Holders {
             && tick < self.next_sweep.fetch_min(tick, Ordering::SeqCst)
         {
             engine.expiry().alarm(tick, |engine| {
-                engine.records().inspect(|records| records.sweep(engine));
+                engine.node_state().holders.sweep_now(engine);
             });
         }
     }
@@ -302,4 +300,30 @@ impl Holders {
             self.sweep_at(engine, next.max(time.after(tick, pause)).max(tick + 1));
         }
     }
+}
+
+/// A shard that opens.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Arrival<'a> {
+    pub(crate) span: &'a Span,
+    pub(crate) journal: Option<&'a Arc<Log>>,
+    /// Those that have a record there.
+    pub(crate) sessions: &'a [HolderId],
+    pub(crate) holders: &'a SavedHolders,
+}
+
+/// Why a shard is marked as exported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Departure {
+    /// It moves with all its locks.
+    Planned,
+    /// The lead of its journal has ended. No caller reads the export.
+    Deposed,
+}
+
+/// The records of a shard that is exported.
+#[derive(Debug, Default)]
+pub(crate) struct Leaving {
+    pub(crate) transactions: Vec<SavedTransaction>,
+    pub(crate) sessions: Vec<HolderId>,
 }

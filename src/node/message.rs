@@ -16,7 +16,8 @@
 
 use super::ShardError;
 use super::bytes::{Frame, Reader, Writer};
-use crate::engine::{Call, Failure, Member, Op, Verdict};
+use super::call::{Call, Verdict};
+use crate::engine::seam::{Failure, Member, Op};
 
 const FRAME: Frame = Frame {
     magic: *b"tenureFW",

@@ -1,236 +1,631 @@
-//! The methods of a node that change its shards.
+//! Changes of shards: they open, close, split, merge and move.
+//!
+//! - *Closed*: the shard has no leases, and refuses grants and changes. `open` or `import` opens it
+//!   at a higher epoch.
+//! - *Open*: it serves them. `raise_epoch`, `split` and `merge` give it a higher epoch. It can be
+//!   frozen or closed.
+//! - *Frozen*: it grants nothing, and its leases and waiters stay. `thaw` opens it again, or it is
+//!   closed.
+//!
+//! | file | job |
+//! |---|---|
+//! | this file | changes that touch leases: freeze, thaw, export, import, close |
+//! | `api.rs` | the methods of `Node` |
+//! | `sessions.rs`, `transactions.rs`, `publishers.rs` | holders in exports and imports |
+//! | `epochs.rs` | changes that only rewrite gates: open, split, merge |
+//! | `journals.rs` | changes of shards with a journal: take over, hand over, depose |
+//! | `scan.rs` | finds the keys of some shards in the table |
+//!
+//! A freeze closes the gate, and sweeps the table. After that no grant succeeds, and it knows the
+//! keys of the shard (`table/sweep.rs`). An export marks the shard, and reads those keys. After the
+//! mark no other change of a lease counts here (`lease/holder.rs`).
+//!
+//! One thread at a time changes shards, under a lock that comes before all others. No operation on
+//! a lease takes it. Wakers run after it is free again (I10).
+//!
+//! # Why no export can be used twice
+//!
+//! An export is made for one epoch above the shard's, and opens the shard at that epoch only. A
+//! shard that was exported thaws above that epoch only. So all exports for one epoch are of one
+//! freeze. And if an export is imported although the move was called off, the thawed shard has the
+//! higher tokens.
 
-use std::slice::from_ref;
+mod api;
+mod epochs;
+mod journals;
+mod publishers;
+mod scan;
+mod sessions;
+mod transactions;
 
-use super::{Export, Node, ShardError, Span};
+use std::sync::Arc;
+use std::time::Duration;
 
-/// # Changing shards
-///
-/// Your consensus, or a [cluster](super::cluster), decides which node has a shard, and gives each
-/// decision an *epoch*. For each key, later decisions need higher epochs, and no two nodes may be
-/// given the same one. A shard's tokens are then above those of all its earlier epochs, on
-/// whichever node.
-///
-/// A node remembers the epochs of its closed shards, until the process ends. One call at a time
-/// changes shards; the others wait for it. Operations on leases never do.
-///
-/// All these methods fail with [`BadSpan`](ShardError::BadSpan) if the span does not fit the
-/// routing, and with [`BadEpoch`](ShardError::BadEpoch) if the epoch is out of range. Those that
-/// name a shard need its exact span, and fail with [`Overlaps`](ShardError::Overlaps) or
-/// [`NotInState`](ShardError::NotInState) otherwise.
-///
-/// On [the node of a cluster](super::cluster::Cluster::node) they all fail with
-/// [`Managed`](ShardError::Managed): ask the cluster for the change. For the shards of a
-/// [`LogReplica`](super::LogReplica) they fail with [`ManagedByLog`](ShardError::ManagedByLog), and
-/// so does any `open` or `import` on its node.
-impl Node {
-    /// Opens a shard without leases, at `epoch`. Takes time in its slots, and in the logarithm of
-    /// the shards.
-    ///
-    /// Only a [log](super::LogReplica) keeps the leases of a node that has crashed. Without one,
-    /// their holders are fenced by the higher tokens. To keep a key from two holders as well, wait
-    /// for the end of that node's [term](Self::extend_term), or for its longest TTL.
-    ///
-    /// # Errors
-    ///
-    /// [`StaleEpoch`](ShardError::StaleEpoch) if a part of the span has had that epoch here, or a
-    /// higher one. [`Overlaps`](ShardError::Overlaps) if a part of it is open or frozen.
-    pub fn open(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
-        self.opener()?.open(&span.into(), epoch)
+use self::publishers::Publishers;
+pub(crate) use self::scan::ShardCounts;
+use super::ends::Ends;
+use super::exported::{Exported, SavedHolders, SavedTransaction};
+use super::handler::NodeHandler;
+use super::holders::{Arrival, Departure, Leaving};
+use super::journal::Log;
+use crate::checkpoint::{Saved, SavedRange};
+use crate::collections::{CompactSort, SortedMap};
+use crate::engine::checkpoint::{Saver, import};
+use crate::engine::observe::Scanned;
+use crate::queue::{LockName, Numbering};
+use crate::routing::{Gate, NotServed, ShardError, ShardState, Span};
+use crate::sync::wake::postpone;
+use crate::sync::{Mutex, Ordering};
+use crate::types::{Key, Loss};
+
+/// The keys that the freeze of a shard has found. No other key of it can get a lease or a queue.
+#[derive(Debug, Default)]
+struct Frozen {
+    keys: Vec<Key>,
+    /// For how long the lease of each exported key with a name may last.
+    lasting: Vec<(Key, Duration)>,
+    /// Shared with the shards that have frozen with it, if there are any.
+    publishers: Option<Arc<Publishers>>,
+    /// The sweep has ended.
+    has_all_keys: bool,
+}
+
+/// The shards that are frozen. Its lock is held for every change of shards.
+#[derive(Debug, Default)]
+pub(super) struct Moves(Mutex<SortedMap<Span, Frozen>>);
+
+impl NodeHandler<'_> {
+    /// Runs a change of shards; see the head of this file.
+    fn change<R>(self, change: impl FnOnce(&mut SortedMap<Span, Frozen>) -> R) -> R {
+        let _postponed = postpone();
+        change(&mut self.engine.node_state().moves.0.lock())
     }
 
-    /// Closes a shard that is open or frozen. Its waiters fail with `NotServed`. Its leases end,
-    /// unless it was exported or has a [journal](super::Journal).
-    ///
-    /// Reads the whole table, unless the shard is frozen or the node has an
-    /// [index](super::NodeBuilder::index_shards).
-    ///
-    /// # Errors
-    ///
-    /// [`NotInState`](ShardError::NotInState) if it is closed.
-    pub fn close(&self, span: impl Into<Span>) -> Result<(), ShardError> {
-        self.close_all(&[span.into()])
-    }
-
-    /// Closes several shards, and reads the table only once.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`close`](Self::close) for any of them. Then none is closed.
-    pub fn close_all(&self, spans: &[Span]) -> Result<(), ShardError> {
-        self.changer(spans)?.close(spans)
-    }
-
-    /// Gives an open shard a higher epoch, and so fresh tokens. Its leases, guards and waiters
-    /// continue.
-    ///
-    /// Call it before [`tokens_left`](super::ShardInfo::tokens_left) reaches zero.
-    ///
-    /// While the shard's [term](Self::extend_term) has lapsed, an epoch that skips one ends its
-    /// leases: another node may have had that epoch. The same holds for a split and a merge. With a
-    /// [journal](super::Journal), the call fails with [`NoAuthority`](ShardError::NoAuthority)
-    /// instead: close the shard, and lead it again.
-    ///
-    /// # Errors
-    ///
-    /// [`StaleEpoch`](ShardError::StaleEpoch) if the epoch is not above the shard's.
-    pub fn raise_epoch(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
-        let span = &span.into();
-        self.changer(from_ref(span))?
-            .reshape([span], [span], span, epoch)
-    }
-
-    /// Splits an open shard into these two parts, at a higher epoch. Its leases, guards and waiters
-    /// continue, and no call is refused meanwhile.
-    ///
-    /// Touches no lease, unless there is a [limit](super::NodeBuilder::max_leases_per_shard) on
-    /// them.
-    ///
-    /// # Errors
-    ///
-    /// [`StaleEpoch`](ShardError::StaleEpoch) if the epoch is not above the shard's.
-    ///
-    /// ```
-    /// use std::time::Duration;
-    /// use tenure::node::{Node, Routing, Span};
-    ///
-    /// let node = Node::new("bank", Routing::Ranges)?;
-    /// node.open(Span::keys("", ""), 1)?;
-    /// let lease = node.try_acquire("zoe", 1, Duration::from_secs(30))?;
-    /// node.split(Span::keys("", "m"), Span::keys("m", ""), 2)?;
-    /// assert!(lease.is_live());
-    /// assert_eq!(node.route("zoe").map(|shard| shard.span), Some(Span::keys("m", "")));
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn split(
-        &self,
-        left: impl Into<Span>,
-        right: impl Into<Span>,
-        epoch: u64,
-    ) -> Result<(), ShardError> {
-        let left = &left.into();
-        let right = &right.into();
-        let whole = &left.join_or_fail(right)?;
-        self.changer(from_ref(whole))?
-            .reshape([whole], [left, right], whole, epoch)
-    }
-
-    /// Merges two adjacent open shards, at a higher epoch. Otherwise like [`split`](Self::split).
-    ///
-    /// To merge shards of two nodes, move one of them first.
-    ///
-    /// # Errors
-    ///
-    /// [`StaleEpoch`](ShardError::StaleEpoch) if the epoch is not above both of theirs.
-    /// [`OtherJournal`](ShardError::OtherJournal) unless both have the same journal, or none.
-    pub fn merge(
-        &self,
-        left: impl Into<Span>,
-        right: impl Into<Span>,
-        epoch: u64,
-    ) -> Result<(), ShardError> {
-        let left = &left.into();
-        let right = &right.into();
-        let whole = &left.join_or_fail(right)?;
-        self.changer(from_ref(whole))?
-            .reshape([left, right], [whole], whole, epoch)
-    }
-
-    /// Freezes an open shard: the first step of a move.
-    ///
-    /// Later grants and calls by token fail with `NotServed`. Its waiters stay in their queues.
-    /// Guards, transactions and sessions continue with their locks, and so does automatic renewal,
-    /// however long the freeze lasts.
-    ///
-    /// Reads the whole table, unless the node has an [index](super::NodeBuilder::index_shards).
-    /// Takes 16 bytes for each key of the shard. In async code, use a thread that may block if the
-    /// node has very many leases.
-    ///
-    /// # Errors
-    ///
-    /// [`NotInState`](ShardError::NotInState) if it is not open, and
-    /// [`OutOfMemory`](ShardError::OutOfMemory).
-    pub fn freeze(&self, span: impl Into<Span>) -> Result<(), ShardError> {
-        self.freeze_all(&[span.into()])
-    }
-
-    /// Freezes several shards, and reads the table only once.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`freeze`](Self::freeze) for any of them.
-    pub fn freeze_all(&self, spans: &[Span]) -> Result<(), ShardError> {
-        self.changer(spans)?.freeze(spans)
-    }
-
-    /// Returns the leases of a frozen shard, for an [import](Self::import) at `next_epoch`. It may
-    /// be called again.
-    ///
-    /// The shard stays frozen. [Close](Self::close) it once the move is decided, or
-    /// [thaw](Self::thaw) it.
-    ///
-    /// Each call that has succeeded is in the export. From now on this node confirms nothing about
-    /// these locks: their guards [forward](Self::forward_with) their calls, or fail with
-    /// `NotServed` or `Moved`.
-    ///
-    /// # Errors
-    ///
-    /// [`NotInState`](ShardError::NotInState) if it is not frozen.
-    /// [`StaleEpoch`](ShardError::StaleEpoch) if `next_epoch` is not above the shard's.
-    pub fn export(&self, span: impl Into<Span>, next_epoch: u64) -> Result<Export, ShardError> {
-        let span = &span.into();
-        let shard = self.changer(from_ref(span))?.export(span, next_epoch)?;
-        Ok(Export::new(self.fingerprint, shard))
-    }
-
-    /// Cancels a move: opens a frozen shard again, at `epoch`, with its leases, their guards and
-    /// its waiters.
-    ///
-    /// If the shard was not exported, it may keep its epoch. Otherwise the epoch has to be above
-    /// that of each export, which makes these stale. Thaw only once it is decided that no node
-    /// imports them.
-    ///
-    /// # Errors
-    ///
-    /// [`NotInState`](ShardError::NotInState) if it is not frozen, and
-    /// [`StaleEpoch`](ShardError::StaleEpoch).
-    pub fn thaw(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
-        let span = &span.into();
-        self.changer(from_ref(span))?.thaw(span, epoch)
-    }
-
-    /// Opens the shard of an export at `epoch`, with its leases. Takes time in their number.
-    ///
-    /// Pass the epoch that was decided for this move, so that the export of a move that was
-    /// cancelled is refused.
-    ///
-    /// Each lease keeps its token, owner, mode, entries, lock-delay, minimum hold and automatic
-    /// renewal. Its remaining time counts from now. Each [transaction](Self::transaction_by_id),
-    /// and each [session](Self::session_by_id) with an id, joins its part on this node. Other
-    /// holders continue by token, or by the guards that they have on the former node.
-    ///
-    /// # Errors
-    ///
-    /// - [`ForeignExport`](ShardError::ForeignExport) if it is of another cluster.
-    /// - [`WrongEpoch`](ShardError::WrongEpoch) if it was made for another epoch.
-    /// - [`RepeatedExport`](ShardError::RepeatedExport) and
-    ///   [`StaleExport`](ShardError::StaleExport) if this node has had it, or knows of a later
-    ///   epoch.
-    /// - [`Overlaps`](ShardError::Overlaps) if a part of its span is open or frozen here.
-    /// - [`Malformed`](ShardError::Malformed), [`NoAuthority`](ShardError::NoAuthority) and
-    ///   [`OutOfMemory`](ShardError::OutOfMemory).
-    pub fn import(&self, export: &Export, epoch: u64) -> Result<(), ShardError> {
-        let changer = self.opener()?;
-        if export.fingerprint != self.fingerprint {
-            return Err(ShardError::ForeignExport);
+    /// The spans in their order, each once, if all are shards in one of these states.
+    fn sorted(self, spans: &[Span], states: &[ShardState]) -> Result<Vec<Span>, ShardError> {
+        let map = self.routes.map();
+        for span in spans {
+            self.routes.routing.check(span)?;
+            map.get(span, states)?;
         }
-        let exported_for = export.epoch();
-        if epoch != exported_for {
-            return Err(ShardError::WrongEpoch {
-                epoch,
-                exported_for,
+        let mut spans = spans.to_vec();
+        spans.compact_sort();
+        spans.dedup();
+        Ok(spans)
+    }
+
+    /// Closes the gate of a shard, and returns the refusal that its callers get from now on.
+    fn shut(self, span: &Span, state: ShardState) -> NotServed {
+        let mut shut = None;
+        self.routes.change(span, |map| {
+            map.update(span, |record| {
+                record.gate = record.gate.with_state(state);
+                record.journal.take_if(|_| state == ShardState::Closed);
+                shut = Some(record.gate);
+            });
+        });
+        shut.map_or(NotServed { state, epoch: 0 }, Gate::refusal)
+    }
+
+    pub(crate) fn freeze(self, spans: &[Span]) -> Result<(), ShardError> {
+        self.change(|all| {
+            let spans = self.sorted(spans, &[ShardState::Open])?;
+            let publishers = (spans.len() > 1).then(Arc::default);
+            for span in &spans {
+                let frozen = Frozen {
+                    publishers: publishers.clone(),
+                    ..Frozen::default()
+                };
+                all.insert(span.clone(), frozen);
+                self.shut(span, ShardState::Frozen);
+            }
+            self.find_keys(all, &spans)
+        })
+    }
+
+    /// Stops the grants of these frozen shards, and notes their keys.
+    fn find_keys(
+        self,
+        all: &mut SortedMap<Span, Frozen>,
+        spans: &[Span],
+    ) -> Result<(), ShardError> {
+        for (span, mut keys) in spans.iter().zip(self.sweep(spans)?) {
+            keys.shrink_to_fit();
+            let frozen = all.entry(span.clone()).or_default();
+            frozen.keys = keys;
+            frozen.has_all_keys = true;
+        }
+        Ok(())
+    }
+
+    fn sweep(self, spans: &[Span]) -> Result<Vec<Vec<Key>>, ShardError> {
+        if spans.is_empty() {
+            return Ok(vec![]);
+        }
+        self.scan(spans, true)
+    }
+
+    pub(crate) fn thaw(self, span: &Span, epoch: u64) -> Result<(), ShardError> {
+        self.routes.routing.check(span)?;
+        self.change(|all| {
+            let map = self.routes.map();
+            let record = map.get(span, &[ShardState::Frozen])?;
+            let gate = record.gate;
+            let exported_for = record.exported_for;
+            let journal = Log::of(record);
+            drop(map);
+            if epoch != gate.epoch() || exported_for > 0 {
+                self.check_epoch(epoch, gate.epoch().max(exported_for))?;
+            }
+            let frozen = all.remove(span).unwrap_or_default();
+            if epoch == gate.epoch() {
+                let open = gate.with_state(ShardState::Open);
+                self.routes
+                    .change(span, |map| map.update(span, |record| record.gate = open));
+            } else {
+                self.raise(span, [span], epoch, journal.as_ref());
+            }
+            self.engine.node_state().holders.thaw(span);
+            self.engine.outbox().retry_now(span);
+            #[expect(
+                clippy::redundant_closure_for_method_calls,
+                reason = "the path has one lifetime only"
+            )]
+            for key in self.fetching(&frozen.keys) {
+                self.with_key(key, |locked| locked.thaw());
+            }
+            self.engine.spaces().serve_in(Some(span));
+            self.wake_awaiting(Some(span));
+            Ok(())
+        })
+    }
+
+    pub(crate) fn export(self, span: &Span, epoch: u64) -> Result<Exported, ShardError> {
+        let mut export = self.read_frozen(span, epoch)?;
+        for saved in &mut export.holders.transactions {
+            saved.settle_upgrades();
+        }
+        Ok(export)
+    }
+
+    /// Marks a frozen shard as exported for that epoch, and reads it.
+    pub(super) fn read_frozen(self, span: &Span, epoch: u64) -> Result<Exported, ShardError> {
+        self.routes.routing.check(span)?;
+        self.change(|all| {
+            let source = self
+                .routes
+                .map()
+                .get(span, &[ShardState::Frozen])?
+                .gate
+                .epoch();
+            self.check_epoch(epoch, source)?;
+            let frozen = all.get_mut(span).filter(|frozen| frozen.has_all_keys);
+            Ok(self.mark_and_read(
+                span,
+                (source, epoch),
+                frozen.ok_or(ShardError::OutOfMemory)?,
+                Departure::Planned,
+            ))
+        })
+    }
+
+    fn mark_and_read(
+        self,
+        span: &Span,
+        epochs: (u64, u64),
+        frozen: &mut Frozen,
+        departure: Departure,
+    ) -> Exported {
+        // First: from now on, no call by id changes a lease here.
+        let leaving = self
+            .engine
+            .node_state()
+            .holders
+            .export_book(self.engine, span, departure);
+        let journal = self.routes.map().find(span.start()).and_then(Log::of);
+        frozen.lasting = journal.map_or(vec![], |log| self.journals().keep_names(&log, span));
+        self.engine
+            .shards
+            .has_exported
+            .store(true, Ordering::SeqCst);
+        self.routes.change(span, |map| {
+            map.update(span, |record| {
+                record.exported_for = record.exported_for.max(epochs.1);
+            });
+        });
+        self.routes.await_calls();
+        self.read(span, epochs, frozen, leaving)
+    }
+
+    /// Reads a shard that is marked as exported.
+    fn read(
+        self,
+        span: &Span,
+        epochs: (u64, u64),
+        frozen: &mut Frozen,
+        leaving: Leaving,
+    ) -> Exported {
+        let engine = self.engine;
+        let time = &self.engine.time;
+        let mut saver = Saver::new(engine, true);
+        let mut names = vec![];
+        let mut sessions = SortedMap::new();
+        let mut labels = vec![];
+        for key in self.fetching(&frozen.keys) {
+            // Before the leases: a name is dropped only after them.
+            let name = self.routes.name_of(key);
+            let before = saver.len();
+            let mut last = 0;
+            let shown = name
+                .is_none()
+                .then(|| engine.table.shown_name(key))
+                .flatten();
+            let label = shown.map(|text| (key, text.as_bytes().into()));
+            let pin = engine.shards().pin(key, &key);
+            let add = |part: &Scanned<'_>, seen| {
+                match part {
+                    Scanned::Lease(lease) => last = last.max(lease.deadline),
+                    Scanned::Queue(_, queue) => {
+                        for holder in queue.holders.iter() {
+                            last = last.max(holder.may_last_until());
+                            sessions.extend(
+                                holder.session.clone().map(|session| (session.id, session)),
+                            );
+                        }
+                    }
+                }
+                saver.add(part, seen);
+            };
+            self.with_key(key, |locked| locked.export(add));
+            if let Some(name) = name.filter(|_| saver.len() > before) {
+                let lasting = time.until(last.min(time.last_tick()), saver.now);
+                engine.keep_name(key, lasting);
+                frozen.lasting.push((key, lasting));
+                names.push((key, name));
+            }
+            labels.extend(label.filter(|_| saver.len() > before));
+            drop(pin);
+        }
+        saver.ranges = engine.spaces().export(span, saver.now);
+        let transferred = std::mem::take(&mut saver.transferred);
+        let entries = std::mem::take(&mut saver.numberings);
+        let content = saver.finish();
+        let mut transactions = leaving.transactions;
+        transactions.extend((engine.transactions()).export(&content, frozen.publishers.as_deref()));
+        // A guard that is being detached may be in both lists. Its record counts.
+        transactions.compact_sort_by_key(|saved| saved.id);
+        transactions.dedup_by_key(|saved| saved.id);
+        Exported {
+            span: span.clone(),
+            epochs,
+            names,
+            transferred,
+            holders: SavedHolders {
+                labels,
+                transactions,
+                sessions: engine.sessions().export(
+                    &leaving.sessions,
+                    &content,
+                    sessions.into_values(),
+                ),
+                ends: Ends::default(),
+                homes: SortedMap::new(),
+                entries,
+                receipts: engine.outbox().export_receipts(span),
+            },
+            content,
+        }
+    }
+
+    pub(crate) fn close(self, spans: &[Span]) -> Result<(), ShardError> {
+        self.change(|all| self.close_within(all, spans))
+    }
+
+    /// The same during a change of shards.
+    fn close_within(
+        self,
+        all: &mut SortedMap<Span, Frozen>,
+        spans: &[Span],
+    ) -> Result<(), ShardError> {
+        let spans = self.sorted(spans, &[ShardState::Open, ShardState::Frozen])?;
+        // Until its leases are gone, a shard stays frozen. So this can be repeated if the sweep
+        // fails.
+        let mut unswept = vec![];
+        for span in &spans {
+            if !all.entry(span.clone()).or_default().has_all_keys {
+                self.shut(span, ShardState::Frozen);
+                unswept.push(span.clone());
+            }
+        }
+        self.find_keys(all, &unswept)?;
+        for span in &spans {
+            self.drop_leases(all, span);
+        }
+        self.engine.expiry().begin_trim();
+        Ok(())
+    }
+
+    fn drop_leases(self, all: &mut SortedMap<Span, Frozen>, span: &Span) {
+        let map = self.routes.map();
+        let record = map.find(span.start());
+        let journal = record.and_then(Log::of);
+        let unexported = record
+            .filter(|record| record.exported_for == 0)
+            .map(|record| record.gate.epoch());
+        drop(map);
+        // Its locks may live on in the journal. So their holders are treated as after a move.
+        if let (Some(_), Some(epoch), Some(frozen)) = (&journal, unexported, all.get_mut(span)) {
+            self.mark_and_read(span, (epoch, epoch + 1), frozen, Departure::Deposed);
+        }
+        let refusal = self.shut(span, ShardState::Closed);
+        if let Some(log) = &journal {
+            log.end_lead(span);
+        }
+        // A call that has found the shard open must still find its lease.
+        self.routes.await_calls();
+        let is_exported = self
+            .routes
+            .map()
+            .find(span.start())
+            .is_some_and(|record| record.exported_for > 0);
+        let loss = if is_exported {
+            Loss::Moved
+        } else {
+            Loss::Revoked
+        };
+        let frozen = all.remove(span).unwrap_or_default();
+        for &(key, lasting) in &frozen.lasting {
+            self.engine.keep_name(key, lasting);
+        }
+        self.engine.spaces().evict(span, refusal, loss);
+        for key in self.fetching(&frozen.keys) {
+            self.evict(key, loss);
+        }
+        self.engine
+            .node_state()
+            .holders
+            .close_book(self.engine, span);
+        // A wait of a call by id begins, *then* checks that its records are not closed.
+        if let Some(log) = &journal {
+            log.fail_waits_in(span, refusal);
+        }
+        self.engine.outbox().retry_now(span);
+    }
+
+    fn evict(self, key: Key, loss: Loss) {
+        let _pin = self.engine.shards().pin(key, &key);
+        for session in self.with_key(key, |locked| locked.evict(loss)) {
+            // An unfinished `acquire_all` starts again, and frees its other keys.
+            if session.close_gathering() {
+                self.engine.sessions().close(&session);
+            }
+        }
+    }
+
+    /// The caller has checked that the export is of this cluster.
+    pub(crate) fn import(self, export: &Exported) -> Result<(), ShardError> {
+        self.check_content(export)?;
+        self.change(|_| {
+            self.check_stale(export)?;
+            self.put_export(export, None)
+        })
+    }
+
+    /// Opens a closed span with the content of an export, during a change of shards.
+    pub(super) fn put_export(
+        self,
+        export: &Exported,
+        journal: Option<&Arc<Log>>,
+    ) -> Result<(), ShardError> {
+        let engine = self.engine;
+        let span = &export.span;
+        let content = &export.content;
+        if engine.time.authority(engine.time.now()) == Some(Duration::ZERO) {
+            return Err(ShardError::NoAuthority);
+        }
+        engine.transactions().yield_to_records(export);
+        let pin = |(key, name): &(Key, Arc<[u8]>)| engine.table.pin(*key, Some(name));
+        // A takeover has pinned them.
+        let unpinned = export.names.iter().filter(|_| journal.is_none());
+        let _pins: Vec<_> = unpinned.chain(&export.holders.labels).map(pin).collect();
+        // The leases are counted in a record of their own, which stays closed until all are there.
+        // Until then it counts as exported, so that a guard of a lease that is coming back does not
+        // take it for lost.
+        engine.shards.has_exported.store(true, Ordering::SeqCst);
+        let (source, epoch) = export.epochs;
+        let closed = self.open_gate(source).with_state(ShardState::Closed);
+        self.put(span, [span], (closed, epoch), None);
+        if self.routes.limit.is_some() {
+            for lease in content.by_lease() {
+                self.routes.count_over(lease[0].key, usize::MAX);
+            }
+        }
+        let mark = |&(key, token): &(Key, u64)| {
+            self.with_key(key, |locked| locked.mark_transferred(token))
+        };
+        let number = |((key, token), numbering): &(LockName, Numbering)| {
+            self.with_key(*key, |locked| locked.number_entries(*token, numbering))
+        };
+        if import(engine, content).is_err()
+            || !export.transferred.iter().all(mark)
+            || !export.holders.entries.iter().all(number)
+        {
+            engine.spaces().evict(span, closed.refusal(), Loss::Moved);
+            for key in export.keys() {
+                self.evict(key, Loss::Moved);
+            }
+            self.routes.change(span, |map| {
+                map.update(span, |record| self.routes.clear_count(record));
+            });
+            return Err(ShardError::OutOfMemory);
+        }
+        self.open_imported(export, journal);
+        Ok(())
+    }
+
+    /// Gives the leases of an export their transactions and sessions, and opens the gate.
+    fn open_imported(self, export: &Exported, journal: Option<&Arc<Log>>) {
+        let engine = self.engine;
+        let span = &export.span;
+        let sessions = engine.sessions();
+        let join = |saved| Some((saved, sessions.import(saved, span, journal.is_some())?));
+        let joined: Vec<_> = export.holders.sessions.iter().filter_map(join).collect();
+        // Any of these leases may be a transaction's on another node, which relies on the count
+        // from now on.
+        engine.interventions.begin_counting();
+        engine.outbox().import_receipts(&export.holders.receipts);
+        let open = self.open_gate(export.epochs.1);
+        let ids: Vec<_> = joined.iter().map(|(saved, _)| saved.id).collect();
+        let arrival = Arrival {
+            span,
+            journal,
+            sessions: &ids,
+            holders: &export.holders,
+        };
+        self.open_records(arrival, &|| {
+            self.routes.change(span, |map| {
+                map.update(span, |record| {
+                    record.gate = open;
+                    record.is_imported = true;
+                    record.exported_for = 0;
+                    record.journal = journal.map(|log| Arc::clone(log) as _);
+                });
+            });
+        });
+        for (saved, core) in joined {
+            sessions.settle_import(saved, &core);
+        }
+        engine.outbox().retry_now(span);
+        self.wake_awaiting(Some(span));
+    }
+
+    fn open_records(self, arrival: Arrival<'_>, open_gate: &dyn Fn()) {
+        self.engine
+            .node_state()
+            .holders
+            .open_shard(self.engine, arrival, open_gate);
+    }
+
+    /// Fails if this node has the export already, or knows of something later.
+    fn check_stale(self, export: &Exported) -> Result<(), ShardError> {
+        let span = &export.span;
+        let (source_epoch, epoch) = export.epochs;
+        let map = self.routes.map();
+        for record in map.overlapping(span) {
+            if record.is_imported && record.span == *span && record.gate.epoch() == epoch {
+                return Err(ShardError::RepeatedExport);
+            }
+            let known = match record.gate.epoch() {
+                later if later > source_epoch => later,
+                same if same == source_epoch && record.exported_for > epoch => record.exported_for,
+                _ => continue,
+            };
+            return Err(ShardError::StaleExport {
+                source_epoch,
+                known,
             });
         }
-        changer.import(&export.shard)
+        map.check_closed(span)
+    }
+
+    /// Fails unless a shard of this node could have had these leases.
+    pub(super) fn check_content(self, export: &Exported) -> Result<(), ShardError> {
+        let routes = self.routes;
+        let (source, epoch) = export.epochs;
+        routes.routing.check(&export.span)?;
+        self.check_epoch(source, 0)?;
+        self.check_epoch(epoch, source)?;
+        let last = routes.last_token(source);
+        let leases = &export.content.leases;
+        let ranges = &export.content.ranges;
+        if leases.iter().any(|lease| lease.token > last)
+            || ranges.iter().any(|range| range.token > last)
+        {
+            return Err(ShardError::malformed("a token is of a later epoch"));
+        }
+        let is_there = |key: &Key| {
+            let is_held = leases.binary_search_by_key(key, |lease| lease.key).is_ok();
+            is_held
+                || export
+                    .content
+                    .kept
+                    .binary_search_by_key(key, |delay| delay.key)
+                    .is_ok()
+        };
+        let is_named = |(key, name): &(Key, Arc<[u8]>)| {
+            routes.needs_name(*key) && !name.is_empty() && is_there(key)
+        };
+        if !export.names.iter().all(is_named)
+            || !export.holders.labels.iter().all(|label| is_there(&label.0))
+        {
+            return Err(ShardError::malformed(
+                "a key has a name that it does not need",
+            ));
+        }
+        let is_inside = |key| {
+            let name = export
+                .names
+                .binary_search_by_key(&key, |named| named.0)
+                .ok();
+            let name = name.map(|at| &*export.names[at].1);
+            // The gate goes by the name that this node has, if it has one.
+            let agrees = routes.name_of(key).is_none_or(|own| Some(&*own) == name);
+            let is_routed = agrees && name.is_some() == routes.needs_name(key);
+            is_routed && routes.at(key, name, |position| export.span.has(position)) == Some(true)
+        };
+        let fits = |range| self.engine.spaces().fits(&export.span, range);
+        if !export.keys().all(is_inside) || !ranges.iter().all(fits) {
+            return Err(ShardError::malformed("a key is outside of the span"));
+        }
+        // A lock that is missing or was transferred is lost.
+        let may_have = |owner: u64, lock: &(Key, u64)| {
+            let lease = leases.binary_search_by_key(lock, Saved::name).ok();
+            let range = ranges.binary_search_by_key(lock, SavedRange::name).ok();
+            lease.is_none_or(|at| {
+                leases[at].owner == owner || export.transferred.binary_search(lock).is_ok()
+            }) && range.is_none_or(|at| ranges[at].owner == owner || ranges[at].was_transferred)
+        };
+        let is_held = |saved: &SavedTransaction| {
+            saved
+                .locks
+                .iter()
+                .all(|(lock, _)| may_have(saved.id.owner().0, lock))
+        };
+        let is_leased = |lease| leases.binary_search_by_key(lease, Saved::name).is_ok();
+        if !export.holders.transactions.iter().all(is_held)
+            || !export
+                .holders
+                .sessions
+                .iter()
+                .flat_map(|saved| &saved.leases)
+                .all(is_leased)
+        {
+            return Err(ShardError::malformed(
+                "a transaction or a session has a lock that is not its own",
+            ));
+        }
+        let is_numbered = |(lease, numbering): &(LockName, Numbering)| {
+            let first = leases.partition_point(|entry| entry.name() < *lease);
+            numbering.fits(
+                lease.1,
+                leases[first..]
+                    .iter()
+                    .take_while(|entry| entry.name() == *lease)
+                    .count(),
+            )
+        };
+        if !export.holders.entries.iter().all(is_numbered) {
+            return Err(ShardError::malformed(
+                "a lease has other entries than its numbers say",
+            ));
+        }
+        let time = &self.engine.time;
+        let longest = leases
+            .iter()
+            .map(|lease| lease.remaining)
+            .chain(ranges.iter().map(|range| range.remaining))
+            .max();
+        let fits = time.resumed(time.now(), longest.unwrap_or(0)).map(drop);
+        fits.ok_or_else(|| ShardError::malformed("a lease lasts longer than this node can count"))
     }
 }

@@ -1,13 +1,16 @@
 //! A future that waits until a key is served.
 
+pub(super) mod awaiting;
+
 use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use self::awaiting::Awaited;
 use super::Node;
+use crate::engine::Engine;
 use crate::engine::block_on::block_on;
-use crate::engine::{Awaited, Engine};
 use crate::sync::Arc;
 use crate::types::ToKey;
 
@@ -75,8 +78,8 @@ impl Future for Served {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        match self.engine.node().zip(self.awaited.as_ref()) {
-            Some((node, awaited)) => node.poll_served(awaited, context.waker()),
+        match &self.awaited {
+            Some(awaited) => self.engine.node().poll_served(awaited, context.waker()),
             None => Poll::Ready(()),
         }
     }
@@ -84,8 +87,8 @@ impl Future for Served {
 
 impl Drop for Served {
     fn drop(&mut self) {
-        if let Some((node, awaited)) = self.engine.node().zip(self.awaited.as_ref()) {
-            node.stop_awaiting(awaited);
+        if let Some(awaited) = &self.awaited {
+            self.engine.node().stop_awaiting(awaited);
         }
     }
 }

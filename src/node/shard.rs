@@ -6,11 +6,12 @@ use std::time::Duration;
 use super::part::TransactionPart;
 use super::{Node, NotServed, Routing, Served, ShardInfo, ShardStats, Span};
 use crate::error::{AcquireError, LiftError, ReleaseError, RenewError, RevokeError, ValidateError};
-use crate::manager::{Acquire, AcquireAll, Durable, Lease, Lost, Session, Space, Transaction};
+use crate::manager::{Acquire, AcquireAll, Durable, Lease, Lost, Session};
 use crate::routing::SlotGate;
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::sync::hint::unlikely;
+use crate::transaction::{Space, Transaction};
 use crate::types::{FencingToken, HashSeed, HolderId, Key, MAX_SLOTS, OwnerId, Timestamp, ToKey};
 
 /// The calls of a lock manager for the keys of one span, made by [`Node::shard`].

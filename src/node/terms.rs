@@ -1,5 +1,7 @@
 //! The methods of a node for its authority lease, and those of its shards.
 
+mod horizon;
+
 use std::time::Duration;
 
 use super::{Node, ShardError, Span};

@@ -180,7 +180,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
     }
 
     /// Serves all waiters for the term of a node, or of one of its shards.
-    pub(in crate::engine) fn serve_after_lapse(self, span: Option<&Span>) {
+    pub(crate) fn serve_after_lapse(self, span: Option<&Span>) {
         let engine = self.engine;
         // A thread in `wait_until_open` reads the limit under this lock: it sees the new one, or
         // waits already.
@@ -189,8 +189,8 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
         let _postponed = postpone();
         engine.queues().serve_for_keeper();
         engine.spaces().serve_in(span);
-        if let Some(node) = engine.node() {
-            node.wake_awaiting(span);
+        if let Some(host) = engine.host() {
+            host.term_is_back(engine, span);
         }
     }
 

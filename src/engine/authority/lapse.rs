@@ -71,7 +71,7 @@ impl<L: Layout> AuthorityHandler<'_, L> {
     }
 
     /// Makes sure that an alarm fires by that tick, at which a term ends.
-    pub(in crate::engine) fn watch_term(self, end: u64) {
+    pub(crate) fn watch_term(self, end: u64) {
         let alarm = &self.engine.authority.alarm;
         if end != ENDLESS && alarm.fetch_min(end, Ordering::SeqCst) > end {
             self.engine.expiry().alarm(end, move |engine| {
@@ -89,8 +89,10 @@ impl<L: Layout> AuthorityHandler<'_, L> {
         let time = &self.engine.time;
         let tick = time.tick_of(time.precise_now());
         let safe = time.safe_tick();
-        let by_shard = engine.node().filter(|_| time.has_shard_terms());
-        let (has_lapsed, next) = by_shard.map_or((false, ENDLESS), |node| node.stop_lapsed(tick));
+        let (has_lapsed, next) = match engine.host() {
+            Some(host) if time.has_shard_terms() => host.stop_lapsed(engine, tick),
+            _ => (false, ENDLESS),
+        };
         self.end_if_lost();
         if has_lapsed || safe <= tick {
             self.signal_lapse();
@@ -147,7 +149,7 @@ impl<L: Layout> AuthorityHandler<'_, L> {
 
     /// Lets the leases of these keys expire at that tick, and the locks of spaces in the span, or
     /// in all spaces.
-    pub(in crate::engine) fn expire(self, keys: &[Key], span: Option<&Span>, end: u64) {
+    pub(crate) fn expire(self, keys: &[Key], span: Option<&Span>, end: u64) {
         let engine = self.engine;
         for &key in keys {
             let hash = engine.table.hash(key);

@@ -44,10 +44,7 @@ pub(crate) fn restore<L: Layout>(
 }
 
 /// Adds the leases of a shard whose gate is closed, and which has none here.
-pub(in crate::engine) fn import<L: Layout>(
-    engine: &Engine<L>,
-    content: &Content,
-) -> Result<(), RestoreError> {
+pub(crate) fn import<L: Layout>(engine: &Engine<L>, content: &Content) -> Result<(), RestoreError> {
     let restorer = Restorer {
         engine,
         // A reading that lags would take time off the leases, whose holders know their deadlines.

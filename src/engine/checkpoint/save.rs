@@ -33,23 +33,23 @@ pub(crate) fn save<L: Layout>(engine: &Engine<L>) -> Content {
 }
 
 /// Collects the content of a checkpoint, or of an export.
-pub(in crate::engine) struct Saver<'e, L: Layout> {
+pub(crate) struct Saver<'e, L: Layout> {
     engine: &'e Engine<L>,
-    pub(in crate::engine) now: u64,
+    pub(crate) now: u64,
     /// The holders are still there after a move. So their automatic renewals are saved too.
     is_export: bool,
     leases: Vec<Saved>,
     kept: Vec<SavedDelay>,
     /// Sorted.
-    pub(in crate::engine) ranges: Vec<SavedRange>,
+    pub(crate) ranges: Vec<SavedRange>,
     /// The keys and tokens of the leases that were transferred. Only an export has them.
-    pub(in crate::engine) transferred: Vec<(Key, u64)>,
+    pub(crate) transferred: Vec<(Key, u64)>,
     /// Only an export has these, too.
-    pub(in crate::engine) numberings: Vec<((Key, u64), Numbering)>,
+    pub(crate) numberings: Vec<((Key, u64), Numbering)>,
 }
 
 impl<'e, L: Layout> Saver<'e, L> {
-    pub(in crate::engine) fn new(engine: &'e Engine<L>, is_export: bool) -> Self {
+    pub(crate) fn new(engine: &'e Engine<L>, is_export: bool) -> Self {
         Self {
             engine,
             now: engine.time.now(),
@@ -63,7 +63,7 @@ impl<'e, L: Layout> Saver<'e, L> {
     }
 
     /// Adds a part that was seen at the clock reading `seen`.
-    pub(in crate::engine) fn add(&mut self, part: &Scanned<'_>, seen: u64) {
+    pub(crate) fn add(&mut self, part: &Scanned<'_>, seen: u64) {
         let time = &self.engine.time;
         let now = self.now;
         match *part {
@@ -158,11 +158,11 @@ impl<'e, L: Layout> Saver<'e, L> {
     }
 
     /// The number of entries and lock-delays so far.
-    pub(in crate::engine) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.leases.len() + self.kept.len()
     }
 
-    pub(in crate::engine) fn finish(mut self) -> Content {
+    pub(crate) fn finish(mut self) -> Content {
         // A stable sort, which keeps the entries of a lease in their order.
         self.leases.compact_sort_by_key(Saved::name);
         self.kept.compact_sort_by_key(|kept| kept.key);

@@ -133,7 +133,10 @@ impl<L: Layout> WaitHandler<'_, L> {
             }
             Prevention::WoundWait if own < others && !waiter.is_answered() => {
                 let by = OwnerId(waiter.request.plain.owner);
-                self.engine.transactions().abort(other, Some(by));
+                self.engine
+                    .transactions
+                    .hooks()
+                    .wound(self.engine, other, by);
             }
             _ => {}
         }

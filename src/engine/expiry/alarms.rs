@@ -76,7 +76,7 @@ impl<L: Layout> ExpiryHandler<'_, L> {
     }
 
     /// The same within an operation.
-    pub(in crate::engine) fn alarm_within(
+    pub(crate) fn alarm_within(
         self,
         thread: &mut ThreadState,
         tick: u64,
@@ -90,7 +90,7 @@ impl<L: Layout> ExpiryHandler<'_, L> {
     }
 
     /// Runs the job when this operation is over.
-    pub(in crate::engine) fn run_after(
+    pub(crate) fn run_after(
         self,
         thread: &mut ThreadState,
         job: impl FnOnce(&Engine<L>) + Send + 'static,

@@ -13,7 +13,7 @@ use crate::table::{GROUPS_A_STEP, Layout};
 
 impl<L: Layout> ExpiryHandler<'_, L> {
     /// Asks for a check of all keys, if most are not in use.
-    pub(in crate::engine) fn begin_trim(self) {
+    pub(crate) fn begin_trim(self) {
         let leases = usize::try_from(self.engine.threads.totals().leases).unwrap_or(0);
         self.engine.table.begin_names_trim(leases);
         self.engine.table.begin_index_trim(leases);

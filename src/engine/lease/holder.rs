@@ -15,7 +15,7 @@
 //! release came before it.
 
 use super::LeaseHandler;
-use crate::engine::call::{Member, Op};
+use crate::engine::seam::{Member, Op};
 use crate::table::{Ended, FIRST_ENTRY, Handle, Layout, Name};
 use crate::types::Key;
 
@@ -59,14 +59,16 @@ impl<L: Layout> LeaseHandler<'_, L> {
             return true;
         }
         self.forward_release((key, token), FIRST_ENTRY, false);
-        self.engine.forward().is_on()
+        self.engine.forwarding().is_on()
     }
 
     #[cold]
     #[inline(never)]
     fn forward_release(self, lease: (Key, u64), entry: u64, unclean: bool) {
         let op = Op::Release { unclean };
-        self.engine.forward().ask([lease], op, Member::Guard(entry));
+        self.engine
+            .forwarding()
+            .ask([lease], op, Member::Guard(entry));
     }
 
     /// Runs a holder's `release`, which changes nothing if it fails, unless the call has to be
@@ -82,7 +84,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
             let before = shards.generation();
             if shards.is_exported(key) {
                 // Without a courier, the holder can't try again after a thaw.
-                if !engine.forward().is_on() {
+                if !engine.forwarding().is_on() {
                     let _ = release();
                 }
                 return Err(ReleaseFailure::Exported);
@@ -110,7 +112,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
         let _pin = self.engine.shards().pin(key, &key);
         let released = self.release_here(key, release);
         if dropped && released == Err(ReleaseFailure::Exported)
-            || released == Err(ReleaseFailure::Lapsed) && self.engine.forward().repeats_lapsed()
+            || released == Err(ReleaseFailure::Lapsed) && self.engine.forwarding().repeats_lapsed()
         {
             let unclean = dropped && std::thread::panicking();
             self.forward_release((key, token), handle.entry(), unclean);
@@ -137,7 +139,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
 
     /// Leaves one entry of a lease for its holder on another node. After an `unclean` end, its
     /// lock-delay begins.
-    pub(in crate::engine) fn release_remote(self, name: &Name, unclean: bool) -> Result<(), Ended> {
+    pub(crate) fn release_remote(self, name: &Name, unclean: bool) -> Result<(), Ended> {
         let _intervention = self.intervene(name);
         if unclean {
             self.engine.queues().fail_entry(name);
@@ -146,11 +148,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
     }
 
     /// The same for the entries of a session that has ended.
-    pub(in crate::engine) fn release_session_entries(
-        self,
-        name: &Name,
-        unclean: bool,
-    ) -> Result<(), Ended> {
+    pub(crate) fn release_session_entries(self, name: &Name, unclean: bool) -> Result<(), Ended> {
         if self.owned_until(name).is_none() {
             return Err(Ended::Expired);
         }

@@ -4,7 +4,7 @@
 use super::Observers;
 use super::metrics::{HAS_REPORTERS, Metrics};
 use crate::engine::Seen;
-use crate::engine::shards::ShardHandler;
+use crate::engine::seam::ShardHandler;
 use crate::engine::thread_state::ThreadState;
 use crate::engine::ticks::Timeline;
 use crate::events::{Event, EventKind};

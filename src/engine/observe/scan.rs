@@ -24,7 +24,7 @@ use crate::table::{Collected, Contents, Layout};
 use crate::types::{Key, Mode};
 
 /// One item of a scan.
-pub(in crate::engine) enum Scanned<'q> {
+pub(crate) enum Scanned<'q> {
     /// A live lease in the table.
     Lease(&'q Contents),
     /// A queue, with the leases that it holds. Some of them may be over. Those that the table holds

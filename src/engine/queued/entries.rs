@@ -2,9 +2,9 @@
 //! see `queue/entries.rs`.
 
 use super::{LockedQueue, QueueHandler};
-use crate::engine::call::{Member, Op};
 use crate::engine::grant::Denied;
 use crate::engine::lease_times;
+use crate::engine::seam::{Member, Op};
 use crate::error::AcquireError;
 use crate::queue::{Acquired, Holder, LeaveOutcome, Request};
 use crate::table::{BY_TOKEN, Handle, Layout, Name};
@@ -61,12 +61,12 @@ impl<L: Layout> QueueHandler<'_, L> {
         self.unguard_entry(name);
         if self.engine.shards().is_exported(key) {
             self.engine
-                .forward()
+                .forwarding()
                 .ask([(key, token)], Op::Detach, Member::Guard(name.entry));
         }
     }
 
-    pub(in crate::engine) fn unguard_entry(self, name: &Name) {
+    pub(crate) fn unguard_entry(self, name: &Name) {
         self.change_lease(name, |queued| {
             let unguard = |holder: &mut Holder| holder.unguard(name.entry);
             queued.queue.holders.change(name.token, unguard);

@@ -31,11 +31,7 @@ use crate::types::{Key, Loss};
 impl<L: Layout> QueueHandler<'_, L> {
     /// Visits the leases of a key for a cut, and makes sure that their releases are noted
     /// (`table/changes.rs`).
-    pub(in crate::engine) fn read_for_journal(
-        self,
-        key: Key,
-        visit: &mut impl FnMut(Scanned<'_>, u64),
-    ) {
+    pub(crate) fn read_for_journal(self, key: Key, visit: &mut impl FnMut(Scanned<'_>, u64)) {
         let engine = self.engine;
         let table = &self.engine.table;
         engine.with(engine.time.now(), |thread| {
@@ -89,7 +85,7 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Visits the leases of a key whose shard has just been marked as exported, and notifies their
     /// holders.
-    pub(in crate::engine) fn export(&mut self, mut visit: impl FnMut(&Scanned<'_>, u64)) {
+    pub(crate) fn export(&mut self, mut visit: impl FnMut(&Scanned<'_>, u64)) {
         let base = self.base;
         let key = self.key;
         let mut signals = vec![];
@@ -112,7 +108,7 @@ impl<L: Layout> LockedKey<'_, L> {
     }
 
     /// Serves the waiters of a key whose shard has thawed.
-    pub(in crate::engine) fn thaw(&mut self) {
+    pub(crate) fn thaw(&mut self) {
         if self.has_queue() {
             self.serve();
         }
@@ -142,7 +138,7 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Ends the key's leases and refuses its waiters, and leaves no lock-delay. Its gate is closed,
     /// and the table was swept. Returns their sessions.
-    pub(in crate::engine) fn evict(&mut self, loss: Loss) -> Vec<Arc<SessionCore>> {
+    pub(crate) fn evict(&mut self, loss: Loss) -> Vec<Arc<SessionCore>> {
         let base = self.base;
         let key = self.key;
         self.serve();
@@ -182,7 +178,7 @@ impl<L: Layout> LockedKey<'_, L> {
     }
 
     /// Marks an imported lease as transferred (`reassign.rs`). False if there is no memory for it.
-    pub(in crate::engine) fn mark_transferred(&mut self, token: u64) -> bool {
+    pub(crate) fn mark_transferred(&mut self, token: u64) -> bool {
         let is_taken = self.take_over(|lease| lease.token == token);
         if let Some(queued) = self.queue() {
             let holders = &mut queued.queue.holders;
@@ -193,7 +189,7 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Gives the entries of an imported lease the numbers and tokens that their guards know. False
     /// if there is no memory.
-    pub(in crate::engine) fn number_entries(&mut self, token: u64, numbering: &Numbering) -> bool {
+    pub(crate) fn number_entries(&mut self, token: u64, numbering: &Numbering) -> bool {
         let is_taken = self.take_over(|lease| lease.token == token);
         if let Some(queued) = self.queue()
             && let Some(mut holder) = queued.queue.holders.remove(token)

@@ -64,7 +64,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             }
             // Without a courier a guard can't try again after a thaw, so its entry ends. But the
             // export has that entry.
-            if !self.engine.forward().is_on() {
+            if !self.engine.forwarding().is_on() {
                 queued.leave_entry(name, dropped);
             }
             LeaveOutcome::Lapsed
@@ -90,7 +90,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             let holder = queued.queue.holders.get(name.token);
             let is_exported = self.engine.shards().is_exported(name.key);
             // As in `release`, an exported entry ends here only without a courier.
-            let stays = is_exported && self.engine.forward().is_on();
+            let stays = is_exported && self.engine.forwarding().is_on();
             if stays || holder.is_none_or(|holder| holder.was_transferred) {
                 return false;
             }

@@ -127,7 +127,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 impl<L: Layout> LockedKey<'_, L> {
     /// Calls `visit` for all leases of the key, with the clock reading at which they were seen.
     /// Serves no waiter.
-    pub(in crate::engine) fn scan(&mut self, visit: &mut impl FnMut(Scanned<'_>, u64)) {
+    pub(crate) fn scan(&mut self, visit: &mut impl FnMut(Scanned<'_>, u64)) {
         let base = self.base;
         let key = self.key;
         let hash = self.hash;

@@ -63,7 +63,7 @@ impl Sessions {
         true
     }
 
-    pub(super) fn get(&self, id: u64) -> Option<Arc<SessionCore>> {
+    pub(crate) fn get(&self, id: u64) -> Option<Arc<SessionCore>> {
         self.shard(id).lock().get(&id).map(Arc::clone)
     }
 
@@ -75,7 +75,7 @@ impl Sessions {
         self.by_id[FixedState::default().hash_one(id) as usize % SHARDS].lock()
     }
 
-    pub(super) fn with_id(&self, id: HolderId) -> Option<Arc<SessionCore>> {
+    pub(crate) fn with_id(&self, id: HolderId) -> Option<Arc<SessionCore>> {
         self.ids(id).get(&id).cloned()
     }
 
@@ -92,7 +92,7 @@ impl Sessions {
 
     /// Under the lock of its shard, so that a session is either not noted, or its removal finds the
     /// note.
-    pub(super) fn note_exported(&self, core: &SessionCore) {
+    pub(crate) fn note_exported(&self, core: &SessionCore) {
         let shard = self.shard(core.id).lock();
         if shard.contains_key(&core.id) {
             self.has_exported.store(true, Ordering::Relaxed);

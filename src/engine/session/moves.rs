@@ -9,12 +9,8 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use super::SessionHandler;
-use crate::checkpoint::{Content, Saved};
-use crate::collections::SortedMap;
 use crate::engine::Engine;
-use crate::engine::call::{Answers, Member, Op};
-use crate::engine::exported::SavedSession;
-use crate::engine::ticks::nanos;
+use crate::engine::seam::{Answers, Core, Member, Op};
 use crate::error::{AcquireError, SessionError};
 use crate::queue::{Holder, LockName, SessionCore};
 use crate::routing::{Router, Span};
@@ -24,12 +20,8 @@ use crate::sync::wake::wake_all;
 use crate::table::{BY_TOKEN, Ended, Layout, RenewalFailure};
 use crate::types::{HolderId, Key, Loss};
 
-/// The time that is left of a session that has expired. Unlike a close, that does not end it on
-/// other nodes.
-pub(in crate::engine) const EXPIRED: Duration = Duration::from_nanos(1);
-
 impl SessionCore {
-    fn member(&self) -> Member {
+    pub(crate) fn member(&self) -> Member {
         let number = self.book.lock().number;
         number.map_or(Member::Guard(BY_TOKEN), |number| {
             Member::Session(HolderId::new(self.owner, number))
@@ -37,7 +29,7 @@ impl SessionCore {
     }
 
     /// Whether it was closed, in time or after its expiry.
-    fn is_closed_by_id(&self) -> bool {
+    pub(crate) fn is_closed_by_id(&self) -> bool {
         self.was_closed() || self.book.lock().closed_late.is_some()
     }
 
@@ -64,23 +56,6 @@ impl SessionCore {
                 .filter_map(|signal| signal.upgrade()?.set(Loss::Revoked))
                 .collect(),
         );
-    }
-
-    /// Its leases in an export, sorted. Takes time in the number of those that have moved or of the
-    /// export's, whichever is lower.
-    fn moved_among(&self, content: &Content) -> Vec<LockName> {
-        let moved = &self.book.lock().moved;
-        if moved.len() < content.leases.len() {
-            let is_exported = |lease: &LockName| {
-                content
-                    .leases
-                    .binary_search_by_key(lease, Saved::name)
-                    .is_ok()
-            };
-            return moved.iter().copied().filter(is_exported).collect();
-        }
-        let exported = content.by_lease().map(|entries| entries[0].name());
-        exported.filter(|lease| moved.contains(lease)).collect()
     }
 
     pub(crate) fn moved(&self) -> Vec<LockName> {
@@ -114,7 +89,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     }
 
     /// Whether the session has a guard here, or a record in a shard that this node serves.
-    fn is_served(self, core: &SessionCore) -> bool {
+    pub(crate) fn is_served(self, core: &SessionCore) -> bool {
         let book = core.book.lock();
         let Some((records, number)) = self.engine.records().zip(book.number) else {
             return true;
@@ -159,7 +134,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     }
 
     /// Drops the records of a session in all shards.
-    fn forget_records(self, id: HolderId, core: &SessionCore) {
+    pub(crate) fn forget_records(self, id: HolderId, core: &SessionCore) {
         let spans = std::mem::take(&mut core.book.lock().spans);
         if let Some(records) = self.engine.records() {
             for span in &spans {
@@ -179,34 +154,22 @@ impl<L: Layout> SessionHandler<'_, L> {
     }
 
     /// The same without giving it one.
-    pub(in crate::engine) fn future_id(self, core: &SessionCore) -> HolderId {
+    pub(crate) fn future_id(self, core: &SessionCore) -> HolderId {
         let number = core.book.lock().number;
-        HolderId::new(
-            core.owner,
-            number.unwrap_or(self.engine.outbox.origin() ^ core.id),
-        )
-    }
-
-    /// The session that has that id, or would get it.
-    pub(in crate::engine) fn find(self, id: HolderId) -> Option<Arc<SessionCore>> {
-        let sessions = &self.engine.sessions;
-        let unnamed = || sessions.get(id.number() ^ self.engine.outbox.origin());
-        sessions
-            .with_id(id)
-            .or_else(unnamed)
-            .filter(|core| core.owner == id.owner().0)
+        HolderId::new(core.owner, number.unwrap_or(self.engine.origin ^ core.id))
     }
 
     /// Notes for the journals of its leases that a session has changed.
     pub(crate) fn note(self, core: &Arc<SessionCore>) {
-        if let Some(journals) = self.engine.journals() {
-            journals.note_session(core);
+        if let Some(journals) = self.engine.journaling() {
+            let spans: Vec<_> = core.book.lock().spans.iter().cloned().collect();
+            journals.note_session(self.engine, core, &spans);
         }
     }
 
     /// Gives the id to a new session, unless another one than `old` has it. Returns the session
     /// that has it.
-    fn give_id(
+    pub(crate) fn give_id(
         self,
         id: HolderId,
         new: &Arc<SessionCore>,
@@ -232,7 +195,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     }
 
     /// An id is remembered for a TTL after the last deadline of its session, and after its close.
-    pub(in crate::engine) fn remembered_until(self, core: &SessionCore) -> u64 {
+    pub(crate) fn remembered_until(self, core: &SessionCore) -> u64 {
         let book = core.book.lock();
         let closed = book.closed_late;
         let ttl = book.asked_ttl;
@@ -266,9 +229,9 @@ impl<L: Layout> SessionHandler<'_, L> {
             return;
         };
         let new = records.add_session(id, span);
-        if let Some(journals) = self.engine.journals().filter(|_| !new.is_empty()) {
+        if let Some(journals) = self.engine.journaling().filter(|_| !new.is_empty()) {
             core.book.lock().spans.extend(new.iter().cloned());
-            journals.note_session_in(core, &new);
+            journals.note_session(self.engine, core, &new);
         } else {
             core.book.lock().spans.extend(new);
         }
@@ -322,7 +285,7 @@ impl<L: Layout> SessionHandler<'_, L> {
                 Some(_) => {}
             }
         }
-        engine.forward().ask(away, op, core.member())
+        engine.forwarding().ask(away, op, core.member())
     }
 
     /// Whether a session of that owner on this node has that lease, which has been exported.
@@ -337,8 +300,8 @@ impl<L: Layout> SessionHandler<'_, L> {
             let mut book = core.book.lock();
             let had_lease = book.moved.remove(&old) && book.moved.insert((old.0, token));
             drop(book);
-            if let Some(journals) = self.engine.journals().filter(|_| had_lease) {
-                journals.note_session_lease(&core, (old.0, token));
+            if let Some(journals) = self.engine.journaling().filter(|_| had_lease) {
+                journals.note_holder(self.engine, Core::Session(core), (old.0, token));
             }
         }
     }
@@ -351,27 +314,6 @@ impl<L: Layout> SessionHandler<'_, L> {
         !engine.shards().is_exported(key)
             && engine.leases().owned_until(&name).is_some()
             && engine.queues().read_holder(&name, in_session).is_none()
-    }
-
-    /// Lets this node's part of a session follow a call that another node has forwarded for one of
-    /// its leases.
-    pub(in crate::engine) fn follow(self, id: HolderId, op: Op) {
-        let time = &self.engine.time;
-        let now = self.engine.time.now();
-        match (self.engine.sessions.with_id(id), op) {
-            (Some(core), Op::Renew(ttl)) => {
-                core.keep_alive(
-                    time.tick_of(now),
-                    time.resumed(now, nanos(ttl)).unwrap_or(0),
-                );
-                self.note(&core);
-            }
-            (Some(core), Op::Close { unclean }) if !core.was_closed() => {
-                // It may have expired here.
-                let _ = self.end_everywhere(&core, unclean);
-            }
-            _ => {}
-        }
     }
 
     /// Ends a session, and its leases that have moved. Returns the answers for those, if any lease
@@ -404,125 +346,5 @@ impl<L: Layout> SessionHandler<'_, L> {
         }
         let close = || self.apply_to_moved(core, Op::Close { unclean });
         Ok(self.engine.shards().has_exported().then(close))
-    }
-
-    /// The records of these sessions of exported leases, if they have ids, and of those that
-    /// the shard has `recorded`.
-    pub(in crate::engine) fn export(
-        self,
-        recorded: &[HolderId],
-        content: &Content,
-        seen: impl Iterator<Item = Arc<SessionCore>>,
-    ) -> Vec<SavedSession> {
-        let time = &self.engine.time;
-        let now = self.engine.time.now();
-        let with_core = |&id: &HolderId| Some((id, self.engine.sessions.with_id(id)?));
-        let mut cores: SortedMap<_, _> = recorded.iter().filter_map(with_core).collect();
-        for core in seen {
-            self.engine.sessions.note_exported(&core);
-            if let Member::Session(id) = core.member() {
-                cores.insert(id, core);
-            }
-        }
-        let save = |(id, core): (HolderId, Arc<SessionCore>)| {
-            let remaining = time.until(core.until(), now);
-            let leases = core.moved_among(content);
-            let kept_for = time.until(self.remembered_until(&core), now);
-            let (ttl, remaining, leases) = match remaining {
-                Duration::ZERO if core.is_closed_by_id() => (kept_for, remaining, leases),
-                Duration::ZERO => (kept_for, EXPIRED, vec![]),
-                _ => (core.ttl, remaining, leases),
-            };
-            SavedSession {
-                id,
-                ttl,
-                remaining,
-                leases,
-            }
-        };
-        cores.into_iter().map(save).collect()
-    }
-
-    /// Joins a record to its session here. The leases are there, and the gate is still closed.
-    /// `None` if the shard drops the record.
-    pub(in crate::engine) fn import(
-        self,
-        saved: &SavedSession,
-        span: &Span,
-        is_takeover: bool,
-    ) -> Option<Arc<SessionCore>> {
-        let time = &self.engine.time;
-        let now = self.engine.time.now();
-        // An id is remembered for a TTL after its deadline. So each takes half of the time that is
-        // left of an ended one.
-        let half = (saved.ttl / 2).max(time.shortest_ttl());
-        let has_expired = saved.remaining == EXPIRED && saved.leases.is_empty();
-        let (ttl, remaining) = if has_expired || saved.remaining.is_zero() {
-            (half, half)
-        } else {
-            (saved.ttl, saved.remaining)
-        };
-        let tick = time.tick_of(now);
-        let deadline = time.resumed(now, nanos(remaining))?;
-        // Without a lease in the shard, the session here has no reason to last longer.
-        let is_only_known = saved.leases.is_empty() && !saved.remaining.is_zero();
-        // A former leader has got no heartbeats, so its expiry says nothing against the journal.
-        let is_overruled = |core: &SessionCore| is_takeover && !has_expired && core.is_over(tick);
-        let stays = |core: &&Arc<SessionCore>| {
-            core.is_closed_by_id()
-                || self.is_served(core) && is_only_known && !is_overruled(core)
-                || !has_expired && core.keep_alive(tick, deadline).is_some()
-        };
-        let known = self.engine.sessions.with_id(saved.id);
-        let core = known.as_ref().filter(stays).cloned().or_else(|| {
-            let new = self
-                .open_until(saved.id.owner(), ttl, deadline, false)
-                .ok()?;
-            new.book.lock().is_by_id = true;
-            if has_expired {
-                self.end(&new, true);
-            } else if let Some(expired) = &known
-                && !saved.remaining.is_zero()
-            {
-                // The shards in which it has expired stay without it.
-                self.forget_records(saved.id, expired);
-            }
-            Some(self.give_id(saved.id, &new, known.as_ref()))
-        })?;
-        // It lives on in other shards, and stays over in this one.
-        if has_expired && !core.is_over(tick) {
-            core.book.lock().spans.retain(|own| !span.contains(own));
-            return None;
-        }
-        // Before the gate opens, or a late request would be granted.
-        if saved.remaining.is_zero() && !core.was_closed() {
-            // It may have expired here.
-            let _ = self.end_everywhere(&core, false);
-        }
-        let mut book = core.book.lock();
-        // The image has its deadline, so it needs its heartbeats, with or without a lease.
-        book.spans.insert(span.clone());
-        book.moved.extend(saved.leases.iter().copied());
-        drop(book);
-        self.note(&core);
-        Some(core)
-    }
-
-    /// Runs once the gate is open: the session may have been closed on either node, or may last
-    /// longer here.
-    pub(in crate::engine) fn settle_import(self, saved: &SavedSession, core: &Arc<SessionCore>) {
-        let engine = self.engine;
-        let now = self.engine.time.now();
-        // Its journal has opened since the import.
-        self.note(core);
-        for &(key, token) in &saved.leases {
-            let name = engine.name(key, token);
-            // An error says that the lease is over.
-            if core.is_closed_by_id() || saved.remaining.is_zero() {
-                let _ = engine.leases().release_session_entries(&name, false);
-            } else {
-                let _ = engine.leases().renew_by_key(&name, core.deadline(), now);
-            }
-        }
     }
 }

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::TransactionError::{Aborted, Moved};
-use crate::engine::{Courier, Parcel};
+use crate::node::outbox::{Courier, Parcel};
 
 impl World {
     fn without_shards() -> Arc<Self> {
@@ -33,19 +33,19 @@ impl World {
                 return;
             };
             for (other, sender) in others.iter().zip(std::iter::from_fn(|| sender.upgrade())) {
-                let verdict = other.engine.forward().receive(&call);
-                let forward = sender.engine.forward();
+                let verdict = other.engine.outbox().receive(&call);
+                let forward = sender.engine.outbox();
                 forward.answer(call.origin, call.number, verdict);
             }
         });
         let patience = Duration::ZERO;
         let courier = Courier { patience, send };
-        self.engine.forward().set_courier(Some(courier));
+        self.engine.outbox().set_courier(Some(courier));
     }
 
     /// Sends the calls again that have had no verdict.
     fn repeat_calls(&self) {
-        self.engine.forward().retry_now(&Span::from(0));
+        self.engine.outbox().retry_now(&Span::from(0));
     }
 }
 

@@ -3,8 +3,8 @@
 
 use super::*;
 use crate::checkpoint::Saved;
-use crate::engine::NodeHandler;
 use crate::error::{ReleaseError, RenewError, SessionError};
+use crate::node::handler::NodeHandler;
 use crate::queue::PlainRequest;
 use crate::table::Wide;
 
@@ -33,8 +33,8 @@ impl World {
         })
     }
 
-    pub(super) fn shards(&self) -> NodeHandler<'_, Wide> {
-        self.engine.node().expect("a node")
+    pub(super) fn shards(&self) -> NodeHandler<'_> {
+        self.engine.node()
     }
 
     /// Freezes the shard, and returns the exported lease of the key.

@@ -2,7 +2,7 @@
 //! has.
 
 use super::*;
-use crate::engine::journal::{Delta, Log};
+use crate::node::journal::{Delta, Log};
 
 /// A node whose only shard has a journal.
 pub(super) fn journaled() -> (Arc<World>, Arc<Log>) {

@@ -3,7 +3,7 @@
 
 use super::{LockedSpace, SpaceCore, SpaceHandler, contents};
 use crate::engine::Seen;
-use crate::engine::journal::RangeChange;
+use crate::engine::seam::RangeChange;
 use crate::events::EventKind;
 use crate::queue::{LockName, RangeLock, Signal, add_watch};
 use crate::routing::NotServed;
@@ -157,13 +157,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
 
     /// Gives the lock to the transaction with that id. If that is `in_part`, it answers only for
     /// the pieces on this node.
-    pub(in crate::engine) fn set_transaction(
-        self,
-        space: &SpaceCore,
-        name: LockName,
-        id: u64,
-        in_part: bool,
-    ) {
+    pub(crate) fn set_transaction(self, space: &SpaceCore, name: LockName, id: u64, in_part: bool) {
         self.with(space, |locked| {
             locked.state.table.change(name, |lock| {
                 lock.transaction = id;
@@ -173,7 +167,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// The id of the lock's transaction, or 0.
-    pub(in crate::engine) fn transaction_of(self, space: &SpaceCore, name: LockName) -> u64 {
+    pub(crate) fn transaction_of(self, space: &SpaceCore, name: LockName) -> u64 {
         self.with(space, |locked| {
             locked
                 .state
@@ -184,7 +178,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// Whether its transaction knows of all parts of the lock that have left.
-    pub(in crate::engine) fn is_whole_for_holder(self, space: &SpaceCore, name: LockName) -> bool {
+    pub(crate) fn is_whole_for_holder(self, space: &SpaceCore, name: LockName) -> bool {
         self.with(space, |locked| locked.owned(name, false).is_ok())
     }
 
@@ -225,7 +219,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// Renews the lock of a transaction. The local copy of an exported one is prolonged, too.
-    pub(in crate::engine) fn renew_owned(
+    pub(crate) fn renew_owned(
         self,
         space: &SpaceCore,
         (name, in_part): (LockName, bool),
@@ -242,7 +236,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
 
     /// Releases the lock of a transaction, as far as it is here. Fails unless the transaction could
     /// rely on it until now.
-    pub(in crate::engine) fn release_owned(
+    pub(crate) fn release_owned(
         self,
         space: &SpaceCore,
         (name, in_part): (LockName, bool),
@@ -250,7 +244,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         self.with(space, |locked| {
             let owned = locked.owned(name, in_part).map(drop);
             // The forwarded call goes through all its shards, also those here.
-            if matches!(owned, Err(Gone::NotServed(_))) && self.engine.forward().is_on() {
+            if matches!(owned, Err(Gone::NotServed(_))) && self.engine.forwarding().is_on() {
                 return owned;
             }
             let own = locked.state.table.get(name);
@@ -262,7 +256,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
             // be routed.
             if owned.is_err()
                 && !in_part
-                && self.engine.forward().is_on()
+                && self.engine.forwarding().is_on()
                 && locked.is_exported_in(&own.whole)
             {
                 locked.leave_route(name, Loss::Released, own.deadline);
@@ -274,7 +268,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// Whether this node has no part of the lock.
-    pub(in crate::engine) fn has_left(self, space: &SpaceCore, name: LockName) -> bool {
+    pub(crate) fn has_left(self, space: &SpaceCore, name: LockName) -> bool {
         self.with(space, |locked| {
             locked
                 .state
@@ -286,7 +280,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
 
     /// Drops the name of a lock that has left. A lock that is on its way back stays: an import adds
     /// it before the shard opens.
-    pub(in crate::engine) fn forget_left(self, space: &SpaceCore, name: LockName) {
+    pub(crate) fn forget_left(self, space: &SpaceCore, name: LockName) {
         self.with(space, |locked| {
             if locked
                 .state
@@ -300,7 +294,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// Gives the lock of a transaction a weaker mode, as far as it is here.
-    pub(in crate::engine) fn weaken(
+    pub(crate) fn weaken(
         self,
         space: &SpaceCore,
         (name, in_part): (LockName, bool),

@@ -128,7 +128,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// Refuses the waiters of a shard that is closed, and takes its part out of each lock.
-    pub(in crate::engine) fn evict(self, span: &Span, refusal: NotServed, loss: Loss) {
+    pub(crate) fn evict(self, span: &Span, refusal: NotServed, loss: Loss) {
         let positions = positions_of(span);
         self.in_span(span, |locked, names| {
             for waiter in locked.waiters_in(span) {
@@ -158,7 +158,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
 
     /// Where a lock on that interval begins among the spans.
     pub(crate) fn position_of(self, space: &SpaceCore, interval: &Interval) -> Vec<u8> {
-        match self.engine.node().map(|node| node.routes.routing) {
+        match self.engine.shards().routes().map(|routes| routes.routing) {
             Some(Routing::Ranges) | None => interval.start.to_vec().unwrap_or_default(),
             Some(slots) => slots.slot(space.name).to_be_bytes().to_vec(),
         }
@@ -166,7 +166,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
 
     /// The span of the shards that may have a piece of a lock on that interval.
     pub(crate) fn extent_of(self, space: &SpaceCore, interval: &Interval) -> Option<Span> {
-        Some(match self.engine.node()?.routes.routing {
+        Some(match self.engine.shards().routes()?.routing {
             Routing::Ranges => Span::of_positions(interval),
             slots => slots.slot(space.name).into(),
         })
@@ -179,7 +179,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         space: &SpaceCore,
         name: LockName,
     ) -> Option<(Vec<u8>, Option<Span>)> {
-        let is_by_range = self.engine.node()?.routes.routing == Routing::Ranges;
+        let is_by_range = self.engine.shards().routes()?.routing == Routing::Ranges;
         if !is_by_range {
             return Some((self.position_of(space, &Interval::all()), None));
         }
@@ -195,7 +195,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     /// The bounds of a lock with the same key and a higher token: an upgrade may have replaced that
     /// one. Takes time in the number of the space's locks.
     #[cold]
-    pub(in crate::engine) fn span_of_later(self, (key, token): LockName) -> Option<Span> {
+    pub(crate) fn span_of_later(self, (key, token): LockName) -> Option<Span> {
         let space = self.of(key)?;
         self.with(&space, |locked| {
             let mut locks = locked.ranges().map(|_| locked.state.table.locks())?;
@@ -212,10 +212,18 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
+    /// Whether a lease, or a local piece of a lock in a space, is in a shard that is exported.
+    pub(crate) fn is_piece_exported(self, name: LockName) -> bool {
+        match self.of(name.0) {
+            Some(space) => matches!(self.owned(&space, name, true), Err(Gone::NotServed(_))),
+            None => self.engine.shards().is_exported(name.0),
+        }
+    }
+
     /// Whether this node answers for one of these pieces of a range.
     fn answers_for(self, pieces: &[Interval]) -> bool {
-        let node = self.engine.node();
-        node.is_some_and(|node| pieces.iter().any(|piece| is_here(node.routes, piece)))
+        let routes = self.engine.shards().routes();
+        routes.is_some_and(|routes| pieces.iter().any(|piece| is_here(routes, piece)))
     }
 
     /// Whether the lock is a range with a piece that this node answers for, whatever became of the

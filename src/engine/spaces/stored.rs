@@ -58,7 +58,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// The same for the export of a frozen shard, with the part of each lock that is in the shard.
-    pub(in crate::engine) fn export(self, span: &Span, now: u64) -> Vec<SavedRange> {
+    pub(crate) fn export(self, span: &Span, now: u64) -> Vec<SavedRange> {
         let mut saved = vec![];
         let positions = positions_of(span);
         self.in_span(span, |locked, names| {
@@ -81,16 +81,17 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// Whether a shard with that span could have had the lock.
-    pub(in crate::engine) fn fits(self, span: &Span, saved: &SavedRange) -> bool {
+    pub(crate) fn fits(self, span: &Span, saved: &SavedRange) -> bool {
         let number = Key::space(saved.space, &self.engine.seed);
-        let is_inside = if let Some((slots, node)) = span.as_slots().zip(self.engine.node()) {
-            saved.parts.is_empty() && slots.contains(&node.routes.routing.slot(saved.space))
-        } else {
-            let is_inside = |interval: &Interval| {
-                interval.within(&positions_of(span)).as_ref() == Some(interval)
+        let is_inside =
+            if let Some((slots, routes)) = span.as_slots().zip(self.engine.shards().routes()) {
+                saved.parts.is_empty() && slots.contains(&routes.routing.slot(saved.space))
+            } else {
+                let is_inside = |interval: &Interval| {
+                    interval.within(&positions_of(span)).as_ref() == Some(interval)
+                };
+                saved.intervals().iter().all(is_inside)
             };
-            saved.intervals().iter().all(is_inside)
-        };
         is_inside && saved.key.space_of_lock() == Some(number)
     }
 

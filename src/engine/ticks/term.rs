@@ -116,7 +116,7 @@ impl Timeline {
 
     /// Sets the horizon, and returns whether it has fallen. The caller holds the write lock of the
     /// map of shards.
-    pub(in crate::engine) fn set_horizon(&self, new: impl FnOnce(u64) -> u64) -> bool {
+    pub(crate) fn set_horizon(&self, new: impl FnOnce(u64) -> u64) -> bool {
         let mut has_fallen = false;
         self.change_term(|horizon| {
             let old = std::mem::replace(horizon, new(*horizon));

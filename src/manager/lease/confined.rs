@@ -4,9 +4,10 @@
 use std::time::Duration;
 
 use super::{Lease, bad_ttl, release_error, renew_error};
-use crate::coordinator::{Ending, Entry};
+use crate::engine::seam::coordination::{CoordinatedLease, Ending};
+use crate::engine::seam::{Failure, Member, Op};
 use crate::engine::ticks::BadTtl;
-use crate::engine::{Engine, Failure, Member, Op, ReleaseFailure};
+use crate::engine::{Engine, ReleaseFailure};
 use crate::error::{DurableError, ReleaseError, RenewError, TransactionError};
 use crate::manager::coordinated::{self, await_ending};
 use crate::manager::durable::{Durable, Losses};
@@ -18,7 +19,7 @@ use crate::types::{FencingToken, Key, Mode, Timestamp};
 impl Lease<'_> {
     /// Its entry, if a coordinator has the lease.
     #[inline(always)]
-    pub(in crate::manager) fn coordinated(&self) -> Option<Entry> {
+    pub(in crate::manager) fn coordinated(&self) -> Option<Box<dyn CoordinatedLease>> {
         self.engine.get().coordinator()?.entry(self.entry())
     }
 
@@ -43,7 +44,7 @@ impl Lease<'_> {
         match outcome.result() {
             Ok(until) => Ok(until),
             Err(((key, _), Failure::Unanswered)) => {
-                Err(engine.forward().refusal(&outcome, key).into())
+                Err(engine.forwarding().refusal(&outcome, key).into())
             }
             Err(_) => Err(RenewError::Expired {
                 token: self.token(),
@@ -62,7 +63,7 @@ impl Lease<'_> {
     ) -> Option<u64> {
         let engine = self.engine.get();
         if let Some(entry) = self.coordinated() {
-            return coordinated::live_until(engine, &entry.holder, wait)
+            return coordinated::live_until(engine, entry.holder(), wait)
                 .map(|until| self.tick_of(until));
         }
         match engine.shards().for_holder(self.key(), here) {
@@ -135,7 +136,7 @@ impl Lease<'_> {
 
     /// Renews an exported lease on its next node, and does not wait for the verdict.
     pub(crate) fn renew_elsewhere(&self, ttl: Duration) {
-        let forward = self.engine.get().forward();
+        let forward = self.engine.get().forwarding();
         forward.ask([self.lock_name()], Op::Renew(ttl), self.member());
     }
 
@@ -157,11 +158,11 @@ impl Lease<'_> {
             .renewal(engine.time.now(), ttl)
             .map_err(|bad| bad_ttl(ttl, bad))?;
         if let Some(entry) = self.coordinated() {
-            if entry.holder.session().is_some() {
+            if entry.holder().is_in_session() {
                 return Err(RenewError::InSession { token });
             }
             return Ok(
-                self.tick_of(coordinated::renew(engine, &entry.holder, token, ttl, wait).await?)
+                self.tick_of(coordinated::renew(engine, entry.holder(), token, ttl, wait).await?)
             );
         }
         if engine.sessions().has_moved(self.owner.0, self.lock_name()) {
@@ -288,7 +289,7 @@ impl Lease<'_> {
     pub fn durable(&self) -> Durable {
         let engine = self.engine.get();
         if let Some(entry) = self.coordinated() {
-            return Durable::coordinated(engine, entry.holder.spawn_confirm(None));
+            return Durable::coordinated(engine, entry.holder().spawn_confirm(None));
         }
 
         // One that is over or has left has no deadline here. The journal or the next node answers
@@ -345,7 +346,7 @@ impl Release {
         match outcome.result() {
             Ok(_) => Ok(()),
             Err(((key, _), Failure::Unanswered)) => {
-                Err(engine.forward().refusal(&outcome, key).into())
+                Err(engine.forwarding().refusal(&outcome, key).into())
             }
             Err(((_, token), _)) => Err(ReleaseError::Expired {
                 token: FencingToken::granted(token),

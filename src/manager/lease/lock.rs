@@ -2,7 +2,8 @@
 //! lock is lost by a transfer.
 
 use super::{Lease, unreleased};
-use crate::engine::{Member, Op, ReleaseFailure};
+use crate::engine::ReleaseFailure;
+use crate::engine::seam::{Member, Op};
 use crate::error::ReleaseError;
 use crate::manager::Lost;
 use crate::manager::remote::{Wait, blocking};
@@ -58,7 +59,7 @@ impl Lease<'_> {
         match leases.release_here(name.key, release) {
             Err(ReleaseFailure::Exported) if dropped => {
                 engine
-                    .forward()
+                    .forwarding()
                     .ask([lock], Op::Release { unclean: false }, Member::Owner);
                 Ok(())
             }

@@ -6,10 +6,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use crate::engine::Engine;
 use crate::engine::block_on::block_on;
-use crate::engine::journal::{Commit, CommitFailure};
+use crate::engine::seam::{self, Answers, Commit, CommitFailure};
 use crate::engine::ticks::ENDLESS;
-use crate::engine::{self, Answers, Engine};
 use crate::error::TransactionError;
 use crate::node::holders::{CLOSED, Outcome, Shard};
 use crate::sync::Arc;
@@ -157,13 +157,17 @@ impl Confirmation {
 
     fn answer(
         &self,
-        elsewhere: impl FnOnce(&Answers) -> Poll<engine::Outcome>,
+        elsewhere: impl FnOnce(&Answers) -> Poll<seam::Outcome>,
         logged: impl FnOnce(&Commit) -> Poll<Result<u64, CommitFailure>>,
     ) -> Poll<SafeUntil> {
         let outcome = self.outcome.as_ref().map_err(|error| *error)?;
         let mut tick = outcome.until.unwrap_or(ENDLESS);
         if let Some(answers) = &outcome.answers {
-            tick = tick.min(self.engine.forward().judge(&ready!(elsewhere(answers)))?);
+            tick = tick.min(
+                self.engine
+                    .forwarding()
+                    .judge(&ready!(elsewhere(answers)))?,
+            );
         }
         let mut nanos = u64::MAX;
         if let Some(commit) = &outcome.commit {

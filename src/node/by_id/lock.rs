@@ -10,12 +10,13 @@ use std::time::{Duration, Instant};
 use smallvec::SmallVec;
 
 use super::part::TransactionPart;
-use crate::coordinator::protocol::Conditions;
 use crate::engine::block_on::block_on;
+use crate::engine::seam::coordination::Conditions;
 use crate::error::AcquireError;
-use crate::manager::{ByteRange, Shape, Space, as_timeout};
+use crate::manager::coordinated::as_timeout;
 use crate::node::holders::{Address, Asked, Pending, Progress, Target};
 use crate::table::Given;
+use crate::transaction::{ByteRange, Shape, Space};
 use crate::types::{FencingToken, Key, Mode, ToKey};
 
 type Answer = Result<FencingToken, AcquireError>;

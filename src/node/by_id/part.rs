@@ -7,12 +7,13 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use super::confirmation::Confirmation;
-use crate::engine::{Engine, Op};
+use crate::engine::Engine;
+use crate::engine::seam::Op;
 use crate::error::{AcquireError, TransactionError};
-use crate::manager::{ByteRange, Space, key_in};
 use crate::node::holders::{Address, Holders, Named, Outcome};
 use crate::queue::LockName;
 use crate::routing::{ShardState, Span};
+use crate::transaction::{ByteRange, Space, key_in};
 use crate::types::{FencingToken, HolderId, Mode, ToKey};
 
 /// The part of a transaction that is on one node, made by
@@ -356,7 +357,7 @@ fn locate(
     let _pin = shards.pin(key, named);
     let is_in_space = key.space_of_lock().is_some();
     let route = (!is_in_space || engine.spaces().of(key).is_some())
-        .then(|| engine.forward().route_of(lock, Op::Check));
+        .then(|| engine.forwarding().route_of(lock, Op::Check));
     let position = route.flatten().map(|(position, _)| position);
     let is_elsewhere = if is_in_space {
         position

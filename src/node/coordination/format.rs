@@ -22,12 +22,12 @@
 
 use std::ops::Bound;
 
-use crate::coordinator::protocol::{
-    Ask, Bounds, Conditions, Detail, Done, Found, Item, MOST_ITEMS, MOST_WAITS, Op, Reply, Request,
-    RequestId, Target, TokenOp, Verdict, WaitId,
-};
+use crate::engine::seam::coordination::{Bounds, Conditions, Detail, Target, TokenOp};
 use crate::error::{AcquireError, Cycle};
 use crate::node::bytes::{Frame, Reader, Writer};
+use crate::node::coordinator::protocol::{
+    Ask, Done, Found, Item, MOST_ITEMS, MOST_WAITS, Op, Reply, Request, RequestId, Verdict, WaitId,
+};
 use crate::node::message;
 use crate::routing::{Routing, ShardError, Span};
 use crate::sync::Arc;

@@ -18,10 +18,10 @@ use std::time::Duration;
 
 use super::Server;
 use crate::collections::{CompactSort, SortedMap};
-use crate::coordinator::Running;
-use crate::coordinator::protocol::{Reply, Request, RequestId, Verdict};
 use crate::engine::Engine;
 use crate::manager::Flush;
+use crate::node::coordinator::Running;
+use crate::node::coordinator::protocol::{Reply, Request, RequestId, Verdict};
 use crate::sync::Arc;
 use crate::sync::wake::catch_panic;
 use crate::types::Timestamp;

@@ -2,8 +2,8 @@
 //! one request and one flush.
 
 use crate::collections::CompactSort;
-use crate::coordinator::protocol::{Done, Item, Op, Request, Verdict};
 use crate::error::AcquireError;
+use crate::node::coordinator::protocol::{Done, Item, Op, Request, Verdict};
 use crate::node::holders::Holders;
 
 /// With more, the coordinator asks again for the rest.

@@ -1,7 +1,7 @@
 //! The last probe of each holder that waits (`coordinator/deadlock.rs`).
 
 use crate::collections::{SortedMap, SortedSet};
-use crate::coordinator::protocol::{MOST_WAITS, WaitId};
+use crate::node::coordinator::protocol::{MOST_WAITS, WaitId};
 use crate::types::{HolderId, Timestamp};
 
 /// When it came, and the waits on which its holder depends.

@@ -11,20 +11,23 @@ use std::time::Duration;
 use super::Server;
 use super::pieces::Pieces;
 use crate::collections::SortedMap;
-use crate::coordinator::protocol::{
-    Ask, Conditions, Detail, Done, Found, Item, MOST_BYTES, MOST_ITEMS, Op, Reply, Request,
-    TokenOp, Verdict, WaitId,
-};
-use crate::engine::{self, Call, Engine, Failure, Member};
+use crate::engine::Engine;
+use crate::engine::seam::coordination::{Conditions, Detail, TokenOp};
+use crate::engine::seam::{self, Failure, Member};
 use crate::error::{AcquireError, TransactionError};
-use crate::manager::{Flush, InSpace};
+use crate::manager::Flush;
+use crate::node::call::{self, Call};
 use crate::node::confirmation::Confirmation;
+use crate::node::coordinator::protocol::{
+    Ask, Done, Found, Item, MOST_BYTES, MOST_ITEMS, Op, Reply, Request, Verdict, WaitId,
+};
 use crate::node::holders::{Address, Asked, Named, Outcome, Shard, Target};
 use crate::node::lock::PartLock;
 use crate::queue::Steps;
 use crate::routing::{ShardState, Span};
 use crate::sync::Arc;
 use crate::table::BY_TOKEN;
+use crate::transaction::InSpace;
 use crate::types::{FencingToken, HolderId, Key, OwnerId, Timestamp};
 
 /// A call for one part also visits the holder's other shards. So more parts get one call.
@@ -73,7 +76,7 @@ impl Server {
         let first = request
             .items
             .first()
-            .filter(|_| request.expected != Some(engine.forward().origin()) || is_misrouted);
+            .filter(|_| request.expected != Some(engine.origin) || is_misrouted);
         let serves = first
             .map(|item| self.spans_from(item.target.span.start()))
             .unwrap_or_default();
@@ -93,7 +96,7 @@ impl Server {
         Reply {
             id: request.id,
             leaders: leaders.unwrap_or_default(),
-            node: engine.forward().origin(),
+            node: engine.origin,
             serves,
             verdicts,
         }
@@ -236,14 +239,15 @@ impl Serving<'_> {
 
     /// Whether the item has a token of a later epoch, which another leader has granted.
     fn is_deposed(&self, shard: &Shard, item: &Item) -> bool {
-        let led = self.logged_epoch(shard).zip(self.engine.node());
-        led.is_some_and(|(epoch, node)| item.token > node.routes.last_token(epoch))
+        let routes = self.engine.node().routes;
+        self.logged_epoch(shard)
+            .is_some_and(|epoch| item.token > routes.last_token(epoch))
     }
 
     /// The epoch of a shard that has a journal.
     fn logged_epoch(&self, shard: &Shard) -> Option<u64> {
         shard.logged()?;
-        Some(self.engine.node()?.routes.map().epoch_of(&shard.span))
+        Some(self.engine.node().routes.map().epoch_of(&shard.span))
     }
 
     /// None unless the operation is for a holder as a whole.
@@ -404,15 +408,11 @@ impl Serving<'_> {
             ttl: self.engine.time.nearest_ttl(item.ttl),
             age: None,
         };
-        self.call(
-            item,
-            ttl.map_or(engine::Op::Check, engine::Op::Renew),
-            member,
-        )
+        self.call(item, ttl.map_or(seam::Op::Check, seam::Op::Renew), member)
     }
 
     /// Makes the call that a guard forwards for a lock that has left its node.
-    fn call(&self, item: &Item, op: engine::Op, member: Member) -> Verdict {
+    fn call(&self, item: &Item, op: seam::Op, member: Member) -> Verdict {
         let call = Call {
             origin: self.request.id.origin,
             number: item.id.number(),
@@ -422,14 +422,14 @@ impl Serving<'_> {
             member,
             steps: Steps::new(),
         };
-        match self.engine.forward().receive(&call) {
-            engine::Verdict::Later => Verdict::Later,
-            engine::Verdict::Done {
+        match self.engine.outbox().receive(&call) {
+            call::Verdict::Later => Verdict::Later,
+            call::Verdict::Done {
                 left: Err(Failure::Aborted(by)),
                 ..
             } => done(Err(AcquireError::Aborted { by })),
-            engine::Verdict::Done { left: Err(_), .. } => lapsed(item),
-            engine::Verdict::Done {
+            call::Verdict::Done { left: Err(_), .. } => lapsed(item),
+            call::Verdict::Done {
                 left: Ok(left),
                 next,
                 ..
@@ -453,13 +453,13 @@ impl Serving<'_> {
             .leases()
             .find(&engine.name(item.target.key, item.token), engine.time.now());
         let op = match op {
-            TokenOp::Validate => engine::Op::Check,
-            TokenOp::Renew => engine::Op::Renew(item.ttl),
+            TokenOp::Validate => seam::Op::Check,
+            TokenOp::Renew => seam::Op::Renew(item.ttl),
             TokenOp::Release(named) => match (named, self.logged_epoch(shard)) {
                 (None, Some(epoch)) => return done(Ok(Found::Epoch(epoch))),
                 // An earlier leader may have carried it out.
                 (Some(_), epoch) if named != epoch => return done(Err(AcquireError::Unanswered)),
-                _ => engine::Op::Release { unclean: false },
+                _ => seam::Op::Release { unclean: false },
             },
         };
         let mut verdict = self.call(item, op, Member::Guard(BY_TOKEN));

@@ -19,9 +19,10 @@ use super::ended::Ended;
 use super::record::{Lock, Record, Waiting};
 use super::record_map::RecordMap;
 use crate::collections::{SortedSet, in_key_order};
-use crate::engine::journal::Log;
-use crate::engine::{End, Ending, Ends, Engine};
+use crate::engine::Engine;
 use crate::error::TransactionError;
+use crate::node::ends::{End, Ending, Ends};
+use crate::node::journal::Log;
 use crate::queue::{Acquired, Phase};
 use crate::routing::{KnownGate, ShardJournal, Span};
 use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, Ordering};
@@ -511,11 +512,13 @@ fn release(
 fn release_slow(engine: &Engine, lock: &Lock) -> Result<(), TransactionError> {
     let transactions = engine.transactions().in_part();
     if lock.extent().is_some() && transactions.is_exported(lock.id()) {
-        return Err(crate::engine::moved(lock.key, lock.token));
+        return Err(crate::transaction::handler::moved(lock.key, lock.token));
     }
     match transactions.release(lock.key, lock.token) {
         // The key of a lost range routes to any shard.
-        Err(TransactionError::Moved { .. }) => Err(crate::engine::lost(lock.key, lock.token)),
+        Err(TransactionError::Moved { .. }) => {
+            Err(crate::transaction::handler::lost(lock.key, lock.token))
+        }
         Err(TransactionError::AuthorityLost) => Ok(()),
         released => released,
     }

@@ -8,14 +8,17 @@ use super::book::{Book, Shard, State};
 use super::record::{Lock, Record};
 use super::{Holder, Holders, Plain};
 use crate::collections::CompactSort;
-use crate::coordinator::protocol::Conditions;
+use crate::engine::Engine;
+use crate::engine::seam::coordination::Conditions;
+use crate::engine::seam::{Answers, Op, Route};
 use crate::engine::ticks::nanos;
-use crate::engine::{Answers, End, Ending, Ends, Engine, Op, Route, fingerprint, lost};
 use crate::error::{AcquireError, TransactionError};
+use crate::node::ends::{End, Ending, Ends, fingerprint};
 use crate::queue::{LockName, Phase, Steps, TransactionCore};
 use crate::routing::Span;
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, Ordering};
+use crate::transaction::handler::lost;
 use crate::types::{HolderId, Key, Mode, OwnerId};
 
 /// A lock in a shard that is exported or has left.
@@ -501,7 +504,8 @@ impl<'c> Call<'c> {
 
     /// The routes to the pieces of a range outside of the shard, if the node forwards.
     fn other_pieces(&self, shard: &Shard, lock: &Lock) -> Vec<Route> {
-        let is_wanted = |extent: &&Span| is_divided(shard, extent) && self.engine.forward().is_on();
+        let is_wanted =
+            |extent: &&Span| is_divided(shard, extent) && self.engine.forwarding().is_on();
         let extent = lock.extent().filter(is_wanted);
         let pieces = extent.into_iter().flat_map(|own| own.without(&shard.span));
         let route = |piece: Span| (piece.start().to_vec(), Some(piece));
@@ -528,7 +532,7 @@ impl<'c> Call<'c> {
         away.dedup_by(|one, other| (one.lock, &one.route) == (other.lock, &other.route));
         let routed = |away: Away| (away.lock, Some(away.route), away.request);
         let member = self.holder.core.member();
-        (self.engine.forward()).ask_routed(away.into_iter().map(routed), op, member)
+        (self.engine.outbox()).ask_routed(away.into_iter().map(routed), op, member)
     }
 
     /// The tick until which a lock of a serving book lasts.

@@ -1,9 +1,9 @@
-//! The further calls by id that the requests of a [coordinator](crate::coordinator) need.
+//! The further calls by id that the requests of a [coordinator](crate::node::coordinator) need.
 
 use super::orders::{Address, Named, Outcome, Scope};
 use super::{Holders, Shard};
-use crate::coordinator::protocol::Op;
 use crate::error::TransactionError;
+use crate::node::coordinator::protocol::Op;
 use crate::queue::TransactionCore;
 use crate::sync::Arc;
 use crate::types::{HolderId, Key};

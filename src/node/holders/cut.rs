@@ -11,20 +11,22 @@
 //! the record has it.
 
 use std::collections::HashMap;
+use std::sync::PoisonError;
 
 use smallvec::SmallVec;
 
+use super::Holders;
 use super::book::{Book, Notes};
 use super::record::{Lock, Record};
 use super::record_map::RecordMap;
-use crate::engine::journal::{
+use crate::engine::Engine;
+use crate::engine::ticks::nanos;
+use crate::node::ends::fingerprint;
+use crate::node::journal::{
     Grantee, Header, Holder, HolderChange, Home, Likely, Listing, ShardCut,
 };
-use crate::engine::ticks::nanos;
-use crate::engine::{Engine, fingerprint};
 use crate::queue::{LockName, Phase};
 use crate::sync::shrink::shrink;
-use crate::table::Wide;
 use crate::types::{HolderId, Key, Mode};
 
 /// A transaction whose record has changed, with a key if that is the change.
@@ -35,7 +37,7 @@ type Changed = Vec<(HolderId, Option<Key>)>;
 const MANY_KEYS: usize = 16_384;
 
 impl Book {
-    pub(super) fn cut(&mut self, engine: &Engine, cut: &mut ShardCut<'_, Wide>) {
+    pub(super) fn cut(&mut self, engine: &Engine, cut: &mut ShardCut<'_>) {
         cut.is_new = self.notes.as_ref().is_some_and(|notes| notes.has_foreign);
         if !self.cut_fast(engine, cut) {
             self.cut_slow(engine, cut);
@@ -44,7 +46,7 @@ impl Book {
 
     /// Takes the notes that grants and ends can stand for. True if no others are left.
     #[inline]
-    fn cut_fast(&mut self, engine: &Engine, cut: &mut ShardCut<'_, Wide>) -> bool {
+    fn cut_fast(&mut self, engine: &Engine, cut: &mut ShardCut<'_>) -> bool {
         let is_simple =
             cut.has_ends && !cut.is_new && self.waiting.is_empty() && cut.has_read_nothing();
         let Some(notes) = self
@@ -77,7 +79,7 @@ impl Book {
     }
 
     #[inline(never)]
-    fn cut_slow(&mut self, engine: &Engine, cut: &mut ShardCut<'_, Wide>) {
+    fn cut_slow(&mut self, engine: &Engine, cut: &mut ShardCut<'_>) {
         cut.file_recent();
         let mut changed = Changed::new();
         let is_done = self.read_notes(engine, cut, &mut changed);
@@ -144,7 +146,7 @@ impl Book {
     fn read_notes(
         &mut self,
         engine: &Engine,
-        cut: &mut ShardCut<'_, Wide>,
+        cut: &mut ShardCut<'_>,
         changed: &mut Changed,
     ) -> bool {
         // The cut has read these without the book. A call may have changed them since.
@@ -180,7 +182,7 @@ impl Book {
 
     /// Lets the records take the grants that the cut has read on that key.
     #[inline]
-    fn enter_hand_overs(&mut self, cut: &ShardCut<'_, Wide>, key: Key) {
+    fn enter_hand_overs(&mut self, cut: &ShardCut<'_>, key: Key) {
         let of_key = (key, HolderId::new(0, 0))..=(key, HolderId::new(u64::MAX, u64::MAX));
         if self.waiting.is_empty() || self.waiting.range(of_key).next().is_none() {
             return;
@@ -205,7 +207,7 @@ impl Book {
     fn read_key(
         &mut self,
         engine: &Engine,
-        cut: &mut ShardCut<'_, Wide>,
+        cut: &mut ShardCut<'_>,
         key: Key,
         ids: &[HolderId],
         changed: &mut Changed,
@@ -245,7 +247,7 @@ impl Book {
     fn write_change(
         &mut self,
         engine: &Engine,
-        cut: &mut ShardCut<'_, Wide>,
+        cut: &mut ShardCut<'_>,
         id: HolderId,
         keys: impl Iterator<Item = Key>,
         has_end: bool,
@@ -308,7 +310,7 @@ impl Book {
     #[cold]
     fn write_ended(
         &self,
-        cut: &mut ShardCut<'_, Wide>,
+        cut: &mut ShardCut<'_>,
         id: HolderId,
         keys: impl Iterator<Item = Key>,
         has_end: bool,
@@ -338,7 +340,7 @@ impl Book {
 #[inline(never)]
 fn add_filed_grants(
     engine: &Engine,
-    cut: &mut ShardCut<'_, Wide>,
+    cut: &mut ShardCut<'_>,
     notes: &mut Notes,
     records: &mut RecordMap,
 ) {
@@ -359,7 +361,7 @@ impl Record {
     fn add_grant(
         &mut self,
         engine: &Engine,
-        cut: &mut ShardCut<'_, Wide>,
+        cut: &mut ShardCut<'_>,
         id: HolderId,
         key: Key,
     ) -> bool {
@@ -437,7 +439,7 @@ fn is_lost(engine: &Engine, lock: &Lock) -> bool {
 /// Whether the delta has the transaction's lock of a space as its record has it.
 fn has_range_as(
     engine: &Engine,
-    cut: &ShardCut<'_, Wide>,
+    cut: &ShardCut<'_>,
     id: HolderId,
     key: Key,
     lock: Option<&Lock>,
@@ -447,5 +449,20 @@ fn has_range_as(
         Some(lock) => cut.has_range(lock) || listed.any(|own| own == lock),
         // One that a guard has resumed stays in its space, also during a hand-over.
         None => !listed.any(|own: LockName| cut.has_range(own) && !engine.spaces().is_present(own)),
+    }
+}
+
+impl Holders {
+    /// Adds the changes of a shard's records to a cut.
+    pub(in crate::node) fn cut(&self, engine: &Engine, cut: &mut ShardCut<'_>) {
+        if let Some(shard) = self.directory().get(cut.span) {
+            shard.lock().cut(engine, cut);
+        }
+    }
+
+    /// Runs a cut that reads spaces, while no call by id changes a range.
+    pub(in crate::node) fn hold_ranges(&self, cut: &mut dyn FnMut()) {
+        let _ranges = self.ranges.write().unwrap_or_else(PoisonError::into_inner);
+        cut();
     }
 }

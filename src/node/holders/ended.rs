@@ -9,7 +9,7 @@ use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 
 use super::{STRIPES, stripe_of};
-use crate::engine::{End, Ending, Ends};
+use crate::node::ends::{End, Ending, Ends};
 use crate::sync::shrink::shrinks;
 use crate::sync::{Arc, Mutex};
 use crate::types::HolderId;

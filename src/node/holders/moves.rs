@@ -4,14 +4,17 @@ use std::time::Duration;
 
 use smallvec::smallvec;
 
-use super::Holders;
 use super::book::{Book, Shard, State};
 use super::call::Call;
 use super::record::{Lock, Record};
+use super::{Arrival, Departure, Holders, Leaving};
 use crate::collections::{CompactSort, SortedMap};
-use crate::coordinator::tally;
+use crate::engine::Engine;
+use crate::engine::seam::Op;
 use crate::engine::ticks::nanos;
-use crate::engine::{Arrival, Departure, End, Ending, Engine, Leaving, Op, SavedTransaction};
+use crate::node::coordinator::tally;
+use crate::node::ends::{End, Ending};
+use crate::node::exported::SavedTransaction;
 use crate::queue::{LockName, Phase, Steps, TransactionCore};
 use crate::routing::Span;
 use crate::sync::Arc;
@@ -23,7 +26,12 @@ impl Holders {
         clippy::redundant_closure_for_method_calls,
         reason = "a call has a lifetime"
     )]
-    pub(super) fn open_shard(&self, engine: &Engine, arrival: Arrival<'_>, open_gate: &dyn Fn()) {
+    pub(in crate::node) fn open_shard(
+        &self,
+        engine: &Engine,
+        arrival: Arrival<'_>,
+        open_gate: &dyn Fn(),
+    ) {
         let shard = Shard::new(engine, arrival.span.clone(), arrival.journal.cloned());
         let transactions = engine.transactions();
         let now = engine.time.now();
@@ -158,7 +166,7 @@ impl Holders {
     }
 
     /// Replaces the books in `whole` by books for these spans.
-    pub(super) fn reshape_books(&self, engine: &Engine, whole: &Span, spans: &[&Span]) {
+    pub(in crate::node) fn reshape_books(&self, engine: &Engine, whole: &Span, spans: &[&Span]) {
         self.change_directory(|directory| {
             if let [span] = spans
                 && let Some(same) = directory.get(span)
@@ -197,7 +205,7 @@ impl Holders {
         });
     }
 
-    pub(super) fn export_book(
+    pub(in crate::node) fn export_book(
         &self,
         engine: &Engine,
         span: &Span,
@@ -248,7 +256,7 @@ impl Holders {
     }
 
     /// Keeps the addresses of the locks that may live on, and drops all else.
-    pub(super) fn close_book(&self, engine: &Engine, span: &Span) {
+    pub(in crate::node) fn close_book(&self, engine: &Engine, span: &Span) {
         for (_, shard) in self.change_directory(|directory| directory.remove(span)) {
             let mut book = shard.lock();
             let old = std::mem::take(&mut *book);
@@ -344,7 +352,7 @@ impl Holders {
         lock: LockName,
     ) -> Option<Arc<TransactionCore>> {
         let mut found = None;
-        for shard in self.shards_in(&engine.forward().span_of(lock)?) {
+        for shard in self.shards_in(&engine.forwarding().span_of(lock)?) {
             shard.visit(|_, book| {
                 let mut own = book
                     .records
@@ -477,7 +485,7 @@ impl<'c> Call<'c> {
 
     /// Takes a lock out of the records without a release. False if none has it.
     pub(super) fn pass_on(&mut self, lock: LockName) -> bool {
-        let span = self.engine.forward().span_of(lock);
+        let span = self.engine.forwarding().span_of(lock);
         let mut had_it = false;
         self.holder.core.state.lock().unlist(lock);
         self.each_record(
@@ -493,5 +501,14 @@ impl<'c> Call<'c> {
             },
         );
         had_it
+    }
+}
+
+impl Holders {
+    /// Lets the records of a frozen shard change again.
+    pub(in crate::node) fn thaw(&self, span: &Span) {
+        if let Some(shard) = self.directory().get(span) {
+            shard.lock().state = State::Serving;
+        }
     }
 }

@@ -21,15 +21,17 @@ use super::book::{Book, Shard, State};
 use super::call::{Away, Call};
 use super::record::Lock;
 use crate::collections::CompactSort;
-use crate::coordinator::tally;
-use crate::engine::journal::Commit;
+use crate::engine::Engine;
+use crate::engine::seam::{Answers, Commit, Op};
 use crate::engine::ticks::ENDLESS;
-use crate::engine::{Answers, End, Ending, Engine, Op, fingerprint, lost, moved};
 use crate::error::TransactionError;
+use crate::node::coordinator::tally;
+use crate::node::ends::{End, Ending, fingerprint};
 use crate::queue::LockName;
 use crate::routing::{NotServed, Routing, ShardState, Span};
 use crate::sync::Arc;
 use crate::table::Wanted;
+use crate::transaction::handler::{lost, moved};
 use crate::types::{FencingToken, HolderId};
 
 type Names = SmallVec<[LockName; 16]>;
@@ -429,7 +431,7 @@ impl Call<'_> {
         found: &[LockName],
         op: Op,
     ) -> Result<(), TransactionError> {
-        let forwards = !self.away.is_empty() && self.engine.forward().is_on();
+        let forwards = !self.away.is_empty() && self.engine.forwarding().is_on();
         if !self.away.is_empty() && !named.locks.is_empty() && !forwards {
             // Without a courier, the coordinator asks the next nodes for the others.
             let keys: foldhash::HashSet<_> = named.locks.iter().map(|lock| lock.0).collect();
@@ -497,13 +499,13 @@ impl Call<'_> {
 
     /// Whether a range that the coordinator names may have a piece in the span.
     fn may_overlap(&self, range: LockName, span: &Span) -> bool {
-        let extent = self.engine.forward().span_of(range);
+        let extent = self.engine.forwarding().span_of(range);
         extent.is_none_or(|extent| extent.overlaps(span) || span.has(extent.start()))
     }
 
     /// Whether the node forwards, and the shard at that position has left it.
     fn has_exported(&self, position: &[u8]) -> bool {
-        let node = self.engine.node().filter(|_| self.engine.forward().is_on());
+        let node = self.engine.forwarding().is_on().then(|| self.engine.node());
         node.is_some_and(|node| {
             let map = node.routes.map();
             map.find(position)

@@ -8,18 +8,22 @@ use super::book::{Book, Shard};
 use super::call::Call;
 use super::orders::{Named, Scope};
 use super::record::Lock;
+use crate::engine::Engine;
+use crate::engine::seam::{Member, Op};
 use crate::engine::ticks::ENDLESS;
-use crate::engine::{self, Engine, Member, Op, fingerprint, lost, moved};
 use crate::error::TransactionError;
+use crate::node::call::Call as Forwarded;
+use crate::node::ends::{End, Ending, fingerprint};
 use crate::queue::{LockName, Steps};
 use crate::sync::Arc;
-use crate::types::Mode;
+use crate::transaction::handler::{lost, moved};
+use crate::types::{HolderId, Mode};
 
 type Until = Result<u64, TransactionError>;
 
 impl Holders {
     /// Returns the tick until which the lock is safe.
-    pub(super) fn receive_call(&self, engine: &Engine, forwarded: &engine::Call) -> Until {
+    pub(in crate::node) fn receive_call(&self, engine: &Engine, forwarded: &Forwarded) -> Until {
         let (key, token) = forwarded.lock;
         let Member::Transaction { id, ttl, age } = forwarded.member else {
             return Err(lost(key, token));
@@ -43,7 +47,7 @@ impl Holders {
 
 impl Call<'_> {
     /// The same call for the lock that has answered its request here, if that is another one.
-    fn with_repeated_grant(&self, shard: &Shard, forwarded: &engine::Call) -> Option<engine::Call> {
+    fn with_repeated_grant(&self, shard: &Shard, forwarded: &Forwarded) -> Option<Forwarded> {
         let request = forwarded
             .steps
             .first()
@@ -53,7 +57,7 @@ impl Call<'_> {
         let record = book.records.get(&self.id)?;
         let is_other = record.find(forwarded.lock).is_none() && record.has_step(key, *request);
         let lock = record.get(key).filter(|_| is_other)?.id();
-        Some(engine::Call {
+        Some(Forwarded {
             lock,
             ..forwarded.clone()
         })
@@ -62,7 +66,7 @@ impl Call<'_> {
     /// Whether the call is for a grant that its coordinator has not named, and whose request it has
     /// settled here since: by a rollback, or by a commit that has found no loss. A failover may
     /// have lost that grant together with its reply.
-    fn is_superseded(&self, shard: &Shard, forwarded: &engine::Call) -> bool {
+    fn is_superseded(&self, shard: &Shard, forwarded: &Forwarded) -> bool {
         let request = forwarded.steps.first();
         let Some(&(step, _)) = request.filter(|_| forwarded.op != Op::Detach) else {
             return false;
@@ -75,7 +79,7 @@ impl Call<'_> {
         }
     }
 
-    fn receive(&mut self, shard: &Arc<Shard>, forwarded: &engine::Call) -> Until {
+    fn receive(&mut self, shard: &Arc<Shard>, forwarded: &Forwarded) -> Until {
         let lock = forwarded.lock;
         let op = forwarded.op;
         let was_running = self.ends.is_empty();
@@ -224,7 +228,7 @@ impl Call<'_> {
         &mut self,
         shard: &Arc<Shard>,
         book: &mut Book,
-        forwarded: &engine::Call,
+        forwarded: &Forwarded,
         is_superseded: bool,
     ) -> Until {
         let named @ (key, token) = forwarded.lock;
@@ -239,7 +243,7 @@ impl Call<'_> {
         let Some(lock) = record.and_then(|record| record.find(named)) else {
             let is_released =
                 is_superseded || record.is_some_and(|record| record.has_released(named));
-            let has_released = |end: &Arc<engine::End>| end.released.contains(&fingerprint(named));
+            let has_released = |end: &Arc<End>| end.released.contains(&fingerprint(named));
             return match op {
                 // The answer has to hold for the locks that were taken since.
                 Op::Renew(ttl) if is_released => {
@@ -285,7 +289,7 @@ impl Call<'_> {
     }
 
     /// Gives a lock the steps that its guard's savepoints have given it.
-    fn take_steps(&mut self, shard: &Arc<Shard>, book: &mut Book, forwarded: &engine::Call) {
+    fn take_steps(&mut self, shard: &Arc<Shard>, book: &mut Book, forwarded: &Forwarded) {
         let key = forwarded.lock.0;
         let record = self.record_in(shard, book);
         for &step in &forwarded.steps {
@@ -301,5 +305,15 @@ impl Call<'_> {
         book.note(self.id, key);
         // A rollback may have come before the steps.
         self.settle(shard, book, key);
+    }
+}
+
+impl Holders {
+    /// Whether the wound of that transaction has ended with the lead of its shards.
+    pub(in crate::node) fn has_recovered(&self, id: HolderId) -> bool {
+        let is_aborted = |end: &Arc<End>| matches!(end.ending, Ending::Aborted(_));
+        let core = self.stripe(id).get(&id).map(|own| Arc::clone(&own.core));
+        core.is_some_and(|core| core.check_running().is_ok())
+            && !self.ended.of(id).iter().any(is_aborted)
     }
 }

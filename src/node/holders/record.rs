@@ -6,7 +6,8 @@ use std::ops::Range;
 use foldhash::fast::RandomState;
 
 use crate::collections::{CompactSort, SortedSet};
-use crate::engine::{Engine, fingerprint};
+use crate::engine::Engine;
+use crate::node::ends::fingerprint;
 use crate::queue::{Acquired, LockName, Steps, TransactionCore, Undone, Waiter};
 use crate::routing::Span;
 use crate::sync::Arc;
@@ -78,9 +79,9 @@ impl Lock {
         };
         let mut lock = Self::new(key, &granted, steps);
         if engine.spaces().of(key).is_some() {
-            lock.rare().extent = engine.forward().span_of((key, token));
+            lock.rare().extent = engine.forwarding().span_of((key, token));
         } else {
-            lock.name = engine.node().and_then(|node| node.routes.name_of(key));
+            lock.name = engine.node().routes.name_of(key);
         }
         lock
     }
@@ -115,7 +116,7 @@ impl Lock {
     /// Copies its name from the table, before its shard splits or leaves.
     pub(super) fn keep_name(&mut self, engine: &Engine) {
         if self.name.is_none() && self.extent().is_none() {
-            self.name = engine.node().and_then(|node| node.routes.name_of(self.key));
+            self.name = engine.node().routes.name_of(self.key);
         }
     }
 
@@ -141,7 +142,7 @@ impl Lock {
 
     /// The smallest span that has all of it. `None` if it is lost, and its position forgotten.
     pub(super) fn span(&self, engine: &Engine) -> Option<Span> {
-        let routes = engine.node()?.routes;
+        let routes = engine.node().routes;
         match self.extent().or_else(|| self.rare.as_ref()?.home.as_ref()) {
             Some(extent) if extent.is_empty() => Some(routes.routing.span_at(extent.start())),
             Some(extent) => Some(extent.clone()),

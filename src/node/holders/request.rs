@@ -19,11 +19,10 @@ use super::book::{Book, Place, Shard, State};
 use super::call::Call;
 use super::orders::Address;
 use super::record::{Lock, Waiting};
-use crate::coordinator::protocol::Conditions;
+use crate::engine::seam::coordination::Conditions;
 use crate::engine::ticks::BadTtl;
 use crate::engine::{Conflict, Engine};
 use crate::error::{AcquireError, TransactionError};
-use crate::manager::{InSpace, enter_request};
 use crate::queue::{
     Acquired, Age, Entered, PlainRequest, Request, TransactionCore, WaitPolicy, Waiter, Work,
 };
@@ -31,6 +30,7 @@ use crate::routing::{KnownGate, Span};
 use crate::sync::Arc;
 use crate::sync::wake::wake_all;
 use crate::table::{FIRST_ENTRY, Given, table_can_hold};
+use crate::transaction::{InSpace, enter_request};
 use crate::types::{FencingToken, Key, Mode};
 
 /// A request in a space gets the names of so many locks of its transaction. With more, the space
@@ -315,7 +315,7 @@ impl Call<'_> {
             let spaces = self.engine.spaces();
             return Some(f(&spaces.position_of(&place.space, &place.interval)));
         }
-        self.engine.node()?.routes.at(asked.key, asked.name(), f)
+        self.engine.node().routes.at(asked.key, asked.name(), f)
     }
 
     #[inline]

@@ -1,13 +1,10 @@
 //! The calls of the engine. [`Records`] describes them.
 
-use std::sync::PoisonError;
-
 use super::Holders;
 use super::book::State;
 use super::orders::Scope;
-use crate::engine::journal::ShardCut;
-use crate::engine::{Arrival, Call, Departure, Ending, Engine, Leaving, Op, Records};
-use crate::error::TransactionError;
+use crate::engine::Engine;
+use crate::engine::seam::{Op, Records};
 use crate::queue::{LockName, Steps, TransactionCore};
 use crate::routing::Span;
 use crate::sync::Arc;
@@ -15,47 +12,6 @@ use crate::table::Wide;
 use crate::types::HolderId;
 
 impl Records<Wide> for Holders {
-    fn open(&self, engine: &Engine, arrival: Arrival<'_>, open_gate: &dyn Fn()) {
-        self.open_shard(engine, arrival, open_gate);
-    }
-
-    fn reshape(&self, engine: &Engine, whole: &Span, spans: &[&Span]) {
-        self.reshape_books(engine, whole, spans);
-    }
-
-    fn export(&self, engine: &Engine, span: &Span, departure: Departure) -> Leaving {
-        self.export_book(engine, span, departure)
-    }
-
-    fn thaw(&self, span: &Span) {
-        if let Some(shard) = self.directory().get(span) {
-            shard.lock().state = State::Serving;
-        }
-    }
-
-    fn close(&self, engine: &Engine, span: &Span) {
-        self.close_book(engine, span);
-    }
-
-    fn cut(&self, engine: &Engine, cut: &mut ShardCut<'_, Wide>) {
-        if let Some(shard) = self.directory().get(cut.span) {
-            shard.lock().cut(engine, cut);
-        }
-    }
-
-    fn hold_ranges(&self, cut: &mut dyn FnMut()) {
-        let _ranges = self.ranges.write().unwrap_or_else(PoisonError::into_inner);
-        cut();
-    }
-
-    fn sweep(&self, engine: &Engine) {
-        self.sweep_now(engine);
-    }
-
-    fn receive(&self, engine: &Engine, call: &Call) -> Result<u64, TransactionError> {
-        self.receive_call(engine, call)
-    }
-
     fn follow(&self, engine: &Engine, core: &TransactionCore, op: Op) {
         let id = core.id_in(&core.state.lock());
         // Each call begins by taking an abort.
@@ -74,13 +30,6 @@ impl Records<Wide> for Holders {
     fn abort(&self, engine: &Engine, id: HolderId) {
         // No caller asks whether it was still running.
         self.call_if_known(engine, id, |call| _ = call.abort(Scope::default()));
-    }
-
-    fn has_recovered(&self, id: HolderId) -> bool {
-        let is_aborted = |end: &Arc<crate::engine::End>| matches!(end.ending, Ending::Aborted(_));
-        let core = self.stripe(id).get(&id).map(|own| Arc::clone(&own.core));
-        core.is_some_and(|core| core.check_running().is_ok())
-            && !self.ended.of(id).iter().any(is_aborted)
     }
 
     fn detach(&self, engine: &Engine, core: &Arc<TransactionCore>, locks: &[(LockName, Steps)]) {

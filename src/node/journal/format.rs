@@ -47,13 +47,13 @@ use std::sync::Arc;
 
 use foldhash::fast::RandomState;
 
-use crate::engine::journal::{
+use super::{
     Base, Delta, FORMAT, FullRow, Grant, Grantee, Header, Holder, HolderChange, Home, Listing, Row,
     Section, SessionState, Start, Version,
 };
-use crate::engine::{End, Ending};
 use crate::node::ShardError;
 use crate::node::bytes::{Frame, Reader, Writer};
+use crate::node::ends::{End, Ending};
 use crate::queue::LockName;
 use crate::types::{FencingToken, HolderId, Key};
 

@@ -9,7 +9,7 @@ use super::replica::Replica;
 use super::setup::Setup;
 use super::shared::Shared;
 use crate::collections::CompactSort;
-use crate::engine::journal::FORMAT;
+use crate::node::journal::FORMAT;
 use crate::node::{Journal, Node};
 use crate::routing::{ShardError, ShardState, Span};
 

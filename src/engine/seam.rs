@@ -1,0 +1,98 @@
+//! The seam between the core and a node.
+//!
+//! The core grants, queues and expires leases. A node (`src/node`) adds shards that move, journals,
+//! and calls to other nodes. It calls the core directly. The core knows it only by what is in this
+//! folder, so it compiles without `src/node`, and a program without a `Node` links none of that.
+//!
+//! | file | the core asks | on a plain manager |
+//! |---|---|---|
+//! | `gates.rs` | Is this key served here? Has its lease left? | each key is served |
+//! | `forwarding.rs`, `answers.rs` | Take this call to where the lock is now. | no lock leaves |
+//! | `journaling.rs`, `commit.rs` | Note this change. Say when it is durable. | `None` |
+//! | `records.rs` | Let the record of a holder by id follow. | `None` |
+//! | `coordination.rs` | Take the locks of this guard on any node. | `None` |
+//!
+//! The gates are data that the node writes, since each grant reads one. The others are traits,
+//! which no fast path calls. `node/seam.rs` implements them.
+
+mod answers;
+mod commit;
+pub(crate) mod coordination;
+mod forwarding;
+mod gates;
+mod journaling;
+mod records;
+
+use std::any::Any;
+use std::sync::OnceLock;
+use std::task::Waker;
+
+pub(crate) use self::answers::{Answers, Failure, Member, Op, Outcome, Stamp};
+pub(crate) use self::commit::{Commit, CommitFailure};
+use self::coordination::Coordination;
+pub(crate) use self::forwarding::{Forwarding, Route};
+pub(crate) use self::gates::{ShardHandler, Shards};
+pub(crate) use self::journaling::{Core, Journaling, RangeChange, RangeNoted};
+pub(crate) use self::records::Records;
+use super::Engine;
+use crate::routing::Span;
+use crate::sync::{Arc, hint};
+use crate::table::Layout;
+
+/// The node of an engine.
+pub(crate) trait Host<L: Layout>: Forwarding<L> + Journaling<L> + Any + Send + Sync {
+    fn coordination(&self) -> Option<&dyn Coordination>;
+    /// Stops the gates of the shards whose terms are over at that tick. Returns whether there were
+    /// any, and the next end of a term.
+    fn stop_lapsed(&self, engine: &Engine<L>, tick: u64) -> (bool, u64);
+    /// The term of the shards in the span, or of all, was renewed after a lapse.
+    fn term_is_back(&self, engine: &Engine<L>, span: Option<&Span>);
+    /// The engine closes. The caller wakes the result.
+    fn close(&self) -> Vec<Waker>;
+}
+
+/// An engine's reference to its node. It is set once, before a shard opens.
+pub(super) struct Seam<L: Layout>(OnceLock<Attached<L>>);
+
+struct Attached<L: Layout> {
+    host: Box<dyn Host<L>>,
+    records: Arc<dyn Records<L>>,
+}
+
+impl<L: Layout> Seam<L> {
+    pub(super) fn new() -> Self {
+        Self(OnceLock::new())
+    }
+
+    pub(super) fn host(&self) -> Option<&dyn Host<L>> {
+        Some(&*self.0.get()?.host)
+    }
+}
+
+impl<L: Layout> Engine<L> {
+    pub(crate) fn attach(&self, host: Box<dyn Host<L>>, records: Arc<dyn Records<L>>) {
+        debug_assert!(self.shards().is_node(), "a node's engine has routes");
+        let is_first = self.seam.0.set(Attached { host, records }).is_ok();
+        debug_assert!(is_first, "an engine has one node");
+    }
+
+    /// `None` on a plain manager.
+    pub(crate) fn host(&self) -> Option<&dyn Host<L>> {
+        self.seam.host()
+    }
+
+    /// `None` on a plain manager.
+    pub(crate) fn records(&self) -> Option<&dyn Records<L>> {
+        Some(&*self.seam.0.get()?.records)
+    }
+
+    /// The coordinator, if the guards take their locks by it.
+    #[inline(always)]
+    pub(crate) fn coordinator(&self) -> Option<&dyn Coordination> {
+        if !self.coordinates {
+            return None;
+        }
+        hint::unlikely();
+        self.host()?.coordination()
+    }
+}

@@ -1,0 +1,45 @@
+//! The result of a coordinator's background task.
+
+use std::mem;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
+
+use crate::sync::wake::wake_one;
+use crate::sync::{Arc, Mutex};
+
+/// The result of a task, which goes on if this is dropped.
+pub(crate) struct Answer<T>(Arc<Mutex<(Option<T>, Option<Waker>)>>);
+
+impl<T> Answer<T> {
+    /// An answer that has yet to come, and the function that gives it.
+    pub(crate) fn pending() -> (Self, impl FnOnce(T)) {
+        let shared = Arc::new(Mutex::new((None, None)));
+        (Self(Arc::clone(&shared)), move |result| {
+            let (_, waker) = mem::replace(&mut *shared.lock(), (Some(result), None));
+            if let Some(waker) = waker {
+                wake_one(waker);
+            }
+        })
+    }
+}
+
+impl<T: Clone> Answer<T> {
+    pub(crate) fn now(&self) -> Option<T> {
+        self.0.lock().0.clone()
+    }
+
+    pub(crate) fn poll_ref(&self, context: &Context<'_>) -> Poll<T> {
+        let waker = context.waker().clone();
+        let old = self.0.lock().1.replace(waker);
+        drop(old);
+        self.now().map_or(Poll::Pending, Poll::Ready)
+    }
+}
+
+impl<T: Clone> Future for Answer<T> {
+    type Output = T;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        self.poll_ref(context)
+    }
+}

@@ -1,0 +1,100 @@
+//! The name of a key on its way from the caller to the table, which keeps it for routing or for
+//! introspection (`table/names`).
+
+use crate::engine::seam::ShardHandler;
+use crate::routing::NotServed;
+use crate::table::{Given, Layout, Pin};
+use crate::types::{Key, ToKey};
+
+impl<L: Layout> ShardHandler<'_, L> {
+    /// Whether the table keeps the names of any keys.
+    #[inline(always)]
+    pub(crate) fn wants_names(self) -> bool {
+        self.table.has_names()
+    }
+
+    /// Whether it keeps the name of that key.
+    #[inline(always)]
+    pub(crate) fn wants_name_of(self, key: Key) -> bool {
+        self.table.labels_all() || self.table.needs_name(key)
+    }
+
+    /// Whether the table may want the bytes of that name. For an integer the check is free.
+    #[inline(always)]
+    pub(crate) fn may_pin(self, named: &impl ToKey) -> bool {
+        (named.key_bytes().is_some() || named.is_key_identity()) && self.wants_names()
+    }
+
+    /// Runs `f` on the name that the table wants of this key. It never gets [`Given::Pinned`].
+    #[inline(always)]
+    pub(crate) fn with_name<R>(
+        self,
+        key: Key,
+        named: &impl ToKey,
+        f: impl FnOnce(Given<'_>) -> R,
+    ) -> R {
+        let (table, text);
+        table = self.table;
+        let bytes = if table.needs_name(key) || named.is_own_name() && table.labels_all() {
+            named.key_bytes()
+        } else {
+            text = table.labels_all().then(|| named.name()).flatten();
+            text.as_deref().map(str::as_bytes)
+        };
+        f(bytes.map_or(Given::Nameless, Given::Bytes))
+    }
+
+    /// The pin that a request for this key has to carry, if any.
+    #[inline(always)]
+    pub(crate) fn name_of(self, key: Key, named: &impl ToKey) -> Option<Pin> {
+        self.wants_names().then(|| self.name_of_slow(key, named))?
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn name_of_slow(self, key: Key, named: &impl ToKey) -> Option<Pin> {
+        self.with_name(key, named, |given| self.pin_given(key, given))
+    }
+
+    /// The same for a name from [`with_name`](Self::with_name).
+    pub(crate) fn pin_given(self, key: Key, given: Given<'_>) -> Option<Pin> {
+        match given {
+            Given::Bytes(name) => self.table.pin(key, Some(name)),
+            Given::Nameless | Given::Pinned => self.pin_slow(key, None),
+        }
+    }
+
+    /// Lets the key be routed as long as the result lives.
+    #[inline(always)]
+    pub(crate) fn pin(self, key: Key, named: &impl ToKey) -> Option<Pin> {
+        self.may_pin(named)
+            .then(|| self.pin_slow(key, named.key_bytes()))?
+    }
+
+    #[inline(never)]
+    fn pin_slow(self, key: Key, bytes: Option<&[u8]>) -> Option<Pin> {
+        let table = self.table;
+        table.needs_name(key).then(|| table.pin(key, bytes))?
+    }
+
+    /// The same for a call by token. Without its name, this node can't tell whether another one has
+    /// the key's lease.
+    #[inline(always)]
+    pub(crate) fn pin_or_refuse(
+        self,
+        key: Key,
+        named: &impl ToKey,
+    ) -> Result<Option<Pin>, NotServed> {
+        let pin = self.pin(key, named);
+        let could_be_elsewhere = || {
+            named.is_key_identity()
+                && self
+                    .routes()
+                    .is_some_and(|routes| !routes.serves_all_keys())
+        };
+        if pin.is_none() && self.wants_names() && could_be_elsewhere() {
+            self.check(key)?;
+        }
+        Ok(pin)
+    }
+}

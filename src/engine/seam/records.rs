@@ -1,0 +1,44 @@
+//! The records of holders by id, which a node keeps (`node/holders.rs`).
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use super::Op;
+use crate::engine::Engine;
+use crate::queue::{LockName, Steps, TransactionCore};
+use crate::routing::{NotServed, Span};
+use crate::table::Layout;
+use crate::types::HolderId;
+
+/// The calls of the engine into the records of its node.
+pub(crate) trait Records<L: Layout>: Debug + Send + Sync {
+    /// Repeats an abort or a renewal for the records of a transaction. The engine has done it for
+    /// the locks that are published.
+    fn follow(&self, engine: &Engine<L>, core: &TransactionCore, op: Op);
+    /// Aborts a transaction as its coordinator would.
+    fn abort(&self, engine: &Engine<L>, id: HolderId);
+    /// Gives the locks of a guard to records.
+    fn detach(&self, engine: &Engine<L>, core: &Arc<TransactionCore>, locks: &[(LockName, Steps)]);
+    /// The transaction of that owner whose record has the lock.
+    fn holder_of(
+        &self,
+        engine: &Engine<L>,
+        owner: u64,
+        lock: LockName,
+    ) -> Option<Arc<TransactionCore>>;
+    /// Takes a lock that a guard has resumed out of its records. False if they no longer had it.
+    fn pass_on(&self, engine: &Engine<L>, core: &TransactionCore, lock: LockName) -> bool;
+    /// Ends one entry of a lease that a coordinator has entered again. False for any other lease.
+    fn release_entry(&self, engine: &Engine<L>, lock: LockName) -> bool;
+    /// The present token of such a lease, by any token that it has had.
+    fn counted_token(&self, engine: &Engine<L>, lock: LockName) -> Option<u64>;
+
+    /// Gives a session a record in each shard here that overlaps the span. Returns these shards.
+    fn add_session(&self, id: HolderId, span: &Span) -> Vec<Span>;
+    /// Whether one of these shards is served, and has a record of the session.
+    fn serves_session(&self, id: HolderId, span: &Span) -> bool;
+    /// Drops the records of a session in the span.
+    fn forget_session(&self, id: HolderId, span: &Span);
+    /// Fails unless this node answers for all of the span, or else for all keys.
+    fn check_served(&self, engine: &Engine<L>, span: Option<&Span>) -> Result<(), NotServed>;
+}

@@ -1,0 +1,175 @@
+//! The coordinator: it takes the locks of a guard on whichever nodes serve them.
+//!
+//! Each transaction, lease and set of leases is a *holder*, which the shards know as a transaction
+//! by id (`node/holders.rs`). That gives each request an identity, its id and *step*, so any
+//! message may be repeated. A key of this node is locked in the same way, without the network.
+//!
+//! | file | job |
+//! |---|---|
+//! | `seam.rs` | the calls of guards |
+//! | `holder.rs` | the locks of one holder; heartbeat, prepare, rollback and end |
+//! | `locking.rs` | a request for locks |
+//! | `deadlock.rs` | the search for a cycle across nodes |
+//! | `upkeep.rs` | automatic renewal, and the watch for a loss |
+//! | `leases.rs`, `sessions.rs` | the holders of leases, and the sessions that have them |
+//! | `tally.rs` | the entries of a reentrant lease, as its shard counts them |
+//! | `protocol.rs` | requests and replies |
+//! | `delivery.rs`, `routes.rs` | one request for each node, repeated until it is answered |
+//! | `tasks.rs` | background work and timers, without a thread |
+//!
+//! `node/coordination.rs` has the side that serves, and `manager/coordinated.rs` that of the
+//! guards.
+//!
+//! # The states of a step
+//!
+//! | state | event | next state | sends |
+//! |---|---|---|---|
+//! | new | the caller asks | asked | `Lock` |
+//! | asked | a grant | held | |
+//! | asked | a refusal, a timeout, or the future is dropped | given up | `Rollback` |
+//! | held | a heartbeat or `prepare` succeeds | held | |
+//! | held | its shard says that it is over | lost, for good | |
+//! | held, lost | an unlock, or a return to a savepoint | given up | `Rollback` |
+//! | asked, held, lost | the holder ends | given up | `Commit` or `Abort` |
+//! | given up | any reply | given up | |
+//!
+//! # Invariants
+//!
+//! 1. *A step is noted before it is sent, and is never used again once it is given up.* So an end
+//!    reaches each shard that may grant it. That shard releases the lock, or remembers the end and
+//!    refuses the late request. `tests/model/clusters/coordinator.pml` checks this.
+//! 2. *Each call names its tokens.* A failover may lose a grant that was not durable, and a late
+//!    request may then be granted anew. Only the token shows that. A transaction names its steps
+//!    too, since two of them may have got one token.
+//! 3. *A deadline counts from before its request was first sent.* So no delay makes it too late.
+//! 4. *Only the coordinator renews.* So the locks of one that has crashed end within their TTL.
+//! 5. *Only a caller releases, and never a timer.* A shard knows no session and no `max_hold`, and
+//!    may have told a later deadline to a caller that has the token.
+//!
+//! # Locks
+//!
+//! No mutex of this layer is held while another one is taken, a task is polled or dropped, or the
+//! [`Host`] is called.
+
+mod deadlock;
+mod delivery;
+mod holder;
+mod leases;
+mod locking;
+pub(crate) mod protocol;
+mod routes;
+mod seam;
+mod sessions;
+pub(crate) mod tally;
+mod tasks;
+mod upkeep;
+
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use self::delivery::Inboxes;
+use self::leases::Leases;
+use self::protocol::Request;
+use self::routes::Routes;
+use self::sessions::Sessions;
+pub(crate) use self::tasks::Running;
+use self::tasks::{Tasks, Timers};
+use crate::routing::Span;
+use crate::sync::{Arc, Mutex};
+use crate::types::Timestamp;
+
+/// How long a call waits for a shard of this node, if the node has no courier.
+const LOCAL_PATIENCE: Duration = Duration::from_secs(10);
+
+/// The node of a coordinator.
+pub(crate) trait Host: Send + Sync {
+    fn now(&self) -> Timestamp;
+    /// Calls [`Coordinator::fire`] with that time, once it has come.
+    fn set_alarm(&self, at: Timestamp);
+    /// How long a caller waits for an answer. `None` if the node has no courier.
+    fn patience(&self) -> Option<Duration>;
+    /// Whether the shard at that position is on this node.
+    fn has_shard_at(&self, position: &[u8]) -> bool;
+    /// The leader of the span's log, if this node has a replica of it.
+    fn leader_of(&self, span: &Span) -> Option<u64>;
+    /// Carries out a request on this node. The reply goes to [`Coordinator::receive`].
+    fn serve(&self, request: &Arc<Request>);
+    /// Hands a request to the courier, for the node that serves the position.
+    fn send(&self, position: &[u8], leader: Option<u64>, request: &Request);
+}
+
+/// See the head of this file.
+pub(crate) struct Coordinator {
+    host: Box<dyn Host>,
+    /// Distinguishes this node from all others, also from an earlier one at the same address.
+    pub(crate) origin: u64,
+    tick: Duration,
+    /// The longest wait for a lock.
+    max_wait: Duration,
+    count: AtomicU64,
+    tasks: Mutex<Tasks>,
+    timers: Mutex<Timers>,
+    inboxes: Mutex<Inboxes>,
+    /// Nodes by their origins.
+    routes: Mutex<Routes>,
+    /// Nodes by the names under which they lead logs.
+    leaders: Mutex<Routes>,
+    leases: Mutex<Leases>,
+    sessions: Mutex<Sessions>,
+}
+
+impl Coordinator {
+    pub(crate) fn new(
+        host: Box<dyn Host>,
+        origin: u64,
+        tick: Duration,
+        max_wait: Duration,
+    ) -> Self {
+        Self {
+            host,
+            origin,
+            tick,
+            max_wait,
+            count: AtomicU64::new(1),
+            tasks: Mutex::default(),
+            timers: Mutex::default(),
+            inboxes: Mutex::default(),
+            routes: Mutex::default(),
+            leaders: Mutex::default(),
+            leases: Mutex::default(),
+            sessions: Mutex::default(),
+        }
+    }
+
+    /// A number that this node uses once.
+    fn next_number(&self) -> u64 {
+        self.count.fetch_add(1, Ordering::Relaxed)
+    }
+
+    pub(crate) fn now(&self) -> Timestamp {
+        self.host.now()
+    }
+
+    /// How long a caller waits for an answer.
+    pub(crate) fn patience(&self) -> Duration {
+        self.host.patience().unwrap_or(LOCAL_PATIENCE)
+    }
+
+    /// Drops all background work, and fails the calls that wait. The node was dropped.
+    pub(crate) fn close(&self) {
+        self.close_tasks();
+        let sessions = std::mem::take(&mut *self.sessions.lock());
+        let leases = std::mem::take(&mut *self.leases.lock());
+        drop((sessions, leases));
+    }
+}
+
+impl fmt::Debug for Coordinator {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Coordinator").finish_non_exhaustive()
+    }
+}
+
+/// A time that never comes.
+const NEVER: Timestamp = Timestamp::from_nanos(u64::MAX);

@@ -1,0 +1,754 @@
+//! The locks of one holder, and the calls for all of them.
+
+use std::mem;
+use std::ops::Range;
+use std::sync::Weak;
+use std::task::Waker;
+use std::time::Duration;
+
+use smallvec::SmallVec;
+
+use super::delivery::Outcome;
+use super::protocol::{Item, Op};
+use super::tasks::Running;
+use super::{Coordinator, NEVER};
+use crate::collections::{SortedMap, SortedSet};
+use crate::engine::seam::coordination::{Answer, Conditions, Confirmed, Detail, Ending, Target};
+use crate::error::{AcquireError, TransactionError};
+use crate::queue::{SessionCore, Signal};
+use crate::sync::wake::wake_all;
+use crate::sync::{Arc, Mutex};
+use crate::types::{FencingToken, HolderId, Interval, Key, Loss, Mode, OwnerId, Timestamp};
+
+/// An end or a rollback is repeated for so long at most.
+const LONGEST_ENDING: Duration = Duration::from_secs(300);
+
+#[derive(Debug)]
+pub(crate) enum Kind {
+    Transaction,
+    /// One lease, or those of an `acquire_all`.
+    Lease(Conditions, Option<Arc<SessionCore>>),
+}
+
+/// A transaction, a lease or a set of leases.
+pub(crate) struct Holder {
+    me: Weak<Holder>,
+    pub(crate) coordinator: Arc<Coordinator>,
+    pub(crate) owner: OwnerId,
+    pub(super) ttl: Duration,
+    pub(super) kind: Kind,
+    pub(super) state: Mutex<State>,
+}
+
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
+pub(super) struct State {
+    /// A restart takes a new one.
+    pub(super) id: HolderId,
+    pub(super) age: Option<u64>,
+    pub(super) restarts: u64,
+    /// Steps begin at 1, and go on after a restart.
+    pub(super) next_step: u64,
+    /// The steps that were sent and are not held yet.
+    pub(super) asked: SortedMap<u64, Target>,
+    pub(super) held: SortedMap<u64, Grant>,
+    /// The steps in `held` of each key, in their order.
+    steps: SortedMap<Key, SmallVec<[u64; 2]>>,
+    /// The last step that has locked a range.
+    pub(super) last_range: u64,
+    /// The first step that is lost. It is 0 if the holder is aborted or has ended.
+    failure: Option<(u64, TransactionError)>,
+    pub(super) loss: Option<Loss>,
+    pub(super) is_prepared: bool,
+    /// The steps of a lease are durable, and a downgrade replaces them.
+    is_transaction: bool,
+    has_ended: bool,
+    /// Its guard is gone, and has left the locks in place.
+    pub(super) is_detached: bool,
+    /// No lock ends before this.
+    pub(super) until: Timestamp,
+    /// When the next heartbeat is due, if the coordinator sends them.
+    pub(super) renew_at: Timestamp,
+    /// The end of a lease's `max_hold`.
+    pub(super) held_until: Timestamp,
+    /// The end of the automatic renewal of each entry that has one.
+    pub(super) renewals: SortedMap<u64, Timestamp>,
+    longest_ttl: Duration,
+    pub(super) is_upgrading: bool,
+    /// The mode that each guard of a lease counts on, by its number.
+    pub(super) entries: SortedMap<u64, Mode>,
+    /// Set once a second entry was asked for, or an upgrade was given up.
+    pub(super) reentry: Option<Reentry>,
+    /// That of the request under way.
+    pub(super) waker: Option<Waker>,
+    pub(super) signals: Vec<Weak<Signal>>,
+    pub(super) is_watched: bool,
+    /// They end with the holder.
+    pub(super) renewal: Option<Running>,
+    pub(super) watch: Option<Running>,
+}
+
+/// What a lease needs for its tally (`tally.rs`).
+#[derive(Clone, Copy, Default)]
+pub(super) struct Reentry {
+    /// Its shard counts the releases by token, and that is durable.
+    pub(super) is_known: bool,
+    /// The number of the entries that were detached, and the mode that they need.
+    pub(super) detached: u64,
+    pub(super) mode: Option<Mode>,
+    /// The end of their automatic renewal.
+    pub(super) renewed_until: Option<Timestamp>,
+}
+
+/// A step that is held.
+pub(super) struct Grant {
+    pub(super) key: Key,
+    /// With those of the key's earlier steps.
+    pub(super) mode: Mode,
+    /// A range has one for each shard.
+    pub(super) pieces: SmallVec<[Piece; 1]>,
+}
+
+#[derive(Clone)]
+pub(super) struct Piece {
+    pub(super) target: Target,
+    pub(super) token: u64,
+    /// The same, or the token of an upgrade that was rolled back. A resource may have seen it.
+    pub(super) newest: u64,
+    pub(super) until: Timestamp,
+    /// Calls with a higher number have begun after `until` was set.
+    pub(super) noted: u64,
+}
+
+impl Piece {
+    /// Takes a later deadline, or an earlier one if the lock was shortened on its shard.
+    fn note(&mut self, outcome: &Outcome, number: u64) {
+        let is_shortened = outcome.call > self.noted && outcome.at_most < self.until;
+        if is_shortened || outcome.until > self.until {
+            self.until = outcome.until;
+            self.noted = number;
+        }
+    }
+}
+
+impl Grant {
+    /// The lowest of its pieces: no resource accepts it for longer than it should.
+    pub(super) fn token(&self) -> FencingToken {
+        let lowest = self.pieces.iter().map(|piece| piece.newest).min();
+        lowest.map_or(FencingToken::MIN, FencingToken::granted)
+    }
+
+    pub(super) fn lost(&self) -> TransactionError {
+        TransactionError::Lost {
+            key: self.key,
+            token: self.token(),
+        }
+    }
+}
+
+impl State {
+    pub(super) fn check(&self) -> Result<(), TransactionError> {
+        self.failure.map_or(Ok(()), |(_, error)| Err(error))
+    }
+
+    /// The last step of a key.
+    pub(super) fn grant_of(&self, key: Key) -> Option<(u64, &Grant)> {
+        let step = *self.steps.get(&key)?.last()?;
+        Some((step, self.held.get(&step)?))
+    }
+
+    /// Adds a step, or further pieces to it.
+    pub(super) fn hold(&mut self, step: u64, grant: Grant) {
+        self.until = grant
+            .pieces
+            .iter()
+            .map(|piece| piece.until)
+            .fold(self.until, Ord::min);
+        if let Some(begun) = self.held.get_mut(&step) {
+            return begun.pieces.extend(grant.pieces);
+        }
+        self.steps.entry(grant.key).or_default().push(step);
+        self.held.insert(step, grant);
+    }
+
+    pub(super) fn take_key(&mut self, key: Key) -> SortedMap<u64, Grant> {
+        let steps = self.steps.remove(&key).into_iter().flatten();
+        steps
+            .filter_map(|step| Some((step, self.held.remove(&step)?)))
+            .collect()
+    }
+
+    pub(super) fn item(&self, ttl: Duration, step: u64, target: &Target) -> Item {
+        let target = Target {
+            key: target.key,
+            span: target.span.clone(),
+            detail: Detail::None,
+        };
+        Item {
+            id: self.id,
+            ttl,
+            target,
+            step,
+            mode: Mode::Exclusive,
+            token: 0,
+            needs_step: false,
+        }
+    }
+
+    /// One for each piece of these steps.
+    pub(super) fn items<'g>(
+        &self,
+        ttl: Duration,
+        grants: impl IntoIterator<Item = (&'g u64, &'g Grant)>,
+    ) -> Vec<Item> {
+        let mut items = vec![];
+        for (&step, grant) in grants {
+            for Piece { target, token, .. } in &grant.pieces {
+                items.push(Item {
+                    token: *token,
+                    needs_step: self.is_transaction,
+                    ..self.item(ttl, step, target)
+                });
+            }
+        }
+        items
+    }
+
+    /// Gives up the steps from `first` on. Returns their items.
+    fn take_from(&mut self, ttl: Duration, first: u64) -> Vec<Item> {
+        let held = self.held.split_off(&first);
+        let asked = self.asked.split_off(&first);
+        let mut items = self.items(ttl, &held);
+        items.extend(
+            asked
+                .iter()
+                .map(|(&step, target)| self.item(ttl, step, target)),
+        );
+        let grants: Vec<_> = held.into_values().collect();
+        for grant in grants.into_iter().rev() {
+            let steps = self.steps.entry(grant.key).or_default();
+            steps.pop();
+            let Some(last) = steps.iter().rfind(|&&step| step < first) else {
+                self.steps.remove(&grant.key);
+                continue;
+            };
+            let kept = self
+                .held
+                .get_mut(last)
+                .into_iter()
+                .flat_map(|kept| &mut kept.pieces);
+            for (old, new) in kept.zip(&grant.pieces) {
+                if old.target.key == new.target.key {
+                    old.newest = old.newest.max(new.newest);
+                }
+            }
+        }
+        if self.held.is_empty() {
+            self.until = NEVER;
+            self.renew_at = NEVER;
+        }
+        items
+    }
+
+    /// Notes for good that a step is lost. Returns the wakers of those who wait for that.
+    pub(super) fn fail(&mut self, step: u64, error: TransactionError, loss: Loss) -> Vec<Waker> {
+        if self.failure.is_none_or(|(first, _)| step < first) {
+            self.failure = Some((step, error));
+        }
+        let loss = *self.loss.get_or_insert(loss);
+        let signals = self
+            .signals
+            .drain(..)
+            .filter_map(|signal| signal.upgrade()?.set(loss));
+        signals.chain(self.waker.take()).collect()
+    }
+}
+
+impl Coordinator {
+    pub(super) fn new_id(&self, owner: OwnerId) -> HolderId {
+        // It does not wrap, so the ids of one node have the same order in each run.
+        HolderId::new(owner, (self.origin >> 1) + self.next_number())
+    }
+
+    pub(crate) fn holder(
+        self: &Arc<Self>,
+        owner: OwnerId,
+        ttl: Duration,
+        kind: Kind,
+    ) -> Arc<Holder> {
+        let state = Mutex::new(State {
+            id: self.new_id(owner),
+            age: None,
+            restarts: 0,
+            next_step: 1,
+            asked: SortedMap::new(),
+            held: SortedMap::new(),
+            steps: SortedMap::new(),
+            last_range: 0,
+            failure: None,
+            loss: None,
+            is_prepared: false,
+            is_transaction: matches!(kind, Kind::Transaction),
+            has_ended: false,
+            is_detached: false,
+            until: NEVER,
+            renew_at: NEVER,
+            held_until: NEVER,
+            renewals: SortedMap::new(),
+            longest_ttl: ttl,
+            is_upgrading: false,
+            entries: SortedMap::new(),
+            reentry: None,
+            waker: None,
+            signals: vec![],
+            is_watched: false,
+            renewal: None,
+            watch: None,
+        });
+        Arc::new_cyclic(|me| Holder {
+            me: Weak::clone(me),
+            coordinator: Arc::clone(self),
+            owner,
+            ttl,
+            kind,
+            state,
+        })
+    }
+
+    /// Gives up locks in the background, until that is durable or they have expired.
+    pub(super) fn give_up(self: &Arc<Self>, op: Op, items: Vec<Item>, ttl: Duration) -> Ending {
+        let coordinator = Arc::clone(self);
+        let limit = ttl
+            .saturating_mul(2)
+            .min(LONGEST_ENDING)
+            .saturating_add(self.patience());
+        self.spawn(Err(TransactionError::Closed), async move {
+            let start = coordinator.now();
+            let outcomes = coordinator.call(op, items.clone(), limit).await;
+            // A shard remembers an end for the holder's TTL. A later repeat finds its locks gone.
+            let is_late = |item: &Item| start.saturating_add(item.ttl) <= coordinator.now();
+            match worst(&items, &outcomes) {
+                Err(TransactionError::Lost { .. }) if items.first().is_some_and(is_late) => {
+                    Err(TransactionError::Unanswered)
+                }
+                ended => ended,
+            }
+        })
+    }
+
+    /// Waits for that as long as a caller does.
+    pub(crate) async fn await_ending(&self, ending: Ending) -> Result<(), TransactionError> {
+        let ended = self.within(self.patience(), ending).await;
+        ended.unwrap_or(Err(TransactionError::Unanswered))
+    }
+
+    /// How long the caller of that operation waits. A heartbeat has to leave time for the next one.
+    pub(super) fn patience_for(&self, op: &Op) -> Duration {
+        match *op {
+            Op::Confirm(Some(ttl)) => self.patience().min(ttl / 3),
+            _ => self.patience(),
+        }
+    }
+}
+
+/// The error of a call for a lock that is held.
+pub(super) fn error_of(item: &Item, error: &AcquireError) -> TransactionError {
+    match *error {
+        AcquireError::Lapsed { token } => TransactionError::Lost {
+            key: item.target.key,
+            token,
+        },
+        AcquireError::Aborted { by } => TransactionError::Aborted { by },
+        AcquireError::Closed => TransactionError::Closed,
+        _ => TransactionError::Unanswered,
+    }
+}
+
+/// The most significant error of a call.
+fn worst(items: &[Item], outcomes: &[Outcome]) -> Result<(), TransactionError> {
+    let errors = outcomes.iter().map(|outcome| outcome.result.as_ref().err());
+    let failed = items
+        .iter()
+        .zip(errors)
+        .filter_map(|(item, error)| Some((item, error?)));
+    let worst = failed.min_by_key(|(item, error)| match error {
+        AcquireError::Aborted { .. } => 0,
+        AcquireError::Lapsed { token } if token.get() == item.token => 1,
+        // The commit of its shard has found another lock lost.
+        AcquireError::Lapsed { .. } => 2,
+        _ => 3,
+    });
+    worst.map_or(Ok(()), |(item, error)| Err(error_of(item, error)))
+}
+
+impl Holder {
+    pub(super) fn share(&self) -> Arc<Self> {
+        self.me.upgrade().expect("a holder lives in its Arc")
+    }
+
+    pub(crate) fn set_age(&self, age: u64) {
+        self.state.lock().age = Some(age);
+    }
+
+    pub(crate) fn next_step(&self) -> u64 {
+        self.state.lock().next_step
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.state.lock().steps.len()
+    }
+
+    pub(crate) fn token(&self, key: Key) -> Option<FencingToken> {
+        Some(self.state.lock().grant_of(key)?.1.token())
+    }
+
+    /// In the order in which the keys were first locked.
+    pub(crate) fn tokens(&self) -> Vec<(Key, FencingToken)> {
+        let state = self.state.lock();
+        let mut seen = SortedSet::new();
+        let keys = state
+            .held
+            .values()
+            .map(|grant| grant.key)
+            .filter(|&key| seen.insert(key));
+        keys.filter_map(|key| Some((key, state.grant_of(key)?.1.token())))
+            .collect()
+    }
+
+    /// The newest token that covers a position of a space.
+    pub(crate) fn token_at(&self, space: Key, position: &Interval) -> Option<FencingToken> {
+        let covers = |piece: &&Piece| match &piece.target.detail {
+            Detail::InSpace(bounds) => {
+                bounds.space == space && position.starts_in(&bounds.interval)
+            }
+            Detail::None | Detail::Name(_) => false,
+        };
+        let state = self.state.lock();
+        let pieces = state
+            .held
+            .values()
+            .flat_map(|grant| &grant.pieces)
+            .filter(covers);
+        pieces
+            .map(|piece| FencingToken::granted(piece.newest))
+            .max()
+    }
+
+    /// The time until which all locks are known to be safe. Not in the future after a loss.
+    pub(crate) fn deadline(&self) -> Option<Timestamp> {
+        let limit = match self.check() {
+            Ok(()) => self.session_deadline(),
+            Err(_) => self.coordinator.now(),
+        };
+        let state = self.state.lock();
+        let has_deadline = state.until < NEVER || state.failure.is_some();
+        has_deadline.then(|| state.until.min(state.held_until).min(limit))
+    }
+
+    /// Fails if a lock is known to be over.
+    pub(super) fn check(&self) -> Result<(), TransactionError> {
+        if self.coordinator.is_closed() {
+            return Err(TransactionError::Closed);
+        }
+        if self.is_session_over() {
+            self.lose(Loss::SessionOver);
+        }
+        self.state.lock().check()
+    }
+
+    /// Counts all locks as lost from now on, whatever their shards say.
+    pub(super) fn lose(&self, loss: Loss) {
+        let mut state = self.state.lock();
+        let error = state
+            .held
+            .values()
+            .next()
+            .map_or(TransactionError::Ended, Grant::lost);
+        let wakers = state.fail(0, error, loss);
+        drop(state);
+        wake_all(wakers);
+    }
+
+    /// Checks all locks, and with a TTL renews them.
+    pub(crate) async fn confirm(
+        &self,
+        ttl: Option<Duration>,
+    ) -> Result<Confirmed, TransactionError> {
+        let patience = self.coordinator.patience_for(&Op::Confirm(ttl));
+        let op = Op::Confirm(ttl.map(|ttl| self.within_limit(ttl)));
+        self.ask_all(patience, op).await
+    }
+
+    /// The part of a TTL from now that is within a lease's `max_hold`.
+    pub(super) fn within_limit(&self, ttl: Duration) -> Duration {
+        let limit = self.state.lock().held_until;
+        ttl.min(limit.saturating_duration_since(self.coordinator.now()))
+    }
+
+    /// The same in the background.
+    pub(crate) fn spawn_confirm(
+        self: &Arc<Self>,
+        ttl: Option<Duration>,
+    ) -> Answer<Result<Confirmed, TransactionError>> {
+        let holder = Arc::clone(self);
+        self.coordinator
+            .spawn(Err(TransactionError::Closed), async move {
+                holder.confirm(ttl).await
+            })
+    }
+
+    pub(crate) async fn keep_alive(
+        self: &Arc<Self>,
+    ) -> Result<Option<Timestamp>, TransactionError> {
+        Ok(self.spawn_confirm(Some(self.ttl)).await?.until)
+    }
+
+    pub(crate) async fn prepare(&self) -> Result<(), TransactionError> {
+        self.check()?;
+        // Also if an error follows: some shards may be prepared.
+        self.state.lock().is_prepared = true;
+        self.ask_all(self.coordinator.patience(), Op::Prepare)
+            .await
+            .map(drop)
+    }
+
+    /// Makes a call for all locks. It succeeds only if they are still safe at its end.
+    pub(super) async fn ask_all(
+        &self,
+        patience: Duration,
+        op: Op,
+    ) -> Result<Confirmed, TransactionError> {
+        let coordinator = &self.coordinator;
+        let end = coordinator.now().saturating_add(patience);
+        loop {
+            let items = self.begin_call(&op)?;
+            let start = coordinator.now();
+            let left = end.saturating_duration_since(start);
+            let outcomes = coordinator.call(op.clone(), items.clone(), left).await;
+            let confirmed = self.end_call(&items, &outcomes)?;
+            if confirmed
+                .until
+                .is_none_or(|until| until > coordinator.now())
+            {
+                return Ok(confirmed);
+            }
+            if end <= coordinator.now() {
+                return Err(TransactionError::Unanswered);
+            }
+            coordinator
+                .sleep_until(start.saturating_add(coordinator.tick))
+                .await;
+        }
+    }
+
+    /// The items of a call for all locks.
+    pub(super) fn begin_call(&self, op: &Op) -> Result<Vec<Item>, TransactionError> {
+        self.check()?;
+        let mut state = self.state.lock();
+        if let Op::Confirm(Some(ttl)) = *op {
+            state.longest_ttl = state.longest_ttl.max(ttl);
+        }
+        Ok(state.items(self.ttl, &state.held))
+    }
+
+    /// Takes the outcomes of that call. Those of steps that were given up meanwhile don't count.
+    pub(super) fn end_call(
+        &self,
+        items: &[Item],
+        outcomes: &[Outcome],
+    ) -> Result<Confirmed, TransactionError> {
+        let now = self.coordinator.now();
+        let mut state = self.state.lock();
+        let mut wakers = vec![];
+        let mut answered = Ok(());
+        let mut outcomes_left = outcomes.iter();
+        for of_step in items.chunk_by(|one, other| one.step == other.step) {
+            for ((at, item), outcome) in of_step.iter().enumerate().zip(&mut outcomes_left) {
+                let Some(grant) = state.held.get_mut(&item.step) else {
+                    continue;
+                };
+                let error = grant.lost();
+                let piece = &mut grant.pieces[at];
+                let loss = if piece.until <= now {
+                    Loss::Expired
+                } else {
+                    Loss::Revoked
+                };
+                match outcome
+                    .result
+                    .as_ref()
+                    .map_err(|error| error_of(item, error))
+                {
+                    Ok(_) => piece.note(outcome, self.coordinator.next_number()),
+                    Err(TransactionError::Lost { .. }) => {
+                        wakers.extend(state.fail(item.step, error, loss));
+                    }
+                    Err(aborted @ TransactionError::Aborted { .. }) => {
+                        wakers.extend(state.fail(0, aborted, loss));
+                    }
+                    Err(error) => answered = Err(error),
+                }
+            }
+        }
+        let pieces = state.held.values().flat_map(|grant| &grant.pieces);
+        state.until = pieces.map(|piece| piece.until).min().unwrap_or(NEVER);
+        drop(state);
+        wake_all(wakers);
+        self.check().and(answered)?;
+        let is_durable = outcomes.iter().all(|outcome| outcome.is_durable);
+        Ok(Confirmed {
+            until: self.deadline(),
+            is_durable,
+        })
+    }
+
+    pub(super) fn give_up(&self, op: Op, items: Vec<Item>) -> Ending {
+        let ttl = self.state.lock().longest_ttl;
+        self.coordinator.give_up(op, items, ttl)
+    }
+
+    /// Gives up the steps from `first` on, and forgets their losses.
+    pub(crate) fn roll_back(&self, first: u64) -> Ending {
+        let mut state = self.state.lock();
+        let items = state.take_from(self.ttl, first);
+        let steps = first..state.next_step;
+        if state.failure.take_if(|(step, _)| *step >= first).is_some() {
+            state.loss = None;
+        }
+        drop(state);
+        self.give_up(Op::Rollback(steps), items)
+    }
+
+    /// Releases the lock on a key. False if there is none. Unless it is known to have been in
+    /// force, it counts as lost.
+    pub(crate) async fn unlock(&self, key: Key) -> Result<bool, TransactionError> {
+        let (items, grants) = {
+            let mut state = self.state.lock();
+            let grants = state.take_key(key);
+            (state.items(self.ttl, &grants), grants)
+        };
+        let Some((&first, grant)) = grants.first_key_value() else {
+            return self.check().map(|()| false);
+        };
+        let release = || -> Vec<Ending> {
+            let steps = |item: &Item| -> Range<u64> { item.step..item.step + 1 };
+            let by_step = items.chunk_by(|one, other| one.step == other.step);
+            by_step
+                .map(|own| self.give_up(Op::Rollback(steps(&own[0])), own.to_vec()))
+                .collect()
+        };
+        let unconfirmed = scopeguard::guard((), |()| {
+            let wakers = self.state.lock().fail(first, grant.lost(), Loss::Released);
+            wake_all(wakers);
+            release();
+        });
+        let coordinator = &self.coordinator;
+        let outcomes = coordinator
+            .call(Op::Confirm(None), items.clone(), coordinator.patience())
+            .await;
+        worst(&items, &outcomes)?;
+        scopeguard::ScopeGuard::into_inner(unconfirmed);
+        for ending in release() {
+            coordinator.await_ending(ending).await?;
+        }
+        Ok(true)
+    }
+
+    /// Gives up all steps. Later calls fail with that error. Returns their items, and the failure
+    /// that has come before.
+    pub(super) fn take_all(
+        &self,
+        error: TransactionError,
+        loss: Loss,
+    ) -> (Vec<Item>, Result<(), TransactionError>) {
+        let mut state = self.state.lock();
+        let before = state.check();
+        let until = state.until;
+        let items = state.take_from(self.ttl, 0);
+        let wakers = state.fail(0, error, loss);
+        state.until = until;
+        state.has_ended |= error == TransactionError::Ended;
+        let tasks = state.has_ended.then(|| {
+            state.failure = Some((0, TransactionError::Ended));
+            (state.renewal.take(), state.watch.take())
+        });
+        drop(state);
+        drop(tasks);
+        wake_all(wakers);
+        (items, before)
+    }
+
+    /// Keeps a task until the holder ends.
+    pub(super) fn keep(&self, task: Running, place: fn(&mut State) -> &mut Option<Running>) {
+        let mut task = Some(task);
+        let mut state = self.state.lock();
+        if !state.has_ended {
+            mem::swap(place(&mut state), &mut task);
+        }
+    }
+
+    /// Whether its lease has to expire after an unclean end, so that a lock-delay follows.
+    pub(super) fn has_lock_delay(&self) -> bool {
+        matches!(self.kind, Kind::Lease(conditions, _) if !conditions.lock_delay.is_zero())
+    }
+
+    /// Releases all locks. The answer says whether each was in force until then.
+    pub(crate) fn end(&self) -> Result<Ending, TransactionError> {
+        let running = self.check();
+        let (items, before) = self.take_all(TransactionError::Ended, Loss::Released);
+        self.leave_session();
+        if let Err(error) = running.and(before) {
+            if !items.is_empty() && !self.has_lock_delay() {
+                self.give_up(Op::Abort, items);
+            }
+            return Err(error);
+        }
+        Ok(self.give_up(Op::Commit, items))
+    }
+
+    pub(crate) async fn commit(&self) -> Result<(), TransactionError> {
+        self.coordinator.await_ending(self.end()?).await
+    }
+
+    /// Releases all locks of a guard that is dropped. Its work may not be done, so it is no commit.
+    pub(crate) fn abandon(&self) {
+        let (items, _) = self.take_all(TransactionError::Ended, Loss::Released);
+        if !items.is_empty() {
+            self.give_up(Op::Abort, items);
+        }
+    }
+
+    /// Releases all locks, and fails later calls. False if it was aborted or had ended before.
+    pub(crate) fn abort(&self) -> bool {
+        let (items, before) = self.take_all(TransactionError::Aborted { by: None }, Loss::Revoked);
+        self.give_up(Op::Abort, items);
+        matches!(before, Ok(()) | Err(TransactionError::Lost { .. }))
+    }
+
+    /// Releases all locks, and begins again under a new id.
+    pub(crate) fn restart(&self) {
+        let mut state = self.state.lock();
+        let items = state.take_from(self.ttl, 0);
+        state.id = self.coordinator.new_id(self.owner);
+        state.restarts += 1;
+        state.failure = None;
+        state.loss = None;
+        state.is_prepared = false;
+        drop(state);
+        self.give_up(Op::Abort, items);
+    }
+
+    /// Leaves the locks in place, for calls by id or by token.
+    pub(crate) fn detach(&self) -> HolderId {
+        let mut state = self.state.lock();
+        state.is_detached = true;
+        state.id
+    }
+}
+
+impl std::fmt::Debug for Holder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Holder")
+            .field("owner", &self.owner)
+            .finish_non_exhaustive()
+    }
+}

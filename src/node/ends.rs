@@ -1,0 +1,175 @@
+//! The transactions by id that have ended. Books, exports and images store them in the same form.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+use std::time::Duration;
+
+use crate::engine::ticks::nanos;
+use crate::queue::{LockName, Phase};
+use crate::types::{HolderId, OwnerId};
+
+/// Identifies a lock within its transaction. Exports store it, so it is the same in every version.
+#[inline]
+pub(crate) fn fingerprint((key, token): LockName) -> u64 {
+    let mix = |word: u64| (word ^ word >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let raw = key.as_raw();
+    mix(mix(mix(raw as u64) ^ (raw >> 64) as u64) ^ token)
+}
+
+/// How a transaction has ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Ending {
+    Committed,
+    /// By a commit, which has found this lock lost.
+    Lost(Box<LockName>),
+    /// By a wound of that owner, or else by its coordinator.
+    Aborted(Option<OwnerId>),
+}
+
+/// All that stays of a transaction in some shards: the reply to a repeat of its end. The shards of
+/// one journal share it.
+#[derive(Debug)]
+pub(crate) struct End {
+    pub(crate) id: HolderId,
+    pub(crate) ending: Ending,
+    /// The [`fingerprint`]s of the locks that its commit has found in force.
+    pub(crate) released: Box<[u64]>,
+    /// It is in no shard. It refuses late requests, and confirms nothing.
+    pub(crate) is_stray: bool,
+    /// The number of this node's lists that have it. Changed under a lock of the node's index.
+    pub(crate) listings: AtomicU32,
+}
+
+impl End {
+    /// Several shards share an end with so many released locks at most. Each export has only the
+    /// ends of its shard, so those of a large transaction stay small.
+    pub(crate) const FEW_LOCKS: usize = 32;
+
+    pub(crate) fn new(id: HolderId, ending: Ending, released: Box<[u64]>) -> Self {
+        Self {
+            id,
+            ending,
+            released,
+            is_stray: false,
+            listings: AtomicU32::new(0),
+        }
+    }
+
+    /// Whether an image may free that lock because of this end. A large transaction has noted its
+    /// releases instead.
+    #[inline]
+    pub(crate) fn stands_for_release(&self, lock: LockName) -> bool {
+        self.released.len() <= Self::FEW_LOCKS && self.released.contains(&fingerprint(lock))
+    }
+
+    /// Its phase, in the formats that have no ends.
+    pub(crate) fn phase(&self) -> Phase {
+        match self.ending {
+            Ending::Committed | Ending::Lost(_) => Phase::Ended,
+            Ending::Aborted(by) => Phase::Aborted(by),
+        }
+    }
+
+    pub(crate) fn lost(&self) -> Option<LockName> {
+        match &self.ending {
+            Ending::Lost(lock) => Some(**lock),
+            Ending::Committed | Ending::Aborted(_) => None,
+        }
+    }
+}
+
+impl PartialEq for End {
+    fn eq(&self, other: &Self) -> bool {
+        self.id == other.id
+            && self.ending == other.ending
+            && self.released == other.released
+            && self.is_stray == other.is_stray
+    }
+}
+
+impl Eq for End {}
+
+/// A generation is stored in lists of so many ends. They take half of the memory of an ended
+/// transaction, and a list that grew would leave holes in the heap.
+const CHUNK: usize = 256;
+
+/// The ends of a shard, in *generations* that are dropped together. Times are in nanoseconds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Ends(Vec<(u64, Vec<Arc<End>>)>);
+
+impl Ends {
+    /// The time of the generation that is remembered for at least a TTL from now, and for a quarter
+    /// more at most.
+    pub(crate) fn generation(now: u64, ttl: Duration) -> u64 {
+        let ttl = nanos(ttl);
+        let width = (ttl / 8).next_power_of_two();
+        now.saturating_add(ttl) | (width - 1)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    #[inline(always)]
+    pub(crate) fn push(&mut self, until: u64, end: Arc<End>) {
+        match self.0.last_mut() {
+            Some((last, ends)) if *last == until && ends.len() < ends.capacity() => ends.push(end),
+            _ => self.push_slow(until, end),
+        }
+    }
+
+    #[inline(never)]
+    fn push_slow(&mut self, until: u64, end: Arc<End>) {
+        let at = self.0.partition_point(|(time, _)| *time <= until);
+        let last = self.0[..at].last_mut().filter(|(time, _)| *time == until);
+        let mut chunk = match last {
+            Some((_, ends)) if ends.len() < CHUNK => return ends.push(end),
+            Some(_) => Vec::with_capacity(CHUNK),
+            None => vec![],
+        };
+        chunk.push(end);
+        self.0.insert(at, (until, chunk));
+    }
+
+    /// Each end, with the time until which it is remembered.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &Arc<End>)> {
+        let generations = self.0.iter();
+        generations.flat_map(|(until, ends)| ends.iter().map(move |end| (*until, end)))
+    }
+
+    /// The newest end of that generation.
+    pub(crate) fn last(&self, until: u64) -> Option<&Arc<End>> {
+        let at = self.0.partition_point(|(time, _)| *time <= until);
+        let (_, ends) = self.0[..at].last().filter(|(time, _)| *time == until)?;
+        ends.last()
+    }
+
+    /// When the oldest generation goes.
+    pub(crate) fn first_due(&self) -> Option<u64> {
+        Some(self.0.first()?.0)
+    }
+
+    /// Takes out the generations whose time is up.
+    pub(crate) fn take_due(&mut self, now: u64) -> Self {
+        let due = self.0.partition_point(|(until, _)| *until <= now);
+        if due == self.0.len() {
+            return std::mem::take(self);
+        }
+        Self(self.0.drain(..due).collect())
+    }
+
+    /// Adds the ends of a neighboring shard, except those that it has for as long. Returns these.
+    pub(crate) fn absorb(&mut self, other: &Self, convert: impl Fn(u64) -> u64) -> Vec<Arc<End>> {
+        let known = self.iter().map(|(until, end)| (Arc::as_ptr(end), until));
+        let known: foldhash::HashMap<_, _> = known.collect();
+        let mut repeated = vec![];
+        for (until, end) in other.iter() {
+            if known.get(&Arc::as_ptr(end)) >= Some(&convert(until)) {
+                repeated.push(Arc::clone(end));
+            } else {
+                self.push(convert(until), Arc::clone(end));
+            }
+        }
+        repeated
+    }
+}

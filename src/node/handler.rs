@@ -1,0 +1,25 @@
+//! The handler by which a node changes its shards. `moves.rs` has most of its methods.
+
+use crate::engine::Engine;
+use crate::routing::Router;
+
+/// The changes of a node's shards.
+#[derive(Clone, Copy)]
+pub(crate) struct NodeHandler<'e> {
+    pub(super) engine: &'e Engine,
+    pub(crate) routes: Router<'e>,
+}
+
+impl Engine {
+    /// # Panics
+    ///
+    /// On a plain manager, which no code of a node gets.
+    #[inline(always)]
+    pub(crate) fn node(&self) -> NodeHandler<'_> {
+        let routes = self.table.router().expect("a node's engine has routes");
+        NodeHandler {
+            engine: self,
+            routes,
+        }
+    }
+}

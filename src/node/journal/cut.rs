@@ -1,0 +1,535 @@
+//! A cut: reads the noted state, and makes a delta of its differences from the images.
+//!
+//! A *round* takes all notes of one moment. It is one cut, or several if its keys would make too
+//! long a delta. The waits that began before a round end when its last delta is applied, or at once
+//! if nothing differs. A flush that has to prove the lead gets an empty delta then.
+//!
+//! Each key is read under the lock of its queue. Each space is read under its lock, and only then
+//! are its notes taken. So a delta never has a lock without the end of one that blocked it, or the
+//! end of a lock without the upgrade that has replaced it.
+//!
+//! The records of a shard come last (`records.rs`). They read each key again that a call by id has
+//! changed, while no such call runs. So a delta has a lock by id together with its record.
+
+use std::borrow::Cow;
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use super::delta::{Delta, FORMAT, Section, Start, Version};
+use super::image::{Image, of_key, range_within};
+use super::reading::{Reading, SIZE};
+use super::records::ShardCut;
+use super::row::{FullRow, Row};
+use super::{InFlight, JournalHandler, Led, Log, Pins, State};
+use crate::collections::{SortedMap, SortedSet};
+use crate::engine::checkpoint::Saver;
+use crate::engine::observe::Scanned;
+use crate::engine::seam::Core;
+use crate::queue::SessionCore;
+use crate::routing::{Span, SpanMap};
+use crate::sync::Ordering;
+use crate::sync::shrink::shrink;
+use crate::sync::wake::postpone;
+use crate::types::Key;
+
+/// About the bytes of a lock in a space without its bounds, and of a holder.
+const RANGE_SIZE: usize = 120;
+const HOLDER_SIZE: usize = 150;
+
+/// About the bytes of an empty section for that span, or of a base.
+fn size_of_head(span: &Span) -> usize {
+    70 + span.start().len() + span.end().len()
+}
+
+/// Puts the spans that are led at the end, the lowest last. Neighbors in a delta share the bytes of
+/// their bounds.
+fn sort_downwards(spans: &mut Vec<Span>, led: &SpanMap<Led>) {
+    let mut ranks = Vec::with_capacity(spans.len());
+    spans.retain(|span| led.rank_of(span).map(|rank| ranks.push(rank)).is_none());
+    ranks.sort_unstable();
+    spans.extend(ranks.iter().rev().map(|&rank| led.span(rank).clone()));
+}
+
+/// The notes that a round has yet to read.
+#[derive(Debug)]
+pub(super) struct Round {
+    number: u64,
+    /// The lowest last. They are taken from the end.
+    keys: Vec<(Key, Vec<Core>)>,
+    spaces: Vec<Key>,
+    sessions: Vec<Arc<SessionCore>>,
+    /// The shards whose records have notes.
+    records: Vec<Span>,
+    /// It does not end before one of its deltas has been applied.
+    pub(super) needs_commit: bool,
+}
+
+/// The readings of a cut, by shard.
+#[derive(Default)]
+struct Readings {
+    by_span: SortedMap<Span, Reading>,
+    size: usize,
+}
+
+/// The delta that a cut is making.
+struct Output {
+    sections: Vec<Section>,
+    /// About its bytes.
+    size: usize,
+    /// The shards whose records have more for the next one.
+    left: Vec<Span>,
+}
+
+impl Round {
+    fn is_read(&self) -> bool {
+        self.keys.is_empty()
+            && self.spaces.is_empty()
+            && self.sessions.is_empty()
+            && self.records.is_empty()
+    }
+}
+
+impl Readings {
+    /// The reading of a shard, and the size of all.
+    fn of(&mut self, span: Span) -> (&mut Reading, &mut usize) {
+        let reading = self.by_span.entry(span).or_insert_with_key(|span| {
+            self.size += size_of_head(span);
+            Reading::default()
+        });
+        (reading, &mut self.size)
+    }
+}
+
+impl JournalHandler<'_> {
+    /// The next delta, unless nothing has changed or one is in flight.
+    pub(crate) fn cut(self, log: &Log) -> Option<Delta> {
+        let _postponed = postpone();
+        let state = &mut *log.state.lock();
+        if state.in_flight.is_some() || state.takeovers > 0 {
+            return None;
+        }
+        // A call that finds this unset has made its change before any reading.
+        log.is_cutting.store(true, Ordering::SeqCst);
+        let _done = scopeguard::guard((), |()| log.is_cutting.store(false, Ordering::SeqCst));
+        let mut sections = self.begin_epochs(state);
+        let mut may_begin = true;
+        while sections.is_empty() {
+            self.end_round_if_done(log, state);
+            if state.round.is_none() {
+                std::mem::take(&mut may_begin).then_some(())?;
+                state.round = Some(self.begin_round(log, &state.led));
+            }
+            sections = self.read_next(log, state);
+            if (state.round.as_ref()).is_some_and(|round| round.needs_commit && round.is_read()) {
+                break;
+            }
+        }
+        state.cuts += 1;
+        let mut keys = vec![];
+        for section in &sections {
+            keys.extend(section.rows.iter().map(|(key, _)| *key));
+            keys.extend(section.grants.iter().map(|grant| grant.lock.0));
+        }
+        state.in_flight = Some(InFlight {
+            spans: sections
+                .iter()
+                .map(|section| section.span.clone())
+                .collect(),
+            interrupted: SpanMap::default(),
+            keys,
+        });
+        Some(Delta {
+            format: state.format(),
+            source: (log.origin, state.cuts),
+            index: state.sequence.next(),
+            sections,
+        })
+    }
+
+    /// The first sections of the shards with a new epoch. They have no content, so that later cuts
+    /// find an image to compare with.
+    fn begin_epochs(self, state: &mut State) -> Vec<Section> {
+        let now = self.engine.time.now();
+        let mut sections = vec![];
+        let mut size = 0;
+        while size < SIZE
+            && let Some(span) = state.new.pop_first()
+        {
+            let Some(&Led { epoch, .. }) = state.led.get(&span) else {
+                continue;
+            };
+            let bases = state.bases(&span);
+            let version = Version { epoch, number: 1 };
+            let spans = bases.iter().map(|base| &base.span).chain([&span]);
+            size += spans.map(size_of_head).sum::<usize>();
+            sections.push(Section::new(span, version, now, Start::Bases(bases)));
+        }
+        if state.new.is_empty() {
+            // A tree that has become empty keeps its root.
+            state.new = SortedSet::new();
+        }
+        sections
+    }
+
+    fn begin_round(self, log: &Log, led: &SpanMap<Led>) -> Round {
+        // First: a wait that counts on this round has left its notes before.
+        let (number, needs_commit) = {
+            let mut inbox = log.inbox.lock();
+            inbox.rounds += 1;
+            (inbox.rounds, std::mem::take(&mut inbox.needs_commit))
+        };
+        self.collect();
+        let mut inbox = log.inbox.lock();
+        let mut round = Round {
+            number,
+            needs_commit,
+            keys: inbox.take_keys(),
+            spaces: inbox.spaces.keys().copied().collect(),
+            records: std::mem::take(&mut inbox.records),
+            sessions: std::mem::take(&mut inbox.sessions).into_values().collect(),
+        };
+        drop(inbox);
+        round.keys.sort_unstable_by_key(|(key, _)| Reverse(*key));
+        sort_downwards(&mut round.records, led);
+        round
+    }
+
+    /// Ends the waits of a round that has nothing left to read. No delta is in flight.
+    pub(super) fn end_round_if_done(self, log: &Log, state: &mut State) {
+        if let Some(round) = state
+            .round
+            .take_if(|round| round.is_read() && !round.needs_commit)
+        {
+            self.end_waits(log, state, round.number);
+        }
+    }
+
+    /// Reads the next notes of the round, and returns the differences.
+    fn read_next(self, log: &Log, state: &mut State) -> Vec<Section> {
+        let Some(mut round) = state.round.take() else {
+            return vec![];
+        };
+        let mut sections = vec![];
+        let has_spaces = !round.spaces.is_empty();
+        let mut read = || sections = self.read_round(log, state, &mut round);
+        if has_spaces {
+            self.engine.node_state().holders.hold_ranges(&mut read);
+        } else {
+            read();
+        }
+        state.round = Some(round);
+        sections
+    }
+
+    fn read_round(self, log: &Log, state: &mut State, round: &mut Round) -> Vec<Section> {
+        let mut readings = Readings::default();
+        while readings.size < SIZE {
+            if let Some(core) = round.sessions.pop() {
+                self.read_session(state, &mut readings, &core);
+            } else if let Some((key, cores)) = round.keys.pop() {
+                self.read_key(state, &mut readings, key, cores);
+            } else if let Some(space) = round.spaces.pop() {
+                self.read_space(log, state, &mut readings, space);
+            } else {
+                break;
+            }
+        }
+        self.add_new_holders(log, state, &mut readings);
+        let Readings { by_span, size } = readings;
+        let mut output = Output {
+            sections: Vec::with_capacity(round.records.len().min(SIZE / 70)),
+            size,
+            left: vec![],
+        };
+        state.readings += 1;
+        for (span, mut reading) in by_span {
+            self.finish(state, span, &mut reading, &mut output);
+        }
+        // Each call leaves it empty.
+        let mut reading = Reading::default();
+        while output.size < SIZE
+            && let Some(span) = round.records.pop()
+        {
+            if state.led.get(&span).is_some() {
+                output.size += size_of_head(&span);
+                self.finish(state, span, &mut reading, &mut output);
+            } else {
+                // It was split or merged since, or is closed.
+                round.records.extend(state.led.spans_in(&span));
+            }
+        }
+        round.records.append(&mut output.left);
+        output.sections
+    }
+
+    /// Adds the records of a shard to its reading, and takes the differences out of that.
+    fn finish(self, state: &mut State, span: Span, reading: &mut Reading, output: &mut Output) {
+        let has_ends = state.format() >= FORMAT;
+        let (Some(image), Some(led)) = (state.images.get_mut(&span), state.led.get_mut(&span))
+        else {
+            return;
+        };
+        // No shard may have two sections. Its first one has taken all notes that fit.
+        if std::mem::replace(&mut led.reading, state.readings) == state.readings {
+            return;
+        }
+        reading.sorted = reading.rows.len();
+        let mut cut = ShardCut {
+            journals: self,
+            span: &span,
+            image,
+            pins: &mut led.pins,
+            reading,
+            size: &mut output.size,
+            has_ends,
+            is_new: false,
+            is_unfinished: false,
+        };
+        self.engine.node_state().holders.cut(self.engine, &mut cut);
+        output.left.extend(cut.is_unfinished.then(|| span.clone()));
+        let version = Version {
+            number: image.version.number + 1,
+            ..image.version
+        };
+        // Filled in its place, since it is large.
+        let at = output.sections.len();
+        output
+            .sections
+            .push(Section::new(span, version, 0, Start::Previous));
+        let section = &mut output.sections[at];
+        std::mem::swap(&mut section.grants, &mut reading.grants);
+        std::mem::swap(&mut section.ends, &mut reading.ends);
+        if !reading.is_plain() {
+            image.file_recent();
+            self.compare(section, image, std::mem::take(reading));
+        }
+        section.time = self.engine.time.now();
+        if section.is_empty() {
+            output.sections.pop();
+        }
+    }
+
+    /// Adds the holders that were noted since the round began, for the locks that the cut has read.
+    /// Their notes stay for the next round.
+    fn add_new_holders(self, log: &Log, state: &State, readings: &mut Readings) {
+        for (span, reading) in readings.by_span.iter_mut() {
+            let inbox = log.inbox.lock();
+            if inbox.keys.is_empty() && inbox.spaces.is_empty() {
+                return;
+            }
+            let of_rows = reading
+                .rows
+                .iter()
+                .filter_map(|(key, _)| Some((*key, inbox.keys.get(key)?)));
+            let of_ranges = reading.ranges.iter().filter_map(|(lock, range)| {
+                let note = inbox.spaces.get(&range.as_ref()?.space)?.get(lock)?;
+                Some((lock.0, &note.cores))
+            });
+            let noted = of_rows
+                .chain(of_ranges)
+                .filter(|(_, cores)| !cores.is_empty());
+            let noted: Vec<_> = noted.map(|(key, cores)| (key, cores.clone())).collect();
+            drop(inbox);
+            let Some(image) = state.images.get(span) else {
+                continue;
+            };
+            for (key, cores) in noted {
+                let cores = cores.into_iter().map(|core| self.identify(core));
+                reading.touch(key, image, cores.collect());
+            }
+        }
+    }
+
+    fn read_session(self, state: &State, readings: &mut Readings, core: &Arc<SessionCore>) {
+        let (holder, core) = self.identify(Core::Session(Arc::clone(core)));
+        let Core::Session(session) = &core else {
+            return;
+        };
+        let spans = session.book.lock().spans.clone();
+        for (span, _) in spans.iter().flat_map(|span| state.led.overlapping(span)) {
+            let (reading, size) = readings.of(span.clone());
+            reading.holders.entry(holder).or_default().core = Some(core.clone());
+            *size += HOLDER_SIZE;
+        }
+    }
+
+    fn read_key(self, state: &mut State, readings: &mut Readings, key: Key, cores: Vec<Core>) {
+        // Before the leases: a name is dropped only after them.
+        let pin = self.engine.shards().pin(key, &key);
+        // A key without a name is in no image. A grant that brings the name back leaves a note of
+        // its own.
+        if pin.is_none() && self.node.routes.needs_name(key) {
+            return;
+        }
+        let found = (self.node.routes).at(key, None, |at| state.led.find_mut(at));
+        let Some((span, led)) = found.flatten() else {
+            return;
+        };
+        let Some(image) = state.images.get(span) else {
+            return;
+        };
+        let (reading, size) = readings.of(span.clone());
+        *size += self.read_key_into(reading, image, &mut led.pins, key, cores);
+    }
+
+    /// Adds the row of a key to the reading of its shard. Returns about the number of its bytes.
+    pub(super) fn read_key_into(
+        self,
+        reading: &mut Reading,
+        image: &Image,
+        pins: &mut Pins,
+        key: Key,
+        mut cores: Vec<Core>,
+    ) -> usize {
+        let name = self.node.routes.name_of(key);
+        // Its lease may begin at any moment, with a note of its own.
+        let is_unknown = name.is_none() && self.node.routes.needs_name(key);
+        let (row, sessions) = if is_unknown {
+            (Row::Free, vec![])
+        } else {
+            self.read_row(key, name)
+        };
+        self.pin_row(pins, key, &row);
+        for (token, session) in sessions {
+            let (holder, core) = self.identify(Core::Session(session));
+            let touched = reading.holders.entry(holder).or_default();
+            touched.leases.insert((key, token));
+            cores.push(core);
+        }
+        if row.is_free() && !image.has_row(key) {
+            cores.clear();
+        }
+        let cores = cores.into_iter().map(|core| self.identify(core)).collect();
+        let size = row.size() + HOLDER_SIZE * reading.touch(key, image, cores);
+        reading.rows.push((key, row));
+        size
+    }
+
+    /// Keeps the name of a key for as long as its row has a lease.
+    pub(super) fn pin_row(self, pins: &mut Pins, key: Key, row: &Row) {
+        let table = &self.engine.table;
+        if !table.needs_name(key) {
+            return;
+        }
+        if let Some(name) = row.shared_name() {
+            pins.extend(table.hold_name(key, name).map(|held| (key, held)));
+        } else if pins.remove(&key).is_some() {
+            shrink(pins);
+        }
+    }
+
+    /// Whether a row of that key has no name.
+    pub(super) fn needs_no_name(self, key: Key) -> bool {
+        !self.engine.table.needs_name(key) && !self.engine.table.labels_all()
+    }
+
+    /// All that a key has at one moment, and the sessions of its leases by token.
+    fn read_row(self, key: Key, name: Option<Arc<[u8]>>) -> (Row, Vec<(u64, Arc<SessionCore>)>) {
+        let engine = self.engine;
+        let mut saver = Saver::new(engine, true);
+        let mut sessions = vec![];
+        engine.queues().read_for_journal(key, &mut |part, seen| {
+            if let Scanned::Queue(_, queue) = &part {
+                let holders = queue.holders.iter();
+                sessions.extend(
+                    holders.filter_map(|holder| Some((holder.token, holder.session.clone()?))),
+                );
+            }
+            saver.add(&part, seen);
+        });
+        if saver.len() == 0 {
+            return (Row::Free, sessions);
+        }
+        let now = saver.now;
+        let transferred = std::mem::take(&mut saver.transferred);
+        let numberings = std::mem::take(&mut saver.numberings).into_iter();
+        let content = saver.finish();
+        let mut row = FullRow {
+            leases: content.leases,
+            kept: content.kept.first().map(|kept| kept.remaining),
+            name: name.or_else(|| Some(engine.table.shown_name(key)?.as_bytes().into())),
+            transferred: transferred.into_iter().map(|(_, token)| token).collect(),
+            numberings: numberings
+                .map(|((_, token), entries)| (token, entries))
+                .collect(),
+        };
+        row.transferred.sort_unstable();
+        row.numberings.sort_unstable_by_key(|(token, _)| *token);
+        let mut row = Row::from(row);
+        row.convert_times(|left| now.saturating_add(left));
+        (row, sessions)
+    }
+
+    fn read_space(self, log: &Log, state: &State, readings: &mut Readings, space: Key) {
+        let take = || log.inbox.lock().spaces.remove(&space).unwrap_or_default();
+        for (lock, note, range) in self.engine.spaces().read_for_journal(space, take) {
+            for (span, _) in state.led.overlapping(&note.span) {
+                let Some(image) = state.images.get(span) else {
+                    continue;
+                };
+                let part = range
+                    .as_ref()
+                    .and_then(|range| range_within(range, span, self.node.routes));
+                let bounds = part
+                    .iter()
+                    .flat_map(|part| part.parts.iter().chain([&part.bounds]));
+                let bytes: usize = bounds
+                    .map(|bounds| bounds.start.len() + bounds.end.as_ref().map_or(0, Vec::len))
+                    .sum();
+                let (reading, size) = readings.of(span.clone());
+                let cores = note
+                    .cores
+                    .iter()
+                    .map(|core| self.identify(core.clone()))
+                    .collect();
+                *size += RANGE_SIZE + bytes + HOLDER_SIZE * reading.touch(lock.0, image, cores);
+                reading.ranges.insert(lock, part);
+            }
+        }
+    }
+
+    /// Adds to a section what makes the image agree with the reading.
+    fn compare(self, section: &mut Section, image: &Image, mut reading: Reading) {
+        reading.sort();
+        // The locks that were read, and that a heartbeat in this section prolongs.
+        let mut prolonged = SortedMap::new();
+        for (holder, touched) in std::mem::take(&mut reading.holders) {
+            let changed = self.compare_holder(&section.span, (holder, touched), image, &reading);
+            if let Some((change, locks)) = changed {
+                prolonged.extend(
+                    locks
+                        .into_iter()
+                        .filter_map(|lock| Some((lock, change.prolonged?))),
+                );
+                section.holders.push(change);
+            }
+        }
+        reading.rows.retain_mut(|(key, row)| {
+            if prolonged.is_empty() {
+                return row != image.row(*key);
+            }
+            let mut old = Cow::Borrowed(image.row(*key));
+            for (&(_, token), &until) in of_key(&prolonged, *key) {
+                old.to_mut().prolong(token, until);
+                row.prolong(token, until);
+            }
+            *row != *old
+        });
+        section.rows = reading.rows;
+        if section.holders.is_empty() {
+            section.holders = reading.changes;
+        } else {
+            section.holders.append(&mut reading.changes);
+        }
+
+        for (lock, range) in reading.ranges {
+            let mut old = image.ranges.get(&lock).cloned();
+            if let Some((old, &until)) = old.as_mut().zip(prolonged.get(&lock)) {
+                old.remaining = old.remaining.max(until);
+            }
+            if range != old {
+                section.ranges.push((lock, range));
+            }
+        }
+    }
+}

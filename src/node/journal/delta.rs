@@ -1,0 +1,346 @@
+//! The content of deltas and snapshots. `node/journal/format.rs` has their bytes.
+//!
+//! Times are readings of the leader's clock, in nanoseconds. That holds for the fields of [`Saved`]
+//! and [`SavedRange`] too, which count from the moment of saving elsewhere.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use smallvec::SmallVec;
+
+use super::row::Row;
+use crate::checkpoint::{Bounds, SavedRange};
+use crate::collections::CompactSort;
+use crate::node::ends::End;
+use crate::queue::{LockName, Phase, Steps};
+use crate::routing::{Routing, Span};
+use crate::types::{HolderId, Key};
+
+/// The newest format. It is the first one that has ends.
+pub(crate) const FORMAT: u32 = 2;
+
+/// One entry of the log, or a snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Delta {
+    pub(crate) format: u32,
+    /// The journal that has cut it, and the count of its cuts. Zeros in a snapshot.
+    pub(crate) source: (u64, u64),
+    /// Its position in the log: see `sequence.rs`. Zero in the snapshot of a span.
+    pub(crate) index: u64,
+    pub(crate) sections: Vec<Section>,
+}
+
+impl Delta {
+    pub(super) fn is_snapshot(&self) -> bool {
+        self.source == (0, 0)
+    }
+}
+
+/// The position of a delta in the history of a shard. Later ones are greater.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Version {
+    pub(crate) epoch: u64,
+    /// From 1 in each epoch.
+    pub(crate) number: u64,
+}
+
+/// The changes of one shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Section {
+    pub(crate) span: Span,
+    pub(crate) version: Version,
+    /// When it was cut.
+    pub(crate) time: u64,
+    pub(crate) start: Start,
+    pub(crate) rows: Vec<(Key, Row)>,
+    /// `None` for a lock that is over.
+    pub(crate) ranges: Vec<(LockName, Option<SavedRange>)>,
+    /// They are applied after the rows and ranges.
+    pub(crate) holders: Vec<HolderChange>,
+    /// They are applied after the holders.
+    pub(crate) grants: Vec<Grant>,
+    /// Each with the time until which it is remembered. They are applied last. Each frees the
+    /// keys that have nothing but one of its released locks, and takes the locks that are over out
+    /// of its record.
+    pub(crate) ends: Vec<(u64, Arc<End>)>,
+}
+
+/// The most common change in short: a transaction by id has a new exclusive lock on a key. It
+/// stands for the key's row, and for a change of the holder that lists the lock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Grant {
+    pub(crate) lock: LockName,
+    pub(crate) deadline: u64,
+    pub(crate) step: u64,
+    /// As in a row.
+    pub(crate) name: Option<Arc<[u8]>>,
+    pub(crate) to: Grantee,
+}
+
+/// A transaction without a rollback or an automatic renewal; see [`HolderChange`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Grantee {
+    pub(crate) id: HolderId,
+    /// In nanoseconds.
+    pub(crate) ttl: u64,
+    pub(crate) kept_until: u64,
+    pub(crate) age: Option<u64>,
+    pub(crate) is_prepared: bool,
+}
+
+/// The state that a section is applied to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Start {
+    /// The version before it.
+    Previous,
+    /// All that the journal has in its span, which has to be exactly this.
+    Bases(Vec<Base>),
+    /// Nothing: it is a snapshot.
+    Empty,
+    /// It has no content, and says that the span has left this log.
+    Forgotten,
+}
+
+/// A part of an earlier shard that a new epoch continues.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Base {
+    pub(crate) span: Span,
+    pub(crate) version: Version,
+    /// The offset from its times to those of the new leader.
+    pub(crate) shift: i128,
+}
+
+/// A transaction or a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Holder {
+    pub(crate) id: HolderId,
+    pub(crate) is_session: bool,
+}
+
+/// The state of a holder besides its locks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Header {
+    Transaction {
+        age: Option<u64>,
+        phase: Phase,
+        /// Until when the manager renews its locks.
+        renewed_until: u64,
+        undone: Vec<Range<u64>>,
+    },
+    Session {
+        /// Without an id in the cluster, its leases go on by themselves after a takeover.
+        has_id: bool,
+        state: SessionState,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum SessionState {
+    Expired,
+    /// With its deadline.
+    Live(u64),
+    Closed,
+}
+
+/// The steps and upgrades by which a holder has got a lock.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Listing {
+    /// In a change: so many first steps of the lock in the image come before these.
+    pub(crate) kept_steps: usize,
+    pub(crate) steps: Steps,
+    /// Its tokens from before upgrades, in their order.
+    pub(crate) earlier: Vec<u64>,
+    /// Its key may not say where it is, and a split has to give its loss to the right half. A delta
+    /// has this only for a lock that is lost. An image takes it from the row or range otherwise.
+    pub(crate) home: Option<Home>,
+}
+
+/// The position of a lock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Home {
+    Name(Arc<[u8]>),
+    /// The smallest one that has it.
+    Span(Box<Span>),
+}
+
+impl Home {
+    pub(crate) fn span(span: Span) -> Self {
+        Self::Span(Box::new(span))
+    }
+
+    pub(crate) fn to_span(&self) -> Span {
+        match self {
+            Self::Name(name) => Routing::Ranges.span_at(name),
+            Self::Span(span) => Span::clone(span),
+        }
+    }
+}
+
+/// The changes of one holder in one shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct HolderChange {
+    pub(crate) holder: Holder,
+    pub(crate) ttl: Duration,
+    /// Without a lock, it is remembered until then.
+    pub(crate) kept_until: u64,
+    pub(crate) header: Header,
+    pub(crate) unlisted: Vec<LockName>,
+    /// A listed lock that the image lacks is lost.
+    pub(crate) listed: SmallVec<[(LockName, Listing); 1]>,
+    /// See [`SavedTransaction::released`](crate::node::exported::SavedTransaction).
+    pub(crate) released: Vec<(u64, Vec<Bounds>)>,
+    /// A heartbeat: all its locks last until then, or longer.
+    pub(crate) prolonged: Option<u64>,
+}
+
+impl HolderChange {
+    /// One that changes no lock.
+    pub(crate) fn new(holder: Holder, ttl: Duration, kept_until: u64, header: Header) -> Self {
+        Self {
+            holder,
+            ttl,
+            kept_until,
+            header,
+            unlisted: vec![],
+            listed: SmallVec::new(),
+            released: vec![],
+            prolonged: None,
+        }
+    }
+
+    /// An end, in format 1. That needs a TTL, which matters only for a record with live locks.
+    pub(super) fn of_end(end: &End, until: u64, ttl: Duration) -> Self {
+        let holder = Holder {
+            id: end.id,
+            is_session: false,
+        };
+        let header = Header::Transaction {
+            age: None,
+            phase: end.phase(),
+            renewed_until: 0,
+            undone: vec![],
+        };
+        let lost = end.lost().map(|lock| (lock, Listing::default()));
+        Self {
+            listed: lost.into_iter().collect(),
+            released: end.released.iter().map(|&lock| (lock, vec![])).collect(),
+            ..Self::new(holder, ttl, until, header)
+        }
+    }
+}
+
+impl Section {
+    pub(crate) fn new(span: Span, version: Version, time: u64, start: Start) -> Self {
+        Self {
+            span,
+            version,
+            time,
+            start,
+            rows: vec![],
+            ranges: vec![],
+            holders: vec![],
+            grants: vec![],
+            ends: vec![],
+        }
+    }
+
+    /// Whether it has nothing but grants and ends.
+    #[inline]
+    pub(crate) fn is_plain(&self) -> bool {
+        self.rows.is_empty() && self.ranges.is_empty() && self.holders.is_empty()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.is_plain() && self.grants.is_empty() && self.ends.is_empty()
+    }
+}
+
+/// Leaves the steps in their order, and joins those that meet.
+fn add_undone(undone: &mut Vec<Range<u64>>, others: Vec<Range<u64>>) {
+    undone.extend(others);
+    undone.compact_sort_by_key(|steps| steps.start);
+    undone.dedup_by(|next, before| {
+        let meets = next.start <= before.end;
+        if meets {
+            before.end = before.end.max(next.end);
+        }
+        meets
+    });
+}
+
+/// A time on another clock. Zero stays zero: it stands for "never" in some fields.
+pub(super) fn shifted(time: u64, shift: i128) -> u64 {
+    if time == 0 {
+        return 0;
+    }
+    let shifted = i128::from(time).saturating_add(shift).max(1);
+    u64::try_from(shifted).unwrap_or(u64::MAX).min(u64::MAX - 1)
+}
+
+impl Header {
+    /// Whether it has steps that were rolled back.
+    pub(crate) fn has_undone(&self) -> bool {
+        matches!(self, Self::Transaction { undone, .. } if !undone.is_empty())
+    }
+
+    /// Replaces it by a later one. No rollback is ever taken back, so a change need not repeat it.
+    pub(super) fn update(&mut self, later: Self) {
+        if let (
+            Self::Transaction {
+                undone: earlier, ..
+            },
+            Self::Transaction { undone, .. },
+        ) = (std::mem::replace(self, later), self)
+        {
+            add_undone(undone, earlier);
+        }
+    }
+
+    pub(super) fn shift(&mut self, shift: i128) {
+        match self {
+            Self::Transaction {
+                renewed_until: time,
+                ..
+            }
+            | Self::Session {
+                state: SessionState::Live(time),
+                ..
+            } => *time = shifted(*time, shift),
+            Self::Session { .. } => {}
+        }
+    }
+
+    /// Merges another shard's header of the same holder. The later phase counts.
+    pub(super) fn join(&mut self, other: Self) {
+        match (self, other) {
+            (
+                Self::Transaction {
+                    age,
+                    phase,
+                    renewed_until,
+                    undone,
+                },
+                Self::Transaction {
+                    age: other_age,
+                    phase: other_phase,
+                    renewed_until: other_until,
+                    undone: other_undone,
+                },
+            ) => {
+                *age = age.or(other_age);
+                *phase = phase.later(other_phase);
+                *renewed_until = other_until.max(*renewed_until);
+                add_undone(undone, other_undone);
+            }
+            (
+                Self::Session { has_id, state },
+                Self::Session {
+                    has_id: other_has_id,
+                    state: other_state,
+                },
+            ) => (*has_id, *state) = (*has_id || other_has_id, other_state.max(*state)),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! Sessions and the transactions of guards in a cut. Transactions by id write their own changes
+//! (`records.rs`).
+//!
+//! A holder is read after its locks, and only for the keys that the cut has read. So its cost does
+//! not grow with its other locks. It may be ahead of those readings. Then its key is noted again,
+//! and the next cut has the rest.
+//!
+//! | a lock | the holder has it | has given it up |
+//! |---|---|---|
+//! | is in the image after this cut | listed | stays as it is, until its end is read |
+//! | is not | stays as it is: if it is listed, it is lost | taken off the list |
+//!
+//! A lock that another transaction has resumed is taken off the list too. Otherwise the next leader
+//! would release it at a wound or an abort of the former one (I1).
+
+use std::sync::Arc;
+
+use super::JournalHandler;
+use super::delta::{Header, Holder, HolderChange, Listing, SessionState};
+use super::image::{Image, Record};
+use super::listed::Listings;
+use super::reading::{Reading, Touched};
+use crate::collections::SortedSet;
+use crate::engine::seam::Core;
+use crate::engine::ticks::nanos;
+use crate::queue::{LockName, Phase, SessionCore, TransactionCore};
+use crate::routing::Span;
+use crate::types::HolderId;
+
+/// A holder as it is now, as far as the cut has read its keys.
+struct Present {
+    /// Nothing is listed or unlisted yet.
+    change: HolderChange,
+    locks: SortedSet<LockName>,
+}
+
+impl JournalHandler<'_> {
+    /// The name of a holder in images. A session without an id has the one that it would get.
+    pub(super) fn identify(self, core: Core) -> (Holder, Core) {
+        let (id, is_session) = match &core {
+            Core::Transaction(core) => (HolderId::new(core.owner, core.state.lock().number), false),
+            Core::Session(core) => (self.engine.sessions().future_id(core), true),
+        };
+        (Holder { id, is_session }, core)
+    }
+
+    fn find(self, Holder { id, is_session }: Holder) -> Option<Core> {
+        if is_session {
+            self.engine.sessions().find(id).map(Core::Session)
+        } else {
+            self.engine
+                .transactions()
+                .with_guard(id)
+                .map(Core::Transaction)
+        }
+    }
+
+    /// The change that makes the image's record agree with the holder, and the listed locks that
+    /// the cut has read.
+    pub(super) fn compare_holder(
+        self,
+        span: &Span,
+        (holder, mut touched): (Holder, Touched),
+        image: &Image,
+        reading: &Reading,
+    ) -> Option<(HolderChange, Vec<LockName>)> {
+        touched.keys.sort_unstable();
+        touched.keys.dedup();
+        let old = image.record(holder);
+        // A note may be from an earlier lead. A takeover has replaced an expired holder since.
+        let present = match self.find(holder).or_else(|| touched.core.clone()) {
+            Some(Core::Transaction(core)) => self.read_transaction(holder, &core, &touched),
+            Some(Core::Session(core)) => {
+                Some(self.read_session_state(holder, &core, &touched, span))
+            }
+            None => None,
+        };
+        let is_known = present.is_some();
+        let unchanged = |old: &Record| Present {
+            change: HolderChange::new(holder, old.ttl, old.kept_until, old.header.clone()),
+            locks: SortedSet::new(),
+        };
+        let mut present = present.or_else(|| old.map(unchanged))?;
+        let change = &mut present.change;
+        let no_locks = Listings::default();
+        let listed = old.map_or(&no_locks, |old| &old.locks);
+        let mut read = vec![];
+        let mut has_lost = false;
+        for &key in &touched.keys {
+            let own = present.locks.range((key, 0)..=(key, u64::MAX)).copied();
+            let own: Vec<_> = own.filter(|&lock| reading.is_live(lock, image)).collect();
+            for (&lock, _) in listed.of_key(key) {
+                let is_live = reading.is_live(lock, image);
+                let is_own = present.locks.contains(&lock);
+                let stays = if holder.is_session {
+                    is_live && (is_own || !is_known)
+                } else if is_live {
+                    is_own || own.is_empty() && !self.has_passed_on(holder, lock)
+                } else {
+                    is_own
+                };
+                change.unlisted.extend((!stays).then_some(lock));
+                has_lost |= stays && !is_live && image.deadline(lock).is_some();
+            }
+            let new = own.iter().filter(|lock| !listed.contains(**lock));
+            change
+                .listed
+                .extend(new.map(|&lock| (lock, Listing::default())));
+            read.extend(own);
+        }
+        let count = listed.len() + change.listed.len() - change.unlisted.len();
+        // The next leader has to know a session with a record, so that a late call revives nothing.
+        if count == 0 && old.is_none() && !touched.is_recorded {
+            return None;
+        }
+        if count > 0 {
+            let soon = self.engine.time.now().saturating_add(nanos(change.ttl));
+            change.kept_until = change.kept_until.max(soon);
+        }
+        change.prolonged = match change.header {
+            Header::Session { state, .. } => heartbeat_of_session(state, old),
+            Header::Transaction { .. } if count == read.len() => {
+                heartbeat_of(&read, image, reading)
+            }
+            Header::Transaction { .. } => None,
+        };
+        let is_same = old.is_some_and(|old| old.header == change.header)
+            && change.listed.is_empty()
+            && change.unlisted.is_empty()
+            && change.prolonged.is_none();
+        (has_lost || !is_same).then_some((present.change, read))
+    }
+
+    /// Whether another transaction of the same owner lists the lock.
+    fn has_passed_on(self, Holder { id, .. }: Holder, lock: LockName) -> bool {
+        let other = self.engine.transactions().publisher(id.owner().0, lock);
+        other.is_some_and(|other| {
+            let state = other.state.lock();
+            state.number != id.number() && state.lists(lock)
+        })
+    }
+
+    /// `None` if it has another id by now, after a restart.
+    fn read_transaction(
+        self,
+        holder: Holder,
+        core: &TransactionCore,
+        touched: &Touched,
+    ) -> Option<Present> {
+        let time = &self.engine.time;
+        let state = core.state.lock();
+        (state.number == holder.id.number()).then_some(())?;
+        let header = Header::Transaction {
+            age: state.age,
+            phase: state.phase,
+            renewed_until: time.nanos_until(state.renew_until, 0),
+            undone: vec![],
+        };
+        // The guard of an ended transaction releases its locks without updating this state.
+        let keys = touched.keys.iter().filter(|_| state.phase != Phase::Ended);
+        let locks = keys.filter_map(|key| Some((*key, *state.locks.get(key)?)));
+        Some(Present {
+            change: HolderChange::new(holder, core.ttl, 0, header),
+            locks: locks.collect(),
+        })
+    }
+
+    fn read_session_state(
+        self,
+        holder: Holder,
+        core: &Arc<SessionCore>,
+        touched: &Touched,
+        span: &Span,
+    ) -> Present {
+        let mut book = core.book.lock();
+        // Before the deadline is read: see `notes.rs`.
+        if !touched.leases.is_empty() {
+            book.spans.insert(span.clone());
+        }
+        let imported = touched
+            .keys
+            .iter()
+            .flat_map(|&key| book.moved.range((key, 0)..=(key, u64::MAX)));
+        let locks = imported.chain(&touched.leases).copied().collect();
+        let has_id = book.number.is_some();
+        let is_closed = book.closed_late.is_some();
+        drop(book);
+        let time = &self.engine.time;
+        let state = match core.until() {
+            0 if is_closed || core.was_closed() => SessionState::Closed,
+            0 => SessionState::Expired,
+            until => SessionState::Live(time.nanos_until(until, 0)),
+        };
+        let last = self.engine.sessions().remembered_until(core);
+        let kept_until = if has_id { time.nanos_until(last, 0) } else { 0 };
+        let header = Header::Session { has_id, state };
+        Present {
+            change: HolderChange::new(holder, core.ttl, kept_until, header),
+            locks,
+        }
+    }
+}
+
+/// The deadline of a session, if the image has an earlier one.
+fn heartbeat_of_session(state: SessionState, old: Option<&Record>) -> Option<u64> {
+    let is_known =
+        |old: &Record| matches!(old.header, Header::Session { state: known, .. } if known >= state);
+    match state {
+        SessionState::Live(deadline) if !old.is_some_and(is_known) => Some(deadline),
+        _ => None,
+    }
+}
+
+/// The first deadline of all locks of a transaction, if the cut has read each, and several were
+/// renewed to that one or beyond.
+fn heartbeat_of(locks: &[LockName], image: &Image, reading: &Reading) -> Option<u64> {
+    let deadlines: Option<Vec<u64>> = locks.iter().map(|&lock| reading.deadline(lock)?).collect();
+    let first = deadlines?.into_iter().min()?;
+    let was_renewed = |lock: &&LockName| image.deadline(**lock).is_some_and(|old| old < first);
+    (locks.iter().filter(was_renewed).count() > 1).then_some(first)
+}

@@ -1,0 +1,564 @@
+//! The image of a shard: its locks and their holders, as far as deltas have committed. Plain maps,
+//! without a clock.
+
+mod recent;
+
+use std::collections::{HashMap, hash_map};
+use std::sync::Arc;
+use std::time::Duration;
+
+use foldhash::fast::RandomState;
+
+use super::delta::{
+    Grant, Header, Holder, HolderChange, Home, Listing, Section, SessionState, Start, Version,
+    shifted,
+};
+use super::listed::{Listed, Listings};
+use super::row::Row;
+use crate::checkpoint::{Bounds, SavedRange};
+use crate::collections::{CompactSort, SortedMap, map};
+use crate::engine::ticks::nanos;
+use crate::node::ends::{End, Ends};
+use crate::queue::LockName;
+use crate::routing::{Router, Routing, Span};
+use crate::sync::shrink::shrink;
+use crate::types::Key;
+
+/// The least time between two checks of the records, in nanoseconds for each of them.
+const PURGE_PAUSE: u64 = 20_000;
+
+/// See the head of this file.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Image {
+    pub(super) version: Version,
+    /// The offset from its times to readings of this node's clock.
+    pub(super) offset: i128,
+    /// Its time stands still at this one until the next epoch: the shard is on its way, and no
+    /// heartbeat reaches it.
+    pub(super) paused_at: Option<u64>,
+    /// None of them is free.
+    rows: HashMap<Key, Row, RandomState>,
+    pub(super) ranges: SortedMap<LockName, SavedRange>,
+    records: HashMap<Holder, Record, RandomState>,
+    /// The last grants, which are in neither `rows` nor `records` yet (`recent.rs`).
+    recent: Vec<Grant>,
+    pub(super) ends: Ends,
+    /// The locks that the records list.
+    listed: Listed,
+    /// When the records are next checked for those to forget, if there are any.
+    purge_at: Option<u64>,
+}
+
+/// A holder; see [`HolderChange`].
+#[derive(Clone, Debug)]
+pub(super) struct Record {
+    pub(super) ttl: Duration,
+    pub(super) kept_until: u64,
+    pub(super) header: Header,
+    pub(super) locks: Listings,
+    released: Option<Box<Released>>,
+}
+
+type Released = SortedMap<u64, Vec<Bounds>>;
+
+impl Record {
+    #[inline]
+    fn empty() -> Self {
+        Self {
+            ttl: Duration::ZERO,
+            kept_until: 0,
+            header: Header::Session {
+                has_id: false,
+                state: SessionState::Expired,
+            },
+            locks: Listings::default(),
+            released: None,
+        }
+    }
+
+    /// Until when it is kept without a live lock. No change of the record comes with the expiry of
+    /// a lock by id, and a late call has to find that loss for a TTL.
+    pub(super) fn remembered_until(&self) -> u64 {
+        if self
+            .locks
+            .iter()
+            .all(|(_, listing)| listing.steps.is_empty())
+        {
+            return self.kept_until;
+        }
+        self.kept_until.saturating_add(nanos(self.ttl))
+    }
+
+    pub(super) fn released(&self) -> Vec<(u64, Vec<Bounds>)> {
+        self.released
+            .as_deref()
+            .cloned()
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+
+    fn add_released(&mut self, locks: impl IntoIterator<Item = (u64, Vec<Bounds>)>) {
+        for (lock, rest) in locks {
+            self.released.get_or_insert_default().insert(lock, rest);
+        }
+    }
+}
+
+/// The entries of one key.
+pub(super) fn of_key<T>(
+    locks: &SortedMap<LockName, T>,
+    key: Key,
+) -> impl Iterator<Item = (&LockName, &T)> {
+    let later = locks.range((key, 0)..);
+    later.take_while(move |((own, _), _)| *own == key)
+}
+
+/// The part of a lock that is in the span, if there is one.
+pub(super) fn range_within(
+    range: &SavedRange,
+    span: &Span,
+    routes: Router<'_>,
+) -> Option<SavedRange> {
+    if let Some(slots) = span.as_slots() {
+        let is_inside = slots.contains(&routes.routing.slot(range.space));
+        return is_inside.then(|| range.clone());
+    }
+    let positions = span.positions();
+    let whole = range.bounds.interval();
+    let intervals = range.intervals().into_iter();
+    let mut parts: Vec<_> = intervals.filter_map(|own| own.within(&positions)).collect();
+    parts.first()?;
+    parts.retain(|part| *part != whole);
+    Some(SavedRange {
+        parts: parts.iter().map(Bounds::of).collect(),
+        ..range.clone()
+    })
+}
+
+/// The span of the shards that may have a piece of a lock in a space.
+fn extent_of(range: &SavedRange, routing: Routing) -> Span {
+    match routing {
+        Routing::Ranges => Span::of_positions(&range.bounds.interval()),
+        slots => slots.slot(range.space).into(),
+    }
+}
+
+/// Adds the part of the same lock that a neighboring shard has. Its holder was promised the
+/// deadline and the mode of each.
+fn join_range(range: &mut SavedRange, other: &SavedRange) {
+    let mut parts = [range.intervals(), other.intervals()].concat();
+    parts.compact_sort();
+    parts.dedup_by(|next, before| {
+        let meets = next.start <= before.end;
+        if meets {
+            before.end = before.end.clone().max(next.end.clone());
+        }
+        meets
+    });
+    parts.retain(|part| *part != range.bounds.interval());
+    range.parts = parts.iter().map(Bounds::of).collect();
+    range.mode = range.mode.join(other.mode);
+    range.remaining = range.remaining.max(other.remaining);
+    range.was_transferred |= other.was_transferred;
+}
+
+impl Image {
+    /// Its time at that reading of this node's clock.
+    pub(super) fn time_at(&self, now: u64) -> u64 {
+        self.paused_at.unwrap_or(shifted(now.max(1), -self.offset))
+    }
+
+    pub(super) fn row(&self, key: Key) -> &Row {
+        debug_assert!(self.is_filed());
+        self.rows.get(&key).unwrap_or(&Row::Free)
+    }
+
+    pub(super) fn record(&self, holder: Holder) -> Option<&Record> {
+        debug_assert!(self.is_filed());
+        self.records.get(&holder)
+    }
+
+    pub(super) fn has_row(&self, key: Key) -> bool {
+        self.rows.contains_key(&key) || self.recent_on(key).is_some()
+    }
+
+    /// In the order of their keys.
+    pub(super) fn rows(&self) -> impl Iterator<Item = (Key, &Row)> {
+        debug_assert!(self.is_filed());
+        let mut rows: Vec<_> = self.rows.iter().map(|(&key, row)| (key, row)).collect();
+        rows.compact_sort_by_key(|(key, _)| *key);
+        rows.into_iter()
+    }
+
+    /// The number of its leases and of its locks in spaces.
+    pub(super) fn count(&self) -> usize {
+        self.rows.values().map(Row::count).sum::<usize>() + self.recent.len() + self.ranges.len()
+    }
+
+    /// The deadline of a lease, or of a lock in a space.
+    pub(super) fn deadline(&self, lock @ (key, token): LockName) -> Option<u64> {
+        let of_lease = match self.recent_on(key) {
+            Some(grant) => (grant.lock.1 == token).then_some(grant.deadline),
+            None => self.rows.get(&key).and_then(|row| row.deadline(token)),
+        };
+        of_lease.or_else(|| Some(self.ranges.get(&lock)?.remaining))
+    }
+
+    /// The deadline of the upgrade that has replaced a lock of a transaction by id.
+    #[cold]
+    pub(super) fn deadline_of_upgrade(&self, (key, token): LockName) -> Option<u64> {
+        let records = self
+            .holders_of(key)
+            .filter_map(|holder| self.records.get(&holder));
+        let (&upgrade, _) = records
+            .flat_map(|record| record.locks.of_key(key))
+            .find(|(_, listing)| listing.earlier.binary_search(&token).is_ok())?;
+        self.deadline(upgrade)
+    }
+
+    /// The holders that list a lock of that key.
+    pub(super) fn holders_of(&self, key: Key) -> impl Iterator<Item = Holder> {
+        self.listed.holders_of(key)
+    }
+
+    #[inline]
+    pub(super) fn has_holders_of(&self, key: Key) -> bool {
+        !self.listed.is_empty() && self.holders_of(key).next().is_some()
+    }
+
+    /// Takes the content out of a section, and applies it. It may have keys of other shards. Passes
+    /// the keys of the rows that an end frees to `freed`.
+    pub(super) fn apply(
+        &mut self,
+        section: &mut Section,
+        routing: Routing,
+        mut freed: impl FnMut(Key),
+    ) {
+        if !section.is_plain() {
+            self.apply_changes(section, routing);
+        }
+        if !section.grants.is_empty() {
+            self.add_grants(&mut section.grants);
+        }
+        if !section.ends.is_empty() {
+            for (until, end) in std::mem::take(&mut section.ends) {
+                if !self.end_recent(&end) {
+                    self.end(&end, &mut freed);
+                }
+                self.ends.push(until, end);
+            }
+        }
+        self.version = section.version;
+        self.purge(section.time);
+    }
+
+    /// The same for all but its grants and ends.
+    fn apply_changes(&mut self, section: &mut Section, routing: Routing) {
+        self.file_recent();
+        for (key, row) in std::mem::take(&mut section.rows) {
+            if row.is_free() {
+                self.rows.remove(&key);
+            } else {
+                self.rows.insert(key, row);
+            }
+        }
+        for (lock, range) in std::mem::take(&mut section.ranges) {
+            match range {
+                Some(range) => self.ranges.insert(lock, range),
+                None => self.ranges.remove(&lock),
+            };
+        }
+        // A tree that has become empty keeps its root.
+        if self.ranges.is_empty() {
+            self.ranges = SortedMap::new();
+        }
+        for change in std::mem::take(&mut section.holders) {
+            self.change_holder(change, routing);
+        }
+    }
+
+    /// The smallest span that has or had a listed lock, if that is known.
+    pub(super) fn home_of(
+        (key, _): LockName,
+        listing: &Listing,
+        routes: Router<'_>,
+    ) -> Option<Span> {
+        let is_routed = !routes.needs_name(key) && key.space_of_lock().is_none();
+        let of_key = || routes.at(key, None, |at| routes.routing.span_at(at));
+        (listing.home.as_ref().map(Home::to_span)).or_else(|| is_routed.then(of_key)?)
+    }
+
+    fn change_holder(&mut self, change: HolderChange, routing: Routing) {
+        let holder = change.holder;
+        self.purge_by(change.kept_until);
+        let record = self.records.entry(holder).or_insert_with(Record::empty);
+        record.ttl = change.ttl;
+        record.kept_until = change.kept_until;
+        record.header.update(change.header);
+        for lock @ (key, _) in change.unlisted {
+            record.locks.remove(lock);
+            if record.locks.of_key(key).next().is_none() {
+                self.listed.remove(key, holder);
+            }
+        }
+        for (lock, mut listing) in change.listed {
+            if let Some(range) = self.ranges.get(&lock) {
+                listing.home = Some(Home::span(extent_of(range, routing)));
+            } else if routing == Routing::Ranges && listing.home.is_none() && !holder.is_session {
+                let name = self.rows.get(&lock.0).and_then(Row::shared_name);
+                listing.home = name.cloned().map(Home::Name);
+            }
+            let kept = std::mem::take(&mut listing.kept_steps);
+            if let Some(old) = record.locks.get(lock) {
+                let kept = &old.steps[..kept.min(old.steps.len())];
+                listing.steps.insert_from_slice(0, kept);
+            }
+            self.listed.list(lock.0, holder, &listing);
+            record.locks.insert(lock, listing);
+        }
+        record.add_released(change.released);
+        let Some(until) = change.prolonged else {
+            return;
+        };
+        for lock @ &(key, token) in record.locks.keys() {
+            if let Some(row) = self.rows.get_mut(&key) {
+                row.prolong(token, until);
+            }
+            if let Some(range) = self.ranges.get_mut(lock) {
+                range.remaining = range.remaining.max(until);
+            }
+        }
+    }
+
+    /// The record stays if it has a live lock: shards that have merged may differ in that.
+    #[inline(never)]
+    fn end(&mut self, end: &End, freed: &mut dyn FnMut(Key)) {
+        self.file_recent();
+        let holder = Holder {
+            id: end.id,
+            is_session: false,
+        };
+        let hash_map::Entry::Occupied(mut record) = self.records.entry(holder) else {
+            return;
+        };
+        record.get_mut().locks.retain(|lock @ (key, token), _| {
+            let is_live = match self.rows.entry(key) {
+                hash_map::Entry::Occupied(row)
+                    if row.get().only_token() == Some(token) && end.stands_for_release(lock) =>
+                {
+                    row.remove();
+                    freed(key);
+                    false
+                }
+                hash_map::Entry::Occupied(row) if row.get().deadline(token).is_some() => true,
+                _ => self.ranges.contains_key(&lock),
+            };
+            if !is_live {
+                self.listed.remove(key, holder);
+            }
+            is_live
+        });
+        if record.get().locks.is_empty() {
+            record.remove();
+            return;
+        }
+        // One key may have had a live and a lost lock.
+        for (lock, listing) in record.get().locks.iter() {
+            self.listed.list(lock.0, holder, listing);
+        }
+    }
+
+    fn purge_by(&mut self, time: u64) {
+        self.purge_at = Some(self.purge_at.map_or(time, |due| due.min(time)));
+    }
+
+    /// When [`purge`](Self::purge) has work.
+    pub(super) fn next_purge(&self) -> Option<u64> {
+        self.purge_at.into_iter().chain(self.ends.first_due()).min()
+    }
+
+    /// Forgets the holders that have no lock, and need not be remembered at that time.
+    ///
+    /// Each replica does this by its own clock. A holder with a lock always stays, also if that
+    /// lock looks expired here: a heartbeat may be on its way.
+    pub(super) fn purge(&mut self, now: u64) {
+        if self.ends.first_due().is_some_and(|due| due <= now) {
+            self.ends.take_due(now);
+            self.recent.shrink_to_fit();
+        }
+        if self
+            .purge_at
+            .is_some_and(|due| due <= now.min(u64::MAX - 1))
+        {
+            self.purge_records(now);
+        }
+        shrink(&mut self.rows);
+        // A collection that has become empty keeps some memory.
+        if self.rows.is_empty() && self.ends.is_empty() {
+            self.rows = HashMap::default();
+        }
+    }
+
+    fn purge_records(&mut self, now: u64) {
+        self.file_recent();
+        let mut records = std::mem::take(&mut self.records);
+        records.retain(|&holder, record| {
+            if record.kept_until > now {
+                return true;
+            }
+            let deadlines = record.locks.keys().filter_map(|&lock| self.deadline(lock));
+            if let Some(last) = deadlines.max() {
+                record.kept_until = last.max(now).saturating_add(nanos(record.ttl).max(1));
+                return true;
+            }
+            if record.remembered_until() > now {
+                return true;
+            }
+            for &(key, _) in record.locks.keys() {
+                self.listed.remove(key, holder);
+            }
+            false
+        });
+        let earliest = now.saturating_add(PURGE_PAUSE * records.len() as u64);
+        let next_check = |record: &Record| match record.kept_until {
+            later if later > now => later,
+            _ => record.remembered_until(),
+        };
+        let first = records.values().map(next_check).min();
+        self.purge_at = first.map(|first| first.max(earliest));
+        if records.is_empty() {
+            self.listed = Listed::default();
+        } else {
+            shrink(&mut records);
+            self.records = records;
+        }
+    }
+
+    /// In the order of their holders.
+    pub(super) fn sorted_records(&self) -> Vec<(&Holder, &Record)> {
+        debug_assert!(self.is_filed());
+        let mut records: Vec<_> = self.records.iter().collect();
+        records.compact_sort_by_key(|(holder, _)| **holder);
+        records
+    }
+
+    /// A copy of the part within the span.
+    pub(super) fn within(&self, span: &Span, routes: Router<'_>) -> Self {
+        debug_assert!(self.is_filed());
+        let is_inside = |key, name| routes.at(key, name, |position| span.has(position));
+        let mut part = Self {
+            version: self.version,
+            offset: self.offset,
+            paused_at: self.paused_at,
+            ends: self.ends.clone(),
+            ..Self::default()
+        };
+        let rows = self.rows.iter();
+        let rows = rows.filter(|(key, row)| is_inside(**key, row.name()) == Some(true));
+        part.rows = rows.map(|(key, row)| (*key, row.clone())).collect();
+        let ranges = self.ranges.iter();
+        part.ranges = ranges
+            .filter_map(|(lock, range)| Some((*lock, range_within(range, span, routes)?)))
+            .collect();
+        for (&holder, record) in &self.records {
+            let mut record = record.clone();
+            let had_locks = !record.locks.is_empty();
+            record
+                .locks
+                .retain(|lock, listing| match self.deadline(lock) {
+                    Some(_) => part.deadline(lock).is_some(),
+                    // Each part has to know of a loss that may be its own.
+                    None => Self::home_of(lock, listing, routes)
+                        .is_none_or(|home| span.has(home.start()) || home.overlaps(span)),
+                });
+            let has_past = record.released.is_some() || record.header.has_undone();
+            // A session may have asked in each part, and sends its heartbeats there.
+            let is_named_session = matches!(record.header, Header::Session { has_id: true, .. });
+            if !had_locks || !record.locks.is_empty() || has_past || is_named_session {
+                part.add_record(holder, record);
+            }
+        }
+        part
+    }
+
+    fn add_record(&mut self, holder: Holder, other: Record) {
+        self.purge_by(other.kept_until);
+        for (lock, listing) in other.locks.iter() {
+            self.listed.list(lock.0, holder, listing);
+        }
+        match self.records.entry(holder) {
+            hash_map::Entry::Vacant(vacant) => _ = vacant.insert(other),
+            hash_map::Entry::Occupied(known) => {
+                let record = known.into_mut();
+                record.kept_until = record.kept_until.max(other.kept_until);
+                record.add_released(other.released());
+                record.header.join(other.header);
+
+                for (&lock, listing) in other.locks.iter() {
+                    record.locks.insert(lock, listing.clone());
+                }
+            }
+        }
+    }
+
+    /// Adds the image of a neighboring span, whose times change by `shift`.
+    pub(super) fn absorb(&mut self, mut other: Self, shift: i128) {
+        debug_assert!(self.is_filed() && other.is_filed());
+        let convert = |time| shifted(time, shift);
+        for row in other.rows.values_mut().filter(|_| shift != 0) {
+            row.convert_times(convert);
+        }
+        if self.rows.len() < other.rows.len() {
+            std::mem::swap(&mut self.rows, &mut other.rows);
+        }
+        self.rows.extend(other.rows);
+        self.ends.absorb(&other.ends, convert);
+        for (lock, mut range) in other.ranges {
+            range.remaining = convert(range.remaining);
+            match self.ranges.entry(lock) {
+                map::Entry::Vacant(vacant) => _ = vacant.insert(range),
+                map::Entry::Occupied(known) => join_range(known, &range),
+            }
+        }
+        for (holder, mut record) in other.records {
+            record.kept_until = convert(record.kept_until);
+            record.header.shift(shift);
+            self.add_record(holder, record);
+        }
+    }
+
+    /// The whole image, at that reading of this node's clock.
+    pub(super) fn snapshot(&self, span: Span, now: u64) -> Section {
+        let time = self.time_at(now);
+        let listed = |(&lock, listing): (&LockName, &Listing)| {
+            let mut listing = listing.clone();
+            listing.home.take_if(|_| self.deadline(lock).is_some());
+            (lock, listing)
+        };
+        let change = |(&holder, record): (&Holder, &Record)| HolderChange {
+            holder,
+            ttl: record.ttl,
+            kept_until: record.kept_until,
+            header: record.header.clone(),
+            unlisted: vec![],
+            listed: record.locks.iter().map(listed).collect(),
+            released: record.released(),
+            prolonged: None,
+        };
+        let ranges = self.ranges.iter();
+        Section {
+            rows: self.rows().map(|(key, row)| (key, row.clone())).collect(),
+            ranges: ranges
+                .map(|(lock, range)| (*lock, Some(range.clone())))
+                .collect(),
+            holders: self.sorted_records().into_iter().map(change).collect(),
+            ends: self
+                .ends
+                .iter()
+                .map(|(until, end)| (until, Arc::clone(end)))
+                .collect(),
+            ..Section::new(span, self.version, time, Start::Empty)
+        }
+    }
+}

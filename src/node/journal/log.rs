@@ -1,0 +1,752 @@
+//! One journal: its images, the shards that it leads, and the effect of a committed delta on both.
+//!
+//! | a section that starts from | the journal has | result |
+//! |---|---|---|
+//! | the previous version | that version | applied |
+//! | | that section, or something later | ignored: it is a repeat, or its leader was deposed |
+//! | | something earlier, or nothing | a gap |
+//! | bases | exactly those | they become the image of the new epoch |
+//! | | something later | ignored: its leader has taken over too early |
+//! | | something earlier | a gap |
+//! | nothing | | it replaces all that is earlier |
+
+use std::any::Any;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, atomic};
+use std::time::Duration;
+
+use super::delta::{Base, Delta, FORMAT, Section, Start, Version};
+use super::image::{Image, range_within};
+use super::notes::Inbox;
+use super::row::Row;
+use super::sequence::Edges;
+use super::{JournalHandler, Led, Log, State};
+use crate::routing::{Record, Router, ShardError, ShardJournal, Span, SpanMap};
+use crate::sync::wake::postpone;
+use crate::sync::{AtomicBool, Mutex, Ordering};
+use crate::types::Key;
+
+/// The holders without locks are forgotten no more often than this, unless deltas come.
+const PURGE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The summary of a shard in a journal.
+#[derive(Debug)]
+pub(crate) struct Summary {
+    pub(crate) span: Span,
+    pub(crate) version: Version,
+    pub(crate) locks: usize,
+    pub(crate) is_led: bool,
+}
+
+/// A span that a journal has, or has forgotten.
+#[derive(Debug)]
+pub(crate) struct KnownSpan {
+    pub(crate) epoch: u64,
+    pub(crate) has_left: bool,
+}
+
+/// Of a section with several parts, the greatest counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Outcome {
+    Ignored,
+    Applied,
+    Gap,
+}
+
+impl Log {
+    pub(crate) fn new(timeout: Duration) -> Arc<Self> {
+        static COUNT: atomic::AtomicU64 = atomic::AtomicU64::new(0);
+        Arc::new(Self {
+            origin: RandomState::new().hash_one(0_u8).max(1),
+            serial: COUNT.fetch_add(1, atomic::Ordering::Relaxed),
+            state: Mutex::new(State::default()),
+            inbox: Mutex::new(Inbox::new(timeout)),
+            is_cutting: AtomicBool::new(false),
+            writes_format_1: AtomicBool::new(false),
+        })
+    }
+
+    /// The journal of a shard that is open or frozen.
+    pub(crate) fn of(record: &Record) -> Option<Arc<Self>> {
+        let journal: Arc<dyn Any + Send + Sync> = record.journal.clone()?;
+        journal.downcast().ok()
+    }
+
+    pub(crate) fn summaries(&self) -> Vec<Summary> {
+        let state = self.state.lock();
+        let summary = |(span, image): &(Span, Image)| Summary {
+            span: span.clone(),
+            version: image.version,
+            locks: image.count(),
+            is_led: state.led.overlapping(span).next().is_some(),
+        };
+        state.images.iter().map(summary).collect()
+    }
+
+    pub(crate) fn known_spans(&self) -> SpanMap<KnownSpan> {
+        let state = self.state.lock();
+        let mut spans = SpanMap::default();
+        for (span, image) in state.images.iter() {
+            spans.insert(
+                span.clone(),
+                KnownSpan {
+                    epoch: image.version.epoch,
+                    has_left: false,
+                },
+            );
+        }
+        for &(ref span, epoch) in state.forgotten.iter() {
+            spans.insert(
+                span.clone(),
+                KnownSpan {
+                    epoch,
+                    has_left: true,
+                },
+            );
+        }
+        spans
+    }
+
+    /// Notes that this node's clock is ahead of the leader's of these shards and epochs by `offset`
+    /// at most. An image of an earlier epoch may have the times of another clock.
+    pub(crate) fn limit_offsets<'s>(
+        &self,
+        shards: impl Iterator<Item = &'s (Span, u64)>,
+        offset: i128,
+    ) {
+        let mut state = self.state.lock();
+        for (span, epoch) in shards {
+            state.images.change_in(span, |image| {
+                if image.version.epoch == *epoch {
+                    image.offset = image.offset.min(offset);
+                }
+            });
+        }
+    }
+
+    /// Keeps the journal from leading until it has applied that entry, or a new one.
+    pub(crate) fn fail_to_read(&self, edges: Edges, error: ShardError) {
+        self.state.lock().sequence.fail_to_read(edges, error);
+    }
+
+    pub(crate) fn has_read(&self, bytes: &[u8]) {
+        self.state.lock().sequence.has_read(bytes);
+    }
+
+    /// Whether a cut may have read a lease, and not yet the records of its shard. Partner: the
+    /// store in [`JournalHandler::cut`], before the first reading.
+    pub(crate) fn is_cutting(&self) -> bool {
+        self.is_cutting.load(Ordering::SeqCst)
+    }
+
+    /// The format in which it writes.
+    pub(crate) fn format(&self) -> u32 {
+        self.state.lock().format()
+    }
+
+    pub(crate) fn choose_format(&self, format: u32) {
+        let mut state = self.state.lock();
+        state.chosen_format = Some(format);
+        self.note_format(&state);
+    }
+
+    fn note_format(&self, state: &State) {
+        self.writes_format_1
+            .store(state.format() == 1, Ordering::SeqCst);
+    }
+
+    /// Called when the gate of a shard has closed, before its leases go.
+    pub(crate) fn end_lead(&self, span: &Span) {
+        let mut state = self.state.lock();
+        state.stop_leading(span);
+        let leads_others = state.led.iter().next().is_some();
+        self.inbox.lock().forget(leads_others);
+        state.round.take_if(|_| !leads_others);
+        drop(state);
+        self.wake_cutters();
+    }
+
+    /// Whether it leads a part of the span.
+    pub(crate) fn leads(&self, span: &Span) -> bool {
+        self.state.lock().led.overlapping(span).next().is_some()
+    }
+}
+
+impl ShardJournal for Log {
+    fn writes_format_1(&self) -> bool {
+        self.writes_format_1.load(Ordering::SeqCst)
+    }
+}
+
+impl State {
+    /// A log keeps its format until the embedder raises it, since replicas of an earlier release
+    /// may read it. It never goes back.
+    pub(super) fn format(&self) -> u32 {
+        match (self.chosen_format, self.format) {
+            (Some(chosen), applied) => chosen.max(applied),
+            (None, 0) => FORMAT,
+            (None, applied) => applied,
+        }
+    }
+
+    /// The parts of the images in the span. `shift` turns their times into those of this node.
+    pub(super) fn bases(&self, span: &Span) -> Vec<Base> {
+        let base = |(own, image): &(Span, Image)| {
+            Some(Base {
+                span: own.within(span)?,
+                version: image.version,
+                shift: image.offset,
+            })
+        };
+        self.images.overlapping(span).filter_map(base).collect()
+    }
+
+    /// Fails if a delta for the span was missed, and nothing has made up for it.
+    pub(super) fn check_gaps(&self, span: &Span) -> Result<(), ShardError> {
+        self.sequence.check_gap()?;
+        for (gap, version) in self.gaps.overlapping(span) {
+            let wanted = gap.within(span).unwrap_or_else(|| gap.clone());
+            let images = self.images.overlapping(&wanted);
+            let current = images.filter(|(_, image)| image.version >= *version);
+            if !wanted.without_all(current.map(|(own, _)| own)).is_empty() {
+                return Err(gap_at(gap, *version));
+            }
+        }
+        Ok(())
+    }
+
+    /// The images that overlap the span, ready to be read as a whole.
+    pub(super) fn filed_images<'s>(
+        &'s mut self,
+        span: &'s Span,
+    ) -> impl Iterator<Item = &'s (Span, Image)> {
+        self.images.change_in(span, Image::file_recent);
+        self.images.overlapping(span)
+    }
+
+    fn take(&mut self, span: &Span, routes: Router<'_>) -> Vec<(Span, Image)> {
+        self.images.change_in(span, Image::file_recent);
+        self.images
+            .take(span, |image, part| image.within(part, routes))
+    }
+
+    fn put(&mut self, span: Span, image: Image) {
+        self.forgotten.take(&span, |epoch, _| *epoch);
+        self.images.insert(span, image);
+    }
+
+    /// The span has no image. Its parts that are forgotten already keep their epochs, if those are
+    /// higher.
+    fn forget(&mut self, span: &Span, epoch: u64) {
+        let known = self.forgotten.take(span, |epoch, _| *epoch);
+        for rest in span.without_all(known.iter().map(|(own, _)| own)) {
+            self.forgotten.insert(rest, epoch);
+        }
+        for (own, last) in known {
+            self.forgotten.insert(own, last.max(epoch));
+        }
+    }
+
+    /// Whether all of the span has left this log, with that epoch.
+    fn has_left(&self, span: &Span, epoch: u64) -> bool {
+        let forgotten = self.forgotten.overlapping(span);
+        let left = forgotten.filter(|(_, last)| *last >= epoch);
+        span.without_all(left.map(|(own, _)| own)).is_empty()
+    }
+
+    /// The highest epoch that a part of the span had when it left this log.
+    pub(super) fn forgotten_epoch(&self, span: &Span) -> u64 {
+        let forgotten = self.forgotten.overlapping(span);
+        forgotten.map(|(_, last)| *last).max().unwrap_or(0)
+    }
+
+    /// See the table in the head of this file. `offset` turns the times of the section into those
+    /// of this node.
+    fn apply(&mut self, section: &mut Section, offset: i128, routes: Router<'_>) -> Outcome {
+        match std::mem::replace(&mut section.start, Start::Previous) {
+            Start::Previous => self.apply_next(section, offset, routes),
+            Start::Bases(bases) => self.apply_first(section, &bases, offset, routes),
+            Start::Empty => self.apply_snapshot(section, offset, routes),
+            Start::Forgotten => {
+                let known = self.images.spans_in(&section.span);
+                for span in section.span.without_all(&known) {
+                    self.forget(&span, section.version.epoch);
+                }
+                Outcome::Ignored
+            }
+        }
+    }
+
+    fn apply_next(&mut self, section: &mut Section, offset: i128, routes: Router<'_>) -> Outcome {
+        let span = &section.span;
+        let version = section.version;
+        let previous = Version {
+            number: version.number.saturating_sub(1),
+            ..version
+        };
+        if let Some(image) = self.images.get_mut(span)
+            && image.version == previous
+        {
+            image.offset = offset;
+            let mut freed = vec![];
+            image.apply(section, routes.routing, |key| freed.push(key));
+            // A cut that has read the key by itself has pinned its name.
+            if !freed.is_empty()
+                && let Some(led) = self.led.get_mut(&section.span)
+            {
+                for key in &freed {
+                    led.pins.remove(key);
+                }
+            }
+            return Outcome::Applied;
+        }
+        let parts = self.bases(span);
+        if parts.iter().any(|part| part.version < previous)
+            || parts.is_empty() && !self.has_left(span, version.epoch)
+        {
+            return Outcome::Gap;
+        }
+        // The rest of the shard has left this log since the cut, or has been taken over.
+        let mut outcome = Outcome::Ignored;
+        for part in parts.iter().filter(|part| part.version == previous) {
+            for (own, mut image) in self.take(&part.span, routes) {
+                image.offset = offset;
+                image.apply(&mut section.clone(), routes.routing, drop);
+                image.file_recent();
+                self.put(own.clone(), image.within(&own, routes));
+                outcome = Outcome::Applied;
+            }
+        }
+        outcome
+    }
+
+    fn apply_first(
+        &mut self,
+        section: &Section,
+        bases: &[Base],
+        offset: i128,
+        routes: Router<'_>,
+    ) -> Outcome {
+        // A part may have left this log since the cut.
+        let has_left = |(span, last): &&(Span, u64)| {
+            let is_continued =
+                |base: &Base| base.span.overlaps(span) && base.version.epoch <= *last;
+            *last >= section.version.epoch || bases.iter().any(is_continued)
+        };
+        let left = self.forgotten.overlapping(&section.span).filter(has_left);
+        let mut outcome = Outcome::Ignored;
+        for span in section.span.without_all(left.map(|(span, _)| span)) {
+            let within = |base: &Base| {
+                Some(Base {
+                    span: base.span.within(&span)?,
+                    ..*base
+                })
+            };
+            let bases: Vec<_> = bases.iter().filter_map(within).collect();
+            let part = Section {
+                span,
+                ..section.clone()
+            };
+            outcome = outcome.max(self.begin_epoch(part, &bases, offset, routes));
+        }
+        outcome
+    }
+
+    fn begin_epoch(
+        &mut self,
+        mut section: Section,
+        bases: &[Base],
+        offset: i128,
+        routes: Router<'_>,
+    ) -> Outcome {
+        let parts = self.bases(&section.span);
+        if parts
+            .iter()
+            .any(|part| part.version.epoch >= section.version.epoch)
+        {
+            return Outcome::Ignored;
+        }
+        // The spans may be cut differently: a replica may have got a part by a snapshot of its own.
+        let compare = |ours: &Base, theirs: &[Base], fits: fn(&Version, &Version) -> bool| {
+            let fitting = theirs
+                .iter()
+                .filter(|other| fits(&ours.version, &other.version));
+            ours.span.without_all(fitting.map(|other| &other.span))
+        };
+        if parts
+            .iter()
+            .any(|part| !compare(part, bases, Version::le).is_empty())
+        {
+            return Outcome::Ignored;
+        }
+        if bases
+            .iter()
+            .any(|base| !compare(base, &parts, Version::eq).is_empty())
+        {
+            return Outcome::Gap;
+        }
+        let mut image = Image::default();
+        for base in bases {
+            for (_, part) in self.take(&base.span, routes) {
+                image.absorb(part, base.shift);
+            }
+        }
+        image.offset = offset;
+        image.apply(&mut section, routes.routing, drop);
+        self.put(section.span, image);
+        Outcome::Applied
+    }
+
+    fn apply_snapshot(
+        &mut self,
+        section: &mut Section,
+        offset: i128,
+        routes: Router<'_>,
+    ) -> Outcome {
+        let span = section.span.clone();
+        let version = section.version;
+        let images = self.images.overlapping(&span);
+        let current = images.filter(|(_, image)| image.version >= version);
+        let outdated = span.without_all(current.map(|(own, _)| own));
+        if outdated.is_empty() {
+            return Outcome::Ignored;
+        }
+        let mut image = Image::default();
+        image.offset = offset;
+        image.apply(section, routes.routing, drop);
+        image.file_recent();
+        for part in outdated {
+            self.take(&part, routes);
+            if part == span {
+                self.put(part, image);
+                break;
+            }
+            let within = image.within(&part, routes);
+            self.put(part, within);
+        }
+        Outcome::Applied
+    }
+
+    fn stop_leading_all(&mut self) -> Vec<Span> {
+        let spans = self.led.iter().map(|(span, _)| span.clone()).collect();
+        (self.led, self.new, self.in_flight) = Default::default();
+        spans
+    }
+
+    /// Stops leading the shards that overlap the span, and returns them.
+    pub(super) fn stop_leading(&mut self, span: &Span) -> Vec<Span> {
+        let spans: Vec<_> = self
+            .led
+            .remove(span)
+            .into_iter()
+            .map(|(own, _)| own)
+            .collect();
+        for span in &spans {
+            self.new.remove(span);
+        }
+        if let Some(delta) = &mut self.in_flight {
+            for span in spans.iter().chain([span]) {
+                delta.interrupted.take(span, |(), _| ());
+                delta.interrupted.insert(span.clone(), ());
+            }
+            while (delta.spans.last()).is_some_and(|last| delta.interrupted.covers(last)) {
+                delta.spans.pop();
+            }
+        }
+        // A delta that matters to no shard any more may never commit.
+        self.in_flight.take_if(|delta| delta.spans.is_empty());
+        spans
+    }
+
+    /// The shards that the journal leads in a span, and that have not got the outcome of a section
+    /// that they expect. Only the section that is `awaited` may change them.
+    fn deposed_by(&self, span: &Span, outcome: Outcome, is_awaited: bool) -> Vec<Span> {
+        let awaited = self.in_flight.as_ref().filter(|_| is_awaited);
+        let expected = |own: &Span| match own.within(span).zip(awaited) {
+            Some((part, delta)) if delta.interrupted.overlapping(&part).next().is_none() => {
+                Outcome::Applied
+            }
+            _ => Outcome::Ignored,
+        };
+        let led = self.led.overlapping(span).map(|(own, _)| own);
+        led.filter(|own| expected(own) != outcome)
+            .cloned()
+            .collect()
+    }
+}
+
+fn gap_at(span: &Span, Version { epoch, number }: Version) -> ShardError {
+    let span = span.clone();
+    ShardError::Gap {
+        span,
+        epoch,
+        number,
+    }
+}
+
+impl JournalHandler<'_> {
+    /// Applies a delta that has committed, or a snapshot. It was made `age` nanoseconds ago, or
+    /// earlier.
+    pub(crate) fn apply(
+        self,
+        log: &Arc<Log>,
+        mut delta: Delta,
+        age: u64,
+    ) -> Result<(), ShardError> {
+        let _postponed = postpone();
+        let mut state = log.state.lock();
+        if !delta.is_snapshot() && delta.index > state.sequence.next() {
+            let first = delta.sections.first();
+            let first = first.ok_or_else(|| ShardError::malformed("it has no shard"))?;
+            let gap = gap_at(&first.span, first.version);
+            state.sequence.refuse(delta.index, gap.clone());
+            // The missing entry may have taken any of its shards over.
+            let led = state.stop_leading_all();
+            drop(state);
+            return self.node.close_led(log, &led).and(Err(gap));
+        }
+        state.sequence.advance(delta.index);
+        state.format = state.format.max(delta.format);
+        log.note_format(&state);
+        // A reading that lags would take time off the locks.
+        let made = i128::from(self.engine.time.precise_now()) - i128::from(age);
+        let is_own = delta.source.0 == log.origin;
+        let is_awaited = is_own && delta.source.1 == state.cuts && state.in_flight.is_some();
+        let is_undisturbed = is_awaited
+            && (state.in_flight.iter()).all(|delta| delta.interrupted.iter().next().is_none());
+        let mut result = Ok(());
+        let mut deposed = vec![];
+        for section in &mut delta.sections {
+            let since_cut = made - i128::from(section.time);
+            let outcome = state.apply(
+                section,
+                if is_own { 0 } else { since_cut },
+                self.node.routes,
+            );
+            let span = &section.span;
+            let version = section.version;
+            if outcome == Outcome::Gap {
+                let later = state.gaps.take(span, |known, _| *known).into_iter();
+                let newest = later.map(|(_, known)| known).fold(version, Version::max);
+                state.gaps.insert(span.clone(), newest);
+                result = result.and(Err(gap_at(span, version)));
+            }
+            if !is_undisturbed || outcome != Outcome::Applied {
+                deposed.extend(state.deposed_by(span, outcome, is_awaited));
+            }
+            self.purge_later(log, &mut state, Some(span));
+        }
+        let deposed: Vec<_> = deposed
+            .iter()
+            .flat_map(|span| state.stop_leading(span))
+            .collect();
+        if is_awaited {
+            state.in_flight = None;
+            if let Some(round) = &mut state.round {
+                round.needs_commit = false;
+            }
+            self.note_commit(log);
+            self.end_round_if_done(log, &mut state);
+        }
+        drop(state);
+        if is_awaited || !deposed.is_empty() {
+            log.wake_cutters();
+        }
+        result.and(self.node.close_led(log, &deposed))
+    }
+
+    /// Checks a section that was read from bytes, before it is applied or installed.
+    pub(crate) fn check(self, section: &Section) -> Result<(), ShardError> {
+        let routes = self.node.routes;
+        let span = &section.span;
+        routes.routing.check(span).map_err(ShardError::malformed)?;
+        let has_key = |key: Key, name: Option<&[u8]>| {
+            // Without a name, the key would be routed by whatever name this replica has.
+            let is_named = name.is_some() || !routes.needs_name(key);
+            is_named && routes.at(key, name, |at| span.has(at)) == Some(true)
+        };
+        let is_inside = |(key, row): &(Key, Row)| row.is_free() || has_key(*key, row.name());
+        let mut ranges = section.ranges.iter().filter_map(|change| change.1.as_ref());
+        if !section.rows.iter().all(is_inside)
+            || !(section.grants.iter()).all(|grant| has_key(grant.lock.0, grant.name.as_deref()))
+            || !ranges.all(|range| range_within(range, span, routes).is_some())
+        {
+            return Err(ShardError::malformed("a lock is outside of its shard"));
+        }
+        let Start::Bases(bases) = &section.start else {
+            return Ok(());
+        };
+        let are_apart =
+            bases.is_sorted_by(|one, next| one.span < next.span && !one.span.overlaps(&next.span));
+        (are_apart && bases.iter().all(|base| span.contains(&base.span)))
+            .then_some(())
+            .ok_or_else(|| ShardError::malformed("it continues shards that are not its parts"))
+    }
+
+    /// Sets the alarm that forgets holders, if an image in that span or in any has some.
+    fn purge_later(self, log: &Arc<Log>, state: &mut State, span: Option<&Span>) {
+        if state.is_purging {
+            return;
+        }
+        let due = |(_, image): &(Span, Image)| image.next_purge();
+        let has_holders = match span {
+            Some(span) => state.images.overlapping(span).find_map(due),
+            None => state.images.iter().find_map(due),
+        };
+        if has_holders.is_some() {
+            state.is_purging = true;
+            self.set_purge_alarm(log);
+        }
+    }
+
+    fn set_purge_alarm(self, log: &Arc<Log>) {
+        let time = &self.engine.time;
+        let log = Arc::downgrade(log);
+        let tick = time.after(time.tick_of(time.now()) + 1, PURGE_INTERVAL);
+        self.engine.expiry().alarm(tick, move |engine| {
+            let node = engine.node();
+            let Some(log) = log.upgrade() else {
+                return;
+            };
+            let _postponed = postpone();
+            // The thread that turns the wheel waits for no long cut or snapshot.
+            let Some(mut state) = log.state.try_lock() else {
+                return node.journals().set_purge_alarm(&log);
+            };
+            state.is_purging = false;
+            for image in state.images.values_mut() {
+                image.purge(image.time_at(engine.time.now()));
+            }
+            node.journals().purge_later(&log, &mut state, None);
+        });
+    }
+
+    /// All images. Fails after a gap or a damaged entry, which a replica that installs them would
+    /// not know of.
+    pub(crate) fn snapshot(self, log: &Log) -> Result<Delta, ShardError> {
+        let mut state = log.state.lock();
+        let now = self.engine.time.now();
+        state.sequence.check_gap()?;
+        state.sequence.check_last_entry()?;
+        for (span, _) in state.gaps.iter() {
+            state.check_gaps(span)?;
+        }
+        state.images.values_mut().for_each(Image::file_recent);
+        let images = state.images.iter();
+        let images = images.map(|(own, image)| image.snapshot(own.clone(), now));
+        let forgotten = state.forgotten.iter().map(|&(ref own, epoch)| {
+            let version = Version { epoch, number: 0 };
+            Section::new(own.clone(), version, 0, Start::Forgotten)
+        });
+        Ok(Delta {
+            format: state.format(),
+            index: state.sequence.applied(),
+            sections: images.chain(forgotten).collect(),
+            ..Delta::default()
+        })
+    }
+
+    /// The images within a span. Another log will lead them, so it fails where a takeover would.
+    pub(crate) fn snapshot_of(self, log: &Log, span: &Span) -> Result<Delta, ShardError> {
+        self.node.routes.routing.check(span)?;
+        let mut state = log.state.lock();
+        let now = self.engine.time.now();
+        state.check_gaps(span)?;
+        state.sequence.check_last_entry()?;
+        let part = |(own, image): &(Span, Image)| {
+            Some(match own.within(span)? {
+                part if part == *own => image.snapshot(part, now),
+                part => image.within(&part, self.node.routes).snapshot(part, now),
+            })
+        };
+        Ok(Delta {
+            format: state.format(),
+            sections: state.filed_images(span).filter_map(part).collect(),
+            ..Delta::default()
+        })
+    }
+
+    /// Drops the images within a span, and closes the shards that the journal leads there.
+    pub(crate) fn forget(self, log: &Arc<Log>, span: &Span) -> Result<(), ShardError> {
+        self.node.routes.routing.check(span)?;
+        let _postponed = postpone();
+        let mut state = log.state.lock();
+        let led = state.stop_leading(span);
+        for (own, image) in state.take(span, self.node.routes) {
+            state.forget(&own, image.version.epoch);
+        }
+        state.gaps.take(span, |known, _| *known);
+
+        drop(state);
+        log.wake_cutters();
+        self.node.close_led(log, &led)
+    }
+
+    /// Replaces the journal's content by a snapshot, and closes the shards that it leads.
+    pub(crate) fn install(self, log: &Arc<Log>, snapshot: Delta) -> Result<(), ShardError> {
+        let is_whole = |section: &Section| matches!(section.start, Start::Empty | Start::Forgotten);
+        if !snapshot.is_snapshot() || !snapshot.sections.iter().all(is_whole) {
+            return Err(ShardError::NotADelta);
+        }
+        let _postponed = postpone();
+        let mut state = log.state.lock();
+        let led = state.stop_leading_all();
+        (state.images, state.forgotten, state.gaps, state.sequence) = Default::default();
+        state.sequence.advance(snapshot.index);
+        state.format = snapshot.format;
+        log.note_format(&state);
+        let now = i128::from(self.engine.time.precise_now());
+        for mut section in snapshot.sections {
+            let offset = now - i128::from(section.time);
+            state.apply(&mut section, offset, self.node.routes);
+        }
+        self.purge_later(log, &mut state, None);
+        drop(state);
+        self.node.close_led(log, &led)
+    }
+
+    /// Closes all shards that the journal leads.
+    pub(crate) fn resign(self, log: &Arc<Log>) -> Result<(), ShardError> {
+        let _postponed = postpone();
+        let led = log.state.lock().stop_leading_all();
+        self.node.close_led(log, &led)
+    }
+
+    /// Called when these shards have replaced those in `whole`.
+    pub(crate) fn reshaped(self, log: &Log, whole: &Span, spans: &[&Span], epoch: u64) {
+        let mut state = log.state.lock();
+        // Under the lock, so that a cut finds the records by the spans that it leads.
+        self.node.reshape_records(whole, spans);
+        let old = state.led.remove(whole);
+        for (span, _) in &old {
+            state.new.remove(span);
+        }
+        // If a part is missing, the journal has been deposed just now, and the shard is about to
+        // close.
+        if !whole
+            .without_all(old.iter().map(|(span, _)| span))
+            .is_empty()
+        {
+            return;
+        }
+
+        let mut pins: Vec<_> = old.into_iter().flat_map(|(_, led)| led.pins).collect();
+        for &span in spans {
+            let is_inside = |key| {
+                self.node
+                    .routes
+                    .at(key, None, |position| span.has(position))
+            };
+            let own = pins.extract_if(.., |(key, _)| is_inside(*key) == Some(true));
+            let led = Led {
+                epoch,
+                pins: own.collect(),
+                reading: 0,
+            };
+            state.led.insert(span.clone(), led);
+            state.new.insert(span.clone());
+        }
+        drop(state);
+        log.wake_cutters();
+    }
+}

@@ -1,0 +1,363 @@
+//! The inbox of a journal, and how the notes of changes get there.
+//!
+//! - A lease in the table is noted after the change, by its thread (`table/changes.rs`). The note
+//!   reaches the inbox with the next cut, or an alarm.
+//! - A key's queue is noted when a thread has taken its lock, which the cut takes too. The note
+//!   takes the same way.
+//! - A lock in a space goes to the inbox at once, under the lock of the space.
+//! - The transaction of a guard goes there right after it has published a lock.
+//! - A shard goes there with the first note in its records.
+//! - A session goes there right after its deadline has changed, for each span in its book.
+//!
+//! A cut adds its span to the book, *then* reads the deadline. A heartbeat changes the deadline,
+//! *then* reads the book. So the cut has the new deadline, or the heartbeat leaves a note.
+//!
+//! The first note of a thread sets an alarm, unless one is set. That alarm is followed by a second
+//! one, for a thread that has just missed its end. No wait depends on either.
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::Duration;
+
+use foldhash::fast::RandomState;
+
+use super::waits::Wait;
+use super::{JournalHandler, Log, State};
+use crate::collections::{CompactSort, SortedMap};
+use crate::engine::Engine;
+use crate::engine::seam::{Core, RangeChange, RangeNoted};
+use crate::engine::thread_state::ThreadState;
+use crate::queue::{LockName, Phase, SessionCore};
+use crate::routing::{Router, Span};
+use crate::sync::shrink::shrink;
+use crate::sync::wake::{postpone, wake_all};
+use crate::types::Key;
+
+/// The notes of the threads are taken after this time, unless a cut comes first.
+const DELAY: Duration = Duration::from_millis(1);
+/// An inbox with fewer keys is not pruned.
+const FEW_KEYS: usize = 4096;
+
+/// The notes for the next round of cuts, and the callers that wait.
+#[derive(Debug, Default)]
+pub(super) struct Inbox {
+    pub(super) keys: HashMap<Key, Vec<Core>, RandomState>,
+    /// The number of keys after they were last pruned.
+    pruned: usize,
+    /// By the name of the space.
+    pub(super) spaces: SortedMap<Key, SortedMap<LockName, RangeNote>>,
+    /// By the number of the session.
+    pub(super) sessions: SortedMap<u64, Arc<SessionCore>>,
+    /// The shards whose records have notes.
+    pub(super) records: Vec<Span>,
+    /// The number of rounds that have begun.
+    pub(super) rounds: u64,
+    /// A flush waits for a delta even if nothing has changed, and so proves the lead.
+    pub(super) flushes_commit: bool,
+    /// Such a flush counts on the next round.
+    pub(super) needs_commit: bool,
+    /// The oldest first.
+    pub(super) waits: VecDeque<Wait>,
+    pub(super) timeout: Duration,
+    /// The tick at which its last delta was applied.
+    pub(super) committed_at: u64,
+    /// A wait has timed out, and nothing has committed since.
+    pub(super) is_stalled: bool,
+    /// The tick of the alarm for the oldest wait.
+    pub(super) alarm: Option<u64>,
+    /// The tasks that wait for a delta, by a number of their own.
+    cutters: SortedMap<u64, Waker>,
+    next_cutter: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct RangeNote {
+    /// It overlaps all shards of the lock.
+    pub(super) span: Span,
+    /// No cut has seen the lock, so its end takes the note back.
+    is_new: bool,
+    pub(super) cores: Vec<Core>,
+}
+
+impl Core {
+    fn address(&self) -> *const () {
+        match self {
+            Self::Transaction(core) => Arc::as_ptr(core).cast(),
+            Self::Session(core) => Arc::as_ptr(core).cast(),
+        }
+    }
+
+    fn may_hold(&self, key: Key) -> bool {
+        match self {
+            Self::Transaction(core) => {
+                let state = core.state.lock();
+                state.phase != Phase::Ended && state.locks.contains_key(&key)
+            }
+            Self::Session(core) => core.until() > 0,
+        }
+    }
+
+    /// A hot key has many holders in turn, and keeps only the present ones, each once.
+    fn add_to(self, cores: &mut Vec<Self>, key: Key) {
+        if cores.last().map(Self::address) == Some(self.address()) {
+            return;
+        }
+        if !cores.is_empty() && cores.len() == cores.capacity() {
+            let mut seen = HashSet::<_, RandomState>::default();
+            cores.retain(|core| seen.insert(core.address()) && core.may_hold(key));
+            cores.reserve(cores.len());
+        }
+        cores.push(self);
+    }
+}
+
+impl Inbox {
+    pub(super) fn new(timeout: Duration) -> Self {
+        Self {
+            timeout,
+            ..Self::default()
+        }
+    }
+
+    /// The caller wakes them.
+    pub(super) fn take_cutters(&mut self) -> Vec<Waker> {
+        if self.cutters.is_empty() {
+            return vec![];
+        }
+        std::mem::take(&mut self.cutters).into_values().collect()
+    }
+
+    pub(super) fn needs_pruning(&self) -> bool {
+        self.keys.len() > 2 * self.pruned + FEW_KEYS
+    }
+
+    /// Takes the keys for a round.
+    pub(super) fn take_keys(&mut self) -> Vec<(Key, Vec<Core>)> {
+        self.pruned = 0;
+        std::mem::take(&mut self.keys).into_iter().collect()
+    }
+
+    /// Drops the notes of a lead that has ended. If the journal leads other shards, the cut skips
+    /// the keys of this one.
+    pub(super) fn forget(&mut self, leads_others: bool) {
+        if !leads_others {
+            self.take_keys();
+            self.spaces.clear();
+            self.sessions.clear();
+            self.records.clear();
+        }
+    }
+
+    pub(super) fn add_keys(&mut self, keys: impl IntoIterator<Item = Key>) {
+        for key in keys {
+            self.keys.entry(key).or_default();
+        }
+    }
+
+    pub(super) fn add_range(
+        &mut self,
+        space: Key,
+        lock: LockName,
+        span: &Span,
+        change: RangeChange,
+    ) {
+        let notes = self.spaces.entry(space).or_default();
+        let note = notes.entry(lock).or_insert_with(|| RangeNote {
+            span: span.clone(),
+            is_new: matches!(change, RangeChange::Begun),
+            cores: vec![],
+        });
+        // A takeover notes an expired piece with the span of its own shard only.
+        if span.as_keys().is_some() && !note.span.contains(span) {
+            let end =
+                std::cmp::max_by_key(note.span.end(), span.end(), |end| (end.is_empty(), *end));
+            note.span = Span::keys(note.span.start().min(span.start()), end);
+        }
+        match change {
+            RangeChange::Listed(core) => core.add_to(&mut note.cores, lock.0),
+            RangeChange::Ended if note.is_new => _ = notes.remove(&lock),
+            _ => {}
+        }
+        if notes.is_empty() {
+            self.spaces.remove(&space);
+        }
+    }
+}
+
+impl Log {
+    /// Notes that the records of a shard have changes. The caller has postponed wakers.
+    pub(crate) fn note_records(&self, span: &Span) {
+        let mut inbox = self.inbox.lock();
+        inbox.records.push(span.clone());
+        let cutters = inbox.take_cutters();
+        drop(inbox);
+        wake_all(cutters);
+    }
+
+    /// The number of items in its inbox.
+    #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+    pub(crate) fn notes(&self) -> usize {
+        let inbox = self.inbox.lock();
+        let ranges = inbox.spaces.values().flat_map(SortedMap::values);
+        let cores = inbox.keys.values().chain(ranges.map(|note| &note.cores));
+        cores.map(|cores| 1 + cores.len()).sum::<usize>() + inbox.waits.len()
+    }
+
+    pub(crate) fn wake_cutters(&self) {
+        let wakers = self.inbox.lock().take_cutters();
+        wake_all(wakers);
+    }
+
+    /// Wakes a task when a cut may have a delta. It keeps its `number` for further calls. The
+    /// caller drops the result.
+    pub(crate) fn add_cutter(&self, number: &mut Option<u64>, waker: Waker) -> Option<Waker> {
+        let mut inbox = self.inbox.lock();
+        inbox.next_cutter += 1;
+        let number = *number.get_or_insert(inbox.next_cutter);
+        inbox.cutters.insert(number, waker)
+    }
+
+    pub(crate) fn remove_cutter(&self, number: u64) -> Option<Waker> {
+        self.inbox.lock().cutters.remove(&number)
+    }
+}
+
+impl JournalHandler<'_> {
+    /// Notes that a holder has that lock, or has changed in a way that its shard has to know. The
+    /// caller holds no lock of a queue, a space or a holder's state.
+    pub(crate) fn note_holder(self, core: Core, lock @ (key, _): LockName) {
+        if let Some(space) = self.engine.spaces().of(key) {
+            return self.engine.spaces().note_holder(&space, lock, core);
+        }
+        if let Some(log) = self.node.routes.record_of(key, Log::of).flatten() {
+            let mut inbox = log.inbox.lock();
+            core.add_to(inbox.keys.entry(key).or_default(), key);
+            drop(inbox);
+            log.wake_cutters();
+        }
+    }
+
+    /// Notes for the journals of these shards that a session has a later deadline, or an id.
+    pub(crate) fn note_session(self, core: &Arc<SessionCore>, spans: &[Span]) {
+        for log in logs_in(self.node.routes, spans) {
+            log.inbox.lock().sessions.insert(core.id, Arc::clone(core));
+            log.wake_cutters();
+        }
+    }
+
+    /// Notes a range in all its shards. The caller has postponed wakers.
+    pub(super) fn note_in_all_shards(self, space: Key, lock: LockName) {
+        let Some(span) = self.engine.forwarding().span_of(lock) else {
+            return;
+        };
+        for log in logs_in(self.node.routes, [&span]) {
+            log.inbox
+                .lock()
+                .add_range(space, lock, &span, RangeChange::Changed);
+            log.wake_cutters();
+        }
+    }
+
+    /// Called when a thread has left a note that no alarm would take, or has very many.
+    pub(crate) fn follow_notes(self, thread: &mut ThreadState) {
+        let engine = self.engine;
+        if std::mem::take(&mut thread.has_many_notes) {
+            engine.expiry().run_after(thread, collect);
+        }
+        if !engine.table.watch_changes(true) {
+            let tick = engine.time.after(thread.now + 1, DELAY);
+            engine.expiry().alarm_within(thread, tick, move |engine| {
+                engine.table.watch_changes(false);
+                collect(engine);
+                let tick = engine.time.after(tick + 1, DELAY);
+                engine.expiry().alarm(tick, collect);
+            });
+        }
+    }
+
+    /// Takes the notes of all threads to their journals. The caller has postponed wakers.
+    pub(super) fn collect(self) {
+        let engine = self.engine;
+        let routes = self.node.routes;
+        engine.with(engine.time.now(), |thread| {
+            engine.table.follow_resize(thread);
+            let logs = engine.table.take_changes(thread, |keys| {
+                let mut by_log = SortedMap::new();
+                for key in keys {
+                    // A key without a name is in no image: the journal keeps those.
+                    if let Some(log) = routes.record_of(key, Log::of).flatten() {
+                        let (_, own) = by_log.entry(log.serial).or_insert((log, vec![]));
+                        own.push(key);
+                    }
+                }
+                let deliver = |(log, keys): (Arc<Log>, Vec<Key>)| {
+                    log.inbox.lock().add_keys(keys);
+                    log
+                };
+                by_log.into_values().map(deliver).collect::<Vec<_>>()
+            });
+            for log in logs {
+                self.prune(&log, thread);
+                log.wake_cutters();
+            }
+        });
+    }
+
+    /// Drops the notes of keys that are free, and that no delta has had. So a stalled log does not
+    /// fill the inbox.
+    pub(super) fn prune(self, log: &Log, thread: &ThreadState) {
+        let is_due = log.inbox.lock().needs_pruning();
+        // A cut that is under way empties the inbox anyway.
+        let Some(mut state) = is_due.then(|| log.state.try_lock()).flatten() else {
+            return;
+        };
+        if let Some(delta) = &mut state.in_flight {
+            delta.keys.sort_unstable();
+        }
+        let inbox = &mut *log.inbox.lock();
+        let is_needed =
+            |key| self.engine.table.may_have(thread, key) || self.is_shipped(&state, key);
+        inbox.keys.retain(|&key, _| is_needed(key));
+        shrink(&mut inbox.keys);
+        inbox.pruned = inbox.keys.len();
+    }
+
+    fn is_shipped(self, state: &State, key: Key) -> bool {
+        let is_in_image = |position: &[u8]| {
+            state
+                .images
+                .find(position)
+                .is_some_and(|(_, image)| image.has_row(key))
+        };
+        let in_flight = state.in_flight.as_ref();
+        in_flight.is_some_and(|delta| delta.keys.binary_search(&key).is_ok())
+            || self.node.routes.at(key, None, is_in_image) == Some(true)
+    }
+}
+
+fn collect(engine: &Engine) {
+    let _postponed = postpone();
+    if let Some(journals) = engine.journals() {
+        journals.collect();
+    }
+}
+
+/// Called under the lock of the space.
+pub(crate) fn note_range(routes: Router<'_>, thread: &mut ThreadState, note: &RangeNoted<'_>) {
+    for log in logs_in(routes, [&note.span]) {
+        let mut inbox = log.inbox.lock();
+        inbox.add_range(note.space, note.lock, &note.span, note.change.clone());
+        thread.wakes.extend(inbox.take_cutters());
+    }
+}
+
+/// The journals of the shards that overlap these spans, each once.
+fn logs_in<'s>(routes: Router<'_>, spans: impl IntoIterator<Item = &'s Span>) -> Vec<Arc<Log>> {
+    let map = routes.map();
+    let records = spans.into_iter().flat_map(|span| map.overlapping(span));
+    let mut logs: Vec<_> = records.filter_map(Log::of).collect();
+    logs.compact_sort_by_key(|log| log.serial);
+    logs.dedup_by_key(|log| log.serial);
+    logs
+}

@@ -1,0 +1,107 @@
+//! The state that a cut has read of one shard, before it is compared with the image.
+
+use std::sync::Arc;
+
+use super::delta::{Grant, Holder, HolderChange};
+use super::image::Image;
+use super::row::Row;
+use crate::checkpoint::SavedRange;
+use crate::collections::{SortedMap, SortedSet};
+use crate::engine::seam::Core;
+use crate::node::ends::End;
+use crate::queue::LockName;
+use crate::sync::MODELLED;
+use crate::types::Key;
+
+/// A cut reads no further shard, key or space once its sections take about this many bytes.
+pub(super) const SIZE: usize = if MODELLED { 1 } else { 400 << 10 };
+
+/// See the head of this file.
+#[derive(Debug, Default)]
+pub(super) struct Reading {
+    /// Sorted up to `sorted`, since a round reads its keys in order. The records add others, and
+    /// the last row of a key counts.
+    pub(super) rows: Vec<(Key, Row)>,
+    pub(super) sorted: usize,
+    pub(super) ranges: SortedMap<LockName, Option<SavedRange>>,
+    /// The sessions and the guards that have or had one of these locks.
+    pub(super) holders: SortedMap<Holder, Touched>,
+    /// The keys that the records have read, and whose other holders are not among these yet.
+    pub(super) unwatched: Vec<Key>,
+    /// Those of the records.
+    pub(super) changes: Vec<HolderChange>,
+    pub(super) grants: Vec<Grant>,
+    pub(super) ends: Vec<(u64, Arc<End>)>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Touched {
+    /// Set if a note or a lease has named it.
+    pub(super) core: Option<Core>,
+    /// In any order, and with repeats.
+    pub(super) keys: Vec<Key>,
+    /// The leases that a queue holds for a session.
+    pub(super) leases: SortedSet<LockName>,
+    /// The shard has a record of it.
+    pub(super) is_recorded: bool,
+}
+
+impl Reading {
+    /// Whether it has nothing but grants and ends.
+    #[inline]
+    pub(super) fn is_plain(&self) -> bool {
+        self.rows.is_empty()
+            && self.ranges.is_empty()
+            && self.holders.is_empty()
+            && self.changes.is_empty()
+    }
+
+    pub(super) fn row(&self, key: Key) -> Option<&Row> {
+        let at = self.rows[..self.sorted].binary_search_by_key(&key, |(own, _)| *own);
+        Some(&self.rows[at.ok()?].1)
+    }
+
+    pub(super) fn sort(&mut self) {
+        if self.sorted < self.rows.len() && !self.rows.is_sorted_by(|one, next| one.0 < next.0) {
+            self.rows.reverse();
+            self.rows.sort_by_key(|(key, _)| *key);
+            self.rows.dedup_by_key(|(key, _)| *key);
+        }
+        self.sorted = self.rows.len();
+    }
+
+    /// The deadline that the cut has read for a lock. The inner `None` says that it is over.
+    #[expect(clippy::option_option, reason = "three outcomes")]
+    pub(super) fn deadline(&self, lock @ (key, token): LockName) -> Option<Option<u64>> {
+        if let Some(range) = self.ranges.get(&lock) {
+            return Some(range.as_ref().map(|range| range.remaining));
+        }
+        Some(self.row(key)?.deadline(token))
+    }
+
+    /// Whether the image has the lock once this reading is in it.
+    pub(super) fn is_live(&self, lock: LockName, image: &Image) -> bool {
+        match self.deadline(lock) {
+            // A lease may have a key of the same form as a range.
+            Some(None) if !self.ranges.contains_key(&lock) => image.ranges.contains_key(&lock),
+            Some(deadline) => deadline.is_some(),
+            None => image.deadline(lock).is_some(),
+        }
+    }
+
+    /// Returns the number of holders.
+    pub(super) fn touch(&mut self, key: Key, image: &Image, cores: Vec<(Holder, Core)>) -> usize {
+        let known = image.holders_of(key).map(|holder| (holder, None));
+        let named = cores.into_iter().map(|(holder, core)| (holder, Some(core)));
+        let mut count = 0;
+        for (holder, core) in known.chain(named) {
+            let touched = self.holders.entry(holder).or_default();
+            touched.core = core.or(touched.core.take());
+            if touched.keys.last() != Some(&key) {
+                touched.keys.push(key);
+                count += 1;
+            }
+        }
+        count
+    }
+}

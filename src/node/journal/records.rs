@@ -1,0 +1,309 @@
+//! The part of a cut that the records of a shard see (`node/holders/cut.rs`).
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::delta::{Grant, Grantee, Header, Holder, HolderChange};
+use super::image::{Image, Record, of_key};
+use super::reading::{Reading, SIZE};
+use super::row::Row;
+use super::{JournalHandler, Pins};
+use crate::node::ends::End;
+use crate::queue::LockName;
+use crate::routing::Span;
+use crate::table::Handle;
+use crate::types::{HolderId, Key, Mode};
+
+/// About the bytes of a change or an end, without its locks.
+const CHANGE_SIZE: usize = 150;
+
+/// The cut of one shard, after it has read the keys and spaces that were noted in the inbox.
+pub(crate) struct ShardCut<'c> {
+    pub(super) journals: JournalHandler<'c>,
+    pub(crate) span: &'c Span,
+    pub(super) image: &'c mut Image,
+    pub(super) pins: &'c mut Pins,
+    pub(super) reading: &'c mut Reading,
+    /// About the bytes of the delta so far.
+    pub(super) size: &'c mut usize,
+    /// The format of the delta has ends.
+    pub(crate) has_ends: bool,
+    /// Set by the records if they may have notes of other shards.
+    pub(crate) is_new: bool,
+    /// Set by the records if they have changes for a further delta.
+    pub(crate) is_unfinished: bool,
+}
+
+/// A lease that is likely to be the only one of its key.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Likely<'l> {
+    pub(crate) token: u64,
+    pub(crate) handle: Handle,
+    pub(crate) name: Option<&'l Arc<[u8]>>,
+}
+
+fn transaction(id: HolderId) -> Holder {
+    Holder {
+        id,
+        is_session: false,
+    }
+}
+
+impl ShardCut<'_> {
+    pub(crate) fn is_full(&self) -> bool {
+        *self.size >= SIZE
+    }
+
+    /// Whether not even ends fit any more. They are small beside the keys that they follow.
+    fn is_overfull(&self) -> bool {
+        *self.size >= SIZE + SIZE / 8
+    }
+
+    pub(crate) fn has_read_nothing(&self) -> bool {
+        self.reading.is_plain()
+    }
+
+    /// Called before the records are compared with those of the image.
+    pub(crate) fn file_recent(&mut self) {
+        self.image.file_recent();
+    }
+
+    /// Makes room for so many grants.
+    pub(crate) fn reserve(&mut self, grants: usize) {
+        debug_assert!(self.reading.grants.is_empty());
+        if grants > 0 {
+            self.reading.grants = self.image.spare_list();
+            self.reading.grants.reserve(grants);
+        }
+    }
+
+    /// The keys that were read before, of leases and of ranges.
+    pub(crate) fn keys(&self) -> Vec<Key> {
+        let rows = self.reading.rows.iter().map(|(key, _)| *key);
+        let ranges = self.reading.ranges.keys().map(|(key, _)| *key);
+        rows.chain(ranges).collect()
+    }
+
+    /// The owners and tokens of the locks that were read last on that key.
+    pub(crate) fn locks_on(&self, key: Key) -> Vec<(u64, u64)> {
+        let last = self.reading.rows.last().filter(|(own, _)| *own == key);
+        let row = last.map(|(_, row)| row).or_else(|| self.reading.row(key));
+        let leases = row.into_iter().flat_map(|row| row.to_full(key).leases);
+        let ranges = of_key(&self.reading.ranges, key).filter_map(|(_, range)| range.as_ref());
+        let leases = leases.map(|lease| (lease.owner, lease.token));
+        leases
+            .chain(ranges.map(|range| (range.owner, range.token)))
+            .collect()
+    }
+
+    /// The owner and the deadline of the lease, if it is all that the row of its key has.
+    #[inline]
+    fn alone(&self, key: Key, likely: Likely<'_>) -> Option<(u64, u64)> {
+        let engine = self.journals.engine;
+        let lease = (engine.table).unchanged_lease(likely.handle, key, likely.token)?;
+        let is_named = likely.name.is_some() || self.journals.needs_no_name(key);
+        let deadline = engine.time.nanos_until(lease.deadline, 0);
+        (is_named && lease.mode.get() == Mode::Exclusive).then_some((lease.owner, deadline))
+    }
+
+    /// Adds a lock that no image has had, if a [`Grant`] can stand for it. Then the caller keeps
+    /// its name.
+    #[inline]
+    pub(crate) fn add_grant(
+        &mut self,
+        key: Key,
+        likely: Likely<'_>,
+        step: u64,
+        to: Grantee,
+    ) -> bool {
+        let Some((_, deadline)) = self
+            .alone(key, likely)
+            .filter(|_| !self.image.has_holders_of(key))
+        else {
+            return false;
+        };
+        *self.size += CHANGE_SIZE + likely.name.map_or(0, |name| name.len());
+        self.reading.grants.push(Grant {
+            lock: (key, likely.token),
+            deadline,
+            step,
+            name: likely.name.cloned(),
+            to,
+        });
+        true
+    }
+
+    /// Reads the leases of a key as they are now, in place of an earlier reading. True if it has
+    /// only the likely one: then the caller keeps its name.
+    #[inline]
+    pub(crate) fn read(&mut self, key: Key, likely: Option<Likely<'_>>) -> bool {
+        let engine = self.journals.engine;
+        let routes = self.journals.node.routes;
+        // After a split, both halves have all notes.
+        let name = likely.and_then(|likely| likely.name).map(|name| &**name);
+        let is_foreign = || routes.at(key, name, |at| !self.span.has(at)) == Some(true);
+        if self.is_new && is_foreign() {
+            return false;
+        }
+        let alone = |likely: Likely<'_>| {
+            let (owner, deadline) = self.alone(key, likely)?;
+            Some(Row::exclusive(
+                owner,
+                likely.token,
+                deadline,
+                likely.name.cloned(),
+            ))
+        };
+        let is_free = || engine.with_fast(|thread| Some(!engine.table.may_have(thread, key)));
+        let row = match likely.and_then(alone) {
+            Some(row) => row,
+            None if is_free() == Some(true) => Row::Free,
+            // A record may have a lost lock whose position is forgotten.
+            None if is_foreign() => return false,
+            None => {
+                let journals = self.journals;
+                let image = &*self.image;
+                *self.size += journals.read_key_into(self.reading, image, self.pins, key, vec![]);
+                return false;
+            }
+        };
+        let is_alone = !row.is_free();
+        if !is_alone {
+            self.journals.pin_row(self.pins, key, &row);
+        }
+        *self.size += row.size();
+        if self.image.has_holders_of(key) {
+            self.reading.unwatched.push(key);
+        }
+        self.reading.rows.push((key, row));
+        is_alone
+    }
+
+    /// Whether the image has the lock of a space once this cut is in it.
+    pub(crate) fn has_range(&self, lock: LockName) -> bool {
+        match self.reading.ranges.get(&lock) {
+            Some(range) => range.is_some(),
+            None => self.image.ranges.contains_key(&lock),
+        }
+    }
+
+    /// Whether the image lists a lock of a space with that key for the transaction.
+    pub(crate) fn lists_range(&self, id: HolderId, key: Key) -> bool {
+        let mut listed = self.listed(id, key);
+        listed.any(|(lock, _)| self.image.ranges.contains_key(&lock))
+    }
+
+    fn record(&self, id: HolderId) -> Option<&Record> {
+        self.image.record(transaction(id))
+    }
+
+    /// The locks on that key that the image lists for the transaction, each with its tokens from
+    /// before upgrades.
+    pub(crate) fn listed(
+        &self,
+        id: HolderId,
+        key: Key,
+    ) -> impl Iterator<Item = (LockName, &[u64])> {
+        let record = self.record(id).into_iter();
+        let locks = record.flat_map(move |record| record.locks.of_key(key));
+        locks.map(|(&lock, listing)| (lock, &listing.earlier[..]))
+    }
+
+    /// The number of a lock's first steps that the change need not repeat.
+    pub(crate) fn known_steps(&self, id: HolderId, lock: LockName, steps: &[(u64, Mode)]) -> usize {
+        let record = self.record(id).filter(|_| self.has_ends);
+        let listing = record.and_then(|record| record.locks.get(lock));
+        let pairs = listing.iter().flat_map(|known| &known.steps).zip(steps);
+        pairs.take_while(|(known, own)| known == own).count()
+    }
+
+    /// Takes out the rollbacks that the change need not repeat.
+    pub(crate) fn new_rollbacks(&self, id: HolderId, mut all: Vec<Range<u64>>) -> Vec<Range<u64>> {
+        let record = self.record(id).filter(|_| self.has_ends);
+        if let Some(Header::Transaction { undone, .. }) = record.map(|record| &record.header) {
+            all.retain(|steps| {
+                let found = undone.binary_search_by_key(&steps.start, |known| known.start);
+                !found.is_ok_and(|at| undone[at] == *steps)
+            });
+        }
+        all
+    }
+
+    /// A change that leaves the image's record as it is. `None` if there is none.
+    pub(crate) fn no_change(&self, id: HolderId) -> Option<HolderChange> {
+        let record = self.record(id)?;
+        let header = record.header.clone();
+        Some(HolderChange::new(
+            transaction(id),
+            record.ttl,
+            record.kept_until,
+            header,
+        ))
+    }
+
+    /// The keys that were read and on which the image lists a guard's lock that is over, each with
+    /// its transaction.
+    pub(crate) fn ends_of_guards(&self) -> impl Iterator<Item = (HolderId, Key)> {
+        let holders = self
+            .reading
+            .holders
+            .iter()
+            .filter(|(holder, _)| !holder.is_session);
+        let keys =
+            holders.flat_map(|(holder, touched)| touched.keys.iter().map(|&key| (holder.id, key)));
+        keys.filter(|&(id, key)| {
+            self.listed(id, key)
+                .any(|(lock, _)| !self.reading.is_live(lock, self.image))
+        })
+    }
+
+    /// Leaves these transactions to the records. The cut treats all others as those of guards.
+    pub(crate) fn claim(&mut self, is_by_id: impl Fn(Holder) -> bool) {
+        if self.reading.unwatched.is_empty() && self.reading.holders.is_empty() {
+            return;
+        }
+        for key in std::mem::take(&mut self.reading.unwatched) {
+            for holder in self.image.holders_of(key) {
+                if holder.is_session || !is_by_id(holder) {
+                    let touched = self.reading.holders.entry(holder).or_default();
+                    touched.keys.push(key);
+                }
+            }
+        }
+        self.reading.holders.retain(|&holder, touched| {
+            touched.is_recorded = is_by_id(holder);
+            holder.is_session || !touched.is_recorded
+        });
+    }
+
+    pub(crate) fn add_change(&mut self, change: HolderChange) {
+        *self.size += CHANGE_SIZE + 60 * (change.listed.len() + change.unlisted.len());
+        self.reading.changes.push(change);
+    }
+
+    /// Adds ends, each with the time until which it is remembered. Returns those that do not fit.
+    pub(crate) fn add_ends(&mut self, mut ends: Vec<(u64, Arc<End>)>) -> Vec<(u64, Arc<End>)> {
+        let mut count = 0;
+        while count < ends.len() && (count == 0 || !self.is_overfull()) {
+            *self.size += CHANGE_SIZE + 16 * ends[count].1.released.len();
+            count += 1;
+        }
+        let rest = if count < ends.len() {
+            ends.split_off(count)
+        } else {
+            vec![]
+        };
+        if self.has_ends {
+            self.reading.ends = ends;
+            return rest;
+        }
+        for (until, end) in ends {
+            let left = until.saturating_sub(self.journals.engine.time.now());
+            let ttl = self.record(end.id).map(|record| record.ttl);
+            let ttl = ttl.unwrap_or(Duration::from_nanos(left));
+            (self.reading.changes).push(HolderChange::of_end(&end, until, ttl));
+        }
+        rest
+    }
+}

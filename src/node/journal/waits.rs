@@ -1,0 +1,507 @@
+//! Callers that wait until their locks are durable.
+//!
+//! A wait goes into the inbox of each journal that has one of its locks, and counts on the next
+//! round there (`cut.rs`). It notes its keys itself, so it relies on no other thread.
+//!
+//! The first of these events decides:
+//!
+//! - Its round ends. If the images have its locks, it succeeds with their first deadline there. If
+//!   they lack one, it fails: the lock is lost.
+//! - One of its shards closes. It fails: only the next leader knows the outcome.
+//! - No delta commits for as long as the timeout. It fails, and until one commits, further waits
+//!   fail at once.
+//!
+//! A wait enters the inbox under the read lock of the map. A shard closes under its write lock, and
+//! *then* fails its waits.
+
+use std::sync::{Arc, Weak};
+use std::task::Waker;
+use std::time::Duration;
+
+use smallvec::SmallVec;
+
+use super::delta::{Header, Holder, shifted};
+use super::image::Image;
+use super::{JournalHandler, Log, State};
+use crate::engine::seam::{Commit, CommitFailure, Op};
+use crate::queue::{LockName, Phase, TransactionCore};
+use crate::routing::{NotServed, Record, ShardMap, ShardState, Span};
+use crate::sync::wake::{discard, postpone, wake_all};
+use crate::types::{HolderId, Key};
+
+/// The target of a wait. In a [`Wait`], it lies in one shard.
+#[derive(Debug)]
+enum Wanted {
+    /// A lock with one position. Most are, and a span would take three times as long to look up.
+    At(Vec<u8>, LockName),
+    /// A lock with these positions, or else all changes there.
+    In(Span, Option<LockName>),
+    /// A lock in the record of that shard. After a split, only some of its parts have the lock.
+    Recorded(Span, LockName),
+}
+
+/// The part of a wait that one journal answers.
+#[derive(Debug)]
+pub(super) struct Wait {
+    round: u64,
+    /// The tick at which it began.
+    since: u64,
+    wanted: Vec<Wanted>,
+    /// Its caller may have dropped it.
+    commit: Weak<Commit>,
+}
+
+/// The parts of a wait.
+#[derive(Default)]
+struct ByLog(SmallVec<[(Arc<Log>, Vec<Wanted>); 1]>);
+
+/// Journals, each with whether its inbox needs pruning.
+type Entered = SmallVec<[(Arc<Log>, bool); 1]>;
+
+impl ByLog {
+    #[inline(always)]
+    fn of(&mut self, log: &Arc<Log>) -> &mut Vec<Wanted> {
+        let is_first = self.0.first().is_some_and(|(own, _)| Arc::ptr_eq(own, log));
+        let at = if is_first { 0 } else { self.index_slow(log) };
+        &mut self.0[at].1
+    }
+
+    fn index_slow(&mut self, log: &Arc<Log>) -> usize {
+        let found = (self.0).binary_search_by_key(&log.serial, |(own, _)| own.serial);
+        found.unwrap_or_else(|at| {
+            self.0.insert(at, (Arc::clone(log), vec![]));
+            at
+        })
+    }
+}
+
+impl Wanted {
+    fn lock(&self) -> Option<LockName> {
+        match *self {
+            Self::At(_, lock) | Self::Recorded(_, lock) => Some(lock),
+            Self::In(_, lock) => lock,
+        }
+    }
+
+    fn overlaps(&self, span: &Span) -> bool {
+        match self {
+            Self::At(position, _) => span.has(position),
+            Self::In(own, _) | Self::Recorded(own, _) => own.overlaps(span),
+        }
+    }
+}
+
+impl Wait {
+    /// The caller wakes the result.
+    fn answer(&self, result: Result<u64, CommitFailure>) -> Option<Waker> {
+        let commit = self.commit.upgrade()?;
+        let waker = commit.answer(result);
+        // The last reference drops a waker, which must not happen under a lock.
+        discard(vec![commit]);
+        waker
+    }
+}
+
+impl State {
+    /// The image at that position, once the first delta of its leader's epoch has committed. Before
+    /// that, its deadlines have this replica's lag, which the other replicas don't grant.
+    fn confirmed_image(&mut self, position: &[u8]) -> Option<&Image> {
+        let (_, led) = self.led.find(position)?;
+        let (_, image) = self.images.find_mut(position)?;
+        image.file_recent();
+        (image.version.epoch == led.epoch).then_some(image)
+    }
+}
+
+impl Log {
+    pub(crate) fn set_timeout(&self, timeout: Duration) {
+        self.inbox.lock().timeout = timeout;
+    }
+
+    pub(crate) fn let_flushes_commit(&self) {
+        self.inbox.lock().flushes_commit = true;
+    }
+
+    pub(crate) fn fail_waits_in(&self, span: &Span, refusal: NotServed) {
+        let mut wakers = vec![];
+        let mut inbox = self.inbox.lock();
+        inbox.is_stalled = false;
+        inbox.waits.retain(|wait| {
+            let closed = wait.wanted.iter().find(|wanted| wanted.overlaps(span));
+            let failure = closed.map(|wanted| CommitFailure::NotServed(refusal, wanted.lock()));
+            wakers.extend(failure.and_then(|why| wait.answer(Err(why))));
+            failure.is_none()
+        });
+        drop(inbox);
+        wake_all(wakers);
+    }
+}
+
+impl JournalHandler<'_> {
+    /// Waits for locks, each of which needs a shard here with a journal, and for the changes in the
+    /// journals of these `spans`. The answer is no later than the reading `until`.
+    pub(crate) fn wait_for_all(
+        self,
+        locks: &[LockName],
+        spans: &[Span],
+        until: u64,
+    ) -> Arc<Commit> {
+        let unlocated = |lock: LockName| match self.engine.shards().check_token(lock.1) {
+            Err(refusal) if lock.0.space_of_lock().is_some() => {
+                CommitFailure::NotServed(refusal, Some(lock))
+            }
+            _ => CommitFailure::Lost(lock),
+        };
+        let upgraded = |lock: LockName| {
+            let span = self.engine.spaces().span_of_later(lock)?;
+            Some(Wanted::In(span, Some(lock)))
+        };
+        let locate = |&lock: &LockName| {
+            let wanted = self.locate(lock).or_else(|| upgraded(lock));
+            wanted.ok_or_else(|| unlocated(lock))
+        };
+        match locks.iter().map(locate).collect() {
+            Ok(wanted) => {
+                let changes = spans.iter().map(|span| Wanted::In(span.clone(), None));
+                self.wait(wanted, changes.collect(), until)
+            }
+            Err(why) => Commit::failed(why),
+        }
+    }
+
+    /// Waits for those of the locks that are in shards with a journal.
+    pub(crate) fn wait_for_journaled(self, locks: &[LockName]) -> Arc<Commit> {
+        let wanted = locks.iter().filter_map(|&lock| self.locate(lock));
+        self.wait(vec![], wanted.collect(), u64::MAX)
+    }
+
+    /// `None` if the lock's position is forgotten.
+    fn locate(self, lock: LockName) -> Option<Wanted> {
+        Some(match self.engine.forwarding().route_of(lock, Op::Check)? {
+            (position, None) => Wanted::At(position, lock),
+            (_, Some(span)) => Wanted::In(span, Some(lock)),
+        })
+    }
+
+    /// Whether the image at that position has the transaction's lock on the key as it is now, and
+    /// knows it as prepared. If not, the next cut reads both. For a caller on another node, which
+    /// asks again.
+    pub(crate) fn check_prepared(self, log: &Log, id: HolderId, key: Key, position: &[u8]) -> bool {
+        let transactions = self.engine.transactions();
+        let live = |core: Arc<TransactionCore>| {
+            let token = core.token_of(key)?;
+            Some((core, (key, token), transactions.deadline(key, token)?))
+        };
+        let Some((core, lock, deadline)) = transactions.find_by_id(id, key).and_then(live) else {
+            // It has given the lock up, unless the shard has closed since the call was carried out.
+            return !self.engine.shards().is_closed_at(position);
+        };
+        let deadline = self.engine.time.nanos_until(deadline, 0);
+        let holder = Holder {
+            id,
+            is_session: false,
+        };
+        let is_active = core.state.lock().phase == Phase::Active;
+        let is_durable = log.state.lock().confirmed_image(position).is_some_and(|image| {
+            let header = image.record(holder).map(|record| &record.header);
+            lasts(image, lock, deadline)
+                && matches!(header, Some(&Header::Transaction { phase, .. }) if is_active || phase != Phase::Active)
+        });
+        if !is_durable {
+            // The lock too: a takeover has rounded its deadline up.
+            let _postponed = postpone();
+            match self.engine.spaces().of(key) {
+                Some(space) => self.note_in_all_shards(space.name, lock),
+                None => log.inbox.lock().add_keys([key]),
+            }
+            transactions.note(&core, [lock]);
+            log.wake_cutters();
+        }
+        is_durable
+    }
+
+    /// The same for a lease that has to last until that tick.
+    pub(crate) fn check_lease(
+        self,
+        log: &Log,
+        lease: LockName,
+        until: u64,
+        position: &[u8],
+    ) -> bool {
+        let until = self.engine.time.nanos_until(until, 0);
+        let is_durable = (log.state.lock().confirmed_image(position))
+            .is_some_and(|image| lasts(image, lease, until));
+        if !is_durable {
+            log.inbox.lock().add_keys([lease.0]);
+            log.wake_cutters();
+        }
+        is_durable
+    }
+
+    /// Waits for the changes that the records of these shards have noted, and for these locks.
+    /// Afterwards the caller checks that none of the shards has closed.
+    pub(crate) fn wait_for_records<'r>(
+        self,
+        wanted: impl Iterator<Item = (&'r Arc<Log>, &'r Span, Option<LockName>)>,
+    ) -> Arc<Commit> {
+        let _postponed = postpone();
+        let mut by_log = ByLog::default();
+        let mut expected = wanted.size_hint().0;
+        for (log, span, lock) in wanted {
+            let own = by_log.of(log);
+            // Most waits have one journal.
+            own.reserve_exact(std::mem::take(&mut expected));
+            own.push(match lock {
+                Some(lock) => Wanted::Recorded(span.clone(), lock),
+                None => Wanted::In(span.clone(), None),
+            });
+        }
+        let (commit, logs) = self.enter(by_log, u64::MAX, false);
+        self.follow_waits(logs);
+        commit
+    }
+
+    /// Waits for all changes in a span.
+    pub(crate) fn flush(self, span: Span) -> Arc<Commit> {
+        self.wait(vec![Wanted::In(span, None)], vec![], u64::MAX)
+    }
+
+    /// Passes each part of the target to `add`, with its journal. If it `is_strict`, all parts need
+    /// one.
+    fn divide(
+        self,
+        map: &ShardMap,
+        wanted: Wanted,
+        is_strict: bool,
+        mut add: impl FnMut(Arc<Log>, Wanted),
+    ) -> Result<(), CommitFailure> {
+        let routes = self.node.routes;
+        let lock = wanted.lock();
+        let is_served = |record: &&Record| record.gate.state() != ShardState::Closed;
+        // With a token of a later epoch, this node has been deposed, and does not know it yet.
+        let is_current = |record: &&Record| {
+            lock.is_none_or(|(_, token)| token <= routes.last_token(record.gate.epoch()))
+        };
+        let span = match wanted {
+            Wanted::At(ref position, _) => {
+                let record = map.find(position).filter(is_served).filter(is_current);
+                if let Some(log) = record.and_then(Log::of) {
+                    add(log, wanted);
+                    return Ok(());
+                }
+                routes.routing.span_at(position)
+            }
+            // An empty range excludes nothing, and is in no image.
+            Wanted::In(span, _) if span.is_empty() => return Ok(()),
+            Wanted::In(span, _) | Wanted::Recorded(span, _) => span,
+        };
+        let records = || map.overlapping(&span).filter(is_served);
+        for record in records() {
+            match Log::of(record).zip(span.within(&record.span)) {
+                Some((log, part)) => add(log, Wanted::In(part, lock)),
+                None if is_strict => return Err(CommitFailure::NoJournal),
+                None => {}
+            }
+        }
+        let here = records().filter(is_current).map(|record| &record.span);
+        match is_strict.then(|| span.without_all(here).pop()).flatten() {
+            Some(rest) => Err(closed(map.epoch_of(&rest), lock)),
+            None => Ok(()),
+        }
+    }
+
+    /// The `optional` targets count only as far as they are in shards with a journal.
+    fn wait(self, required: Vec<Wanted>, optional: Vec<Wanted>, until: u64) -> Arc<Commit> {
+        let _postponed = postpone();
+        let map = self.node.routes.map();
+        let mut by_log = ByLog::default();
+        let is_flush = matches!(required[..], [Wanted::In(_, None)]);
+        let required = required.into_iter().map(|wanted| (wanted, true));
+        let optional = optional.into_iter().map(|wanted| (wanted, false));
+        for (wanted, is_strict) in required.chain(optional) {
+            let add = |log: Arc<Log>, part| by_log.of(&log).push(part);
+            if let Err(why) = self.divide(&map, wanted, is_strict, add) {
+                return Commit::failed(why);
+            }
+        }
+        for (log, wanted) in &by_log.0 {
+            let keys = wanted.iter().filter_map(|wanted| Some(wanted.lock()?.0));
+            log.inbox.lock().add_keys(keys);
+        }
+        let (commit, logs) = self.enter(by_log, until, is_flush);
+        drop(map);
+        self.follow_waits(logs);
+        commit
+    }
+
+    /// Puts the parts of a wait into their inboxes.
+    fn enter(self, by_log: ByLog, until: u64, is_flush: bool) -> (Arc<Commit>, Entered) {
+        let commit = Commit::new(by_log.0.len(), Ok(until));
+        let since = self.engine.time.tick_of(self.engine.time.now());
+        let mut logs = Entered::new();
+        for (log, wanted) in by_log.0 {
+            let mut inbox = log.inbox.lock();
+            if inbox.is_stalled {
+                commit.answer(Err(CommitFailure::Stalled));
+            } else {
+                let round = inbox.rounds + 1;
+                let commit = Arc::downgrade(&commit);
+                if inbox.waits.len() == inbox.waits.capacity() {
+                    inbox.waits.retain(|wait| wait.commit.strong_count() > 0);
+                    let remaining = inbox.waits.len();
+                    inbox.waits.reserve(remaining);
+                }
+                inbox.needs_commit |= is_flush && inbox.flushes_commit;
+                inbox.waits.push_back(Wait {
+                    round,
+                    since,
+                    wanted,
+                    commit,
+                });
+            }
+            let needs_pruning = inbox.needs_pruning();
+            drop(inbox);
+            logs.push((log, needs_pruning));
+        }
+        (commit, logs)
+    }
+
+    fn follow_waits(self, logs: Entered) {
+        let engine = self.engine;
+        for (log, needs_pruning) in logs {
+            if needs_pruning {
+                engine.with(engine.time.now(), |thread| self.prune(&log, thread));
+            }
+            log.wake_cutters();
+            self.watch_waits(&log);
+        }
+    }
+
+    /// Fails the waits whose time is up, and sets an alarm for the next one.
+    fn watch_waits(self, log: &Arc<Log>) {
+        let _postponed = postpone();
+        let time = &self.engine.time;
+        let mut wakers = vec![];
+        let tick = time.tick_of(time.now());
+        let mut inbox = log.inbox.lock();
+        let timeout = inbox.timeout;
+        let committed_at = inbox.committed_at;
+        let due = |wait: &Wait| time.after(wait.since.max(committed_at) + 1, timeout);
+        while inbox.waits.front().is_some_and(|wait| due(wait) <= tick) {
+            let wait = inbox.waits.pop_front();
+            wakers.extend(wait.and_then(|wait| wait.answer(Err(CommitFailure::Stalled))));
+            inbox.is_stalled = true;
+        }
+        let next = inbox.waits.front().map(due);
+        let next = next.filter(|&next| inbox.alarm.is_none_or(|set| next < set));
+        inbox.alarm = next.or(inbox.alarm);
+        drop(inbox);
+        wake_all(wakers);
+        if let Some(next) = next {
+            let log = Arc::downgrade(log);
+            self.engine.expiry().alarm(next, move |engine| {
+                if let Some((log, journals)) = log.upgrade().zip(engine.journals()) {
+                    // So that a coarse clock is not behind the wheel.
+                    engine.time.precise_now();
+                    log.inbox.lock().alarm.take_if(|set| *set == next);
+                    journals.watch_waits(&log);
+                }
+            });
+        }
+    }
+
+    /// Starts the timeout anew. A round may have many deltas, and a log that commits them has not
+    /// stalled.
+    pub(super) fn note_commit(self, log: &Log) {
+        let time = &self.engine.time;
+        let mut inbox = log.inbox.lock();
+        inbox.committed_at = time.tick_of(time.now());
+        inbox.is_stalled = false;
+    }
+
+    /// Answers the waits that have counted on that round.
+    pub(super) fn end_waits(self, log: &Log, state: &State, round: u64) {
+        let mut inbox = log.inbox.lock();
+        inbox.is_stalled = false;
+        let count = inbox.waits.partition_point(|wait| wait.round <= round);
+        let waits: Vec<_> = inbox.waits.drain(..count).collect();
+        if inbox.waits.is_empty() {
+            inbox.waits = std::collections::VecDeque::new();
+        }
+        drop(inbox);
+        let now = self.engine.time.now();
+        let answer = |wait: Wait| {
+            let mut wanted = wait.wanted.iter();
+            let result = wanted.try_fold(u64::MAX, |until, wanted| {
+                Ok(until.min(durable_until(state, wanted, now)?))
+            });
+            wait.answer(result)
+        };
+        wake_all(waits.into_iter().filter_map(answer).collect());
+    }
+}
+
+fn lasts(image: &Image, lock: LockName, until: u64) -> bool {
+    let deadline = image.deadline(lock);
+    deadline.is_some_and(|deadline| shifted(deadline, image.offset) >= until)
+}
+
+fn closed(epoch: u64, lock: Option<LockName>) -> CommitFailure {
+    let state = ShardState::Closed;
+    CommitFailure::NotServed(NotServed { state, epoch }, lock)
+}
+
+/// Until when the images have a lock.
+#[inline]
+fn durable_until(state: &State, wanted: &Wanted, now: u64) -> Result<u64, CommitFailure> {
+    let image = match wanted {
+        Wanted::At(position, _) => {
+            let image = state.images.find(position).map(|(_, image)| image);
+            if state.led.find(position).is_none() {
+                let epoch = image.map_or(0, |image| image.version.epoch);
+                return Err(closed(epoch, wanted.lock()));
+            }
+            image
+        }
+        Wanted::In(span, _) | Wanted::Recorded(span, _) => match state.images.get(span) {
+            Some(image) if state.led.rank_of(span).is_some() => Some(image),
+            _ => deciding_image(state, span, wanted)?,
+        },
+    };
+    let Some(lock) = wanted.lock() else {
+        return Ok(u64::MAX);
+    };
+    let deadline = image.and_then(|image| deadline_in(image, lock));
+    deadline
+        .filter(|&deadline| deadline > now)
+        .ok_or(CommitFailure::Lost(lock))
+}
+
+/// Of the images in a span, that in which the lock ends first.
+#[cold]
+fn deciding_image<'s>(
+    state: &'s State,
+    span: &'s Span,
+    wanted: &Wanted,
+) -> Result<Option<&'s Image>, CommitFailure> {
+    let images = state.images.overlapping(span).map(|(_, image)| image);
+    if !state.led.covers(span) {
+        let epoch = images.map(|image| image.version.epoch).max();
+        return Err(closed(epoch.unwrap_or(0), wanted.lock()));
+    }
+    let deadline = |image: &&Image| deadline_in(image, wanted.lock()?);
+    let is_in_all = matches!(wanted, Wanted::In(..));
+    let relevant = images.filter(|image| is_in_all || deadline(image).is_some());
+    // `None` is the least.
+    Ok(relevant.min_by_key(deadline))
+}
+
+/// On this node's clock.
+#[inline]
+fn deadline_in(image: &Image, lock: LockName) -> Option<u64> {
+    // A late copy of a request may have upgraded it, and no caller has got the new token.
+    let deadline = image
+        .deadline(lock)
+        .or_else(|| image.deadline_of_upgrade(lock))?;
+    Some(shifted(deadline, image.offset))
+}

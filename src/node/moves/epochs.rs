@@ -1,0 +1,140 @@
+//! Changes of shards that only rewrite gates. They touch no lease, so guards, waiters and
+//! transactions go on.
+
+use std::sync::Arc;
+
+use crate::node::exported::SavedHolders;
+use crate::node::handler::NodeHandler;
+use crate::node::holders::Arrival;
+use crate::node::journal::Log;
+use crate::routing::{Gate, Record, ShardError, ShardMap, ShardState, Span};
+
+impl NodeHandler<'_> {
+    pub(crate) fn open(self, span: &Span, epoch: u64) -> Result<(), ShardError> {
+        self.routes.routing.check(span)?;
+        self.change(|_| {
+            self.check_opening(span, epoch)?;
+            self.open_empty(span, epoch, None);
+            Ok(())
+        })
+    }
+
+    pub(super) fn check_opening(self, span: &Span, epoch: u64) -> Result<(), ShardError> {
+        let map = self.routes.map();
+        self.check_epoch(epoch, map.epoch_of(span))?;
+        map.check_closed(span)
+    }
+
+    pub(super) fn open_empty(self, span: &Span, epoch: u64, journal: Option<&Arc<Log>>) {
+        let arrival = Arrival {
+            span,
+            journal,
+            sessions: &[],
+            holders: &SavedHolders::default(),
+        };
+        self.open_records(arrival, &|| {
+            self.put(span, [span], (self.open_gate(epoch), 0), journal);
+        });
+        self.engine.outbox().retry_now(span);
+        self.wake_awaiting(Some(span));
+    }
+
+    /// Replaces open shards by others with the same keys: one by itself, one by two, or two by one.
+    pub(crate) fn reshape<const OLD: usize, const NEW: usize>(
+        self,
+        old: [&Span; OLD],
+        new: [&Span; NEW],
+        whole: &Span,
+        epoch: u64,
+    ) -> Result<(), ShardError> {
+        self.routes.routing.check(whole)?;
+        self.change(|_| {
+            let map = self.routes.map();
+            for span in old {
+                map.get(span, &[ShardState::Open])?;
+            }
+            self.check_epoch(epoch, map.epoch_of(whole))?;
+            drop(map);
+            let journal = self.common_journal(&old)?;
+            for span in old {
+                self.end_if_superseded(span, epoch)?;
+            }
+            self.raise(whole, new, epoch, journal.as_ref());
+            Ok(())
+        })
+    }
+
+    /// Gives the shards in `whole` these spans and a higher epoch, and opens their gates.
+    pub(super) fn raise<const N: usize>(
+        self,
+        whole: &Span,
+        spans: [&Span; N],
+        epoch: u64,
+        journal: Option<&Arc<Log>>,
+    ) {
+        // First, so that no delta of the old epoch has a token of the new one.
+        match journal {
+            Some(log) => self.journals().reshaped(log, whole, &spans, epoch),
+            None => self.reshape_records(whole, &spans),
+        }
+        self.put(whole, spans, (self.open_gate(epoch), 0), journal);
+    }
+
+    pub(crate) fn reshape_records(self, whole: &Span, spans: &[&Span]) {
+        self.engine
+            .node_state()
+            .holders
+            .reshape_books(self.engine, whole, spans);
+    }
+
+    /// Gives the keys of `whole` to shards with these spans. They get the first term of the shards
+    /// that were here, or none.
+    pub(super) fn put<const N: usize>(
+        self,
+        whole: &Span,
+        spans: [&Span; N],
+        (gate, exported_for): (Gate, u64),
+        journal: Option<&Arc<Log>>,
+    ) {
+        self.routes.change(whole, |map: &mut ShardMap| {
+            let old = map.take(whole);
+            let here = || {
+                old.iter()
+                    .filter(|record| record.gate.state() != ShardState::Closed)
+            };
+            let term = here().map(Record::term).min();
+            let is_stopped = term.is_none() || here().any(|record| record.is_stopped);
+            for span in spans {
+                let mut record = Record::new(span.clone(), gate);
+                record.extend_term(term.unwrap_or(0));
+                record.is_stopped = is_stopped && self.engine.time.has_shard_terms();
+                record.exported_for = exported_for;
+                record.journal = journal.map(|log| Arc::clone(log) as _);
+                map.insert(record);
+            }
+            self.routes.recount(map, whole, &old);
+        });
+    }
+
+    pub(super) fn open_gate(self, epoch: u64) -> Gate {
+        let lowest = self.engine.table.lowest_counter();
+        Gate::open(epoch, lowest, self.routes.counter_bits)
+    }
+
+    /// Fails unless a shard can have that epoch after the `known` one.
+    pub(crate) fn check_epoch(self, epoch: u64, known: u64) -> Result<(), ShardError> {
+        let max = self.routes.max_epoch();
+        if !(1..=max).contains(&epoch) {
+            return Err(ShardError::BadEpoch { epoch, max });
+        }
+        if epoch <= known {
+            return Err(ShardError::StaleEpoch { epoch, known });
+        }
+        Ok(())
+    }
+
+    /// The grants that each key of a shard with that gate can still have, at least.
+    pub(crate) fn tokens_left(self, gate: Gate) -> u64 {
+        gate.tokens_left(self.engine.table.highest_counter())
+    }
+}

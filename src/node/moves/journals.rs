@@ -1,0 +1,88 @@
+//! Changes of shards that have a journal (`engine/journal`).
+
+use std::sync::Arc;
+
+use crate::node::exported::Exported;
+use crate::node::handler::NodeHandler;
+use crate::node::journal::{JournalHandler, Log};
+use crate::routing::{Record, ShardError, ShardState, Span};
+
+impl<'e> NodeHandler<'e> {
+    pub(crate) fn journals(self) -> JournalHandler<'e> {
+        JournalHandler::new(self.engine, self)
+    }
+
+    /// Opens a closed span with the locks that the journal has there.
+    pub(crate) fn lead(self, log: &Arc<Log>, span: &Span, epoch: u64) -> Result<(), ShardError> {
+        self.routes.routing.check(span)?;
+        self.change(|_| {
+            self.check_opening(span, epoch)?;
+            self.journals().take_over(log, span, epoch)
+        })
+    }
+
+    /// The second half of that.
+    pub(crate) fn open_for(self, log: &Arc<Log>, export: &Exported) -> Result<(), ShardError> {
+        if export.is_empty() {
+            self.open_empty(&export.span, export.epochs.1, Some(log));
+            return Ok(());
+        }
+        self.check_content(export)?;
+        self.put_export(export, Some(log))
+    }
+
+    /// Freezes a shard that the journal leads, unless it is frozen, and marks it as exported.
+    pub(crate) fn hand_over(self, log: &Arc<Log>, span: &Span) -> Result<(), ShardError> {
+        self.routes.routing.check(span)?;
+        let map = self.routes.map();
+        let record = map.get(span, &[ShardState::Open, ShardState::Frozen])?;
+        let gate = record.gate;
+        let is_own = is_of(record, log);
+        drop(map);
+        if !is_own {
+            return Err(ShardError::OtherJournal { span: span.clone() });
+        }
+        self.check_epoch(gate.epoch() + 1, gate.epoch())?;
+        if gate.is_open() {
+            self.freeze(std::slice::from_ref(span))?;
+        }
+        // Each key and each record that it reads is noted.
+        self.read_frozen(span, gate.epoch() + 1).map(drop)
+    }
+
+    /// Closes the shards of the journal in these spans, as far as it no longer leads them.
+    pub(crate) fn close_led(self, log: &Arc<Log>, spans: &[Span]) -> Result<(), ShardError> {
+        if spans.is_empty() {
+            return Ok(());
+        }
+        self.change(|all| {
+            let map = self.routes.map();
+            let records = spans.iter().flat_map(|span| map.overlapping(span));
+            let own = records.filter(|record| is_of(record, log));
+            let mut own: Vec<_> = own.map(|record| record.span.clone()).collect();
+            drop(map);
+            own.retain(|span| !log.leads(span));
+            self.close_within(all, &own)
+        })
+    }
+
+    /// The journal of these shards, which are open or frozen. Fails unless all have the same one,
+    /// or none.
+    pub(super) fn common_journal(self, spans: &[&Span]) -> Result<Option<Arc<Log>>, ShardError> {
+        let map = self.routes.map();
+        let journal = |span: &Span| map.find(span.start()).and_then(Log::of);
+        let first = spans.first().and_then(|span| journal(span));
+        let address = |log: &Option<Arc<Log>>| log.as_ref().map(Arc::as_ptr);
+        match spans
+            .iter()
+            .find(|span| address(&journal(span)) != address(&first))
+        {
+            Some(&span) => Err(ShardError::OtherJournal { span: span.clone() }),
+            None => Ok(first),
+        }
+    }
+}
+
+fn is_of(record: &Record, log: &Arc<Log>) -> bool {
+    Log::of(record).is_some_and(|own| Arc::ptr_eq(&own, log))
+}

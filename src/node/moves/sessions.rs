@@ -1,0 +1,187 @@
+//! Sessions in exports and imports, and the calls that follow their leases to this node.
+
+use std::time::Duration;
+
+use crate::checkpoint::{Content, Saved};
+use crate::collections::SortedMap;
+use crate::engine::seam::{Member, Op};
+use crate::engine::session::SessionHandler;
+use crate::engine::ticks::nanos;
+use crate::node::exported::{EXPIRED, SavedSession};
+use crate::queue::{LockName, SessionCore};
+use crate::routing::Span;
+use crate::sync::Arc;
+use crate::table::Wide;
+use crate::types::HolderId;
+
+impl SessionCore {
+    /// Its leases in an export, sorted. Takes time in the number of those that have moved or of the
+    /// export's, whichever is lower.
+    fn moved_among(&self, content: &Content) -> Vec<LockName> {
+        let moved = &self.book.lock().moved;
+        if moved.len() < content.leases.len() {
+            let is_exported = |lease: &LockName| {
+                content
+                    .leases
+                    .binary_search_by_key(lease, Saved::name)
+                    .is_ok()
+            };
+            return moved.iter().copied().filter(is_exported).collect();
+        }
+        let exported = content.by_lease().map(|entries| entries[0].name());
+        exported.filter(|lease| moved.contains(lease)).collect()
+    }
+}
+
+impl SessionHandler<'_, Wide> {
+    /// The session that has that id, or would get it.
+    pub(in crate::node) fn find(self, id: HolderId) -> Option<Arc<SessionCore>> {
+        let sessions = &self.engine.sessions;
+        let unnamed = || sessions.get(id.number() ^ self.engine.origin);
+        sessions
+            .with_id(id)
+            .or_else(unnamed)
+            .filter(|core| core.owner == id.owner().0)
+    }
+
+    /// Lets this node's part of a session follow a call that another node has forwarded for one of
+    /// its leases.
+    pub(in crate::node) fn follow(self, id: HolderId, op: Op) {
+        let time = &self.engine.time;
+        let now = self.engine.time.now();
+        match (self.engine.sessions.with_id(id), op) {
+            (Some(core), Op::Renew(ttl)) => {
+                core.keep_alive(
+                    time.tick_of(now),
+                    time.resumed(now, nanos(ttl)).unwrap_or(0),
+                );
+                self.note(&core);
+            }
+            (Some(core), Op::Close { unclean }) if !core.was_closed() => {
+                // It may have expired here.
+                let _ = self.end_everywhere(&core, unclean);
+            }
+            _ => {}
+        }
+    }
+
+    /// The records of these sessions of exported leases, if they have ids, and of those that
+    /// the shard has `recorded`.
+    pub(in crate::node) fn export(
+        self,
+        recorded: &[HolderId],
+        content: &Content,
+        seen: impl Iterator<Item = Arc<SessionCore>>,
+    ) -> Vec<SavedSession> {
+        let time = &self.engine.time;
+        let now = self.engine.time.now();
+        let with_core = |&id: &HolderId| Some((id, self.engine.sessions.with_id(id)?));
+        let mut cores: SortedMap<_, _> = recorded.iter().filter_map(with_core).collect();
+        for core in seen {
+            self.engine.sessions.note_exported(&core);
+            if let Member::Session(id) = core.member() {
+                cores.insert(id, core);
+            }
+        }
+        let save = |(id, core): (HolderId, Arc<SessionCore>)| {
+            let remaining = time.until(core.until(), now);
+            let leases = core.moved_among(content);
+            let kept_for = time.until(self.remembered_until(&core), now);
+            let (ttl, remaining, leases) = match remaining {
+                Duration::ZERO if core.is_closed_by_id() => (kept_for, remaining, leases),
+                Duration::ZERO => (kept_for, EXPIRED, vec![]),
+                _ => (core.ttl, remaining, leases),
+            };
+            SavedSession {
+                id,
+                ttl,
+                remaining,
+                leases,
+            }
+        };
+        cores.into_iter().map(save).collect()
+    }
+
+    /// Joins a record to its session here. The leases are there, and the gate is still closed.
+    /// `None` if the shard drops the record.
+    pub(in crate::node) fn import(
+        self,
+        saved: &SavedSession,
+        span: &Span,
+        is_takeover: bool,
+    ) -> Option<Arc<SessionCore>> {
+        let time = &self.engine.time;
+        let now = self.engine.time.now();
+        // An id is remembered for a TTL after its deadline. So each takes half of the time that is
+        // left of an ended one.
+        let half = (saved.ttl / 2).max(time.shortest_ttl());
+        let has_expired = saved.remaining == EXPIRED && saved.leases.is_empty();
+        let (ttl, remaining) = if has_expired || saved.remaining.is_zero() {
+            (half, half)
+        } else {
+            (saved.ttl, saved.remaining)
+        };
+        let tick = time.tick_of(now);
+        let deadline = time.resumed(now, nanos(remaining))?;
+        // Without a lease in the shard, the session here has no reason to last longer.
+        let is_only_known = saved.leases.is_empty() && !saved.remaining.is_zero();
+        // A former leader has got no heartbeats, so its expiry says nothing against the journal.
+        let is_overruled = |core: &SessionCore| is_takeover && !has_expired && core.is_over(tick);
+        let stays = |core: &&Arc<SessionCore>| {
+            core.is_closed_by_id()
+                || self.is_served(core) && is_only_known && !is_overruled(core)
+                || !has_expired && core.keep_alive(tick, deadline).is_some()
+        };
+        let known = self.engine.sessions.with_id(saved.id);
+        let core = known.as_ref().filter(stays).cloned().or_else(|| {
+            let new = self
+                .open_until(saved.id.owner(), ttl, deadline, false)
+                .ok()?;
+            new.book.lock().is_by_id = true;
+            if has_expired {
+                self.end(&new, true);
+            } else if let Some(expired) = &known
+                && !saved.remaining.is_zero()
+            {
+                // The shards in which it has expired stay without it.
+                self.forget_records(saved.id, expired);
+            }
+            Some(self.give_id(saved.id, &new, known.as_ref()))
+        })?;
+        // It lives on in other shards, and stays over in this one.
+        if has_expired && !core.is_over(tick) {
+            core.book.lock().spans.retain(|own| !span.contains(own));
+            return None;
+        }
+        // Before the gate opens, or a late request would be granted.
+        if saved.remaining.is_zero() && !core.was_closed() {
+            // It may have expired here.
+            let _ = self.end_everywhere(&core, false);
+        }
+        let mut book = core.book.lock();
+        // The image has its deadline, so it needs its heartbeats, with or without a lease.
+        book.spans.insert(span.clone());
+        book.moved.extend(saved.leases.iter().copied());
+        drop(book);
+        self.note(&core);
+        Some(core)
+    }
+
+    /// Runs once the gate is open: the session may have been closed on either node, or may last
+    /// longer here.
+    pub(in crate::node) fn settle_import(self, saved: &SavedSession, core: &Arc<SessionCore>) {
+        let engine = self.engine;
+        let now = self.engine.time.now();
+        // Its journal has opened since the import.
+        self.note(core);
+        for &(key, token) in &saved.leases {
+            let name = engine.name(key, token);
+            // An error says that the lease is over.
+            if core.is_closed_by_id() || saved.remaining.is_zero() {
+                let _ = engine.leases().release_session_entries(&name, false);
+            } else {
+                let _ = engine.leases().renew_by_key(&name, core.deadline(), now);
+            }
+        }
+    }
+}

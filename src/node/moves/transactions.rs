@@ -1,0 +1,178 @@
+//! The transactions of guards in exports. The next node makes a record of each. If the shard comes
+//! back, the guard takes its locks again.
+
+use std::collections::HashMap;
+
+use foldhash::fast::RandomState;
+
+use super::publishers::Publishers;
+use crate::checkpoint::Content;
+use crate::collections::{CompactSort, SortedMap};
+use crate::node::exported::{Exported, SavedTransaction};
+use crate::queue::{LockName, Phase, Published, Steps, TransactionCore};
+use crate::sync::Arc;
+use crate::transaction::handler::TransactionHandler;
+use crate::types::HolderId;
+
+impl TransactionHandler<'_> {
+    /// The transactions whose guards have a lock in the content.
+    pub(crate) fn export(
+        self,
+        content: &Content,
+        hints: Option<&Publishers>,
+    ) -> Vec<SavedTransaction> {
+        let mut by_owner = SortedMap::<u64, Vec<LockName>>::new();
+        for lease in content.by_lease().map(|entries| &entries[0]) {
+            by_owner.entry(lease.owner).or_default().push(lease.name());
+        }
+        let mut cores = SortedMap::new();
+        for (&owner, leases) in &by_owner {
+            let own = self.engine.transactions.publishers(owner, leases, hints);
+            cores.extend(own.into_iter().map(|core| (core.id, core)));
+        }
+        for range in &content.ranges {
+            by_owner.entry(range.owner).or_default().push(range.name());
+            let own = self.publisher(range.owner, range.name());
+            cores.extend(own.map(|core| (core.id, core)));
+        }
+        for locks in by_owner.values_mut() {
+            locks.compact_sort();
+        }
+        let now = self.engine.time.now();
+        let save = |core: &Arc<TransactionCore>| self.save(core, by_owner.get(&core.owner)?, now);
+        cores.values().filter_map(save).collect()
+    }
+
+    /// Takes time in the number of the transaction's locks or of the sorted ones `in_shard`,
+    /// whichever is lower.
+    fn save(
+        self,
+        core: &TransactionCore,
+        in_shard: &[LockName],
+        now: u64,
+    ) -> Option<SavedTransaction> {
+        let state = core.state.lock();
+        let mut locks: Vec<LockName> = if state.locks.len() < in_shard.len() {
+            let own = state.locks.iter().map(|(&key, &token)| (key, token));
+            own.filter(|lock| in_shard.binary_search(lock).is_ok())
+                .collect()
+        } else {
+            let all = in_shard.iter().copied();
+            all.filter(|&lock| state.lists(lock)).collect()
+        };
+        if locks.is_empty() || state.is_by_id {
+            return None;
+        }
+        locks.compact_sort();
+        Some(SavedTransaction {
+            age: state.age,
+            phase: state.phase,
+            renewed_for: self.engine.time.until(state.renew_until, now),
+            locks: locks.into_iter().map(|lock| (lock, Steps::new())).collect(),
+            ..SavedTransaction::new(core.id_in(&state), core.ttl, core.ttl)
+        })
+    }
+
+    /// Gives a record back to its guard, before the gate opens. Returns the locks that the guard
+    /// still lists: it may have passed one on since.
+    pub(crate) fn return_to_guard(
+        self,
+        core: &TransactionCore,
+        saved: &SavedTransaction,
+    ) -> Vec<LockName> {
+        // After the gate has opened, a lock that the abort has released would look lost.
+        if let Phase::Aborted(by) = saved.phase {
+            self.abort(core, by);
+        }
+        let mut locks: Vec<_> = saved.locks.iter().map(|(lock, _)| *lock).collect();
+        let state = core.state.lock();
+        locks.retain(|&lock| state.lists(lock));
+        drop(state);
+        for &lock in &locks {
+            self.link(core, lock);
+        }
+        locks
+    }
+}
+
+/// The locks in the records of one owner, each with the number of its transaction.
+type Recorded = HashMap<LockName, u64, RandomState>;
+
+impl Published {
+    /// Takes time in the number of its locks or of the recorded ones, whichever is lower.
+    fn yield_to(&mut self, recorded: &Recorded) {
+        let number = self.number;
+        let is_of_another = |lock: &LockName| recorded.get(lock).is_some_and(|&of| of != number);
+        let mut locks: Vec<LockName> = if self.locks.len() < recorded.len() {
+            let own = self.locks.iter().map(|(&key, &token)| (key, token));
+            own.collect()
+        } else {
+            let all = recorded.keys().copied();
+            all.filter(|&lock| self.lists(lock)).collect()
+        };
+        locks.retain(is_of_another);
+        for &lock in &locks {
+            self.unlist(lock);
+        }
+        if matches!(self.phase, Phase::Aborted(_)) {
+            // Its abort may not have committed. Then the guard releases them again.
+            let is_own = |lock: &LockName| recorded.get(lock) == Some(&number);
+            self.forfeited.retain(|lock| !is_own(lock));
+        }
+        self.forfeited.extend(locks);
+    }
+}
+
+/// See `transaction/handler/resumed.rs`.
+impl TransactionHandler<'_> {
+    /// Whether an arriving piece of a range goes to another transaction, which has resumed a piece
+    /// here.
+    pub(crate) fn joins_resumed(self, core: &TransactionCore, lock: LockName) -> bool {
+        let is_range = self.engine.spaces().of(lock.0).is_some();
+        let other = is_range.then(|| self.publisher(core.owner, lock)).flatten();
+        other.is_some_and(|other| {
+            let state = other.state.lock();
+            other.id != core.id && state.has_resumed && state.lists(lock)
+        })
+    }
+
+    /// The locks in the records of that owner, but for ranges that have a piece here.
+    fn recorded(self, export: &Exported, owner: u64) -> Recorded {
+        let records = &export.holders.transactions;
+        let first = records.partition_point(|saved| saved.id < HolderId::new(owner, 0));
+        let own = records[first..].iter();
+        let mut recorded = Recorded::default();
+        for saved in own.take_while(|saved| saved.id.owner().0 == owner) {
+            for &(lock @ (key, token), _) in &saved.locks {
+                if key.space_of_lock().is_none() || self.find(key, token).is_none() {
+                    recorded.insert(lock, saved.id.number());
+                }
+            }
+        }
+        recorded
+    }
+
+    /// Takes the locks in the records of an export from other guards here. Called before its
+    /// leases are added.
+    pub(crate) fn yield_to_records(self, export: &Exported) {
+        let all = &self.engine.transactions;
+        let interventions = &self.engine.interventions;
+        let records = export.holders.transactions.iter();
+        let mut owners: Vec<_> = records.map(|saved| saved.id.owner().0).collect();
+        owners.dedup();
+        owners.retain(|&owner| interventions.resumptions(owner) > 0);
+        for &owner in &owners {
+            let recorded = self.recorded(export, owner);
+            for core in all.of_owner(owner) {
+                let mut state = core.state.lock();
+                if state.has_resumed && !state.is_by_id {
+                    state.yield_to(&recorded);
+                }
+            }
+        }
+        if let Some(routes) = self.engine.shards().routes().filter(|_| !owners.is_empty()) {
+            interventions.count_for_all();
+            routes.await_calls();
+        }
+    }
+}

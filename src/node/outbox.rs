@@ -1,0 +1,455 @@
+//! Calls of a holder whose lock has left with its shard. They go to the node that has the lock now.
+//!
+//! | file | job |
+//! |---|---|
+//! | this file | the outbox: a call is sent, repeated and answered |
+//! | `../call.rs` | a call, its verdict, and the future of several verdicts |
+//! | `receive.rs`, `transactions.rs` | the node that serves the lock carries the call out |
+//! | `receipts.rs` | the releases that this node has carried out |
+//!
+//! A call names one lock. The *courier*, a transport that the embedder provides, carries it, and
+//! may lose, repeat, delay or misroute it.
+//!
+//! | the call | event | becomes |
+//! |---|---|---|
+//! | due | its shard is here again | carried out here |
+//! | due | otherwise | sent; due again after a timeout |
+//! | sent | the verdict `Later` | due after a pause that doubles |
+//! | sent | a verdict for a part of a range | a new call for the rest |
+//! | sent | any other verdict | answered; later verdicts find no call |
+//! | due | it is of no use any more, or had no reply for [`PATIENCE`] | given up |
+//!
+//! The caller of a renewal waits for a third of its TTL at most. It has other locks to keep alive,
+//! and the copy of this one.
+//!
+//! One mutex guards the calls, and no other lock is taken inside it but that of their answers. The
+//! thread that takes a call out answers it.
+
+mod receipts;
+mod receive;
+mod transactions;
+
+use std::ops::Bound;
+use std::sync::Weak;
+use std::time::Duration;
+
+use self::receipts::Receipts;
+use super::call::{Call, Verdict};
+use crate::collections::{SortedMap, SortedSet};
+use crate::engine::Engine;
+use crate::engine::seam::{Answers, Failure, Member, Op, Route};
+use crate::queue::{IntervalIndex, LockName, Steps};
+use crate::routing::Span;
+use crate::sync::wake::{call_each, discard, run_unless_postponed};
+use crate::sync::{Arc, Mutex};
+use crate::types::{Interval, Mode};
+
+/// A call that has had no verdict for so long is given up.
+const PATIENCE: Duration = Duration::from_secs(300);
+const FIRST_PAUSE: Duration = Duration::from_millis(10);
+const FIRST_SILENCE: Duration = Duration::from_millis(250);
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// Each call that is pending lengthens the wait for a verdict by this, so that a busy courier is
+/// not flooded with repeats.
+const SILENCE_PER_CALL: Duration = Duration::from_micros(50);
+
+/// What a courier carries.
+pub(crate) enum Parcel {
+    Call(Call),
+    /// The bytes of a coordinator's request, for the node that serves the span, with its leader.
+    Request(Span, Option<u64>, Vec<u8>),
+}
+
+/// Takes a call to the node that serves its position.
+pub(crate) struct Courier {
+    /// How long a guard waits for a verdict: a thread in real time, a task on the clock of its
+    /// node.
+    pub(crate) patience: Duration,
+    pub(crate) send: Box<dyn Fn(Parcel) + Send + Sync>,
+}
+
+/// The calls that are pending, and the verdicts that this node has given.
+#[derive(Default)]
+pub(super) struct Outbox {
+    courier: Mutex<Option<Arc<Courier>>>,
+    calls: Mutex<Calls>,
+    receipts: Mutex<Receipts>,
+}
+
+#[derive(Default)]
+struct Calls {
+    by_number: SortedMap<u64, Pending>,
+    /// Ticks and numbers.
+    due: SortedSet<(u64, u64)>,
+    /// The numbers by the positions of their locks. The index's mode is unused.
+    by_position: IntervalIndex<u64>,
+    count: u64,
+    /// The tick of the next alarm.
+    alarm: Option<u64>,
+}
+
+struct Pending {
+    call: Call,
+    /// The span of a range. The call goes through it from shard to shard.
+    end: Option<Span>,
+    answers: Weak<Answers>,
+    /// The clock reading before it was first sent. Its verdict counts from here.
+    asked: u64,
+    /// The tick of the last reply, or of its start.
+    heard: u64,
+    due: u64,
+    tries: u32,
+}
+
+impl Outbox {
+    /// `None` without a courier.
+    pub(super) fn patience(&self) -> Option<Duration> {
+        Some(self.courier.lock().as_ref()?.patience)
+    }
+
+    /// Drops the courier, and gives up all calls.
+    pub(super) fn close(&self) {
+        let courier = self.courier.lock().take();
+        discard(courier.into_iter().collect());
+        let calls = std::mem::take(&mut *self.calls.lock());
+        for pending in calls.by_number.into_values() {
+            pending.finish(Err(Failure::Unanswered));
+        }
+    }
+}
+
+impl Pending {
+    fn positions(&self) -> Interval {
+        let first = Bound::Included(&self.call.position[..]);
+        let range = self.end.as_ref().filter(|range| !range.is_empty());
+        range.map_or_else(|| Interval::of_bytes(first, first), Span::positions)
+    }
+
+    fn finish(self, result: Result<u64, Failure>) {
+        if let Some(answers) = self.answers.upgrade() {
+            answers.note(self.call.lock, result);
+            answers.finish_one();
+        }
+    }
+}
+
+impl Calls {
+    fn insert(&mut self, pending: Pending) {
+        let number = pending.call.number;
+        self.due.insert((pending.due, number));
+        (self.by_position).insert(Mode::Exclusive, &pending.positions(), number, number);
+        self.by_number.insert(number, pending);
+    }
+
+    fn remove(&mut self, number: u64) -> Option<Pending> {
+        let pending = self.by_number.remove(&number)?;
+        self.due.remove(&(pending.due, number));
+        (self.by_position).remove(Mode::Exclusive, &pending.positions(), number);
+        Some(pending)
+    }
+
+    fn next_number(&mut self) -> u64 {
+        self.count += 1;
+        self.count
+    }
+}
+
+/// The operations on the outbox. The caller holds no lock, or has postponed its wakers.
+#[derive(Clone, Copy)]
+pub(crate) struct OutboxHandler<'e> {
+    engine: &'e Engine,
+    outbox: &'e Outbox,
+}
+
+impl Engine {
+    pub(crate) fn outbox(&self) -> OutboxHandler<'_> {
+        OutboxHandler {
+            engine: self,
+            outbox: &self.node_state().outbox,
+        }
+    }
+}
+
+impl OutboxHandler<'_> {
+    /// Sets the courier. Without one, the calls that are pending are given up.
+    pub(crate) fn set_courier(self, courier: Option<Courier>) {
+        let Some(courier) = courier else {
+            return self.outbox.close();
+        };
+        let old = self.outbox.courier.lock().replace(Arc::new(courier));
+        drop(old);
+    }
+
+    pub(crate) fn courier(self) -> Option<Arc<Courier>> {
+        self.outbox.courier.lock().clone()
+    }
+
+    /// Sends one call for each of these locks. Without a courier, each is unanswered at once.
+    pub(super) fn ask(
+        self,
+        locks: &mut dyn Iterator<Item = (LockName, Steps)>,
+        op: Op,
+        member: Member,
+    ) -> Arc<Answers> {
+        let forwarding = self.engine.forwarding();
+        let is_on = forwarding.is_on();
+        let routed = locks.map(|(lock, steps)| {
+            let route = if is_on {
+                forwarding.route_of(lock, op)
+            } else {
+                None
+            };
+            (lock, route, steps)
+        });
+        self.ask_routed(routed, op, member)
+    }
+
+    /// The same for locks whose routes are known. One without a route is over.
+    pub(crate) fn ask_routed(
+        self,
+        locks: impl IntoIterator<Item = (LockName, Option<Route>, Steps)>,
+        op: Op,
+        member: Member,
+    ) -> Arc<Answers> {
+        let engine = self.engine;
+        let answers = Answers::new();
+        let now = engine.time.now();
+        let tick = engine.time.tick_of(now);
+        let is_on = engine.forwarding().is_on();
+        let mut numbers = vec![];
+        let mut first = None;
+        for (lock, route, steps) in locks {
+            let Some((position, end)) = route.filter(|_| is_on) else {
+                let failure = if is_on {
+                    Failure::Over
+                } else {
+                    Failure::Unanswered
+                };
+                answers.note(lock, Err(failure));
+                continue;
+            };
+            let mut calls = self.outbox.calls.lock();
+            let origin = engine.origin;
+            let number = calls.next_number();
+            answers.add_one();
+            numbers.push(number);
+            first.get_or_insert(lock);
+            calls.insert(Pending {
+                call: Call {
+                    origin,
+                    number,
+                    lock,
+                    position,
+                    op,
+                    member,
+                    steps,
+                },
+                end,
+                answers: Arc::downgrade(&answers),
+                asked: now,
+                heard: tick,
+                due: tick,
+                tries: 0,
+            });
+        }
+        self.send(numbers);
+        answers.finish_one();
+        if let (Op::Renew(ttl), Some(lock)) = (op, first)
+            && answers.outcome().is_none()
+        {
+            engine.forwarding().give_up_after(ttl / 3, &answers, lock);
+        }
+        answers
+    }
+
+    /// Carries out or sends the calls with these numbers, once the thread holds no lock: a call may
+    /// come back at once.
+    fn send(self, numbers: Vec<u64>) {
+        if numbers.is_empty() {
+            return;
+        }
+        let engine = self.engine.weak_share();
+        run_unless_postponed(move || {
+            if let Some(engine) = engine.upgrade() {
+                engine.outbox().send_now(&numbers);
+            }
+        });
+    }
+
+    fn send_now(self, numbers: &[u64]) {
+        let time = &self.engine.time;
+        let Some(courier) = self.courier() else {
+            return self.outbox.close();
+        };
+        let tick = time.tick_of(time.now());
+        let mut calls = self.outbox.calls.lock();
+        let busy = SILENCE_PER_CALL * u32::try_from(calls.by_number.len()).unwrap_or(u32::MAX);
+        let Calls { by_number, due, .. } = &mut *calls;
+        let mut sent = vec![];
+        for &number in numbers {
+            let Some(pending) = by_number.get_mut(&number) else {
+                continue;
+            };
+            let silence = if pending.tries == 0 {
+                FIRST_SILENCE
+            } else {
+                LONGEST_PAUSE
+            };
+            let silence = pending.call.pause(silence) + busy;
+            due.remove(&(pending.due, number));
+            pending.due = time.after(tick, silence);
+            pending.tries = pending.tries + 1;
+            sent.push((Arc::clone(&courier), pending.call.clone()));
+            due.insert((pending.due, number));
+        }
+        drop(calls);
+        sent.retain(|(_, call)| {
+            let verdict = if self.is_taken_back(call) {
+                Some(Verdict::Done {
+                    left: Ok(0),
+                    next: None,
+                    stamp: None,
+                })
+            } else {
+                self.receive_if_here(call)
+            };
+            verdict
+                .map(|verdict| self.answer(call.origin, call.number, verdict))
+                .is_none()
+        });
+        call_each(sent, |(courier, call)| (courier.send)(Parcel::Call(call)));
+        self.set_alarm();
+    }
+
+    /// Whether a call forwards a wound that has ended with the lead of its shards.
+    fn is_taken_back(self, call: &Call) -> bool {
+        let (Op::Abort(Some(_)), Member::Transaction { id, .. }) = (call.op, call.member) else {
+            return false;
+        };
+        self.engine.node_state().holders.has_recovered(id)
+    }
+
+    fn set_alarm(self) {
+        let mut calls = self.outbox.calls.lock();
+        let first = calls.due.first().map(|&(tick, _)| tick);
+        let Some(due) = first.filter(|&due| calls.alarm.is_none_or(|alarm| due < alarm)) else {
+            return;
+        };
+        calls.alarm = Some(due);
+        drop(calls);
+        self.engine.expiry().alarm(due, move |engine| {
+            engine
+                .node_state()
+                .outbox
+                .calls
+                .lock()
+                .alarm
+                .take_if(|alarm| *alarm == due);
+            let tick = engine.time.tick_of(engine.time.precise_now());
+            engine.outbox().repeat(|calls| {
+                calls
+                    .due
+                    .range(..=(tick, u64::MAX))
+                    .map(|entry| entry.1)
+                    .collect()
+            });
+        });
+    }
+
+    /// Retries the calls for a shard that has just thawed, arrived or left.
+    pub(crate) fn retry_now(self, span: &Span) {
+        self.repeat(|calls| {
+            let mut numbers = calls.by_position.overlapping(&span.positions());
+            numbers.sort_unstable();
+            numbers
+        });
+    }
+
+    fn repeat(self, due: impl FnOnce(&Calls) -> Vec<u64>) {
+        let time = &self.engine.time;
+        let tick = time.tick_of(time.precise_now());
+        let mut calls = self.outbox.calls.lock();
+        let is_useless = |pending: &Pending| match pending.call.op {
+            _ if time.after(pending.heard, PATIENCE) <= tick => true,
+            Op::Check | Op::Prepare | Op::Durable => pending.answers.strong_count() == 0,
+            Op::Renew(ttl) => time.after(time.tick_of(pending.asked), ttl) <= tick,
+            _ => false,
+        };
+        let is_useless = |number: &u64| calls.by_number.get(number).is_some_and(is_useless);
+        let (useless, numbers): (Vec<_>, Vec<_>) = due(&calls).into_iter().partition(is_useless);
+        let useless: Vec<_> = useless
+            .into_iter()
+            .filter_map(|number| calls.remove(number))
+            .collect();
+        drop(calls);
+        for pending in useless {
+            pending.finish(Err(Failure::Unanswered));
+        }
+        self.send(numbers);
+        self.set_alarm();
+    }
+
+    /// Takes the verdict for the call with that number. One for another node, or for no call, is
+    /// dropped.
+    pub(crate) fn answer(self, origin: u64, number: u64, verdict: Verdict) {
+        let outbox = self.outbox;
+        let time = &self.engine.time;
+        let tick = time.tick_of(time.now());
+        let mut calls = outbox.calls.lock();
+        let Some(mut pending) = (origin == self.engine.origin)
+            .then(|| calls.remove(number))
+            .flatten()
+        else {
+            return;
+        };
+        let (left, next, stamp) = match verdict {
+            Verdict::Done { left, next, stamp } => (left, next, stamp),
+            Verdict::Later => {
+                let pause = FIRST_PAUSE * (1 << pending.tries.saturating_sub(1).min(7));
+                let pause = pending.call.pause(pause.min(LONGEST_PAUSE));
+                pending.heard = tick;
+                pending.due = time.after(tick, pause).max(tick + 1);
+                let answers = pending.answers.upgrade();
+                calls.insert(pending);
+                drop(calls);
+                if let Some(answers) = answers {
+                    answers.note_later();
+                }
+                return self.set_alarm();
+            }
+        };
+        let until = left.map(|left| {
+            time.tick_of(pending.asked.saturating_add(left))
+                .min(time.last_tick())
+        });
+        if let (Op::Check, Ok(until)) = (pending.call.op, until)
+            && let Some(answers) = pending.answers.upgrade()
+        {
+            answers.note_check(pending.call.lock, until, stamp);
+        }
+        // The other parts of a range are released, whatever has become of this one.
+        let next =
+            next.filter(|_| until.is_ok() || !matches!(pending.call.op, Op::Check | Op::Prepare));
+        let is_rest = |next: &Vec<u8>| {
+            *next > pending.call.position
+                && pending.end.as_ref().is_some_and(|range| range.has(next))
+        };
+        let Some(next) = next.filter(is_rest) else {
+            drop(calls);
+            return pending.finish(until);
+        };
+        let answers = pending.answers.upgrade();
+        let lock = pending.call.lock;
+        let number = calls.next_number();
+        pending.call.number = number;
+        pending.call.position = next;
+        pending.heard = tick;
+        pending.tries = 0;
+        calls.insert(pending);
+        drop(calls);
+        if let Some(answers) = answers {
+            answers.note(lock, until);
+        }
+        self.send(vec![number]);
+    }
+}

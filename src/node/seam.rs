@@ -1,0 +1,142 @@
+//! A node's side of the seam to the core (`engine/seam.rs`).
+//!
+//! The engine owns the [`NodeState`], since guards and alarms have only the engine. The records and
+//! the coordinator have their sides in `holders/seam.rs` and `coordinator/seam.rs`.
+
+use std::any::Any;
+use std::sync::OnceLock;
+use std::task::Waker;
+use std::time::Duration;
+
+use super::coordinator::Coordinator;
+use super::holders::Holders;
+use super::journal::note_range;
+use super::moves::Moves;
+use super::outbox::Outbox;
+use super::served::awaiting::Awaiting;
+use crate::engine::Engine;
+use crate::engine::seam::coordination::Coordination;
+use crate::engine::seam::{
+    Answers, Commit, Core, Forwarding, Host, Journaling, Member, Op, RangeNoted,
+};
+use crate::engine::thread_state::ThreadState;
+use crate::queue::{LockName, SessionCore, Steps};
+use crate::routing::{Router, Span};
+use crate::sync::Arc;
+use crate::table::Wide;
+
+/// The state that a node adds to an engine.
+pub(super) struct NodeState {
+    pub(super) moves: Moves,
+    pub(super) outbox: Outbox,
+    pub(super) awaiting: Awaiting,
+    pub(super) holders: Arc<Holders>,
+    /// Each node has one, for the requests that it serves.
+    pub(super) coordinator: OnceLock<Arc<Coordinator>>,
+}
+
+/// Makes a node of an engine that has routes. Returns its records.
+pub(crate) fn attach(engine: &Engine) -> Arc<Holders> {
+    let holders = Arc::new(Holders::new(engine.node().routes.routing));
+    let state = NodeState {
+        moves: Moves::default(),
+        outbox: Outbox::default(),
+        awaiting: Awaiting::default(),
+        holders: Arc::clone(&holders),
+        coordinator: OnceLock::new(),
+    };
+    engine.attach(Box::new(state), Arc::clone(&holders) as _);
+    holders
+}
+
+impl Engine {
+    /// # Panics
+    ///
+    /// On a plain manager, which no code of a node gets.
+    pub(super) fn node_state(&self) -> &NodeState {
+        let state = self
+            .host()
+            .and_then(|host| (host as &dyn Any).downcast_ref());
+        state.expect("the builder of a node attaches its state")
+    }
+
+    /// The coordinator, whether this node's own guards use it or not.
+    pub(super) fn any_coordinator(&self) -> Option<&Arc<Coordinator>> {
+        self.node_state().coordinator.get()
+    }
+}
+
+impl Host<Wide> for NodeState {
+    fn coordination(&self) -> Option<&dyn Coordination> {
+        Some(self.coordinator.get()?)
+    }
+
+    fn stop_lapsed(&self, engine: &Engine, tick: u64) -> (bool, u64) {
+        engine.node().stop_lapsed(tick)
+    }
+
+    fn term_is_back(&self, engine: &Engine, span: Option<&Span>) {
+        engine.node().wake_awaiting(span);
+    }
+
+    fn close(&self) -> Vec<Waker> {
+        let wakers = self.awaiting.close();
+        if let Some(coordinator) = self.coordinator.get() {
+            coordinator.close();
+        }
+        self.outbox.close();
+        wakers
+    }
+}
+
+impl Forwarding<Wide> for NodeState {
+    fn patience(&self) -> Option<Duration> {
+        self.outbox.patience()
+    }
+
+    fn ask(
+        &self,
+        engine: &Engine,
+        locks: &mut dyn Iterator<Item = (LockName, Steps)>,
+        op: Op,
+        member: Member,
+    ) -> Arc<Answers> {
+        engine.outbox().ask(locks, op, member)
+    }
+}
+
+impl Journaling<Wide> for NodeState {
+    fn note_holder(&self, engine: &Engine, core: Core, lock: LockName) {
+        engine.node().journals().note_holder(core, lock);
+    }
+
+    fn note_session(&self, engine: &Engine, core: &Arc<SessionCore>, spans: &[Span]) {
+        engine.node().journals().note_session(core, spans);
+    }
+
+    fn note_range(&self, routes: Router<'_>, thread: &mut ThreadState, note: &RangeNoted<'_>) {
+        note_range(routes, thread, note);
+    }
+
+    fn follow_notes(&self, engine: &Engine, thread: &mut ThreadState) {
+        engine.node().journals().follow_notes(thread);
+    }
+
+    fn wait_for_all(
+        &self,
+        engine: &Engine,
+        locks: &[LockName],
+        spans: &[Span],
+        until: u64,
+    ) -> Arc<Commit> {
+        engine.node().journals().wait_for_all(locks, spans, until)
+    }
+
+    fn wait_for_journaled(&self, engine: &Engine, locks: &[LockName]) -> Arc<Commit> {
+        engine.node().journals().wait_for_journaled(locks)
+    }
+
+    fn flush(&self, engine: &Engine, span: Span) -> Arc<Commit> {
+        engine.node().journals().flush(span)
+    }
+}

@@ -1,0 +1,570 @@
+//! Transactions: locks that are taken one by one, and released together.
+//!
+//! - this file: [`Transaction`], with its options, keep-alive, restart, prepare and commit
+//! - `keys.rs`, `all.rs`, `space.rs`: its locks on keys, and on positions and ranges
+//! - `savepoint.rs`, `handle.rs`, `resume.rs`: savepoints; other threads; restores
+//! - `moved.rs`, `checks.rs`: on a node, locks that have left
+//! - `handler.rs`: its life as other threads see it, and the operations on one lock. Transactions
+//!   by id (`node/holders.rs`) share these.
+//! - `request.rs`: the state machine of one request
+//! - `state.rs`: how a lock is added, checked and released
+//! - `list.rs`, `spare.rs`: the list of locks, and the reuse of its memory
+
+mod all;
+mod checks;
+mod handle;
+pub(crate) mod handler;
+mod keys;
+mod list;
+mod moved;
+mod request;
+mod resume;
+mod savepoint;
+mod space;
+mod spare;
+mod state;
+
+use std::fmt;
+use std::time::Duration;
+
+pub use self::all::LockAll;
+pub use self::handle::TransactionHandle;
+pub use self::keys::TransactionLock;
+use self::list::Lock;
+pub(crate) use self::request::{InSpace, enter_request};
+pub use self::savepoint::Savepoint;
+pub(crate) use self::space::Shape;
+pub use self::space::{ByteRange, Space, SpaceLock};
+use self::spare::Recycled;
+use crate::engine::Engine;
+use crate::engine::seam::{CommitFailure, Op};
+use crate::error::TransactionError;
+use crate::manager::engine_ref::EngineRef;
+use crate::manager::remote::{self, Wait, blocking};
+use crate::manager::{LockManager, coordinated, durable};
+use crate::queue::Phase;
+use crate::types::{FencingToken, Key, OwnerId, Timestamp, ToKey};
+
+/// A savepoint, and the lengths of the transaction's lists at it.
+#[derive(Clone, Copy, Debug)]
+struct SavepointState {
+    savepoint: Savepoint,
+    locks: usize,
+    strengthened: usize,
+}
+
+impl LockManager {
+    /// Begins a transaction of `owner`: locks that are taken one by one, and released together.
+    ///
+    /// Each lock lasts for `ttl` from its grant, unless the transaction waits for another one or is
+    /// [kept alive](Transaction::keep_alive).
+    ///
+    /// A transaction has an identity of its own: two of one owner exclude each other and wait for
+    /// each other like any two. Still, give each its own owner id if you can. Errors, snapshots and
+    /// [`waits_for`](Self::waits_for) name only the owner, and a search for a cycle visits all
+    /// transactions of a holder's owner.
+    ///
+    /// A lock that closes a cycle of transactions fails with
+    /// [`Deadlock`](crate::AcquireError::Deadlock), however long the cycle is.
+    /// [`deadlock_victim`](crate::Builder::deadlock_victim) sets which of them fails. A cycle
+    /// through a wait for a permit is found within a third of the TTL.
+    /// [`deadlock_detection`](crate::Builder::deadlock_detection) also finds cycles with
+    /// acquisitions outside of transactions, but needs an owner id for each transaction.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{LockManager, Mode};
+    ///
+    /// let locks = LockManager::new();
+    /// let mut transfer = locks.transaction(1, Duration::from_secs(10));
+    /// transfer.lock("accounts", Mode::IntentionExclusive).wait()?;
+    /// let from = transfer.lock("accounts/alice", Mode::Exclusive).wait()?;
+    /// let to = transfer.lock("accounts/bob", Mode::Exclusive).wait()?;
+    /// // ... write both rows, each with its token ...
+    /// # let _ = (from, to);
+    /// transfer.commit()?;
+    /// assert!(locks.is_empty());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[inline(always)]
+    pub fn transaction(&self, owner: impl Into<OwnerId>, ttl: Duration) -> Transaction<'_> {
+        Transaction {
+            engine: EngineRef::Borrowed(&self.engine, None),
+            state: spare::begin(&self.engine, owner.into().0, ttl),
+        }
+    }
+}
+
+/// Locks that are taken one by one and released together, made by
+/// [`LockManager::transaction`](crate::LockManager::transaction).
+///
+/// This is two-phase locking: take a lock on whatever the transaction reads or writes, and release
+/// all of them at the end, with [`commit`](Self::commit) or by a drop. A key that is locked again
+/// gets the weakest [mode](crate::Mode) that covers both requests.
+///
+/// Each lock has a fencing token. Pass it along with every write to that key, to a resource that
+/// rejects old tokens ([`Fenced`](crate::Fenced)): the transaction may have been paused for longer
+/// than its TTL.
+///
+/// A lock is *lost* if it expires, or is revoked, replaced, transferred or released by its token.
+/// Every further lock then fails with [`Lapsed`](crate::AcquireError::Lapsed), and `keep_alive` and
+/// `commit` with [`Lost`](TransactionError::Lost). [`restart`](Self::restart), or
+/// [roll back](Self::rollback_to) to a savepoint from before that lock was taken.
+///
+/// On a [coordinating](crate::node::NodeBuilder::coordinating) node it locks the keys of all nodes.
+///
+/// On a [`Node`](crate::Node) that [forwards](crate::Node::forward_with), the transaction follows
+/// its locks when their shards move. Each of its calls then asks their next nodes, and blocks for
+/// the answer. In a task, await locks and the calls that end in `_async`, such as
+/// [`commit_async`](Self::commit_async). A drop never waits. On another node these calls fail with
+/// `Moved`: pass the locks on with [`take_moved`](Self::take_moved) and [`resume`](Self::resume).
+///
+/// # Cost
+///
+/// A lock on a key costs as much as a lease, so it takes no mutex while the key is free or can be
+/// shared. The transaction keeps 48 bytes for each, and finds a key among more than 128 by an
+/// index.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+/// use tenure::{AcquireError, LockManager, Mode};
+///
+/// let locks = LockManager::new();
+/// let ttl = Duration::from_secs(10);
+/// let mut one = locks.transaction(1, ttl);
+/// let read = one.try_lock("a", Mode::Shared)?;
+/// let mut two = locks.transaction(2, ttl);
+/// two.try_lock("a", Mode::Shared)?;
+/// assert!(matches!(one.try_lock("a", Mode::Exclusive), Err(AcquireError::Held { .. })));
+/// drop(two);
+/// assert!(one.try_lock("a", Mode::Exclusive)? > read);
+/// # Ok::<(), AcquireError>(())
+/// ```
+#[must_use = "dropping a transaction releases its locks"]
+pub struct Transaction<'m> {
+    engine: EngineRef<'m>,
+    state: Recycled,
+}
+
+/// The key of a lock of any kind that a transaction may have, whose names are in that slot.
+#[inline]
+pub(crate) fn key_in(engine: &Engine, slot: Option<u32>, named: &impl ToKey) -> Key {
+    if named.is_key_identity()
+        && let key = named.to_key(&engine.seed)
+        && key.space_of_lock().is_some()
+    {
+        return key;
+    }
+    Key::of_name(named, slot, &engine.seed)
+}
+
+impl Transaction<'_> {
+    #[inline(always)]
+    pub(crate) fn in_slot(mut self, slot: Option<u32>) -> Self {
+        self.state.slot = slot;
+        self
+    }
+
+    fn key_of(&self, named: &impl ToKey) -> Key {
+        key_in(self.engine.get(), self.state.slot, named)
+    }
+
+    /// Returns the same transaction without the borrow of the manager, so that it can be stored or
+    /// sent to another thread or task.
+    ///
+    /// An owned transaction does not keep the manager running. When the last
+    /// [`LockManager`](crate::LockManager) handle is dropped, its calls fail with `Closed`.
+    pub fn into_owned(mut self) -> Transaction<'static> {
+        let owner = self.state.owner;
+        let ttl = self.state.ttl;
+        let empty = spare::begin(self.engine.get(), owner, ttl);
+        Transaction {
+            engine: self.engine.to_owned_ref(),
+            state: std::mem::replace(&mut self.state, empty),
+        }
+    }
+
+    /// Gives the transaction an age, such as the time at which it began: a lower number is older.
+    ///
+    /// Call it before the first lock. Give the same age and owner to all parts of a transaction
+    /// that spans several managers, and to each retry. Of equal ages, the lower owner id is the
+    /// older.
+    ///
+    /// In a cycle on this manager, the transaction then yields to older ones only. With
+    /// [`deadlock_prevention`](crate::Builder::deadlock_prevention), no cycle of such transactions
+    /// can form at all, across any number of managers. Each lock then takes the mutex of its key
+    /// for a moment.
+    pub fn with_age(mut self, age: u64) -> Self {
+        if let Some(holder) = self.state.coordinated() {
+            holder.set_age(age);
+            return self;
+        }
+
+        let engine = self.engine.get();
+        self.state.rare().age.given = Some(age);
+        // On a node, so that it moves with the locks.
+        if engine.detector.prevents() || engine.shards().is_node() {
+            self.state.share(engine).state.lock().age = Some(age);
+        }
+        self
+    }
+
+    /// Makes the manager keep the transaction alive, for `max_hold` from now at most.
+    ///
+    /// The driver thread, or the caller of [`advance`](crate::LockManager::advance), renews all
+    /// locks each time that a third of the TTL has passed. No such renewal reaches beyond
+    /// `max_hold`, so the locks of a transaction that hangs still end.
+    pub fn auto_renew(mut self, max_hold: Duration) -> Self {
+        if let Some(holder) = self.state.coordinated() {
+            holder.auto_renew(max_hold);
+            return self;
+        }
+
+        let engine = self.engine.get();
+        engine
+            .transactions()
+            .renew_for(&self.state.share(engine), max_hold);
+        self
+    }
+
+    /// Returns the owner of the transaction and of its locks.
+    #[must_use]
+    pub fn owner(&self) -> OwnerId {
+        OwnerId(self.state.owner)
+    }
+
+    /// Returns the number of its locks: one for each key, position and range.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        if let Some(holder) = self.state.coordinated() {
+            return holder.len();
+        }
+
+        self.state.locks.len()
+    }
+
+    /// Returns `true` if the transaction has no lock.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns the fencing token of the lock on `key`, if the transaction has one.
+    ///
+    /// A lock that gets a stronger mode gets a new token, too.
+    #[must_use]
+    pub fn token(&self, key: impl ToKey) -> Option<FencingToken> {
+        if let Some(holder) = self.state.coordinated() {
+            return holder.token(self.key_of(&key));
+        }
+
+        let index = self.state.locks.index_of(self.key_of(&key))?;
+        Some(FencingToken::granted(
+            self.state.locks.with_holes()[index].token,
+        ))
+    }
+
+    /// Returns the key and the fencing token of each lock, in the order in which they were taken.
+    ///
+    /// On a node that does not forward they are followed by the locks that a rollback could not
+    /// release, because their shards had left.
+    pub fn tokens(&self) -> impl Iterator<Item = (Key, FencingToken)> {
+        let moved = self
+            .state
+            .rare
+            .iter()
+            .flat_map(|rare| rare.moved.iter().copied());
+        let all = self.state.locks.from(0).map(Lock::name).chain(moved);
+        let coordinated = self.state.coordinated().map(|holder| holder.tokens());
+        all.map(|(key, token)| (key, FencingToken::granted(token)))
+            .chain(coordinated.into_iter().flatten())
+    }
+
+    /// Makes every lock last for the TTL from now at least, and returns the time at which the first
+    /// of them ends.
+    ///
+    /// Call it about three times in a TTL. Costs one compare-and-swap for each lock on a key.
+    ///
+    /// Under an authority lease (a *term*), the locks last for the TTL all the same, but the
+    /// returned time is no later than the end of the term.
+    ///
+    /// # Errors
+    ///
+    /// [`TransactionError::Lost`] if a lock is over. The others stay until the transaction is
+    /// dropped, but their writes may rest on what another owner has changed since: begin again.
+    /// [`TransactionError::AuthorityLost`] and [`TransactionError::OutOfMemory`] if a lock can't be
+    /// prolonged or confirmed at the moment. The other errors are those of
+    /// [`commit`](Self::commit).
+    pub fn keep_alive(&self) -> Result<Option<Timestamp>, TransactionError> {
+        blocking(self.keep_alive_with(Wait::Block))
+    }
+
+    /// Like [`keep_alive`](Self::keep_alive), but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any time. A call that was polled continues.
+    pub async fn keep_alive_async(&self) -> Result<Option<Timestamp>, TransactionError> {
+        self.keep_alive_with(Wait::Yield).await
+    }
+
+    async fn keep_alive_with(&self, wait: Wait) -> Result<Option<Timestamp>, TransactionError> {
+        let engine = self.engine.get();
+        let state = &self.state;
+        if let Some(holder) = self.state.coordinated() {
+            return coordinated::answer(engine, wait, holder.keep_alive()).await;
+        }
+        state.check_running(engine)?;
+        let locks = state.locks.from(0).map(Lock::name);
+        let (first, remote) = engine
+            .transactions()
+            .renew_all(locks, state.ttl, |_, _| true);
+        let elsewhere = if remote.is_empty() {
+            None
+        } else {
+            let sent = remote::send(engine, &remote, Op::Renew(state.ttl), state.member());
+            Some(sent.outcome(engine, wait).await)
+        };
+        let first = first.and_then(|first| {
+            let elsewhere = elsewhere
+                .map(|outcome| engine.forwarding().judge(&outcome))
+                .transpose()?;
+            Ok(first.into_iter().chain(elsewhere).min())
+        });
+        let first = first.map_err(|lost| state.explain(engine, lost))?;
+        Ok(first.map(|tick| engine.time.start_of(tick)))
+    }
+
+    /// Returns the time at which the first lock ends, unless the transaction is
+    /// [kept alive](Self::keep_alive). `None` if it has none.
+    ///
+    /// Under an authority lease (a *term*) it is never beyond the end of the term. If a lock is no
+    /// longer there, that time is not in the future.
+    #[must_use]
+    pub fn deadline(&self) -> Option<Timestamp> {
+        if let Some(holder) = self.state.coordinated() {
+            return holder.deadline();
+        }
+
+        let engine = self.engine.get();
+        let transactions = engine.transactions();
+        let now = engine.time.tick_of(engine.time.now());
+        if self.state.check_forfeits().is_err() {
+            return Some(engine.time.start_of(now));
+        }
+        let locks = self.state.locks.from(0).map(Lock::name);
+        let (remote, here): (Vec<_>, Vec<_>) =
+            locks.partition(|&lock| transactions.is_exported(lock));
+        let of = |&(key, token): &(Key, u64)| {
+            let deadline = transactions.deadline(key, token).unwrap_or(now);
+            deadline.min(engine.authority().term_end(key, token))
+        };
+        let ask = || {
+            let sent = remote::send(engine, &remote, Op::Check, self.state.member());
+            blocking(sent.outcome(engine, Wait::Block)).result()
+        };
+        let elsewhere = (!remote.is_empty()).then(|| ask().unwrap_or(now));
+        let first = here.iter().map(of).chain(elsewhere).min();
+        first.map(|tick| engine.time.start_of(tick))
+    }
+
+    /// Releases all locks, and begins the transaction again with the age that it had.
+    ///
+    /// Call it after an error that [`needs_restart`](crate::AcquireError::needs_restart). From then
+    /// on the transaction yields only to older ones in a deadlock, so small transactions can't
+    /// starve a large one. Its handles and options stay, and its savepoints end.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{AcquireError, LockManager, Mode, Transaction};
+    ///
+    /// fn lock_both(transfer: &mut Transaction<'_>) -> Result<(), AcquireError> {
+    ///     transfer.lock("alice", Mode::Exclusive).wait()?;
+    ///     transfer.lock("bob", Mode::Exclusive).wait()?;
+    ///     Ok(())
+    /// }
+    ///
+    /// let locks = LockManager::new();
+    /// let mut transfer = locks.transaction(1, Duration::from_secs(10));
+    /// while let Err(error) = lock_both(&mut transfer) {
+    ///     if !error.needs_restart() {
+    ///         return Err(error.into());
+    ///     }
+    ///     transfer.restart();
+    /// }
+    /// transfer.commit()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn restart(&mut self) {
+        if let Some(holder) = self.state.coordinated() {
+            holder.restart();
+            return self.state.rare().savepoints.clear();
+        }
+
+        self.state.restart(self.engine.get());
+    }
+
+    /// Checks that all locks are in force, and ends the time in which the transaction takes locks.
+    ///
+    /// From then on no older transaction can wound it
+    /// ([`WoundWait`](crate::Prevention::WoundWait)): those wait. So prepare all parts of a
+    /// transaction, then write, then commit them. Its locks still expire, and its handle can still
+    /// abort it.
+    ///
+    /// In shards with a [journal](crate::node::Journal) it also waits until the locks are durable,
+    /// once for all of them.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`commit`](Self::commit). Nothing changes then, with one exception. Locks that have
+    /// moved are checked in one round trip, and prepared in a second. If that one fails, the
+    /// transaction takes no further lock: call this again, or [`restart`](Self::restart).
+    pub fn prepare(&mut self) -> Result<(), TransactionError> {
+        blocking(self.prepare_with(Wait::Block))
+    }
+
+    /// Like [`prepare`](Self::prepare), but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any time. That is like an error: call it again.
+    pub async fn prepare_async(&mut self) -> Result<(), TransactionError> {
+        self.prepare_with(Wait::Yield).await
+    }
+
+    async fn prepare_with(&mut self, wait: Wait) -> Result<(), TransactionError> {
+        if let Some(holder) = self.state.coordinated() {
+            return coordinated::answer(self.engine.get(), wait, holder.prepare()).await;
+        }
+
+        let engine = self.engine.get();
+        let state = &mut self.state;
+        if engine.shards().is_node() {
+            // So that the prepared state moves with the locks.
+            state.share(engine);
+        }
+        state.check(engine)?;
+        if engine.shards().has_exported() {
+            // First a check that changes nothing: no call takes the prepared state back from
+            // another node.
+            remote::confirm(engine, state.unlocking(), wait).await?;
+            state.confirm_remote(engine, Op::Check, wait).await?;
+        }
+        if let Some(core) = &state.core {
+            let mut published = core.state.lock();
+            if let Phase::Aborted(by) = published.phase {
+                return Err(TransactionError::Aborted { by });
+            }
+            published.phase = Phase::Prepared;
+        }
+        // Also if an error follows. A transaction that some node would not wound must wait nowhere,
+        // or it could close a cycle.
+        state.set_prepared();
+        // First: a shard that closes later fails the wait, and one that has closed before is found
+        // below.
+        let commit = state
+            .core
+            .as_ref()
+            .filter(|_| engine.journaling().is_some())
+            .and_then(|core| {
+                let locks: Vec<_> = state.locks.from(0).map(Lock::name).collect();
+                engine.transactions().commit_of(core, &locks)
+            });
+        // An export reads the phase after it has marked its shard. So it has the new one, or this
+        // check finds the mark.
+        if engine.shards().has_exported() {
+            state.check(engine)?;
+            state.confirm_remote(engine, Op::Prepare, wait).await?;
+        }
+        let Some(commit) = commit else {
+            return Ok(());
+        };
+        match durable::outcome(engine, &commit, wait).await {
+            // The next leader knows whether the locks have survived.
+            Err(CommitFailure::NotServed(..)) if engine.forwarding().is_on() => {
+                Box::pin(self.prepare_with(wait)).await
+            }
+            outcome => outcome
+                .map(drop)
+                .map_err(|why| state.explain(engine, why.of_transaction())),
+        }
+    }
+
+    /// Releases all locks, and returns whether each of them was in force until now.
+    ///
+    /// Dropping the transaction releases them too, but does not return that.
+    ///
+    /// # Errors
+    ///
+    /// [`TransactionError::Lost`] if a lock was over before, and [`TransactionError::Aborted`].
+    /// Reads and writes under it may be out of date: undo them, and begin again. A fenced resource
+    /// has rejected such writes if another owner was faster. [`TransactionError::AuthorityLost`] if
+    /// a term had lapsed, so that another manager may have granted a key. On a node,
+    /// [`TransactionError::Moved`] if no lock is known to be lost, but the next node of one has not
+    /// answered, or [`TransactionError::Moving`] during that move. The error names only one such
+    /// lock: without forwarding, copy [`tokens`](Self::tokens) before the call.
+    /// [`TransactionError::Closed`] if every handle of the manager was dropped.
+    #[inline(always)]
+    pub fn commit(mut self) -> Result<(), TransactionError> {
+        self.state.end(self.engine.get(), Wait::Block)
+    }
+
+    /// Like [`commit`](Self::commit), but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping it is like dropping the transaction.
+    pub async fn commit_async(mut self) -> Result<(), TransactionError> {
+        let engine = self.engine.get();
+        if let Some(holder) = self.state.coordinated() {
+            return coordinated::answer(engine, Wait::Yield, holder.commit()).await;
+        }
+        let mut sent = vec![];
+        let released = self.state.end_with(engine, 0, |calls| {
+            sent = calls;
+            Ok(())
+        });
+        released.and(remote::confirm(engine, &sent, Wait::Yield).await)
+    }
+}
+
+impl Drop for Transaction<'_> {
+    #[inline(always)]
+    fn drop(&mut self) {
+        if !self.state.has_ended() {
+            // The caller does not ask whether the locks were in force.
+            let _ = self.state.end(self.engine.get(), Wait::Skip);
+        }
+    }
+}
+
+impl fmt::Debug for Transaction<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Transaction")
+            .field("owner", &self.owner())
+            .field("ttl", &self.state.ttl)
+            .field("locks", &self.len())
+            .finish_non_exhaustive()
+    }
+}

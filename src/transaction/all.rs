@@ -1,0 +1,243 @@
+//! Several locks of a transaction in one request.
+
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use super::request::{LockRequest, Target};
+use super::{Savepoint, Transaction};
+use crate::collections::CompactSort;
+use crate::engine::block_on::block_on;
+use crate::error::AcquireError;
+use crate::manager::coordinated::{self, as_timeout};
+use crate::manager::engine_ref::EngineRef;
+use crate::manager::remote::{Wait, blocking};
+use crate::table::{self, Given};
+use crate::types::{FencingToken, Key, Mode, ToKey};
+
+type Answer = Result<Vec<FencingToken>, AcquireError>;
+
+struct Wanted {
+    key: Key,
+    mode: Mode,
+    name: Option<table::Pin>,
+}
+
+/// Its drop takes the new locks back, unless it has succeeded.
+struct Attempt<'t, 'm> {
+    transaction: &'t mut Transaction<'m>,
+    before: Option<Savepoint>,
+    /// The number of the caller's own.
+    savepoints: usize,
+}
+
+impl Drop for Attempt<'_, '_> {
+    fn drop(&mut self) {
+        if let Some(before) = self.before {
+            self.transaction.rollback_to(before);
+        }
+        self.transaction
+            .state
+            .rare()
+            .savepoints
+            .truncate(self.savepoints);
+    }
+}
+
+impl<'m> Transaction<'m> {
+    /// Waits until all keys can be locked in their modes, and locks them.
+    ///
+    /// Returns a [`LockAll`]: `.await` it, or block with [`LockAll::wait`]. It resolves to the
+    /// fencing tokens, in the order of the `locks`. A key may be named twice.
+    ///
+    /// All such requests wait for their keys in one order. So transactions that take all their
+    /// locks in this way never deadlock. A [coordinating](crate::node::NodeBuilder::coordinating)
+    /// node sends one message to each node, unless a key is held.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`lock`](Self::lock). The transaction then has the locks that it had before.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{LockManager, Mode};
+    ///
+    /// let locks = LockManager::new();
+    /// let mut transfer = locks.transaction(1, Duration::from_secs(10));
+    /// let tokens = transfer.lock_all([("rates", Mode::Shared), ("bob", Mode::Exclusive)]).wait()?;
+    /// assert_eq!(transfer.token("bob"), Some(tokens[1]));
+    /// transfer.commit()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn lock_all<K: ToKey>(
+        &mut self,
+        locks: impl IntoIterator<Item = (K, Mode)>,
+    ) -> LockAll<'_, 'm> {
+        let engine = self.engine.get();
+        let wanted = locks.into_iter().map(|(named, mode)| {
+            let key = Key::of_name(&named, self.state.slot, &engine.seed);
+            Wanted {
+                key,
+                mode,
+                name: engine.shards().name_of(key, &named),
+            }
+        });
+        let wanted = wanted.collect();
+        LockAll {
+            engine: self.engine.clone(),
+            new: Some((self, wanted)),
+            waiting: None,
+        }
+    }
+
+    /// Waits for the keys, unless it `tries`: then it waits only for other nodes, in that way.
+    async fn lock_each(&mut self, mut wanted: Vec<Wanted>, tries: Option<Wait>) -> Answer {
+        if let Some(holder) = self.state.coordinated() {
+            let engine = self.engine.get();
+            let target = |wanted: Wanted| {
+                coordinated::check(engine, self.state.ttl, wanted.mode)?;
+                Ok((
+                    coordinated::target(engine, wanted.key, Given::Pinned)?,
+                    wanted.mode,
+                ))
+            };
+            let targets = wanted
+                .into_iter()
+                .map(target)
+                .collect::<Result<_, AcquireError>>()?;
+            let locking = holder.lock(targets, tries.is_none());
+            return coordinated::answer(engine, tries.unwrap_or(Wait::Yield), locking).await;
+        }
+        let keys: Vec<_> = wanted.iter().map(|wanted| wanted.key).collect();
+        wanted.compact_sort_by_key(|wanted| wanted.key);
+        let savepoints = self.state.rare().savepoints.len();
+        let mut attempt = Attempt {
+            before: Some(self.savepoint()),
+            savepoints,
+            transaction: self,
+        };
+        let by_key: Vec<_> = wanted.chunk_by(|one, other| one.key == other.key).collect();
+        for same in by_key {
+            let mode = same[1..]
+                .iter()
+                .map(|wanted| wanted.mode)
+                .fold(same[0].mode, Mode::join);
+            let Self { engine, state } = &mut *attempt.transaction;
+            let name = same[0].name.clone();
+            let mut request = LockRequest::new(
+                (engine.get(), state),
+                same[0].key,
+                mode,
+                name.map(Target::Named),
+            );
+            match (request.answer_plain(), tries) {
+                (Some(answer), _) => answer,
+                (None, None) => poll_fn(|context| request.poll(context)).await,
+                (None, Some(Wait::Yield)) => request.try_async().await,
+                (None, Some(_)) => request.answer_now(),
+            }?;
+        }
+        attempt.before = None;
+        let state = &attempt.transaction.state;
+        Ok(keys
+            .into_iter()
+            .filter_map(|key| state.token_of(key))
+            .map(FencingToken::granted)
+            .collect())
+    }
+}
+
+/// Pending locks of a transaction, made by [`Transaction::lock_all`]: a future that resolves to
+/// their fencing tokens.
+///
+/// # Cancel safety
+///
+/// May be dropped at any time. The transaction then has the locks that it had before.
+#[must_use = "locks do nothing until they are awaited or waited for"]
+pub struct LockAll<'t, 'm> {
+    engine: EngineRef<'m>,
+    new: Option<(&'t mut Transaction<'m>, Vec<Wanted>)>,
+    waiting: Option<Pin<Box<dyn Future<Output = Answer> + Send + Sync + 't>>>,
+}
+
+impl LockAll<'_, '_> {
+    /// Blocks the thread until all keys are locked.
+    ///
+    /// # Errors
+    ///
+    /// See [`Transaction::lock_all`].
+    pub fn wait(self) -> Result<Vec<FencingToken>, AcquireError> {
+        self.wait_timeout(Duration::MAX)
+    }
+
+    /// Blocks the thread until all keys are locked, for `timeout` of real time at most. With a
+    /// `timeout` of zero the call tries once.
+    ///
+    /// # Errors
+    ///
+    /// See [`Transaction::lock_all`], and [`AcquireError::TimedOut`].
+    pub fn wait_timeout(self, timeout: Duration) -> Result<Vec<FencingToken>, AcquireError> {
+        if timeout.is_zero() {
+            return self.try_now().map_err(as_timeout);
+        }
+        let engine = self.engine.clone();
+        let deadline = Instant::now().checked_add(timeout);
+        block_on(self, deadline, Some(engine.get())).unwrap_or(Err(AcquireError::TimedOut))
+    }
+
+    /// Locks all keys now, or none, like [`Transaction::try_lock`].
+    ///
+    /// # Errors
+    ///
+    /// Those of that method. [`AcquireError::TimedOut`] if the request was polled before.
+    pub fn try_now(self) -> Result<Vec<FencingToken>, AcquireError> {
+        blocking(self.try_with(Wait::Block))
+    }
+
+    /// Like [`try_now`](Self::try_now), but awaits the answers of other nodes.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// That of this type.
+    pub async fn try_async(self) -> Result<Vec<FencingToken>, AcquireError> {
+        self.try_with(Wait::Yield).await
+    }
+
+    async fn try_with(self, wait: Wait) -> Answer {
+        let (transaction, wanted) = self.new.ok_or(AcquireError::TimedOut)?;
+        transaction.lock_each(wanted, Some(wait)).await
+    }
+}
+
+impl Future for LockAll<'_, '_> {
+    type Output = Result<Vec<FencingToken>, AcquireError>;
+
+    /// Polls the request. Does not panic: after it has resolved, it stays pending.
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        if let Some((transaction, wanted)) = self.new.take() {
+            self.waiting = Some(Box::pin(transaction.lock_each(wanted, None)));
+        }
+        let Some(waiting) = &mut self.waiting else {
+            return Poll::Pending;
+        };
+        let answer = ready!(waiting.as_mut().poll(context));
+        self.waiting = None;
+        Poll::Ready(answer)
+    }
+}
+
+impl fmt::Debug for LockAll<'_, '_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LockAll")
+            .field("waiting", &self.waiting.is_some())
+            .finish_non_exhaustive()
+    }
+}

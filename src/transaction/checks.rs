@@ -1,0 +1,98 @@
+//! The locks of a transaction that are on other nodes, and which of them a check has to ask for.
+//!
+//! A further lock checks all earlier ones. One call for each would make a large transaction
+//! quadratic. So the locks whose last verdicts had the same [`Stamp`] form a *group*, and a check
+//! asks for one lock of each group. If that stamp has changed, a second round asks for the others.
+//!
+//! An intervention changes its owner's counter, *then* the lock. A check reads the counter, *then*
+//! the lock, and gives no stamp while an intervention is under way. So it finds the loss, or each
+//! later check finds another stamp.
+
+use crate::collections::{SortedMap, SortedSet};
+use crate::engine::seam::{Outcome, Stamp};
+use crate::queue::LockName;
+
+/// See the head of this file. Some of the locks may have been released since.
+#[derive(Debug, Default)]
+pub(super) struct RemoteLocks {
+    ungrouped: SortedSet<LockName>,
+    groups: SortedMap<Stamp, Group>,
+}
+
+#[derive(Debug)]
+struct Group {
+    /// No lock of it expires before this tick, and neither does the term of one.
+    until: u64,
+    /// A check asks for the first.
+    locks: SortedSet<LockName>,
+}
+
+impl RemoteLocks {
+    #[inline(always)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.ungrouped.is_empty() && self.groups.is_empty()
+    }
+
+    pub(super) fn extend(&mut self, locks: Vec<LockName>) {
+        self.ungrouped.extend(locks);
+    }
+
+    /// The locks to ask for, among those that are held. The groups that end by that tick are asked
+    /// for in full.
+    pub(super) fn choose(
+        &mut self,
+        tick: u64,
+        is_held: impl Fn(&LockName) -> bool,
+    ) -> Vec<LockName> {
+        self.groups.retain(|_, group| {
+            if group.until <= tick {
+                self.ungrouped.extend(std::mem::take(&mut group.locks));
+            }
+            while group.locks.first().is_some_and(|lock| !is_held(lock)) {
+                group.locks.pop_first();
+            }
+            !group.locks.is_empty()
+        });
+        self.ungrouped.retain(is_held);
+        let firsts = self.groups.values().filter_map(|group| group.locks.first());
+        let all: SortedSet<_> = firsts.chain(&self.ungrouped).copied().collect();
+        all.into_iter().collect()
+    }
+
+    /// Dissolves the groups whose stamps have changed, and returns their locks that have no
+    /// verdict.
+    pub(super) fn take_stale(&mut self, outcome: &Outcome) -> Vec<LockName> {
+        let mut stale = vec![];
+        self.groups.retain(|&stamp, group| {
+            let first = group
+                .locks
+                .first()
+                .and_then(|lock| outcome.checked.get(lock));
+            let is_same = first.is_some_and(|&(_, new)| new == Some(stamp));
+            if !is_same {
+                stale.extend(
+                    group
+                        .locks
+                        .iter()
+                        .filter(|lock| !outcome.checked.contains_key(lock)),
+                );
+                self.ungrouped.extend(std::mem::take(&mut group.locks));
+            }
+            is_same
+        });
+        stale
+    }
+
+    /// Puts the locks with a verdict in the groups of their stamps.
+    pub(super) fn group(&mut self, outcome: &Outcome) {
+        for (lock, &(until, stamp)) in &outcome.checked {
+            if let Some(stamp) = stamp.filter(|_| self.ungrouped.contains(lock)) {
+                self.ungrouped.remove(lock);
+                let locks = SortedSet::new();
+                let group = self.groups.entry(stamp).or_insert(Group { until, locks });
+                group.until = group.until.min(until);
+                group.locks.insert(*lock);
+            }
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! The handle by which other threads and tasks reach a transaction.
+
+use std::fmt;
+
+use super::Transaction;
+use crate::engine::Engine;
+use crate::engine::seam::Failure;
+use crate::engine::seam::coordination::CoordinatedHolder;
+use crate::engine::ticks::ENDLESS;
+use crate::error::TransactionError;
+use crate::manager::coordinated;
+use crate::manager::remote::{Sent, Wait, blocking};
+use crate::queue::TransactionCore;
+use crate::sync::Arc;
+use crate::types::{OwnerId, Timestamp};
+
+impl Transaction<'_> {
+    /// Returns a handle by which another thread or task keeps the transaction alive, or aborts it.
+    ///
+    /// From then on each lock takes the transaction's mutex for a moment.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{LockManager, Mode, TransactionError};
+    ///
+    /// let locks = LockManager::new();
+    /// let mut query = locks.transaction(1, Duration::from_secs(10));
+    /// let handle = query.handle();
+    /// query.lock("row", Mode::Exclusive).wait()?;
+    /// // The client has disconnected.
+    /// std::thread::spawn(move || handle.abort()).join().expect("no panic");
+    /// assert!(locks.is_empty());
+    /// assert_eq!(query.commit(), Err(TransactionError::Aborted { by: None }));
+    /// # Ok::<(), tenure::AcquireError>(())
+    /// ```
+    #[must_use]
+    pub fn handle(&mut self) -> TransactionHandle {
+        let engine = self.engine.get();
+        let target = match self.state.coordinated() {
+            Some(holder) => Target::Coordinated(Arc::clone(holder)),
+            None => Target::Local(self.state.share(engine)),
+        };
+        TransactionHandle {
+            target,
+            engine: engine.share(),
+        }
+    }
+}
+
+/// A [`Transaction`] as other threads and tasks see it, made by [`Transaction::handle`].
+///
+/// It works while the transaction waits, and after a [`restart`](Transaction::restart). It keeps
+/// neither the transaction nor the manager running.
+#[derive(Clone)]
+pub struct TransactionHandle {
+    engine: Arc<Engine>,
+    target: Target,
+}
+
+#[derive(Clone)]
+enum Target {
+    Local(Arc<TransactionCore>),
+    Coordinated(Arc<dyn CoordinatedHolder>),
+}
+
+impl TransactionHandle {
+    /// Returns the owner of the transaction.
+    #[must_use]
+    pub fn owner(&self) -> OwnerId {
+        match &self.target {
+            Target::Local(core) => OwnerId(core.owner),
+            Target::Coordinated(holder) => holder.owner(),
+        }
+    }
+
+    /// Like [`Transaction::keep_alive`].
+    ///
+    /// # Errors
+    ///
+    /// Those of that method, and [`TransactionError::Ended`] once the transaction was committed or
+    /// dropped.
+    pub fn keep_alive(&self) -> Result<Option<Timestamp>, TransactionError> {
+        blocking(self.keep_alive_with(Wait::Block))
+    }
+
+    /// Like [`keep_alive`](Self::keep_alive), but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any time. A call that was polled continues.
+    pub async fn keep_alive_async(&self) -> Result<Option<Timestamp>, TransactionError> {
+        self.keep_alive_with(Wait::Yield).await
+    }
+
+    async fn keep_alive_with(&self, wait: Wait) -> Result<Option<Timestamp>, TransactionError> {
+        let engine = &*self.engine;
+        let core = match &self.target {
+            Target::Local(core) => core,
+            Target::Coordinated(holder) => {
+                return coordinated::answer(engine, wait, holder.keep_alive()).await;
+            }
+        };
+        let (first, answers) = engine.transactions().keep_alive(core, core.ttl, true)?;
+        let is_exported = |lock: &(_, _)| engine.transactions().is_exported(*lock);
+        let remote = || core.locks().into_iter().find(is_exported);
+        let lock = answers.outcome().is_none().then(remote).flatten();
+        let mut outcome = Sent { answers, lock }.outcome(engine, wait).await;
+        // Meanwhile the transaction may have ended, or have given a lock up.
+        if !outcome.failed.is_empty() {
+            core.check_running()?;
+        }
+        outcome.failed.retain(|&((key, token), failure)| {
+            failure != Failure::Over || core.token_of(key) == Some(token)
+        });
+        let elsewhere =
+            Some(engine.forwarding().judge(&outcome)?).filter(|&until| until != ENDLESS);
+        let first = first.into_iter().chain(elsewhere).min();
+        Ok(first.map(|tick| self.engine.time.start_of(tick)))
+    }
+
+    /// Releases the transaction's locks, and fails its wait and all its later calls with `Aborted`.
+    ///
+    /// Returns `false` if it was aborted or had ended before: a commit that has begun succeeds. The
+    /// transaction's thread may still be at work, so the resource has to check tokens.
+    #[expect(clippy::must_use_candidate, reason = "it is called for its effect")]
+    pub fn abort(&self) -> bool {
+        match &self.target {
+            _ if self.engine.is_closed() => false,
+            Target::Local(core) => self.engine.transactions().abort(core, None),
+            Target::Coordinated(holder) => holder.abort(),
+        }
+    }
+}
+
+impl fmt::Debug for TransactionHandle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TransactionHandle")
+            .field("owner", &self.owner().0)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,351 @@
+//! Operations on one lock of a transaction, by its key and token: the lease of a key, or a lock in
+//! a space.
+//!
+//! Unlike a guard, a transaction loses a lock by a transfer. Such a lease goes on for another
+//! owner, and is left alone.
+
+use std::time::Duration;
+
+use super::TransactionHandler;
+use crate::engine::seam::Op;
+use crate::engine::spaces::{Gone, SpaceCore};
+use crate::engine::ticks::ENDLESS;
+use crate::engine::{ReleaseFailure, Seen};
+use crate::error::TransactionError;
+use crate::queue::{LockName, TransactionCore};
+use crate::routing::{NotServed, ShardState};
+use crate::table::{Ended, FIRST_ENTRY, Handle, Name, RenewalFailure, Wanted};
+use crate::types::{FencingToken, Key, Mode};
+
+/// Where a lock is, on a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Location {
+    /// In an open or a frozen shard, or over.
+    Here,
+    LeftInPart,
+    Left,
+}
+
+pub(crate) fn lost(key: Key, token: u64) -> TransactionError {
+    let token = FencingToken::granted(token);
+    TransactionError::Lost { key, token }
+}
+
+pub(crate) fn moved(key: Key, token: u64) -> TransactionError {
+    let token = FencingToken::granted(token);
+    TransactionError::Moved { key, token }
+}
+
+fn gone(key: Key, token: u64) -> impl Fn(Gone) -> TransactionError {
+    move |gone| match gone {
+        Gone::Ended(_) => lost(key, token),
+        Gone::NotServed(_) => moved(key, token),
+    }
+}
+
+impl TransactionHandler<'_> {
+    /// Other entries of the lease are not the transaction's.
+    pub(crate) fn name(self, key: Key, token: u64) -> Name {
+        Name {
+            entry: FIRST_ENTRY,
+            ..self.engine.name(key, token)
+        }
+    }
+
+    /// Whether a part of the lock has been exported, and is not back.
+    pub(crate) fn is_exported(self, (key, token): LockName) -> bool {
+        let engine = self.engine;
+        match engine.spaces().of(key) {
+            Some(space) => matches!(
+                engine.spaces().owned(&space, (key, token), self.in_part),
+                Err(Gone::NotServed(_))
+            ),
+            None => !self.in_space && engine.shards().is_exported(key),
+        }
+    }
+
+    /// The error for a key that is in no space here, and that routes to an exported shard.
+    fn left(self, key: Key, token: u64) -> TransactionError {
+        if self.in_space {
+            lost(key, token)
+        } else {
+            moved(key, token)
+        }
+    }
+
+    fn confirm(self, lock: LockName, deadline: u64) -> Result<u64, TransactionError> {
+        let until = self.engine.authority().confirm(lock, deadline);
+        until.ok_or(TransactionError::AuthorityLost)
+    }
+
+    /// A tick before which the lock is safe.
+    pub(crate) fn owned_until(self, key: Key, token: u64) -> Result<u64, TransactionError> {
+        self.confirm((key, token), self.lasts_until(key, token)?)
+    }
+
+    /// The same whatever its term is.
+    fn lasts_until(self, key: Key, token: u64) -> Result<u64, TransactionError> {
+        let engine = self.engine;
+        if let Some(space) = engine.spaces().of(key) {
+            let owned = engine.spaces().owned(&space, (key, token), self.in_part);
+            return Ok(owned.map_err(gone(key, token))?.contents.deadline);
+        }
+        let until = || engine.leases().owned_until(&self.name(key, token));
+        let until = engine.shards().for_holder(key, until);
+        until.ok_or(self.left(key, token))?.ok_or(lost(key, token))
+    }
+
+    /// The lock, if it is on this node as far as its shards are, and a transaction of that owner
+    /// may take it over.
+    pub(crate) fn find_own(
+        self,
+        key: Key,
+        token: u64,
+        owner: u64,
+    ) -> Result<Seen, TransactionError> {
+        let engine = self.engine;
+        let shards = self.engine.shards();
+        if let Some(space) = engine.spaces().of(key) {
+            let seen = engine.spaces().accept_part(&space, (key, token), owner);
+            return seen.map_err(gone(key, token));
+        }
+        // A long name is known only once its lease has arrived.
+        let is_elsewhere = |refusal: NotServed| match refusal.state {
+            ShardState::Unrouted => shards
+                .routes()
+                .is_some_and(|routes| !routes.serves_all_keys()),
+            state => state == ShardState::Closed,
+        };
+        if shards.check(key).is_err_and(is_elsewhere) {
+            return Err(moved(key, token));
+        }
+        self.lasts_until(key, token)?;
+        let seen = engine
+            .leases()
+            .validate(&self.name(key, token), engine.time.now());
+        let own = seen.ok().filter(|seen| seen.contents.owner == owner);
+        own.ok_or(lost(key, token))
+    }
+
+    /// Finds out where a lock is. If a range has left in part, the transaction of that owner goes
+    /// on with the rest.
+    pub(crate) fn take_moved(self, key: Key, token: u64, owner: u64) -> Location {
+        let spaces = self.engine.spaces();
+        let name = (key, token);
+        let has_left = |refusal: NotServed| refusal.state != ShardState::Frozen;
+        let Some(space) = spaces.of(key) else {
+            let shards = self.engine.shards();
+            return if shards.refusal(key).is_some_and(has_left) && shards.is_exported(key) {
+                Location::Left
+            } else if shards.has_exported() && shards.has_forgotten(key) {
+                // It is lost, in a shard that is unknown. Both halves of the transaction have to
+                // fail.
+                Location::LeftInPart
+            } else {
+                Location::Here
+            };
+        };
+        if spaces.is_whole_for_holder(&space, name) {
+            return Location::Here;
+        }
+        match spaces.accept_part(&space, name, owner) {
+            Ok(_) => Location::LeftInPart,
+            Err(Gone::NotServed(refusal)) if has_left(refusal) => {
+                spaces.forget_left(&space, name);
+                Location::Left
+            }
+            Err(_) => Location::Here,
+        }
+    }
+
+    /// The lock, if it is still there, over or not.
+    pub(crate) fn find(self, key: Key, token: u64) -> Option<Seen> {
+        let engine = self.engine;
+        match engine.spaces().of(key) {
+            Some(space) => engine.spaces().owned(&space, (key, token), true).ok(),
+            None => engine
+                .leases()
+                .find(&self.name(key, token), engine.time.now()),
+        }
+    }
+
+    pub(crate) fn deadline(self, key: Key, token: u64) -> Option<u64> {
+        Some(self.find(key, token)?.contents.deadline)
+    }
+
+    pub(crate) fn mode_of(self, key: Key, token: u64) -> Option<Mode> {
+        Some(self.find(key, token)?.mode)
+    }
+
+    /// Makes each lock last for `ttl` from now at least. Returns the first deadline, and the locks
+    /// that have left. A lock that is lost comes before other errors. An error counts only if its
+    /// lock `is_selected` afterwards.
+    pub(crate) fn renew_all(
+        self,
+        locks: impl IntoIterator<Item = LockName>,
+        ttl: Duration,
+        is_selected: impl Fn(LockName, &TransactionError) -> bool,
+    ) -> (Result<Option<u64>, TransactionError>, Vec<LockName>) {
+        let mut first = None;
+        let mut kept = Ok(());
+        let mut away = vec![];
+        // With one deadline for all, a journal needs only one row for them.
+        let now = self.engine.journaling().map(|_| self.engine.time.now());
+        for (key, token) in locks {
+            match self.renew(
+                (key, token),
+                ttl,
+                now.unwrap_or_else(|| self.engine.time.now()),
+            ) {
+                Ok(deadline) => first = first.into_iter().chain([deadline]).min(),
+                Err(error) if !is_selected((key, token), &error) => {}
+                Err(TransactionError::Moved { .. }) => away.push((key, token)),
+                Err(_) if matches!(kept, Err(TransactionError::Lost { .. })) => {}
+                Err(error) => kept = Err(error),
+            }
+        }
+        (kept.map(|()| first), away)
+    }
+
+    /// Also prolongs a lock whose term has lapsed, or the copy of an exported one. They may be back
+    /// in time.
+    pub(crate) fn renew(
+        self,
+        (key, token): LockName,
+        ttl: Duration,
+        now: u64,
+    ) -> Result<u64, TransactionError> {
+        let engine = self.engine;
+        let name = self.name(key, token);
+        let Ok(wanted) = engine.time.renewal(now, ttl) else {
+            return self.owned_until(key, token);
+        };
+        let deadline = wanted.ticks().1;
+        let renewed = if let Some(space) = engine.spaces().of(key) {
+            let renewed =
+                engine
+                    .spaces()
+                    .renew_owned(&space, ((key, token), self.in_part), deadline);
+            renewed.map_err(gone(key, token))
+        } else {
+            // A lease that was transferred is in its key's queue, so the fast path does not find
+            // it.
+            let renew = || match engine.renew_by_key_fast(&name, &wanted) {
+                Some(deadline) => {
+                    engine.note_renewal(key);
+                    Ok(deadline)
+                }
+                None => self.renew_slow(&name, deadline, now),
+            };
+            let renewed = engine.shards().for_holder(key, renew);
+            renewed.unwrap_or(Err(self.left(key, token)))
+        };
+        let until = self.confirm((key, token), renewed?)?;
+        // A manager that has lost its reservation promises nothing new.
+        let has_authority = engine.time.has_authority(now);
+        has_authority
+            .then_some(until)
+            .ok_or(TransactionError::AuthorityLost)
+    }
+
+    fn renew_slow(self, name: &Name, deadline: u64, now: u64) -> Result<u64, TransactionError> {
+        let leases = self.engine.leases();
+        let lost = lost(name.key, name.token);
+        leases.owned_until(name).ok_or(lost)?;
+        match leases.renew_by_key(name, deadline, now) {
+            Ok((deadline, _)) => Ok(deadline),
+            Err(RenewalFailure::NoMemory) => Err(TransactionError::OutOfMemory),
+            Err(_) => Err(lost),
+        }
+    }
+
+    /// Gives the lock a weaker mode, and returns its handle.
+    pub(crate) fn weaken(
+        self,
+        key: Key,
+        token: u64,
+        mode: Mode,
+    ) -> Result<Handle, TransactionError> {
+        let engine = self.engine;
+        if let Some(space) = engine.spaces().of(key) {
+            let weaker = engine
+                .spaces()
+                .weaken(&space, ((key, token), self.in_part), mode);
+            weaker.map_err(gone(key, token))?;
+            return Ok(Handle::queued(mode.code(), FIRST_ENTRY));
+        }
+        let name = self.name(key, token);
+        let change = || {
+            engine.leases().owned_until(&name)?;
+            engine.leases().weaken(&name, mode).ok()
+        };
+        let weaker = engine.shards().for_holder(key, change);
+        weaker.ok_or(self.left(key, token))?.ok_or(lost(key, token))
+    }
+
+    /// Releases a lock that no fast path has released. Fails unless it was in force until now.
+    #[inline(never)]
+    pub(crate) fn release(self, key: Key, token: u64) -> Result<(), TransactionError> {
+        match self.engine.spaces().of(key) {
+            Some(space) => self.release_in(&space, (key, token)),
+            None => self.release_lease(key, token),
+        }
+    }
+
+    #[inline(always)]
+    fn release_in(self, space: &SpaceCore, lock: LockName) -> Result<(), TransactionError> {
+        let confirmed = self.confirm(lock, ENDLESS).map(drop);
+        let released = (self.engine.spaces()).release_owned(space, (lock, self.in_part));
+        released.map_err(gone(lock.0, lock.1)).and(confirmed)
+    }
+
+    /// Whether a range that its release has found lost may have pieces on other nodes.
+    #[cold]
+    pub(crate) fn has_rest(self, lock: LockName) -> bool {
+        let spaces = self.engine.spaces();
+        self.engine.forwarding().is_on()
+            && spaces
+                .of(lock.0)
+                .is_some_and(|space| spaces.has_left(&space, lock))
+    }
+
+    fn release_lease(self, key: Key, token: u64) -> Result<(), TransactionError> {
+        let engine = self.engine;
+        let release = || {
+            let is_released = engine
+                .leases()
+                .release_if_owned(&self.name(key, token), false);
+            is_released.then_some(()).ok_or(Ended::Expired)
+        };
+        let released = engine.leases().release_here(key, release);
+        released.map_err(|unreleased| match unreleased {
+            ReleaseFailure::Ended(_) => lost(key, token),
+            ReleaseFailure::Lapsed => TransactionError::AuthorityLost,
+            ReleaseFailure::Exported => self.left(key, token),
+        })
+    }
+
+    /// Carries out a call for one lock of that transaction, or of one that this node does not know.
+    /// Returns the tick until which the lock is safe.
+    pub(crate) fn apply_to_lock(
+        self,
+        (key, token): LockName,
+        op: Op,
+        core: Option<&TransactionCore>,
+    ) -> Result<u64, TransactionError> {
+        match op {
+            Op::Renew(ttl) => return self.renew((key, token), ttl, self.engine.time.now()),
+            Op::Weaken(_) | Op::Release { .. } | Op::Commit | Op::Abort(_)
+                if self.is_of_another(core, (key, token)) =>
+            {
+                return Err(lost(key, token));
+            }
+            Op::Weaken(mode) => _ = self.weaken(key, token, mode)?,
+            Op::Release { .. } | Op::Commit | Op::Abort(_) => {
+                return self.release(key, token).map(|()| ENDLESS);
+            }
+            _ => {}
+        }
+        self.owned_until(key, token)
+    }
+}

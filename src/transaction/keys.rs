@@ -1,0 +1,231 @@
+//! The locks of a transaction on keys.
+
+use std::fmt;
+use std::future::{Future, poll_fn};
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use super::Transaction;
+use super::request::{Answer, LockRequest};
+use crate::engine::block_on::block_on;
+use crate::error::{AcquireError, TransactionError};
+use crate::manager::coordinated::{self, as_timeout};
+use crate::manager::remote::{Wait, blocking};
+use crate::types::{FencingToken, Key, Mode, ToKey};
+
+impl<'m> Transaction<'m> {
+    #[inline(always)]
+    fn ask(&mut self, named: &impl ToKey, mode: Mode) -> LockRequest<'_> {
+        let engine = self.engine.get();
+        let key = Key::of_name(named, self.state.slot, &engine.seed);
+        let wants_name = engine.shards().wants_names();
+        let target = wants_name.then(|| self.state.note_name(engine, key, named));
+        LockRequest::new((engine, &mut self.state), key, mode, target.flatten())
+    }
+
+    /// Locks `key` now, or returns why that is not possible. Never waits for the key.
+    ///
+    /// Returns the fencing token of the lock. If some of the transaction's locks have left a node
+    /// that [forwards](crate::Node::forward_with), it blocks until their next nodes have confirmed
+    /// them. In a task, call [`TransactionLock::try_async`].
+    ///
+    /// # Errors
+    ///
+    /// Those of [`LockManager::try_acquire`](crate::LockManager::try_acquire).
+    /// [`Lapsed`](AcquireError::Lapsed) if the transaction has lost any of its locks, and
+    /// [`Aborted`](AcquireError::Aborted): then [`restart`](Self::restart) it. Otherwise its other
+    /// locks stay.
+    #[inline(always)]
+    pub fn try_lock(&mut self, key: impl ToKey, mode: Mode) -> Result<FencingToken, AcquireError> {
+        self.ask(&key, mode).answer_now()
+    }
+
+    /// Waits until `key` can be locked in that mode, and locks it.
+    ///
+    /// Returns a [`TransactionLock`]: `.await` it, or block with [`TransactionLock::wait`]. It
+    /// resolves to the fencing token of the lock. Waiting locks are granted in the order of their
+    /// arrival; a transaction that has locked the key already comes before the others.
+    ///
+    /// The manager renews the transaction's other locks during the wait, however long that takes.
+    /// So bound a wait that may be part of a deadlock across managers, or see
+    /// [`with_age`](Self::with_age).
+    ///
+    /// # Errors
+    ///
+    /// Those of [`LockManager::acquire`](crate::LockManager::acquire) and of
+    /// [`try_lock`](Self::try_lock). If the error [`needs_restart`](AcquireError::needs_restart),
+    /// as [`Deadlock`](AcquireError::Deadlock) does, call [`restart`](Self::restart) so that the
+    /// others can continue. A transaction that has a lock does not wait for capacity under
+    /// [`max_keys`](crate::Builder::max_keys): it fails with
+    /// [`CapacityExceeded`](AcquireError::CapacityExceeded).
+    #[inline(always)]
+    pub fn lock(&mut self, key: impl ToKey, mode: Mode) -> TransactionLock<'_, 'm> {
+        TransactionLock(self.ask(&key, mode), PhantomData)
+    }
+
+    /// Releases one lock before the end of the transaction, and returns `false` if it has none on
+    /// `key`.
+    ///
+    /// Two-phase locking ends here: another transaction may change the key before this one commits.
+    /// Use it for a row that was only read, or under read committed. The key of a position or a
+    /// range is that of [`Space::key`](crate::Space::key).
+    ///
+    /// # Errors
+    ///
+    /// Those of [`commit`](Self::commit), for this lock. It then counts as lost. After `Moving` or
+    /// `Moved` on a node that [forwards](crate::Node::forward_with), the release continues and the
+    /// transaction no longer has the lock. A repeated call, `prepare` and `commit` report whether
+    /// it was in force.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{LockManager, Mode};
+    ///
+    /// let locks = LockManager::new();
+    /// let mut scan = locks.transaction(1, Duration::from_secs(10));
+    /// scan.lock("row", Mode::Shared).wait()?;
+    /// assert!(scan.unlock("row")?);
+    /// assert!(locks.is_empty());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn unlock(&mut self, key: impl ToKey) -> Result<bool, TransactionError> {
+        blocking(self.unlock_with(self.key_of(&key), Wait::Block))
+    }
+
+    /// Like [`unlock`](Self::unlock), but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// A call that was polled continues, and the transaction no longer has that lock.
+    pub async fn unlock_async(&mut self, key: impl ToKey) -> Result<bool, TransactionError> {
+        self.unlock_with(self.key_of(&key), Wait::Yield).await
+    }
+
+    async fn unlock_with(&mut self, key: Key, wait: Wait) -> Result<bool, TransactionError> {
+        if let Some(holder) = self.state.coordinated() {
+            return coordinated::answer(self.engine.get(), wait, holder.unlock(key)).await;
+        }
+
+        let Some(index) = self.state.locks.index_of(key) else {
+            return self
+                .state
+                .confirm_unlock(self.engine.get(), key, wait)
+                .await;
+        };
+        self.state.unlock(self.engine.get(), index, wait).await?;
+        Ok(true)
+    }
+}
+
+/// A pending lock of a transaction, made by [`Transaction::lock`]: a future that resolves to the
+/// lock's fencing token.
+///
+/// # Cancel safety
+///
+/// May be dropped at any time. The transaction then leaves the queue, and keeps the locks that it
+/// has. If its next wait is for the same key, it gets its old position back. So a wait in slices
+/// loses no turn, except one that comes between two slices.
+///
+/// A stronger mode that was granted at that moment stays, with its new [token](Transaction::token).
+#[must_use = "a lock does nothing until it is awaited or waited for"]
+pub struct TransactionLock<'t, 'm>(LockRequest<'t>, PhantomData<&'t mut Transaction<'m>>);
+
+impl TransactionLock<'_, '_> {
+    /// Blocks the thread until the key is locked.
+    ///
+    /// # Errors
+    ///
+    /// See [`Transaction::lock`].
+    #[inline(always)]
+    pub fn wait(self) -> Result<FencingToken, AcquireError> {
+        self.0.wait(None)
+    }
+
+    /// Blocks the thread until the key is locked, for `timeout` of real time at most.
+    ///
+    /// With a `timeout` of zero the call tries once, like [`Transaction::try_lock`].
+    ///
+    /// # Errors
+    ///
+    /// See [`Transaction::lock`], and [`AcquireError::TimedOut`].
+    #[inline(always)]
+    pub fn wait_timeout(self, timeout: Duration) -> Result<FencingToken, AcquireError> {
+        self.0.wait(Some(timeout))
+    }
+
+    /// Like [`Transaction::try_lock`], but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any time. A lock that was granted stays with the transaction.
+    pub async fn try_async(mut self) -> Result<FencingToken, AcquireError> {
+        self.0.try_async().await
+    }
+}
+
+impl LockRequest<'_> {
+    #[inline(always)]
+    pub(super) fn wait(self, timeout: Option<Duration>) -> Answer {
+        self.answer_or(|this| this.block(timeout))
+    }
+
+    #[inline(never)]
+    fn poll_slow(&mut self, context: &Context<'_>) -> Poll<Answer> {
+        match self.answer_plain() {
+            Some(answer) => Poll::Ready(answer),
+            None => self.poll(context),
+        }
+    }
+
+    #[inline(never)]
+    fn block(&mut self, timeout: Option<Duration>) -> Answer {
+        if let Some(answer) = self.answer_plain() {
+            return answer;
+        }
+        if timeout == Some(Duration::ZERO) && self.is_new() {
+            return self.answer_now_slow().map_err(as_timeout);
+        }
+        // `None` if the sum overflows: then there is no limit.
+        let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+        let engine = self.engine;
+        let answer = block_on(
+            poll_fn(|context| self.poll(context)),
+            deadline,
+            Some(engine),
+        );
+        answer.unwrap_or(Err(AcquireError::TimedOut))
+    }
+}
+
+impl Future for TransactionLock<'_, '_> {
+    type Output = Result<FencingToken, AcquireError>;
+
+    /// Polls the lock. Does not panic: after it has resolved, it stays pending.
+    #[inline(always)]
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        match self.0.answer_fast() {
+            Some(answer) => Poll::Ready(answer),
+            None => self.0.poll_slow(context),
+        }
+    }
+}
+
+impl fmt::Debug for TransactionLock<'_, '_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.describe(f, "TransactionLock")
+    }
+}

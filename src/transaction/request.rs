@@ -1,0 +1,812 @@
+//! One request of a transaction, from its first attempt to its answer: the state machine behind
+//! each kind of lock.
+//!
+//! | step | a poll finds | next step |
+//! |---|---|---|
+//! | `New` | the lock granted, or an error | `Done` |
+//! | `New` | it has to wait | `Waiting` |
+//! | `New` | a coordinating node | `Coordinated`, and `Done` with its answer |
+//! | `Waiting` | no answer | `Waiting` |
+//! | `Waiting` | a grant or an error | `Done` |
+//! | `New`, `Waiting` | a grant, while other locks are on other nodes | `Confirming` |
+//! | `Confirming` | their verdicts | `Done`; `Confirming` if a stamp has changed (`checks.rs`) |
+//! | `Waiting` | the transaction's only lock, which is over by now | `New`, within the same poll |
+
+use std::fmt;
+use std::mem::ManuallyDrop;
+use std::task::{Context, Poll};
+
+use super::list::Lock;
+use super::moved::Asked;
+use super::state::{RELEASE, State};
+use crate::engine::seam::Op;
+use crate::engine::seam::coordination::{self, Bounds, Detail};
+use crate::engine::{Engine, SpaceCore, SpaceRequest};
+use crate::error::{AcquireError, TransactionError};
+use crate::manager::coordinated::{self, Pending};
+use crate::manager::remote::{Wait, blocking};
+use crate::queue::{
+    Acquired, Entered, LockName, PlainRequest, RangeAsk, Request, WaitPolicy, Waiter, Work,
+};
+use crate::sync::Arc;
+use crate::sync::hint::unlikely;
+use crate::table::{FIRST_ENTRY, Given, Pin, table_can_hold};
+use crate::types::{FencingToken, Interval, Key, Mode, ToKey};
+
+pub(super) type Answer = Result<FencingToken, AcquireError>;
+
+/// A transaction buffers a name of up to so many bytes.
+const LONGEST_BUFFERED: usize = 1024;
+
+/// The part of a request besides its key and mode.
+#[derive(Debug)]
+pub(super) enum Target {
+    /// The name of the key, for a manager that keeps names.
+    Named(Pin),
+    /// The same before it is pinned: the bytes are in [`State::name`].
+    Buffered,
+    InSpace(Box<InSpace>),
+}
+
+#[derive(Debug)]
+pub(crate) struct InSpace {
+    pub(crate) space: Arc<SpaceCore>,
+    pub(crate) interval: Interval,
+    pub(super) is_numeric: bool,
+    pub(super) is_range: bool,
+    /// The request fails.
+    pub(super) is_backwards: bool,
+}
+
+impl InSpace {
+    /// The same request for a coordinator.
+    fn target(
+        &self,
+        engine: &Engine,
+        key: Key,
+        mode: Mode,
+    ) -> Result<coordination::Target, AcquireError> {
+        self.check(engine, mode)?;
+        let routing = engine
+            .shards()
+            .routes()
+            .ok_or(AcquireError::Unroutable)?
+            .routing;
+        let extent = engine
+            .spaces()
+            .extent_of(&self.space, &self.interval)
+            .filter(|_| !self.interval.is_empty());
+        let span = extent.unwrap_or_else(|| {
+            routing.span_at(&engine.spaces().position_of(&self.space, &self.interval))
+        });
+        if routing.check(&span).is_err() {
+            engine.shards().check_grant(self.space.name)?;
+        }
+        let bounds = Bounds {
+            space: self.space.name,
+            interval: self.interval.clone(),
+            is_numeric: self.is_numeric,
+        };
+        Ok(coordination::Target {
+            key,
+            span,
+            detail: Detail::InSpace(Arc::new(bounds)),
+        })
+    }
+
+    /// Fails unless that engine can grant such a lock.
+    pub(crate) fn check(&self, engine: &Engine, mode: Mode) -> Result<(), AcquireError> {
+        if self.space.engine != engine.id || matches!(mode, Mode::Permit { .. }) {
+            return Err(AcquireError::NotInSpace);
+        }
+        if self.is_backwards {
+            return Err(AcquireError::BackwardsRange);
+        }
+        Ok(())
+    }
+}
+
+/// Takes a transaction's request to the queue of its key, or to its `place` in a space. A space
+/// searches for the transaction's `own` locks if they are not given.
+#[inline(always)]
+pub(crate) fn enter_request(
+    engine: &Engine,
+    request: Request,
+    place: Option<&InSpace>,
+    own: Option<&(impl ExactSizeIterator<Item = LockName> + Clone)>,
+    may_wait: bool,
+) -> Result<Entered, AcquireError> {
+    if let Some(place) = place {
+        let ask = RangeAsk {
+            interval: place.interval.clone(),
+            is_numeric: place.is_numeric,
+            mode: request.mode,
+            transaction: request.core().map_or(0, |core| core.id),
+            passes: false,
+        };
+        let asked = SpaceRequest {
+            request,
+            ask,
+            may_wait,
+        };
+        return engine.spaces().enter(&place.space, &asked, own);
+    }
+    let queues = engine.queues();
+    Ok(match (request.upgrade, may_wait) {
+        (None, true) => queues.enter(&request, true)?,
+        (None, false) => Entered::Granted(queues.enter_now(&request)?),
+        (Some(_), true) => queues.enter_upgrade(&request)?,
+        (Some(_), false) => Entered::Granted(match engine.leases().upgrade_in_table(&request) {
+            Some(acquired) => acquired,
+            None => queues.upgrade_now(&request)?,
+        }),
+    })
+}
+
+#[derive(Debug)]
+enum Step {
+    New,
+    Waiting(Arc<Waiter>),
+    Confirming(Box<Confirming>),
+    Coordinated(Pending<FencingToken>),
+    Done,
+}
+
+/// A grant that counts only if the transaction's locks on other nodes are still in force.
+#[derive(Debug)]
+struct Confirming {
+    asked: Asked,
+    token: FencingToken,
+    /// The length of the list, with its holes, before the grant.
+    old_len: usize,
+}
+
+/// See the head of this file. Dropping it gives up the wait.
+pub(super) struct LockRequest<'t> {
+    pub(super) engine: &'t Engine,
+    state: &'t mut State,
+    key: Key,
+    mode: Mode,
+    // Most requests have nothing to drop in these two, and so make no call for it.
+    target: ManuallyDrop<Option<Target>>,
+    step: ManuallyDrop<Step>,
+}
+
+impl State {
+    #[inline(always)]
+    fn plain(&self, key: Key) -> PlainRequest {
+        PlainRequest {
+            key,
+            owner: self.owner,
+            ttl: self.ttl,
+            at_least: 0,
+        }
+    }
+
+    /// The target of a request, on a manager that keeps names.
+    #[inline(never)]
+    pub(super) fn note_name(
+        &mut self,
+        engine: &Engine,
+        key: Key,
+        named: &impl ToKey,
+    ) -> Option<Target> {
+        engine.shards().with_name(key, named, |given| match given {
+            Given::Bytes(name) if name.len() <= LONGEST_BUFFERED => {
+                self.name.clear();
+                self.name.extend_from_slice(name);
+                Some(Target::Buffered)
+            }
+            _ => engine.shards().pin_given(key, given).map(Target::Named),
+        })
+    }
+
+    /// Locks a key if the word of its bucket shows that it is free. Then the transaction has no
+    /// lock on it, or has lost that lock, which the check detects. Only the locks of spaces are in
+    /// no bucket.
+    #[inline(always)]
+    fn lock_fast(&mut self, engine: &Engine, key: Key, mode: Mode) -> Option<Answer> {
+        if !self.is_plain() || key.space_of_lock().is_some() || !table_can_hold(mode) {
+            return None;
+        }
+        match engine.grant_if_idle(self.plain(key), mode) {
+            Some((acquired, _)) => self.take_short(engine, key, mode, &acquired),
+            None if mode == Mode::Exclusive => None,
+            None => self.lock_in_lane(engine, key, mode),
+        }
+    }
+
+    /// The same for an intention lock on a busy key.
+    #[inline(never)]
+    fn lock_in_lane(&mut self, engine: &Engine, key: Key, mode: Mode) -> Option<Answer> {
+        if !mode.is_intention() || self.locks.has(key) {
+            return None;
+        }
+        let acquired = engine.grant_if_open(&self.plain(key), mode)?;
+        self.take_short(engine, key, mode, &acquired)
+    }
+
+    /// The same for an exclusive lock on the key whose name is in [`State::name`].
+    #[inline(never)]
+    fn lock_buffered(&mut self, engine: &Engine, key: Key) -> Option<Answer> {
+        if !self.is_plain() || key.space_of_lock().is_some() {
+            return None;
+        }
+        let granted = engine.grant_named(&self.plain(key), Given::Bytes(&self.name))?;
+        self.take_short(engine, key, Mode::Exclusive, &granted.ok()?.0)
+    }
+
+    /// Makes the grant of a short path a lock of a plain transaction.
+    #[inline(always)]
+    fn take_short(
+        &mut self,
+        engine: &Engine,
+        key: Key,
+        mode: Mode,
+        acquired: &Acquired,
+    ) -> Option<Answer> {
+        let lock = Lock::new(key, mode, acquired);
+        if !self.push_and_check(engine, lock, acquired.deadline) {
+            unlikely();
+            if let Err(error) = self.settle_short(engine)? {
+                return Some(Err(error.into()));
+            }
+        }
+        Some(Ok(FencingToken::granted(lock.token)))
+    }
+
+    /// Completes a grant on a short path. If a lock is on another node, it undoes the grant and
+    /// returns `None`, for the path that can wait for other nodes.
+    #[inline(never)]
+    fn settle_short(&mut self, engine: &Engine) -> Option<Result<(), TransactionError>> {
+        let index = self.locks.with_holes().len() - 1;
+        let added = self.add_slow(engine);
+        if added.is_ok() && self.has_remote() {
+            // The request is made again.
+            let _ = self.release_from(engine, index);
+            return None;
+        }
+        Some(added)
+    }
+
+    /// The same for any key that can be granted at once as a plain lease.
+    #[inline]
+    fn lock_plain(
+        &mut self,
+        engine: &Engine,
+        key: Key,
+        mode: Mode,
+        is_spelled: bool,
+    ) -> Option<Answer> {
+        let is_special = self.rare.as_ref().is_some_and(|rare| {
+            rare.is_prepared || !rare.remote.is_empty() || rare.coordinated.is_some()
+        });
+        // As in `lock_fast`, an exclusive lease is granted only if the transaction has none.
+        let is_new = mode == Mode::Exclusive && self.is_plain() && key.space_of_lock().is_none();
+        if is_special || !table_can_hold(mode) || !is_new && self.locks.has(key) {
+            return None;
+        }
+        let given = if is_spelled {
+            Given::Bytes(&self.name)
+        } else {
+            Given::Pinned
+        };
+        let acquired = engine
+            .queues()
+            .grant_plain(&self.plain(key), mode, given)
+            .ok()?;
+        if self.push_and_check(engine, Lock::new(key, mode, &acquired), acquired.deadline)
+            && self.is_plain()
+        {
+            return Some(Ok(FencingToken::granted(acquired.token)));
+        }
+        let settled = self.settle_short(engine)?.map_err(Into::into);
+        Some(settled.map(|()| FencingToken::granted(acquired.token)))
+    }
+
+    #[inline(always)]
+    fn take_new(&mut self, engine: &Engine, lock: Lock, deadline: u64) -> Answer {
+        if !(self.push_and_check(engine, lock, deadline) && self.is_plain()) {
+            self.add_slow(engine)?;
+        }
+        Ok(FencingToken::granted(lock.token))
+    }
+}
+
+impl<'t> LockRequest<'t> {
+    #[inline(always)]
+    pub(super) fn new(
+        (engine, state): (&'t Engine, &'t mut State),
+        key: Key,
+        mode: Mode,
+        target: Option<Target>,
+    ) -> Self {
+        Self {
+            engine,
+            state,
+            key,
+            mode,
+            target: ManuallyDrop::new(target),
+            step: ManuallyDrop::new(Step::New),
+        }
+    }
+
+    /// The answer, if the lock needs nothing but an empty bucket.
+    #[inline(always)]
+    pub(super) fn answer_fast(&mut self) -> Option<Answer> {
+        let answer = match (&*self.step, &*self.target, self.mode) {
+            (Step::New, None, mode) => self.state.lock_fast(self.engine, self.key, mode)?,
+            (Step::New, Some(Target::Buffered), Mode::Exclusive) => {
+                self.state.lock_buffered(self.engine, self.key)?
+            }
+            _ => return None,
+        };
+        self.step = ManuallyDrop::new(Step::Done);
+        self.target = ManuallyDrop::new(None);
+        Some(answer)
+    }
+
+    /// The same, or else the answer of `slow`.
+    #[inline(always)]
+    pub(super) fn answer_or(self, slow: impl FnOnce(&mut LockRequest<'_>) -> Answer) -> Answer {
+        // Only a copy is passed on and dropped, so that this one stays in registers.
+        let mut this = ManuallyDrop::new(self);
+        let engine = this.engine;
+        let key = this.key;
+        let mode = this.mode;
+        if let Some(answer) = this.answer_fast() {
+            return answer;
+        }
+        slow(&mut LockRequest {
+            target: ManuallyDrop::new(this.target.take()),
+            step: std::mem::replace(&mut this.step, ManuallyDrop::new(Step::Done)),
+            engine,
+            state: this.state,
+            key,
+            mode,
+        })
+    }
+
+    /// The answer without a wait.
+    #[inline(always)]
+    #[expect(
+        clippy::redundant_closure_for_method_calls,
+        reason = "the method is for one lifetime only"
+    )]
+    pub(super) fn answer_now(self) -> Answer {
+        self.answer_or(|this| this.answer_now_slow())
+    }
+
+    pub(super) fn is_new(&self) -> bool {
+        matches!(*self.step, Step::New)
+    }
+
+    #[inline(never)]
+    pub(super) fn answer_now_slow(&mut self) -> Answer {
+        if let Some(answer) = self.answer_plain() {
+            return answer;
+        }
+        if self.state.coordinated().is_some() {
+            return self.coordinate(false).block(self.engine);
+        }
+        let (old_len, answer) = self.try_here()?;
+        if !self.state.has_remote() {
+            return answer;
+        }
+        let confirmed = blocking(
+            self.state
+                .confirm_remote(self.engine, Op::Check, Wait::Block),
+        );
+        self.confirm(confirmed, old_len).and(answer)
+    }
+
+    /// The same in a task. A request that was polled before leaves its queue first.
+    pub(super) async fn try_async(&mut self) -> Answer {
+        self.give_up();
+        if self.state.coordinated().is_some() {
+            return self
+                .coordinate(false)
+                .answer(self.engine, Wait::Yield)
+                .await;
+        }
+        let (old_len, answer) = self.try_here()?;
+        let confirmed = self
+            .state
+            .confirm_remote(self.engine, Op::Check, Wait::Yield)
+            .await;
+        self.confirm(confirmed, old_len).and(answer)
+    }
+
+    /// The length of the list before the request, and the answer that holds if other nodes confirm
+    /// the earlier locks.
+    #[inline(always)]
+    fn try_here(&mut self) -> Result<(usize, Answer), AcquireError> {
+        let old_len = self.state.locks.with_holes().len();
+        let answer = self
+            .begin(false)
+            .and_then(|token| token.ok_or(AcquireError::TimedOut));
+        if answer.is_err() {
+            self.state.check(self.engine)?;
+        }
+        Ok((old_len, answer))
+    }
+
+    /// Takes a new lock back, unless the locks on other nodes are `confirmed`.
+    fn confirm(
+        &mut self,
+        confirmed: Result<(), TransactionError>,
+        old_len: usize,
+    ) -> Result<(), AcquireError> {
+        if confirmed.is_err() {
+            // The caller gets the cause as the error.
+            let _ = self.state.release_from(self.engine, old_len);
+        }
+        Ok(confirmed?)
+    }
+
+    /// The answer, if the lock needs no wait and no request.
+    #[inline(never)]
+    pub(super) fn answer_plain(&mut self) -> Option<Answer> {
+        let (Step::New, None | Some(Target::Buffered)) = (&*self.step, &*self.target) else {
+            return None;
+        };
+        let is_spelled = self.target.is_some();
+        let answer = self
+            .state
+            .lock_plain(self.engine, self.key, self.mode, is_spelled)?;
+        self.step = ManuallyDrop::new(Step::Done);
+        self.target = ManuallyDrop::new(None);
+        Some(answer)
+    }
+
+    /// Does not panic: after the answer, it stays pending.
+    pub(super) fn poll(&mut self, context: &Context<'_>) -> Poll<Answer> {
+        if self.state.coordinated().is_some() {
+            return self.poll_coordinated(context);
+        }
+        if !matches!(*self.step, Step::Confirming(_)) {
+            let old_len = self.state.locks.with_holes().len();
+            let token = std::task::ready!(self.poll_here(context))?;
+            let Some(asked) = self.state.ask_remote(self.engine, Op::Check) else {
+                return Poll::Ready(Ok(token));
+            };
+            *self.step = Step::Confirming(Box::new(Confirming {
+                asked,
+                token,
+                old_len,
+            }));
+        }
+        while let Step::Confirming(confirming) = &mut *self.step {
+            let outcome = std::task::ready!(confirming.asked.sent.answers.poll(context));
+            match self
+                .state
+                .take_verdicts(self.engine, &confirming.asked, &outcome)
+            {
+                Ok(Some(next)) => confirming.asked = next,
+                confirmed => {
+                    let token = confirming.token;
+                    let old_len = confirming.old_len;
+                    *self.step = Step::Done;
+                    return Poll::Ready(self.confirm(confirmed.map(drop), old_len).map(|()| token));
+                }
+            }
+        }
+        Poll::Pending
+    }
+
+    /// The same request for the coordinator.
+    #[cold]
+    #[inline(never)]
+    fn coordinate(&self, may_wait: bool) -> Pending<FencingToken> {
+        let engine = self.engine;
+        let key = self.key;
+        let mode = self.mode;
+        let target =
+            coordinated::check(engine, self.state.ttl, mode).and_then(|()| match &*self.target {
+                Some(Target::InSpace(place)) => place.target(engine, key, mode),
+                Some(Target::Buffered) => {
+                    coordinated::target(engine, key, Given::Bytes(&self.state.name))
+                }
+                Some(Target::Named(_)) | None => coordinated::target(engine, key, Given::Pinned),
+            });
+        let holder = self
+            .state
+            .coordinated()
+            .cloned()
+            .ok_or(AcquireError::Closed);
+        Pending::new(async move {
+            let mut tokens = holder?.lock(vec![(target?, mode)], may_wait).await?;
+            tokens.pop().ok_or(AcquireError::Unanswered)
+        })
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn poll_coordinated(&mut self, context: &Context<'_>) -> Poll<Answer> {
+        if self.is_new() {
+            *self.step = Step::Coordinated(self.coordinate(true));
+        }
+        let Step::Coordinated(pending) = &mut *self.step else {
+            return Poll::Pending;
+        };
+        let answer = std::task::ready!(pending.poll(context));
+        *self.step = Step::Done;
+        Poll::Ready(answer)
+    }
+
+    fn poll_here(&mut self, context: &Context<'_>) -> Poll<Answer> {
+        loop {
+            if let Step::New = *self.step {
+                *self.step = Step::Done;
+                if let Some(answer) = self.begin(true).transpose() {
+                    return Poll::Ready(answer);
+                }
+            }
+            let Step::Waiting(waiter) = &*self.step else {
+                return Poll::Pending;
+            };
+            let answer = std::task::ready!(waiter.poll(context));
+            let is_upgrade = waiter.request.upgrade.is_some();
+            *self.step = Step::Done;
+            match answer {
+                // Nothing was done under it, and the transaction has nothing else to lose.
+                Ok(late) if self.state.locks.len() == 0 && self.has_expired(&late) => {
+                    *self.step = Step::New;
+                }
+                Ok(acquired) => return Poll::Ready(self.take(&acquired)),
+                Err(error) => {
+                    if is_upgrade {
+                        self.state.announce_upgrade(None);
+                    }
+                    return Poll::Ready(Err(self.explain(error)));
+                }
+            }
+        }
+    }
+
+    /// Whether a grant is over before its task has seen it. A heartbeat may have renewed it.
+    fn has_expired(&self, grant: &Acquired) -> bool {
+        let time = &self.engine.time;
+        let is_over = |deadline| !time.is_before(time.now(), deadline);
+        is_over(grant.deadline)
+            && self
+                .engine
+                .transactions()
+                .deadline(self.key, grant.token)
+                .is_none_or(is_over)
+    }
+
+    /// Asks the engine. `None` if the request waits from now on.
+    fn begin(&mut self, may_wait: bool) -> Result<Option<FencingToken>, AcquireError> {
+        let engine = self.engine;
+        if let Some(Target::Buffered) = *self.target {
+            let pin = engine
+                .shards()
+                .pin_given(self.key, Given::Bytes(&self.state.name));
+            *self.target = pin.map(Target::Named);
+        }
+        self.state.check(engine)?;
+        let own = self.own_lock()?;
+        if let Some(lock) = own
+            .map(|at| *self.state.locks.at(at))
+            .filter(|lock| self.is_met_by(lock))
+        {
+            return Ok(Some(FencingToken::granted(lock.token)));
+        }
+        if self.state.is_prepared() {
+            return Err(AcquireError::Prepared);
+        }
+        let request = self.request(own, may_wait)?;
+        let _call = own.and_then(|_| self.state.hold_imports(engine));
+        if own.is_some() {
+            self.state.check_forfeits()?;
+            self.state.announce_upgrade(own);
+        }
+        let entered = self.enter(request, may_wait);
+        if may_wait && !matches!(entered, Ok(Entered::Granted(_))) {
+            self.state
+                .rare
+                .iter_mut()
+                .for_each(|rare| rare.given_up = None);
+        }
+        match entered {
+            Ok(Entered::Granted(acquired)) => self.take(&acquired).map(Some),
+            Ok(Entered::Waiting(waiter)) => {
+                *self.step = Step::Waiting(waiter);
+                Ok(None)
+            }
+            Err(error) => {
+                if own.is_some() {
+                    self.state.announce_upgrade(None);
+                }
+                Err(self.explain(error))
+            }
+        }
+    }
+
+    /// An upgrade also finds its lock gone if an abort has released it just now.
+    fn explain(&self, error: AcquireError) -> AcquireError {
+        match error {
+            AcquireError::Lapsed { .. } => self
+                .state
+                .check_running(self.engine)
+                .err()
+                .map_or(error, Into::into),
+            other => other,
+        }
+    }
+
+    /// The index of the lock that the transaction has on the same key, position or range.
+    fn own_lock(&mut self) -> Result<Option<usize>, AcquireError> {
+        let engine = self.engine;
+        let locks = &self.state.locks;
+        let Some(Target::InSpace(asked)) = &*self.target else {
+            return match locks.index_of(self.key) {
+                Some(_) if engine.spaces().of(self.key).is_some() => Err(AcquireError::NotInSpace),
+                index => Ok(index),
+            };
+        };
+        asked.check(engine, self.mode)?;
+        while let Some(index) = locks.index_of(self.key) {
+            // Its key may be that of another range, or of one that has left in part.
+            let name = locks.with_holes()[index].name();
+            if engine
+                .spaces()
+                .has_bounds(&asked.space, name, &asked.interval)
+            {
+                return Ok(Some(index));
+            }
+            self.key = self.key.next_range();
+        }
+        Ok(None)
+    }
+
+    /// Whether that lock of the transaction is the answer already.
+    fn is_met_by(&self, lock: &Lock) -> bool {
+        // The token has to be above those of the transaction's other locks there, or a resource
+        // would reject it.
+        let is_newest = match &*self.target {
+            Some(Target::InSpace(asked)) => !asked.is_range && lock.follows_ranges(self.ranges()),
+            _ => true,
+        };
+        is_newest && lock.mode().covers(self.mode)
+    }
+
+    fn ranges(&self) -> u32 {
+        self.state.rare.as_ref().map_or(0, |rare| rare.ranges)
+    }
+
+    fn request(&mut self, own: Option<usize>, may_wait: bool) -> Result<Request, AcquireError> {
+        let engine = self.engine;
+        let state = &mut *self.state;
+        let key = self.key;
+        let mut request = Request::in_mode(state.plain(key), self.mode);
+        let locks = state.locks.len();
+        let is_in_space = matches!(*self.target, Some(Target::InSpace(_)));
+        if locks > 0 {
+            request.waits = WaitPolicy::ForNoSlot;
+            if may_wait {
+                state.publish(engine)?;
+            }
+        } else if may_wait && engine.shards().is_node() {
+            // Its owner may have locks here by a guard on another node (`deadlock/search.rs`).
+            state.core(engine);
+        }
+        if let Some(lock) = own.map(|at| *state.locks.at(at)) {
+            request.upgrade = Some(lock.token);
+            request.entry = FIRST_ENTRY;
+            request.mode = lock.mode().join(self.mode);
+        }
+        if let Some(Target::Named(name)) = &*self.target {
+            request.name = Some(name.clone());
+        }
+        let rare = state.rare.as_ref().filter(|_| may_wait);
+        let given_up = rare.and_then(|rare| rare.given_up);
+        request.work = Some(Work {
+            core: if is_in_space {
+                Some(Arc::clone(state.core(engine)))
+            } else {
+                state.core.clone()
+            },
+            age: state.rare.as_ref().map(|rare| rare.age).unwrap_or_default(),
+            locks,
+            position: given_up
+                .filter(|&(waited_for, _)| waited_for == key)
+                .map(|(_, number)| number),
+            is_in_space,
+        });
+        Ok(request)
+    }
+
+    fn enter(&self, request: Request, may_wait: bool) -> Result<Entered, AcquireError> {
+        let place = match &*self.target {
+            Some(Target::InSpace(place)) => Some(&**place),
+            _ => None,
+        };
+        let own = self.state.locks.with_holes().iter().map(Lock::name);
+        enter_request(self.engine, request, place, Some(&own), may_wait)
+    }
+
+    /// Makes a grant a lock of the transaction.
+    fn take(&mut self, acquired: &Acquired) -> Answer {
+        if let Some(Target::InSpace(asked)) = &*self.target
+            && asked.is_range
+        {
+            self.state.rare().ranges = self.ranges().wrapping_add(1);
+        }
+        let engine = self.engine;
+        let ranges = self.ranges();
+        let Some(index) = self.state.locks.index_of(self.key) else {
+            let mut lock = Lock::new(self.key, self.mode, acquired);
+            lock.set_ranges(ranges);
+            return self.state.take_new(engine, lock, acquired.deadline);
+        };
+        let upgraded = self.state.upgrade(engine, (index, self.mode), acquired);
+        self.state.locks.at(index).set_ranges(ranges);
+        upgraded?;
+        Ok(FencingToken::granted(acquired.token))
+    }
+
+    pub(super) fn describe(&self, f: &mut fmt::Formatter<'_>, name: &str) -> fmt::Result {
+        f.debug_struct(name)
+            .field("key", &self.key)
+            .field("mode", &self.mode)
+            .field("owner", &self.state.owner)
+            .field("waiting", &matches!(*self.step, Step::Waiting(_)))
+            .finish_non_exhaustive()
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn clear(&mut self) {
+        self.give_up();
+        *self.target = None;
+    }
+
+    /// Leaves the queue. A lock that was granted at this moment passes on, but an upgrade stays.
+    #[cold]
+    fn give_up(&mut self) {
+        let engine = self.engine;
+        let waiter = match std::mem::replace(&mut *self.step, Step::Done) {
+            Step::Waiting(waiter) => waiter,
+            // No caller has its token.
+            Step::Confirming(confirming) => {
+                let _ = self.state.release_from(engine, confirming.old_len);
+                return;
+            }
+            Step::New | Step::Coordinated(_) | Step::Done => return,
+        };
+        self.state.set_given_up(self.key, waiter.number());
+        if engine.is_closed() {
+            return;
+        }
+        if waiter.request.upgrade.is_none() && !waiter.request.is_in_space() {
+            return engine.queues().leave(&waiter);
+        }
+        engine.waits().leave(&waiter, None);
+        // The next call finds any error again.
+        match (waiter.take(), waiter.request.upgrade) {
+            (Some(Ok(acquired)), Some(_)) => _ = self.take(&acquired),
+            (Some(Ok(acquired)), None) => {
+                let released = engine.transactions().release(self.key, acquired.token);
+                if let Err(TransactionError::Moved { .. }) = released {
+                    engine.forwarding().ask(
+                        [(self.key, acquired.token)],
+                        RELEASE,
+                        self.state.member(),
+                    );
+                }
+            }
+            _ => self.state.announce_upgrade(None),
+        }
+    }
+}
+
+impl Drop for LockRequest<'_> {
+    #[inline(always)]
+    fn drop(&mut self) {
+        if !matches!((&*self.step, &*self.target), (Step::New | Step::Done, None)) {
+            self.clear();
+        }
+    }
+}

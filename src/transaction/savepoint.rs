@@ -1,0 +1,175 @@
+//! Savepoints: a transaction releases the locks that it has taken since.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use foldhash::fast::RandomState;
+
+use super::list::Lock;
+use super::state::State;
+use super::{SavepointState, Transaction};
+use crate::engine::seam::Op;
+use crate::error::TransactionError;
+use crate::queue::Steps;
+use crate::types::{Key, Mode};
+
+/// A point in a transaction, made by [`Transaction::savepoint`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Savepoint {
+    /// Unique in the process.
+    number: u64,
+    step: u64,
+}
+
+impl Savepoint {
+    /// Returns the [step](crate::TransactionPart::at_step) of the locks that are taken after it,
+    /// once the transaction is [detached](Transaction::detach). It is above those of all earlier
+    /// locks.
+    #[must_use]
+    pub fn step(self) -> u64 {
+        self.step
+    }
+}
+
+impl State {
+    /// The steps of each lock, as the savepoints divide them.
+    pub(super) fn steps(&self) -> HashMap<Key, Steps, RandomState> {
+        let rare = self.rare.as_deref();
+        let marks = rare.map_or(&[][..], |rare| &rare.savepoints);
+        let step_of =
+            |has_passed: &dyn Fn(&SavepointState) -> bool| marks.partition_point(has_passed) as u64;
+        let locks = self
+            .locks
+            .with_holes()
+            .iter()
+            .enumerate()
+            .filter(|(_, lock)| lock.token != 0);
+        let first = |(at, lock): (usize, &Lock)| {
+            let step = if lock.is_resumed() {
+                0
+            } else {
+                step_of(&|mark| mark.locks <= at)
+            };
+            (lock.key, Steps::from_elem((step, lock.mode()), 1))
+        };
+        let mut all: HashMap<_, _, _> = locks.map(first).collect();
+        for (at, (key, before)) in rare
+            .iter()
+            .flat_map(|rare| rare.strengthened.iter().enumerate().rev())
+        {
+            if let Some(steps) = all.get_mut(key) {
+                let after = std::mem::replace(&mut steps[0].1, *before);
+                steps.push((
+                    step_of(&|mark| mark.strengthened <= at).max(steps[0].0),
+                    after,
+                ));
+            }
+        }
+        all
+    }
+}
+
+impl Transaction<'_> {
+    /// Marks a point to which the transaction can return with [`rollback_to`](Self::rollback_to).
+    #[must_use]
+    pub fn savepoint(&mut self) -> Savepoint {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        let locks = self.state.locks.with_holes().len();
+        let step = self.state.coordinated().map(|holder| holder.next_step());
+        let rare = self.state.rare();
+        let strengthened = rare.strengthened.len();
+        if let Some(last) = rare.savepoints.last()
+            && (last.locks, last.strengthened) == (locks, strengthened)
+            && step.is_none_or(|step| step == last.savepoint.step)
+        {
+            return last.savepoint;
+        }
+        let savepoint = Savepoint {
+            number: NEXT.fetch_add(1, Ordering::Relaxed),
+            step: step.unwrap_or(rare.savepoints.len() as u64 + 1),
+        };
+        rare.savepoints.push(SavepointState {
+            savepoint,
+            locks,
+            strengthened,
+        });
+        savepoint
+    }
+
+    /// Releases the locks that were taken after a savepoint, and gives those that got a stronger
+    /// mode after it their old one.
+    ///
+    /// The savepoint stays valid. One that was made after it has no effect any more, and one of
+    /// another transaction never has. A permit that was made exclusive stays exclusive.
+    /// A lock that was [released early](Self::unlock) does not come back. One that was
+    /// [resumed](Self::resume) stays, since it may be older than the savepoint.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{LockManager, Mode};
+    ///
+    /// let locks = LockManager::new();
+    /// let mut transaction = locks.transaction(1, Duration::from_secs(10));
+    /// transaction.try_lock("a", Mode::Shared)?;
+    /// let before = transaction.savepoint();
+    /// transaction.try_lock("a", Mode::Exclusive)?;
+    /// transaction.try_lock("b", Mode::Exclusive)?;
+    /// transaction.rollback_to(before);
+    /// assert_eq!(locks.holder("a").map(|holder| holder.mode), Some(Mode::Shared));
+    /// assert_eq!(locks.holder("b"), None);
+    /// # Ok::<(), tenure::AcquireError>(())
+    /// ```
+    pub fn rollback_to(&mut self, savepoint: Savepoint) {
+        let engine = self.engine.get();
+        let state = &mut self.state;
+        let rare = state.rare();
+        let Some(at) = rare
+            .savepoints
+            .iter()
+            .rposition(|mark| mark.savepoint == savepoint)
+        else {
+            return;
+        };
+        let mark = rare.savepoints[at];
+        rare.savepoints.truncate(at + 1);
+        if let Some(holder) = &rare.coordinated {
+            holder.roll_back(savepoint.step);
+            return;
+        }
+        let strengthened = rare.strengthened.split_off(mark.strengthened);
+        let resumed: Vec<Lock> = state
+            .locks
+            .from(mark.locks)
+            .filter(|lock| lock.is_resumed())
+            .copied()
+            .collect();
+        // The caller gives up the work under these locks, in force or not.
+        let _ = state.release_from_but(engine, mark.locks, &resumed);
+        let _call = state.hold_imports(engine);
+        for (key, mode) in strengthened.into_iter().rev() {
+            let index = state.locks.index_of(key);
+            let Some(index) = index.filter(|_| !matches!(mode, Mode::Permit { .. })) else {
+                continue;
+            };
+            let lock = *state.locks.at(index);
+            if state.has_forfeited(&lock) {
+                continue;
+            }
+            let name = lock.name();
+            match engine.transactions().weaken(key, name.1, mode) {
+                Ok(handle) => state.locks.at(index).handle = handle,
+                Err(TransactionError::Moved { .. }) if engine.forwarding().is_on() => {
+                    // With an id, so that the next node can order it against later requests by that
+                    // id.
+                    let member = state.core(engine).member();
+                    engine.forwarding().ask([name], Op::Weaken(mode), member);
+                }
+                // The next call finds that the lock is lost, or has left.
+                Err(_) => continue,
+            }
+            state.locks.at(index).set_mode(mode);
+        }
+    }
+}

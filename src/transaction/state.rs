@@ -1,0 +1,802 @@
+//! A transaction without its reference to the engine: how a lock is added, checked and released.
+//!
+//! A transaction is a list of keys and tokens. Each lock on a key is a lease of its own, which the
+//! table grants as it grants any other. So a lock costs what a lease costs.
+//!
+//! After each grant the transaction checks that it has lost no lock. Otherwise it could write, with
+//! a new token, what it has read under a lock that another owner has had since. The check takes
+//! constant time, unless the earliest known deadline has passed or there was an intervention
+//! (`engine/lease/interventions.rs`).
+//!
+//! Other threads see only the locks that it has *published* (`queue/transaction.rs`). It publishes
+//! them before a wait, and each at its grant once it is *shared*: once other threads may renew or
+//! abort it at any time.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use scopeguard::ScopeGuard;
+
+use super::SavepointState;
+use super::checks::RemoteLocks;
+use super::list::{FEW, Lock, LockList};
+use crate::engine::seam::coordination::CoordinatedHolder;
+use crate::engine::seam::{Member, Op};
+use crate::engine::{Engine, KeyWatch};
+use crate::error::TransactionError;
+use crate::manager::coordinated;
+use crate::manager::remote::{self, Sent, Wait};
+use crate::queue::{Acquired, Age, LockName, Phase, TransactionCore};
+use crate::sync::{Arc, MODELLED};
+use crate::types::{Key, Mode};
+
+/// Up to so many locks are validated without a [`KeyWatch`].
+const UNWATCHED: usize = if MODELLED { 1 } else { FEW };
+
+pub(super) const RELEASE: Op = Op::Release { unclean: false };
+
+/// See the head of this file.
+#[derive(Debug, Default)]
+pub(super) struct State {
+    pub(super) owner: u64,
+    pub(super) ttl: Duration,
+    pub(super) locks: LockList,
+    /// The name of the key that it asks for, on a manager that keeps names.
+    pub(super) name: Vec<u8>,
+    /// The slot of its names, on a node whose callers route them.
+    pub(super) slot: Option<u32>,
+    /// A new lock needs nothing but the check: it is not shared or prepared, has given up no wait,
+    /// and has no remote lock.
+    is_plain: bool,
+    /// The version of its owner's interventions before all locks were last found in force.
+    validated: u64,
+    /// Its owner's count of resumptions, as long as there were none but its own since it began.
+    resumptions: u64,
+    /// No lock expires before this tick, and neither does the term of one.
+    valid_until: u64,
+    /// No lock was granted before this reading of the clock.
+    begun: u64,
+    pub(super) core: Option<Arc<TransactionCore>>,
+    /// The locks before this index are published.
+    published: usize,
+    pub(super) rare: Option<Box<Rare>>,
+}
+
+/// The fields that most transactions never need.
+#[derive(Debug, Default)]
+pub(super) struct Rare {
+    /// On a coordinating node it has all locks, and the list stays empty.
+    pub(super) coordinated: Option<Arc<dyn CoordinatedHolder>>,
+    pub(super) age: Age,
+    is_shared: bool,
+    pub(super) is_prepared: bool,
+    pub(super) has_resumed: bool,
+    watch: Option<KeyWatch>,
+    /// Those to which it can still return, from the first.
+    pub(super) savepoints: Vec<SavepointState>,
+    /// The keys of locks that were given a stronger mode since the first of these, and the modes
+    /// before.
+    pub(super) strengthened: Vec<(Key, Mode)>,
+    /// The locks that it could not release, because they had left and the node does not forward.
+    pub(super) moved: Vec<LockName>,
+    /// The locks that a check has found on other nodes (`moved.rs`).
+    pub(super) remote: RemoteLocks,
+    /// See [`State::unlocking`].
+    pub(super) unlocking: Vec<Sent>,
+    /// The key and the number of the wait that it has given up, until it waits again or gets that
+    /// key.
+    pub(super) given_up: Option<(Key, u64)>,
+    /// The number of ranges that it has locked. It may wrap.
+    pub(super) ranges: u32,
+}
+
+impl State {
+    /// Begins a transaction in a state that is new, or whose transaction has ended.
+    #[inline(always)]
+    pub(super) fn begin(&mut self, engine: &Engine, owner: u64, ttl: Duration) {
+        // The end has left neither a shared part nor a rare one.
+        let Self {
+            owner: own_owner,
+            ttl: own_ttl,
+            locks,
+            name: _,
+            slot,
+            is_plain,
+            validated,
+            resumptions,
+            valid_until,
+            begun,
+            core: _,
+            published,
+            rare: _,
+        } = self;
+        *own_owner = owner;
+        *own_ttl = ttl;
+        *slot = None;
+        *published = 0;
+        *is_plain = true;
+        *validated = engine.interventions.counter(owner).version();
+        *resumptions = engine.interventions.resumptions(owner);
+        *valid_until = engine.time.horizon_tick();
+        *begun = engine.time.now();
+        locks.reset();
+        if engine.begins_slowly {
+            self.begin_slow(engine);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn begin_slow(&mut self, engine: &Engine) {
+        let Some(coordinator) = engine.coordinator() else {
+            return self.rare().age.number = Some(engine.queues().take_number());
+        };
+        self.rare().coordinated = Some(coordinator.begin(self.owner.into(), self.ttl));
+        self.is_plain = false;
+    }
+
+    #[inline(always)]
+    pub(super) fn coordinated(&self) -> Option<&Arc<dyn CoordinatedHolder>> {
+        self.rare.as_ref()?.coordinated.as_ref()
+    }
+
+    pub(super) fn rare(&mut self) -> &mut Rare {
+        self.rare.get_or_insert_default()
+    }
+
+    #[inline(always)]
+    pub(super) fn is_plain(&self) -> bool {
+        self.is_plain
+    }
+
+    pub(super) fn is_shared(&self) -> bool {
+        self.rare.as_ref().is_some_and(|rare| rare.is_shared)
+    }
+
+    pub(super) fn is_prepared(&self) -> bool {
+        self.rare.as_ref().is_some_and(|rare| rare.is_prepared)
+    }
+
+    pub(super) fn set_prepared(&mut self) {
+        self.rare().is_prepared = true;
+        self.is_plain = false;
+    }
+
+    pub(super) fn set_given_up(&mut self, key: Key, number: u64) {
+        self.rare().given_up = Some((key, number));
+        self.is_plain = false;
+    }
+
+    /// The part that other threads see.
+    pub(super) fn core(&mut self, engine: &Engine) -> &Arc<TransactionCore> {
+        let register = || {
+            engine
+                .transactions()
+                .register(self.owner, self.ttl, self.begun)
+        };
+        self.core.get_or_insert_with(register)
+    }
+
+    /// The same, with all locks published from now on.
+    pub(super) fn share(&mut self, engine: &Engine) -> Arc<TransactionCore> {
+        self.rare().is_shared = true;
+        self.is_plain = false;
+        // The next call finds an abort again.
+        let _ = self.publish(engine);
+        Arc::clone(self.core(engine))
+    }
+
+    /// Publishes the locks that are new, unless the transaction was aborted.
+    pub(super) fn publish(&mut self, engine: &Engine) -> Result<(), TransactionError> {
+        self.publish_and(engine, || ())
+    }
+
+    /// The same, with a step before journals learn of them.
+    #[inline(always)]
+    pub(super) fn publish_and(
+        &mut self,
+        engine: &Engine,
+        before_note: impl FnOnce(),
+    ) -> Result<(), TransactionError> {
+        let core = Arc::clone(self.core(engine));
+        let mut state = core.state.lock();
+        if let Phase::Aborted(by) = state.phase {
+            return Err(TransactionError::Aborted { by });
+        }
+        for lock in self.locks.from(self.published) {
+            state.publish(lock.name());
+            state.has_permit |= lock.is_permit();
+        }
+        drop(state);
+        before_note();
+        let new = self.locks.from(self.published).map(Lock::name);
+        engine.transactions().note(&core, new);
+        self.published = self.locks.with_holes().len();
+        Ok(())
+    }
+
+    /// Takes a lock from those that other threads see, before it is released.
+    fn unpublish(&self, index: usize) {
+        if let Some(core) = self.core.as_ref().filter(|_| index < self.published) {
+            core.state
+                .lock()
+                .locks
+                .remove(&self.locks.with_holes()[index].key);
+        }
+    }
+
+    /// Announces to other threads that the lock at that index may get another token at any moment,
+    /// or with `None` that it has its last one.
+    pub(super) fn announce_upgrade(&self, index: Option<usize>) {
+        if let Some(core) = self.core.as_ref().filter(|_| self.is_shared()) {
+            core.state.lock().upgrading = index.map(|at| self.locks.with_holes()[at].key);
+        }
+    }
+
+    /// Whether all locks are known to be in force.
+    #[inline(always)]
+    fn is_valid(&self, engine: &Engine) -> bool {
+        engine
+            .interventions
+            .counter(self.owner)
+            .is_still(self.validated)
+            && engine
+                .time
+                .is_before(engine.time.now_for(self.valid_until), self.valid_until)
+            && !engine.is_closed()
+    }
+
+    /// Fails if a lock is lost, or the transaction was aborted.
+    pub(super) fn check(&mut self, engine: &Engine) -> Result<(), TransactionError> {
+        if self.is_shared() {
+            self.publish(engine)?;
+        }
+        if self.is_valid(engine) {
+            return Ok(());
+        }
+        self.validate(engine)
+            .map_err(|lost| self.explain(engine, lost))
+    }
+
+    /// Fails if the transaction was aborted or has forfeited a lock, or the manager is closed.
+    pub(super) fn check_running(&self, engine: &Engine) -> Result<(), TransactionError> {
+        match self.core.as_ref().map(|core| core.state.lock().phase) {
+            _ if engine.is_closed() => Err(TransactionError::Closed),
+            Some(Phase::Aborted(by)) => Err(TransactionError::Aborted { by }),
+            _ => self.check_forfeits(),
+        }
+    }
+
+    /// Names the cause of a lock's loss, if it is not the lock's own.
+    pub(super) fn explain(&self, engine: &Engine, lost: TransactionError) -> TransactionError {
+        self.check_running(engine).err().unwrap_or(lost)
+    }
+
+    #[cold]
+    fn validate(&mut self, engine: &Engine) -> Result<(), TransactionError> {
+        if engine.is_closed() {
+            return Err(TransactionError::Closed);
+        }
+        let owner = self.owner;
+        let forwards = engine.forwarding().is_on();
+        if self.locks.len() > UNWATCHED {
+            let watch = &mut self.rare().watch;
+            watch.get_or_insert_with(|| engine.interventions.watch(owner));
+        }
+        if let Some(watch) = self.rare.as_ref().and_then(|rare| rare.watch.as_ref()) {
+            watch.add(self.locks.from(watch.covered).map(|lock| lock.key));
+        }
+        let counter = engine.interventions.counter(owner);
+        let version = counter.version();
+        // After the counter: an import changes it after it has noted a forfeit.
+        self.check_forfeits()?;
+        let watch = self.rare.as_mut().and_then(|rare| rare.watch.as_mut());
+        let is_idle = counter.is_still(version);
+        let of_watch = watch.as_ref().map_or(0, |watch| watch.counter().version());
+        let is_in_time = engine.time.is_before(engine.time.now(), self.valid_until);
+        let (trusted, mut until) = match &watch {
+            Some(watch) if watch.counter().is_still(watch.validated) && is_in_time => {
+                (watch.covered, self.valid_until)
+            }
+            _ => (0, u64::MAX),
+        };
+        // After the counter: a horizon that falls later changes it.
+        until = until.min(engine.time.horizon_tick());
+        let mut remote = vec![];
+        for lock in self.locks.from(trusted) {
+            match engine.transactions().owned_until(lock.key, lock.token) {
+                Err(TransactionError::Moved { .. }) if forwards => remote.push(lock.name()),
+                safe => until = until.min(safe?),
+            }
+        }
+        self.validated = version;
+        self.valid_until = until;
+        if let Some(watch) = watch {
+            watch.validated = of_watch;
+            if is_idle {
+                watch.covered = self.locks.with_holes().len();
+            }
+        }
+        if let Some(rare) = self.rare.as_mut().filter(|_| trusted == 0) {
+            rare.remote = RemoteLocks::default();
+        }
+        if !remote.is_empty() {
+            self.rare().remote.extend(remote);
+            self.is_plain = false;
+        }
+        Ok(())
+    }
+
+    /// Adds a lock that was just granted. If this returns false, or the transaction is not plain,
+    /// [`add_slow`](Self::add_slow) has to follow.
+    #[inline(always)]
+    pub(super) fn push_and_check(&mut self, engine: &Engine, lock: Lock, deadline: u64) -> bool {
+        self.push(lock, deadline);
+        self.is_valid(engine)
+    }
+
+    #[inline(always)]
+    pub(super) fn push(&mut self, lock: Lock, deadline: u64) {
+        self.locks.push(lock);
+        self.valid_until = self.valid_until.min(deadline);
+    }
+
+    /// Releases the last lock again if the transaction may not continue.
+    #[inline(never)]
+    pub(super) fn add_slow(&mut self, engine: &Engine) -> Result<(), TransactionError> {
+        let index = self.locks.with_holes().len() - 1;
+        let added = self.settle(engine, index);
+        if added.is_err() {
+            // The caller gets the cause as the error.
+            let _ = self.release_from(engine, index);
+        }
+        added
+    }
+
+    /// Records an upgrade of the lock at that index. The lock stays, whatever the result.
+    pub(super) fn upgrade(
+        &mut self,
+        engine: &Engine,
+        (index, mode): (usize, Mode),
+        acquired: &Acquired,
+    ) -> Result<(), TransactionError> {
+        let old = *self.locks.at(index);
+        *self.locks.at(index) = Lock::new(old.key, old.mode().join(mode), acquired);
+        self.locks.at(index).set_resumed(old.is_resumed());
+        if let Some(rare) = self
+            .rare
+            .as_mut()
+            .filter(|rare| !rare.savepoints.is_empty())
+        {
+            rare.strengthened.push((old.key, old.mode()));
+        }
+        if let Some(core) = self.core.as_ref().filter(|_| index < self.published) {
+            let mut state = core.state.lock();
+            state
+                .locks
+                .entry(old.key)
+                .and_modify(|token| *token = acquired.token);
+            drop(state);
+            engine
+                .transactions()
+                .note(core, [(old.key, acquired.token)]);
+        }
+        self.announce_upgrade(None);
+        self.settle(engine, index)
+    }
+
+    /// Completes a grant, if the transaction is not plain.
+    fn settle(&mut self, engine: &Engine, index: usize) -> Result<(), TransactionError> {
+        let (key, token) = self.locks.at(index).name();
+        if let Some(rare) = &mut self.rare {
+            rare.given_up.take_if(|(waited_for, _)| *waited_for == key);
+        }
+        let checked = self.check(engine);
+        if engine.shards().has_exported() {
+            self.forward_renewals_if_left(engine, (key, token));
+        }
+        checked?;
+        self.prevent_waits_for(engine, (key, token))
+    }
+
+    /// Applies wait-die or wound-wait to the waiters of a lock that is published.
+    pub(super) fn prevent_waits_for(
+        &mut self,
+        engine: &Engine,
+        lock: (Key, u64),
+    ) -> Result<(), TransactionError> {
+        let age = self.rare.as_ref().and_then(|rare| rare.age.given);
+        match (age, &self.core) {
+            (Some(age), Some(core)) if engine.detector.prevents() => {
+                engine
+                    .waits()
+                    .prevent_waits_for(core, (age, self.owner), lock);
+                self.publish(engine)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Called before it reads the locks that it resumes.
+    pub(super) fn note_resumption(&mut self, engine: &Engine) {
+        let before = engine.interventions.count_resumption(self.owner);
+        self.resumptions += u64::from(before == self.resumptions);
+    }
+
+    /// Whether another transaction may have resumed one of its locks
+    /// (`engine/lease/interventions.rs`).
+    #[inline(always)]
+    fn may_be_resumed(&self, engine: &Engine) -> bool {
+        engine.interventions.resumptions(self.owner) != self.resumptions
+    }
+
+    /// Releases a lock at the clock reading `now`. Fails unless it was in force.
+    #[inline(always)]
+    fn release(&self, engine: &Engine, lock: &Lock, now: &mut u64) -> Result<(), TransactionError> {
+        if self.has_forfeited(lock) {
+            return Err(lock.forfeited(engine));
+        }
+        let intervene = || engine.interventions.begin(self.owner, lock.key);
+        let _intervention = self.may_be_resumed(engine).then(intervene);
+        // A transfer changes the bucket, so the fast path fails after it.
+        if lock.handle.queued_code().is_none()
+            && engine.release_fast(*now, (lock.handle, None), self.valid_until, lock.name())
+        {
+            return Ok(());
+        }
+        let is_light = lock.handle.queued_code().is_some()
+            && lock.key.space_of_lock().is_none()
+            && engine.leases().is_sure(lock.key, *now)
+            && engine
+                .queues()
+                .release_light(lock.handle, lock.name(), *now);
+        let released = if is_light {
+            Ok(())
+        } else {
+            engine.transactions().release(lock.key, lock.token)
+        };
+        *now = engine.time.now();
+        released
+    }
+
+    /// Releases the lock at that index. One that was not in force stays in the list, so that the
+    /// transaction fails.
+    pub(super) async fn unlock(
+        &mut self,
+        engine: &Engine,
+        index: usize,
+        wait: Wait,
+    ) -> Result<(), TransactionError> {
+        let lock = *self.locks.at(index);
+        let released = match self.release_one(engine, index) {
+            Err(TransactionError::Moved { .. }) if engine.forwarding().is_on() => {
+                let sent = remote::send(engine, &[lock.name()], RELEASE, self.member());
+                // Cancelled or unanswered, the release continues. So no later request may be
+                // answered with this lock (I1).
+                let given_up = scopeguard::guard(&mut *self, |state| {
+                    state.forget(index);
+                    state.rare().unlocking.push(sent.clone());
+                });
+                let released = remote::confirm(engine, std::slice::from_ref(&sent), wait).await;
+                if let Err(TransactionError::Moved { .. } | TransactionError::Moving { .. }) =
+                    released
+                {
+                    return released;
+                }
+                ScopeGuard::into_inner(given_up);
+                released.inspect_err(|_| self.publish_lost(index))
+            }
+            released => released,
+        };
+        if let Err(lost) = released {
+            self.valid_until = 0;
+            return Err(self.explain(engine, lost));
+        }
+        self.forget(index);
+        Ok(())
+    }
+
+    /// The part of that on this node. The lock stays published if it fails for good.
+    fn release_one(&mut self, engine: &Engine, index: usize) -> Result<(), TransactionError> {
+        let lock = *self.locks.at(index);
+        let forwards = engine.forwarding().is_on();
+        let _call = self.hold_imports(engine);
+        // An import has to find a resumed lock that the guard will keep.
+        if forwards || !lock.is_resumed() || !engine.transactions().is_exported(lock.name()) {
+            self.unpublish(index);
+        }
+        let released = self.release(engine, &lock, &mut engine.time.now());
+        match released {
+            Ok(()) => {}
+            Err(TransactionError::Moved { .. }) if forwards => {}
+            Err(TransactionError::Moved { .. }) => self.publish_again(index),
+            Err(_) => self.publish_lost(index),
+        }
+        released
+    }
+
+    fn publish_again(&self, index: usize) {
+        if let Some(core) = self.core.as_ref().filter(|_| index < self.published) {
+            let lock = self.locks.with_holes()[index].name();
+            core.state.lock().publish(lock);
+        }
+    }
+
+    /// Lets its handle find the lock lost, too. One that was resumed may be live for another
+    /// transaction.
+    fn publish_lost(&self, index: usize) {
+        let lock = self.locks.with_holes()[index];
+        match self.core.as_ref().filter(|_| lock.is_resumed()) {
+            Some(core) => _ = core.state.lock().forfeited.insert(lock.name()),
+            None => self.publish_again(index),
+        }
+    }
+
+    /// Takes the lock at that index out of the list. The others may move.
+    pub(super) fn forget(&mut self, index: usize) {
+        self.unpublish(index);
+        self.locks.remove(index);
+        let savepoints = self.rare.iter_mut().flat_map(|rare| &mut rare.savepoints);
+        let marks = savepoints.map(|mark| &mut mark.locks);
+        if self.locks.compact(marks) {
+            self.rewind(0);
+            // Their indexes are no longer known, so they are published anew.
+            if let Some(core) = &self.core {
+                let mut state = core.state.lock();
+                state.locks = HashMap::default();
+                for lock in self.locks.from(0) {
+                    state.publish(lock.name());
+                }
+                state.has_permit |= self.locks.from(0).any(Lock::is_permit);
+                self.published = self.locks.with_holes().len();
+            }
+        }
+    }
+
+    /// Releases the locks from that index on. Fails if one is lost here. It does not wait for other
+    /// nodes.
+    pub(super) fn release_from(
+        &mut self,
+        engine: &Engine,
+        first: usize,
+    ) -> Result<(), TransactionError> {
+        let _call = self.hold_imports(engine);
+        for index in first..self.published {
+            if self.locks.at(index).token != 0 {
+                self.unpublish(index);
+            }
+        }
+        let (released, moved) = self.release_locks(engine, first);
+        if !moved.is_empty() && engine.forwarding().is_on() {
+            engine.forwarding().ask(moved, RELEASE, self.member());
+        } else if !moved.is_empty() {
+            self.rare().moved.extend(moved);
+        }
+        self.locks.truncate(first);
+        self.rewind(first);
+        released
+    }
+
+    /// The same, but these locks among them stay. They come after the others in the list.
+    pub(super) fn release_from_but(
+        &mut self,
+        engine: &Engine,
+        first: usize,
+        kept: &[Lock],
+    ) -> Result<(), TransactionError> {
+        for lock in kept {
+            if let Some(index) = self.locks.index_of(lock.key) {
+                self.locks.remove(index);
+            }
+        }
+        let released = self.release_from(engine, first);
+        for lock in kept {
+            self.push(*lock, 0);
+        }
+        released
+    }
+
+    /// Notes that the locks from that index on are neither published nor watched.
+    fn rewind(&mut self, first: usize) {
+        self.published = self.published.min(first);
+        if let Some(watch) = self.rare.as_mut().and_then(|rare| rare.watch.as_mut()) {
+            watch.covered = watch.covered.min(first);
+        }
+    }
+
+    /// Returns the first error, and the locks that have left.
+    #[inline(always)]
+    fn release_locks(
+        &self,
+        engine: &Engine,
+        first: usize,
+    ) -> (Result<(), TransactionError>, Vec<LockName>) {
+        if engine.is_closed() {
+            return (Err(TransactionError::Closed), vec![]);
+        }
+        let now = engine.time.now();
+        let next = self.release_unchanged(engine, first, now);
+        if next == self.locks.with_holes().len() {
+            return (Ok(()), vec![]);
+        }
+        self.release_locks_slow(engine, next, now)
+    }
+
+    /// Releases the locks from that index on that need only one step each. Returns the index of the
+    /// next one.
+    #[inline(always)]
+    fn release_unchanged(&self, engine: &Engine, first: usize, now: u64) -> usize {
+        let locks = self.locks.with_holes()[first..].iter();
+        if engine.time.is_before(now, self.valid_until) && !self.may_be_resumed(engine) {
+            return first
+                + engine.release_unchanged(locks, |lock| (lock.handle, &lock.key, lock.token));
+        }
+        first
+    }
+
+    #[inline(never)]
+    fn release_locks_slow(
+        &self,
+        engine: &Engine,
+        first: usize,
+        mut now: u64,
+    ) -> (Result<(), TransactionError>, Vec<LockName>) {
+        let mut released = Ok(());
+        let mut moved = vec![];
+        let mut index = first;
+        while let Some(lock) = self.locks.with_holes().get(index) {
+            match (lock.token != 0).then(|| self.release(engine, lock, &mut now)) {
+                None | Some(Ok(())) => {}
+                Some(Err(TransactionError::Moved { .. })) => moved.push(lock.name()),
+                Some(Err(lost)) => {
+                    // `Lost` takes precedence over `AuthorityLost`.
+                    if matches!(released, Ok(()) | Err(TransactionError::AuthorityLost)) {
+                        released = Err(lost);
+                    }
+                    if engine.transactions().has_rest(lock.name()) || is_repeated(engine, Err(lost))
+                    {
+                        moved.push(lock.name());
+                    }
+                }
+            }
+            index = self.release_unchanged(engine, index + 1, now);
+        }
+        (released, moved)
+    }
+
+    /// Whether [`end`](Self::end) has nothing to do.
+    #[inline(always)]
+    pub(super) fn has_ended(&self) -> bool {
+        self.locks.with_holes().is_empty() && self.core.is_none() && self.rare.is_none()
+    }
+
+    /// Ends the transaction, and releases all locks. Fails unless each was in force until now. The
+    /// caller blocks for other nodes, or skips that wait.
+    #[inline]
+    pub(super) fn end(&mut self, engine: &Engine, wait: Wait) -> Result<(), TransactionError> {
+        if self.core.is_some() || self.rare.is_some() || engine.is_closed() {
+            return self.end_slow(engine, 0, wait);
+        }
+        let next = self.release_unchanged(engine, 0, engine.time.now());
+        if next < self.locks.with_holes().len() {
+            return self.end_slow(engine, next, wait);
+        }
+        self.locks.clear();
+        Ok(())
+    }
+
+    /// The locks before the index `first` are released.
+    #[inline(never)]
+    fn end_slow(
+        &mut self,
+        engine: &Engine,
+        first: usize,
+        wait: Wait,
+    ) -> Result<(), TransactionError> {
+        if self.coordinated().is_some() {
+            return self.end_coordinated(engine, wait);
+        }
+        self.end_with(engine, first, |sent| {
+            remote::confirm_now(engine, &sent, wait)
+        })
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn end_coordinated(&mut self, engine: &Engine, wait: Wait) -> Result<(), TransactionError> {
+        match (self.rare.take().and_then(|rare| rare.coordinated), wait) {
+            (Some(holder), Wait::Skip) => holder.abandon(),
+            (Some(holder), _) => {
+                remote::blocking(coordinated::answer(engine, wait, holder.commit()))?;
+            }
+            (None, _) => {}
+        }
+        Ok(())
+    }
+
+    /// The same with a function that takes the calls to other nodes, if there are any.
+    #[inline(always)]
+    pub(super) fn end_with(
+        &mut self,
+        engine: &Engine,
+        first: usize,
+        confirm: impl FnOnce(Vec<Sent>) -> Result<(), TransactionError>,
+    ) -> Result<(), TransactionError> {
+        let call = self.hold_imports(engine);
+        let phase = (self.core.as_ref()).map(|core| engine.transactions().end(core));
+        let (mut released, moved) = match first {
+            0 => self.release_locks(engine, 0),
+            _ => self.release_locks_slow(engine, first, engine.time.now()),
+        };
+        drop(call);
+        let core = self.core.take();
+        self.locks.clear();
+        if self.rare.is_some() || !moved.is_empty() {
+            let sent = self.end_rare(engine, core.as_deref(), moved);
+            if !sent.is_empty() && !is_repeated(engine, released) {
+                released = released.and(confirm(sent));
+            }
+        }
+        match phase {
+            Some(Phase::Aborted(by)) => Err(TransactionError::Aborted { by }),
+            _ => released,
+        }
+    }
+
+    /// Drops the rare part, and forwards the commit of the locks that have `moved`. Returns all
+    /// calls that are in flight.
+    #[inline(never)]
+    fn end_rare(
+        &mut self,
+        engine: &Engine,
+        core: Option<&TransactionCore>,
+        mut moved: Vec<LockName>,
+    ) -> Vec<Sent> {
+        let mut sent = vec![];
+        if let Some(rare) = self.rare.take() {
+            sent = rare.unlocking;
+            moved.extend(rare.moved);
+            if let Some(watch) = &rare.watch {
+                engine.interventions.unwatch(watch);
+            }
+        }
+        if !moved.is_empty() {
+            let member = core.map_or(Member::Owner, TransactionCore::member);
+            sent.push(remote::send(engine, &moved, Op::Commit, member));
+        }
+        sent
+    }
+
+    /// Releases all locks, and leaves the transaction as new but for its age and its options.
+    pub(super) fn restart(&mut self, engine: &Engine) {
+        // The caller gives up the work under these locks, in force or not.
+        let _ = self.release_from(engine, 0);
+        if let Some(core) = &self.core {
+            engine.transactions().restart(core);
+        }
+        let old = std::mem::take(self.rare());
+        let number = old
+            .age
+            .number
+            .or_else(|| Some(engine.queues().take_number()));
+        *self.rare() = Rare {
+            age: Age {
+                number,
+                was_restarted: true,
+                ..old.age
+            },
+            is_shared: old.is_shared,
+            watch: old.watch,
+            ..Rare::default()
+        };
+        self.valid_until = engine.time.horizon_tick();
+        self.is_plain = !old.is_shared;
+    }
+}
+
+/// Whether a release with that result is also forwarded. It has no answer before the lapse ends, so
+/// no caller waits for one.
+#[cold]
+fn is_repeated(engine: &Engine, released: Result<(), TransactionError>) -> bool {
+    released == Err(TransactionError::AuthorityLost) && engine.forwarding().repeats_lapsed()
+}
