@@ -1,6 +1,81 @@
-// The links come first, since the first definition of a name counts.
-#![doc = include_str!("../docs/links.md")]
-#![doc = include_str!("../README.md")]
+//! Locks by key, for the tasks of one process or the shards of a distributed system.
+//!
+//! # A lock for each key
+//!
+//! [`Locks`] is a reader-writer lock for each key. It works in tasks of any runtime and on plain
+//! threads, and keeps no entry for a key that is free.
+//!
+//! ```
+//! # #[tokio::main(flavor = "current_thread")] async fn main() {
+//! let locks = tenure::Locks::<str>::new();
+//! let order = locks.write("orders/42").await;
+//! assert!(locks.try_read("orders/42").is_none());
+//! assert!(locks.try_write("orders/43").is_some()); // other keys are not affected
+//! drop(order); // releases the key
+//! # }
+//! ```
+//!
+//! # Locks that expire
+//!
+//! A holder that hangs keeps such a lock for ever. A [`LockManager`] grants *leases* instead, which
+//! end after a time to live (TTL) unless they are renewed. The former holder may still be running
+//! then, so each lease has a [`FencingToken`]: a number that rises with each grant of the key. Pass
+//! it with each write, and let the resource reject a token below the highest that it has seen.
+//!
+//! ```
+//! use std::time::Duration;
+//! use tenure::{Fenced, LockManager};
+//!
+//! let locks = LockManager::new();
+//! let balance = Fenced::new(100); // a value that checks tokens
+//! let owner = 1; // your number for the holder
+//!
+//! let lease = locks.acquire("alice", owner, Duration::from_secs(30)).wait()?; // or `.await`
+//! balance.write(lease.token(), |amount| *amount += 25)?;
+//! lease.release()?; // fails if the lease had expired
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! # Where to go next
+//!
+//! The [guide](crate::manual::guide) continues from here. It is the first page of the [`manual`].
+//!
+//! | you need | use | read |
+//! |---|---|---|
+//! | a replacement for a map of `RwLock`s | [`Locks`] | [Plain locks](crate::manual::plain_locks) |
+//! | shared leases, semaphores, automatic renewal | [`Acquire`] | [Lock modes and options](crate::manual::guide#lock-modes-and-options) |
+//! | one heartbeat for many leases | [`Session`] | [Sessions](crate::manual::guide#sessions) |
+//! | row and range locks, with deadlock detection | [`Transaction`] | [Transactions](crate::manual::transactions) |
+//! | a database or file that checks tokens | [`resources`] | [Fencing](crate::manual::fencing) |
+//! | leader election, idempotency keys | [`recipes`] | [Recipes](crate::manual::recipes) |
+//! | tests in which a TTL passes at once | [`ManualClock`] | [Tests and simulations](crate::manual::testing) |
+//! | locks that move with their shard | [`Node`] | [Shards](crate::manual::shards) |
+//! | failover on your own replicated log | [`node::LogReplica`] | [Replication](crate::manual::replication) |
+//! | failover on etcd or PostgreSQL | [`node::cluster`] | [Coordination by a store](crate::manual::coordination) |
+//! | locks for programs in other languages | the feature `server` | [Lock server](crate::manual::server) |
+//!
+//! # Cargo features
+//!
+//! No feature is on by default, and the types above need none. Under Tokio, turn on `tokio`: plain
+//! locks then yield to other tasks as Tokio's own do, and a manager can follow Tokio's clock. The
+//! guide lists [all features](crate::manual::guide#cargo-features).
+//!
+//! # Costs and limits
+//!
+//! - Locks are in memory. Unless you replicate them, they end with the process. Tokens begin again
+//!   too, unless they come from a [`reservation`] or from the epochs of shards.
+//! - By default a manager starts a thread that ends expired leases, and all managers share another
+//!   one for their clock. You can [do without both](crate::manual::guide#without-a-driver-thread).
+//!   `Locks` starts none.
+//! - A free key is granted and released without a mutex. Keys with waiters take one, and
+//!   [some workloads are slower](crate::manual::performance#where-tenure-is-slower) than on a hash
+//!   table behind mutexes.
+//! - A table keeps most of the memory of its largest load, for later locks.
+//!
+//! [Guarantees](crate::manual::guarantees) states each promise with its conditions.
+
+// Marks each item with the features that it needs.
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod checkpoint;
 mod clock;
@@ -88,7 +163,11 @@ macro_rules! page {
     };
 }
 
-/// The manual: the pages of `docs/`, which the [front page](crate) describes.
+/// The manual: one page for each topic, with examples.
+///
+/// Begin with the [guide](crate::manual::guide). For a distributed system, continue with
+/// [shards](crate::manual::shards) and [replication](crate::manual::replication). The page of the
+/// [lock server](crate::manual::server) leads to the other pages about it.
 #[cfg(doc)]
 pub mod manual {
     page!(architecture, "../docs/architecture.md");
@@ -136,6 +215,12 @@ pub mod manual {
     page!(shell, "../docs/server/shell.md");
 }
 
-// The name that `manual::verification` had in the first release.
+/// Another name of [`manual::verification`], so that links to it still resolve.
 #[cfg(doc)]
-page!(evidence, "../docs/verification.md");
+#[doc(hidden)]
+pub mod evidence {}
+
+// Runs the example of the README as a test.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+mod readme {}
