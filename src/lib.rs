@@ -215,7 +215,7 @@ pub mod manual {
     page!(shell, "../docs/server/shell.md");
 }
 
-/// Another name of [`manual::verification`], so that links to it still resolve.
+/// Keeps the path by which a release named [`manual::verification`].
 #[cfg(doc)]
 #[doc(hidden)]
 pub mod evidence {}
