@@ -77,7 +77,7 @@ pub(crate) use self::lease::{Interventions, KeyWatch, RaiseFailure, ReleaseFailu
 pub(crate) use self::observe::metrics;
 use self::observe::{Observers, Scan};
 pub(crate) use self::queued::{Joined, Placed, Turn};
-use self::queued::{QueueHandler, QueuedKeys};
+use self::queued::{QueueHandler, QueuedKeys, RequestHandler};
 use self::registry::Registry;
 use self::seam::{Seam, Shards};
 pub(crate) use self::seen::Seen;
@@ -234,6 +234,11 @@ impl<L: Layout> Engine<L> {
         GrantHandler::new(self)
     }
 
+    #[inline]
+    pub(crate) fn requests(&self) -> RequestHandler<'_, L> {
+        RequestHandler::new(self)
+    }
+
     #[inline(always)]
     pub(crate) fn leases(&self) -> LeaseHandler<'_, L> {
         LeaseHandler::new(self)
@@ -325,7 +330,7 @@ impl<L: Layout> Engine<L> {
             after_op::do_deferred_work(self, thread);
         }
         if self.capacity.account(thread) {
-            self.queues().hand_on_slots(thread);
+            after_op::hand_on_slots(self, thread);
         }
         after_op::put(state);
         result
@@ -431,7 +436,7 @@ impl<L: Layout> StateOwner for Engine<L> {
     fn wind_up(&self, thread: &mut ThreadState) {
         after_op::do_deferred_work(self, thread);
         if self.capacity.account(thread) {
-            self.queues().hand_on_slots(thread);
+            after_op::hand_on_slots(self, thread);
         }
     }
 

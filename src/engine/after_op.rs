@@ -50,6 +50,12 @@ pub(super) fn do_deferred_work<L: Layout>(engine: &Engine<L>, thread: &mut Threa
     }
 }
 
+/// Gives the slots that are free under the limit on leases to their waiters.
+#[inline(never)]
+pub(super) fn hand_on_slots<L: Layout>(engine: &Engine<L>, thread: &mut ThreadState) {
+    engine.queues().hand_on_slots(thread);
+}
+
 /// Registers with the wheel the cells that a resize has moved in this operation. Until then the
 /// wheel does not visit them, so a long operation calls this between its steps.
 fn schedule_moved<L: Layout>(engine: &Engine<L>, thread: &mut ThreadState) {

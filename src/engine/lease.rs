@@ -9,6 +9,7 @@ mod change;
 mod fast;
 mod holder;
 mod interventions;
+mod of_session;
 
 pub(crate) use self::change::RaiseFailure;
 pub(crate) use self::holder::ReleaseFailure;

@@ -7,7 +7,8 @@
 //! | type | stands for |
 //! |---|---|
 //! | [`QueuedKeys`] | the state: the queues of all keys |
-//! | [`QueueHandler`] | the operations, for a caller that holds no lock of a queue |
+//! | [`RequestHandler`] | acquisitions, upgrades and transfers |
+//! | [`QueueHandler`] | the other operations, for a caller that holds no lock of a queue |
 //! | [`LockedKey`] | one key whose lock is held. The key may have no queue |
 //! | [`LockedQueue`] | the same for a key that has a queue |
 //!
@@ -68,7 +69,7 @@ use crate::types::Key;
 
 /// The queues of all keys.
 #[derive(Debug)]
-pub(super) struct QueuedKeys(Queues);
+pub(crate) struct QueuedKeys(Queues);
 
 impl QueuedKeys {
     pub(super) fn new(max_waiters_per_key: usize, max_waiters: usize) -> Self {
@@ -111,6 +112,25 @@ impl QueuedKeys {
     #[cfg(all(test, not(tenure_loom)))]
     pub(super) fn stripes(&self) -> impl Iterator<Item = &crate::sync::Mutex<Stripe>> {
         self.0.stripes()
+    }
+}
+
+/// Acquisitions, upgrades and transfers by way of a queue. They may begin a wait or close a cycle,
+/// so this handler lies above the search for deadlocks, which in turn reads the queues.
+#[derive(Clone, Copy)]
+pub(crate) struct RequestHandler<'e, L: Layout> {
+    pub(super) engine: &'e Engine<L>,
+}
+
+impl<'e, L: Layout> RequestHandler<'e, L> {
+    #[inline]
+    pub(super) fn new(engine: &'e Engine<L>) -> Self {
+        Self { engine }
+    }
+
+    #[inline]
+    fn queues(self) -> QueueHandler<'e, L> {
+        self.engine.queues()
     }
 }
 

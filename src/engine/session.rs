@@ -1,10 +1,10 @@
 //! Sessions: how they open and end, and how the session of an `acquire_all` is kept alive
 //! (`manager/acquire_all.rs`).
 
+mod by_id;
 mod deferred;
 mod leases;
 mod map;
-mod moves;
 
 use std::collections::HashMap;
 use std::sync::Weak;
@@ -37,7 +37,7 @@ const SHARDS: usize = 16;
 
 /// The sessions that have not been wound up yet.
 #[derive(Debug)]
-pub(in crate::engine) struct Sessions {
+pub(crate) struct Sessions {
     shards: [Mutex<Shard>; SHARDS],
     deferred: Deferred,
     by_id: [Mutex<HashMap<HolderId, Arc<SessionCore>, RandomState>>; SHARDS],

@@ -258,7 +258,9 @@ impl Table {
             Err(_) => match queues.join_light(&request, None, &mut None) {
                 Some(Joined::Granted(acquired)) => acquired,
                 Some(Joined::Blocked) => return None,
-                None => queues
+                None => self
+                    .engine
+                    .requests()
                     .enter_now(&Request::in_mode(request.plain, request.mode))
                     .ok()?,
             },
@@ -342,7 +344,7 @@ impl Table {
         context: &Context<'_>,
     ) -> Poll<Held> {
         let request = Request::in_mode(light.plain, light.mode);
-        match self.engine.queues().enter(&request, true) {
+        match self.engine.requests().enter(&request, true) {
             Ok(Entered::Granted(acquired)) => Poll::Ready(self.held(acquired)),
             Ok(Entered::Waiting(waiter)) => {
                 place.waiter = Some(waiter);

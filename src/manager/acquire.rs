@@ -462,7 +462,7 @@ impl<'m> Acquire<'m> {
                     waits: self.waits,
                     ..Request::in_mode(self.plain, mode)
                 };
-                return engine.queues().enter_plain(&self.plain, mode, request);
+                return engine.requests().enter_plain(&self.plain, mode, request);
             }
             _ => {}
         }
@@ -479,7 +479,7 @@ impl<'m> Acquire<'m> {
         request.reentrant = self.reentrant;
         request.options = self.options.unwrap_or_default();
         request.session.clone_from(&*self.session);
-        engine.queues().enter(request, may_wait)
+        engine.requests().enter(request, may_wait)
     }
 
     /// Acquires a shared lease instead of an exclusive one.
@@ -703,7 +703,7 @@ impl<'m> Acquire<'m> {
         }
         *self.state = State::Done;
         let entered = self.enter(false)?;
-        Ok(self.engine.get().queues().granted_now(entered)?)
+        Ok(self.engine.get().requests().granted_now(entered)?)
     }
 
     /// Like [`try_now`](Self::try_now), but awaits the answer of the key's shard on a

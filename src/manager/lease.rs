@@ -562,7 +562,7 @@ impl<'m> Lease<'m> {
         if has_entries && !self.engine.is_closed() {
             self.engine
                 .get()
-                .queues()
+                .requests()
                 .unguard(handle, self.key(), self.token);
         }
         Self::discard(ManuallyDrop::new(self));

@@ -74,7 +74,11 @@ impl DeferredSet<'_> {
         if let Some(set) = self.record {
             let sessions = self.engine.get().sessions();
             // An error says that it has expired, which is as good.
-            let _ = sessions.end_everywhere(&sessions.session_of_set(set), has_failed);
+            let _ = self
+                .engine
+                .get()
+                .leases()
+                .end_session(&sessions.session_of_set(set), has_failed);
             sessions.forget_set(set);
         }
     }

@@ -182,7 +182,7 @@ impl LockManager {
             {
                 return Err(RenewError::Coordinated { token });
             }
-            let transferred = self.engine.queues().transfer(&name, owner.0);
+            let transferred = self.engine.requests().transfer(&name, owner.0);
             transferred.map_err(|unchanged| renew_error(unchanged, token))
         })
     }
@@ -231,7 +231,7 @@ impl LockManager {
         }
         let mut request = Request::plain(plain);
         request.name = engine.shards().name_of(plain.key, &key);
-        let acquired = engine.queues().replace(&request)?;
+        let acquired = engine.requests().replace(&request)?;
         Ok(Lease::new(
             engine,
             plain.key,

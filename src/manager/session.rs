@@ -264,7 +264,7 @@ impl<'m> Session<'m> {
         let moved = book.moved.clone();
         drop(book);
         // Those that have come here with a deadline of their own.
-        let is_here = |&(key, token): &(Key, u64)| engine.sessions().is_imported(key, token);
+        let is_here = |&(key, token): &(Key, u64)| engine.leases().is_imported(key, token);
         leases + moved.iter().filter(|lock| is_here(lock)).count()
     }
 
@@ -487,7 +487,7 @@ impl<'m> Session<'m> {
         if !engine.shards().has_exported() {
             return Ok(ENDLESS);
         }
-        let answers = engine.sessions().apply_to_moved(&self.core, op);
+        let answers = engine.leases().apply_to_moved(&self.core, op);
         if self.span.is_some() {
             return Ok(ENDLESS);
         }
@@ -733,7 +733,7 @@ impl<'m> Session<'m> {
         let confirmed = if has_all_left { Ok(0) } else { self.confirm(0) };
         let is_repeated = self.core.was_closed();
         let recorded = self.record_close();
-        let answers = engine.sessions().end_everywhere(&self.core, false);
+        let answers = engine.leases().end_session(&self.core, false);
         recorded?;
         if let Some(answers) = answers?.filter(|_| self.span.is_none()) {
             self.wait_for(answers, false, wait).await?;
@@ -769,11 +769,7 @@ impl Drop for Session<'_> {
         if self.closes && !self.engine.is_closed() {
             let failed = std::thread::panicking() && !self.unwinding;
             // An error says that it has expired, which is as good.
-            let _ = self
-                .engine
-                .get()
-                .sessions()
-                .end_everywhere(&self.core, failed);
+            let _ = self.engine.get().leases().end_session(&self.core, failed);
             if let Some(coordinator) = self.coordinator() {
                 coordinator.end_session(&self.core);
             }

@@ -276,7 +276,7 @@ impl Upgrading {
 
     fn begin(&self, lease: &Lease<'_>) -> Result<Entered, AcquireError> {
         let request = self.request(lease)?;
-        lease.engine_ref().get().queues().enter_upgrade(&request)
+        lease.engine_ref().get().requests().enter_upgrade(&request)
     }
 
     fn request(&self, lease: &Lease<'_>) -> Result<Request, AcquireError> {

@@ -1,4 +1,4 @@
-//! A node's side of the coordinator's protocol (`src/coordinator.rs`). Each node serves such
+//! A node's side of the coordinator's protocol (`src/node/coordinator.rs`). Each node serves such
 //! requests, whether its own guards make any or not.
 //!
 //! | file | job |

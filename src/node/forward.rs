@@ -1,4 +1,4 @@
-//! The methods of a node that let guards follow their locks. `engine/forward/` has the rules.
+//! The methods of a node that let guards follow their locks. `node/outbox/` has the rules.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Weak;

@@ -32,7 +32,7 @@
 //!    one has applied all earlier entries, since it applies the claim after them.
 //! 3. A step names the claim or step before it, and has no effect after any other. So the next
 //!    claim voids all steps of the former leader that are under way, whatever that one believes.
-//! 4. A lock is durable only by a step with an effect (`engine/journal.rs`). So the next leader has
+//! 4. A lock is durable only by a step with an effect (`node/journal.rs`). So the next leader has
 //!    it.
 //! 5. A span and its locks leave the state in one step. Only a move brings that span back.
 //!

@@ -71,7 +71,7 @@ pub(crate) struct Book {
     /// after its expiry has only the time for which it is remembered.
     pub(crate) asked_ttl: Duration,
     /// The spans that shards had when it got a record there, or when their journals read a lease
-    /// of it (`engine/journal/notes.rs`).
+    /// of it (`node/journal/notes.rs`).
     pub(crate) spans: SortedSet<Span>,
 }
 

@@ -95,7 +95,7 @@ pub(crate) struct Published {
     /// Set before its guard resumes a lock.
     pub(crate) has_resumed: bool,
     /// The locks that such a guard still lists, and that are no longer its own
-    /// (`engine/transactions/resumed.rs`).
+    /// (`transaction/handler/resumed.rs`).
     pub(crate) forfeited: SortedSet<LockName>,
     /// The key of a lock that may have another token by now.
     pub(crate) upgrading: Option<Key>,

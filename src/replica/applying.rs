@@ -105,7 +105,7 @@ impl Replica {
         }
         request.options.lock_delay = lock_delay;
         request.options.min_hold = min_hold;
-        let acquired = self.engine().queues().enter_now(&request);
+        let acquired = self.engine().requests().enter_now(&request);
         if enters && matches!(acquired, Err(Denied::Held { .. })) {
             return Err(Failed::OutOfMemory);
         }

@@ -13,7 +13,7 @@
 //! only move that bound by less than 2^32.
 //!
 //! A stopped gate is that of an open shard whose own authority term has lapsed. Only grants see it
-//! (`engine/shards/terms.rs`). Likewise, the gate of an open shard with a *journal* reads as
+//! (`node/terms/horizon.rs`). Likewise, the gate of an open shard with a *journal* reads as
 //! stopped and frozen, so that only the grants that note their keys pass (`table/changes.rs`).
 //!
 //! # Tokens

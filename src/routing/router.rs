@@ -2,7 +2,6 @@
 //! the table keeps.
 
 use std::any::Any;
-use std::fmt::Debug;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -12,7 +11,7 @@ use super::{
 use crate::types::{Key, Point};
 
 /// The names of the keys that are in use (`table/names`).
-pub(crate) trait KeyNames: Debug {
+pub(crate) trait KeyNames {
     /// Passes the key's name to `visit`, if it has one.
     fn read(&self, key: Key, visit: &mut dyn FnMut(&[u8]));
     /// Keeps that name as long as the result lives.
@@ -20,7 +19,7 @@ pub(crate) trait KeyNames: Debug {
 }
 
 /// The routes of a node, with the names of its keys.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub(crate) struct Router<'t> {
     pub(crate) routes: &'t Routes,
     pub(super) names: &'t dyn KeyNames,

@@ -1,4 +1,4 @@
-//! Rule O: the dirty keys of each thread, in shards with a journal (`engine/journal`).
+//! Rule O: the dirty keys of each thread, in shards with a journal (`node/journal`).
 //!
 //! A thread *notes* each key of which it changes a lease, before its call returns. It writes only
 //! to a list of its own. One thread at a time, the *collector*, takes the notes of all threads, for

@@ -37,10 +37,10 @@ pub(crate) struct TransactionHandler<'e> {
     pub(crate) engine: &'e Engine,
     /// A range counts as far as this node has it: the call is a forwarded one, and goes on to its
     /// other shards.
-    in_part: bool,
+    pub(crate) in_part: bool,
     /// That call is for a lock in a space. If the node has dropped the space, the key says nothing
     /// about the lock's shard.
-    in_space: bool,
+    pub(crate) in_space: bool,
 }
 
 impl Engine {

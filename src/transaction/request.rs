@@ -129,16 +129,16 @@ pub(crate) fn enter_request(
             ask,
             may_wait,
         };
-        return engine.spaces().enter(&place.space, &asked, own);
+        return engine.requests().enter_space(&place.space, &asked, own);
     }
-    let queues = engine.queues();
+    let requests = engine.requests();
     Ok(match (request.upgrade, may_wait) {
-        (None, true) => queues.enter(&request, true)?,
-        (None, false) => Entered::Granted(queues.enter_now(&request)?),
-        (Some(_), true) => queues.enter_upgrade(&request)?,
+        (None, true) => requests.enter(&request, true)?,
+        (None, false) => Entered::Granted(requests.enter_now(&request)?),
+        (Some(_), true) => requests.enter_upgrade(&request)?,
         (Some(_), false) => Entered::Granted(match engine.leases().upgrade_in_table(&request) {
             Some(acquired) => acquired,
-            None => queues.upgrade_now(&request)?,
+            None => engine.queues().upgrade_now(&request)?,
         }),
     })
 }

@@ -142,7 +142,7 @@ impl State {
     }
 
     /// Until the result is dropped, no import brings a lock that it is not known to have forfeited
-    /// (`engine/transactions/resumed.rs`).
+    /// (`transaction/handler/resumed.rs`).
     #[inline(always)]
     pub(super) fn hold_imports<'e>(&self, engine: &'e Engine) -> Option<impl Sized + use<'e>> {
         self.resumer()?;

@@ -33,7 +33,7 @@ fn a_waker_may_wait_for_a_key_while_its_thread_looks_for_a_cycle() {
             ttl: hour,
             at_least: 0,
         });
-        let Ok(Entered::Waiting(waiter)) = engine.queues().enter(&request, true) else {
+        let Ok(Entered::Waiting(waiter)) = engine.requests().enter(&request, true) else {
             panic!("it is held");
         };
         let acquire = Box::pin(locks.acquire("a", 3, hour).into_owned());

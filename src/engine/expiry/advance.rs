@@ -54,7 +54,7 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
                 self.turn(thread);
             }
             // Hands on the slots of a thread that died of a second panic before it could.
-            self.engine.queues().hand_on_slots(thread);
+            after_op::hand_on_slots(self.engine, thread);
             let ended = thread.counters.expired.load(Ordering::Relaxed) - before;
             (ended, self.engine.table.catch_up(thread))
         });

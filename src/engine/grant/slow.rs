@@ -70,7 +70,7 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
                 Some(acquired) => Ok(acquired),
                 None => self
                     .engine
-                    .queues()
+                    .requests()
                     .enter_now(&Request::in_mode(*plain, mode)),
             };
         }
@@ -89,7 +89,7 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
             // The key has a queue, which decides.
             Ok(None) => self
                 .engine
-                .queues()
+                .requests()
                 .enter_now(&Request::in_mode(*plain, mode)),
             // The table finds a lease before it reads the gate: see `Table::is_served`.
             Err(held @ Denied::Held { .. }) => {

@@ -2,8 +2,8 @@
 //!
 //! The functions call each other in this order:
 //!
-//! 1. [`QueueHandler::enter`] tries the short paths. `enter_slow` checks the request, locks the
-//!    key, and runs the rest once. If all slots are taken, it ends expired leases, and runs the
+//! 1. [`RequestHandler::enter`] tries the short paths. `check_and_ask` checks the request, locks
+//!    the key, and runs the rest once. If all slots are taken, it ends expired leases, and runs the
 //!    rest once more.
 //! 2. `grant_or_join` loops: it ends expired leases ([`LockedKey::serve`]), asks the queue, and
 //!    adds a waiter if the key can't be granted.
@@ -12,7 +12,7 @@
 //! 4. `join` puts the key's mark in the table, and adds the caller to the waiters.
 
 use super::admit::{Arrival, Obstacle};
-use super::{LockedKey, QueueHandler};
+use super::{LockedKey, RequestHandler};
 use crate::engine::grant::{Denied, MAX_AT_LEAST};
 use crate::engine::ticks::BadTtl;
 use crate::error::AcquireError;
@@ -31,32 +31,46 @@ enum WaitsFor {
     All,
 }
 
-impl<L: Layout> QueueHandler<'_, L> {
+impl<L: Layout> RequestHandler<'_, L> {
     /// Grants the request if that is possible. If not, adds the caller to the queue, provided that
     /// it `may_wait`.
     pub(crate) fn enter(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
-        let engine = self.engine;
-        let plain = &request.plain;
-        let mode = request.mode;
-        let granted = if !request.fits_table() {
-            engine.sessions().grant_request(request)
-        } else if engine.observers.is_on() {
-            self.grant_named(plain, mode, Given::Pinned)
-        } else if may_wait && !request.reentrant {
-            return self.enter_plain(plain, mode, || request.clone());
-        } else {
-            None
-        };
-        match granted {
+        if request.fits_table() && may_wait && !request.reentrant && !self.engine.observers.is_on()
+        {
+            return self.enter_plain(&request.plain, request.mode, || request.clone());
+        }
+        match self.grant_without_queue(request) {
             Some(acquired) => Ok(Entered::Granted(acquired)),
             None => self.enter_slow(request, may_wait),
+        }
+    }
+
+    /// The short paths for a request with options, and for a manager that is observed.
+    #[inline]
+    fn grant_without_queue(self, request: &Request) -> Option<Acquired> {
+        if !request.fits_table() {
+            self.engine.sessions().grant_request(request)
+        } else if self.engine.observers.is_on() {
+            self.queues()
+                .grant_named(&request.plain, request.mode, Given::Pinned)
+        } else {
+            None
+        }
+    }
+
+    /// Asks the queue, and searches for a deadlock if the caller has to wait.
+    #[inline(never)]
+    pub(super) fn enter_slow(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
+        match self.check_and_ask(request, may_wait) {
+            Ok(Entered::Waiting(waiter)) => self.engine.waits().begin(waiter),
+            entered => entered,
         }
     }
 
     /// If all slots are taken, this ends expired leases and asks a second time, since expired
     /// leases that are not swept yet take slots. Only then does the caller wait for a slot.
     #[inline(never)]
-    pub(super) fn enter_slow(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
+    fn check_and_ask(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
         let engine = self.engine;
         let plain = &request.plain;
         let bad = engine
@@ -74,8 +88,10 @@ impl<L: Layout> QueueHandler<'_, L> {
             return Err(Denied::Other(AcquireError::Permits { of }));
         }
         let hash = engine.table.hash(plain.key);
-        let enter =
-            |waits_for| self.with_key(plain.key, hash, |locked| locked.enter(request, waits_for));
+        let enter = |waits_for| {
+            self.queues()
+                .with_key(plain.key, hash, |locked| locked.enter(request, waits_for))
+        };
         let (first, second) = match may_wait {
             false => (WaitsFor::Nothing, WaitsFor::Nothing),
             true if matches!(request.waits, WaitPolicy::ForKey | WaitPolicy::ForNoSlot) => {
@@ -83,7 +99,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             }
             true => (WaitsFor::Key, WaitsFor::All),
         };
-        let entered = match enter(first) {
+        match enter(first) {
             Err(Denied::Other(
                 AcquireError::CapacityExceeded { .. } | AcquireError::ShardFull { .. },
             )) => {
@@ -91,16 +107,15 @@ impl<L: Layout> QueueHandler<'_, L> {
                 enter(second)
             }
             entered => entered,
-        };
-        match entered {
-            Ok(Entered::Waiting(waiter)) => self.engine.waits().begin(waiter),
-            entered => entered,
         }
     }
 
     /// Grants the request at once, or says why not. Never waits.
     pub(crate) fn enter_now(self, request: &Request) -> Result<Acquired, Denied> {
-        self.granted_now(self.enter(request, false)?)
+        match self.grant_without_queue(request) {
+            Some(acquired) => Ok(acquired),
+            None => self.granted_now(self.check_and_ask(request, false)?),
+        }
     }
 
     /// The lease of a caller that may not wait.
@@ -110,7 +125,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             Entered::Granted(acquired) => Ok(acquired),
             // Does not happen to a caller that may not wait.
             Entered::Waiting(waiter) => {
-                self.leave(&waiter);
+                self.queues().leave(&waiter);
                 Err(Denied::Other(AcquireError::TimedOut))
             }
         }

@@ -1,7 +1,7 @@
 //! How an acquisition becomes an entry of a lease that a queue holds, and how the entry is left;
 //! see `queue/entries.rs`.
 
-use super::{LockedQueue, QueueHandler};
+use super::{LockedQueue, QueueHandler, RequestHandler};
 use crate::engine::grant::Denied;
 use crate::engine::lease_times;
 use crate::engine::seam::{Member, Op};
@@ -9,6 +9,35 @@ use crate::error::AcquireError;
 use crate::queue::{Acquired, Holder, LeaveOutcome, Request};
 use crate::table::{BY_TOKEN, Handle, Layout, Name};
 use crate::types::{Key, Loss, Mode};
+
+impl<L: Layout> RequestHandler<'_, L> {
+    /// Notes that the entry has no guard any more. The entry stays, and can be left by token.
+    #[inline]
+    pub(crate) fn unguard(self, handle: Handle, key: Key, token: u64) {
+        if !(handle.is_in_session() && self.engine.sessions().unguard(handle, key, token)) {
+            self.unguard_slow(handle, key, token);
+        }
+    }
+
+    #[inline(never)]
+    fn unguard_slow(self, handle: Handle, key: Key, token: u64) {
+        if let Some(coordinator) = self.engine.coordinator()
+            && coordinator.detach(handle.entry())
+        {
+            return;
+        }
+        let name = &Name {
+            entry: handle.entry(),
+            ..self.engine.name(key, token)
+        };
+        self.queues().unguard_entry(name);
+        if self.engine.shards().is_exported(key) {
+            self.engine
+                .forwarding()
+                .ask([(key, token)], Op::Detach, Member::Guard(name.entry));
+        }
+    }
+}
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Takes back an entry that was granted to an acquisition which has been given up. It leaves no
@@ -37,33 +66,6 @@ impl<L: Layout> QueueHandler<'_, L> {
             let fail = |holder: &mut Holder| holder.fail(name.entry, tick, after);
             queued.queue.holders.change(name.token, fail);
         });
-    }
-
-    /// Notes that the entry has no guard any more. The entry stays, and can be left by token.
-    #[inline]
-    pub(crate) fn unguard(self, handle: Handle, key: Key, token: u64) {
-        if !(handle.is_in_session() && self.engine.sessions().unguard(handle, key, token)) {
-            self.unguard_slow(handle, key, token);
-        }
-    }
-
-    #[inline(never)]
-    fn unguard_slow(self, handle: Handle, key: Key, token: u64) {
-        if let Some(coordinator) = self.engine.coordinator()
-            && coordinator.detach(handle.entry())
-        {
-            return;
-        }
-        let name = &Name {
-            entry: handle.entry(),
-            ..self.engine.name(key, token)
-        };
-        self.unguard_entry(name);
-        if self.engine.shards().is_exported(key) {
-            self.engine
-                .forwarding()
-                .ask([(key, token)], Op::Detach, Member::Guard(name.entry));
-        }
     }
 
     pub(crate) fn unguard_entry(self, name: &Name) {

@@ -1,4 +1,4 @@
-//! The keys of a shard that is exported or closed (`engine/moves.rs`), or whose term is lost.
+//! The keys of a shard that is exported or closed (`node/moves.rs`), or whose term is lost.
 //!
 //! A frozen lease stays where it is, in the table or in its queue, and its waiters keep their
 //! positions.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::admit::{Arrival, Obstacle};
 use super::upgrade::lapsed;
-use super::{LockedKey, LockedQueue, QueueHandler};
+use super::{LockedKey, LockedQueue, QueueHandler, RequestHandler};
 use crate::engine::grant::{Denied, MAX_AT_LEAST};
 use crate::engine::lease_times;
 use crate::engine::thread_state::ThreadState;
@@ -17,6 +17,76 @@ use crate::error::AcquireError;
 use crate::queue::{Acquired, KeyQueue, Request, Shortage};
 use crate::table::{Contents, Ended, Layout, Name, RenewalFailure};
 use crate::types::{Key, Loss};
+
+impl<L: Layout> RequestHandler<'_, L> {
+    /// Gives a live lease another owner. Its token and its deadline stay.
+    pub(crate) fn transfer(self, name: &Name, owner: u64) -> Result<(), RenewalFailure> {
+        let _intervention = self.engine.leases().intervene(name);
+        self.engine.with(self.engine.time.now(), |thread| {
+            self.queues().change_in_queue(thread, name, |queued| {
+                queued.change_owner(name, owner)?;
+                // Subscribers get the event of a renewal.
+                queued.change_holder(name.token, true, |_| ());
+                queued.admit_reentrants(owner, queued.thread.now);
+                Ok(())
+            })
+        })?;
+        self.engine.waits().break_cycles_of(owner);
+        Ok(())
+    }
+
+    /// Ends all leases of the key, and grants it to the request, in one step: no waiter and no
+    /// other caller is granted the key in between.
+    pub(crate) fn replace(self, request: &Request) -> Result<Acquired, AcquireError> {
+        let engine = self.engine;
+        let plain = &request.plain;
+        let bad = engine
+            .terms()
+            .deadline(plain.key, engine.time.now(), plain.ttl)
+            .err();
+        if bad.is_some() || plain.at_least > MAX_AT_LEAST {
+            return Err(engine.shards().refuse(plain, bad));
+        }
+        let key = plain.key;
+        let hash = engine.table.hash(plain.key);
+        let acquired = engine.with(engine.time.now(), |thread| {
+            let acquired = self.queues().lock(thread, key, hash).replace(request)?;
+            if engine.table.has_mark(thread, key, hash) {
+                self.queues()
+                    .lock(thread, key, hash)
+                    .admit_owner(plain.owner);
+            }
+            Ok::<_, AcquireError>(acquired)
+        })?;
+        self.engine.waits().break_cycles_of(plain.owner);
+        Ok(acquired)
+    }
+
+    /// Ends the lease with that token, and grants its key to the request with a new token, in one
+    /// step. The lease has to cover the mode of the request.
+    pub(crate) fn succeed(self, token: u64, request: &Request) -> Result<Acquired, AcquireError> {
+        let engine = self.engine;
+        let plain = &request.plain;
+        let name = engine.name(plain.key, token);
+        let now = engine.time.now();
+        if let Err(bad) = engine.terms().deadline(plain.key, now, plain.ttl) {
+            return Err(engine.shards().refuse(plain, Some(bad)));
+        }
+        engine.shards().check_grant(plain.key)?;
+        let _intervention = engine.leases().intervene(&name);
+        let granted =
+            engine.with(now, |thread| {
+                self.queues()
+                    .change_in_queue(thread, &name, |queued| Ok(queued.succeed(token, request)))
+            });
+        let acquired = granted.map_err(|failure| match failure {
+            RenewalFailure::NoMemory => Shortage::Memory.error(&engine.capacity),
+            _ => lapsed(token),
+        })??;
+        engine.waits().break_cycles_of(plain.owner);
+        Ok(acquired)
+    }
+}
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Gives a live lease another deadline, and returns it.
@@ -38,22 +108,6 @@ impl<L: Layout> QueueHandler<'_, L> {
             });
             changed.ok_or(RenewalFailure::Ended(Ended::Expired))
         })
-    }
-
-    /// Gives a live lease another owner. Its token and its deadline stay.
-    pub(crate) fn transfer(self, name: &Name, owner: u64) -> Result<(), RenewalFailure> {
-        let _intervention = self.engine.leases().intervene(name);
-        self.engine.with(self.engine.time.now(), |thread| {
-            self.change_in_queue(thread, name, |queued| {
-                queued.change_owner(name, owner)?;
-                // Subscribers get the event of a renewal.
-                queued.change_holder(name.token, true, |_| ());
-                queued.admit_reentrants(owner, queued.thread.now);
-                Ok(())
-            })
-        })?;
-        self.engine.waits().break_cycles_of(owner);
-        Ok(())
     }
 
     /// Runs `change` under the lock of the key's queue, which takes the lease over if the table
@@ -83,54 +137,6 @@ impl<L: Layout> QueueHandler<'_, L> {
         }
         let changed = self.with_holder(thread, name, change);
         changed.unwrap_or_else(|| Err(RenewalFailure::Ended(table.over(thread, name))))
-    }
-
-    /// Ends all leases of the key, and grants it to the request, in one step: no waiter and no
-    /// other caller is granted the key in between.
-    pub(crate) fn replace(self, request: &Request) -> Result<Acquired, AcquireError> {
-        let engine = self.engine;
-        let plain = &request.plain;
-        let bad = engine
-            .terms()
-            .deadline(plain.key, engine.time.now(), plain.ttl)
-            .err();
-        if bad.is_some() || plain.at_least > MAX_AT_LEAST {
-            return Err(engine.shards().refuse(plain, bad));
-        }
-        let key = plain.key;
-        let hash = engine.table.hash(plain.key);
-        let acquired = engine.with(engine.time.now(), |thread| {
-            let acquired = self.lock(thread, key, hash).replace(request)?;
-            if engine.table.has_mark(thread, key, hash) {
-                self.lock(thread, key, hash).admit_owner(plain.owner);
-            }
-            Ok::<_, AcquireError>(acquired)
-        })?;
-        self.engine.waits().break_cycles_of(plain.owner);
-        Ok(acquired)
-    }
-
-    /// Ends the lease with that token, and grants its key to the request with a new token, in one
-    /// step. The lease has to cover the mode of the request.
-    pub(crate) fn succeed(self, token: u64, request: &Request) -> Result<Acquired, AcquireError> {
-        let engine = self.engine;
-        let plain = &request.plain;
-        let name = engine.name(plain.key, token);
-        let now = engine.time.now();
-        if let Err(bad) = engine.terms().deadline(plain.key, now, plain.ttl) {
-            return Err(engine.shards().refuse(plain, Some(bad)));
-        }
-        engine.shards().check_grant(plain.key)?;
-        let _intervention = engine.leases().intervene(&name);
-        let granted = engine.with(now, |thread| {
-            self.change_in_queue(thread, &name, |queued| Ok(queued.succeed(token, request)))
-        });
-        let acquired = granted.map_err(|failure| match failure {
-            RenewalFailure::NoMemory => Shortage::Memory.error(&engine.capacity),
-            _ => lapsed(token),
-        })??;
-        engine.waits().break_cycles_of(plain.owner);
-        Ok(acquired)
     }
 
     /// Ends the key's lock-delay or minimum hold, and hands the key to the waiters. Returns the

@@ -15,7 +15,7 @@
 
 use super::hot_key::{add_reader, remove_reader};
 use super::light_waiters::Joined;
-use super::{LockedKey, LockedQueue, QueueHandler};
+use super::{LockedKey, LockedQueue, QueueHandler, RequestHandler};
 use crate::engine::after_op;
 use crate::engine::grant::{Conflict, Denied};
 use crate::engine::session::Sessions;
@@ -36,6 +36,46 @@ enum NoGrant {
     Blocked,
     /// `serve` has to decide.
     NotSimple,
+}
+
+impl<L: Layout> RequestHandler<'_, L> {
+    /// [`enter`](Self::enter) for a plain lease and a caller that may wait. The whole `request` is
+    /// built only if it is needed.
+    #[inline(always)]
+    pub(crate) fn enter_plain(
+        self,
+        plain: &PlainRequest,
+        mode: Mode,
+        request: impl Fn() -> Request,
+    ) -> Result<Entered, Denied> {
+        let conflict = match self.queues().grant_plain(plain, mode, Given::Pinned) {
+            Ok(acquired) => return Ok(Entered::Granted(acquired)),
+            Err(Conflict::Other) => return self.enter_slow(&request(), true),
+            Err(conflict) => conflict,
+        };
+        self.join_plain(plain, (mode, conflict), request)
+    }
+
+    /// The rest of that, after [`grant_plain`](Self::grant_plain) has found that conflict.
+    #[inline(always)]
+    pub(crate) fn join_plain(
+        self,
+        plain: &PlainRequest,
+        (mode, conflict): (Mode, Conflict),
+        request: impl Fn() -> Request,
+    ) -> Result<Entered, Denied> {
+        let joined = self.queues().with_key_fast(plain.key, |locked, now| {
+            locked.inflate();
+            let has_to_wait = locked.blocks(plain, mode, conflict);
+            let waiter = has_to_wait.then(|| Waiter::new(request(), locked.hash, now))?;
+            let joined = locked.join(&waiter, false);
+            joined.map(|waits| waits.then_some(waiter)).transpose()
+        });
+        match joined {
+            Some(waiter) => self.engine.waits().begin(waiter?),
+            None => self.enter_slow(&request(), true),
+        }
+    }
 }
 
 impl<L: Layout> QueueHandler<'_, L> {
@@ -150,44 +190,6 @@ impl<L: Layout> QueueHandler<'_, L> {
         }
         let answer = self.engine.grant_shared_or_wait(plain, mode, given);
         answer.map_err(|_| Conflict::Other)
-    }
-
-    /// [`enter`](Self::enter) for a plain lease and a caller that may wait. The whole `request` is
-    /// built only if it is needed.
-    #[inline(always)]
-    pub(crate) fn enter_plain(
-        self,
-        plain: &PlainRequest,
-        mode: Mode,
-        request: impl Fn() -> Request,
-    ) -> Result<Entered, Denied> {
-        let conflict = match self.grant_plain(plain, mode, Given::Pinned) {
-            Ok(acquired) => return Ok(Entered::Granted(acquired)),
-            Err(Conflict::Other) => return self.enter_slow(&request(), true),
-            Err(conflict) => conflict,
-        };
-        self.join_plain(plain, (mode, conflict), request)
-    }
-
-    /// The rest of that, after [`grant_plain`](Self::grant_plain) has found that conflict.
-    #[inline(always)]
-    pub(crate) fn join_plain(
-        self,
-        plain: &PlainRequest,
-        (mode, conflict): (Mode, Conflict),
-        request: impl Fn() -> Request,
-    ) -> Result<Entered, Denied> {
-        let joined = self.with_key_fast(plain.key, |locked, now| {
-            locked.inflate();
-            let has_to_wait = locked.blocks(plain, mode, conflict);
-            let waiter = has_to_wait.then(|| Waiter::new(request(), locked.hash, now))?;
-            let joined = locked.join(&waiter, false);
-            joined.map(|waits| waits.then_some(waiter)).transpose()
-        });
-        match joined {
-            Some(waiter) => self.engine.waits().begin(waiter?),
-            None => self.enter_slow(&request(), true),
-        }
     }
 
     /// Releases a light lease that is live at that reading. If this returns false, nothing has

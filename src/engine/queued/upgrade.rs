@@ -6,7 +6,7 @@
 //! (`upgrade_in_table` in `engine/lease`). Otherwise the queue takes the lease over, and the
 //! upgrade waits there, before all other waiters.
 
-use super::{LockedKey, LockedQueue, QueueHandler};
+use super::{LockedKey, LockedQueue, QueueHandler, RequestHandler};
 use crate::engine::grant::{Denied, MAX_AT_LEAST};
 use crate::engine::observe::Change;
 use crate::engine::thread_state::ThreadState;
@@ -33,29 +33,7 @@ pub(super) fn lapsed(token: u64) -> AcquireError {
     }
 }
 
-impl<L: Layout> QueueHandler<'_, L> {
-    /// Gives a lease of the queue a weaker mode.
-    pub(in crate::engine) fn weaken(
-        self,
-        thread: &mut ThreadState,
-        name: &Name,
-        mode: Mode,
-    ) -> Result<Handle, RenewalFailure> {
-        let weaker = |old: Mode| if old.covers(mode) { mode } else { old };
-        let weakened = self.with_holder(thread, name, |queued| {
-            let tick = queued.thread.now;
-            queued.change_holder(name.token, false, |holder| {
-                let good = holder.set_mode(name.entry, tick, weaker);
-                (good, Handle::queued(holder.mode.code(), name.entry))
-            })
-        });
-        match weakened.flatten() {
-            Some((true, handle)) => Ok(handle),
-            Some((false, _)) => Err(RenewalFailure::Ended(Ended::Expired)),
-            None => Err(RenewalFailure::Ended(self.engine.table.over(thread, name))),
-        }
-    }
-
+impl<L: Layout> RequestHandler<'_, L> {
     /// Upgrades at once, or waits before all other waiters.
     pub(crate) fn enter_upgrade(self, request: &Request) -> Result<Entered, AcquireError> {
         let engine = self.engine;
@@ -78,12 +56,39 @@ impl<L: Layout> QueueHandler<'_, L> {
         let key = plain.key;
         let hash = engine.table.hash(plain.key);
         let mut request = request.clone();
-        match self.with_key(key, hash, |locked| locked.enter_upgrade(&mut request))? {
+        match self
+            .queues()
+            .with_key(key, hash, |locked| locked.enter_upgrade(&mut request))?
+        {
             Entered::Waiting(waiter) => Ok(self.engine.waits().begin(waiter)?),
             granted @ Entered::Granted(_) => {
                 engine.waits().break_cycles_of(request.plain.owner);
                 Ok(granted)
             }
+        }
+    }
+}
+
+impl<L: Layout> QueueHandler<'_, L> {
+    /// Gives a lease of the queue a weaker mode.
+    pub(in crate::engine) fn weaken(
+        self,
+        thread: &mut ThreadState,
+        name: &Name,
+        mode: Mode,
+    ) -> Result<Handle, RenewalFailure> {
+        let weaker = |old: Mode| if old.covers(mode) { mode } else { old };
+        let weakened = self.with_holder(thread, name, |queued| {
+            let tick = queued.thread.now;
+            queued.change_holder(name.token, false, |holder| {
+                let good = holder.set_mode(name.entry, tick, weaker);
+                (good, Handle::queued(holder.mode.code(), name.entry))
+            })
+        });
+        match weakened.flatten() {
+            Some((true, handle)) => Ok(handle),
+            Some((false, _)) => Err(RenewalFailure::Ended(Ended::Expired)),
+            None => Err(RenewalFailure::Ended(self.engine.table.over(thread, name))),
         }
     }
 

@@ -1,6 +1,5 @@
 //! The records of holders by id, which a node keeps (`node/holders.rs`).
 
-use std::fmt::Debug;
 use std::sync::Arc;
 
 use super::Op;
@@ -11,7 +10,7 @@ use crate::table::Layout;
 use crate::types::HolderId;
 
 /// The calls of the engine into the records of its node.
-pub(crate) trait Records<L: Layout>: Debug + Send + Sync {
+pub(crate) trait Records<L: Layout>: Send + Sync {
     /// Repeats an abort or a renewal for the records of a transaction. The engine has done it for
     /// the locks that are published.
     fn follow(&self, engine: &Engine<L>, core: &TransactionCore, op: Op);

@@ -1,4 +1,4 @@
-//! Forwarded calls and calls by id, against moves and against each other (`engine/forward`,
+//! Forwarded calls and calls by id, against moves and against each other (`node/outbox`,
 //! `node/holders.rs`).
 
 use super::*;
@@ -160,7 +160,7 @@ fn shuttle_an_abort_that_is_imported_is_no_loss() {
 }
 
 /// I1: a check during a revocation gives no stamp that hides it from later ones
-/// (`manager/transaction/checks.rs`).
+/// (`transaction/checks.rs`).
 #[test]
 fn shuttle_a_stamp_hides_no_loss() {
     check(|| {

@@ -6,7 +6,6 @@ use crate::checkpoint::Saved;
 use crate::error::{ReleaseError, RenewError, SessionError};
 use crate::node::handler::NodeHandler;
 use crate::queue::PlainRequest;
-use crate::table::Wide;
 
 impl World {
     /// A node with one shard, which is open. Its clock stands at zero.

@@ -1,4 +1,4 @@
-//! Notes against cuts (`engine/journal`): once all is cut and applied, the image has what the node
+//! Notes against cuts (`node/journal`): once all is cut and applied, the image has what the node
 //! has.
 
 use super::*;

@@ -1,4 +1,4 @@
-//! Terms that lapse and are renewed (`engine/authority/lapse.rs`, `engine/shards/terms.rs`).
+//! Terms that lapse and are renewed (`engine/authority/lapse.rs`, `node/terms/horizon.rs`).
 
 use super::*;
 

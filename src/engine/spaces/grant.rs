@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::{LockedSpace, SpaceCore, SpaceHandler};
 use crate::engine::Denied;
+use crate::engine::queued::RequestHandler;
 use crate::engine::ticks::BadTtl;
 use crate::error::{AcquireError, Remedy};
 use crate::queue::{Acquired, Entered, LockName, RangeAsk, RangeLock, Request, Waiter};
@@ -25,27 +26,38 @@ pub(crate) struct SpaceRequest {
     pub(crate) may_wait: bool,
 }
 
+impl<L: Layout> RequestHandler<'_, L> {
+    /// Asks a space, and searches for a deadlock if the caller has to wait.
+    pub(crate) fn enter_space(
+        self,
+        space: &SpaceCore,
+        asked: &SpaceRequest,
+        own: Option<&(impl ExactSizeIterator<Item = LockName> + Clone)>,
+    ) -> Result<Entered, AcquireError> {
+        match self.engine.spaces().enter(space, asked, own)? {
+            Entered::Waiting(waiter) => Ok(self.engine.waits().begin(waiter)?),
+            granted @ Entered::Granted(_) => Ok(granted),
+        }
+    }
+}
+
 impl<L: Layout> SpaceHandler<'_, L> {
     /// Grants the request if that is possible. If not, adds a waiter, provided that it may wait.
     /// `own` has the names of the transaction's locks, if the caller knows them all.
-    pub(crate) fn enter(
+    fn enter(
         self,
         space: &SpaceCore,
         asked: &SpaceRequest,
         own: Option<&(impl ExactSizeIterator<Item = LockName> + Clone)>,
     ) -> Result<Entered, AcquireError> {
         let enter = || self.with(space, |locked| locked.enter(asked, own.cloned()));
-        let entered = match enter() {
+        match enter() {
             // Expired leases take slots until they are swept.
             Err(AcquireError::CapacityExceeded { .. } | AcquireError::ShardFull { .. }) => {
                 self.engine.expiry().advance();
                 enter()
             }
             entered => entered,
-        };
-        match entered? {
-            Entered::Waiting(waiter) => Ok(self.engine.waits().begin(waiter)?),
-            granted @ Entered::Granted(_) => Ok(granted),
         }
     }
 

@@ -1,4 +1,4 @@
-//! The locks of spaces in journals (`engine/journal`). Their notes are made and taken under the
+//! The locks of spaces in journals (`node/journal`). Their notes are made and taken under the
 //! lock of the space.
 
 use super::{LockedSpace, SpaceCore, SpaceHandler};

@@ -51,7 +51,7 @@ fn request(key: u128, owner: u64, ttl: u32) -> Request {
 
 /// A plain lease of owner 1, if it is granted at once.
 fn grant<L: Layout>(engine: &Arc<Engine<L>>, key: u128, ttl: u32) -> Result<Name, Denied> {
-    let granted = engine.queues().enter_now(&request(key, 1, ttl))?;
+    let granted = engine.requests().enter_now(&request(key, 1, ttl))?;
     Ok(engine.name(Key::from_raw(key), granted.token))
 }
 
@@ -98,7 +98,7 @@ fn a_lease_that_is_renewed_after_the_wheels_visit_still_expires() {
                 assert_eq!(renewed.is_ok(), observed, "else the wheel has ended it");
             });
         });
-        let Ok(Entered::Waiting(waiter)) = engine.queues().enter(&request(1, 2, 10), observed)
+        let Ok(Entered::Waiting(waiter)) = engine.requests().enter(&request(1, 2, 10), observed)
         else {
             assert!(!observed, "it was renewed");
             continue;
@@ -121,7 +121,7 @@ fn keys_under_a_lock_delay_are_within_the_limit() {
     for key in 0..20_000_u128 {
         let mut request = request(key, 1, 1);
         request.options.lock_delay = Duration::from_secs(3600);
-        let _ = engine.queues().enter_now(&request);
+        let _ = engine.requests().enter_now(&request);
         clock.advance(MS);
         engine.expiry().advance();
         assert_eq!(engine.threads.totals().leases, 0);
@@ -156,7 +156,7 @@ fn all_leases_of_a_full_table_can_be_watched() {
     let (_, engine) = narrow(None);
     let mut signals = vec![];
     for key in 0.. {
-        let Ok(granted) = engine.queues().enter_now(&request(key, 1, 500)) else {
+        let Ok(granted) = engine.requests().enter_now(&request(key, 1, 500)) else {
             break;
         };
         signals.push((
@@ -180,12 +180,12 @@ fn a_full_table_refuses_a_request_that_needs_a_mark() {
     let (_, engine) = narrow(None);
     assert!(fill(&engine, 0) > 0);
     let mut request = request(0, 2, 500);
-    let waits = engine.queues().enter(&request, true);
+    let waits = engine.requests().enter(&request, true);
     let full = |denied| matches!(denied, Denied::Other(AcquireError::CapacityExceeded { .. }));
     assert!(waits.is_err_and(full));
     request.reentrant = true;
     request.plain.owner = 1;
-    let again = engine.queues().enter(&request, false);
+    let again = engine.requests().enter(&request, false);
     assert!(again.is_err_and(|denied| matches!(denied, Denied::Held { owner: 1, .. })));
 }
 
@@ -199,7 +199,7 @@ fn a_full_table_ends_in_time_each_lease_that_it_grants() {
     engine.leases().revoke(Key::from_raw(50), engine.time.now());
     let mut first = request(leases + 50, 1, 100);
     first.session = Some(Arc::clone(&session));
-    assert!(engine.queues().enter_now(&first).is_ok());
+    assert!(engine.requests().enter_now(&first).is_ok());
     let mut granted = 0;
     for key in 0..20 {
         // One more free cell each time.
@@ -207,11 +207,11 @@ fn a_full_table_ends_in_time_each_lease_that_it_grants() {
         engine.leases().revoke(Key::from_raw(key), now);
         let mut request = request(leases + key, 1, 100);
         request.mode = Mode::Shared;
-        granted += i64::from(engine.queues().enter_now(&request).is_ok());
+        granted += i64::from(engine.requests().enter_now(&request).is_ok());
         request.plain.key = Key::from_raw(leases + 100 + key);
         request.session = Some(Arc::clone(&session));
         request.options.lock_delay = 100 * MS;
-        granted += i64::from(engine.queues().enter_now(&request).is_ok());
+        granted += i64::from(engine.requests().enter_now(&request).is_ok());
     }
     assert!(granted > 0);
     for _ in 0..700 {
@@ -246,7 +246,7 @@ fn a_table_that_is_full_of_expired_leases_grants() {
 fn an_abandoned_waiter_is_passed_over() {
     let (_, engine) = wide();
     let name = grant(&engine, 1, 500).expect("free");
-    let wait = |owner| match engine.queues().enter(&request(1, owner, 500), true) {
+    let wait = |owner| match engine.requests().enter(&request(1, owner, 500), true) {
         Ok(Entered::Waiting(waiter)) => waiter,
         other => panic!("{other:?}"),
     };
@@ -271,9 +271,12 @@ fn entries_of_a_lease_are_counted_to_the_end_and_no_further() {
     let mut request = request(1, 1, 500);
     request.reentrant = true;
     request.mode = Mode::Shared;
-    engine.queues().enter_now(&request).expect("free");
+    engine.requests().enter_now(&request).expect("free");
     // Only a queue counts entries.
-    engine.queues().enter_now(&request).expect("it is its own");
+    engine
+        .requests()
+        .enter_now(&request)
+        .expect("it is its own");
     for stripe in engine.queues.stripes() {
         for queue in stripe.lock().queues.values_mut() {
             let first = queue.holders.iter().next();
@@ -285,9 +288,9 @@ fn entries_of_a_lease_are_counted_to_the_end_and_no_further() {
             queue.holders.insert(many);
         }
     }
-    assert!(engine.queues().enter_now(&request).is_ok());
+    assert!(engine.requests().enter_now(&request).is_ok());
     for _ in 0..2 {
-        let full = engine.queues().enter_now(&request);
+        let full = engine.requests().enter_now(&request);
         let capacity = 4_294_967_295;
         let expected = AcquireError::CapacityExceeded { capacity };
         assert!(matches!(full, Err(Denied::Other(error)) if error == expected));
@@ -316,7 +319,7 @@ fn a_lease_that_is_not_counted_yet_keeps_the_authority() {
 fn a_session_that_closes_during_a_grant_leaves_no_lease() {
     let (_, engine) = wide();
     let (session, mut request) = in_session(&engine, 500);
-    let held = engine.queues().enter_now(&request).expect("free");
+    let held = engine.requests().enter_now(&request).expect("free");
     let name = engine.name(Key::from_raw(1), held.token);
     let released = engine.leases().release_by_key(&name, engine.time.now());
     assert_eq!(released, Ok(()));
@@ -326,7 +329,7 @@ fn a_session_that_closes_during_a_grant_leaves_no_lease() {
     for key in 1..2_000 {
         request.plain.key = Key::from_raw(key);
         request.mode = [Mode::Exclusive, Mode::Shared][key as usize % 2];
-        let refused = engine.queues().enter_now(&request);
+        let refused = engine.requests().enter_now(&request);
         assert!(
             matches!(refused, Err(Denied::Other(AcquireError::SessionOver))),
             "{refused:?}"
@@ -344,7 +347,7 @@ fn a_session_that_closes_during_a_grant_leaves_no_lease() {
 fn a_walk_passes_over_leases_of_a_session_that_is_over() {
     let (_, engine) = wide();
     let (session, request) = in_session(&engine, 500);
-    engine.queues().enter_now(&request).expect("free");
+    engine.requests().enter_now(&request).expect("free");
     assert_eq!(scanned(&engine), 1);
     assert!(session.close());
     assert_eq!(scanned(&engine), 0);
@@ -362,7 +365,7 @@ fn a_timer_that_is_set_as_its_session_ends_fires() {
     let session = session.expect("a cell");
     let mut request = request(1, 1, 50);
     request.session = Some(Arc::clone(&session));
-    engine.queues().enter_now(&request).expect("free");
+    engine.requests().enter_now(&request).expect("free");
     let now = engine.time.now();
     let deadline = engine.time.deadline(now, 50 * MS).expect("in range");
     assert!(session.set_deadline(engine.time.tick_of(now), deadline));
@@ -397,14 +400,14 @@ fn a_full_table_downgrades_and_refuses_to_wait() {
     let (clock, engine) = narrow(None);
     let name = grant(&engine, 0, 500).expect("free");
     let sharing = Request::in_mode(request(1, 1, 500).plain, Mode::Shared);
-    let share = || engine.queues().enter_now(&sharing);
+    let share = || engine.requests().enter_now(&sharing);
     let [shared, _other] = [(); 2].map(|()| share().expect("shared"));
     // The first leases took the cells that marks and timers would need.
     fill(&engine, 2);
     assert!(engine.leases().weaken(&name, Mode::Shared).is_ok());
     let mut upgrade = request(1, 1, 500);
     upgrade.upgrade = Some(shared.token);
-    let refused = engine.queues().enter_upgrade(&upgrade);
+    let refused = engine.requests().enter_upgrade(&upgrade);
     assert!(
         matches!(refused, Err(AcquireError::CapacityExceeded { .. })),
         "{refused:?}"
@@ -436,7 +439,7 @@ fn a_lease_that_a_view_of_all_keys_lacks_is_over() {
         let name = grant(&engine, key, 10).expect("free");
         let next = request(key, 2, 10);
         // With a queue, a key is scanned another way.
-        let _waiter = (key == 2).then(|| engine.queues().enter(&next, true));
+        let _waiter = (key == 2).then(|| engine.requests().enter(&next, true));
         let before = engine.time.now();
         clock.advance(10 * MS);
         assert!(is_empty(&engine), "{key}");
@@ -452,7 +455,7 @@ fn a_lock_delay_begins_at_the_deadline_of_the_session() {
     let (clock, engine) = wide();
     let (session, mut request) = in_session(&engine, 50);
     request.options.lock_delay = 10 * MS;
-    engine.queues().enter_now(&request).expect("free");
+    engine.requests().enter_now(&request).expect("free");
     clock.advance(49 * MS);
     assert!(session.is_over(session.deadline()));
     let next = grant(&engine, 1, 50);

@@ -64,7 +64,12 @@ impl World {
     /// Waits in the queue, or gives up after a while.
     fn wait(&self, key: usize, ticks: u64, leaves: bool) -> Option<Acquired> {
         let request = Request::plain(plain(key, ticks));
-        let waiter = match self.engine.queues().enter(&request, true).expect("a cell") {
+        let waiter = match self
+            .engine
+            .requests()
+            .enter(&request, true)
+            .expect("a cell")
+        {
             Entered::Granted(acquired) => return Some(acquired),
             Entered::Waiting(waiter) => waiter,
         };

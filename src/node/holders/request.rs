@@ -588,7 +588,7 @@ impl Call<'_> {
         }
         if let Some(token) = asked.succeeds {
             return Ok(Entered::Granted(
-                self.engine.queues().succeed(token.get(), &request)?,
+                self.engine.requests().succeed(token.get(), &request)?,
             ));
         }
         request.work = Some(Work {

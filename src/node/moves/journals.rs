@@ -1,4 +1,4 @@
-//! Changes of shards that have a journal (`engine/journal`).
+//! Changes of shards that have a journal (`node/journal`).
 
 use std::sync::Arc;
 

@@ -59,7 +59,7 @@ impl SessionHandler<'_, Wide> {
             }
             (Some(core), Op::Close { unclean }) if !core.was_closed() => {
                 // It may have expired here.
-                let _ = self.end_everywhere(&core, unclean);
+                let _ = self.engine.leases().end_session(&core, unclean);
             }
             _ => {}
         }
@@ -156,7 +156,7 @@ impl SessionHandler<'_, Wide> {
         // Before the gate opens, or a late request would be granted.
         if saved.remaining.is_zero() && !core.was_closed() {
             // It may have expired here.
-            let _ = self.end_everywhere(&core, false);
+            let _ = self.engine.leases().end_session(&core, false);
         }
         let mut book = core.book.lock();
         // The image has its deadline, so it needs its heartbeats, with or without a lease.

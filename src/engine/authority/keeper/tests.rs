@@ -108,7 +108,7 @@ fn a_waker_that_parks_does_not_keep_the_next_block_away() {
         at_least: 0,
     });
     request.waits = WaitPolicy::Always;
-    let Ok(Entered::Waiting(waiter)) = locks.engine().queues().enter(&request, true) else {
+    let Ok(Entered::Waiting(waiter)) = locks.engine().requests().enter(&request, true) else {
         panic!("there is no authority yet");
     };
     let waker = Waker::from(Arc::new(Parks(locks.clone())));

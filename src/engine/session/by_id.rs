@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use super::SessionHandler;
 use crate::engine::Engine;
-use crate::engine::seam::{Answers, Core, Member, Op};
-use crate::error::{AcquireError, SessionError};
-use crate::queue::{Holder, LockName, SessionCore};
+use crate::engine::seam::{Core, Member};
+use crate::error::AcquireError;
+use crate::queue::{LockName, SessionCore};
 use crate::routing::{Router, Span};
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
 use crate::sync::wake::wake_all;
-use crate::table::{BY_TOKEN, Ended, Layout, RenewalFailure};
+use crate::table::{BY_TOKEN, Layout};
 use crate::types::{HolderId, Key, Loss};
 
 impl SessionCore {
@@ -246,48 +246,6 @@ impl<L: Layout> SessionHandler<'_, L> {
         }
     }
 
-    /// Renews, checks or ends the leases that have moved. The answers are for those that are on
-    /// other nodes.
-    pub(crate) fn apply_to_moved(self, core: &SessionCore, op: Op) -> Arc<Answers> {
-        let engine = self.engine;
-        let leases = self.engine.leases();
-        let mut away = vec![];
-        for lease @ (key, token) in core.moved() {
-            let name = engine.name(key, token);
-            let now = engine.time.now();
-            let apply = || match op {
-                Op::Close { unclean } => leases
-                    .release_session_entries(&name, unclean)
-                    .map_err(RenewalFailure::Ended),
-                _ if leases.owned_until(&name).is_none() => {
-                    Err(RenewalFailure::Ended(Ended::Expired))
-                }
-                Op::Renew(_) => leases.renew_by_key(&name, core.deadline(), now).map(drop),
-                _ => Ok(()),
-            };
-            match engine
-                .shards()
-                .calling(|| (!engine.shards().is_exported(key)).then(apply))
-            {
-                None => {
-                    if let Op::Renew(_) = op {
-                        // Its copy, for the case of a thaw.
-                        let _ = apply();
-                    }
-                    away.push(lease);
-                }
-                Some(Err(_)) if matches!(op, Op::Close { .. }) => {
-                    away.extend(engine.shards().is_exported(key).then_some(lease));
-                }
-                // The shard has thawed, and the session holds the lease again.
-                Some(Err(RenewalFailure::InSession)) => _ = core.book.lock().moved.remove(&lease),
-                Some(Err(RenewalFailure::Ended(_))) => core.lose_moved(lease),
-                Some(_) => {}
-            }
-        }
-        engine.forwarding().ask(away, op, core.member())
-    }
-
     /// Whether a session of that owner on this node has that lease, which has been exported.
     pub(crate) fn has_moved(self, owner: u64, lease: LockName) -> bool {
         let mut cores = self.engine.sessions.exported_of(owner).into_iter();
@@ -304,47 +262,5 @@ impl<L: Layout> SessionHandler<'_, L> {
                 journals.note_holder(self.engine, Core::Session(core), (old.0, token));
             }
         }
-    }
-
-    /// Whether that lease is here, with a deadline of its own.
-    pub(crate) fn is_imported(self, key: Key, token: u64) -> bool {
-        let engine = self.engine;
-        let name = self.engine.name(key, token);
-        let in_session = |holder: &Holder| holder.session.as_ref().map(drop);
-        !engine.shards().is_exported(key)
-            && engine.leases().owned_until(&name).is_some()
-            && engine.queues().read_holder(&name, in_session).is_none()
-    }
-
-    /// Ends a session, and its leases that have moved. Returns the answers for those, if any lease
-    /// ever has.
-    pub(crate) fn end_everywhere(
-        self,
-        core: &Arc<SessionCore>,
-        unclean: bool,
-    ) -> Result<Option<Arc<Answers>>, SessionError> {
-        let mut book = core.book.lock();
-        let has_id = book.number.is_some();
-        let is_by_id = book.is_by_id;
-        let keys = (has_id && !is_by_id).then(|| book.keys());
-        let tick = self.engine.time.tick_of(self.engine.time.now());
-        if is_by_id && core.is_over(tick) {
-            book.closed_late = Some(tick);
-        }
-        drop(book);
-        // A guard has asked for its leases without records.
-        for key in keys.into_iter().flatten() {
-            self.record_at(core, key, None);
-        }
-        // The close of a session by id may be repeated, or have come from another node.
-        let has_ended = self.end(core, unclean) || has_id && core.was_closed();
-        if has_id {
-            self.note(core);
-        }
-        if !has_ended {
-            return Err(SessionError::Over);
-        }
-        let close = || self.apply_to_moved(core, Op::Close { unclean });
-        Ok(self.engine.shards().has_exported().then(close))
     }
 }
