@@ -313,8 +313,11 @@ impl Leadership {
     /// Returns how long the term still lasts, or zero if it is over.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        let own = self.lease.owned_until();
-        own.map_or(Duration::ZERO, |_| self.lease.remaining())
+        if self.lease.owned_until().is_some() {
+            self.lease.remaining()
+        } else {
+            Duration::ZERO
+        }
     }
 
     /// Returns `true` if the term is in force. The answer may be out of date as soon as it is

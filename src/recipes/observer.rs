@@ -53,28 +53,30 @@ struct Watch {
 impl Watch {
     /// Places a watch that ends with the leader's lease, or after a second.
     fn place(election: &Election, leader: Option<Leader>) -> Result<Self, AcquireError> {
-        let place = |ttl| {
-            let plain = PlainRequest {
-                key: election.watched,
-                owner: 0,
-                ttl,
-                at_least: 0,
-            };
-            let engine = EngineRef::Borrowed(election.locks.engine(), None);
-            Acquire::of_request(engine, Request::plain(plain))
-                .shared()
-                .try_now()
-        };
         let ttl = leader.map_or(RECHECK, |leader| leader.remaining.min(RECHECK));
-        let lease = match place(ttl) {
-            Err(AcquireError::TtlTooShort { min, .. }) => place(min)?,
-            Err(AcquireError::TtlTooLong { max, .. }) => place(max)?,
+        let lease = match Self::acquire(election, ttl) {
+            Err(AcquireError::TtlTooShort { min, .. }) => Self::acquire(election, min)?,
+            Err(AcquireError::TtlTooLong { max, .. }) => Self::acquire(election, max)?,
             placed => placed?,
         };
         Ok(Self {
             over: lease.lost(),
             _lease: lease.into_owned(),
         })
+    }
+
+    /// Takes a shared lease on the key that the election revokes at each change of its leader.
+    fn acquire(election: &Election, ttl: Duration) -> Result<Lease<'_>, AcquireError> {
+        let plain = PlainRequest {
+            key: election.watched,
+            owner: 0,
+            ttl,
+            at_least: 0,
+        };
+        let engine = EngineRef::Borrowed(election.locks.engine(), None);
+        Acquire::of_request(engine, Request::plain(plain))
+            .shared()
+            .try_now()
     }
 }
 

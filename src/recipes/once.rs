@@ -310,7 +310,8 @@ impl<T: Clone> Once<T> {
         outcome.unwrap_or(Err(OnceError::Acquire(AcquireError::TimedOut)))
     }
 
-    /// The same in a task.
+    /// Runs an async operation, or awaits the caller that runs it, and returns the outcome. The
+    /// warning of [`run`](Self::run) about nested calls applies here too.
     ///
     /// If the future is dropped, the operation is cancelled, and the next caller runs its own.
     ///

@@ -266,7 +266,7 @@ impl<N: Node> Quorum<N> {
             let claim = Claim::new(name.clone(), ttl);
             let began = Instant::now();
             let end = began + claim.safe_ttl();
-            let mut answers = self.request(&claim, (began, end), straggler_wait).await;
+            let mut answers = self.request(&claim, began, end, straggler_wait).await;
             let failed_before = failures(&answers).count();
             // If a node fails between the two steps, one whose answer was not awaited can replace
             // it.
@@ -303,7 +303,8 @@ impl<N: Node> Quorum<N> {
     async fn request(
         &self,
         claim: &Claim,
-        (began, end): (Instant, Instant),
+        began: Instant,
+        end: Instant,
         straggler_wait: Duration,
     ) -> Vec<Option<Result<Grant, NodeError>>> {
         let majority = self.majority();
@@ -341,6 +342,7 @@ impl<N: Node> Quorum<N> {
         let end = timeout.map_or(end, |timeout| end.min(Instant::now() + timeout));
         let mut tokens: Vec<FencingToken> = granted(answers).map(|grant| grant.token).collect();
         tokens.compact_sort();
+        debug_assert!(tokens.len() >= majority, "a deadline needs a majority");
         if let Some(same) = tokens
             .windows(majority)
             .find(|window| window.first() == window.last())

@@ -208,13 +208,14 @@ impl ShardPool {
         let mut slots = vec![];
         for block in 0.. {
             for number in block * BLOCK..(block + 1) * BLOCK {
-                let holder = self.locks.holder(self.derived("slot", number));
-                slots.extend(holder.map(|holder| Slot {
-                    token: holder.token,
-                    number,
-                    worker: holder.owner,
-                    by_weight: holder.mode == Mode::Permit { of: BY_WEIGHT },
-                }));
+                if let Some(holder) = self.locks.holder(self.derived("slot", number)) {
+                    slots.push(Slot {
+                        token: holder.token,
+                        number,
+                        worker: holder.owner,
+                        by_weight: holder.mode == Mode::Permit { of: BY_WEIGHT },
+                    });
+                }
             }
             let further = self.derived("further", block + 1);
             if self.locks.holder(further).is_none() {
@@ -451,14 +452,18 @@ impl Member {
     pub fn leave(self) -> Result<(), SessionError> {
         let was_live = self.is_live();
         self.session.close()?;
-        was_live.then_some(()).ok_or(SessionError::Over)
+        if was_live {
+            Ok(())
+        } else {
+            Err(SessionError::Over)
+        }
     }
 
     /// Returns the number of shards that the member should have.
     fn share(&self) -> Result<usize, AcquireError> {
         let mut slots = self.pool.slots();
         if slots.iter().all(|slot| slot.by_weight) {
-            slots.sort_by_cached_key(|slot| Reverse(self.pool.weight(slot.worker, None)));
+            slots.compact_sort_by_key(|slot| Reverse(self.pool.weight(slot.worker, None)));
         }
         let rank = slots.iter().position(|slot| slot.join_order() == self.slot);
         // The slot is only missing if the session is over, or the slot was revoked.
@@ -473,6 +478,7 @@ impl Member {
         shards.truncate(count);
         for shard in &shards {
             if let Some(held) = self.held.get_mut(shard) {
+                debug_assert!(!held.surplus, "a shard is reported as lost twice");
                 held.surplus = true;
             }
         }
@@ -486,12 +492,15 @@ impl Member {
         share: usize,
         gained: &mut Vec<(usize, FencingToken)>,
     ) -> Result<(), AcquireError> {
-        let mut free: Vec<usize> = (0..self.pool.shards)
-            .filter(|shard| self.pool.owner(*shard).is_none())
-            .collect();
         let worker = self.worker();
-        free.sort_by_cached_key(|shard| Reverse(self.pool.weight(worker, Some(*shard))));
-        for shard in free {
+        let mut free = Vec::new();
+        for shard in 0..self.pool.shards {
+            if self.pool.owner(shard).is_none() {
+                free.push((shard, self.pool.weight(worker, Some(shard))));
+            }
+        }
+        free.compact_sort_by_key(|&(_, weight)| Reverse(weight));
+        for (shard, _) in free {
             if self.held.len() >= share {
                 break;
             }

@@ -42,16 +42,15 @@ impl Replica {
             }
             Command::Revoke { key } => {
                 let revoked = self.engine().leases().revoke(key, self.now.as_nanos());
-                let lease = |seen: &Seen| {
-                    let token = FencingToken::granted(seen.contents.token);
-                    (OwnerId(seen.contents.owner), token)
-                };
                 if revoked.is_empty() {
                     return Err(Failed::NotHeld);
                 }
-                Ok(Outcome::Revoked {
-                    leases: revoked.iter().map(lease).collect(),
-                })
+                let mut leases = Vec::with_capacity(revoked.len());
+                for seen in &revoked {
+                    let token = FencingToken::granted(seen.contents.token);
+                    leases.push((OwnerId(seen.contents.owner), token));
+                }
+                Ok(Outcome::Revoked { leases })
             }
             Command::Upgrade { key, token, ttl } => self.upgrade(key, token, ttl, log_index),
             Command::Downgrade { key, token } => self.downgrade(key, token),

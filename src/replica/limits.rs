@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::checkpoint::{Checkpoint, Log, RestoreError, Saved};
+use crate::checkpoint::{Checkpoint, Log, RestoreError};
 use crate::clock::ManualClock;
 use crate::clock::limits::MAX_TICK;
 use crate::engine::MAX_AT_LEAST;
@@ -114,27 +114,32 @@ pub(super) fn max_ttl(tick: Duration) -> Duration {
 /// Checks the rules that apply only to checkpoints of replicas.
 pub(super) fn check(checkpoint: &Checkpoint, log: Log) -> Result<(), RestoreError> {
     let content = checkpoint.content();
-    let bad = |reason| Err(RestoreError::Replica { reason });
     if !(1..=MOST_LEASES).contains(&(log.max_leases as usize)) {
-        return bad("its number of leases is out of range");
+        return refuse("its number of leases is out of range");
     }
     if log.last_applied > MAX_AT_LEAST {
-        return bad("its log index is no token");
+        return refuse("its log index is no token");
     }
     let end = end(checkpoint.tick()).as_nanos();
     let most = max_ttl(checkpoint.tick()).as_nanos() as u64;
     if content.now > end {
-        return bad("its time is after the end");
+        return refuse("its time is after the end");
     }
-    let too_long = |lease: &Saved| {
+    for lease in &content.leases {
         let terms = lease.terms.unwrap_or_default();
-        lease.remaining > end - content.now || terms.lock_delay > most || terms.min_hold > 2 * most
-    };
-    if content.leases.iter().any(too_long) {
-        return bad("a lease lasts longer than any can");
+        if lease.remaining > end - content.now
+            || terms.lock_delay > most
+            || terms.min_hold > 2 * most
+        {
+            return refuse("a lease lasts longer than any can");
+        }
     }
     if content.kept.iter().any(|kept| kept.remaining > 2 * most) {
-        return bad("a key is kept free for longer than any can be");
+        return refuse("a key is kept free for longer than any can be");
     }
     Ok(())
+}
+
+fn refuse(reason: &'static str) -> Result<(), RestoreError> {
+    Err(RestoreError::Replica { reason })
 }

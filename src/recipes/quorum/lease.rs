@@ -148,15 +148,14 @@ impl<N: Node> QuorumLease<N> {
             .round(requests.collect(), self.until, timeout)
             .await;
 
-        let grants = || {
-            answers
-                .iter()
-                .map(|answer| answer.as_ref()?.as_ref().ok().copied())
-        };
+        let grants = answers.iter().map(|answer| match answer {
+            Some(Ok(grant)) => Some(*grant),
+            _ => None,
+        });
         let mut witnesses = 0;
         let mut silent = 0;
         let mut has_doubt = false;
-        for (part, grant) in self.parts.iter().zip(grants()) {
+        for (part, grant) in self.parts.iter().zip(grants.clone()) {
             match (*part, grant) {
                 (Part::Member(_) | Part::Unknown { .. }, Some(_)) => witnesses += 1,
                 (Part::Member(old), None) => silent += usize::from(renewal.began < old.until),
@@ -169,11 +168,17 @@ impl<N: Node> QuorumLease<N> {
         if witnesses + silent < majority {
             return Err(QuorumError::Lost);
         }
-        let until = deadline(&answers, majority).filter(|_| witnesses >= majority || !has_doubt);
+        let until = if witnesses >= majority || !has_doubt {
+            deadline(&answers, majority)
+        } else {
+            None
+        };
         if let Some(until) = until {
             self.until = self.until.max(until);
-            for (part, grant) in self.parts.iter_mut().zip(grants()) {
-                *part = grant.map_or(*part, Part::Member);
+            for (part, grant) in self.parts.iter_mut().zip(grants) {
+                if let Some(grant) = grant {
+                    *part = Part::Member(grant);
+                }
             }
         }
         match until {
