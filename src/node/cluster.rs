@@ -111,7 +111,7 @@ pub use self::postgres::Postgres;
 pub use self::registry::{Registry, Swap};
 use self::request::{Goal, Halves, Move, Request};
 pub use self::routes::{Member, Route, Routes};
-use self::shared::{Shared, State};
+use self::shared::{Shared, State, Watcher};
 pub use self::store::{Changes, MAX_VALUE, SessionId, Store, StoreError};
 use crate::ToKey;
 use crate::node::{Node, NodeBuilder, Span};
@@ -239,10 +239,12 @@ impl Cluster {
         }
         // Callers that time out again and again must not fill the list.
         if state.watchers.len() == state.watchers.capacity() {
-            state.watchers.retain(|(_, reply)| !reply.is_abandoned());
+            state
+                .watchers
+                .retain(|watcher| !watcher.reply.is_abandoned());
         }
         let (reply, pending) = channel();
-        state.watchers.push((version, reply));
+        state.watchers.push(Watcher { version, reply });
         pending
     }
 

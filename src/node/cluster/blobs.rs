@@ -1,12 +1,21 @@
 //! Carries exports and message batches through the store. A list of items, each after its length,
 //! is cut into the blobs of a [`BlobRange`].
 
-use std::collections::HashMap;
-
 use super::format::{Reader, put_bytes};
 use super::record::BlobRange;
 use super::{MAX_VALUE, SessionId, Store, StoreError};
+use crate::collections::SortedMap;
 use crate::node::{Export, Span};
+
+/// The bytes of a blob range that has yet to be stored.
+#[derive(Default)]
+pub(super) struct Items(Vec<u8>);
+
+impl Items {
+    pub(super) fn push(&mut self, item: &[u8]) {
+        put_bytes(&mut self.0, item);
+    }
+}
 
 /// The blobs of one session. Their numbers rise, and the oldest are removed first.
 pub(super) struct Blobs {
@@ -28,14 +37,10 @@ impl Blobs {
     pub(super) fn send(
         &mut self,
         store: &dyn Store,
-        items: impl IntoIterator<Item = impl AsRef<[u8]>>,
+        items: &Items,
     ) -> Result<BlobRange, StoreError> {
-        let mut bytes = Vec::new();
-        for item in items {
-            put_bytes(&mut bytes, item.as_ref());
-        }
         let first = self.next;
-        for blob in bytes.chunks(MAX_VALUE) {
+        for blob in items.0.chunks(MAX_VALUE) {
             self.next += 1;
             store.put_blob(self.session, self.next - 1, blob)?;
         }
@@ -53,21 +58,22 @@ impl Blobs {
         store: &dyn Store,
         exports: &[Export],
     ) -> Result<BlobRange, StoreError> {
-        let forms = |export: &Export| {
-            let plain = Some(export.without_holders()).filter(|plain| plain != export);
-            plain
-                .map(|plain| plain.to_bytes())
-                .into_iter()
-                .chain([export.to_bytes()])
-        };
-        self.send(store, exports.iter().flat_map(forms))
+        let mut items = Items::default();
+        for export in exports {
+            let plain = export.without_holders();
+            if plain != *export {
+                items.push(&plain.to_bytes());
+            }
+            items.push(&export.to_bytes());
+        }
+        self.send(store, &items)
     }
 
     /// Removes the blobs before the first one that is needed, if there are at least so many.
     pub(super) fn remove(
         &mut self,
         store: &dyn Store,
-        needed: impl Iterator<Item = BlobRange>,
+        needed: &mut dyn Iterator<Item = BlobRange>,
         at_least: u64,
     ) -> Result<(), StoreError> {
         if self.next >= self.removed_below + at_least {
@@ -90,7 +96,7 @@ pub(super) fn fetch(store: &dyn Store, blob_range: BlobRange) -> Result<Vec<u8>,
     let mut bytes = Vec::new();
     for number in blob_range.first..blob_range.end {
         match store.blob(blob_range.sender, number)? {
-            Some(blob) => bytes.extend(blob),
+            Some(blob) => bytes.extend_from_slice(&blob),
             None => break,
         }
     }
@@ -108,10 +114,13 @@ pub(super) fn items(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
 pub(super) fn fetch_exports(
     store: &dyn Store,
     blob_range: BlobRange,
-) -> Result<HashMap<Span, Export>, StoreError> {
+) -> Result<SortedMap<Span, Export>, StoreError> {
     let bytes = fetch(store, blob_range)?;
-    let exports = items(&bytes).filter_map(|item| Export::from_bytes(item).ok());
-    Ok(exports
-        .map(|export| (export.span().clone(), export))
-        .collect())
+    let mut exports = SortedMap::new();
+    for item in items(&bytes) {
+        if let Ok(export) = Export::from_bytes(item) {
+            exports.insert(export.span().clone(), export);
+        }
+    }
+    Ok(exports)
 }

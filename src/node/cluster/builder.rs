@@ -255,29 +255,35 @@ impl ClusterBuilder {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn recover(self, longest_ttl: Duration, skipped_epochs: u64) -> Pending<()> {
-        let start = || {
-            let margin = self.check()?;
-            let (node, spans) = build(self.node, self.shards, self.first_epoch)?;
-            let recovery = Recovery {
-                store: self.store,
-                settings: Settings {
-                    founder: term::draw_session(false).get(),
-                    fingerprint: node.fingerprint(),
-                    term: self.term,
-                    has_journal: self.has_journal,
-                },
-                spans,
-                first_epoch: self.first_epoch,
-                skipped_epochs,
-                max_epoch: node.max_epoch(),
-                wait: longest_ttl.saturating_add(self.term + margin),
-                timeout: self.join_timeout,
-            };
-            let (reply, pending) = channel();
-            spawn("tenure-recovery", move || recovery.run(&reply))?;
-            Ok(pending)
+        self.start_recovery(longest_ttl, skipped_epochs)
+            .unwrap_or_else(|error| Pending::ready(Err(error)))
+    }
+
+    fn start_recovery(
+        self,
+        longest_ttl: Duration,
+        skipped_epochs: u64,
+    ) -> Result<Pending<()>, ClusterError> {
+        let margin = self.check()?;
+        let (node, spans) = build(self.node, self.shards, self.first_epoch)?;
+        let recovery = Recovery {
+            store: self.store,
+            settings: Settings {
+                founder: term::draw_session(false).get(),
+                fingerprint: node.fingerprint(),
+                term: self.term,
+                has_journal: self.has_journal,
+            },
+            spans,
+            first_epoch: self.first_epoch,
+            skipped_epochs,
+            max_epoch: node.max_epoch(),
+            wait: longest_ttl.saturating_add(self.term + margin),
+            timeout: self.join_timeout,
         };
-        start().unwrap_or_else(|error| Pending::ready(Err(error)))
+        let (reply, pending) = channel();
+        spawn("tenure-recovery", Box::new(move || recovery.run(&reply)))?;
+        Ok(pending)
     }
 
     /// Checks the options that need no node. Returns the margin.
@@ -340,10 +346,16 @@ impl ClusterBuilder {
         if let Some(writer) = shared.writer.clone() {
             let shared = Arc::clone(&shared);
             let store = Arc::clone(&store);
-            spawn("tenure-journal", move || writer.run(&shared, &*store))?;
+            spawn(
+                "tenure-journal",
+                Box::new(move || writer.run(&shared, &*store)),
+            )?;
         }
-        spawn("tenure-term", move || term::keep(&shared, &*store))?;
-        spawn("tenure-cluster", move || worker.run())?;
+        spawn(
+            "tenure-term",
+            Box::new(move || term::keep(&shared, &*store)),
+        )?;
+        spawn("tenure-cluster", Box::new(move || worker.run()))?;
         Ok(pending)
     }
 }
@@ -384,14 +396,14 @@ impl Shards {
             !spans.is_empty(),
             "a cluster needs a shard; for more than one range of keys, give `spans`",
         )?;
-        let fits = |span: &Span| match (span.as_slots(), slots) {
-            (Some(range), Some(slots)) => range.end <= slots,
-            (range, slots) => range.is_none() && slots.is_none(),
-        };
-        require(
-            spans.iter().all(fits),
-            "all spans must fit the node's routing",
-        )?;
+        for span in &spans {
+            let fits = match (span.as_slots(), slots) {
+                (Some(range), Some(slots)) => range.end <= slots,
+                (None, None) => true,
+                _ => false,
+            };
+            require(fits, "all spans must fit the node's routing")?;
+        }
         spans.compact_sort_by(|one, other| bounds(one).cmp(&bounds(other)));
         require(
             are_in_order(&spans),
@@ -402,26 +414,34 @@ impl Shards {
 }
 
 fn equal_spans(slots: u32, count: u32) -> Vec<Span> {
-    let start = |shard: u32| (u64::from(shard) * u64::from(slots) / u64::from(count)) as u32;
-    (0..count)
-        .map(|shard| Span::slots(start(shard)..start(shard + 1)))
-        .collect()
+    debug_assert!(count <= slots, "a shard would be empty");
+    let mut spans = Vec::with_capacity(count as usize);
+    let mut start = 0;
+    for shard in 1..=u64::from(count) {
+        let end = (shard * u64::from(slots) / u64::from(count)) as u32;
+        spans.push(Span::slots(start..end));
+        start = end;
+    }
+    spans
 }
 
 fn require(holds: bool, reason: &'static str) -> Result<(), ClusterError> {
-    holds
-        .then_some(())
-        .ok_or(ClusterError::BadOption { reason })
+    if holds {
+        Ok(())
+    } else {
+        Err(ClusterError::BadOption { reason })
+    }
 }
 
-fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), ClusterError> {
-    let body = || {
+/// The body is boxed, so that the code that starts a thread is compiled once.
+fn spawn(name: &str, body: Box<dyn FnOnce() + Send>) -> Result<(), ClusterError> {
+    let spawned = thread::Builder::new().name(name.to_owned()).spawn(|| {
         // The thread runs wakers. If one waited for a forwarded call, it would delay the answer or
         // the keep-alive.
         never_wait_on_this_thread();
         body();
-    };
-    match thread::Builder::new().name(name.to_owned()).spawn(body) {
+    });
+    match spawned {
         Ok(_) => Ok(()),
         Err(error) => Err(ClusterError::Thread(Arc::new(error))),
     }

@@ -61,7 +61,10 @@ impl Writer {
 
     /// Gives up the present stream, begins that session's, and pauses.
     pub(super) fn begin(&self, session: SessionId) {
-        self.update(|control| (control.session, control.is_running) = (Some(session), false));
+        self.update(|control| {
+            control.session = Some(session);
+            control.is_running = false;
+        });
     }
 
     pub(super) fn has_begun(&self, session: SessionId) -> bool {
@@ -69,13 +72,15 @@ impl Writer {
     }
 
     pub(super) fn resume(&self) {
-        self.update(|control| control.is_running = true);
+        self.update(|control| {
+            debug_assert_eq!(control.begun, control.session, "the stream has no base");
+            control.is_running = true;
+        });
     }
 
-    pub(super) fn submit(&self, commands: impl IntoIterator<Item = Command>) {
-        let commands: Vec<_> = commands.into_iter().collect();
+    pub(super) fn submit(&self, mut commands: Vec<Command>) {
         if !commands.is_empty() {
-            self.update(|control| control.commands.extend(commands));
+            self.update(|control| control.commands.append(&mut commands));
         }
     }
 

@@ -73,14 +73,28 @@ impl File {
     }
 
     /// The files of all blobs, also of half-written ones.
-    fn blob_files(&self) -> Result<Vec<(SessionId, u64, PathBuf)>, StoreError> {
-        let parse = |name: String| {
+    fn blob_files(&self) -> Result<Vec<BlobFile>, StoreError> {
+        let mut files = Vec::new();
+        for name in &names(&self.blobs)? {
             let mut parts = name.split('.');
-            let session = parse_session(parts.next()?)?;
-            Some((session, parts.next()?.parse().ok()?, self.blobs.join(&name)))
-        };
-        Ok(names(&self.blobs)?.into_iter().filter_map(parse).collect())
+            if let Some(session) = parts.next().and_then(parse_session)
+                && let Some(Ok(number)) = parts.next().map(str::parse)
+            {
+                files.push(BlobFile {
+                    session,
+                    number,
+                    path: self.blobs.join(name),
+                });
+            }
+        }
+        Ok(files)
     }
+}
+
+struct BlobFile {
+    session: SessionId,
+    number: u64,
+    path: PathBuf,
 }
 
 impl Store for File {
@@ -103,7 +117,7 @@ impl Store for File {
         // an ended one.
         let blobs = self.blob_files()?;
         changes.sessions = self.sessions.list()?;
-        for (session, _, path) in blobs {
+        for BlobFile { session, path, .. } in blobs {
             if !changes.sessions.contains(&session) {
                 if_found("remove", &path, fs::remove_file(&path))?;
             }
@@ -131,9 +145,9 @@ impl Store for File {
     }
 
     fn remove_blobs(&self, session: SessionId, below: u64) -> Result<(), StoreError> {
-        for (owner, number, path) in self.blob_files()? {
-            if owner == session && number < below {
-                if_found("remove", &path, fs::remove_file(&path))?;
+        for blob in self.blob_files()? {
+            if blob.session == session && blob.number < below {
+                if_found("remove", &blob.path, fs::remove_file(&blob.path))?;
             }
         }
         Ok(())
@@ -198,13 +212,15 @@ fn parse_session(name: &str) -> Option<SessionId> {
 
 /// The names in a directory. There are none if it is missing.
 fn names(directory: &Path) -> Result<Vec<String>, StoreError> {
-    let list = || -> io::Result<Vec<_>> {
-        let entries = fs::read_dir(directory)?;
-        entries
-            .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
-            .collect()
-    };
-    Ok(if_found("list", directory, list())?.unwrap_or_default())
+    Ok(if_found("list", directory, read_names(directory))?.unwrap_or_default())
+}
+
+fn read_names(directory: &Path) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        names.push(entry?.file_name().to_string_lossy().into_owned());
+    }
+    Ok(names)
 }
 
 /// The result of a step, or `None` if its file is missing.
@@ -224,15 +240,14 @@ fn sync_directory(directory: &Path) -> Result<(), StoreError> {
 /// Makes the path to a directory durable. Any member may have created a part of it.
 fn sync_ancestors(directory: &Path) -> Result<(), StoreError> {
     for (level, ancestor) in directory.ancestors().skip(1).enumerate() {
-        match System
-            .sync_directory(ancestor)
-            .map_err(|error| (error.kind(), error))
-        {
-            Ok(()) => {}
+        let Err(error) = System.sync_directory(ancestor) else {
+            continue;
+        };
+        match error.kind() {
             // Far up there may be a directory of another user, or a file system that can't be
             // written to.
-            Err((PermissionDenied | InvalidInput | ReadOnlyFilesystem, _)) if level > 0 => {}
-            Err((_, error)) => return Err(failed("sync", ancestor, &error)),
+            PermissionDenied | InvalidInput | ReadOnlyFilesystem if level > 0 => {}
+            _ => return Err(failed("sync", ancestor, &error)),
         }
     }
     Ok(())

@@ -69,12 +69,14 @@ pub(super) type KeptVersion = Option<u64>;
 
 /// The oldest format that can hold the map.
 pub(super) fn format_of(map: &Map) -> u8 {
-    let is_vacant = |record: &Record| record.phase == Phase::Vacant;
     let needs_second = map.settings.has_journal
         || map.members.values().any(|member| member.only_routes)
         || map.shards.pinned().next().is_some()
-        || map.shards.unsettled().any(is_vacant);
-    1 + u8::from(needs_second)
+        || map
+            .shards
+            .unsettled()
+            .any(|record| record.phase == Phase::Vacant);
+    if needs_second { 2 } else { 1 }
 }
 
 /// The change from one map to the next. From an empty map, it is a snapshot.
@@ -158,29 +160,35 @@ pub(super) fn decode(base: &Map, bytes: &[u8]) -> Option<(Map, KeptVersion)> {
 }
 
 fn write_extension(base: &Map, next: &Map, kept: KeptVersion) -> String {
-    let removed = base
-        .batches
-        .keys()
-        .filter(|link| !next.batches.contains_key(link));
-    let added = next
-        .batches
-        .iter()
-        .filter(|(link, blob_range)| base.batches.get(link) != Some(blob_range));
-    let added = added.map(|(link, blob_range)| (link, blob_range.first, blob_range.end));
     let mut extension = format!("{EXTENSION} {}", kept.unwrap_or(0));
-    for (Link { to, from }, first, end) in removed.map(|link| (link, 0, 0)).chain(added) {
-        // Writing to a string can't fail.
-        let _ = write!(extension, " {} {} {first} {end}", to.get(), from.get());
+    for link in base.batches.keys() {
+        if !next.batches.contains_key(link) {
+            put_batch(&mut extension, *link, 0, 0);
+        }
+    }
+    for (link, blob_range) in &next.batches {
+        if base.batches.get(link) != Some(blob_range) {
+            put_batch(&mut extension, *link, blob_range.first, blob_range.end);
+        }
     }
     extension
+}
+
+/// Writes the numbers of a batch's blobs. An empty range removes the batch.
+fn put_batch(extension: &mut String, link: Link, first: u64, end: u64) {
+    let Link { to, from } = link;
+    // Writing to a string can't fail.
+    let _ = write!(extension, " {} {} {first} {end}", to.get(), from.get());
 }
 
 fn read_extension(
     base: &Map,
     extension: &str,
 ) -> Option<(SortedMap<Link, BlobRange>, KeptVersion)> {
-    let words = extension.strip_prefix(EXTENSION)?.split_whitespace();
-    let numbers: Vec<u64> = words.map(|word| word.parse().ok()).collect::<Option<_>>()?;
+    let mut numbers = Vec::<u64>::new();
+    for word in extension.strip_prefix(EXTENSION)?.split_whitespace() {
+        numbers.push(word.parse().ok()?);
+    }
     let (&version, changes) = numbers.split_first()?;
     let (changes, []) = changes.as_chunks() else {
         return None;
@@ -342,9 +350,10 @@ impl<'a> Reader<'a> {
                 only_routes: flags & ONLY_ROUTES != 0,
                 address: self.text()?.to_owned(),
             };
-            extension = extension.or(members
-                .insert(session, member)
-                .map(|earlier| earlier.address));
+            // The extension is the first entry whose session comes again.
+            if let Some(earlier) = members.insert(session, member) {
+                extension.get_or_insert(earlier.address);
+            }
         }
         Some((members, extension))
     }

@@ -52,7 +52,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::blobs::{self, Blobs};
+use super::blobs::{self, Blobs, Items};
 use super::commands::{Command, Writer};
 use super::map::Map;
 use super::record::{BlobRange, Phase, Record};
@@ -69,8 +69,21 @@ pub(super) struct Journaled {
     /// The shards that were handed over, each with the epoch of its next owner. The journal still
     /// has them.
     departed: SortedMap<Span, u64>,
-    /// The last changes of departing shards, with the epoch of each.
-    flushes: SortedMap<Span, (u64, Flush)>,
+    flushes: SortedMap<Span, LastFlush>,
+}
+
+/// The last changes of a shard that is departing at that epoch.
+struct LastFlush {
+    epoch: u64,
+    flush: Flush,
+}
+
+/// Where the locks of an incoming shard are.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Source {
+    stream: SessionId,
+    /// The sender's snapshots, if the shard was handed over. They spare a replay of the stream.
+    blob_range: Option<BlobRange>,
 }
 
 struct Adoption {
@@ -104,31 +117,33 @@ impl Journaled {
     }
 
     pub(super) fn forget<'s>(&self, spans: impl IntoIterator<Item = &'s Span>) {
-        self.writer
-            .submit(spans.into_iter().cloned().map(Command::Forget));
+        let mut commands = Vec::new();
+        for span in spans {
+            commands.push(Command::Forget(span.clone()));
+        }
+        self.writer.submit(commands);
     }
 
     /// Records that the node has closed a shard that it had at that epoch.
     pub(super) fn depart(&mut self, span: Span, epoch: u64) {
         self.flushes.remove(&span);
-        self.writer.submit([Command::Pause(span.clone())]);
+        self.writer.submit(vec![Command::Pause(span.clone())]);
         self.departed.insert(span, epoch + 1);
     }
 
     /// Forgets the shards that have left, once their next owner serves them or the map names
     /// another stream.
     pub(super) fn forget_departed(&mut self, map: &Map, session: SessionId) {
-        let is_needed = |span: &Span, epoch: u64| {
-            map.shards.get(span).is_some_and(|record| {
+        let mut gone = Vec::new();
+        for (span, &next_epoch) in &self.departed {
+            let is_needed = map.shards.get(span).is_some_and(|record| {
                 record.stream() == session
-                    || (record.epoch, record.phase) == (epoch, Phase::Opening)
-            })
-        };
-        let gone = self
-            .departed
-            .iter()
-            .filter(|(span, epoch)| !is_needed(span, **epoch));
-        let gone: Vec<_> = gone.map(|(span, _)| span.clone()).collect();
+                    || (record.epoch == next_epoch && record.phase == Phase::Opening)
+            });
+            if !is_needed {
+                gone.push(span.clone());
+            }
+        }
         for span in &gone {
             self.departed.remove(span);
         }
@@ -158,45 +173,47 @@ impl Journaled {
         records: &[&Record],
     ) {
         let mut sources = SortedMap::<_, Vec<_>>::new();
-        for record in records
-            .iter()
-            .filter(|record| self.adoption(record).is_none())
-        {
-            sources
-                .entry((record.stream(), record.blob_range()))
-                .or_default()
-                .push(record);
-        }
-        for ((stream, blob_range), records) in sources {
-            let source = match read(shared, store, map, stream, blob_range) {
-                Ok(source) => source,
-                Err(error) => {
-                    shared.report(error);
-                    continue;
-                }
-            };
-            let command = |&&Record {
-                               ref span, epoch, ..
-                           }: &&Record| {
-                let is_stored = Arc::<AtomicBool>::default();
-                // The shard may be coming back from this very stream. Then it must not be forgotten
-                // later.
-                self.departed.remove(span);
-                let adoption = Adoption {
-                    epoch,
-                    is_stored: Arc::clone(&is_stored),
+        for &record in records {
+            debug_assert!(record.is_incoming(), "only incoming shards are adopted");
+            if self.adoption(record).is_none() {
+                let source = Source {
+                    stream: record.stream(),
+                    blob_range: record.blob_range(),
                 };
-                self.adopted.insert(span.clone(), adoption);
-                Command::Adopt {
-                    span: span.clone(),
-                    // With a span that does not fit the routing, the writer fails on these bytes,
-                    // and the member stops.
-                    snapshot: source.snapshot_of(span).unwrap_or_default(),
-                    is_stored,
-                }
-            };
-            self.writer.submit(records.into_iter().map(command));
+                sources.entry(source).or_default().push(record);
+            }
         }
+        for (&source, records) in &sources {
+            match read(shared, store, map, source) {
+                Ok(journal) => self.adopt_from(&journal, records),
+                Err(error) => shared.report(error),
+            }
+        }
+    }
+
+    /// Has the writer copy these shards from the journal of their former owner.
+    fn adopt_from(&mut self, journal: &Journal, records: &[&Record]) {
+        let mut commands = Vec::new();
+        for record in records {
+            let span = &record.span;
+            let is_stored = Arc::<AtomicBool>::default();
+            // The shard may be coming back from this very stream. Then it must not be forgotten
+            // later.
+            self.departed.remove(span);
+            let adoption = Adoption {
+                epoch: record.epoch,
+                is_stored: Arc::clone(&is_stored),
+            };
+            self.adopted.insert(span.clone(), adoption);
+            commands.push(Command::Adopt {
+                span: span.clone(),
+                // With a span that does not fit the routing, the writer fails on these bytes, and
+                // the member stops.
+                snapshot: journal.snapshot_of(span).unwrap_or_default(),
+                is_stored,
+            });
+        }
+        self.writer.submit(commands);
     }
 
     fn adoption(&self, record: &Record) -> Option<&Adoption> {
@@ -223,18 +240,20 @@ impl Journaled {
     ) -> Result<Option<Result<(), DurableError>>, ShardError> {
         let span = &record.span;
         let epoch = record.epoch;
+        debug_assert!(
+            matches!(record.phase, Phase::Departing(_)),
+            "the target has not accepted the shard"
+        );
         if self
             .flushes
             .get(span)
-            .is_none_or(|(earlier, _)| *earlier != epoch)
+            .is_none_or(|last| last.epoch != epoch)
         {
+            let flush = self.writer.journal.hand_over(span)?;
             self.flushes
-                .insert(span.clone(), (epoch, self.writer.journal.hand_over(span)?));
+                .insert(span.clone(), LastFlush { epoch, flush });
         }
-        Ok(self
-            .flushes
-            .get_mut(span)
-            .and_then(|(_, flush)| flush.now()))
+        Ok(self.flushes[span].flush.now())
     }
 
     /// Stores the snapshots of these shards in a blob range. An empty item marks its end.
@@ -244,13 +263,13 @@ impl Journaled {
         blobs: &mut Blobs,
         records: &[&Record],
     ) -> Result<BlobRange, StoreError> {
-        let snapshots = records
-            .iter()
-            .map(|record| self.writer.journal.snapshot_of(&record.span));
-        let snapshots: Vec<_> = snapshots
-            .collect::<Result<_, _>>()
-            .map_err(StoreError::refused)?;
-        blobs.send(store, snapshots.into_iter().chain([Vec::new()]))
+        let mut items = Items::default();
+        for record in records {
+            let snapshot = self.writer.journal.snapshot_of(&record.span);
+            items.push(&snapshot.map_err(StoreError::refused)?);
+        }
+        items.push(&[]);
+        blobs.send(store, &items)
     }
 }
 
@@ -260,20 +279,23 @@ fn read(
     shared: &Shared,
     store: &dyn Store,
     map: &Map,
-    stream: SessionId,
-    blob_range: Option<BlobRange>,
+    source: Source,
 ) -> Result<Journal, StoreError> {
     let node = &shared.node;
-    if let Some(blob_range) = blob_range {
+    if let Some(blob_range) = source.blob_range {
         let bytes = blobs::fetch(store, blob_range)?;
         let journal = Journal::in_format_1(node);
-        let stop =
-            blobs::items(&bytes).find(|item| item.is_empty() || journal.apply(item).is_err());
-        if stop.is_some_and(<[u8]>::is_empty) {
-            return Ok(journal);
+        for item in blobs::items(&bytes) {
+            // An empty item marks the end, so no snapshot is missing.
+            if item.is_empty() {
+                return Ok(journal);
+            }
+            if journal.apply(item).is_err() {
+                break;
+            }
         }
     }
-    let journal = stream::replay(store, node, stream)?;
+    let journal = stream::replay(store, node, source.stream)?;
     // A stream that has lost its end looks whole. A loss in any other stream casts doubt on it too.
     shared.stream_ends.check(store, map)?;
     Ok(journal)

@@ -19,7 +19,6 @@
 //! entry of its own, as `Changing`. It closes each shard that another entry has taken first. Only
 //! then does the node get a term again.
 
-use std::collections::HashMap;
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +34,6 @@ use super::record::{BlobRange, Phase, Record, bounds};
 use super::shared::{Shared, Term};
 use super::term::TERMS_TO_TRY;
 use super::{ClusterError, SessionId, Store};
-use crate::collections::map::Entry;
 use crate::collections::{SortedMap, SortedSet};
 use crate::node::{Export, Node, ShardError, Span};
 use crate::{DurableError, Flush, Timestamp};
@@ -63,10 +61,10 @@ pub(super) struct LocalShards {
     pacing: Pacing,
     /// The blob ranges that were read, with the exports that have yet to be imported. A shard
     /// without an export has lost its leases.
-    received: SortedMap<BlobRange, HashMap<Span, Export>>,
+    received: SortedMap<BlobRange, SortedMap<Span, Export>>,
     pending_hooks: PendingHooks,
-    /// How often the hand-over of a shard has failed in a row, and when its backoff ends.
-    refusals: SortedMap<Span, (u32, Timestamp)>,
+    /// The shards whose last hand-over has failed.
+    backoffs: SortedMap<Span, Backoff>,
     journaled: Option<Journaled>,
     /// The shards whose locks are in this session's stream, and whose hook is complete.
     ready: SortedSet<Span>,
@@ -74,6 +72,13 @@ pub(super) struct LocalShards {
     last_flushes: Option<Vec<Flush>>,
     failed_uploads: u32,
     backoff_until: Timestamp,
+}
+
+/// The pause before the next try to hand a shard over.
+struct Backoff {
+    /// The number of failures in a row before the last one.
+    earlier_failures: u32,
+    until: Timestamp,
 }
 
 /// How far the move of a frozen shard has come.
@@ -109,7 +114,7 @@ impl LocalShards {
             pacing: Pacing::default(),
             received: SortedMap::new(),
             pending_hooks: PendingHooks::default(),
-            refusals: SortedMap::new(),
+            backoffs: SortedMap::new(),
             journaled,
             ready: SortedSet::new(),
             last_flushes: None,
@@ -176,13 +181,13 @@ impl LocalShards {
         if self.journaled.is_none() {
             return Ok(true);
         }
-        let flush_all = || {
-            self.held
-                .keys()
-                .map(|span| self.shared.node.flush(span))
-                .collect()
-        };
-        let flushes = self.last_flushes.get_or_insert_with(flush_all);
+        let flushes = self.last_flushes.get_or_insert_with(|| {
+            let mut flushes = Vec::new();
+            for span in self.held.keys() {
+                flushes.push(self.shared.node.flush(span));
+            }
+            flushes
+        });
         while let Some(flushed) = flushes.last().and_then(Flush::now) {
             if flushed == Err(DurableError::Stalled) {
                 return Err(ClusterError::TermLost);
@@ -192,31 +197,45 @@ impl LocalShards {
         Ok(flushes.is_empty())
     }
 
-    /// Makes the node follow the map. `is_over` returns whether no holder relies on the leases in a
-    /// blob range any more.
+    /// Makes the node follow the map. `have_leases_ended` returns whether no holder relies on the
+    /// leases in a blob range any more.
     pub(super) fn follow(
         &mut self,
         store: &dyn Store,
         blobs: &mut Blobs,
         map: &Map,
-        is_over: impl Fn(BlobRange) -> bool,
+        have_leases_ended: &dyn Fn(BlobRange) -> bool,
     ) -> Result<(), ClusterError> {
-        let result = self.close_departed(map).and_then(|()| {
-            self.pending_hooks.follow(map, self.session);
-            if !self.run_term(map) {
-                return Ok(());
-            }
-            self.open_and_change(map)?;
-            self.adopt(store, map);
-            self.import(store, map, is_over)?;
-            self.freeze(map)?;
-            self.export(store, blobs, map)
-        });
-        match result {
+        debug_assert!(self.has_stream(), "the session's stream has no base");
+        match self.take_steps(store, blobs, map, have_leases_ended) {
             // The term has just lapsed. A later round continues, or closes all shards.
             Ok(()) | Err(ShardError::NoAuthority) => Ok(()),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Takes each step that the map asks of the node, up to the first that the node refuses.
+    fn take_steps(
+        &mut self,
+        store: &dyn Store,
+        blobs: &mut Blobs,
+        map: &Map,
+        have_leases_ended: &dyn Fn(BlobRange) -> bool,
+    ) -> Result<(), ShardError> {
+        self.close_departed(map)?;
+        self.pending_hooks.follow(map, self.session);
+        if self.is_withheld {
+            if !self.has_reclaimed_all(map) {
+                return Ok(());
+            }
+            self.run_term();
+        }
+        debug_assert!(self.former.is_empty(), "the term runs during a reclaim");
+        self.open_and_change(map)?;
+        self.adopt(store, map);
+        self.import(store, map, have_leases_ended)?;
+        self.freeze(map)?;
+        self.export(store, blobs, map)
     }
 
     /// The shards of this session that are not `Served`.
@@ -227,43 +246,28 @@ impl LocalShards {
             .filter(move |record| record.owner == session)
     }
 
-    fn has(&self, record: &Record) -> bool {
+    /// Whether the node has the shard at the record's epoch, open or frozen.
+    fn is_on_node(&self, record: &Record) -> bool {
         self.held.get(&record.span) == Some(&record.epoch)
     }
 
+    /// Records that the node serves the shard at that epoch.
     fn hold(&mut self, span: &Span, epoch: u64) {
+        debug_assert!(!self.is_withheld, "a shard opens under a withheld term");
         self.held.insert(span.clone(), epoch);
         self.frozen.remove(span);
     }
 
     /// Closes the shards that another session has now.
     pub(super) fn close_departed(&mut self, map: &Map) -> Result<(), ShardError> {
-        let max_epoch = self.shared.node.max_epoch();
-        let is_own = |record: &Record| {
-            record.owner == self.session
-                || self.former.contains(&record.owner)
-                    && reclaimed(record, self.session).epoch <= max_epoch
-        };
-        // A shard that has left and is on its way back has a later epoch, and is not `Changing`.
-        let stays = |span: &Span| {
-            map.shards.find(span).is_some_and(|record| {
-                is_own(record)
-                    && (record.epoch == self.held[span] || record.phase == Phase::Changing)
-            })
-        };
-        let has_left = |span: &&Span| !stays(span);
-        let departed: Vec<_> = if self.is_withheld {
-            self.held.keys().filter(has_left).cloned().collect()
-        } else {
-            self.frozen.keys().filter(has_left).cloned().collect()
-        };
+        let departed = self.departed(map);
         if !departed.is_empty() {
             self.shared.node.close_all(&departed)?;
         }
         for span in departed {
             let epoch = self.held.remove(&span);
             self.frozen.remove(&span);
-            self.refusals.remove(&span);
+            self.backoffs.remove(&span);
             match (&mut self.journaled, epoch) {
                 (Some(journaled), Some(epoch)) if !self.is_withheld => {
                     journaled.depart(span, epoch);
@@ -279,24 +283,57 @@ impl LocalShards {
         Ok(())
     }
 
-    /// Gives the node its term once the map has each of its shards under this session. Returns
-    /// whether it has that term.
-    fn run_term(&mut self, map: &Map) -> bool {
-        let is_own = |span| {
-            map.shards
-                .find(span)
-                .is_some_and(|record| record.owner == self.session)
+    /// The shards on the node that are this member's no longer.
+    fn departed(&self, map: &Map) -> Vec<Span> {
+        // A living owner loses only the shards that it has frozen.
+        let candidates: &mut dyn Iterator<Item = &Span> = if self.is_withheld {
+            &mut self.held.keys()
+        } else {
+            &mut self.frozen.keys()
         };
-        if self.is_withheld && self.held.keys().all(is_own) {
-            self.is_withheld = false;
-            self.lost = None;
-            self.former.clear();
-            self.shared.run_term();
-            if let Some(journaled) = &self.journaled {
-                journaled.writer().resume();
+        let mut departed = Vec::new();
+        for span in candidates {
+            if !self.may_keep(map, span) {
+                departed.push(span.clone());
             }
         }
-        !self.is_withheld
+        departed
+    }
+
+    /// Whether a shard on the node is still this session's, or can be reclaimed for it.
+    fn may_keep(&self, map: &Map, span: &Span) -> bool {
+        let Some(record) = map.shards.find(span) else {
+            return false;
+        };
+        let can_reclaim = self.former.contains(&record.owner)
+            && reclaimed(record, self.session).epoch <= self.shared.node.max_epoch();
+        if record.owner != self.session && !can_reclaim {
+            return false;
+        }
+        // A shard that has left and is on its way back has a later epoch, and is not `Changing`.
+        record.epoch == self.held[span] || record.phase == Phase::Changing
+    }
+
+    /// Whether the map has each of the node's shards under this session.
+    fn has_reclaimed_all(&self, map: &Map) -> bool {
+        for span in self.held.keys() {
+            let owner = map.shards.find(span).map(|record| record.owner);
+            if owner != Some(self.session) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Gives the node the term that was withheld, and lets the writer store its changes.
+    fn run_term(&mut self) {
+        self.is_withheld = false;
+        self.lost = None;
+        self.former.clear();
+        self.shared.run_term();
+        if let Some(journaled) = &self.journaled {
+            journaled.writer().resume();
+        }
     }
 
     /// Opens a shard that the map has as `Opening`, or whose export is lost.
@@ -314,7 +351,7 @@ impl LocalShards {
             let span = &record.span;
             let epoch = record.epoch;
             let needs_hook = match record.phase {
-                Phase::Opening | Phase::Changing if self.has(record) => continue,
+                Phase::Opening | Phase::Changing if self.is_on_node(record) => continue,
                 Phase::Opening => true,
                 Phase::Changing => self.frozen.contains_key(span),
                 _ => continue,
@@ -322,13 +359,18 @@ impl LocalShards {
             if needs_hook && !self.pending_hooks.may_serve(&shared, map, record) {
                 continue;
             }
-            match record.phase {
-                // With some time left, so that the term outlasts the call.
-                _ if !shared.has_term_for(shared.term / 16) => break,
-                Phase::Opening => self.open(span, epoch)?,
-                _ if self.frozen.contains_key(span) => node.thaw(span, epoch)?,
-                _ if self.held.contains_key(span) => node.raise_epoch(span, epoch)?,
-                _ => self.reshape(map, record)?,
+            // With some time left, so that the term outlasts the call.
+            if !shared.has_term_for(shared.term / 16) {
+                break;
+            }
+            if record.phase == Phase::Opening {
+                self.open(span, epoch)?;
+            } else if self.frozen.contains_key(span) {
+                node.thaw(span, epoch)?;
+            } else if self.held.contains_key(span) {
+                node.raise_epoch(span, epoch)?;
+            } else {
+                self.reshape(map, record)?;
             }
             self.hold(span, epoch);
         }
@@ -352,11 +394,15 @@ impl LocalShards {
         // Spans sort by their starts. Only the left half has the same start, so it may be on either
         // side.
         let before = self.held.range(..span).next_back();
-        let near = before.into_iter().chain(self.held.range(span..).take(2));
-        let halves: Vec<_> = near
-            .map(|(half, _)| half.clone())
-            .filter(|half| span.contains(half))
-            .collect();
+        let mut after = self.held.range(span..);
+        let mut halves = Vec::new();
+        for neighbor in [before, after.next(), after.next()] {
+            if let Some((half, _)) = neighbor
+                && span.contains(half)
+            {
+                halves.push(half.clone());
+            }
+        }
         // Only a foreign entry can ask for another change. The node refuses it, and the member
         // stops.
         let [left, right] = &halves[..] else {
@@ -371,22 +417,25 @@ impl LocalShards {
     /// With a journal: copies the locks of the shards that are arriving or recovering into this
     /// session's stream.
     fn adopt(&mut self, store: &dyn Store, map: &Map) {
-        let is_incoming =
-            |record: &&Record| matches!(record.phase, Phase::Arriving(_) | Phase::Recovering(_));
-        let incoming = self.unsettled(map).filter(is_incoming);
+        let unsettled = self.unsettled(map);
         let Some(journaled) = &mut self.journaled else {
             return;
         };
-        let incoming: Vec<_> = incoming.collect();
+        let mut incoming = Vec::new();
+        for record in unsettled {
+            if record.is_incoming() {
+                incoming.push(record);
+            }
+        }
         journaled.adopt(&self.shared, store, map, &incoming);
-        let is_ready = |record: &&Record| {
-            self.pending_hooks.may_serve(&self.shared, map, record) && journaled.has_stored(record)
-        };
-        self.ready = incoming
-            .into_iter()
-            .filter(is_ready)
-            .map(|record| record.span.clone())
-            .collect();
+        self.ready.clear();
+        for record in incoming {
+            if self.pending_hooks.may_serve(&self.shared, map, record)
+                && journaled.has_stored(record)
+            {
+                self.ready.insert(record.span.clone());
+            }
+        }
     }
 
     /// Without a journal: imports the shards that are arriving.
@@ -394,14 +443,16 @@ impl LocalShards {
         &mut self,
         store: &dyn Store,
         map: &Map,
-        is_over: impl Fn(BlobRange) -> bool,
+        have_leases_ended: &dyn Fn(BlobRange) -> bool,
     ) -> Result<(), ShardError> {
         if self.journaled.is_some() {
             return Ok(());
         }
         let mut blob_ranges = SortedMap::<_, Vec<_>>::new();
         for record in self.unsettled(map) {
-            if let Some(blob_range) = record.blob_range().filter(|_| !self.has(record)) {
+            if let Some(blob_range) = record.blob_range()
+                && !self.is_on_node(record)
+            {
                 blob_ranges.entry(blob_range).or_default().push(record);
             }
         }
@@ -412,10 +463,10 @@ impl LocalShards {
         if blob_ranges.len() > self.received.len() && !self.shared.renew(store, self.session) {
             return Ok(());
         }
-        for (blob_range, records) in blob_ranges {
-            if let Entry::Vacant(unread) = self.received.entry(blob_range) {
+        for (&blob_range, records) in &blob_ranges {
+            if !self.received.contains_key(&blob_range) {
                 match blobs::fetch_exports(store, blob_range) {
-                    Ok(exports) => _ = unread.insert(exports),
+                    Ok(exports) => _ = self.received.insert(blob_range, exports),
                     Err(error) => self.shared.report(error),
                 }
             }
@@ -426,23 +477,26 @@ impl LocalShards {
                 let node = &self.shared.node;
                 let span = &record.span;
                 let epoch = record.epoch;
-                let export = self
-                    .received
-                    .get_mut(&blob_range)
-                    .and_then(|exports| exports.remove(span));
-                match export.as_ref().map(|export| node.import(export, epoch)) {
-                    Some(Ok(())) => {}
-                    Some(Err(ShardError::NoAuthority)) => {
-                        let exports = self.received.entry(blob_range).or_default();
-                        exports.extend(export.map(|export| (span.clone(), export)));
-                        return Ok(());
+                if let Some(exports) = self.received.get_mut(&blob_range)
+                    && let Some(export) = exports.remove(span)
+                {
+                    match node.import(&export, epoch) {
+                        Ok(()) => {
+                            self.hold(span, epoch);
+                            continue;
+                        }
+                        Err(ShardError::NoAuthority) => {
+                            exports.insert(span.clone(), export);
+                            return Ok(());
+                        }
+                        // An export that the node refuses counts as lost.
+                        Err(_) => {}
                     }
-                    _ if is_over(blob_range) && self.shared.has_term_for(Duration::ZERO) => {
-                        node.open(span, epoch)?;
-                    }
-                    _ => continue,
                 }
-                self.hold(span, epoch);
+                if have_leases_ended(blob_range) && self.shared.has_term_for(Duration::ZERO) {
+                    node.open(span, epoch)?;
+                    self.hold(span, epoch);
+                }
             }
         }
         Ok(())
@@ -451,7 +505,9 @@ impl LocalShards {
     /// The target of a departing shard, if it can be handed over.
     fn target_of(&self, map: &Map, record: &Record) -> Option<SessionId> {
         match record.phase {
-            Phase::Departing(target) if map.is_active(target) && self.has(record) => Some(target),
+            Phase::Departing(target) if map.is_active(target) && self.is_on_node(record) => {
+                Some(target)
+            }
             _ => None,
         }
     }
@@ -459,21 +515,35 @@ impl LocalShards {
     /// Freezes the next batch of departing shards, if it is due.
     fn freeze(&mut self, map: &Map) -> Result<(), ShardError> {
         let now = self.shared.node.precise_now();
-        let is_waiting = |record: &&Record| {
-            let backoff = self.refusals.get(&record.span).map(|(_, until)| *until);
-            self.target_of(map, record).is_some()
-                && !self.frozen.contains_key(&record.span)
-                && now >= self.backoff_until.max(backoff.unwrap_or(Timestamp::ZERO))
-        };
         let capacity = map.max_moves().saturating_sub(self.frozen.len());
-        let waiting = self.unsettled(map).filter(is_waiting);
-        let waiting: Vec<_> = waiting.take(capacity).collect();
-        let batch = (self.pacing).next_batch(&self.shared, (map, self.session), &waiting);
+        let mut waiting = Vec::new();
+        for record in self.unsettled(map) {
+            if waiting.len() == capacity {
+                break;
+            }
+            if self.may_freeze(map, record, now) {
+                waiting.push(record);
+            }
+        }
+        let batch = self
+            .pacing
+            .next_batch(&self.shared, map, self.session, &waiting);
         if !batch.is_empty() {
             self.shared.node.freeze_all(&batch)?;
-            self.set_stage(&batch, Stage::Frozen);
+            for span in &batch {
+                self.set_stage(span, Stage::Frozen);
+            }
         }
         Ok(())
+    }
+
+    /// Whether the shard is departing and still open, and no backoff holds it up.
+    fn may_freeze(&self, map: &Map, record: &Record, now: Timestamp) -> bool {
+        let backoff = self.backoffs.get(&record.span);
+        self.target_of(map, record).is_some()
+            && !self.frozen.contains_key(&record.span)
+            && now >= self.backoff_until
+            && backoff.is_none_or(|backoff| now >= backoff.until)
     }
 
     /// Stores the exports of the frozen shards: one blob range for each target.
@@ -496,9 +566,10 @@ impl LocalShards {
             let sent = if let Some(journaled) = &self.journaled {
                 journaled.send(store, blobs, records)
             } else {
-                let export =
-                    |record: &&Record| self.shared.node.export(&record.span, record.epoch + 1);
-                let exports = records.iter().map(export).collect::<Result<Vec<_>, _>>()?;
+                let mut exports = Vec::new();
+                for record in records {
+                    exports.push(self.shared.node.export(&record.span, record.epoch + 1)?);
+                }
                 blobs.send_exports(store, &exports)
             };
             let stage = match sent {
@@ -516,7 +587,9 @@ impl LocalShards {
                     Stage::Stuck
                 }
             };
-            self.set_stage(records.iter().map(|record| &record.span), stage);
+            for record in records {
+                self.set_stage(&record.span, stage);
+            }
         }
         Ok(())
     }
@@ -530,18 +603,22 @@ impl LocalShards {
             (Some(Answer::Completed), None) => return Ok(true),
             (Some(Answer::Completed), Some(journaled)) => match journaled.hand_over(record)? {
                 Some(Err(_)) => Stage::Stuck,
-                flushed => return Ok(flushed.is_some()),
+                Some(Ok(())) => return Ok(true),
+                None => return Ok(false),
             },
             (Some(_), _) => Stage::Refused,
         };
         let span = &record.span;
-        let count = self
-            .refusals
-            .get(span)
-            .map_or(0, |(count, _)| count.saturating_add(1));
-        self.refusals
-            .insert(span.clone(), (count, self.end_of_backoff(count)));
-        self.set_stage([span], failure);
+        let earlier_failures = match self.backoffs.get(span) {
+            Some(last) => last.earlier_failures.saturating_add(1),
+            None => 0,
+        };
+        let backoff = Backoff {
+            earlier_failures,
+            until: self.end_of_backoff(earlier_failures),
+        };
+        self.backoffs.insert(span.clone(), backoff);
+        self.set_stage(span, failure);
         Ok(false)
     }
 
@@ -550,9 +627,13 @@ impl LocalShards {
         self.shared.node.precise_now().saturating_add(backoff)
     }
 
-    fn set_stage<'s>(&mut self, spans: impl IntoIterator<Item = &'s Span>, stage: Stage) {
-        self.frozen
-            .extend(spans.into_iter().map(|span| (span.clone(), stage)));
+    fn set_stage(&mut self, span: &Span, stage: Stage) {
+        debug_assert!(self.held.contains_key(span), "the node lacks the shard");
+        let before = self.frozen.insert(span.clone(), stage);
+        debug_assert!(
+            matches!(before, None | Some(Stage::Frozen)),
+            "a move has two outcomes"
+        );
     }
 
     /// Confirms the shards that the node serves now, and hands over or keeps those that are
@@ -565,59 +646,73 @@ impl LocalShards {
             }
             return;
         }
-        let is_refused = |record: &Record| {
-            self.has(record) && self.frozen.get(&record.span) == Some(&Stage::Refused)
-        };
+        let has_refused_move = self.unsettled(map).any(|record| {
+            self.is_on_node(record) && self.frozen.get(&record.span) == Some(&Stage::Refused)
+        });
         // A rebalancing that continued would ask for the same move again.
-        if self.unsettled(map).any(is_refused)
-            && !map.members.values().any(|member| member.is_leaving)
-        {
+        if has_refused_move && !map.members.values().any(|member| member.is_leaving) {
             map.is_uneven = false;
         }
-        let step = |record: &Record| match (record.phase, self.frozen.get(&record.span)) {
-            (Phase::Arriving(_) | Phase::Recovering(_), _) if self.ready.contains(&record.span) => {
-                Some(record.in_phase(Phase::Opening))
+        let mut steps = Vec::new();
+        for record in self.unsettled(map) {
+            if let Some(step) = self.next_step(map, record) {
+                steps.push(step);
             }
-            _ if !self.has(record) => None,
-            (Phase::Departing(target), stage)
-                if matches!(stage, Some(Stage::Stuck | Stage::Refused))
-                    || !map.is_active(target) =>
-            {
-                Some(record.advanced(self.session, 2, Phase::Changing))
-            }
-            (Phase::Departing(target), Some(Stage::Sent(blob_range))) => {
-                Some(record.advanced(target, 1, Phase::Arriving(*blob_range)))
-            }
-            (Phase::Offered(_) | Phase::Departing(_), _) => None,
-            _ => Some(record.in_phase(Phase::Served)),
-        };
-        let steps: Vec<_> = self.unsettled(map).filter_map(step).collect();
+        }
         map.shards.extend(steps);
+    }
+
+    /// The next record of an unsettled shard of this session, if the node is ready for it.
+    fn next_step(&self, map: &Map, record: &Record) -> Option<Record> {
+        debug_assert_eq!(record.owner, self.session, "only the owner takes a step");
+        if record.is_incoming() && self.ready.contains(&record.span) {
+            return Some(record.in_phase(Phase::Opening));
+        }
+        if !self.is_on_node(record) {
+            return None;
+        }
+        match record.phase {
+            Phase::Offered(_) => None,
+            Phase::Departing(target) => {
+                let stage = self.frozen.get(&record.span);
+                let has_failed = matches!(stage, Some(Stage::Stuck | Stage::Refused));
+                if has_failed || !map.is_active(target) {
+                    // The move is cancelled. An export for the next epoch may exist.
+                    Some(record.advanced(self.session, 2, Phase::Changing))
+                } else if let Some(Stage::Sent(blob_range)) = stage {
+                    Some(record.advanced(target, 1, Phase::Arriving(*blob_range)))
+                } else {
+                    None
+                }
+            }
+            _ => Some(record.in_phase(Phase::Served)),
+        }
     }
 
     /// Takes the shards of the former sessions that the node still has. Both halves of a split
     /// belong to these.
     fn reclaim(&self, map: &mut Map) {
-        let is_here = |record: &&Record| {
-            self.former.contains(&record.owner)
-                && (self.has(record)
-                    || record.phase == Phase::Changing && self.overlaps(&record.span))
-        };
-        let shards = map.shards.iter().filter(is_here);
-        let steps: Vec<_> = shards
-            .map(|record| reclaimed(record, self.session))
-            .collect();
+        debug_assert!(self.is_withheld, "the term runs during a reclaim");
+        let mut steps = Vec::new();
+        for record in map.shards.iter() {
+            if !self.former.contains(&record.owner) {
+                continue;
+            }
+            if self.is_on_node(record)
+                || (record.phase == Phase::Changing && self.overlaps_held(&record.span))
+            {
+                steps.push(reclaimed(record, self.session));
+            }
+        }
         map.shards.extend(steps);
     }
 
-    fn overlaps(&self, span: &Span) -> bool {
-        let mut near = self
-            .held
-            .range(..span)
-            .next_back()
-            .into_iter()
-            .chain(self.held.range(span..).next());
-        near.any(|(held, _)| held.overlaps(span))
+    /// Whether the node has any slot or key of the span.
+    fn overlaps_held(&self, span: &Span) -> bool {
+        let before = self.held.range(..span).next_back();
+        let after = self.held.range(span..).next();
+        before.is_some_and(|(held, _)| held.overlaps(span))
+            || after.is_some_and(|(held, _)| held.overlaps(span))
     }
 
     /// The blob ranges that were stored for shards that are still frozen here.
@@ -633,11 +728,15 @@ impl LocalShards {
 /// is departing.
 fn reclaimed(record: &Record, session: SessionId) -> Record {
     let is_departing = matches!(record.phase, Phase::Departing(_));
-    record.advanced(session, 1 + u64::from(is_departing), Phase::Changing)
+    let epochs = if is_departing { 2 } else { 1 };
+    record.advanced(session, epochs, Phase::Changing)
 }
 
 pub(super) fn close_all(node: &Node) -> Result<(), ShardError> {
-    let spans: Vec<_> = node.shards().into_iter().map(|shard| shard.span).collect();
+    let mut spans = Vec::new();
+    for shard in node.shards() {
+        spans.push(shard.span);
+    }
     node.close_all(&spans)
 }
 

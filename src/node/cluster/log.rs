@@ -49,7 +49,8 @@ const MAX_ENTRIES: usize = 128;
 const SHARDS_PER_ENTRY: usize = 32;
 const MIN_TAIL: usize = 16 << 10;
 
-#[derive(Debug, Default)]
+#[derive(Default)]
+#[cfg_attr(test, derive(Debug))]
 pub(super) struct Log {
     /// Empty until the cluster has been created.
     pub(super) map: Arc<Map>,
@@ -89,7 +90,10 @@ impl Mark {
     }
 
     fn of(entry: &Entry<'_>) -> Option<Self> {
-        let (MARK, (&[epoch, author], [])) = (entry.flags, entry.piece.as_chunks()) else {
+        if entry.flags != MARK {
+            return None;
+        }
+        let (&[epoch, author], []) = entry.piece.as_chunks() else {
             return None;
         };
         Some(Self {
@@ -102,7 +106,7 @@ impl Mark {
         let index = last.saturating_add(1);
         let piece = [self.highest_epoch, self.author];
         let piece = piece.map(u64::to_le_bytes);
-        let (entry, _) = write_entry(index, [1, MARK], 0, piece.as_flattened());
+        let (entry, _) = write_entry(index, 1, MARK, 0, piece.as_flattened());
         store.append(index, &entry, 0)
     }
 }
@@ -174,8 +178,9 @@ impl Log {
                 self.apply(*index, &entry)?;
                 continue;
             }
-            let epochs = Mark::all_in(changes).map(|mark| mark.highest_epoch);
-            self.marked_epoch = epochs.fold(self.marked_epoch, u64::max);
+            for mark in Mark::all_in(changes) {
+                self.marked_epoch = self.marked_epoch.max(mark.highest_epoch);
+            }
             if self.is_created() {
                 return Err(self.rolled_back());
             }
@@ -194,9 +199,11 @@ impl Log {
     fn apply(&mut self, index: u64, entry: &Entry<'_>) -> Result<(), ClusterError> {
         let damaged = ClusterError::Damaged { index };
         match index.checked_sub(self.last) {
+            // The last entry has come again.
             Some(0) if entry.checksum == self.checksum => return Ok(()),
             Some(1) if entry.previous == self.checksum => {}
             Some(0 | 1) => return Err(self.rolled_back()),
+            // A snapshot has removed the entries in between.
             Some(_) if entry.flags & (BEGINS | SNAPSHOT) == BEGINS | SNAPSHOT => {}
             _ => return Err(damaged),
         }
@@ -260,9 +267,10 @@ impl Log {
             let ends = pieces.peek().is_none();
             let flags =
                 flag(BEGINS, index == first) | flag(ENDS, ends) | flag(SNAPSHOT, is_snapshot);
-            let entry;
-            (entry, previous) = write_entry(index, [format, flags], previous, piece);
-            store.append(index, &entry, if is_snapshot && ends { first } else { 0 })?;
+            let (entry, sum) = write_entry(index, format, flags, previous, piece);
+            let keep_from = if is_snapshot && ends { first } else { 0 };
+            store.append(index, &entry, keep_from)?;
+            previous = sum;
             index = index.saturating_add(1);
         }
         Ok(())
@@ -271,21 +279,21 @@ impl Log {
     /// Fails if the store has another entry at the last index. A snapshot would remove that sign.
     fn compare_last(&self, store: &dyn Store) -> Result<(), StoreError> {
         let entries = store.read(self.last.saturating_sub(1))?.entries;
-        let is_other = |(index, bytes): &(u64, Vec<u8>)| {
-            *index == self.last && !bytes.ends_with(&self.checksum.to_le_bytes())
-        };
-        if entries.iter().any(is_other) {
-            return Err(StoreError::RolledBack);
+        for (index, bytes) in &entries {
+            if *index == self.last && !bytes.ends_with(&self.checksum.to_le_bytes()) {
+                return Err(StoreError::RolledBack);
+            }
         }
         Ok(())
     }
 }
 
 /// An entry with that format and those flags, and its checksum.
-fn write_entry(index: u64, head: [u8; 2], previous: u64, piece: &[u8]) -> (Vec<u8>, u64) {
-    let mut entry = [MAGIC, &head[..], &previous.to_le_bytes(), piece].concat();
+fn write_entry(index: u64, format: u8, flags: u8, previous: u64, piece: &[u8]) -> (Vec<u8>, u64) {
+    let mut entry = [MAGIC, &[format, flags][..], &previous.to_le_bytes(), piece].concat();
     let sum = checksum(index, &entry);
-    entry.extend(sum.to_le_bytes());
+    entry.extend_from_slice(&sum.to_le_bytes());
+    debug_assert!(entry.len() <= MAX_VALUE, "the entry is too long");
     (entry, sum)
 }
 
@@ -303,19 +311,24 @@ fn parse(index: u64, bytes: &[u8]) -> Result<Entry<'_>, ClusterError> {
     {
         return Err(ClusterError::Format { found });
     }
-    let entry = || {
-        let (summed, sum) = bytes.split_last_chunk()?;
-        let (&[_, flags], rest) = summed.strip_prefix(MAGIC)?.split_first_chunk()?;
-        let (previous, piece) = rest.split_first_chunk()?;
-        let sum = u64::from_le_bytes(*sum);
-        (sum == checksum(index, summed) && flags <= MARK).then_some(Entry {
-            flags,
-            previous: u64::from_le_bytes(*previous),
-            piece,
-            checksum: sum,
-        })
-    };
-    entry().ok_or(ClusterError::Damaged { index })
+    parse_known_format(index, bytes).ok_or(ClusterError::Damaged { index })
+}
+
+/// `None` if the entry is damaged.
+fn parse_known_format(index: u64, bytes: &[u8]) -> Option<Entry<'_>> {
+    let (summed, sum) = bytes.split_last_chunk()?;
+    let (&[_, flags], rest) = summed.strip_prefix(MAGIC)?.split_first_chunk()?;
+    let (previous, piece) = rest.split_first_chunk()?;
+    let sum = u64::from_le_bytes(*sum);
+    if sum != checksum(index, summed) || flags > MARK {
+        return None;
+    }
+    Some(Entry {
+        flags,
+        previous: u64::from_le_bytes(*previous),
+        piece,
+        checksum: sum,
+    })
 }
 
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]

@@ -69,13 +69,9 @@ impl Lookup {
         {
             return own.state == ShardState::Open;
         }
-        let owner = map
-            .shards
-            .owners()
-            .find(|(owner, _)| *owner == record.owner);
-        self.owner_shards = owner.map(|(_, count)| count);
-        earlier
-            .zip(self.owner_shards)
-            .is_some_and(|(earlier, now)| now < earlier)
+        let count = map.shards.count_of(record.owner);
+        debug_assert!(count > 0, "the record is of another map");
+        self.owner_shards = Some(count);
+        earlier.is_some_and(|earlier| count < earlier)
     }
 }

@@ -148,7 +148,7 @@ impl Map {
     /// Whether this map names that stream, or a later one may (`sweeper.rs`).
     pub(super) fn needs_stream(&self, stream: SessionId) -> bool {
         self.members.contains_key(&stream)
-            || self.shards.owners().any(|(owner, _)| owner == stream)
+            || self.shards.count_of(stream) > 0
             || (self.shards.unsettled()).any(|record| record.stream() == stream)
     }
 
@@ -167,7 +167,8 @@ impl Map {
 
     /// Whether the maps differ in their message batches at most.
     pub(super) fn has_routes_of(&self, other: &Self) -> bool {
-        (self.settings, self.is_uneven) == (other.settings, other.is_uneven)
+        self.settings == other.settings
+            && self.is_uneven == other.is_uneven
             && self.members == other.members
             && self.shards == other.shards
     }
@@ -180,9 +181,12 @@ impl Map {
 
     /// The shards whose owner is gone.
     pub(super) fn orphans(&self) -> impl Iterator<Item = &Record> {
-        let is_gone = |(owner, _): &(SessionId, usize)| !self.members.contains_key(owner);
-        let owners = self.shards.owners().filter(is_gone);
-        let count = owners.map(|(_, count)| count).sum();
+        let mut count = 0;
+        for (owner, shards) in self.shards.owners() {
+            if !self.members.contains_key(&owner) {
+                count += shards;
+            }
+        }
         // With the count, the search ends at once if there are none.
         let orphans = self.shards.iter().filter(|record| self.is_orphan(record));
         orphans.take(count)
@@ -190,8 +194,12 @@ impl Map {
 
     /// Whether no shard waits for a member to act.
     pub(super) fn is_quiet(&self, max_epoch: u64) -> bool {
-        let mut waiting = self.shards.unsettled().chain(self.orphans());
-        waiting.all(|record| self.is_exhausted(record, max_epoch))
+        for record in self.shards.unsettled().chain(self.orphans()) {
+            if !self.is_exhausted(record, max_epoch) {
+                return false;
+            }
+        }
+        true
     }
 
     /// The active member with that address. After a restart there are two for a while, and the
@@ -205,17 +213,20 @@ impl Map {
     }
 
     pub(super) fn highest_epoch(&self) -> u64 {
-        self.shards
-            .iter()
-            .map(|record| record.epoch)
-            .max()
-            .unwrap_or(0)
+        let mut highest = 0;
+        for record in self.shards.iter() {
+            highest = record.epoch.max(highest);
+        }
+        highest
     }
 
     /// Whether this can be a later state of `earlier`: it covers all its slots or keys, each at a
     /// higher epoch or unchanged.
     pub(super) fn follows(&self, earlier: &Self) -> bool {
-        let is_kept = |old: &Record| {
+        if self.settings != earlier.settings {
+            return false;
+        }
+        for old in earlier.shards.missing_in(&self.shards) {
             let (mut point, end) = bounds(&old.span);
             while point < end {
                 match self.shards.at(point) {
@@ -223,8 +234,7 @@ impl Map {
                     _ => return false,
                 }
             }
-            true
-        };
-        self.settings == earlier.settings && earlier.shards.missing_in(&self.shards).all(is_kept)
+        }
+        true
     }
 }

@@ -50,6 +50,15 @@ struct Session {
     blobs: SortedMap<u64, Vec<u8>>,
 }
 
+/// Copies the entries of the log, or the records of a stream, whose numbers are above `after`.
+fn copy_after(values: &SortedMap<u64, Vec<u8>>, after: u64) -> Vec<(u64, Vec<u8>)> {
+    let mut copies = Vec::new();
+    for (&number, bytes) in values.range((Excluded(after), Unbounded)) {
+        copies.push((number, bytes.clone()));
+    }
+    copies
+}
+
 impl Data {
     fn last(&self) -> u64 {
         self.log.last_key_value().map_or(0, |(index, _)| *index)
@@ -133,12 +142,9 @@ impl Store for Memory {
 
     fn read(&self, after: u64) -> Result<Changes, StoreError> {
         let data = self.data()?;
-        let entries = data.log.range((Excluded(after), Unbounded));
         Ok(Changes {
             last: data.last(),
-            entries: entries
-                .map(|(index, entry)| (*index, entry.clone()))
-                .collect(),
+            entries: copy_after(&data.log, after),
             sessions: data.sessions.keys().copied().collect(),
         })
     }
@@ -218,20 +224,20 @@ impl Store for Memory {
 
     fn records(&self, session: SessionId, after: u64) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
         let data = self.data()?;
-        let stream = data.streams.get(&session).into_iter();
-        Ok(stream
-            .flat_map(|stream| stream.range((Excluded(after), Unbounded)))
-            .map(|(number, record)| (*number, record.clone()))
-            .collect())
+        match data.streams.get(&session) {
+            Some(stream) => Ok(copy_after(stream, after)),
+            None => Ok(Vec::new()),
+        }
     }
 
     fn stream_ends(&self, streams: &[(SessionId, u64)]) -> Result<Vec<u64>, StoreError> {
         let data = self.data()?;
-        let end_of = |stream| Some(*data.streams.get(stream)?.last_key_value()?.0);
-        let ends = streams
-            .iter()
-            .map(|(stream, _)| end_of(stream).unwrap_or(0));
-        Ok(ends.collect())
+        let mut ends = Vec::new();
+        for (stream, _) in streams {
+            let last = data.streams.get(stream).and_then(SortedMap::last_key_value);
+            ends.push(last.map_or(0, |(number, _)| *number));
+        }
+        Ok(ends)
     }
 
     fn streams(&self) -> Result<Vec<SessionId>, StoreError> {

@@ -60,7 +60,8 @@ impl Message {
 }
 
 impl Outbox {
-    /// Returns whether the worker has to be woken.
+    /// Queues a request, unless it is a repeat or the outbox is full. Returns whether the worker
+    /// has to be woken.
     pub(super) fn push(&self, span: Span, bytes: Vec<u8>) -> bool {
         // The repeat of a request for many keys may be for the member of another one.
         let digest = self.hasher.hash_one((&span, &bytes));
@@ -80,7 +81,8 @@ impl Outbox {
         queue.fresh.len() == 1
     }
 
-    /// The same for an answer. There is at most one for each request that the worker has read.
+    /// Queues an answer, and returns whether the worker has to be woken. Answers need no limit:
+    /// there is at most one for each request that the worker has read.
     pub(super) fn push_answer(&self, to: SessionId, bytes: Vec<u8>) -> bool {
         let answers = &mut self.queue.lock().answers;
         answers.push((to, bytes));
@@ -104,18 +106,26 @@ impl Outbox {
         mem::take(&mut self.queue.lock().fresh)
     }
 
-    /// Accepts repeats of these requests again. They were delivered, or are dropped.
-    pub(super) fn forget(&self, messages: impl IntoIterator<Item = Message>) {
+    /// Accepts repeats of this request again. It was delivered, or is dropped.
+    pub(super) fn forget(&self, message: Message) {
+        let Message { bytes, digest, .. } = message;
+        let Some(digest) = digest else {
+            return;
+        };
+        let mut queue = self.queue.lock();
+        let was_counted = queue.digests.remove(&digest);
+        debug_assert!(was_counted, "a request is forgotten twice");
+        queue.size -= bytes.len() + OVERHEAD;
+        if queue.size == 0 {
+            debug_assert!(queue.digests.is_empty(), "a digest outlives its request");
+            queue.digests.shrink_to(64);
+        }
+    }
+
+    /// Accepts repeats of all these requests again.
+    pub(super) fn forget_all(&self, messages: Vec<Message>) {
         for message in messages {
-            let Some(digest) = message.digest else {
-                continue;
-            };
-            let mut queue = self.queue.lock();
-            queue.digests.remove(&digest);
-            queue.size -= message.bytes.len() + OVERHEAD;
-            if queue.size == 0 {
-                queue.digests.shrink_to(64);
-            }
+            self.forget(message);
         }
     }
 }

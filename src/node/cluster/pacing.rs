@@ -46,7 +46,8 @@ impl Pacing {
     pub(super) fn next_batch(
         &mut self,
         shared: &Shared,
-        (map, session): (&Map, SessionId),
+        map: &Map,
+        session: SessionId,
         waiting: &[&Record],
     ) -> Vec<Span> {
         let node = &shared.node;
@@ -66,8 +67,11 @@ impl Pacing {
         if total > bound / 2 {
             return Vec::new();
         }
-        let is_counted = |record: &&Record| self.counts.contains_key(&record.span);
-        if self.node_locks > bound && !waiting.iter().all(is_counted) {
+        if self.node_locks > bound
+            && !waiting
+                .iter()
+                .all(|record| self.counts.contains_key(&record.span))
+        {
             self.count(node, outgoing(map, session));
         }
         let mut batch = Vec::new();
@@ -92,7 +96,10 @@ impl Pacing {
 
     /// Reads the table once for all these shards. A key with several holders counts once.
     fn count<'m>(&mut self, node: &Node, records: impl Iterator<Item = &'m Record>) {
-        let spans: Vec<_> = records.map(|record| record.span.clone()).collect();
+        let mut spans = Vec::new();
+        for record in records {
+            spans.push(record.span.clone());
+        }
         let locks = node.handler().sizes(&spans);
         self.counts = spans.into_iter().zip(locks).collect();
     }

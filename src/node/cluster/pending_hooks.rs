@@ -1,5 +1,6 @@
 //! The hooks that the worker has asked for, and keeps waiting.
 
+use std::mem;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -12,33 +13,37 @@ use crate::collections::SortedMap;
 use crate::node::Span;
 
 /// The pause before a hook is asked for again. It doubles with each try.
-pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(50);
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
 
-pub(super) const DOUBLINGS: u32 = 7;
+const DOUBLINGS: u32 = 7;
 
 /// One for each shard at most.
 #[derive(Default)]
 pub(super) struct PendingHooks {
-    pub(super) by_span: SortedMap<Span, PendingHook>,
+    by_span: SortedMap<Span, PendingHook>,
     /// The addresses of the sessions that have handed a shard over, while it is in transit. An
     /// outage of the store ends a session, but its member still has the data.
-    pub(super) senders: SortedMap<SessionId, String>,
+    senders: SortedMap<SessionId, String>,
 }
 
 impl PendingHooks {
     /// Forgets the hooks of shards that wait for this session no longer.
     pub(super) fn follow(&mut self, map: &Map, session: SessionId) {
-        let sender = |record: &Record| {
-            let listed = record
-                .blob_range()
-                .and_then(|blob_range| map.address_of(blob_range.sender));
-            let address = listed.or_else(|| Some(self.senders.get(&record.stream())?));
-            Some((record.stream(), address?.to_owned()))
-        };
-        self.senders = map.shards.unsettled().filter_map(sender).collect();
+        let known = mem::take(&mut self.senders);
+        for record in map.shards.unsettled() {
+            let stream = record.stream();
+            if let Phase::Arriving(_) = record.phase
+                && let Some(address) = map.address_of(stream)
+            {
+                self.senders.insert(stream, address.to_owned());
+            } else if let Some(address) = known.get(&stream) {
+                self.senders.insert(stream, address.clone());
+            }
+        }
         self.by_span.retain(|span, pending| {
             map.shards.get(span).is_some_and(|record| {
-                (record.owner, record.epoch) == (session, pending.epoch)
+                record.owner == session
+                    && record.epoch == pending.epoch
                     && record.phase != Phase::Served
             })
         });
@@ -63,21 +68,16 @@ impl PendingHooks {
         let epoch = record.epoch;
         let now = Instant::now();
         let is_hand_over = matches!(record.phase, Phase::Departing(_));
-        let new = || PendingHook {
-            epoch,
-            is_hand_over,
-            answer: Arc::default(),
-            tries: 0,
-            due: Some(now),
-        };
-        let pending = self.by_span.entry(record.span.clone()).or_insert_with(new);
-        if (pending.epoch, pending.is_hand_over) != (epoch, is_hand_over) {
-            *pending = new();
+        let entry = self.by_span.entry(record.span.clone());
+        let pending = entry.or_insert_with(|| PendingHook::new(epoch, is_hand_over, now));
+        if pending.epoch != epoch || pending.is_hand_over != is_hand_over {
+            *pending = PendingHook::new(epoch, is_hand_over, now);
         }
         match pending.answer.get() {
             Some(Answer::Completed) => return Some(Answer::Completed),
             Some(Answer::Failed) if is_hand_over => return Some(Answer::Failed),
             Some(_) => {
+                debug_assert!(pending.due.is_none(), "an answer comes before its hook");
                 pending.due = Some(now + FIRST_PAUSE * (1 << pending.tries));
                 pending.tries = DOUBLINGS.min(pending.tries + 1);
                 pending.answer = Arc::default();
@@ -97,35 +97,52 @@ impl PendingHooks {
     }
 }
 
-pub(super) struct PendingHook {
-    pub(super) epoch: u64,
-    pub(super) is_hand_over: bool,
-    pub(super) answer: Arc<OnceLock<Answer>>,
-    pub(super) tries: u32,
+struct PendingHook {
+    epoch: u64,
+    is_hand_over: bool,
+    answer: Arc<OnceLock<Answer>>,
+    tries: u32,
     /// When to ask. `None` while the hook is with the application.
-    pub(super) due: Option<Instant>,
+    due: Option<Instant>,
 }
 
-pub(super) fn kind_of(
-    map: &Map,
-    senders: &SortedMap<SessionId, String>,
-    record: &Record,
-) -> HookKind {
-    let address = |session| map.address_of(session).map(str::to_owned);
+impl PendingHook {
+    fn new(epoch: u64, is_hand_over: bool, due: Instant) -> Self {
+        Self {
+            epoch,
+            is_hand_over,
+            answer: Arc::default(),
+            tries: 0,
+            due: Some(due),
+        }
+    }
+}
+
+fn kind_of(map: &Map, senders: &SortedMap<SessionId, String>, record: &Record) -> HookKind {
     match record.phase {
         Phase::Departing(target) => HookKind::HandOver {
-            to: address(target).unwrap_or_default(),
+            to: map.address_of(target).unwrap_or_default().to_owned(),
         },
         Phase::Opening => HookKind::Serve { from: None },
         _ => HookKind::Serve {
-            from: address(record.stream()).or_else(|| {
-                let is_back = |sender: &&String| {
-                    map.members
-                        .values()
-                        .any(|member| member.address == **sender)
-                };
-                senders.get(&record.stream()).filter(is_back).cloned()
-            }),
+            from: address_of_sender(map, senders, record.stream()),
         },
     }
+}
+
+/// The address of the sender, if it is still a member, or is back there with another session.
+fn address_of_sender(
+    map: &Map,
+    senders: &SortedMap<SessionId, String>,
+    sender: SessionId,
+) -> Option<String> {
+    if let Some(address) = map.address_of(sender) {
+        return Some(address.to_owned());
+    }
+    let address = senders.get(&sender)?;
+    let is_back = map
+        .members
+        .values()
+        .any(|member| member.address == *address);
+    is_back.then(|| address.clone())
 }

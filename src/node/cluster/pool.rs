@@ -34,19 +34,36 @@ pub(super) trait PooledConnection: Retry + Send {
 }
 
 pub(super) struct Pool<L> {
-    pair: [Mutex<(L, Local)>; 2],
-    journal: Mutex<(L, Local)>,
+    pair: [Mutex<Slot<L>>; 2],
+    journal: Mutex<Slot<L>>,
     timeout: Duration,
+}
+
+/// A connection, and the runtime on which its calls block.
+struct Slot<L> {
+    connection: L,
+    runtime: Local,
+}
+
+impl<L> Slot<L> {
+    fn new(connection: L) -> Mutex<Self> {
+        Mutex::new(Self {
+            connection,
+            runtime: Local::default(),
+        })
+    }
 }
 
 impl<L: PooledConnection> Pool<L> {
     /// Connects to nothing yet.
     pub(super) fn new(timeout: Duration, connection: impl Fn(Duration) -> L) -> Self {
         let timeout = bounded(timeout);
-        let connection = || Mutex::new((connection(timeout), Local::default()));
         Self {
-            pair: [connection(), connection()],
-            journal: connection(),
+            pair: [
+                Slot::new(connection(timeout)),
+                Slot::new(connection(timeout)),
+            ],
+            journal: Slot::new(connection(timeout)),
             timeout,
         }
     }
@@ -64,8 +81,11 @@ impl<L: PooledConnection> Pool<L> {
         &self,
         attempt: impl AsyncFnMut(&mut L) -> Result<T, Fault> + Send,
     ) -> Result<T, StoreError> {
-        let busy = || StoreError::unavailable("another thread uses the journal's connection");
-        let mut guard = self.journal.try_lock_for(self.timeout).ok_or_else(busy)?;
+        let Some(mut guard) = self.journal.try_lock_for(self.timeout) else {
+            return Err(StoreError::unavailable(
+                "another thread uses the journal's connection",
+            ));
+        };
         Self::run_on(&mut guard, self.timeout, attempt)
     }
 
@@ -87,8 +107,13 @@ impl<L: PooledConnection> Pool<L> {
             }
             publish(connection).await.map(|()| true)
         });
-        let lost = || StoreError::unavailable("the connection failed while the session was opened");
-        published?.then_some(()).ok_or_else(lost)
+        if published? {
+            Ok(())
+        } else {
+            Err(StoreError::unavailable(
+                "the connection failed while the session was opened",
+            ))
+        }
     }
 
     /// Gives up after a quarter of the term. An attempt says whether the session lives.
@@ -98,13 +123,20 @@ impl<L: PooledConnection> Pool<L> {
         attempt: impl AsyncFnMut(&mut L) -> Result<bool, Fault> + Send,
     ) -> Result<(), StoreError> {
         let lives = self.run(0, bounded(term / 4).min(self.timeout), attempt)?;
-        lives.then_some(()).ok_or(StoreError::SessionEnded)
+        if lives {
+            Ok(())
+        } else {
+            Err(StoreError::SessionEnded)
+        }
     }
 
     pub(super) fn wait(&self, after: u64, timeout: Duration) -> bool {
         let until = deadline_after(timeout);
         if let Some(mut guard) = self.pair[0].try_lock_until(until.into_std()) {
-            let (connection, runtime) = &mut *guard;
+            let Slot {
+                connection,
+                runtime,
+            } = &mut *guard;
             connection.set_timeout(self.timeout);
             let watched = runtime.block_on(|| async {
                 Ok(tokio::time::timeout_at(until, connection.watch(after)).await)
@@ -125,16 +157,23 @@ impl<L: PooledConnection> Pool<L> {
         timeout: Duration,
         attempt: impl AsyncFnMut(&mut L) -> Result<T, Fault> + Send,
     ) -> Result<T, StoreError> {
-        let busy = || StoreError::unavailable("other threads use both connections");
-        let mut guard = self.take(preferred, timeout).ok_or_else(busy)?;
+        let Some(mut guard) = self.take(preferred, timeout) else {
+            return Err(StoreError::unavailable(
+                "other threads use both connections",
+            ));
+        };
         Self::run_on(&mut guard, timeout, attempt)
     }
 
     fn run_on<T: Send>(
-        (connection, runtime): &mut (L, Local),
+        slot: &mut Slot<L>,
         timeout: Duration,
         attempt: impl AsyncFnMut(&mut L) -> Result<T, Fault> + Send,
     ) -> Result<T, StoreError> {
+        let Slot {
+            connection,
+            runtime,
+        } = slot;
         connection.set_timeout(timeout);
         let answer = runtime.block_on(|| async { Ok(connection.attempts(attempt).await) });
         answer
@@ -142,7 +181,7 @@ impl<L: PooledConnection> Pool<L> {
             .map_err(store_error)
     }
 
-    fn take(&self, preferred: usize, timeout: Duration) -> Option<MutexGuard<'_, (L, Local)>> {
+    fn take(&self, preferred: usize, timeout: Duration) -> Option<MutexGuard<'_, Slot<L>>> {
         let first = &self.pair[preferred];
         let second = &self.pair[1 - preferred];
         // Only a third thread waits, and not for the connection that may be in a long `wait`.

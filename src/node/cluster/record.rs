@@ -82,7 +82,12 @@ impl Record {
         self.epoch + 2 <= max_epoch
     }
 
-    /// The same shard in another phase.
+    /// Whether the owner has yet to fetch the shard's locks from another session.
+    pub(super) fn is_incoming(&self) -> bool {
+        matches!(self.phase, Phase::Arriving(_) | Phase::Recovering(_))
+    }
+
+    /// A copy of this record in another phase, with its owner and epoch unchanged.
     pub(super) fn in_phase(&self, phase: Phase) -> Self {
         Self {
             phase,
@@ -90,7 +95,7 @@ impl Record {
         }
     }
 
-    /// The same shard with that owner, so many epochs later.
+    /// A copy of this record with that owner and phase, so many epochs later.
     pub(super) fn advanced(&self, owner: SessionId, epochs: u64, phase: Phase) -> Self {
         Self {
             span: self.span.clone(),
@@ -113,7 +118,9 @@ impl Record {
     /// Whether this can be a later record for a slot or key of `earlier`.
     pub(super) fn follows(&self, earlier: &Self) -> bool {
         self.epoch > earlier.epoch
-            || (self.epoch, self.owner, &self.span) == (earlier.epoch, earlier.owner, &earlier.span)
+            || (self.epoch == earlier.epoch
+                && self.owner == earlier.owner
+                && self.span == earlier.span)
     }
 
     pub(super) fn blob_range(&self) -> Option<BlobRange> {

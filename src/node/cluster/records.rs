@@ -59,11 +59,10 @@ impl Chunk {
             .records
             .partition_point(|record| bounds(&record.span).1 <= start);
         let rest = self.records[first..].iter();
-        first
-            ..first
-                + rest
-                    .take_while(|record| bounds(&record.span).0 < end)
-                    .count()
+        let count = rest
+            .take_while(|record| bounds(&record.span).0 < end)
+            .count();
+        first..first + count
     }
 
     /// Replaces the records that overlap the span, and takes them off the counts of their owners.
@@ -79,6 +78,7 @@ impl Chunk {
         for old in Arc::make_mut(&mut self.records).splice(positions, by) {
             self.unsettled -= usize::from(is_unsettled(&old));
             self.pinned -= usize::from(old.pin.is_some());
+            debug_assert!(owners.contains_key(&old.owner), "an owner is not counted");
             match owners.get_mut(&old.owner) {
                 Some(count) if *count > 1 => *count -= 1,
                 _ => drop(owners.remove(&old.owner)),
@@ -101,17 +101,22 @@ impl Records {
         self.owners.iter().map(|(owner, count)| (*owner, *count))
     }
 
+    /// The number of shards that the session owns.
+    pub(super) fn count_of(&self, owner: SessionId) -> usize {
+        self.owners.get(&owner).copied().unwrap_or(0)
+    }
+
     pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &Record> {
         self.chunks.iter().flat_map(|chunk| chunk.records.iter())
     }
 
     /// The records that are not `Served`, in their order.
     pub(super) fn unsettled(&self) -> impl Iterator<Item = &Record> {
-        let chunks = self.chunks.iter().filter(|chunk| chunk.unsettled > 0);
-        chunks.flat_map(|chunk| {
-            let unsettled = chunk.records.iter().filter(|record| is_unsettled(record));
-            unsettled.take(chunk.unsettled)
-        })
+        Unsettled {
+            chunks: self.chunks.iter(),
+            records: [].iter(),
+            left_in_chunk: 0,
+        }
     }
 
     /// The records with a pin, in their order.
@@ -155,9 +160,8 @@ impl Records {
         if chunks.is_empty() {
             chunks.push(Chunk::default());
         }
-        while let Some(next) = chunks
-            .get_mut(position + 1)
-            .filter(|next| next.start() < end)
+        while let Some(next) = chunks.get_mut(position + 1)
+            && next.start() < end
         {
             next.replace(&span, None, &mut self.owners);
             if next.records.is_empty() {
@@ -168,15 +172,10 @@ impl Records {
         chunk.replace(&span, Some(record), &mut self.owners);
         if chunk.records.len() > LONGEST_CHUNK {
             let (left, right) = chunk.records.split_at(LONGEST_CHUNK / 2);
-            let halves = [Chunk::new(left), Chunk::new(right)];
-            chunks.splice(position..=position, halves);
+            let right = Chunk::new(right);
+            *chunk = Chunk::new(left);
+            chunks.insert(position + 1, right);
         }
-    }
-
-    /// Replaces each record that is not `Served` by what `change` returns for it, if anything.
-    pub(super) fn change_unsettled(&mut self, change: impl FnMut(&Record) -> Option<Record>) {
-        let changed: Vec<_> = self.unsettled().filter_map(change).collect();
-        self.extend(changed);
     }
 
     /// The records that `other` lacks or has in another state, in their order.
@@ -202,6 +201,33 @@ impl Records {
     }
 }
 
+/// Finds the unsettled records by the counts of their chunks, so it skips the settled chunks.
+struct Unsettled<'r> {
+    chunks: slice::Iter<'r, Chunk>,
+    /// The rest of the current chunk.
+    records: slice::Iter<'r, Record>,
+    left_in_chunk: usize,
+}
+
+impl<'r> Iterator for Unsettled<'r> {
+    type Item = &'r Record;
+
+    // Some twenty loops share this code.
+    #[inline(never)]
+    fn next(&mut self) -> Option<&'r Record> {
+        if self.left_in_chunk == 0 {
+            let chunk = self.chunks.find(|chunk| chunk.unsettled > 0)?;
+            self.records = chunk.records.iter();
+            self.left_in_chunk = chunk.unsettled;
+        }
+        self.left_in_chunk -= 1;
+        let record = self.records.find(|record| is_unsettled(record));
+        debug_assert!(record.is_some(), "the count of a chunk is too high");
+        record
+    }
+}
+
+/// The records of `ours` that are not in `theirs`. Both are sorted, so one pass finds them.
 fn difference<'r>(
     ours: slice::Iter<'r, Record>,
     theirs: &'r [Chunk],

@@ -57,10 +57,12 @@ impl Recovery {
             match self.step(&mut progress) {
                 Ok(true) => return reply.send(Ok(())),
                 Ok(false) => failing_since = None,
-                Err(ClusterError::Store(error))
-                    if !matches!(*error, StoreError::Refused(_))
-                        && failing_since.get_or_insert_with(Instant::now).elapsed()
-                            < self.timeout => {}
+                Err(ClusterError::Store(error)) if !matches!(*error, StoreError::Refused(_)) => {
+                    let since = failing_since.get_or_insert_with(Instant::now);
+                    if since.elapsed() >= self.timeout {
+                        return reply.send(Err(ClusterError::Store(error)));
+                    }
+                }
                 Err(error) => return reply.send(Err(error)),
             }
             thread::sleep(POLL);
@@ -78,8 +80,10 @@ impl Recovery {
         if marks.is_empty() && progress.founder == Some(found.map.settings.founder) {
             return Ok(true);
         }
-        let marked = marks.iter().map(|mark| mark.highest_epoch);
-        let highest_epoch = marked.fold(found.map.highest_epoch().max(self.first_epoch), u64::max);
+        let mut highest_epoch = found.map.highest_epoch().max(self.first_epoch);
+        for mark in &marks {
+            highest_epoch = highest_epoch.max(mark.highest_epoch);
+        }
         // Before the mark, so that a wrong option stops no member.
         let next = self.next_map(&found, highest_epoch)?;
         progress.founder = Some(next.settings.founder);
@@ -103,22 +107,18 @@ impl Recovery {
     /// The cluster of step 4, with the shards and pins that the store has.
     fn next_map(&self, found: &Log, highest_epoch: u64) -> Result<Map, ClusterError> {
         let epoch = (highest_epoch.saturating_add(self.skipped_epochs)).saturating_add(1);
-        let vacant = |span: &Span, pin| Record {
-            span: span.clone(),
-            owner: NO_OWNER,
-            epoch,
-            phase: Phase::Vacant,
-            pin,
-        };
         let mut next = Map::default();
         if found.is_created() {
             found.map.settings.admits(&self.settings)?;
-            let records = found.map.shards.iter();
             next.settings = found.map.settings.recovered();
-            next.shards = (records.map(|old| vacant(&old.span, old.pin.clone()))).collect();
+            for old in found.map.shards.iter() {
+                next.shards.put(vacant(&old.span, epoch, old.pin.clone()));
+            }
         } else {
             next.settings = self.settings;
-            next.shards = self.spans.iter().map(|span| vacant(span, None)).collect();
+            for span in &self.spans {
+                next.shards.put(vacant(span, epoch, None));
+            }
         }
         // The first owner needs one more.
         if epoch >= self.max_epoch {
@@ -126,6 +126,17 @@ impl Recovery {
                 "no epoch is left above those that are skipped: skip fewer, if that is safe";
             return Err(ClusterError::BadOption { reason });
         }
+        debug_assert!(epoch > highest_epoch, "tokens would not rise");
         Ok(next)
+    }
+}
+
+fn vacant(span: &Span, epoch: u64, pin: Option<Arc<str>>) -> Record {
+    Record {
+        span: span.clone(),
+        owner: NO_OWNER,
+        epoch,
+        phase: Phase::Vacant,
+        pin,
     }
 }

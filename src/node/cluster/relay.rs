@@ -24,7 +24,7 @@ use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::blobs::{self, Blobs};
+use super::blobs::{self, Blobs, Items};
 use super::map::{Link, Map};
 use super::outbox::{Message, Outbox};
 use super::record::{BlobRange, Phase};
@@ -101,7 +101,7 @@ impl Relay {
         store: &dyn Store,
         blobs: &mut Blobs,
         view: View<'_>,
-        receive: &impl Fn(SessionId, &[u8]),
+        receive: &dyn Fn(SessionId, &[u8]),
     ) -> Result<(), StoreError> {
         // The answers come first, so that the node does not repeat the requests that the outbox
         // forgets next.
@@ -110,24 +110,26 @@ impl Relay {
         self.route_requests(view, receive);
         self.route_answers(receive);
         let mut peers = self.peers.values_mut();
-        read.and(peers.try_for_each(|peer| peer.store_batch(store, blobs)))
+        let stored = peers.try_for_each(|peer| peer.store_batch(store, blobs));
+        read.and(stored)
     }
 
     fn read_batches(
         &mut self,
         store: &dyn Store,
         map: &Map,
-        receive: &impl Fn(SessionId, &[u8]),
+        receive: &dyn Fn(SessionId, &[u8]),
     ) -> Result<(), StoreError> {
-        for (link, blob_range) in map
-            .batches
-            .iter()
-            .filter(|(link, _)| link.to == self.session)
-        {
+        for (link, blob_range) in &map.batches {
+            if link.to != self.session {
+                continue;
+            }
             let peer = self.peers.entry(link.from).or_default();
             if peer.read != Some(*blob_range) {
                 let bytes = blobs::fetch(store, *blob_range)?;
-                blobs::items(&bytes).for_each(|message| receive(link.from, message));
+                for message in blobs::items(&bytes) {
+                    receive(link.from, message);
+                }
                 peer.read = Some(*blob_range);
                 peer.is_unresponsive = false;
             }
@@ -150,12 +152,12 @@ impl Relay {
                 batch.is_published |= is_listed;
                 if is_read || !lives || batch.stored.elapsed() > self.term {
                     peer.is_unresponsive = !is_read;
-                    self.outbox.forget(mem::take(&mut batch.requests));
+                    self.outbox.forget_all(mem::take(&mut batch.requests));
                     peer.sent = None;
                 }
             }
             if !lives || peer.is_unresponsive {
-                self.outbox.forget(mem::take(&mut peer.requests));
+                self.outbox.forget_all(mem::take(&mut peer.requests).into());
                 peer.answers = VecDeque::new();
             }
             lives
@@ -164,27 +166,22 @@ impl Relay {
 
     /// Queues each new request for the owner of its shard, or holds it. Does the same with the held
     /// ones after a change.
-    fn route_requests(&mut self, view: View<'_>, receive: &impl Fn(SessionId, &[u8])) {
+    fn route_requests(&mut self, view: View<'_>, receive: &dyn Fn(SessionId, &[u8])) {
         let has_changed = mem::replace(&mut self.version, view.version) != view.version;
         let mut released = Vec::new();
         self.held.retain(|span, held| {
-            let is_changing = || {
-                view.map
-                    .shards
-                    .get(span)
-                    .is_some_and(|record| !view.map.is_open(record))
-            };
-            if has_changed && !is_changing() {
+            debug_assert!(!held.requests.is_empty(), "a shard is held for no request");
+            if has_changed && !is_changing(view.map, span) {
                 released.append(&mut held.requests);
             } else if held.since.elapsed() > 2 * self.term {
                 // Their callers may have given up. The node repeats the others.
-                self.outbox.forget(held.requests.drain(..));
+                self.outbox.forget_all(mem::take(&mut held.requests));
             }
             !held.requests.is_empty()
         });
         for request in released.into_iter().chain(self.outbox.take()) {
             let Some(record) = view.map.shards.find(&request.span) else {
-                self.outbox.forget([request]);
+                self.outbox.forget(request);
                 continue;
             };
             if matches!(record.phase, Phase::Departing(_)) {
@@ -199,7 +196,7 @@ impl Relay {
             }
             if record.owner == self.session {
                 receive(self.session, &request.bytes);
-                self.outbox.forget([request]);
+                self.outbox.forget(request);
             } else {
                 self.queue(record.owner, request);
             }
@@ -207,19 +204,18 @@ impl Relay {
     }
 
     fn hold(&mut self, span: &Span, request: Message) {
-        let new = || Held {
+        let held = self.held.entry(span.clone()).or_insert_with(|| Held {
             requests: Vec::new(),
             since: Instant::now(),
-        };
-        let held = self.held.entry(span.clone()).or_insert_with(new);
+        });
         if held.requests.len() < MOST_HELD {
             held.requests.push(request);
         } else {
-            self.outbox.forget([request]);
+            self.outbox.forget(request);
         }
     }
 
-    fn route_answers(&mut self, receive: &impl Fn(SessionId, &[u8])) {
+    fn route_answers(&mut self, receive: &dyn Fn(SessionId, &[u8])) {
         for (to, answer) in self.outbox.take_answers() {
             if to == self.session {
                 receive(to, &answer);
@@ -233,9 +229,10 @@ impl Relay {
     }
 
     fn queue(&mut self, to: SessionId, request: Message) {
+        debug_assert_ne!(to, self.session, "a session sends itself a batch");
         let peer = self.peers.entry(to).or_default();
         if peer.is_unresponsive && !peer.requests.is_empty() {
-            self.outbox.forget([request]);
+            self.outbox.forget(request);
         } else {
             peer.requests.push_back(request);
         }
@@ -243,9 +240,9 @@ impl Relay {
 
     /// Publishes the batches of this session, and removes those that it has read or withdrawn.
     pub(super) fn draft(&self, map: &mut Map, sessions: &[SessionId]) {
-        let read = |from| self.peers.get(&from).and_then(|peer| peer.read);
         map.batches.retain(|&Link { to, from }, blob_range| {
-            let is_read = to == self.session && read(from) == Some(*blob_range);
+            let last_read = self.peers.get(&from).and_then(|peer| peer.read);
+            let is_read = to == self.session && last_read == Some(*blob_range);
             !is_read && from != self.session && sessions.contains(&to) && sessions.contains(&from)
         });
         for (&to, peer) in self.peers.iter().filter(|(to, _)| sessions.contains(to)) {
@@ -263,12 +260,10 @@ impl Relay {
 
     /// Records that the draft is in the log. The next read may show a batch as read already.
     pub(super) fn conclude(&mut self) {
-        for batch in self
-            .peers
-            .values_mut()
-            .filter_map(|peer| peer.sent.as_mut())
-        {
-            batch.is_published = true;
+        for peer in self.peers.values_mut() {
+            if let Some(batch) = &mut peer.sent {
+                batch.is_published = true;
+            }
         }
     }
 
@@ -281,31 +276,53 @@ impl Relay {
 
     /// Whether a message is waiting, or in flight to a session that reads its batches.
     pub(super) fn is_busy(&self) -> bool {
-        let is_busy = |peer: &Peer| {
-            peer.sent.is_some() || !peer.requests.is_empty() || !peer.answers.is_empty()
-        };
-        !self.held.is_empty()
-            || self
-                .peers
-                .values()
-                .any(|peer| !peer.is_unresponsive && is_busy(peer))
+        !self.held.is_empty() || self.peers.values().any(Peer::is_busy)
     }
 
     /// Whether a request with a lower number has yet to be delivered, and can be.
     pub(super) fn has_requests_below(&self, number: u64) -> bool {
-        let peers = self.peers.values().filter(|peer| !peer.is_unresponsive);
-        let queued = peers.flat_map(|peer| {
-            peer.sent
-                .iter()
-                .flat_map(|batch| &batch.requests)
-                .chain(&peer.requests)
-        });
-        let held = self.held.values().flat_map(|held| &held.requests);
-        queued.chain(held).any(|request| request.number < number)
+        self.peers
+            .values()
+            .any(|peer| peer.has_requests_below(number))
+            || self
+                .held
+                .values()
+                .any(|held| has_number_below(&held.requests, number))
     }
 }
 
+fn has_number_below(requests: &[Message], number: u64) -> bool {
+    requests.iter().any(|request| request.number < number)
+}
+
+/// Whether the shard still exists, and requests for it have to wait.
+fn is_changing(map: &Map, span: &Span) -> bool {
+    map.shards
+        .get(span)
+        .is_some_and(|record| !map.is_open(record))
+}
+
 impl Peer {
+    /// Whether the peer reads its batches, and has messages to come.
+    fn is_busy(&self) -> bool {
+        let has_messages =
+            self.sent.is_some() || !self.requests.is_empty() || !self.answers.is_empty();
+        has_messages && !self.is_unresponsive
+    }
+
+    /// Whether the peer reads its batches, and has yet to read a request with a lower number.
+    fn has_requests_below(&self, number: u64) -> bool {
+        if self.is_unresponsive {
+            return false;
+        }
+        if let Some(batch) = &self.sent
+            && has_number_below(&batch.requests, number)
+        {
+            return true;
+        }
+        self.requests.iter().any(|request| request.number < number)
+    }
+
     /// Stores as many messages as fit into one blob, unless a batch is in flight.
     fn store_batch(&mut self, store: &dyn Store, blobs: &mut Blobs) -> Result<(), StoreError> {
         if self.sent.is_some() {
@@ -316,19 +333,30 @@ impl Peer {
             .iter()
             .chain(self.requests.iter().map(|request| &request.bytes));
         let mut size = 0;
-        let fits = |message: &&Vec<u8>| {
-            let is_first = size == 0;
+        let mut count = 0;
+        let mut items = Items::default();
+        for message in messages {
             size += message.len() + LENGTH_BYTES;
-            is_first || size <= MAX_VALUE
-        };
-        let count = messages.clone().take_while(fits).count();
+            // The first message goes out even if it needs several blobs.
+            if count > 0 && size > MAX_VALUE {
+                break;
+            }
+            items.push(message);
+            count += 1;
+        }
         if count == 0 {
             // Frees the memory of a burst.
-            (self.requests, self.answers) = Default::default();
+            self.requests = VecDeque::new();
+            self.answers = VecDeque::new();
             return Ok(());
         }
-        let blob_range = blobs.send(store, messages.take(count))?;
-        let answers = self.answers.drain(..count.min(self.answers.len())).len();
+        let blob_range = blobs.send(store, &items)?;
+        debug_assert!(
+            blob_range.first < blob_range.end,
+            "the log would take an empty batch for a removal"
+        );
+        let answers = count.min(self.answers.len());
+        self.answers.drain(..answers);
         self.sent = Some(Batch {
             blob_range,
             requests: self.requests.drain(..count - answers).collect(),
@@ -341,15 +369,15 @@ impl Peer {
 
 impl Drop for Relay {
     fn drop(&mut self) {
-        for peer in mem::take(&mut self.peers).into_values() {
-            let sent = peer.sent.into_iter().flat_map(|batch| batch.requests);
-            self.outbox.forget(sent.chain(peer.requests));
+        for peer in self.peers.values_mut() {
+            if let Some(batch) = peer.sent.take() {
+                self.outbox.forget_all(batch.requests);
+            }
+            self.outbox.forget_all(mem::take(&mut peer.requests).into());
         }
-        self.outbox.forget(
-            mem::take(&mut self.held)
-                .into_values()
-                .flat_map(|held| held.requests),
-        );
+        for held in self.held.values_mut() {
+            self.outbox.forget_all(mem::take(&mut held.requests));
+        }
     }
 }
 

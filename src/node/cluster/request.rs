@@ -55,6 +55,10 @@ enum Progress {
 /// Writes the next step of each request into the draft, if its shards are ready for it.
 pub(super) fn draft(requests: &mut [Request], map: &mut Map, max_epoch: u64) {
     for request in requests {
+        debug_assert!(
+            request.progress != Progress::Drafted,
+            "the last draft was not concluded"
+        );
         if request.progress == Progress::New && request.step(map, max_epoch).is_some() {
             request.progress = Progress::Drafted;
         }
@@ -65,11 +69,110 @@ fn pin_of<'m>(map: &'m Map, span: &Span) -> Option<&'m str> {
     map.shards.get(span)?.pin.as_deref()
 }
 
+/// Fails unless the shard exists, and its epoch can rise by so many.
+fn require_epochs(map: &Map, span: &Span, epochs: u64, max_epoch: u64) -> Result<(), ClusterError> {
+    match map.shards.get(span) {
+        None => Err(ClusterError::NoSuchShard { span: span.clone() }),
+        Some(record) if record.epoch + epochs > max_epoch => {
+            Err(ClusterError::OutOfEpochs { span: span.clone() })
+        }
+        Some(_) => Ok(()),
+    }
+}
+
+/// Whether the owner has served the shard at its epoch. A shard that is gone was served first,
+/// since only such a shard can be split or merged.
+fn has_settled(map: &Map, span: &Span) -> bool {
+    map.shards.get(span).is_none_or(|record| {
+        matches!(
+            record.phase,
+            Phase::Served | Phase::Offered(_) | Phase::Departing(_)
+        )
+    })
+}
+
+/// The shard's record, if a request may change it now.
+fn changeable<'m>(map: &'m Map, span: &Span, max_epoch: u64) -> Option<&'m Record> {
+    if map.is_uneven {
+        return None;
+    }
+    let record = map.shards.get(span)?;
+    (map.is_served(record) && record.epoch < max_epoch).then_some(record)
+}
+
+/// The record of a shard that a split or a merge makes of `from`.
+fn reshaped(span: &Span, from: &Record, epoch: u64) -> Record {
+    Record {
+        span: span.clone(),
+        owner: from.owner,
+        epoch,
+        phase: Phase::Changing,
+        pin: from.pin.clone(),
+    }
+}
+
+impl Move {
+    /// Whether the target serves the shard. Updates `progress` by what the map shows.
+    fn is_reached(
+        &self,
+        progress: &mut Progress,
+        map: &Map,
+        max_epoch: u64,
+    ) -> Result<bool, ClusterError> {
+        let span = &self.span;
+        let record = map.shards.get(span);
+        let target = map.member_at(&self.address);
+        let is_at_target = record.is_some_and(|record| Some(record.owner) == target);
+        let pin = pin_of(map, span);
+        if *progress == Progress::New && pin != Some(&self.address) {
+            if self.pins && target.is_some() {
+                let epochs = if is_at_target { 0 } else { 2 };
+                require_epochs(map, span, epochs, max_epoch)?;
+                return Ok(false);
+            }
+            if !self.pins && pin.is_some() {
+                return Err(ClusterError::Pinned { span: span.clone() });
+            }
+        }
+        if is_at_target && let Some(target) = target {
+            *progress = Progress::Arrived(target);
+        }
+        if let Progress::Arrived(owner) = *progress {
+            // One read can bring both the end of the target and the takeover.
+            if record.is_some_and(|record| record.owner != owner || map.is_orphan(record)) {
+                return Err(ClusterError::CalledOff);
+            }
+            return Ok(has_settled(map, span));
+        }
+        let phase = record.map(|record| record.phase);
+        if let Some(Phase::Offered(to) | Phase::Departing(to)) = phase
+            && Some(to) == target
+        {
+            *progress = Progress::Asked;
+            return Ok(false);
+        }
+        if *progress == Progress::Asked {
+            return match phase {
+                Some(Phase::Departing(_) | Phase::Changing) => Ok(false),
+                _ => Err(ClusterError::CalledOff),
+            };
+        }
+        if target.is_none() {
+            return Err(ClusterError::NoSuchMember {
+                address: self.address.clone(),
+            });
+        }
+        require_epochs(map, span, 2, max_epoch)?;
+        Ok(false)
+    }
+}
+
 impl Halves {
     pub(super) fn new(left: Span, right: Span) -> Option<Self> {
-        let whole = left
-            .join(&right)
-            .filter(|_| are_in_order([&left, &right]))?;
+        let whole = left.join(&right)?;
+        if !are_in_order([&left, &right]) {
+            return None;
+        }
         Some(Self { left, right, whole })
     }
 }
@@ -101,96 +204,46 @@ impl Request {
 
     fn is_reached(&mut self, map: &Map, max_epoch: u64) -> Result<bool, ClusterError> {
         let is_asked = self.progress == Progress::Asked;
-        let needs = |span: &Span, epochs: u64| match map.shards.get(span) {
-            None => Err(ClusterError::NoSuchShard { span: span.clone() }),
-            Some(record) if record.epoch + epochs > max_epoch => {
-                Err(ClusterError::OutOfEpochs { span: span.clone() })
-            }
-            Some(_) => Ok(false),
-        };
-        let pinned = |span: &Span| ClusterError::Pinned { span: span.clone() };
-        // A shard that is gone was served first, since only such a shard can be split or merged.
-        let has_settled = |span: &Span| {
-            map.shards.get(span).is_none_or(|record| {
-                matches!(
-                    record.phase,
-                    Phase::Served | Phase::Offered(_) | Phase::Departing(_)
-                )
-            })
-        };
         match &self.goal {
             Goal::Rebalanced if !is_asked => Ok(false),
             Goal::Served | Goal::Rebalanced if map.is_uneven || !map.is_quiet(max_epoch) => {
                 Ok(false)
             }
             Goal::Served | Goal::Rebalanced => match map.orphans().next() {
-                Some(exhausted) => needs(&exhausted.span, 1),
+                Some(exhausted) => {
+                    require_epochs(map, &exhausted.span, 1, max_epoch)?;
+                    Ok(false)
+                }
                 None => Ok(true),
             },
             Goal::Unpinned(span) => match map.shards.get(span) {
                 Some(record) => Ok(record.pin.is_none() || is_asked),
-                None => needs(span, 0),
+                None => Err(ClusterError::NoSuchShard { span: span.clone() }),
             },
-            Goal::Moved(Move {
-                span,
-                address,
-                pins,
-            }) => {
-                let record = map.shards.get(span);
-                let target = map.member_at(address);
-                let pin = pin_of(map, span);
-                if self.progress == Progress::New && pin != Some(address) {
-                    match (pins, target) {
-                        (true, Some(target)) => {
-                            let is_there = record.is_some_and(|record| record.owner == target);
-                            return needs(span, if is_there { 0 } else { 2 });
-                        }
-                        (false, _) if pin.is_some() => return Err(pinned(span)),
-                        _ => {}
-                    }
-                }
-                if let Some(record) = record.filter(|record| Some(record.owner) == target) {
-                    self.progress = Progress::Arrived(record.owner);
-                }
-                if let Progress::Arrived(owner) = self.progress {
-                    // One read can bring both the end of the target and the takeover.
-                    if record.is_some_and(|record| record.owner != owner || map.is_orphan(record)) {
-                        return Err(ClusterError::CalledOff);
-                    }
-                    return Ok(has_settled(span));
-                }
-                match (record.map(|record| record.phase), target) {
-                    (Some(Phase::Offered(to) | Phase::Departing(to)), Some(target))
-                        if to == target =>
-                    {
-                        self.progress = Progress::Asked;
-                        Ok(false)
-                    }
-                    (Some(Phase::Departing(_) | Phase::Changing), _) if is_asked => Ok(false),
-                    _ if is_asked => Err(ClusterError::CalledOff),
-                    (_, Some(_)) => needs(span, 2),
-                    (_, None) => Err(ClusterError::NoSuchMember {
-                        address: address.clone(),
-                    }),
-                }
-            }
+            Goal::Moved(goal) => goal.is_reached(&mut self.progress, map, max_epoch),
             Goal::Split(Halves { left, right, whole }) => {
-                if is_asked || map.shards.get(left).and(map.shards.get(right)).is_some() {
-                    return Ok(has_settled(left) && has_settled(right));
+                if is_asked || (map.shards.get(left).is_some() && map.shards.get(right).is_some()) {
+                    return Ok(has_settled(map, left) && has_settled(map, right));
                 }
-                needs(whole, 1)
+                require_epochs(map, whole, 1, max_epoch)?;
+                Ok(false)
             }
             Goal::Merged(Halves { left, right, whole }) => {
                 if is_asked || map.shards.get(whole).is_some() {
-                    return Ok(has_settled(whole));
+                    return Ok(has_settled(map, whole));
                 }
-                let owner = |span| map.shards.get(span).map(|record| record.owner);
-                needs(left, 1)?;
-                needs(right, if owner(left) == owner(right) { 1 } else { 2 })?;
-                match (pin_of(map, left), pin_of(map, right)) {
-                    (one, other) if one == other => Ok(false),
-                    (one, _) => Err(pinned(if one.is_some() { left } else { right })),
+                let left_owner = map.shards.get(left).map(|record| record.owner);
+                let right_owner = map.shards.get(right).map(|record| record.owner);
+                // With two owners, the right half has to move first.
+                let right_epochs = if left_owner == right_owner { 1 } else { 2 };
+                require_epochs(map, left, 1, max_epoch)?;
+                require_epochs(map, right, right_epochs, max_epoch)?;
+                let left_pin = pin_of(map, left);
+                if left_pin == pin_of(map, right) {
+                    return Ok(false);
                 }
+                let span = if left_pin.is_some() { left } else { right };
+                Err(ClusterError::Pinned { span: span.clone() })
             }
         }
     }
@@ -208,17 +261,6 @@ impl Request {
 
     /// `Some` if it has written the deciding step.
     fn step(&self, map: &mut Map, max_epoch: u64) -> Option<()> {
-        let ready = |map: &Map, span| {
-            let record = map.shards.get(span).filter(|_| !map.is_uneven)?;
-            (map.is_served(record) && record.epoch < max_epoch).then(|| record.clone())
-        };
-        let changed = |span: &Span, from: &Record, epoch: u64| Record {
-            span: span.clone(),
-            owner: from.owner,
-            epoch: epoch + 1,
-            phase: Phase::Changing,
-            pin: from.pin.clone(),
-        };
         match &self.goal {
             Goal::Served => return None,
             Goal::Rebalanced => map.is_uneven = true,
@@ -246,19 +288,23 @@ impl Request {
                     }
                 } else {
                     let is_free = record.pin.as_deref().is_none_or(|pin| pin == address);
-                    ready(map, span).filter(|record| is_free && record.can_move(max_epoch))?;
+                    if !is_free || !changeable(map, span, max_epoch)?.can_move(max_epoch) {
+                        return None;
+                    }
                     record.phase = Phase::Offered(target);
                 }
                 map.shards.put(record);
             }
             Goal::Split(Halves { left, right, whole }) => {
-                let record = ready(map, whole)?;
-                let halves = [left, right].map(|span| changed(span, &record, record.epoch));
-                map.shards.extend(halves);
+                let record = changeable(map, whole, max_epoch)?;
+                let left = reshaped(left, record, record.epoch + 1);
+                let right = reshaped(right, record, record.epoch + 1);
+                map.shards.put(left);
+                map.shards.put(right);
             }
             Goal::Merged(Halves { left, right, whole }) => {
-                let left = ready(map, left)?;
-                let right = ready(map, right)?;
+                let left = changeable(map, left, max_epoch)?;
+                let right = changeable(map, right, max_epoch)?;
                 if left.pin != right.pin {
                     return None;
                 }
@@ -268,7 +314,7 @@ impl Request {
                     }
                     return None;
                 }
-                let merged = changed(whole, &left, left.epoch.max(right.epoch));
+                let merged = reshaped(whole, left, left.epoch.max(right.epoch) + 1);
                 map.shards.put(merged);
             }
         }

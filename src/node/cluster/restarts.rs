@@ -8,12 +8,13 @@
 //! Each member counts that term on its own clock. Only the placement depends on it, and safety does
 //! not.
 
+use std::mem;
 use std::time::Duration;
 
 use super::SessionId;
 use super::map::Map;
 use crate::Timestamp;
-use crate::collections::{SortedMap, SortedSet};
+use crate::collections::SortedMap;
 
 /// The active members that have a successor at their address, each with the time from which it
 /// counts as alive.
@@ -30,36 +31,34 @@ pub(super) enum Suspicion {
 pub(super) type Suspects = SortedMap<SessionId, Suspicion>;
 
 impl Restarts {
+    /// Notes the restarts that the map shows, and returns the members that are suspect now.
     pub(super) fn suspects(&mut self, map: &Map, now: Timestamp, term: Duration) -> Suspects {
-        let mut latest = SortedMap::new();
+        let mut last_joined = SortedMap::new();
         for member in map.members.values() {
-            let joined = latest.entry(&member.address).or_insert(0);
+            let joined = last_joined.entry(&member.address).or_insert(0);
             *joined = member.joined.max(*joined);
         }
-        let replaced = map.members.iter().filter(|&(&session, member)| {
-            map.is_active(session) && member.joined < latest[&&member.address]
-        });
-        let end = |session| *self.0.get(session).unwrap_or(&now.saturating_add(term));
-        self.0 = replaced
-            .map(|(session, _)| (*session, end(session)))
-            .collect();
-        let is_replaced = |session: &SessionId| self.0.get(session).is_some_and(|end| now < *end);
-        let addresses: SortedSet<_> = (self.0.keys().filter(|session| is_replaced(session)))
-            .filter_map(|&session| map.address_of(session))
-            .collect();
-        let suspicion = |session: &SessionId| {
-            if is_replaced(session) {
-                Suspicion::Replaced
-            } else {
-                Suspicion::Restarted
+        let known = mem::take(&mut self.0);
+        let mut suspects = Suspects::new();
+        let mut restarted_addresses = Vec::new();
+        for (&session, member) in &map.members {
+            if map.is_active(session) && member.joined < last_joined[&&member.address] {
+                let alive_from = match known.get(&session) {
+                    Some(&time) => time,
+                    None => now.saturating_add(term),
+                };
+                self.0.insert(session, alive_from);
+                if now < alive_from {
+                    suspects.insert(session, Suspicion::Replaced);
+                    restarted_addresses.push(&member.address);
+                }
             }
-        };
-        map.members
-            .iter()
-            .filter(|&(&session, member)| {
-                map.is_active(session) && addresses.contains(&*member.address)
-            })
-            .map(|(session, _)| (*session, suspicion(session)))
-            .collect()
+        }
+        for (&session, member) in &map.members {
+            if map.is_active(session) && restarted_addresses.contains(&&member.address) {
+                suspects.entry(session).or_insert(Suspicion::Restarted);
+            }
+        }
+        suspects
     }
 }

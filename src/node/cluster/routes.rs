@@ -117,18 +117,20 @@ impl Routes {
         Some(self.route(self.map.shards.find(&span.into())?))
     }
 
+    /// The owner's address. The viewer leaves out its own, unless it has that session's term.
+    fn address_of_owner(&self, owner: SessionId) -> Option<&str> {
+        let address = self.map.address_of(owner)?;
+        if let Some(viewer) = &self.viewer
+            && *viewer.address == *address
+            && viewer.session != Some(owner)
+        {
+            return None;
+        }
+        Some(address)
+    }
+
     pub(super) fn route(&self, record: &Record) -> Route {
-        let is_stale = |address: &str| {
-            let viewer = self
-                .viewer
-                .as_ref()
-                .filter(|viewer| *viewer.address == *address);
-            viewer.is_some_and(|viewer| viewer.session != Some(record.owner))
-        };
-        let owner = self
-            .map
-            .address_of(record.owner)
-            .filter(|address| !is_stale(address));
+        let owner = self.address_of_owner(record.owner);
         Route {
             span: record.span.clone(),
             epoch: record.epoch,

@@ -35,19 +35,12 @@ impl Session {
     }
 
     pub(super) fn exchange_messages(&mut self, store: &dyn Store, view: View<'_>) {
-        // A message that the node refuses may be of a later version. Its sender gives it up in
-        // time.
-        let receive = |from, bytes: &[u8]| {
-            let shared = Arc::downgrade(&self.shared);
-            let _ = self.shared.node.receive_with(bytes, move |answer| {
-                if let Some(shared) = shared.upgrade()
-                    && shared.outbox.push_answer(from, answer)
-                {
-                    shared.update(|_| ());
-                }
+        let exchanged = self
+            .relay
+            .exchange(store, &mut self.blobs, view, &|from, bytes| {
+                receive(&self.shared, from, bytes);
             });
-        };
-        if let Err(error) = self.relay.exchange(store, &mut self.blobs, view, &receive) {
+        if let Err(error) = exchanged {
             self.shared.report(error);
         }
     }
@@ -55,7 +48,7 @@ impl Session {
     /// Removes the blobs that no member will read.
     pub(super) fn remove_blobs(&mut self, store: &dyn Store, map: &Map, has_entry_to_append: bool) {
         let arriving = map.shards.unsettled().filter_map(Record::blob_range);
-        let needed = arriving
+        let mut needed = arriving
             .chain(self.local_shards.blob_ranges())
             .chain(self.relay.blob_ranges());
         let at_least = if has_entry_to_append {
@@ -63,8 +56,21 @@ impl Session {
         } else {
             1
         };
-        if let Err(error) = self.blobs.remove(store, needed, at_least) {
+        if let Err(error) = self.blobs.remove(store, &mut needed, at_least) {
             self.shared.report(error);
         }
     }
+}
+
+/// Passes a message to the node. Its answer goes into the outbox, at once or later.
+fn receive(shared: &Arc<Shared>, from: SessionId, bytes: &[u8]) {
+    let weak = Arc::downgrade(shared);
+    // A message that the node refuses may be of a later version. Its sender gives it up in time.
+    let _ = shared.node.receive_with(bytes, move |answer| {
+        if let Some(shared) = weak.upgrade()
+            && shared.outbox.push_answer(from, answer)
+        {
+            shared.wake_worker();
+        }
+    });
 }

@@ -61,8 +61,7 @@ pub(super) struct State {
     pub(super) requests: Vec<Request>,
     pub(super) lookups: Vec<Lookup>,
     pub(super) leave_replies: Vec<Reply<()>>,
-    /// Callers that wait for routes above a version.
-    pub(super) watchers: Vec<(u64, Reply<()>)>,
+    pub(super) watchers: Vec<Watcher>,
     /// When this member's term last continued after an outage of the store, or what looked like
     /// one.
     pub(super) outage_ended: Option<Timestamp>,
@@ -84,9 +83,15 @@ pub(super) struct State {
     pub(super) last_error: Option<Arc<StoreError>>,
 }
 
+/// A caller that waits for routes above a version.
+pub(super) struct Watcher {
+    pub(super) version: u64,
+    pub(super) reply: Reply<()>,
+}
+
 impl WakeMember for Shared {
     fn wake(&self) {
-        self.update(|_| ());
+        self.wake_worker();
     }
 }
 
@@ -114,6 +119,11 @@ impl Shared {
         })
     }
 
+    /// Makes the worker begin its next round now.
+    pub(super) fn wake_worker(&self) {
+        self.update(|_| ());
+    }
+
     /// Changes the state, and wakes the threads that wait for it.
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();
@@ -131,7 +141,7 @@ impl Shared {
             if let Some(shared) = shared.upgrade()
                 && shared.outbox.push(call.span().clone(), call.into_bytes())
             {
-                shared.update(|_| ());
+                shared.wake_worker();
             }
         });
     }

@@ -5,16 +5,15 @@ use std::cmp::Reverse;
 use super::SessionId;
 use super::map::Map;
 use super::record::{Phase, Record};
-use super::restarts::Suspects;
+use super::restarts::{Suspects, Suspicion};
 use crate::collections::{CompactSort, SortedMap};
 
 /// The number of shards that each active member has once all moves have ended.
 fn loads(map: &Map) -> SortedMap<SessionId, usize> {
-    let active = map.members.keys().filter(|member| map.is_active(**member));
-    let mut loads: SortedMap<_, _> = active.map(|member| (*member, 0)).collect();
-    for (owner, count) in map.shards.owners() {
-        if let Some(load) = loads.get_mut(&owner) {
-            *load = count;
+    let mut loads = SortedMap::new();
+    for &member in map.members.keys() {
+        if map.is_active(member) {
+            loads.insert(member, map.shards.count_of(member));
         }
     }
     for record in map.shards.unsettled() {
@@ -31,55 +30,72 @@ fn loads(map: &Map) -> SortedMap<SessionId, usize> {
     loads
 }
 
+/// How well a member suits a shard whose owner is gone. The lowest rank gets the shard, and the
+/// fields count in their order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    suspicion: Option<Suspicion>,
+    /// The shard's last owner never served it, and this member may be dead too.
+    is_unproven: bool,
+    /// The shard is not pinned to this member.
+    lacks_pin: bool,
+    load: usize,
+    member: SessionId,
+}
+
 /// Gives away each shard whose owner is gone, unless `must_wait` holds it back. It goes to the
 /// member to which it is pinned, or else to the one with the fewest shards. Suspect members come
 /// last.
 ///
 /// A member that is listed may be dead. So if a shard's last owner never served it, it goes to
-/// `writer`, which is alive.
+/// the `author` of the draft, which is alive.
 pub(super) fn take_over(
     map: &mut Map,
-    (writer, suspects): (SessionId, &Suspects),
+    author: SessionId,
+    suspects: &Suspects,
     max_epoch: u64,
-    must_wait: impl Fn(&Record) -> bool,
+    must_wait: &dyn Fn(&Record) -> bool,
 ) {
     let mut loads = loads(map);
-    let give = |record: &Record| {
+    let mut taken = Vec::new();
+    for record in map.orphans() {
+        if record.epoch >= max_epoch || must_wait(record) {
+            continue;
+        }
         let home = map.home(record);
         let was_unserved = matches!(record.phase, Phase::Opening | Phase::Recovering(_));
-        let rank = |member: SessionId, load: usize| {
-            let is_unproven = was_unserved && member != writer;
-            (
-                suspects.get(&member),
-                is_unproven,
-                Some(member) != home,
-                load,
-            )
+        let ranks = loads.iter().map(|(&member, &load)| Rank {
+            suspicion: suspects.get(&member).copied(),
+            is_unproven: was_unserved && member != author,
+            lacks_pin: Some(member) != home,
+            load,
+            member,
+        });
+        let Some(best) = ranks.min() else {
+            break;
         };
-        let (member, load) = loads
-            .iter_mut()
-            .min_by_key(|(member, load)| rank(**member, **load))?;
-        *load += 1;
+        debug_assert!(map.is_active(best.member), "the new owner takes no shards");
+        loads.insert(best.member, best.load + 1);
         let phase = if map.settings.has_journal && record.phase != Phase::Vacant {
             Phase::Recovering(record.stream())
         } else {
             Phase::Opening
         };
-        Some(record.advanced(*member, 1, phase))
-    };
-    let ready = map
-        .orphans()
-        .filter(|record| record.epoch < max_epoch && !must_wait(record));
-    let taken: Vec<_> = ready.map_while(give).collect();
+        taken.push(record.advanced(best.member, 1, phase));
+    }
     map.shards.extend(taken);
 }
 
 /// Takes back the offers to members that have gone, or are leaving.
 pub(super) fn withdraw_offers(map: &mut Map) {
-    let is_void =
-        |record: &&Record| matches!(record.phase, Phase::Offered(target) if !map.is_active(target));
-    let void = map.shards.unsettled().filter(is_void);
-    let withdrawn: Vec<_> = void.map(|record| record.in_phase(Phase::Served)).collect();
+    let mut withdrawn = Vec::new();
+    for record in map.shards.unsettled() {
+        if let Phase::Offered(target) = record.phase
+            && !map.is_active(target)
+        {
+            withdrawn.push(record.in_phase(Phase::Served));
+        }
+    }
     map.shards.extend(withdrawn);
 }
 
@@ -93,14 +109,17 @@ pub(super) fn accept_offers(map: &mut Map, session: SessionId) {
             *accepted.entry(record.owner).or_default() += 1;
         }
     }
-    map.shards.change_unsettled(|record| {
-        if record.phase != Phase::Offered(session) {
-            return None;
+    let mut departing = Vec::new();
+    for record in map.shards.unsettled() {
+        if record.phase == Phase::Offered(session) {
+            let count = accepted.entry(record.owner).or_default();
+            *count += 1;
+            if *count <= max_moves {
+                departing.push(record.in_phase(Phase::Departing(session)));
+            }
         }
-        let count = accepted.entry(record.owner).or_default();
-        *count += 1;
-        (*count <= max_moves).then(|| record.in_phase(Phase::Departing(session)))
-    });
+    }
+    map.shards.extend(departing);
 }
 
 fn is_movable(map: &Map, record: &Record, max_epoch: u64) -> bool {
@@ -124,6 +143,15 @@ fn offer_pinned(map: &mut Map, suspects: &Suspects, max_epoch: u64) -> SortedMap
     counts
 }
 
+/// A member among which a rebalancing divides the shards.
+struct Candidate {
+    member: SessionId,
+    /// The number of its shards once all moves have ended.
+    load: usize,
+    /// The number of shards that are pinned to it.
+    pins: usize,
+}
+
 /// Asks for the fewest moves after which leaving members have no shard, and the others differ by
 /// one at most. A member has more only if they are all pinned to it.
 ///
@@ -131,37 +159,48 @@ fn offer_pinned(map: &mut Map, suspects: &Suspects, max_epoch: u64) -> SortedMap
 /// several calls, and the last one clears `is_uneven`.
 pub(super) fn rebalance(map: &mut Map, suspects: &Suspects, max_epoch: u64) {
     let pinned = offer_pinned(map, suspects, max_epoch);
-    let pins_of = |member: &SessionId| pinned.get(member).copied().unwrap_or(0);
-    let (suspect_loads, mut loads): (Vec<_>, Vec<_>) = loads(map)
-        .into_iter()
-        .partition(|(member, _)| suspects.contains_key(member));
-    if loads.is_empty() {
+    let mut candidates = Vec::new();
+    let mut kept_by_suspects = 0;
+    for (&member, &load) in &loads(map) {
+        if suspects.contains_key(&member) {
+            kept_by_suspects += load;
+        } else {
+            let pins = pinned.get(&member).copied().unwrap_or(0);
+            candidates.push(Candidate { member, load, pins });
+        }
+    }
+    if candidates.is_empty() {
         return;
     }
     let exhausted = map
         .orphans()
         .filter(|record| map.is_exhausted(record, max_epoch));
-    let kept: usize = suspect_loads.iter().map(|(_, load)| load).sum();
-    let mut total = map.shards.len() - exhausted.count() - kept;
+    let mut total = map.shards.len() - exhausted.count() - kept_by_suspects;
     // A member with more pinned shards than its share gets no quota, and the others divide the
     // rest.
-    loads.compact_sort_by_key(|(member, _)| pins_of(member));
-    while let [_, .., (last, _)] = &loads[..]
-        && pins_of(last) > total / loads.len()
+    candidates.compact_sort_by_key(|candidate| candidate.pins);
+    while let [_, .., last] = &candidates[..]
+        && last.pins > total / candidates.len()
     {
-        total = total.saturating_sub(pins_of(last));
-        loads.pop();
+        total = total.saturating_sub(last.pins);
+        candidates.pop();
     }
     // The members with the most shards keep the remainder of the division.
-    loads.compact_sort_by_key(|(_, load)| Reverse(*load));
-    let share = total / loads.len();
-    let remainder = total % loads.len();
-    let mut surplus: SortedMap<_, _> = suspects.keys().map(|member| (*member, 0)).collect();
+    candidates.compact_sort_by_key(|candidate| Reverse(candidate.load));
+    let share = total / candidates.len();
+    let remainder = total % candidates.len();
+    let mut surplus = SortedMap::new();
+    for &member in suspects.keys() {
+        surplus.insert(member, 0);
+    }
+    // Each member stands here once for each shard that it lacks.
     let mut vacancies = Vec::new();
-    for (rank, (member, load)) in loads.into_iter().enumerate() {
+    for (rank, candidate) in candidates.iter().enumerate() {
         let quota = share + usize::from(rank < remainder);
-        surplus.insert(member, load.saturating_sub(quota));
-        vacancies.extend((load..quota).map(|_| member));
+        surplus.insert(candidate.member, candidate.load.saturating_sub(quota));
+        for _ in candidate.load..quota {
+            vacancies.push(candidate.member);
+        }
     }
     let mut offers = Vec::new();
     for record in map.shards.iter().rev() {
@@ -176,6 +215,7 @@ pub(super) fn rebalance(map: &mut Map, suspects: &Suspects, max_epoch: u64) {
             continue;
         }
         vacancies.pop();
+        debug_assert_ne!(target, record.owner, "a shard is offered to its owner");
         offers.push(record.in_phase(Phase::Offered(target)));
         if let Some(surplus) = surplus {
             *surplus -= 1;

@@ -252,27 +252,41 @@ pub(super) fn read_stream_ends(
     store: &(impl Store + ?Sized),
     streams: &[(SessionId, u64)],
 ) -> Result<Vec<u64>, StoreError> {
+    let mut ends = Vec::new();
+    for &(stream, known) in streams {
+        ends.push(read_stream_end(store, stream, known)?);
+    }
+    Ok(ends)
+}
+
+/// Reads on from the record `known`. If the stream lacks that, returns the end of its first page.
+fn read_stream_end(
+    store: &(impl Store + ?Sized),
+    stream: SessionId,
+    known: u64,
+) -> Result<u64, StoreError> {
     /// A busy stream may never give an empty page.
     const PAGES: u32 = 16;
-    let end_of = |&(stream, known): &(SessionId, u64)| {
-        let end_of_page = |after| -> Result<_, StoreError> {
-            Ok(store
-                .records(stream, after)?
-                .pop()
-                .map(|(number, _)| number))
-        };
-        let Some(mut end) = end_of_page(known.saturating_sub(1))? else {
-            return Ok(end_of_page(0)?.unwrap_or(0));
-        };
-        for _ in 1..PAGES {
-            match end_of_page(end)? {
-                Some(later) => end = later,
-                None => break,
-            }
-        }
-        Ok(end)
+    let Some(mut end) = end_of_page(store, stream, known.saturating_sub(1))? else {
+        return Ok(end_of_page(store, stream, 0)?.unwrap_or(0));
     };
-    streams.iter().map(end_of).collect()
+    for _ in 1..PAGES {
+        match end_of_page(store, stream, end)? {
+            Some(later) => end = later,
+            None => break,
+        }
+    }
+    Ok(end)
+}
+
+/// The number of the last record that one read after `after` returns.
+fn end_of_page(
+    store: &(impl Store + ?Sized),
+    stream: SessionId,
+    after: u64,
+) -> Result<Option<u64>, StoreError> {
+    let page = store.records(stream, after)?;
+    Ok(page.last().map(|(number, _)| *number))
 }
 
 fn no_streams() -> StoreError {

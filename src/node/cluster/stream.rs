@@ -160,7 +160,9 @@ impl Stream {
             let flags =
                 flag(BEGINS, self.last == first) | flag(ENDS, ends) | flag(BASE, change.is_base);
             let mut record = [&[FORMAT, flags][..], &time.to_le_bytes(), piece].concat();
-            record.extend(checksum(self.last, &record).to_le_bytes());
+            record.extend_from_slice(&checksum(self.last, &record).to_le_bytes());
+            debug_assert!(record.len() <= MAX_VALUE, "the record is too long");
+            debug_assert!(self.keep_from <= first, "a change removes its own pieces");
             append(self.last, &record, self.keep_from)?;
         }
         Ok(())
@@ -171,9 +173,11 @@ impl Stream {
 pub(super) fn append(
     store: &dyn Store,
     session: SessionId,
-    (number, record): (u64, &[u8]),
+    number: u64,
+    record: &[u8],
     keep_from: u64,
 ) -> Result<(), StoreError> {
+    debug_assert!(number > 0, "records are numbered from 1");
     if store.checks_records() {
         return store.append_record(session, number, record, keep_from);
     }
@@ -213,13 +217,36 @@ pub(super) fn replay(
     node: &Node,
     session: SessionId,
 ) -> Result<Journal, StoreError> {
-    let damaged = |cause: &dyn std::fmt::Display| {
-        StoreError::refused(format!(
-            "the journal of session {session} can't be read, so its shards are not served: {cause}; to continue without its locks, call `ClusterBuilder::recover`"
-        ))
+    let changes = read_from_last_base(store, session)?;
+    let Some(end) = changes.last().map(|change| change.time_nanos) else {
+        return Err(damaged(session, &"records are missing"));
     };
-    // All changes from the last base on, with their times, and the pieces of one that has not
-    // ended.
+    let journal = Journal::in_format_1(node);
+    for change in changes {
+        let age = end.saturating_sub(change.time_nanos);
+        execute(&journal, &change.steps, age).map_err(|error| damaged(session, &error))?;
+    }
+    Ok(journal)
+}
+
+fn damaged(session: SessionId, cause: &dyn std::fmt::Display) -> StoreError {
+    StoreError::refused(format!(
+        "the journal of session {session} can't be read, so its shards are not served: {cause}; to continue without its locks, call `ClusterBuilder::recover`"
+    ))
+}
+
+/// A change whose pieces were all read.
+struct StoredChange {
+    /// The writer's clock after the change was made.
+    time_nanos: u64,
+    steps: Vec<u8>,
+}
+
+/// The stream's last base, and all changes after it. Empty if the stream is gone.
+fn read_from_last_base(
+    store: &dyn Store,
+    session: SessionId,
+) -> Result<Vec<StoredChange>, StoreError> {
     let mut changes = Vec::new();
     let mut unfinished = None::<Vec<u8>>;
     let mut last = 0;
@@ -229,24 +256,34 @@ pub(super) fn replay(
             break;
         }
         for (number, record) in records {
-            let parsed = parse(number, &record).filter(|_| number > last);
-            let (flags, time, piece) =
-                parsed.ok_or_else(|| damaged(&format_args!("record {number} is damaged")))?;
+            let piece = match parse(number, &record) {
+                Some(piece) if number > last => piece,
+                _ => return Err(damaged(session, &format!("record {number} is damaged"))),
+            };
+            // After a gap, nothing counts until the next base.
             if number != last + 1 {
-                changes = Vec::new();
+                changes.clear();
                 unfinished = None;
             }
             last = number;
-            if flags & BEGINS != 0 {
+            if piece.flags & BEGINS != 0 {
                 unfinished = Some(Vec::new());
             }
-            if let Some(change) = &mut unfinished {
-                change.extend_from_slice(piece);
+            if let Some(steps) = &mut unfinished {
+                steps.extend_from_slice(piece.bytes);
             }
-            match unfinished.take_if(|_| flags & ENDS != 0) {
-                Some(base) if flags & BASE != 0 => changes = vec![(time, base)],
-                Some(change) if !changes.is_empty() => changes.push((time, change)),
-                _ => {}
+            if piece.flags & ENDS != 0
+                && let Some(steps) = unfinished.take()
+            {
+                let change = StoredChange {
+                    time_nanos: piece.time_nanos,
+                    steps,
+                };
+                if piece.flags & BASE != 0 {
+                    changes = vec![change];
+                } else if !changes.is_empty() {
+                    changes.push(change);
+                }
             }
         }
     }
@@ -254,39 +291,46 @@ pub(super) fn replay(
     if changes.is_empty() && last > 0 && !store.records(session, last - 1)?.is_empty() {
         return Err(StoreError::RolledBack);
     }
-    let &(end, _) = changes
-        .last()
-        .ok_or_else(|| damaged(&"records are missing"))?;
-    let journal = Journal::in_format_1(node);
-    for (time, change) in changes {
-        execute(&journal, &change, end.saturating_sub(time)).map_err(|error| damaged(&error))?;
-    }
-    Ok(journal)
+    Ok(changes)
 }
 
 /// Applies the steps of a change that was made `age` nanoseconds before the end of its stream.
 fn execute(journal: &Journal, change: &[u8], age: u64) -> Result<(), ShardError> {
     let mut rest = Reader(change);
-    let span = |bytes| decode_span(bytes).ok_or(ShardError::Damaged);
     while let Some(kind) = rest.0.split_off_first() {
         match (*kind, rest.bytes()) {
             (APPLY, Some(bytes)) => journal.apply_aged(bytes, age)?,
-            (FORGET, Some(bytes)) => journal.forget(span(bytes)?)?,
-            (PAUSE, Some(bytes)) => journal.pause(&span(bytes)?, age),
+            (FORGET, Some(bytes)) => journal.forget(parse_span(bytes)?)?,
+            (PAUSE, Some(bytes)) => journal.pause(&parse_span(bytes)?, age),
             _ => return Err(ShardError::Damaged),
         }
     }
     Ok(())
 }
 
-/// The flags, the time and the piece.
-fn parse(number: u64, record: &[u8]) -> Option<(u8, u64, &[u8])> {
+fn parse_span(bytes: &[u8]) -> Result<Span, ShardError> {
+    decode_span(bytes).ok_or(ShardError::Damaged)
+}
+
+/// The content of one record: a change, or a part of one.
+struct Piece<'r> {
+    flags: u8,
+    time_nanos: u64,
+    bytes: &'r [u8],
+}
+
+/// `None` if the record is damaged, or of an unknown format.
+fn parse(number: u64, record: &[u8]) -> Option<Piece<'_>> {
     let (summed, sum) = record.split_last_chunk()?;
     let (&[format, flags], rest) = summed.split_first_chunk()?;
     let (time, piece) = rest.split_first_chunk()?;
     let is_known = format == FORMAT && flags <= BEGINS | ENDS | BASE;
     let is_whole = u64::from_le_bytes(*sum) == checksum(number, summed);
-    (is_known && is_whole).then_some((flags, u64::from_le_bytes(*time), piece))
+    (is_known && is_whole).then_some(Piece {
+        flags,
+        time_nanos: u64::from_le_bytes(*time),
+        bytes: piece,
+    })
 }
 
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]

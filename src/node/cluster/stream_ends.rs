@@ -35,14 +35,19 @@ impl StreamEnds {
         for (member, _) in map.servers() {
             self.note(*member, 0);
         }
-        let known: Vec<_> = self.0.lock().clone().into_iter().collect();
+        let mut known = Vec::new();
+        for (&stream, &end) in &*self.0.lock() {
+            known.push((stream, end));
+        }
         let ends = store.stream_ends(&known)?;
         let mut gone = Vec::new();
         for ((stream, known), end) in known.into_iter().zip(ends) {
-            match end {
-                _ if end >= known => self.note(stream, end),
-                0 => gone.push(stream),
-                _ => return Err(StoreError::RolledBack),
+            if end >= known {
+                self.note(stream, end);
+            } else if end == 0 {
+                gone.push(stream);
+            } else {
+                return Err(StoreError::RolledBack);
             }
         }
         Ok(Gone(gone))
@@ -58,8 +63,9 @@ impl StreamEnds {
         if gone.into_iter().any(|stream| map.needs_stream(stream)) {
             return Err(StoreError::RolledBack);
         }
-        let is_needed = |stream: &SessionId| sessions.contains(stream) || map.needs_stream(*stream);
-        self.0.lock().retain(|stream, _| is_needed(stream));
+        self.0
+            .lock()
+            .retain(|stream, _| sessions.contains(stream) || map.needs_stream(*stream));
         Ok(())
     }
 }

@@ -38,9 +38,11 @@ impl Sweeper {
             self.ended.remove(&stream);
         }
         let sessions: SortedSet<_> = sessions.iter().copied().collect();
-        let listed = mem::take(&mut self.listed).into_iter();
-        self.ended
-            .extend(listed.filter(|stream| !sessions.contains(stream)));
+        for stream in mem::take(&mut self.listed) {
+            if !sessions.contains(&stream) {
+                self.ended.insert(stream);
+            }
+        }
         if sessions != self.sessions {
             self.listed = store.streams()?;
             self.sessions = sessions;

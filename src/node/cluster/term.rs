@@ -3,8 +3,8 @@
 //! - *Running*: the node grants. The term lapses a margin before the store may end the session.
 //! - *Lapsed*: the node grants and confirms nothing, and keeps its shards, locks and waiters. The
 //!   term runs again if the store confirms a keep-alive.
-//! - *Lost*: the same, if it had lapsed; otherwise the node closes all shards. A new session makes
-//!   the term withheld.
+//! - *Lost*: the session is over. If the term had lapsed, the node keeps its shards; otherwise it
+//!   closes them. A new session makes the term withheld.
 //! - *Withheld*: the node still has no term, although the session is kept alive. The term runs once
 //!   the map has each of the node's shards under the new session.
 //!
@@ -60,7 +60,8 @@ const FORMAT_BITS: u64 = (1 << 20) - 1;
 
 pub(super) fn draw_session(agrees_to_format_2: bool) -> SessionId {
     let tag = FORMAT_2 ^ u64::from(!agrees_to_format_2);
-    let number = RandomState::new().hash_one(0_u8) >> 1 & !FORMAT_BITS | tag;
+    let random = RandomState::new().hash_one(0_u8) >> 1;
+    let number = (random & !FORMAT_BITS) | tag;
     SessionId::new(number).expect("it is in range")
 }
 
@@ -84,7 +85,7 @@ impl Shared {
         self.running_session(time).is_some()
     }
 
-    /// The session of such a term.
+    /// The member's session, if the node's term is running and lasts for at least that long.
     pub(super) fn running_session(&self, time: Duration) -> Option<SessionId> {
         let then = self.node.precise_now().saturating_add(time);
         let term = self
@@ -111,17 +112,24 @@ impl Shared {
     /// Gives the node the term that was withheld.
     pub(super) fn run_term(&self) {
         // The node's term comes first: a thread that finds the term running relies on it.
-        let extend = |term: Option<Term>| {
-            if let Some(term) = term.filter(|term| !term.is_lost) {
-                self.node.extend_term(self.end_of_term(term.renewed));
+        self.extend_node_term(self.current_term());
+        let running = self.update(|state| {
+            if let Some(term) = &mut state.term {
+                term.is_withheld = false;
             }
-        };
-        extend(self.current_term());
-        // A keep-alive may have come meanwhile.
-        extend(self.update(|state| {
-            state.term.as_mut()?.is_withheld = false;
             state.term
-        }));
+        });
+        // A keep-alive may have come meanwhile.
+        self.extend_node_term(running);
+    }
+
+    /// Lets the node grant until the end of that term, unless the term is lost.
+    fn extend_node_term(&self, term: Option<Term>) {
+        if let Some(term) = term
+            && !term.is_lost
+        {
+            self.node.extend_term(self.end_of_term(term.renewed));
+        }
     }
 
     /// Records that the store has ended the session.
@@ -220,7 +228,7 @@ pub(super) fn keep(shared: &Shared, store: &dyn Store) {
             announced = None;
         } else if store.wait(last_read, idle) {
             announced = Some(last_read);
-            shared.update(|_| ());
+            shared.wake_worker();
         }
     }
 }

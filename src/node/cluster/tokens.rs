@@ -47,7 +47,8 @@ impl TokenWatch {
 pub(super) fn raise_epochs(draft: &mut Map, low: &[ShardInfo]) {
     for shard in low {
         if let Some(record) = draft.shards.get(&shard.span)
-            && (record.epoch, record.phase) == (shard.epoch, Phase::Served)
+            && record.epoch == shard.epoch
+            && record.phase == Phase::Served
         {
             draft
                 .shards

@@ -176,11 +176,10 @@ impl Worker {
             let next = self.round();
             let has_failed = self.shared.state.lock().failures != self.failures;
             backoff = if has_failed {
-                (backoff * 2).max(BUSY_POLL / 4)
+                (backoff * 2).max(BUSY_POLL / 4).min(idle)
             } else {
                 Duration::ZERO
-            }
-            .min(idle);
+            };
             let pause = match next {
                 Ok(Next::Now) => backoff,
                 Ok(Next::Soon) => backoff.max(BUSY_POLL).min(idle),
@@ -231,6 +230,8 @@ impl Worker {
         }
     }
 
+    /// Reads the store once, acts on the map, and appends at most one change. An error stops the
+    /// member.
     fn round(&mut self) -> Result<Next, ClusterError> {
         let store_has_failed = self.take_calls()?;
         self.check_term()?;
@@ -240,12 +241,21 @@ impl Worker {
         {
             return Ok(Next::Never);
         }
-        let is_due = !self.is_cut_off && self.log.is_created() && Instant::now() >= self.next_check;
-        let gone = if is_due { self.check_streams()? } else { None };
-        let compares = mem::take(&mut self.has_proposed) || store_has_failed || is_due;
-        let read = self
-            .store
-            .read(self.log.last.saturating_sub(compares.into()));
+        let is_check_due =
+            !self.is_cut_off && self.log.is_created() && Instant::now() >= self.next_check;
+        let gone = if is_check_due {
+            self.check_streams()?
+        } else {
+            None
+        };
+        let has_proposed = mem::take(&mut self.has_proposed);
+        let after = if has_proposed || store_has_failed || is_check_due {
+            // The last entry comes again, and `Log::follow` compares it.
+            self.log.last.saturating_sub(1)
+        } else {
+            self.log.last
+        };
+        let read = self.store.read(after);
         self.is_cut_off = read.is_err();
         let changes = match read {
             Ok(changes) => changes,
@@ -297,6 +307,10 @@ impl Worker {
     }
 
     fn begin_session(&mut self) -> Result<Next, ClusterError> {
+        debug_assert!(
+            self.shared.current_term().is_none(),
+            "a term outlives its session"
+        );
         if self.retained.is_none() {
             local_shards::close_all(&self.shared.node)?;
         }
@@ -313,7 +327,11 @@ impl Worker {
             local_shards.switch_session(id);
             local_shards
         } else {
-            let writer = self.shared.writer.clone().filter(|_| !has_left);
+            let writer = if has_left {
+                None
+            } else {
+                self.shared.writer.clone()
+            };
             LocalShards::new(Arc::clone(&self.shared), id, writer)
         };
         if has_left {
@@ -331,7 +349,9 @@ impl Worker {
         if state.is_rolled_back {
             return Err(self.log.rolled_back());
         }
-        if let Some(reason) = state.stopped.as_ref().filter(|_| state.is_ended) {
+        if state.is_ended
+            && let Some(reason) = &state.stopped
+        {
             return Err(reason.clone());
         }
         self.requests.append(&mut state.requests);
@@ -359,10 +379,8 @@ impl Worker {
             return Err(error.into());
         }
         self.shared.report(error);
-        if let Some(local_shards) = self
-            .retained
-            .as_mut()
-            .filter(|local_shards| local_shards.is_overdue())
+        if let Some(local_shards) = &mut self.retained
+            && local_shards.is_overdue()
         {
             local_shards.release()?;
         }
@@ -380,7 +398,9 @@ impl Worker {
     /// leaving stops.
     fn give_up_term(&mut self) -> Result<(), ClusterError> {
         let term = self.shared.state.lock().term.take();
-        self.former.extend(term);
+        if let Some(term) = term {
+            self.former.push(term);
+        }
         if let Some(Session {
             mut local_shards, ..
         }) = self.session.take()
@@ -393,6 +413,10 @@ impl Worker {
             // the shards are reclaimed.
             self.next_check = Instant::now();
             local_shards.record_loss(term);
+            debug_assert!(
+                self.retained.is_none(),
+                "the session has not taken the retained shards"
+            );
             self.retained = Some(local_shards);
         }
         if self.leave_replies.is_empty() {
@@ -409,13 +433,13 @@ impl Worker {
             return;
         }
         let now = self.shared.node.precise_now();
-        let term = self.shared.term;
-        let is_over = |former: &mut Term| now >= former.renewed.saturating_add(term);
-        for former in self.former.extract_if(.., is_over) {
-            if let Err(error) = self.store.close_session(former.session) {
+        self.former.retain(|former| {
+            let is_over = now >= former.renewed.saturating_add(self.shared.term);
+            if is_over && let Err(error) = self.store.close_session(former.session) {
                 self.shared.report(error);
             }
-        }
+            !is_over
+        });
     }
 
     fn publish_routes(&mut self) -> Result<(), ClusterError> {
@@ -425,10 +449,11 @@ impl Worker {
             map.settings.admits(&shared.settings(0))?;
         }
         let now = shared.node.precise_now();
-        let blob_ranges = map.shards.unsettled().filter_map(Record::blob_range);
-        self.blob_ranges = blob_ranges
-            .map(|range| (range, *self.blob_ranges.get(&range).unwrap_or(&now)))
-            .collect();
+        let known_ranges = mem::take(&mut self.blob_ranges);
+        for range in map.shards.unsettled().filter_map(Record::blob_range) {
+            let first_seen = known_ranges.get(&range).copied().unwrap_or(now);
+            self.blob_ranges.insert(range, first_seen);
+        }
         self.last_entry_seen = Instant::now();
         shared
             .routes
@@ -436,12 +461,16 @@ impl Worker {
         let mut state = shared.state.lock();
         state.last_read = self.log.last;
         shared.changed.notify_all();
-        let watchers = state
+        let version = self.log.version;
+        let mut replies = Vec::new();
+        for watcher in state
             .watchers
-            .extract_if(.., |(version, _)| *version < self.log.version);
-        let watchers: Vec<_> = watchers.collect();
+            .extract_if(.., |watcher| watcher.version < version)
+        {
+            replies.push(watcher.reply);
+        }
         drop(state);
-        for (_, reply) in watchers {
+        for reply in replies {
             reply.send(Ok(()));
         }
         Ok(())
@@ -452,6 +481,11 @@ impl Worker {
         let Some(mut session) = self.session.take() else {
             return Ok(Next::Now);
         };
+        debug_assert_eq!(
+            self.shared.current_term().map(|term| term.session),
+            Some(session.id),
+            "the term is of another session"
+        );
         let map = Arc::clone(&self.log.map);
         let store = Arc::clone(&self.store);
         let has_stream = session.local_shards.has_stream();
@@ -466,19 +500,18 @@ impl Worker {
             self.answer_calls(session.id, sessions);
             Map::clone(&map)
         } else {
-            let is_over = |blob_range| self.is_over(blob_range);
             session
                 .local_shards
-                .follow(&*store, &mut session.blobs, &map, is_over)?;
+                .follow(&*store, &mut session.blobs, &map, &|range| {
+                    self.have_leases_ended(range)
+                })?;
             self.answer_calls(session.id, sessions);
             self.draft(&session, sessions)
         };
         let is_settled = draft.has_routes_of(&map);
         if is_settled {
             // A step that changes nothing is in the log already.
-            self.requests
-                .iter_mut()
-                .for_each(|request| request.conclude(true));
+            self.conclude_requests(true);
         }
         let version = self.log.version;
         session.exchange_messages(
@@ -492,17 +525,15 @@ impl Worker {
         session.relay.draft(&mut draft, sessions);
 
         let has_change = !is_settled || draft.batches != map.batches;
-        let is_quiet = || {
-            !has_stream
-                || !map.has_active_member()
-                || !map.is_uneven && map.is_quiet(self.shared.node.max_epoch())
-        };
         let next = if has_change {
             self.propose(&mut session, &draft)?
-        } else if is_quiet() && !session.relay.is_busy() && self.leave_replies.is_empty() {
-            Next::Later
-        } else {
+        } else if (has_stream && self.are_shards_changing())
+            || session.relay.is_busy()
+            || !self.leave_replies.is_empty()
+        {
             Next::Soon
+        } else {
+            Next::Later
         };
         session.remove_blobs(&*store, &map, has_change);
         self.session = Some(session);
@@ -518,8 +549,21 @@ impl Worker {
         Ok(next)
     }
 
+    /// Whether a shard waits for a step, and there is a member that can take it.
+    fn are_shards_changing(&self) -> bool {
+        let map = &self.log.map;
+        map.has_active_member() && (map.is_uneven || !map.is_quiet(self.shared.node.max_epoch()))
+    }
+
+    /// Tells the requests whether the draft with their steps is known to be in the log.
+    fn conclude_requests(&mut self, is_appended: bool) {
+        for request in &mut self.requests {
+            request.conclude(is_appended);
+        }
+    }
+
     /// Whether no holder relies on the leases in a blob range any more (rule 4).
-    fn is_over(&self, blob_range: BlobRange) -> bool {
+    fn have_leases_ended(&self, blob_range: BlobRange) -> bool {
         let longest = self.shared.term + self.shared.margin;
         let seen = self.blob_ranges.get(&blob_range);
         seen.is_some_and(|seen| self.shared.node.precise_now() >= seen.saturating_add(longest))
@@ -582,51 +626,72 @@ impl Worker {
         draft
     }
 
+    /// Gives the shards of the members that have gone to others: the first step of a failover.
     fn take_over(&mut self, draft: &mut Map, session: SessionId, suspects: &Suspects) {
-        let shared = &self.shared;
-        let now = self.shared.node.precise_now();
-        let outage_ended = shared.state.lock().outage_ended;
-        let grace = outage_ended.map_or(Timestamp::ZERO, |end| end.saturating_add(shared.term));
-        let owners = draft.shards.owners().map(|(owner, _)| owner);
-        let gone = owners.filter(|owner| !draft.members.contains_key(owner));
-        // The first grace period applies, so that one outage after another can't delay a takeover
-        // forever.
-        self.grace_periods = gone
-            .map(|owner| (owner, *self.grace_periods.get(&owner).unwrap_or(&grace)))
-            .collect();
-        let has_grace = |owner| self.grace_periods.get(&owner).is_some_and(|end| now < *end);
-        // With a journal, the leases in a blob range are also in a stream.
-        let is_in_transit = |blob_range| !shared.has_journal && !self.is_over(blob_range);
-        // A vacant shard names its owner's stream at once. The sweeper relies on a member being
-        // listed before that.
-        let is_listed = self.log.map.members.contains_key(&session);
-        spread::take_over(
-            draft,
-            (session, suspects),
-            shared.node.max_epoch(),
-            |record| {
-                has_grace(record.owner)
-                    || record.phase == Phase::Vacant && !is_listed
-                    || record.blob_range().is_some_and(is_in_transit)
-            },
+        debug_assert!(
+            draft.members.contains_key(&session),
+            "the draft lacks its author"
         );
+        let now = self.shared.node.precise_now();
+        self.update_grace_periods(draft);
+        let max_epoch = self.shared.node.max_epoch();
+        spread::take_over(draft, session, suspects, max_epoch, &|orphan| {
+            self.delays_takeover(orphan, session, now)
+        });
     }
 
-    fn propose(&mut self, session: &mut Session, draft: &Map) -> Result<Next, ClusterError> {
-        let yields = self.log.is_unfinished() && self.last_entry_seen.elapsed() < PIECE_TIMEOUT;
-        let outcome = (!yields).then(|| self.log.propose(&*self.store, draft));
-        self.has_proposed = !yields;
-        let is_appended = matches!(outcome, Some(Ok(())));
-        self.requests
-            .iter_mut()
-            .for_each(|request| request.conclude(is_appended));
-        if is_appended {
-            session.relay.conclude();
+    /// Gives each owner that has gone a grace period, which ends a term after the last outage.
+    fn update_grace_periods(&mut self, draft: &Map) {
+        let outage_ended = self.shared.state.lock().outage_ended;
+        let new_end = match outage_ended {
+            Some(ended) => ended.saturating_add(self.shared.term),
+            None => Timestamp::ZERO,
+        };
+        let earlier = mem::take(&mut self.grace_periods);
+        for (owner, _) in draft.shards.owners() {
+            if !draft.members.contains_key(&owner) {
+                // The first grace period applies, so that one outage after another can't delay a
+                // takeover forever.
+                let end = earlier.get(&owner).copied().unwrap_or(new_end);
+                self.grace_periods.insert(owner, end);
+            }
         }
+    }
+
+    /// Whether this member must not yet give away a shard whose owner has gone.
+    fn delays_takeover(&self, orphan: &Record, session: SessionId, now: Timestamp) -> bool {
+        if let Some(&end) = self.grace_periods.get(&orphan.owner)
+            && now < end
+        {
+            return true;
+        }
+        match orphan.phase {
+            // A vacant shard names its owner's stream at once. The sweeper relies on a member being
+            // listed before that.
+            Phase::Vacant => !self.log.map.members.contains_key(&session),
+            // With a journal, the leases in a blob range are also in a stream.
+            Phase::Arriving(range) => !self.shared.has_journal && !self.have_leases_ended(range),
+            _ => false,
+        }
+    }
+
+    /// Tries to append the draft, unless another member is in the middle of a long change.
+    fn propose(&mut self, session: &mut Session, draft: &Map) -> Result<Next, ClusterError> {
+        debug_assert!(!self.has_proposed, "two proposals follow one read");
+        if self.log.is_unfinished() && self.last_entry_seen.elapsed() < PIECE_TIMEOUT {
+            self.conclude_requests(false);
+            return Ok(Next::Soon);
+        }
+        let outcome = self.log.propose(&*self.store, draft);
+        self.has_proposed = true;
+        self.conclude_requests(outcome.is_ok());
         match outcome {
-            None => Ok(Next::Soon),
-            Some(Ok(()) | Err(StoreError::Conflict)) => Ok(Next::Now),
-            Some(Err(error)) => self.failed(error),
+            Ok(()) => {
+                session.relay.conclude();
+                Ok(Next::Now)
+            }
+            Err(StoreError::Conflict) => Ok(Next::Now),
+            Err(error) => self.failed(error),
         }
     }
 
@@ -654,7 +719,7 @@ impl Worker {
                     since: Instant::now(),
                 };
                 // The next round takes these requests from the outbox.
-                self.shared.update(|_| ());
+                self.shared.wake_worker();
             }
             Role::Flushing { below, since } => {
                 if !session.relay.has_requests_below(below) || since.elapsed() > term {
@@ -696,12 +761,7 @@ impl Worker {
         // With a shard left, the session has to run out: holders rely on their leases until the
         // term ends.
         if let Some(Term { session, .. }) = term
-            && self
-                .log
-                .map
-                .shards
-                .owners()
-                .all(|(owner, _)| owner != session)
+            && self.log.map.shards.count_of(session) == 0
             && let Err(error) = self.store.close_session(session)
         {
             self.shared.report(error);
@@ -711,14 +771,18 @@ impl Worker {
     /// Answers all calls that are waiting. The member has stopped, so no more come.
     fn refuse_calls(&mut self, reason: &ClusterError) {
         let mut state = self.shared.state.lock();
+        debug_assert!(state.stopped.is_some(), "the member still takes calls");
         self.requests.append(&mut state.requests);
         self.lookups.append(&mut state.lookups);
         self.leave_replies.append(&mut state.leave_replies);
-        self.leave_replies
-            .extend(state.watchers.drain(..).map(|(_, reply)| reply));
+        for watcher in state.watchers.drain(..) {
+            self.leave_replies.push(watcher.reply);
+        }
         drop(state);
-        let requests = self.requests.drain(..).map(|request| request.reply);
-        for reply in requests.chain(self.leave_replies.drain(..)) {
+        for request in self.requests.drain(..) {
+            request.reply.send(Err(reason.clone()));
+        }
+        for reply in self.leave_replies.drain(..) {
             reply.send(Err(reason.clone()));
         }
         for lookup in self.lookups.drain(..) {
@@ -729,12 +793,17 @@ impl Worker {
 
 /// Whether a shard of this session can still go to another member, or is in transit there.
 fn is_handing_over(session: &Session, map: &Map, max_epoch: u64) -> bool {
-    let is_under_way =
-        |record: &Record| record.owner == session.id || record.stream() == session.id;
-    let can_go = |record: &Record| record.owner == session.id && record.can_move(max_epoch);
-    map.shards.unsettled().any(is_under_way)
-        || session.local_shards.is_handing_over(map)
-        || map.shards.iter().any(can_go)
+    for record in map.shards.unsettled() {
+        if record.owner == session.id || record.stream() == session.id {
+            return true;
+        }
+    }
+    if session.local_shards.is_handing_over(map) {
+        return true;
+    }
+    map.shards
+        .iter()
+        .any(|record| record.owner == session.id && record.can_move(max_epoch))
 }
 
 impl Joining {
@@ -744,18 +813,20 @@ impl Joining {
         } else {
             (session, Phase::Opening)
         };
-        let record = |span: &Span| Record {
-            span: span.clone(),
-            owner,
-            epoch: self.first_epoch,
-            phase,
-            pin: None,
-        };
-        Map {
+        let mut map = Map {
             settings: shared.settings(session.get()),
-            shards: self.spans.iter().map(record).collect(),
             ..Map::default()
+        };
+        for span in &self.spans {
+            map.shards.put(Record {
+                span: span.clone(),
+                owner,
+                epoch: self.first_epoch,
+                phase,
+                pin: None,
+            });
         }
+        map
     }
 }
 

@@ -52,17 +52,12 @@ enum Task {
 struct GivenUp;
 
 fn is_base_due(shared: &Shared, stream: &Stream) -> bool {
-    let is_settled = || {
-        shared
-            .routes
-            .load()
-            .map()
-            .shards
-            .unsettled()
-            .next()
-            .is_none()
-    };
-    stream.needs_base() && (stream.is_base_overdue() || is_settled())
+    stream.needs_base() && (stream.is_base_overdue() || are_all_shards_served(shared))
+}
+
+fn are_all_shards_served(shared: &Shared) -> bool {
+    let routes = shared.routes.load();
+    routes.map().shards.unsettled().next().is_none()
 }
 
 impl Writer {
@@ -80,29 +75,23 @@ impl Writer {
         let mut stream = None::<Stream>;
         let mut in_flight = None;
         loop {
-            let task = self.next_task(session, stream.is_some(), &mut in_flight);
-            let begin_change = || match &stream {
-                // It shares the append of the next steps, so that no caller waits for one more
-                // round trip.
-                Some(stream) if is_base_due(shared, stream) => Change::base(&self.journal),
-                _ => Ok(Change::default()),
-            };
-            match task {
+            match self.next_task(session, stream.is_some(), &mut in_flight) {
                 Task::End => return Ok(()),
                 Task::Begin(next) => {
                     session = Some(next);
                     stream = Some(Stream::new(next));
                     if self.store(shared, store, &mut stream, &Change::base(&self.journal)?) {
                         self.control.lock().begun = session;
-                        shared.update(|_| ());
+                        shared.wake_worker();
                     }
                 }
                 Task::Commands(commands) => {
+                    debug_assert!(in_flight.is_none(), "commands overtake a delta");
                     let has_steps = commands
                         .iter()
                         .any(|command| !matches!(command, Command::Forget(_)));
                     let mut change = if has_steps {
-                        begin_change()?
+                        self.begin_change(shared, stream.as_ref())?
                     } else {
                         Change::default()
                     };
@@ -111,11 +100,12 @@ impl Writer {
                         for is_stored in flags {
                             is_stored.store(true, Ordering::SeqCst);
                         }
-                        shared.update(|_| ());
+                        shared.wake_worker();
                     }
                 }
                 Task::Delta(delta) => {
-                    let mut change = begin_change()?;
+                    debug_assert!(in_flight.is_none(), "a delta overtakes another");
+                    let mut change = self.begin_change(shared, stream.as_ref())?;
                     change.apply(&delta);
                     let begin = Instant::now();
                     if self.store(shared, store, &mut stream, &change) {
@@ -132,6 +122,16 @@ impl Writer {
         }
     }
 
+    /// An empty change, or a base if one is due. A base shares the append of the next steps, so
+    /// that no caller waits for one more round trip.
+    fn begin_change(&self, shared: &Shared, stream: Option<&Stream>) -> Result<Change, ShardError> {
+        debug_assert!(stream.is_some(), "the writer runs without a stream");
+        match stream {
+            Some(stream) if is_base_due(shared, stream) => Change::base(&self.journal),
+            _ => Ok(Change::default()),
+        }
+    }
+
     /// Waits for a task. The delta in flight comes before the commands, since these may forget its
     /// shards.
     fn next_task(
@@ -144,19 +144,25 @@ impl Writer {
         let task = poll_fn(|context| {
             let mut control = self.control.lock();
             control.waker = Some(context.waker().clone());
-            Poll::Ready(match control.session {
-                _ if control.is_ended => Task::End,
-                Some(next) if control.session != session => Task::Begin(next),
-                _ if !control.is_running || !has_stream => return Poll::Pending,
-                _ if in_flight.is_some() => Task::Delta(in_flight.take().unwrap_or_default()),
-                _ if !control.commands.is_empty() => {
-                    Task::Commands(mem::take(&mut control.commands))
-                }
-                _ => {
-                    drop(control);
-                    return next_delta.as_mut().poll(context).map(Task::Delta);
-                }
-            })
+            if control.is_ended {
+                return Poll::Ready(Task::End);
+            }
+            if control.session != session
+                && let Some(next) = control.session
+            {
+                return Poll::Ready(Task::Begin(next));
+            }
+            if !control.is_running || !has_stream {
+                return Poll::Pending;
+            }
+            if let Some(delta) = in_flight.take() {
+                return Poll::Ready(Task::Delta(delta));
+            }
+            if !control.commands.is_empty() {
+                return Poll::Ready(Task::Commands(mem::take(&mut control.commands)));
+            }
+            drop(control);
+            next_delta.as_mut().poll(context).map(Task::Delta)
         });
         block_on(task, None, None).unwrap_or(Task::End)
     }
@@ -199,22 +205,28 @@ impl Writer {
         stream: &mut Option<Stream>,
         change: &Change,
     ) -> bool {
-        let is_stored = stream.as_mut().is_some_and(|stream| {
-            let session = stream.session;
-            let append = |number, record: &[u8], keep_from| {
-                shared.state.lock().renewals_in_append = Some(0);
-                let appended = self.repeat(shared, session, || {
-                    stream::append(store, session, (number, record), keep_from)
-                });
-                shared.state.lock().renewals_in_append = None;
-                appended.inspect(|()| shared.stream_ends.note(session, number))
-            };
-            stream.write(change, &shared.node, append).is_ok()
+        let Some(open) = stream else {
+            return false;
+        };
+        let session = open.session;
+        let written = open.write(change, &shared.node, |number, record, keep_from| {
+            shared.state.lock().renewals_in_append = Some(0);
+            let appended = self.repeat(shared, session, || {
+                stream::append(store, session, number, record, keep_from)
+            });
+            shared.state.lock().renewals_in_append = None;
+            if appended.is_ok() {
+                shared.stream_ends.note(session, number);
+            }
+            appended
         });
-        stream.take_if(|_| !is_stored);
-        is_stored
+        if written.is_err() {
+            *stream = None;
+        }
+        written.is_ok()
     }
 
+    /// Calls `append` until the store confirms it, or the session's stream is given up.
     fn repeat(
         &self,
         shared: &Shared,
@@ -244,7 +256,9 @@ impl Writer {
                     Poll::Pending
                 }
             });
-            block_on(given_up, Some(Instant::now() + pause), None).map_or(Ok(()), Err)?;
+            if block_on(given_up, Some(Instant::now() + pause), None).is_some() {
+                return Err(GivenUp);
+            }
             pause = (pause * 2).min(shared.idle_poll());
         }
     }

@@ -59,9 +59,9 @@ pub(super) fn read(path: &Path, after: u64) -> Result<Changes, StoreError> {
             return Err(foreign());
         }
         let newest_first = (after + 1..=last).rev().zip(entries.into_iter().rev());
-        changes.entries = newest_first
-            .map(|(index, entry)| (index, entry.to_vec()))
-            .collect();
+        for (index, entry) in newest_first {
+            changes.entries.push((index, entry.to_vec()));
+        }
         changes.entries.reverse();
         // The writer may not have synced its rename yet. A member must not act on an entry that a
         // power failure can undo.
@@ -94,14 +94,10 @@ pub(super) fn append(
         sync_ancestors(directory)?;
     }
     let mut bytes = [&MAGIC[..], &index.to_le_bytes()].concat();
-    for entry in kept
-        .entries
-        .iter()
-        .map(|(_, bytes)| &bytes[..])
-        .chain([entry])
-    {
-        put_bytes(&mut bytes, entry);
+    for (_, earlier) in &kept.entries {
+        put_bytes(&mut bytes, earlier);
     }
+    put_bytes(&mut bytes, entry);
     let new = beside(path, ".tmp");
     System
         .write_new(&new, path, &bytes)

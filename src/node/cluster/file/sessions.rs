@@ -11,7 +11,6 @@
 //!
 //! So a process that is paused at any point blocks no other one.
 
-use std::collections::HashMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -20,6 +19,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::{failed, if_found, names, parse_session};
+use crate::collections::SortedMap;
 use crate::node::cluster::{SessionId, StoreError};
 
 /// A reader may remove a new directory before it has its file.
@@ -29,14 +29,28 @@ const OPEN_TRIES: u32 = 8;
 pub(super) struct Sessions {
     directory: PathBuf,
     /// Each session's heartbeat, and when this reader first saw that name.
-    seen: Mutex<HashMap<SessionId, (String, Instant)>>,
+    seen: Mutex<SortedMap<SessionId, (String, Instant)>>,
     /// Keeps the two threads of a member from renaming at once.
     renaming: Mutex<()>,
 }
 
-fn parse_heartbeat(name: &str) -> Option<(u64, u64)> {
-    let (term, count) = name.split_once('.')?;
-    Some((term.parse().ok()?, count.parse().ok()?))
+/// The file that shows that a session lives. Each keep-alive renames it.
+struct Heartbeat {
+    /// `{term_nanos}.{count}`.
+    name: String,
+    term_nanos: u64,
+    count: u64,
+}
+
+impl Heartbeat {
+    fn parse(name: String) -> Option<Self> {
+        let (term, count) = name.split_once('.')?;
+        Some(Self {
+            term_nanos: term.parse().ok()?,
+            count: count.parse().ok()?,
+            name,
+        })
+    }
 }
 
 impl Sessions {
@@ -52,10 +66,9 @@ impl Sessions {
         self.directory.join(session.to_string())
     }
 
-    /// The name of the heartbeat, its term, and its count.
-    fn heartbeat(&self, session: SessionId) -> Result<Option<(String, u64, u64)>, StoreError> {
-        let mut names = names(&self.path(session))?.into_iter();
-        Ok(names.find_map(|name| parse_heartbeat(&name).map(|(term, count)| (name, term, count))))
+    fn heartbeat(&self, session: SessionId) -> Result<Option<Heartbeat>, StoreError> {
+        let names = names(&self.path(session))?;
+        Ok(names.into_iter().find_map(Heartbeat::parse))
     }
 
     pub(super) fn open(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
@@ -73,9 +86,10 @@ impl Sessions {
 
     pub(super) fn keep_alive(&self, session: SessionId) -> Result<(), StoreError> {
         let _renaming = self.renaming.lock();
-        let (name, term, count) = self.heartbeat(session)?.ok_or(StoreError::SessionEnded)?;
-        let old = self.path(session).join(name);
-        let new = old.with_file_name(format!("{term}.{}", count.wrapping_add(1)));
+        let heartbeat = self.heartbeat(session)?.ok_or(StoreError::SessionEnded)?;
+        let old = self.path(session).join(heartbeat.name);
+        let count = heartbeat.count.wrapping_add(1);
+        let new = old.with_file_name(format!("{}.{count}", heartbeat.term_nanos));
         if_found("rename", &old, fs::rename(&old, new))?.ok_or(StoreError::SessionEnded)
     }
 
@@ -85,8 +99,11 @@ impl Sessions {
     }
 
     pub(super) fn check(&self, session: SessionId) -> Result<(), StoreError> {
-        let lives = self.exists(session)?;
-        lives.then_some(()).ok_or(StoreError::SessionEnded)
+        if self.exists(session)? {
+            Ok(())
+        } else {
+            Err(StoreError::SessionEnded)
+        }
     }
 
     pub(super) fn close(&self, session: SessionId) -> Result<(), StoreError> {
@@ -104,12 +121,14 @@ impl Sessions {
             .filter_map(|name| parse_session(name))
         {
             let directory = self.path(session);
-            if let Some((name, term, _)) = self.heartbeat(session)? {
-                let since = seen
-                    .get(&session)
-                    .filter(|(known, _)| *known == name)
-                    .map(|(_, since)| *since);
-                if since.is_none_or(|since| since.elapsed() <= Duration::from_nanos(term)) {
+            if let Some(heartbeat) = self.heartbeat(session)? {
+                let name = heartbeat.name;
+                let term = Duration::from_nanos(heartbeat.term_nanos);
+                let since = match seen.get(&session) {
+                    Some((known, since)) if *known == name => Some(*since),
+                    _ => None,
+                };
+                if since.is_none_or(|since| since.elapsed() <= term) {
                     seen.insert(session, (name, since.unwrap_or_else(Instant::now)));
                     sessions.push(session);
                     continue;

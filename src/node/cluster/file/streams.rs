@@ -28,9 +28,8 @@
 
 mod segment;
 
-use std::collections::HashMap;
 use std::fs;
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -39,6 +38,7 @@ use parking_lot::Mutex;
 use self::segment::{Frame, MAGIC};
 use super::sessions::Sessions;
 use super::{failed, if_found, names, parse_session, sync_ancestors, sync_directory};
+use crate::collections::{CompactSort, SortedMap};
 use crate::node::cluster::{SessionId, StoreError};
 use crate::reservation::file::disk::beside;
 
@@ -60,7 +60,7 @@ pub(super) struct Streams {
     directory: PathBuf,
     /// For each session that this store appends to. `None` before the first append, and after an
     /// error.
-    writers: Mutex<HashMap<SessionId, Arc<Mutex<Option<Writer>>>>>,
+    writers: Mutex<SortedMap<SessionId, Arc<Mutex<Option<Writer>>>>>,
 }
 
 // An append takes its writer out, and puts it back only if it succeeds.
@@ -228,7 +228,10 @@ impl Stream {
         writer: Option<Writer>,
         frame: &Frame<'_>,
     ) -> Result<Writer, StoreError> {
-        let mut writer = writer.map_or_else(|| self.resume(sessions), Ok)?;
+        let mut writer = match writer {
+            Some(writer) => writer,
+            None => self.resume(sessions)?,
+        };
         sessions.check(self.session)?;
         self.check_fit(&writer, frame)?;
         // After an error the last frame may not be durable, and a second sync would not say so. A
@@ -251,15 +254,20 @@ impl Stream {
     fn check_fit(&self, writer: &Writer, frame: &Frame<'_>) -> Result<(), StoreError> {
         self.check_sizes(&writer.segments)?;
         let before = frame.number.saturating_sub(1);
-        let fits = if before < writer.last {
-            let differs =
-                |(number, old): &(u64, Vec<u8>)| *number == frame.number && old != frame.record;
-            let content = self.read(&self.list()?, before)?;
-            content.is_some_and(|content| !content.records.iter().any(differs))
-        } else {
+        let fits = if before >= writer.last {
             before == writer.last
+        } else if let Some(content) = self.read(&self.list()?, before)? {
+            // A repeat must have the bytes that are stored under its number.
+            let mut records = content.records.iter();
+            records.all(|(number, stored)| *number != frame.number || stored == frame.record)
+        } else {
+            false
         };
-        fits.then_some(()).ok_or(StoreError::RolledBack)
+        if fits {
+            Ok(())
+        } else {
+            Err(StoreError::RolledBack)
+        }
     }
 
     fn check_sizes(&self, segments: &[(Segment, u64)]) -> Result<(), StoreError> {
@@ -290,19 +298,24 @@ impl Stream {
             sync_ancestors(&self.path)?;
         }
         let content = self.read(&listing, u64::MAX)?;
-        let with_size = |segment| Ok((segment, self.size_of(segment)?.unwrap_or(0)));
-        let segments = listing.segments.into_iter().map(with_size);
+        let last = content.ok_or(StoreError::RolledBack)?.last;
+        let mut segments = Vec::new();
+        for segment in listing.segments {
+            segments.push((segment, self.size_of(segment)?.unwrap_or(0)));
+        }
         Ok(Writer {
-            last: content.ok_or(StoreError::RolledBack)?.last,
-            segments: segments.collect::<Result<_, StoreError>>()?,
+            segments,
             has_begun: false,
+            last,
         })
     }
 
     fn write(&self, writer: &mut Writer, frame: &Frame<'_>) -> Result<(), StoreError> {
-        let has_room = |(_, size): &mut (Segment, u64)| writer.has_begun && *size < SEGMENT_BYTES;
+        let with_room = writer
+            .segments
+            .pop_if(|(_, size)| writer.has_begun && *size < SEGMENT_BYTES);
         let mut bytes = Vec::new();
-        let (segment, size) = if let Some((last, size)) = writer.segments.pop_if(has_room) {
+        let (segment, size) = if let Some((last, size)) = with_room {
             (last, Some(size))
         } else {
             let last = writer.segments.last();
@@ -315,19 +328,7 @@ impl Stream {
         };
         frame.write(self.session, &mut bytes);
         let path = self.segment_path(segment);
-        // Opened each time: an open file would continue taking frames after its removal.
-        let mut options = fs::File::options();
-        let file = options.append(true).create_new(size.is_none()).open(&path);
-        let append = |mut file: fs::File| {
-            // No reader counts a torn frame. Were it left, each retry on a full disk would take the
-            // space that was freed.
-            file.write_all(&bytes).inspect_err(|_| {
-                _ = size.map_or_else(|| fs::remove_file(&path), |size| file.set_len(size));
-            })?;
-            file.sync_data()
-        };
-        file.and_then(append)
-            .map_err(|error| failed("write", &path, &error))?;
+        append_to_file(&path, size, &bytes).map_err(|error| failed("write", &path, &error))?;
         if size.is_none() {
             sync_directory(&self.path)?;
         }
@@ -349,7 +350,7 @@ impl Stream {
                 listing.segments.push(Segment { serial, after });
             }
         }
-        listing.segments.sort_unstable();
+        listing.segments.compact_sort();
         Ok(listing)
     }
 
@@ -360,9 +361,9 @@ impl Stream {
         let seal = listing.seal.unwrap_or(u64::MAX);
         // A segment may repeat the last record of the one before it, so the read begins one segment
         // early.
-        let starts = || segments.iter().map(|segment| segment.after);
-        let latest = starts().rfind(|start| *start <= after.min(seal));
-        let first = starts().rposition(|start| Some(start) < latest);
+        let mut starts = segments.iter().map(|segment| segment.after);
+        let latest = starts.clone().rfind(|start| *start <= after.min(seal));
+        let first = starts.rposition(|start| Some(start) < latest);
         let segments = &segments[first.unwrap_or(0)..];
         let start = segments.first().map_or(0, |segment| segment.after);
         let mut records = Vec::new();
@@ -373,14 +374,17 @@ impl Stream {
             let Some(bytes) = if_found("read", &path, fs::read(&path))? else {
                 return Ok(None);
             };
-            let frames = segment::frames(self.session, &bytes);
-            let Some(frames) = frames.filter(|_| segment.after <= last) else {
+            if segment.after > last {
+                return Ok(None);
+            }
+            let Some(frames) = segment::frames(self.session, &bytes) else {
                 return Ok(None);
             };
             let known = last;
-            for frame in
-                (frames.iter()).filter(|frame| frame.number > known && frame.number <= seal)
-            {
+            for frame in &frames {
+                if frame.number <= known || frame.number > seal {
+                    continue;
+                }
                 last = frame.number;
                 keep_from = keep_from.max(frame.keep_from);
                 if frame.number > after {
@@ -444,4 +448,23 @@ fn sync_file(path: &Path) -> Result<(), StoreError> {
         .write(cfg!(windows))
         .open(path);
     if_found("sync", path, file.and_then(|file| file.sync_data())).map(drop)
+}
+
+/// Appends to a file of that size, or creates the file if `size` is `None`. Then syncs it.
+fn append_to_file(path: &Path, size: Option<u64>, bytes: &[u8]) -> io::Result<()> {
+    // Opened each time: an open file would continue taking frames after its removal.
+    let mut file = fs::File::options()
+        .append(true)
+        .create_new(size.is_none())
+        .open(path)?;
+    if let Err(error) = file.write_all(bytes) {
+        // No reader counts a torn frame. Were it left, each retry on a full disk would take the
+        // space that was freed.
+        let _ = match size {
+            Some(size) => file.set_len(size),
+            None => fs::remove_file(path),
+        };
+        return Err(error);
+    }
+    file.sync_data()
 }

@@ -96,7 +96,8 @@ pub(super) struct Statements {
     connection: Connection,
     /// Tables that go missing later are an error, and are not made again.
     has_tables: bool,
-    /// The same for the table of records, which a schema may lack until a journal needs it.
+    /// Whether the table of records was found or made; it is not made again either. A schema may
+    /// lack it until a journal needs it.
     has_records: bool,
     /// The last index, if it was read since the connection listens and no notification has been
     /// taken since.

@@ -27,7 +27,7 @@ fn successors(phase: Phase, suspects: &[(u64, Suspicion)]) -> Vec<u64> {
     let suspects = suspects
         .iter()
         .map(|&(at, suspicion)| (session(at), suspicion));
-    take_over(&mut map, (session(1), &suspects.collect()), 100, |_| false);
+    take_over(&mut map, session(1), &suspects.collect(), 100, &|_| false);
     map.shards.iter().map(|record| record.owner.get()).collect()
 }
 
