@@ -47,49 +47,29 @@
 //! A call of a guard whose lock has moved takes two blobs and three entries of the log. Calls at
 //! the same time share them.
 
-mod blobs;
+// builder    the options of a member, and the start of its threads
+// member/    those threads; its head has the path of a failover
+// recovery   the steps after a store has lost data
+// journal/   the streams in which members store their locks
+// routes     the public view of the map
+// map/       the state on which all members agree, and its log
+// stores/    Memory, File, Etcd and Postgres
+// store      the trait that they implement
+// hooks      the application's steps in a move
+// pending    an answer that comes later
+// error      why a call has failed
+
 mod builder;
-mod commands;
 mod error;
-#[cfg(feature = "etcd")]
-mod etcd;
-mod file;
-mod format;
 mod hooks;
-mod journaled;
-mod local_shards;
-mod log;
-mod lookup;
+mod journal;
 mod map;
-mod memory;
-mod outbox;
-mod pacing;
+mod member;
 mod pending;
-mod pending_hooks;
-#[cfg(any(feature = "etcd", feature = "postgres"))]
-mod pool;
-#[cfg(feature = "postgres")]
-mod postgres;
-mod record;
-mod records;
 mod recovery;
-#[cfg(any(feature = "etcd", feature = "postgres"))]
-mod registry;
-mod relay;
-mod request;
-mod restarts;
 mod routes;
-mod session;
-mod shared;
-mod spread;
 mod store;
-mod stream;
-mod stream_ends;
-mod sweeper;
-mod term;
-mod tokens;
-mod worker;
-mod writer;
+mod stores;
 
 use std::fmt;
 use std::sync::Arc;
@@ -97,22 +77,22 @@ use std::time::Duration;
 
 pub use self::builder::ClusterBuilder;
 pub use self::error::ClusterError;
-#[cfg(feature = "etcd")]
-pub use self::etcd::Etcd;
-pub use self::file::File;
 pub use self::hooks::{Hook, HookKind, Hooks};
-use self::lookup::Lookup;
-pub use self::memory::Memory;
+use self::member::lookup::Lookup;
+use self::member::request::{Goal, Halves, Move, Request};
+use self::member::shared::{Shared, State, Watcher};
 pub use self::pending::Pending;
 use self::pending::{Reply, channel};
-#[cfg(feature = "postgres")]
-pub use self::postgres::Postgres;
-#[cfg(any(feature = "etcd", feature = "postgres"))]
-pub use self::registry::{Registry, Swap};
-use self::request::{Goal, Halves, Move, Request};
 pub use self::routes::{Member, Route, Routes};
-use self::shared::{Shared, State, Watcher};
 pub use self::store::{Changes, MAX_VALUE, SessionId, Store, StoreError};
+#[cfg(feature = "etcd")]
+pub use self::stores::etcd::Etcd;
+pub use self::stores::file::File;
+pub use self::stores::memory::Memory;
+#[cfg(feature = "postgres")]
+pub use self::stores::postgres::Postgres;
+#[cfg(any(feature = "etcd", feature = "postgres"))]
+pub use self::stores::registry::{Registry, Swap};
 use crate::ToKey;
 use crate::node::{Node, NodeBuilder, Span};
 

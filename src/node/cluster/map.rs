@@ -1,5 +1,14 @@
 //! The state on which all members agree: the members, and each shard's owner, epoch and phase.
 //!
+//! | file | job |
+//! |---|---|
+//! | `record.rs` | one shard: its span, owner, epoch, phase and pin |
+//! | `records.rs` | all shards, in chunks that copies of the map share |
+//! | `format.rs` | the bytes of a change of the map |
+//! | `log.rs` | the entries of the store's log, which carry these changes |
+//! | `spread.rs` | which member gets a shard, in a takeover or a rebalancing |
+//! | `restarts.rs` | the members that may be dead, since their address has restarted |
+//!
 //! # Phases of a shard
 //!
 //! | from | to | epoch | written by | when |
@@ -16,11 +25,11 @@
 //! | `Arriving`, `Recovering` | `Opening` | same | the owner | its stream has the locks (5) |
 //! | `Opening`, `Arriving`, `Changing` | `Served` | same | the owner | its node serves the epoch |
 //!
-//! 1. For `Arriving`, also see rule 4 of `worker.rs`.
+//! 1. For `Arriving`, also see rule 4 of `member/worker.rs`.
 //! 2. From `Departing` the epoch rises by 2, since an export for + 1 may exist.
-//! 3. It has a new session, and its node still has the shard (`local_shards.rs`).
+//! 3. It has a new session, and its node still has the shard (`member/local_shards.rs`).
 //! 4. The owner has frozen the shard before. The target becomes the owner.
-//! 5. Only with a journal (`journaled.rs`).
+//! 5. Only with a journal (`member/journaled.rs`).
 //!
 //! While the owner lives, other members change only shards that are `Served` or `Offered`. So its
 //! node is at most one step behind the map, and the map alone says what that step is.
@@ -28,53 +37,60 @@
 //! The store lists a dead member for up to a term, and leases that are handed to it are lost. So a
 //! shard is frozen only after its target has answered the offer.
 
+pub(super) mod format;
+pub(super) mod log;
+pub(super) mod record;
+pub(super) mod records;
+pub(super) mod restarts;
+pub(super) mod spread;
+
 use std::time::Duration;
 
-use super::record::{BlobRange, Phase, Record, bounds};
-use super::records::Records;
+use self::record::{BlobRange, Phase, Record, bounds};
+use self::records::Records;
 use super::{ClusterError, SessionId};
 use crate::collections::SortedMap;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Map {
-    pub(super) settings: Settings,
+pub(crate) struct Map {
+    pub(crate) settings: Settings,
     /// The members have changed, and the shards have yet to be spread evenly.
-    pub(super) is_uneven: bool,
-    pub(super) members: SortedMap<SessionId, Membership>,
-    pub(super) shards: Records,
-    /// The message batches that have yet to be read (`relay.rs`).
-    pub(super) batches: SortedMap<Link, BlobRange>,
+    pub(crate) is_uneven: bool,
+    pub(crate) members: SortedMap<SessionId, Membership>,
+    pub(crate) shards: Records,
+    /// The message batches that have yet to be read (`member/relay.rs`).
+    pub(crate) batches: SortedMap<Link, BlobRange>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Link {
-    pub(super) to: SessionId,
-    pub(super) from: SessionId,
+pub(crate) struct Link {
+    pub(crate) to: SessionId,
+    pub(crate) from: SessionId,
 }
 
 /// Set once, by the first member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Settings {
+pub(crate) struct Settings {
     /// The first member's session. It distinguishes this cluster from one that was created anew
     /// under the same name. Each recovery adds 1.
-    pub(super) founder: u64,
-    pub(super) fingerprint: u128,
-    pub(super) term: Duration,
-    pub(super) has_journal: bool,
+    pub(crate) founder: u64,
+    pub(crate) fingerprint: u128,
+    pub(crate) term: Duration,
+    pub(crate) has_journal: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Membership {
-    pub(super) address: String,
+pub(crate) struct Membership {
+    pub(crate) address: String,
     /// The log's last index when it joined.
-    pub(super) joined: u64,
-    pub(super) is_leaving: bool,
-    pub(super) only_routes: bool,
+    pub(crate) joined: u64,
+    pub(crate) is_leaving: bool,
+    pub(crate) only_routes: bool,
 }
 
 impl Settings {
     /// Fails unless a member with those settings fits this cluster.
-    pub(super) fn admits(&self, member: &Self) -> Result<(), ClusterError> {
+    pub(crate) fn admits(&self, member: &Self) -> Result<(), ClusterError> {
         let Self {
             term, has_journal, ..
         } = *self;
@@ -89,7 +105,7 @@ impl Settings {
         }
     }
 
-    pub(super) fn recovered(self) -> Self {
+    pub(crate) fn recovered(self) -> Self {
         Self {
             founder: self.founder.wrapping_add(1),
             ..self
@@ -98,7 +114,7 @@ impl Settings {
 
     /// Whether this is that cluster, or was recovered from it. Each recovery takes an epoch, and no
     /// node has 2^24 of them.
-    pub(super) fn descends_from(&self, earlier: &Self) -> bool {
+    pub(crate) fn descends_from(&self, earlier: &Self) -> bool {
         self.founder.wrapping_sub(earlier.founder) < 1 << 24
     }
 }
@@ -110,63 +126,63 @@ impl Membership {
 }
 
 impl Map {
-    /// The most shards that a member freezes at once. `pacing.rs` also bounds their locks.
+    /// The most shards that a member freezes at once. `member/pacing.rs` also bounds their locks.
     ///
     /// Each such group costs a scan of the node's table, and a few passes over all offers on every
     /// member. So it grows with the map: with a fixed size, a spread would take quadratic time.
-    pub(super) fn max_moves(&self) -> usize {
+    pub(crate) fn max_moves(&self) -> usize {
         (self.shards.len() / 16).max(512)
     }
 
     /// Whether it is a member that takes shards.
-    pub(super) fn is_active(&self, session: SessionId) -> bool {
+    pub(crate) fn is_active(&self, session: SessionId) -> bool {
         self.members
             .get(&session)
             .is_some_and(Membership::takes_shards)
     }
 
     /// The members that do not only route.
-    pub(super) fn servers(&self) -> impl Iterator<Item = (&SessionId, &Membership)> {
+    pub(crate) fn servers(&self) -> impl Iterator<Item = (&SessionId, &Membership)> {
         self.members
             .iter()
             .filter(|(_, member)| !member.only_routes)
     }
 
-    pub(super) fn has_active_member(&self) -> bool {
+    pub(crate) fn has_active_member(&self) -> bool {
         self.members.values().any(Membership::takes_shards)
     }
 
-    pub(super) fn address_of(&self, session: SessionId) -> Option<&str> {
+    pub(crate) fn address_of(&self, session: SessionId) -> Option<&str> {
         Some(&self.members.get(&session)?.address)
     }
 
     /// The active member to which the shard is pinned.
-    pub(super) fn home(&self, record: &Record) -> Option<SessionId> {
+    pub(crate) fn home(&self, record: &Record) -> Option<SessionId> {
         self.member_at(record.pin.as_deref()?)
     }
 
-    /// Whether this map names that stream, or a later one may (`sweeper.rs`).
-    pub(super) fn needs_stream(&self, stream: SessionId) -> bool {
+    /// Whether this map names that stream, or a later one may (`journal/sweeper.rs`).
+    pub(crate) fn needs_stream(&self, stream: SessionId) -> bool {
         self.members.contains_key(&stream)
             || self.shards.count_of(stream) > 0
             || (self.shards.unsettled()).any(|record| record.stream() == stream)
     }
 
-    pub(super) fn is_orphan(&self, record: &Record) -> bool {
+    pub(crate) fn is_orphan(&self, record: &Record) -> bool {
         !self.members.contains_key(&record.owner)
     }
 
-    pub(super) fn is_served(&self, record: &Record) -> bool {
+    pub(crate) fn is_served(&self, record: &Record) -> bool {
         record.phase == Phase::Served && !self.is_orphan(record)
     }
 
     /// Whether its owner serves it, and is not about to freeze it.
-    pub(super) fn is_open(&self, record: &Record) -> bool {
+    pub(crate) fn is_open(&self, record: &Record) -> bool {
         matches!(record.phase, Phase::Served | Phase::Offered(_)) && !self.is_orphan(record)
     }
 
     /// Whether the maps differ in their message batches at most.
-    pub(super) fn has_routes_of(&self, other: &Self) -> bool {
+    pub(crate) fn has_routes_of(&self, other: &Self) -> bool {
         self.settings == other.settings
             && self.is_uneven == other.is_uneven
             && self.members == other.members
@@ -175,12 +191,12 @@ impl Map {
 
     /// Whether the shard can never be served again: its owner is gone, and there is no epoch for
     /// the next one.
-    pub(super) fn is_exhausted(&self, record: &Record, max_epoch: u64) -> bool {
+    pub(crate) fn is_exhausted(&self, record: &Record, max_epoch: u64) -> bool {
         record.epoch >= max_epoch && self.is_orphan(record)
     }
 
     /// The shards whose owner is gone.
-    pub(super) fn orphans(&self) -> impl Iterator<Item = &Record> {
+    pub(crate) fn orphans(&self) -> impl Iterator<Item = &Record> {
         let mut count = 0;
         for (owner, shards) in self.shards.owners() {
             if !self.members.contains_key(&owner) {
@@ -193,7 +209,7 @@ impl Map {
     }
 
     /// Whether no shard waits for a member to act.
-    pub(super) fn is_quiet(&self, max_epoch: u64) -> bool {
+    pub(crate) fn is_quiet(&self, max_epoch: u64) -> bool {
         for record in self.shards.unsettled().chain(self.orphans()) {
             if !self.is_exhausted(record, max_epoch) {
                 return false;
@@ -204,7 +220,7 @@ impl Map {
 
     /// The active member with that address. After a restart there are two for a while, and the
     /// later one counts.
-    pub(super) fn member_at(&self, address: &str) -> Option<SessionId> {
+    pub(crate) fn member_at(&self, address: &str) -> Option<SessionId> {
         let members = self.members.iter();
         let (session, member) = members
             .filter(|(_, member)| member.address == address)
@@ -212,7 +228,7 @@ impl Map {
         member.takes_shards().then_some(*session)
     }
 
-    pub(super) fn highest_epoch(&self) -> u64 {
+    pub(crate) fn highest_epoch(&self) -> u64 {
         let mut highest = 0;
         for record in self.shards.iter() {
             highest = record.epoch.max(highest);
@@ -222,7 +238,7 @@ impl Map {
 
     /// Whether this can be a later state of `earlier`: it covers all its slots or keys, each at a
     /// higher epoch or unchanged.
-    pub(super) fn follows(&self, earlier: &Self) -> bool {
+    pub(crate) fn follows(&self, earlier: &Self) -> bool {
         if self.settings != earlier.settings {
             return false;
         }

@@ -1,6 +1,6 @@
 //! The steps from a store that has lost data to a cluster that serves again.
 //!
-//! 1. *Marking*: append a mark (`log.rs`). Running members stop at it, and others can't join.
+//! 1. *Marking*: append a mark (`map/log.rs`). Running members stop at it, and others can't join.
 //! 2. *Draining*: read until the store lists no session. A member whose session the store has lost
 //!    has had no keep-alive since that loss, so every term is over a term after this read.
 //! 3. *Waiting*, for that term and the longest TTL. No holder relies on a lock after that.
@@ -16,10 +16,10 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::log::{Log, Mark};
+use super::map::log::{Log, Mark};
+use super::map::record::{NO_OWNER, Phase, Record};
 use super::map::{Map, Settings};
 use super::pending::Reply;
-use super::record::{NO_OWNER, Phase, Record};
 use super::{ClusterError, Store, StoreError};
 use crate::node::Span;
 

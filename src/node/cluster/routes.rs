@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::SessionId;
 use super::map::Map;
-use super::record::{Phase, Record};
+use super::map::record::{Phase, Record};
 use crate::collections::CompactSort;
 use crate::node::Span;
 

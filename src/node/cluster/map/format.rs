@@ -1,0 +1,415 @@
+//! The bytes of a change of the map. `log.rs` puts them into entries.
+//!
+//! Parts marked (2) need format 2. A map without them is written in format 1.
+//!
+//! A number is unsigned LEB128. Bytes are a number, and so many bytes.
+//!
+//! A change has these parts:
+//!
+//! - settings: numbers for the founder, the fingerprint's low and high half, and the term in
+//!   nanoseconds
+//! - flags, one byte: 1 the spread is uneven, 2 the members follow, 4 the cluster has a journal (2)
+//! - members: their count; for each its session, the index at which it joined, flags (1 it is
+//!   leaving, 2 it only routes (2)), and its address
+//! - shards: records in rising order, to the end. Each replaces all shards that it overlaps
+//!
+//! A record begins with a byte of flags, and leaves out what the record before it implies:
+//!
+//! | flag | follows if it is set | otherwise |
+//! |---|---|---|
+//! | 1 | nothing; the bounds are keys, as bytes | the bounds are slots, as numbers |
+//! | 2 | the start | the end of the record before |
+//! | (always) | the end; no bytes for keys without an end | |
+//! | 4 | the owner | as before |
+//! | 8 | the epoch | as before |
+//! | 16 | the phase | as before |
+//! | 32 | the pin (2): an address, or no bytes | as before; none for the first record |
+//!
+//! The phases are 0 served, 1 opening, 2 changing, 3 departing and the target, 4 arriving and the
+//! blob range, 5 offered and the target, 6 recovering and the stream (2), and 7 vacant (2).
+//!
+//! # The extension
+//!
+//! Members of earlier versions stop at any other format or flag. But if a session is listed twice,
+//! they keep its last listing. So a change with message batches (`member/relay.rs`) lists its first
+//! member twice, and the first address is the *extension*. It is ignored if it can't be parsed. It
+//! has the word `mail`, and decimal numbers after spaces:
+//!
+//! - the version of the routes if the change leaves them as they are, else 0
+//! - for each batch that changes: its recipient, its sender, its first blob, and the end of its
+//!   blobs; 0 and 0 remove it
+
+use std::fmt::Write;
+use std::time::Duration;
+
+use super::record::{BlobRange, Bound, Phase, Record, are_in_order, bounds};
+use super::{Link, Map, Membership, Settings};
+use crate::collections::SortedMap;
+use crate::node::Span;
+use crate::node::cluster::SessionId;
+
+const UNEVEN: u8 = 1;
+const MEMBERS: u8 = 2;
+const JOURNAL: u8 = 4;
+
+const LEAVING: u8 = 1;
+const ONLY_ROUTES: u8 = 2;
+
+const KEYS: u8 = 1;
+const START: u8 = 2;
+const OWNER: u8 = 4;
+const EPOCH: u8 = 8;
+const PHASE: u8 = 16;
+const PIN: u8 = 32;
+
+const EXTENSION: &str = "mail";
+
+/// The version of the routes that a change leaves as they are. `None` if it may change them.
+pub(crate) type KeptVersion = Option<u64>;
+
+/// The oldest format that can hold the map.
+pub(crate) fn format_of(map: &Map) -> u8 {
+    let needs_second = map.settings.has_journal
+        || map.members.values().any(|member| member.only_routes)
+        || map.shards.pinned().next().is_some()
+        || map
+            .shards
+            .unsettled()
+            .any(|record| record.phase == Phase::Vacant);
+    if needs_second { 2 } else { 1 }
+}
+
+/// The change from one map to the next. From an empty map, it is a snapshot.
+pub(crate) fn encode(base: &Map, next: &Map, kept: KeptVersion) -> Vec<u8> {
+    let mut out = Vec::new();
+    let settings = next.settings;
+    put_number(&mut out, settings.founder);
+    put_number(&mut out, settings.fingerprint as u64);
+    put_number(&mut out, (settings.fingerprint >> 64) as u64);
+    put_number(&mut out, settings.term.as_nanos() as u64);
+    let extension = (kept.is_some() || next.batches != base.batches).then(|| Membership {
+        address: write_extension(base, next, kept),
+        joined: 0,
+        is_leaving: false,
+        only_routes: false,
+    });
+    let extension = next.members.keys().next().zip(extension.as_ref());
+    let has_members = extension.is_some() || next.members != base.members;
+    out.push(
+        flag(UNEVEN, next.is_uneven)
+            | flag(MEMBERS, has_members)
+            | flag(JOURNAL, settings.has_journal),
+    );
+    if has_members {
+        put_number(
+            &mut out,
+            next.members.len() as u64 + u64::from(extension.is_some()),
+        );
+        for (session, member) in extension.into_iter().chain(&next.members) {
+            put_number(&mut out, session.get());
+            put_number(&mut out, member.joined);
+            out.push(flag(LEAVING, member.is_leaving) | flag(ONLY_ROUTES, member.only_routes));
+            put_bytes(&mut out, member.address.as_bytes());
+        }
+    }
+    let mut before = None;
+    for record in next.shards.missing_in(&base.shards) {
+        put_record(&mut out, record, before);
+        before = Some(record);
+    }
+    out
+}
+
+/// The map after that change, or `None` if the bytes are no change.
+pub(crate) fn decode(base: &Map, bytes: &[u8]) -> Option<(Map, KeptVersion)> {
+    let mut input = Reader(bytes);
+    let founder = input.number()?;
+    let fingerprint = u128::from(input.number()?) | u128::from(input.number()?) << 64;
+    let term = Duration::from_nanos(input.number()?);
+    let flags = input.flags(UNEVEN | MEMBERS | JOURNAL)?;
+    let settings = Settings {
+        founder,
+        fingerprint,
+        term,
+        has_journal: flags & JOURNAL != 0,
+    };
+    let (members, extension) = if flags & MEMBERS == 0 {
+        (base.members.clone(), None)
+    } else {
+        input.members()?
+    };
+    let mut changed: Vec<Record> = Vec::new();
+    while !input.0.is_empty() {
+        changed.push(input.record(changed.last())?);
+    }
+    if !are_in_order(changed.iter().map(|record| &record.span)) {
+        return None;
+    }
+    let mut shards = base.shards.clone();
+    shards.extend(changed);
+    let extension = extension.and_then(|extension| read_extension(base, &extension));
+    let (batches, kept) = extension.unwrap_or_else(|| (base.batches.clone(), None));
+    let map = Map {
+        settings,
+        is_uneven: flags & UNEVEN != 0,
+        members,
+        shards,
+        batches,
+    };
+    Some((map, kept))
+}
+
+fn write_extension(base: &Map, next: &Map, kept: KeptVersion) -> String {
+    let mut extension = format!("{EXTENSION} {}", kept.unwrap_or(0));
+    for link in base.batches.keys() {
+        if !next.batches.contains_key(link) {
+            put_batch(&mut extension, *link, 0, 0);
+        }
+    }
+    for (link, blob_range) in &next.batches {
+        if base.batches.get(link) != Some(blob_range) {
+            put_batch(&mut extension, *link, blob_range.first, blob_range.end);
+        }
+    }
+    extension
+}
+
+/// Writes the numbers of a batch's blobs. An empty range removes the batch.
+fn put_batch(extension: &mut String, link: Link, first: u64, end: u64) {
+    let Link { to, from } = link;
+    // Writing to a string can't fail.
+    let _ = write!(extension, " {} {} {first} {end}", to.get(), from.get());
+}
+
+fn read_extension(
+    base: &Map,
+    extension: &str,
+) -> Option<(SortedMap<Link, BlobRange>, KeptVersion)> {
+    let mut numbers = Vec::<u64>::new();
+    for word in extension.strip_prefix(EXTENSION)?.split_whitespace() {
+        numbers.push(word.parse().ok()?);
+    }
+    let (&version, changes) = numbers.split_first()?;
+    let (changes, []) = changes.as_chunks() else {
+        return None;
+    };
+    let mut batches = base.batches.clone();
+    for &[to, from, first, end] in changes {
+        let to = SessionId::new(to)?;
+        let sender = SessionId::new(from)?;
+        let link = Link { to, from: sender };
+        if first < end {
+            batches.insert(link, BlobRange { sender, first, end });
+        } else {
+            batches.remove(&link);
+        }
+    }
+    Some((batches, (version > 0).then_some(version)))
+}
+
+pub(crate) fn flag(bit: u8, is_set: bool) -> u8 {
+    if is_set { bit } else { 0 }
+}
+
+fn put_number(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    put_number(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
+fn put_bound(out: &mut Vec<u8>, bound: Bound<'_>) {
+    match bound {
+        Bound::Slot(slot) => put_number(out, slot.into()),
+        Bound::Key(key) => put_bytes(out, key),
+        Bound::Unbounded => put_bytes(out, &[]),
+    }
+}
+
+/// A span alone: flag 1 as for a record, the start, and the end.
+pub(crate) fn encode_span(span: &Span) -> Vec<u8> {
+    let (start, end) = bounds(span);
+    let mut out = vec![flag(KEYS, matches!(start, Bound::Key(_)))];
+    put_bound(&mut out, start);
+    put_bound(&mut out, end);
+    out
+}
+
+pub(crate) fn decode_span(bytes: &[u8]) -> Option<Span> {
+    let mut input = Reader(bytes);
+    let flags = input.flags(KEYS)?;
+    span_of(input.bound(flags)?, input.bound(flags)?)
+}
+
+fn span_of(start: Bound<'_>, end: Bound<'_>) -> Option<Span> {
+    match (start, end) {
+        (Bound::Slot(start), Bound::Slot(end)) => Some(Span::slots(start..end)),
+        (Bound::Key(start), Bound::Key(end)) => Some(Span::keys(start, end)),
+        _ => None,
+    }
+}
+
+fn put_record(out: &mut Vec<u8>, record: &Record, before: Option<&Record>) {
+    let (start, end) = bounds(&record.span);
+    let flags = flag(KEYS, matches!(start, Bound::Key(_)))
+        | flag(
+            START,
+            before.is_none_or(|last| bounds(&last.span).1 != start),
+        )
+        | flag(OWNER, before.is_none_or(|last| last.owner != record.owner))
+        | flag(EPOCH, before.is_none_or(|last| last.epoch != record.epoch))
+        | flag(PHASE, before.is_none_or(|last| last.phase != record.phase))
+        | flag(
+            PIN,
+            before.and_then(|last| last.pin.as_ref()) != record.pin.as_ref(),
+        );
+    out.push(flags);
+    if flags & START != 0 {
+        put_bound(out, start);
+    }
+    put_bound(out, end);
+    if flags & OWNER != 0 {
+        put_number(out, record.owner.get());
+    }
+    if flags & EPOCH != 0 {
+        put_number(out, record.epoch);
+    }
+    if flags & PHASE != 0 {
+        let numbers: &[u64] = match record.phase {
+            Phase::Served => &[0],
+            Phase::Opening => &[1],
+            Phase::Changing => &[2],
+            Phase::Departing(target) => &[3, target.get()],
+            Phase::Arriving(blob_range) => {
+                &[4, blob_range.sender.get(), blob_range.first, blob_range.end]
+            }
+            Phase::Offered(target) => &[5, target.get()],
+            Phase::Recovering(source) => &[6, source.get()],
+            Phase::Vacant => &[7],
+        };
+        for number in numbers {
+            put_number(out, *number);
+        }
+    }
+    if flags & PIN != 0 {
+        put_bytes(out, record.pin.as_deref().unwrap_or_default().as_bytes());
+    }
+}
+
+/// The bytes that have yet to be read.
+pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
+
+impl<'a> Reader<'a> {
+    fn flags(&mut self, known: u8) -> Option<u8> {
+        let byte = *self.0.split_off_first()?;
+        (byte & !known == 0).then_some(byte)
+    }
+
+    fn number(&mut self) -> Option<u64> {
+        let mut number = 0_u128;
+        for shift in (0..64).step_by(7) {
+            let byte = *self.0.split_off_first()?;
+            number |= u128::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return number.try_into().ok();
+            }
+        }
+        None
+    }
+
+    pub(crate) fn bytes(&mut self) -> Option<&'a [u8]> {
+        let length = usize::try_from(self.number()?).ok()?;
+        self.0.split_off(..length)
+    }
+
+    fn text(&mut self) -> Option<&'a str> {
+        str::from_utf8(self.bytes()?).ok()
+    }
+
+    fn session(&mut self) -> Option<SessionId> {
+        SessionId::new(self.number()?)
+    }
+
+    /// The members, and the extension if there is one.
+    fn members(&mut self) -> Option<(SortedMap<SessionId, Membership>, Option<String>)> {
+        let mut members = SortedMap::new();
+        let mut extension = None;
+        for _ in 0..self.number()? {
+            let session = self.session()?;
+            let joined = self.number()?;
+            let flags = self.flags(LEAVING | ONLY_ROUTES)?;
+            let member = Membership {
+                joined,
+                is_leaving: flags & LEAVING != 0,
+                only_routes: flags & ONLY_ROUTES != 0,
+                address: self.text()?.to_owned(),
+            };
+            // The extension is the first entry whose session comes again.
+            if let Some(earlier) = members.insert(session, member) {
+                extension.get_or_insert(earlier.address);
+            }
+        }
+        Some((members, extension))
+    }
+
+    fn bound(&mut self, flags: u8) -> Option<Bound<'a>> {
+        Some(match flags & KEYS {
+            0 => Bound::Slot(self.number()?.try_into().ok()?),
+            _ => Bound::Key(self.bytes()?),
+        })
+    }
+
+    fn phase(&mut self) -> Option<Phase> {
+        Some(match self.number()? {
+            0 => Phase::Served,
+            1 => Phase::Opening,
+            2 => Phase::Changing,
+            3 => Phase::Departing(self.session()?),
+            4 => Phase::Arriving(BlobRange {
+                sender: self.session()?,
+                first: self.number()?,
+                end: self.number()?,
+            }),
+            5 => Phase::Offered(self.session()?),
+            6 => Phase::Recovering(self.session()?),
+            7 => Phase::Vacant,
+            _ => return None,
+        })
+    }
+
+    fn record(&mut self, before: Option<&Record>) -> Option<Record> {
+        let flags = self.flags(KEYS | START | OWNER | EPOCH | PHASE | PIN)?;
+        let start = match flags & START {
+            0 => bounds(&before?.span).1,
+            _ => self.bound(flags)?,
+        };
+        Some(Record {
+            span: span_of(start, self.bound(flags)?)?,
+            owner: match flags & OWNER {
+                0 => before?.owner,
+                _ => self.session()?,
+            },
+            // No node has an epoch this high, so sums of epochs can't overflow.
+            epoch: match flags & EPOCH {
+                0 => before?.epoch,
+                _ => self.number().filter(|epoch| epoch >> 63 == 0)?,
+            },
+            phase: match flags & PHASE {
+                0 => before?.phase,
+                _ => self.phase()?,
+            },
+            pin: match flags & PIN {
+                0 => before.and_then(|last| last.pin.clone()),
+                _ => Some(self.text()?)
+                    .filter(|pin| !pin.is_empty())
+                    .map(Into::into),
+            },
+        })
+    }
+}

@@ -1,0 +1,335 @@
+//! A member's copy of the map, and the entries of the store's log that lead to it.
+//!
+//! | bytes | part of an entry |
+//! |---|---|
+//! | 8 | `tenureCL` |
+//! | 1 | the format: 1 or 2 |
+//! | 1 | flags: 1 the change begins here, 2 it ends here, 4 it is a snapshot; or 8 alone: a mark |
+//! | 8 | the checksum of the entry before, or 0 |
+//! | any | a change (`format.rs`), or a piece of it; in a mark, an epoch and its author's number |
+//! | 8 | SipHash-2-4 of the index and of all before, under the key 0 |
+//!
+//! Numbers are little-endian. A change that is too long for one entry takes several in a row. It
+//! counts when its last piece is there, and is void if another change begins before that. The last
+//! piece of a snapshot removes all entries before its first piece.
+//!
+//! The checksums form a chain, so a member notices a log that was rolled back and has grown again.
+//! Where a snapshot has removed the link, the member compares the epochs.
+//!
+//! # Marks
+//!
+//! A member that notices lost data appends a *mark* with the highest epoch that it knows. It needs
+//! no link. Each member stops at it, also one of an earlier version, to which it is damage. The
+//! snapshot of a recovery removes it (`recovery.rs`). If the log has nothing but marks, so does the
+//! snapshot of a founder whose first epoch is higher.
+
+use std::hash::Hasher;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use siphasher::sip::SipHasher24;
+
+use super::Map;
+use super::format::{decode, encode, flag, format_of};
+use crate::node::cluster::{Changes, ClusterError, MAX_VALUE, Store, StoreError};
+
+const MAGIC: &[u8; 8] = b"tenureCL";
+const FORMATS: RangeInclusive<u8> = 1..=2;
+const BEGINS: u8 = 1;
+const ENDS: u8 = 2;
+const SNAPSHOT: u8 = 4;
+const MARK: u8 = 8;
+const PIECE: usize = MAX_VALUE - 26;
+
+/// A snapshot is due after so many entries, or after more bytes than `MIN_TAIL` and than the last
+/// snapshot.
+const MAX_ENTRIES: usize = 128;
+/// A large map waits for one entry for each so many shards. So an entry's share of a snapshot does
+/// not grow with the map.
+const SHARDS_PER_ENTRY: usize = 32;
+const MIN_TAIL: usize = 16 << 10;
+
+#[derive(Default)]
+#[cfg_attr(test, derive(Debug))]
+pub(crate) struct Log {
+    /// Empty until the cluster has been created.
+    pub(crate) map: Arc<Map>,
+    /// The index of the last entry that may have changed more than the message batches.
+    pub(crate) version: u64,
+    /// The index of the last entry that was read, and its checksum.
+    pub(crate) last: u64,
+    checksum: u64,
+    /// The highest epoch in the marks that were read before the cluster was created, or 0.
+    marked_epoch: u64,
+    /// The pieces of a change that has not ended yet.
+    unfinished: Option<Vec<u8>>,
+    snapshot_bytes: usize,
+    tail_bytes: usize,
+    tail_entries: usize,
+}
+
+struct Entry<'a> {
+    flags: u8,
+    previous: u64,
+    piece: &'a [u8],
+    checksum: u64,
+}
+
+/// An entry that says that the store has lost data.
+#[derive(Clone, Copy)]
+pub(crate) struct Mark {
+    pub(crate) highest_epoch: u64,
+    /// Lets a recovery find its own mark. It is 0 in that of a member.
+    pub(crate) author: u64,
+}
+
+impl Mark {
+    pub(crate) fn all_in(changes: &Changes) -> impl Iterator<Item = Self> {
+        let entries = changes.entries.iter();
+        entries.filter_map(|(index, bytes)| Self::of(&parse(*index, bytes).ok()?))
+    }
+
+    fn of(entry: &Entry<'_>) -> Option<Self> {
+        if entry.flags != MARK {
+            return None;
+        }
+        let (&[epoch, author], []) = entry.piece.as_chunks() else {
+            return None;
+        };
+        Some(Self {
+            highest_epoch: u64::from_le_bytes(epoch),
+            author: u64::from_le_bytes(author),
+        })
+    }
+
+    pub(crate) fn append(self, store: &dyn Store, last: u64) -> Result<(), StoreError> {
+        let index = last.saturating_add(1);
+        let piece = [self.highest_epoch, self.author];
+        let piece = piece.map(u64::to_le_bytes);
+        let (entry, _) = write_entry(index, 1, MARK, 0, piece.as_flattened());
+        store.append(index, &entry, 0)
+    }
+}
+
+impl Log {
+    /// As much of a whole log as was written before its first mark or broken link.
+    pub(crate) fn of_lost(changes: &Changes) -> Result<Self, ClusterError> {
+        let mut log = Self::default();
+        match log.follow(changes) {
+            Ok(()) | Err(ClusterError::RolledBack { .. }) => Ok(log),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Replaces a log whose last index is `last` by a new cluster.
+    pub(crate) fn found(store: &dyn Store, last: u64, first: &Map) -> Result<(), StoreError> {
+        let log = Self {
+            last,
+            ..Self::default()
+        };
+        log.propose(store, first)
+    }
+
+    /// Leaves a mark in a store that has lost a part of this log, or of its cluster's streams.
+    pub(crate) fn mark(&self, store: &dyn Store) -> Result<(), StoreError> {
+        let changes = store.read(0)?;
+        let highest_epoch = self.map.highest_epoch();
+        // A cluster that was recovered or created anew is not this member's to stop.
+        let is_own = Self::of_lost(&changes).is_ok_and(|found| {
+            !found.is_created() || self.map.settings.descends_from(&found.map.settings)
+        });
+        if !is_own || Mark::all_in(&changes).any(|mark| mark.highest_epoch >= highest_epoch) {
+            return Ok(());
+        }
+        let mark = Mark {
+            highest_epoch,
+            author: 0,
+        };
+        mark.append(store, changes.last)
+    }
+
+    /// Fails if the cluster has yet to be created, and a mark shows that it has had that epoch.
+    pub(crate) fn check_first_epoch(&self, epoch: u64) -> Result<(), ClusterError> {
+        if self.is_created() || epoch > self.marked_epoch {
+            Ok(())
+        } else {
+            Err(self.rolled_back())
+        }
+    }
+
+    pub(crate) fn is_created(&self) -> bool {
+        !self.map.shards.is_empty()
+    }
+
+    /// Whether a member is in the middle of a long change, or has failed there.
+    pub(crate) fn is_unfinished(&self) -> bool {
+        self.unfinished.is_some()
+    }
+
+    /// Applies what the store has answered. The last entry that was read may come again, and is
+    /// compared.
+    pub(crate) fn follow(&mut self, changes: &Changes) -> Result<(), ClusterError> {
+        if changes.last < self.last {
+            return Err(self.rolled_back());
+        }
+        for (index, bytes) in &changes.entries {
+            let entry = parse(*index, bytes)?;
+            if Mark::of(&entry).is_none() {
+                self.apply(*index, &entry)?;
+                continue;
+            }
+            for mark in Mark::all_in(changes) {
+                self.marked_epoch = self.marked_epoch.max(mark.highest_epoch);
+            }
+            if self.is_created() {
+                return Err(self.rolled_back());
+            }
+            self.last = *index;
+            self.checksum = entry.checksum;
+        }
+        if changes.last == self.last {
+            Ok(())
+        } else {
+            Err(ClusterError::Damaged {
+                index: changes.last,
+            })
+        }
+    }
+
+    fn apply(&mut self, index: u64, entry: &Entry<'_>) -> Result<(), ClusterError> {
+        let damaged = ClusterError::Damaged { index };
+        match index.checked_sub(self.last) {
+            // The last entry has come again.
+            Some(0) if entry.checksum == self.checksum => return Ok(()),
+            Some(1) if entry.previous == self.checksum => {}
+            Some(0 | 1) => return Err(self.rolled_back()),
+            // A snapshot has removed the entries in between.
+            Some(_) if entry.flags & (BEGINS | SNAPSHOT) == BEGINS | SNAPSHOT => {}
+            _ => return Err(damaged),
+        }
+        let mut change = match self.unfinished.take() {
+            _ if entry.flags & BEGINS != 0 => Vec::new(),
+            Some(change) => change,
+            None => return Err(damaged),
+        };
+        change.extend_from_slice(entry.piece);
+        self.tail_bytes += entry.piece.len();
+        self.tail_entries += 1;
+        if entry.flags & ENDS == 0 {
+            self.unfinished = Some(change);
+        } else {
+            let map = if entry.flags & SNAPSHOT == 0 {
+                decode(&self.map, &change)
+            } else {
+                self.snapshot_bytes = change.len();
+                self.tail_bytes = 0;
+                self.tail_entries = 0;
+                decode(&Map::default(), &change)
+            };
+            let (map, kept) = map
+                .filter(|(map, _)| !map.shards.is_empty())
+                .ok_or(damaged)?;
+            if self.is_created() && !map.follows(&self.map) {
+                return Err(self.rolled_back());
+            }
+            self.map = Arc::new(map);
+            self.version = kept.unwrap_or(index).clamp(self.version, index);
+        }
+        self.last = index;
+        self.checksum = entry.checksum;
+        Ok(())
+    }
+
+    pub(crate) fn rolled_back(&self) -> ClusterError {
+        ClusterError::RolledBack {
+            highest_epoch: self.map.highest_epoch().max(self.marked_epoch),
+        }
+    }
+
+    /// Appends the change from the current map to `next`. The member learns the new map by reading,
+    /// like all others.
+    pub(crate) fn propose(&self, store: &dyn Store, next: &Map) -> Result<(), StoreError> {
+        let is_snapshot = !self.is_created()
+            || self.tail_entries >= MAX_ENTRIES.max(self.map.shards.len() / SHARDS_PER_ENTRY)
+            || self.tail_bytes > self.snapshot_bytes.max(MIN_TAIL);
+        if is_snapshot && self.is_created() {
+            self.compare_last(store)?;
+        }
+        let empty = Map::default();
+        let kept = next.has_routes_of(&self.map).then_some(self.version);
+        let change = encode(if is_snapshot { &empty } else { &self.map }, next, kept);
+        let format = format_of(next);
+        let first = self.last.saturating_add(1);
+        let mut index = first;
+        let mut previous = self.checksum;
+        let mut pieces = change.chunks(PIECE).peekable();
+        while let Some(piece) = pieces.next() {
+            let ends = pieces.peek().is_none();
+            let flags =
+                flag(BEGINS, index == first) | flag(ENDS, ends) | flag(SNAPSHOT, is_snapshot);
+            let (entry, sum) = write_entry(index, format, flags, previous, piece);
+            let keep_from = if is_snapshot && ends { first } else { 0 };
+            store.append(index, &entry, keep_from)?;
+            previous = sum;
+            index = index.saturating_add(1);
+        }
+        Ok(())
+    }
+
+    /// Fails if the store has another entry at the last index. A snapshot would remove that sign.
+    fn compare_last(&self, store: &dyn Store) -> Result<(), StoreError> {
+        let entries = store.read(self.last.saturating_sub(1))?.entries;
+        for (index, bytes) in &entries {
+            if *index == self.last && !bytes.ends_with(&self.checksum.to_le_bytes()) {
+                return Err(StoreError::RolledBack);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// An entry with that format and those flags, and its checksum.
+fn write_entry(index: u64, format: u8, flags: u8, previous: u64, piece: &[u8]) -> (Vec<u8>, u64) {
+    let mut entry = [MAGIC, &[format, flags][..], &previous.to_le_bytes(), piece].concat();
+    let sum = checksum(index, &entry);
+    entry.extend_from_slice(&sum.to_le_bytes());
+    debug_assert!(entry.len() <= MAX_VALUE, "the entry is too long");
+    (entry, sum)
+}
+
+pub(crate) fn checksum(index: u64, bytes: &[u8]) -> u64 {
+    let mut hasher = SipHasher24::new();
+    hasher.write(&index.to_le_bytes());
+    hasher.write(bytes);
+    hasher.finish()
+}
+
+fn parse(index: u64, bytes: &[u8]) -> Result<Entry<'_>, ClusterError> {
+    // This comes first, since a later format may have another checksum.
+    if let Some(&[found, ..]) = bytes.strip_prefix(MAGIC)
+        && !FORMATS.contains(&found)
+    {
+        return Err(ClusterError::Format { found });
+    }
+    parse_known_format(index, bytes).ok_or(ClusterError::Damaged { index })
+}
+
+/// `None` if the entry is damaged.
+fn parse_known_format(index: u64, bytes: &[u8]) -> Option<Entry<'_>> {
+    let (summed, sum) = bytes.split_last_chunk()?;
+    let (&[_, flags], rest) = summed.strip_prefix(MAGIC)?.split_first_chunk()?;
+    let (previous, piece) = rest.split_first_chunk()?;
+    let sum = u64::from_le_bytes(*sum);
+    if sum != checksum(index, summed) || flags > MARK {
+        return None;
+    }
+    Some(Entry {
+        flags,
+        previous: u64::from_le_bytes(*previous),
+        piece,
+        checksum: sum,
+    })
+}
+
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+mod tests;

@@ -1,0 +1,281 @@
+//! The stored form of the map, and how a member treats a log that was damaged or rolled back.
+
+use std::time::Duration;
+
+use super::*;
+use crate::node::Span;
+use crate::node::cluster::map::record::{BlobRange, Phase, Record};
+use crate::node::cluster::map::{Link, Membership, Settings};
+use crate::node::cluster::{Memory, SessionId};
+
+fn session(number: u64) -> SessionId {
+    SessionId::new(number).unwrap()
+}
+
+/// A map with all phases in turn.
+fn map_of(spans: impl IntoIterator<Item = Span>) -> Map {
+    let blob_range = BlobRange {
+        sender: session(9),
+        first: 3,
+        end: 5,
+    };
+    let phases = [
+        Phase::Served,
+        Phase::Opening,
+        Phase::Changing,
+        Phase::Departing(session(9)),
+        Phase::Arriving(blob_range),
+    ];
+    let record = |(span, phase)| Record {
+        span,
+        owner: session(7),
+        epoch: 200,
+        phase,
+        pin: None,
+    };
+    let member = Membership {
+        address: "a".to_owned(),
+        joined: 4,
+        is_leaving: true,
+        only_routes: false,
+    };
+    Map {
+        settings: Settings {
+            founder: 7,
+            fingerprint: 1 << 64 | 2,
+            term: Duration::from_nanos(100),
+            has_journal: false,
+        },
+        is_uneven: true,
+        members: [(session(7), member)].into(),
+        shards: spans
+            .into_iter()
+            .zip(phases.into_iter().cycle())
+            .map(record)
+            .collect(),
+        batches: [].into(),
+    }
+}
+
+fn slots() -> Map {
+    map_of([0..1, 1..2, 2..3, 3..4, 6..300].map(Span::slots))
+}
+
+fn change_shard(map: &mut Map, position: usize, change: impl FnOnce(&mut Record)) {
+    let mut record = map.shards.iter().nth(position).unwrap().clone();
+    change(&mut record);
+    map.shards.put(record);
+}
+
+fn raise_epoch(map: &mut Map, position: usize) {
+    change_shard(map, position, |record| record.epoch += 1);
+}
+
+fn publish(map: &mut Map, first: u64) {
+    let (to, from) = (session(7), session(9));
+    let blob_range = BlobRange {
+        sender: from,
+        first,
+        end: first + 1,
+    };
+    map.batches.insert(Link { to, from }, blob_range);
+}
+
+fn follow(log: &mut Log, store: &Memory) -> Result<(), ClusterError> {
+    log.follow(&store.read(log.last).unwrap())
+}
+
+fn commit(log: &mut Log, store: &Memory, change: impl FnOnce(&mut Map)) {
+    let mut next = Map::clone(&log.map);
+    change(&mut next);
+    log.propose(store, &next).unwrap();
+    follow(log, store).unwrap();
+    assert!(*log.map == next);
+}
+
+fn created(map: Map) -> (Log, Memory) {
+    let (mut log, store) = (Log::default(), Memory::new());
+    commit(&mut log, &store, |next| *next = map);
+    (log, store)
+}
+
+#[test]
+fn format_1_stays() {
+    let (_, store) = created(slots());
+    let bytes = store.read(0).unwrap().entries.remove(0).1;
+    let hex: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    // Stores of all versions of this crate have to be read.
+    let parts = [
+        "74656e757265434c01070000000000000000", // the head
+        "0702016403",                           // settings and flags
+        "010704010161",                         // the member
+        "1e000107c80100100201100302100403091206ac0204090305", // the shards
+        "dfccb5621a7a8300",                     // the checksum
+    ];
+    assert_eq!(hex.concat(), parts.concat());
+}
+
+#[test]
+fn an_offer_is_stored_as_phase_5_with_its_target() {
+    let mut next = slots();
+    change_shard(&mut next, 0, |record| {
+        record.phase = Phase::Offered(session(9));
+    });
+    let bytes = encode(&slots(), &next, None);
+    assert!(bytes.ends_with(&[5, 9]));
+    assert_eq!(decode(&slots(), &bytes), Some((next, None)));
+}
+
+/// Members of earlier versions keep the last listing of a session, and so see a change that changes
+/// nothing.
+#[test]
+fn a_batch_is_stored_as_an_earlier_listing_of_the_first_member() {
+    let mut next = slots();
+    publish(&mut next, 5);
+    let parts: [&[u8]; 4] = [
+        &[7, 2, 1, 100, 3], // settings and flags
+        &[2, 7, 0, 0, 14],  // two listings; the first up to its address
+        b"mail 3 7 9 5 6",
+        &[7, 4, 1, 1, b'a'], // the member
+    ];
+    assert_eq!(encode(&slots(), &next, Some(3)), parts.concat());
+    assert_eq!(decode(&slots(), &parts.concat()), Some((next, Some(3))));
+}
+
+#[test]
+fn batches_outlast_snapshots_and_leave_the_version_as_it_is() {
+    let (mut log, store) = created(slots());
+    for first in 0..2 * MAX_ENTRIES as u64 {
+        commit(&mut log, &store, |map| publish(map, first));
+    }
+    let mut late = Log::default();
+    follow(&mut late, &store).unwrap();
+    assert_eq!((&late.map, late.version, log.version), (&log.map, 1, 1));
+    commit(&mut log, &store, |map| map.batches.clear());
+    assert_eq!(log.version, 1);
+    commit(&mut log, &store, |map| raise_epoch(map, 0));
+    assert_eq!(log.version, log.last);
+}
+
+#[test]
+fn an_entry_that_differs_in_a_bit_or_in_length_is_refused() {
+    let good = created(slots()).1.read(0).unwrap();
+    let refusal = |change: &dyn Fn(&mut Vec<u8>)| {
+        let mut changes = good.clone();
+        change(&mut changes.entries[0].1);
+        Log::default().follow(&changes).unwrap_err()
+    };
+    for offset in 0..good.entries[0].1.len() {
+        refusal(&|entry| entry.truncate(offset));
+        for bit in 0..8 {
+            refusal(&|entry| entry[offset] ^= 1 << bit);
+        }
+    }
+    let newer = refusal(&|entry| entry[8] = 3);
+    assert!(matches!(newer, ClusterError::Format { found: 3 }));
+    let damaged = refusal(&|entry| entry[9] = 0);
+    assert!(matches!(damaged, ClusterError::Damaged { index: 1 }));
+}
+
+#[test]
+fn any_bytes_are_refused_or_give_a_map_that_can_be_stored_again() {
+    let keys =
+        map_of([("", "b"), ("b", "c"), ("x", "")].map(|(start, end)| Span::keys(start, end)));
+    let mut random = fastrand::Rng::with_seed(1);
+    let mut accepted = 0;
+    let mut with_batch = slots();
+    publish(&mut with_batch, 1);
+    for base in [slots(), keys, with_batch] {
+        let good = encode(&Map::default(), &base, None);
+        for _ in 0..5_000 {
+            let mut bytes = good.clone();
+            for _ in 0..random.usize(1..4) {
+                let offset = random.usize(..bytes.len());
+                match random.u8(..3) {
+                    0 => bytes[offset] = random.u8(..),
+                    1 => bytes.insert(offset, 0xff),
+                    _ => drop(bytes.remove(offset)),
+                }
+            }
+            if let Some((map, _)) = decode(&base, &bytes) {
+                accepted += usize::from(map.follows(&base));
+                let again = encode(&Map::default(), &map, None);
+                assert_eq!(decode(&Map::default(), &again), Some((map, None)));
+            }
+        }
+    }
+    assert!(accepted > 0);
+}
+
+#[test]
+fn the_log_stays_short_and_a_member_that_is_far_behind_catches_up() {
+    let (mut log, store) = created(slots());
+    let mut late = Log::default();
+    follow(&mut late, &store).unwrap();
+    for step in 0..3 * MAX_ENTRIES {
+        commit(&mut log, &store, |map| raise_epoch(map, step % 5));
+        assert!(store.read(0).unwrap().entries.len() <= MAX_ENTRIES + 1);
+    }
+    follow(&mut late, &store).unwrap();
+    assert_eq!(late.map, log.map);
+}
+
+#[test]
+fn a_long_change_takes_several_entries_and_is_void_without_its_end() {
+    let key = |number: u8| vec![number; MAX_VALUE / 4];
+    let (log, store) = created(map_of(
+        (0..8).map(|number| Span::keys(key(number), key(number + 1))),
+    ));
+    assert_eq!(log.last, 3);
+
+    let (torn, mut reader) = (Memory::new(), Log::default());
+    torn.append(1, &store.read(0).unwrap().entries[0].1, 0)
+        .unwrap();
+    follow(&mut reader, &torn).unwrap();
+    assert!(reader.is_unfinished() && !reader.is_created());
+    commit(&mut reader, &torn, |next| *next = slots());
+    assert!(!reader.is_unfinished());
+}
+
+#[test]
+fn a_log_that_was_rolled_back_is_refused_even_if_it_has_grown_again() {
+    for grown in [0, 1, 2, 2 * MAX_ENTRIES] {
+        let (mut log, store) = created(slots());
+        commit(&mut log, &store, |map| raise_epoch(map, 0));
+        let (mut other, restored) = created(slots());
+        for _ in 0..grown {
+            commit(&mut other, &restored, |map| raise_epoch(map, 1));
+        }
+        let answer = log.follow(&restored.read(log.last - 1).unwrap());
+        let is_refused = matches!(answer, Err(ClusterError::RolledBack { highest_epoch: 201 }));
+        assert!(is_refused, "{grown}: {answer:?}");
+    }
+}
+
+#[test]
+fn only_a_journal_a_router_a_pin_or_a_vacant_shard_needs_format_2() {
+    let features: [fn(&mut Map); 5] = [
+        |_| {},
+        |map| {
+            map.settings.has_journal = true;
+            change_shard(map, 1, |record| {
+                record.phase = Phase::Recovering(session(3));
+            });
+        },
+        |map| map.members.get_mut(&session(7)).unwrap().only_routes = true,
+        |map| {
+            for (position, pin) in [(1, "a"), (2, "a"), (3, "b")] {
+                change_shard(map, position, |record| record.pin = Some(pin.into()));
+            }
+        },
+        |map| change_shard(map, 0, |record| record.phase = Phase::Vacant),
+    ];
+    for (feature, format) in features.into_iter().zip([1, 2, 2, 2, 2]) {
+        let (store, mut log, mut map) = (Memory::new(), Log::default(), slots());
+        feature(&mut map);
+        log.propose(&store, &map).unwrap();
+        let changes = store.read(0).unwrap();
+        log.follow(&changes).unwrap();
+        assert_eq!((changes.entries[0].1[8], &*log.map), (format, &map));
+    }
+}

@@ -1,0 +1,46 @@
+//! A running member: its threads, and the steps by which its node follows the map.
+//!
+//! | file | job |
+//! |---|---|
+//! | `worker.rs` | the thread that reads the log, and proposes changes of the map |
+//! | `term.rs` | the thread that keeps the session alive |
+//! | `writer.rs` | the thread that stores the journal's deltas |
+//! | `shared.rs` | the state that these threads and the member's handles share |
+//! | `session.rs` | the worker's state for one session in the store |
+//! | `local_shards.rs` | opens, freezes, exports and closes the node's shards as the map says |
+//! | `journaled.rs` | carries a shard's locks from one stream into the next |
+//! | `pacing.rs` | chooses the shards that are frozen together |
+//! | `pending_hooks.rs` | the application's hooks that shards wait for |
+//! | `tokens.rs` | raises an epoch before its tokens run out |
+//! | `request.rs` | a caller's move, split or merge, as a goal for the map |
+//! | `lookup.rs` | a caller that waits until a key is served |
+//! | `outbox.rs` | the forwarded calls that have yet to be delivered |
+//! | `relay.rs` | carries these calls and their answers between members |
+//! | `blobs.rs` | cuts exports and messages into the blobs of the store |
+//!
+//! # The path of a failover
+//!
+//! 1. `Worker::round` reads the store, which no longer lists the dead member's session.
+//! 2. `Worker::take_over` gives its shards to other members in a draft of the map, at the next
+//!    epoch. `Worker::propose` appends that change to the log.
+//! 3. Each new owner reads the change, and calls `LocalShards::follow`.
+//! 4. With a journal, the shard is `Recovering`. `Journaled::adopt` replays the dead member's
+//!    stream, and has the writer store the shard's locks in the new owner's. Then
+//!    `LocalShards::next_step` proposes `Opening`. Without a journal, the shard begins there.
+//! 5. `LocalShards::open` makes the node serve the shard, and `next_step` proposes `Served`.
+
+mod blobs;
+mod journaled;
+mod local_shards;
+pub(super) mod lookup;
+mod outbox;
+mod pacing;
+mod pending_hooks;
+mod relay;
+pub(super) mod request;
+mod session;
+pub(super) mod shared;
+pub(super) mod term;
+mod tokens;
+pub(super) mod worker;
+mod writer;

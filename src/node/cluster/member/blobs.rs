@@ -1,0 +1,126 @@
+//! Carries exports and message batches through the store. A list of items, each after its length,
+//! is cut into the blobs of a [`BlobRange`].
+
+use crate::collections::SortedMap;
+use crate::node::cluster::map::format::{Reader, put_bytes};
+use crate::node::cluster::map::record::BlobRange;
+use crate::node::cluster::{MAX_VALUE, SessionId, Store, StoreError};
+use crate::node::{Export, Span};
+
+/// The bytes of a blob range that has yet to be stored.
+#[derive(Default)]
+pub(super) struct Items(Vec<u8>);
+
+impl Items {
+    pub(super) fn push(&mut self, item: &[u8]) {
+        put_bytes(&mut self.0, item);
+    }
+}
+
+/// The blobs of one session. Their numbers rise, and the oldest are removed first.
+pub(super) struct Blobs {
+    session: SessionId,
+    next: u64,
+    removed_below: u64,
+}
+
+impl Blobs {
+    pub(super) fn new(session: SessionId) -> Self {
+        Self {
+            session,
+            next: 0,
+            removed_below: 0,
+        }
+    }
+
+    /// Stores the items in a blob range. It uses up the numbers even if it fails.
+    pub(super) fn send(
+        &mut self,
+        store: &dyn Store,
+        items: &Items,
+    ) -> Result<BlobRange, StoreError> {
+        let first = self.next;
+        for blob in items.0.chunks(MAX_VALUE) {
+            self.next += 1;
+            store.put_blob(self.session, self.next - 1, blob)?;
+        }
+        Ok(BlobRange {
+            sender: self.session,
+            first,
+            end: self.next,
+        })
+    }
+
+    /// Members of earlier versions skip an export with transactions or sessions. So it follows a
+    /// copy without them.
+    pub(super) fn send_exports(
+        &mut self,
+        store: &dyn Store,
+        exports: &[Export],
+    ) -> Result<BlobRange, StoreError> {
+        let mut items = Items::default();
+        for export in exports {
+            let plain = export.without_holders();
+            if plain != *export {
+                items.push(&plain.to_bytes());
+            }
+            items.push(&export.to_bytes());
+        }
+        self.send(store, &items)
+    }
+
+    /// Removes the blobs before the first one that is needed, if there are at least so many.
+    pub(super) fn remove(
+        &mut self,
+        store: &dyn Store,
+        needed: &mut dyn Iterator<Item = BlobRange>,
+        at_least: u64,
+    ) -> Result<(), StoreError> {
+        if self.next >= self.removed_below + at_least {
+            let own = needed.filter(|blob_range| blob_range.sender == self.session);
+            let below = own
+                .map(|blob_range| blob_range.first)
+                .min()
+                .unwrap_or(self.next);
+            if below >= self.removed_below + at_least {
+                store.remove_blobs(self.session, below)?;
+                self.removed_below = below;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The bytes of a blob range, up to the first blob that is lost.
+pub(super) fn fetch(store: &dyn Store, blob_range: BlobRange) -> Result<Vec<u8>, StoreError> {
+    let mut bytes = Vec::new();
+    for number in blob_range.first..blob_range.end {
+        match store.blob(blob_range.sender, number)? {
+            Some(blob) => bytes.extend_from_slice(&blob),
+            None => break,
+        }
+    }
+    Ok(bytes)
+}
+
+/// The whole items in the bytes of a blob range.
+pub(super) fn items(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut reader = Reader(bytes);
+    std::iter::from_fn(move || reader.bytes())
+}
+
+/// The exports in a blob range. Those that are lost or damaged are missing. Of two for one shard,
+/// the later one counts.
+pub(super) fn fetch_exports(
+    store: &dyn Store,
+    blob_range: BlobRange,
+) -> Result<SortedMap<Span, Export>, StoreError> {
+    let bytes = fetch(store, blob_range)?;
+    let mut exports = SortedMap::new();
+    for item in items(&bytes) {
+        if let Ok(export) = Export::from_bytes(item) {
+            exports.insert(export.span().clone(), export);
+        }
+    }
+    Ok(exports)
+}

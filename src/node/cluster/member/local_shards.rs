@@ -1,0 +1,748 @@
+//! The shards of a member on its node: makes the node follow the map, and writes the owner's steps
+//! into a draft.
+//!
+//! The node changes only after the member has *read* the step in the log. Freezing is the
+//! exception, and comes before the step. A frozen shard thaws only when the log has it at a later
+//! epoch with the same owner. An earlier entry that hands it over, and whose outcome was unknown,
+//! can then no longer be appended: its index is taken.
+//!
+//! While the term has lapsed, shards are still closed and exported: the log decides whether a
+//! hand-over takes effect. No shard opens, changes or is imported then. A node that has no term
+//! treats a jump of the epoch as a sign of another owner, and would end the locks of a merged or
+//! thawed shard.
+//!
+//! # Reclaiming
+//!
+//! When a session ends, its shards stay on the node, which has no term. If the map still has such a
+//! shard under that session, at the node's epoch or one step on, then no other node has served it.
+//! So its locks are still the only ones on their keys. The member's next session takes it in an
+//! entry of its own, as `Changing`. It closes each shard that another entry has taken first. Only
+//! then does the node get a term again.
+
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::blobs::{self, Blobs};
+use super::journaled::Journaled;
+use super::pacing::Pacing;
+use super::pending_hooks::PendingHooks;
+use super::shared::{Shared, Term};
+use super::term::TERMS_TO_TRY;
+use crate::collections::{SortedMap, SortedSet};
+use crate::node::cluster::hooks::Answer;
+use crate::node::cluster::journal::commands::Writer;
+use crate::node::cluster::map::Map;
+use crate::node::cluster::map::record::{BlobRange, Phase, Record, bounds};
+use crate::node::cluster::{ClusterError, SessionId, Store};
+use crate::node::{Export, Node, ShardError, Span};
+use crate::{DurableError, Flush, Timestamp};
+
+/// After so many failures in a row to store exports, their moves are cancelled.
+const UPLOAD_TRIES: u32 = 3;
+
+/// Then no shard is frozen for a while, which doubles with each further failure. Each try uses up
+/// two epochs. The same backoff applies to a single shard whose hook or last delta has failed.
+const FIRST_BACKOFF: Duration = Duration::from_millis(250);
+const DOUBLINGS: u32 = 8;
+
+pub(super) struct LocalShards {
+    shared: Arc<Shared>,
+    session: SessionId,
+    /// The earlier sessions, until their shards are reclaimed or closed.
+    former: Vec<SessionId>,
+    /// The term of `session` has yet to reach the node.
+    is_withheld: bool,
+    /// The last renewal of the node's term, if that term is lost.
+    lost: Option<Timestamp>,
+    /// The epoch of each shard that is open or frozen on the node.
+    held: SortedMap<Span, u64>,
+    frozen: SortedMap<Span, Stage>,
+    pacing: Pacing,
+    /// The blob ranges that were read, with the exports that have yet to be imported. A shard
+    /// without an export has lost its leases.
+    received: SortedMap<BlobRange, SortedMap<Span, Export>>,
+    pending_hooks: PendingHooks,
+    /// The shards whose last hand-over has failed.
+    backoffs: SortedMap<Span, Backoff>,
+    journaled: Option<Journaled>,
+    /// The shards whose locks are in this session's stream, and whose hook is complete.
+    ready: SortedSet<Span>,
+    /// The changes that the last member waits for before it leaves.
+    last_flushes: Option<Vec<Flush>>,
+    failed_uploads: u32,
+    backoff_until: Timestamp,
+}
+
+/// The pause before the next try to hand a shard over.
+struct Backoff {
+    /// The number of failures in a row before the last one.
+    earlier_failures: u32,
+    until: Timestamp,
+}
+
+/// How far the move of a frozen shard has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Frozen,
+    /// Its export is in the store.
+    Sent(BlobRange),
+    /// Its export or its last delta could not be stored.
+    Stuck,
+    /// Its hook has failed.
+    Refused,
+}
+
+impl LocalShards {
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        session: SessionId,
+        writer: Option<Arc<Writer>>,
+    ) -> Self {
+        let mut journaled = writer.map(Journaled::new);
+        if let Some(journaled) = &mut journaled {
+            journaled.switch_session(session);
+        }
+        Self {
+            shared,
+            session,
+            former: Vec::new(),
+            is_withheld: true,
+            lost: None,
+            held: SortedMap::new(),
+            frozen: SortedMap::new(),
+            pacing: Pacing::default(),
+            received: SortedMap::new(),
+            pending_hooks: PendingHooks::default(),
+            backoffs: SortedMap::new(),
+            journaled,
+            ready: SortedSet::new(),
+            last_flushes: None,
+            failed_uploads: 0,
+            backoff_until: Timestamp::ZERO,
+        }
+    }
+
+    /// Records that the session is over.
+    pub(super) fn record_loss(&mut self, term: Option<Term>) {
+        self.lost = self.lost.or(term.map(|term| term.renewed));
+    }
+
+    /// Whether the member has been cut off for so long that it should send its waiters elsewhere.
+    /// With a journal it keeps its locks instead.
+    pub(super) fn is_overdue(&self) -> bool {
+        let shared = &self.shared;
+        let due = self
+            .lost
+            .map(|renewed| renewed.saturating_add(TERMS_TO_TRY * shared.term));
+        !shared.has_journal && due.is_some_and(|due| shared.node.precise_now() >= due)
+    }
+
+    /// Closes all shards, so that none is reclaimed.
+    pub(super) fn release(&mut self) -> Result<(), ShardError> {
+        close_all(&self.shared.node)?;
+        if let Some(journaled) = &self.journaled {
+            journaled.forget(self.held.keys());
+        }
+        self.held.clear();
+        self.frozen.clear();
+        Ok(())
+    }
+
+    /// Continues with the member's next session.
+    pub(super) fn switch_session(&mut self, session: SessionId) {
+        self.former.push(mem::replace(&mut self.session, session));
+        self.is_withheld = true;
+        self.received.clear();
+        self.ready.clear();
+        if let Some(journaled) = &mut self.journaled {
+            journaled.switch_session(session);
+        }
+    }
+
+    pub(super) fn is_reclaiming(&self) -> bool {
+        self.is_withheld
+    }
+
+    /// Whether the session has the stream that it needs, if any, to enter the map.
+    pub(super) fn has_stream(&self) -> bool {
+        let journaled = self.journaled.as_ref();
+        journaled.is_none_or(|journaled| journaled.writer().has_begun(self.session))
+    }
+
+    pub(super) fn is_handing_over(&self, map: &Map) -> bool {
+        let journaled = self.journaled.as_ref();
+        journaled.is_some_and(|journaled| journaled.is_handing_over(map))
+    }
+
+    /// Whether the stream has all that was done before the first call. Fails if the store has not
+    /// taken it in time.
+    pub(super) fn is_flushed(&mut self) -> Result<bool, ClusterError> {
+        if self.journaled.is_none() {
+            return Ok(true);
+        }
+        let flushes = self.last_flushes.get_or_insert_with(|| {
+            let mut flushes = Vec::new();
+            for span in self.held.keys() {
+                flushes.push(self.shared.node.flush(span));
+            }
+            flushes
+        });
+        while let Some(flushed) = flushes.last().and_then(Flush::now) {
+            if flushed == Err(DurableError::Stalled) {
+                return Err(ClusterError::TermLost);
+            }
+            flushes.pop();
+        }
+        Ok(flushes.is_empty())
+    }
+
+    /// Makes the node follow the map. `have_leases_ended` returns whether no holder relies on the
+    /// leases in a blob range any more.
+    pub(super) fn follow(
+        &mut self,
+        store: &dyn Store,
+        blobs: &mut Blobs,
+        map: &Map,
+        have_leases_ended: &dyn Fn(BlobRange) -> bool,
+    ) -> Result<(), ClusterError> {
+        debug_assert!(self.has_stream(), "the session's stream has no base");
+        match self.take_steps(store, blobs, map, have_leases_ended) {
+            // The term has just lapsed. A later round continues, or closes all shards.
+            Ok(()) | Err(ShardError::NoAuthority) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Takes each step that the map asks of the node, up to the first that the node refuses.
+    fn take_steps(
+        &mut self,
+        store: &dyn Store,
+        blobs: &mut Blobs,
+        map: &Map,
+        have_leases_ended: &dyn Fn(BlobRange) -> bool,
+    ) -> Result<(), ShardError> {
+        self.close_departed(map)?;
+        self.pending_hooks.follow(map, self.session);
+        if self.is_withheld {
+            if !self.has_reclaimed_all(map) {
+                return Ok(());
+            }
+            self.run_term();
+        }
+        debug_assert!(self.former.is_empty(), "the term runs during a reclaim");
+        self.open_and_change(map)?;
+        self.adopt(store, map);
+        self.import(store, map, have_leases_ended)?;
+        self.freeze(map)?;
+        self.export(store, blobs, map)
+    }
+
+    /// The shards of this session that are not `Served`.
+    fn unsettled<'m>(&self, map: &'m Map) -> impl Iterator<Item = &'m Record> + use<'m> {
+        let session = self.session;
+        map.shards
+            .unsettled()
+            .filter(move |record| record.owner == session)
+    }
+
+    /// Whether the node has the shard at the record's epoch, open or frozen.
+    fn is_on_node(&self, record: &Record) -> bool {
+        self.held.get(&record.span) == Some(&record.epoch)
+    }
+
+    /// Records that the node serves the shard at that epoch.
+    fn hold(&mut self, span: &Span, epoch: u64) {
+        debug_assert!(!self.is_withheld, "a shard opens under a withheld term");
+        self.held.insert(span.clone(), epoch);
+        self.frozen.remove(span);
+    }
+
+    /// Closes the shards that another session has now.
+    pub(super) fn close_departed(&mut self, map: &Map) -> Result<(), ShardError> {
+        let departed = self.departed(map);
+        if !departed.is_empty() {
+            self.shared.node.close_all(&departed)?;
+        }
+        for span in departed {
+            let epoch = self.held.remove(&span);
+            self.frozen.remove(&span);
+            self.backoffs.remove(&span);
+            match (&mut self.journaled, epoch) {
+                (Some(journaled), Some(epoch)) if !self.is_withheld => {
+                    journaled.depart(span, epoch);
+                }
+                (Some(journaled), _) => journaled.forget([&span]),
+                (None, _) => {}
+            }
+        }
+        if let Some(journaled) = &mut self.journaled {
+            journaled.forget_departed(map, self.session);
+            journaled.raise_format(map);
+        }
+        Ok(())
+    }
+
+    /// The shards on the node that are this member's no longer.
+    fn departed(&self, map: &Map) -> Vec<Span> {
+        // A living owner loses only the shards that it has frozen.
+        let candidates: &mut dyn Iterator<Item = &Span> = if self.is_withheld {
+            &mut self.held.keys()
+        } else {
+            &mut self.frozen.keys()
+        };
+        let mut departed = Vec::new();
+        for span in candidates {
+            if !self.may_keep(map, span) {
+                departed.push(span.clone());
+            }
+        }
+        departed
+    }
+
+    /// Whether a shard on the node is still this session's, or can be reclaimed for it.
+    fn may_keep(&self, map: &Map, span: &Span) -> bool {
+        let Some(record) = map.shards.find(span) else {
+            return false;
+        };
+        let can_reclaim = self.former.contains(&record.owner)
+            && reclaimed(record, self.session).epoch <= self.shared.node.max_epoch();
+        if record.owner != self.session && !can_reclaim {
+            return false;
+        }
+        // A shard that has left and is on its way back has a later epoch, and is not `Changing`.
+        record.epoch == self.held[span] || record.phase == Phase::Changing
+    }
+
+    /// Whether the map has each of the node's shards under this session.
+    fn has_reclaimed_all(&self, map: &Map) -> bool {
+        for span in self.held.keys() {
+            let owner = map.shards.find(span).map(|record| record.owner);
+            if owner != Some(self.session) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Gives the node the term that was withheld, and lets the writer store its changes.
+    fn run_term(&mut self) {
+        self.is_withheld = false;
+        self.lost = None;
+        self.former.clear();
+        self.shared.run_term();
+        if let Some(journaled) = &self.journaled {
+            journaled.writer().resume();
+        }
+    }
+
+    /// Opens a shard that the map has as `Opening`, or whose export is lost.
+    fn open(&mut self, span: &Span, epoch: u64) -> Result<(), ShardError> {
+        match &mut self.journaled {
+            Some(journaled) => journaled.lead(span, epoch),
+            None => self.shared.node.open(span, epoch),
+        }
+    }
+
+    fn open_and_change(&mut self, map: &Map) -> Result<(), ShardError> {
+        let shared = Arc::clone(&self.shared);
+        let node = &shared.node;
+        for record in self.unsettled(map) {
+            let span = &record.span;
+            let epoch = record.epoch;
+            let needs_hook = match record.phase {
+                Phase::Opening | Phase::Changing if self.is_on_node(record) => continue,
+                Phase::Opening => true,
+                Phase::Changing => self.frozen.contains_key(span),
+                _ => continue,
+            };
+            if needs_hook && !self.pending_hooks.may_serve(&shared, map, record) {
+                continue;
+            }
+            // With some time left, so that the term outlasts the call.
+            if !shared.has_term_for(shared.term / 16) {
+                break;
+            }
+            if record.phase == Phase::Opening {
+                self.open(span, epoch)?;
+            } else if self.frozen.contains_key(span) {
+                node.thaw(span, epoch)?;
+            } else if self.held.contains_key(span) {
+                node.raise_epoch(span, epoch)?;
+            } else {
+                self.reshape(map, record)?;
+            }
+            self.hold(span, epoch);
+        }
+        Ok(())
+    }
+
+    /// Splits or merges, so that the node has that shard. Of a split, the left half comes first.
+    fn reshape(&mut self, map: &Map, record: &Record) -> Result<(), ShardError> {
+        let span = &record.span;
+        let epoch = record.epoch;
+        let next = map.shards.at(bounds(span).1).map(|next| &next.span);
+        if let Some(right) = next
+            && let Some(whole) = span.join(right)
+            && self.held.contains_key(&whole)
+        {
+            self.shared.node.split(span, right, epoch)?;
+            self.held.remove(&whole);
+            self.hold(right, epoch);
+            return Ok(());
+        }
+        // Spans sort by their starts. Only the left half has the same start, so it may be on either
+        // side.
+        let before = self.held.range(..span).next_back();
+        let mut after = self.held.range(span..);
+        let mut halves = Vec::new();
+        for neighbor in [before, after.next(), after.next()] {
+            if let Some((half, _)) = neighbor
+                && span.contains(half)
+            {
+                halves.push(half.clone());
+            }
+        }
+        // Only a foreign entry can ask for another change. The node refuses it, and the member
+        // stops.
+        let [left, right] = &halves[..] else {
+            return self.shared.node.raise_epoch(span, epoch);
+        };
+        self.shared.node.merge(left, right, epoch)?;
+        self.held.remove(left);
+        self.held.remove(right);
+        Ok(())
+    }
+
+    /// With a journal: copies the locks of the shards that are arriving or recovering into this
+    /// session's stream.
+    fn adopt(&mut self, store: &dyn Store, map: &Map) {
+        let unsettled = self.unsettled(map);
+        let Some(journaled) = &mut self.journaled else {
+            return;
+        };
+        let mut incoming = Vec::new();
+        for record in unsettled {
+            if record.is_incoming() {
+                incoming.push(record);
+            }
+        }
+        journaled.adopt(&self.shared, store, map, &incoming);
+        self.ready.clear();
+        for record in incoming {
+            if self.pending_hooks.may_serve(&self.shared, map, record)
+                && journaled.has_stored(record)
+            {
+                self.ready.insert(record.span.clone());
+            }
+        }
+    }
+
+    /// Without a journal: imports the shards that are arriving.
+    fn import(
+        &mut self,
+        store: &dyn Store,
+        map: &Map,
+        have_leases_ended: &dyn Fn(BlobRange) -> bool,
+    ) -> Result<(), ShardError> {
+        if self.journaled.is_some() {
+            return Ok(());
+        }
+        let mut blob_ranges = SortedMap::<_, Vec<_>>::new();
+        for record in self.unsettled(map) {
+            if let Some(blob_range) = record.blob_range()
+                && !self.is_on_node(record)
+            {
+                blob_ranges.entry(blob_range).or_default().push(record);
+            }
+        }
+        self.received
+            .retain(|blob_range, _| blob_ranges.contains_key(blob_range));
+        // The term is renewed after the exports were made, so it outlasts every deadline that their
+        // holders know.
+        if blob_ranges.len() > self.received.len() && !self.shared.renew(store, self.session) {
+            return Ok(());
+        }
+        for (&blob_range, records) in &blob_ranges {
+            if !self.received.contains_key(&blob_range) {
+                match blobs::fetch_exports(store, blob_range) {
+                    Ok(exports) => _ = self.received.insert(blob_range, exports),
+                    Err(error) => self.shared.report(error),
+                }
+            }
+            for record in records {
+                if !self.pending_hooks.may_serve(&self.shared, map, record) {
+                    continue;
+                }
+                let node = &self.shared.node;
+                let span = &record.span;
+                let epoch = record.epoch;
+                if let Some(exports) = self.received.get_mut(&blob_range)
+                    && let Some(export) = exports.remove(span)
+                {
+                    match node.import(&export, epoch) {
+                        Ok(()) => {
+                            self.hold(span, epoch);
+                            continue;
+                        }
+                        Err(ShardError::NoAuthority) => {
+                            exports.insert(span.clone(), export);
+                            return Ok(());
+                        }
+                        // An export that the node refuses counts as lost.
+                        Err(_) => {}
+                    }
+                }
+                if have_leases_ended(blob_range) && self.shared.has_term_for(Duration::ZERO) {
+                    node.open(span, epoch)?;
+                    self.hold(span, epoch);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The target of a departing shard, if it can be handed over.
+    fn target_of(&self, map: &Map, record: &Record) -> Option<SessionId> {
+        match record.phase {
+            Phase::Departing(target) if map.is_active(target) && self.is_on_node(record) => {
+                Some(target)
+            }
+            _ => None,
+        }
+    }
+
+    /// Freezes the next batch of departing shards, if it is due.
+    fn freeze(&mut self, map: &Map) -> Result<(), ShardError> {
+        let now = self.shared.node.precise_now();
+        let capacity = map.max_moves().saturating_sub(self.frozen.len());
+        let mut waiting = Vec::new();
+        for record in self.unsettled(map) {
+            if waiting.len() == capacity {
+                break;
+            }
+            if self.may_freeze(map, record, now) {
+                waiting.push(record);
+            }
+        }
+        let batch = self
+            .pacing
+            .next_batch(&self.shared, map, self.session, &waiting);
+        if !batch.is_empty() {
+            self.shared.node.freeze_all(&batch)?;
+            for span in &batch {
+                self.set_stage(span, Stage::Frozen);
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the shard is departing and still open, and no backoff holds it up.
+    fn may_freeze(&self, map: &Map, record: &Record, now: Timestamp) -> bool {
+        let backoff = self.backoffs.get(&record.span);
+        self.target_of(map, record).is_some()
+            && !self.frozen.contains_key(&record.span)
+            && now >= self.backoff_until
+            && backoff.is_none_or(|backoff| now >= backoff.until)
+    }
+
+    /// Stores the exports of the frozen shards: one blob range for each target.
+    fn export(
+        &mut self,
+        store: &dyn Store,
+        blobs: &mut Blobs,
+        map: &Map,
+    ) -> Result<(), ShardError> {
+        let mut targets = SortedMap::<_, Vec<_>>::new();
+        for record in self.unsettled(map) {
+            if let Some(target) = self.target_of(map, record)
+                && self.frozen.get(&record.span) == Some(&Stage::Frozen)
+                && self.may_export(map, record)?
+            {
+                targets.entry(target).or_default().push(record);
+            }
+        }
+        for records in targets.values() {
+            let sent = if let Some(journaled) = &self.journaled {
+                journaled.send(store, blobs, records)
+            } else {
+                let mut exports = Vec::new();
+                for record in records {
+                    exports.push(self.shared.node.export(&record.span, record.epoch + 1)?);
+                }
+                blobs.send_exports(store, &exports)
+            };
+            let stage = match sent {
+                Ok(blob_range) => {
+                    self.failed_uploads = 0;
+                    Stage::Sent(blob_range)
+                }
+                Err(error) => {
+                    self.shared.report(error);
+                    self.failed_uploads = self.failed_uploads.saturating_add(1);
+                    let Some(backoffs) = self.failed_uploads.checked_sub(UPLOAD_TRIES) else {
+                        continue;
+                    };
+                    self.backoff_until = self.end_of_backoff(backoffs);
+                    Stage::Stuck
+                }
+            };
+            for record in records {
+                self.set_stage(&record.span, stage);
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the hook of a frozen shard is complete, and the stream has its last delta. A failure
+    /// cancels the move.
+    fn may_export(&mut self, map: &Map, record: &Record) -> Result<bool, ShardError> {
+        let answer = self.pending_hooks.ask(&self.shared, map, record);
+        let failure = match (answer, &mut self.journaled) {
+            (None, _) => return Ok(false),
+            (Some(Answer::Completed), None) => return Ok(true),
+            (Some(Answer::Completed), Some(journaled)) => match journaled.hand_over(record)? {
+                Some(Err(_)) => Stage::Stuck,
+                Some(Ok(())) => return Ok(true),
+                None => return Ok(false),
+            },
+            (Some(_), _) => Stage::Refused,
+        };
+        let span = &record.span;
+        let earlier_failures = match self.backoffs.get(span) {
+            Some(last) => last.earlier_failures.saturating_add(1),
+            None => 0,
+        };
+        let backoff = Backoff {
+            earlier_failures,
+            until: self.end_of_backoff(earlier_failures),
+        };
+        self.backoffs.insert(span.clone(), backoff);
+        self.set_stage(span, failure);
+        Ok(false)
+    }
+
+    fn end_of_backoff(&self, earlier_backoffs: u32) -> Timestamp {
+        let backoff = FIRST_BACKOFF * (1 << earlier_backoffs.min(DOUBLINGS));
+        self.shared.node.precise_now().saturating_add(backoff)
+    }
+
+    fn set_stage(&mut self, span: &Span, stage: Stage) {
+        debug_assert!(self.held.contains_key(span), "the node lacks the shard");
+        let before = self.frozen.insert(span.clone(), stage);
+        debug_assert!(
+            matches!(before, None | Some(Stage::Frozen)),
+            "a move has two outcomes"
+        );
+    }
+
+    /// Confirms the shards that the node serves now, and hands over or keeps those that are
+    /// departing.
+    pub(super) fn draft(&self, map: &mut Map, base: &Map) {
+        if self.is_withheld {
+            // The sweeper relies on this order.
+            if base.members.contains_key(&self.session) {
+                self.reclaim(map);
+            }
+            return;
+        }
+        let has_refused_move = self.unsettled(map).any(|record| {
+            self.is_on_node(record) && self.frozen.get(&record.span) == Some(&Stage::Refused)
+        });
+        // A rebalancing that continued would ask for the same move again.
+        if has_refused_move && !map.members.values().any(|member| member.is_leaving) {
+            map.is_uneven = false;
+        }
+        let mut steps = Vec::new();
+        for record in self.unsettled(map) {
+            if let Some(step) = self.next_step(map, record) {
+                steps.push(step);
+            }
+        }
+        map.shards.extend(steps);
+    }
+
+    /// The next record of an unsettled shard of this session, if the node is ready for it.
+    fn next_step(&self, map: &Map, record: &Record) -> Option<Record> {
+        debug_assert_eq!(record.owner, self.session, "only the owner takes a step");
+        if record.is_incoming() && self.ready.contains(&record.span) {
+            return Some(record.in_phase(Phase::Opening));
+        }
+        if !self.is_on_node(record) {
+            return None;
+        }
+        match record.phase {
+            Phase::Offered(_) => None,
+            Phase::Departing(target) => {
+                let stage = self.frozen.get(&record.span);
+                let has_failed = matches!(stage, Some(Stage::Stuck | Stage::Refused));
+                if has_failed || !map.is_active(target) {
+                    // The move is cancelled. An export for the next epoch may exist.
+                    Some(record.advanced(self.session, 2, Phase::Changing))
+                } else if let Some(Stage::Sent(blob_range)) = stage {
+                    Some(record.advanced(target, 1, Phase::Arriving(*blob_range)))
+                } else {
+                    None
+                }
+            }
+            _ => Some(record.in_phase(Phase::Served)),
+        }
+    }
+
+    /// Takes the shards of the former sessions that the node still has. Both halves of a split
+    /// belong to these.
+    fn reclaim(&self, map: &mut Map) {
+        debug_assert!(self.is_withheld, "the term runs during a reclaim");
+        let mut steps = Vec::new();
+        for record in map.shards.iter() {
+            if !self.former.contains(&record.owner) {
+                continue;
+            }
+            if self.is_on_node(record)
+                || (record.phase == Phase::Changing && self.overlaps_held(&record.span))
+            {
+                steps.push(reclaimed(record, self.session));
+            }
+        }
+        map.shards.extend(steps);
+    }
+
+    /// Whether the node has any slot or key of the span.
+    fn overlaps_held(&self, span: &Span) -> bool {
+        let before = self.held.range(..span).next_back();
+        let after = self.held.range(span..).next();
+        before.is_some_and(|(held, _)| held.overlaps(span))
+            || after.is_some_and(|(held, _)| held.overlaps(span))
+    }
+
+    /// The blob ranges that were stored for shards that are still frozen here.
+    pub(super) fn blob_ranges(&self) -> impl Iterator<Item = BlobRange> {
+        self.frozen.values().filter_map(|stage| match stage {
+            Stage::Sent(blob_range) => Some(*blob_range),
+            _ => None,
+        })
+    }
+}
+
+/// The shard of a former session, under the next one. An export for the next epoch may exist if it
+/// is departing.
+fn reclaimed(record: &Record, session: SessionId) -> Record {
+    let is_departing = matches!(record.phase, Phase::Departing(_));
+    let epochs = if is_departing { 2 } else { 1 };
+    record.advanced(session, epochs, Phase::Changing)
+}
+
+pub(super) fn close_all(node: &Node) -> Result<(), ShardError> {
+    let mut spans = Vec::new();
+    for shard in node.shards() {
+        spans.push(shard.span);
+    }
+    node.close_all(&spans)
+}
+
+impl Drop for LocalShards {
+    fn drop(&mut self) {
+        // It fails only without memory. It is repeated before the next term.
+        let _ = close_all(&self.shared.node);
+    }
+}

@@ -1,0 +1,148 @@
+//! The hooks that the worker has asked for, and keeps waiting.
+
+use std::mem;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use super::shared::Shared;
+use crate::collections::SortedMap;
+use crate::node::Span;
+use crate::node::cluster::SessionId;
+use crate::node::cluster::hooks::{Answer, Hook, HookKind};
+use crate::node::cluster::map::Map;
+use crate::node::cluster::map::record::{Phase, Record};
+
+/// The pause before a hook is asked for again. It doubles with each try.
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
+
+const DOUBLINGS: u32 = 7;
+
+/// One for each shard at most.
+#[derive(Default)]
+pub(super) struct PendingHooks {
+    by_span: SortedMap<Span, PendingHook>,
+    /// The addresses of the sessions that have handed a shard over, while it is in transit. An
+    /// outage of the store ends a session, but its member still has the data.
+    senders: SortedMap<SessionId, String>,
+}
+
+impl PendingHooks {
+    /// Forgets the hooks of shards that wait for this session no longer.
+    pub(super) fn follow(&mut self, map: &Map, session: SessionId) {
+        let known = mem::take(&mut self.senders);
+        for record in map.shards.unsettled() {
+            let stream = record.stream();
+            if let Phase::Arriving(_) = record.phase
+                && let Some(address) = map.address_of(stream)
+            {
+                self.senders.insert(stream, address.to_owned());
+            } else if let Some(address) = known.get(&stream) {
+                self.senders.insert(stream, address.clone());
+            }
+        }
+        self.by_span.retain(|span, pending| {
+            map.shards.get(span).is_some_and(|record| {
+                record.owner == session
+                    && record.epoch == pending.epoch
+                    && record.phase != Phase::Served
+            })
+        });
+    }
+
+    /// Whether the application is ready for the shard to be served. Queues a hook if needed.
+    pub(super) fn may_serve(&mut self, shared: &Arc<Shared>, map: &Map, record: &Record) -> bool {
+        self.ask(shared, map, record) == Some(Answer::Completed)
+    }
+
+    /// The answer to the hook that the shard's phase needs: `Completed`, or for a hand-over also
+    /// `Failed`.
+    pub(super) fn ask(
+        &mut self,
+        shared: &Arc<Shared>,
+        map: &Map,
+        record: &Record,
+    ) -> Option<Answer> {
+        let Some(hooks) = &shared.hooks else {
+            return Some(Answer::Completed);
+        };
+        let epoch = record.epoch;
+        let now = Instant::now();
+        let is_hand_over = matches!(record.phase, Phase::Departing(_));
+        let entry = self.by_span.entry(record.span.clone());
+        let pending = entry.or_insert_with(|| PendingHook::new(epoch, is_hand_over, now));
+        if pending.epoch != epoch || pending.is_hand_over != is_hand_over {
+            *pending = PendingHook::new(epoch, is_hand_over, now);
+        }
+        match pending.answer.get() {
+            Some(Answer::Completed) => return Some(Answer::Completed),
+            Some(Answer::Failed) if is_hand_over => return Some(Answer::Failed),
+            Some(_) => {
+                debug_assert!(pending.due.is_none(), "an answer comes before its hook");
+                pending.due = Some(now + FIRST_PAUSE * (1 << pending.tries));
+                pending.tries = DOUBLINGS.min(pending.tries + 1);
+                pending.answer = Arc::default();
+            }
+            None => {}
+        }
+        if pending.due.take_if(|due| *due <= now).is_some() {
+            hooks.push(Hook {
+                kind: kind_of(map, &self.senders, record),
+                span: record.span.clone(),
+                epoch,
+                answer: Arc::downgrade(&pending.answer),
+                member: Arc::<Shared>::downgrade(shared),
+            });
+        }
+        None
+    }
+}
+
+struct PendingHook {
+    epoch: u64,
+    is_hand_over: bool,
+    answer: Arc<OnceLock<Answer>>,
+    tries: u32,
+    /// When to ask. `None` while the hook is with the application.
+    due: Option<Instant>,
+}
+
+impl PendingHook {
+    fn new(epoch: u64, is_hand_over: bool, due: Instant) -> Self {
+        Self {
+            epoch,
+            is_hand_over,
+            answer: Arc::default(),
+            tries: 0,
+            due: Some(due),
+        }
+    }
+}
+
+fn kind_of(map: &Map, senders: &SortedMap<SessionId, String>, record: &Record) -> HookKind {
+    match record.phase {
+        Phase::Departing(target) => HookKind::HandOver {
+            to: map.address_of(target).unwrap_or_default().to_owned(),
+        },
+        Phase::Opening => HookKind::Serve { from: None },
+        _ => HookKind::Serve {
+            from: address_of_sender(map, senders, record.stream()),
+        },
+    }
+}
+
+/// The address of the sender, if it is still a member, or is back there with another session.
+fn address_of_sender(
+    map: &Map,
+    senders: &SortedMap<SessionId, String>,
+    sender: SessionId,
+) -> Option<String> {
+    if let Some(address) = map.address_of(sender) {
+        return Some(address.to_owned());
+    }
+    let address = senders.get(&sender)?;
+    let is_back = map
+        .members
+        .values()
+        .any(|member| member.address == *address);
+    is_back.then(|| address.clone())
+}

@@ -1,0 +1,182 @@
+//! The state that a member's handles and its threads share.
+//!
+//! No call of the store, no call of the node that changes it, and no waker runs under the lock of
+//! `state`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use parking_lot::{Condvar, Mutex};
+
+use super::lookup::Lookup;
+use super::outbox::Outbox;
+use super::request::Request;
+use crate::Timestamp;
+use crate::node::Node;
+use crate::node::cluster::hooks::{Hooks, WakeMember};
+use crate::node::cluster::journal::commands::Writer;
+use crate::node::cluster::journal::stream_ends::StreamEnds;
+use crate::node::cluster::map::Settings;
+use crate::node::cluster::pending::Reply;
+use crate::node::cluster::routes::Viewer;
+use crate::node::cluster::{ClusterError, Routes, SessionId, StoreError};
+
+const IDLE_POLL: Duration = Duration::from_millis(250);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Term {
+    pub(crate) session: SessionId,
+    /// When the last call began that the store has confirmed.
+    pub(crate) renewed: Timestamp,
+    pub(crate) is_lost: bool,
+    pub(crate) is_withheld: bool,
+}
+
+pub(crate) struct Shared {
+    pub(crate) node: Node,
+    pub(crate) address: Arc<str>,
+    pub(crate) only_routes: bool,
+    pub(crate) has_journal: bool,
+    pub(crate) keeps_format_1: bool,
+    /// `None` without a journal, and on a member that only routes.
+    pub(crate) writer: Option<Arc<Writer>>,
+    pub(crate) stream_ends: StreamEnds,
+    pub(crate) hooks: Option<Hooks>,
+    pub(crate) term: Duration,
+    pub(crate) margin: Duration,
+    /// A shard with fewer tokens left gets a new epoch.
+    pub(crate) token_reserve: u64,
+    pub(crate) routes: ArcSwap<Routes>,
+    pub(crate) outbox: Arc<Outbox>,
+    pub(crate) state: Mutex<State>,
+    /// The worker and the thread of the term wait here for a change of `state`.
+    pub(crate) changed: Condvar,
+}
+
+#[derive(Default)]
+pub(crate) struct State {
+    pub(crate) term: Option<Term>,
+    /// Calls that the worker has yet to take.
+    pub(crate) requests: Vec<Request>,
+    pub(crate) lookups: Vec<Lookup>,
+    pub(crate) leave_replies: Vec<Reply<()>>,
+    pub(crate) watchers: Vec<Watcher>,
+    /// When this member's term last continued after an outage of the store, or what looked like
+    /// one.
+    pub(crate) outage_ended: Option<Timestamp>,
+    /// How many keep-alives have succeeded since the writer began its append. `None` between
+    /// appends.
+    pub(crate) renewals_in_append: Option<u32>,
+    /// A call has shown that the store has lost data. It is never reset.
+    pub(crate) is_rolled_back: bool,
+    /// The worker has a reason to begin a round now.
+    pub(crate) is_woken: bool,
+    /// The index of the last entry that the worker has read.
+    pub(crate) last_read: u64,
+    /// Why the member takes no more calls. It is never reset.
+    pub(crate) stopped: Option<ClusterError>,
+    /// The threads have to end. After `leave` they stay, to carry the requests of guards.
+    pub(crate) is_ended: bool,
+    /// Counts failed calls of the store, and has the last error.
+    pub(crate) failures: u64,
+    pub(crate) last_error: Option<Arc<StoreError>>,
+}
+
+/// A caller that waits for routes above a version.
+pub(crate) struct Watcher {
+    pub(crate) version: u64,
+    pub(crate) reply: Reply<()>,
+}
+
+impl WakeMember for Shared {
+    fn wake(&self) {
+        self.wake_worker();
+    }
+}
+
+impl Shared {
+    /// The pause between rounds at rest.
+    pub(crate) fn idle_poll(&self) -> Duration {
+        IDLE_POLL.min(self.term / 8)
+    }
+
+    /// The settings of a cluster that this member would found with that session.
+    pub(crate) fn settings(&self, founder: u64) -> Settings {
+        Settings {
+            founder,
+            fingerprint: self.node.fingerprint(),
+            term: self.term,
+            has_journal: self.has_journal,
+        }
+    }
+
+    /// The routes as this member gives them out.
+    pub(crate) fn own_routes(&self) -> Routes {
+        self.routes.load().seen_by(Viewer {
+            address: Arc::clone(&self.address),
+            session: self.running_session(Duration::ZERO),
+        })
+    }
+
+    /// Makes the worker begin its next round now.
+    pub(crate) fn wake_worker(&self) {
+        self.update(|_| ());
+    }
+
+    /// Changes the state, and wakes the threads that wait for it.
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = self.state.lock();
+        state.is_woken = true;
+        self.changed.notify_all();
+        change(&mut state)
+    }
+
+    /// Makes the node put the calls of its guards into the outbox. They wait long enough for a
+    /// takeover.
+    pub(crate) fn start_forwarding(self: &Arc<Self>) {
+        // The node must not own itself.
+        let shared = Arc::downgrade(self);
+        self.node.forward_with(2 * self.term, move |call| {
+            if let Some(shared) = shared.upgrade()
+                && shared.outbox.push(call.span().clone(), call.into_bytes())
+            {
+                shared.wake_worker();
+            }
+        });
+    }
+
+    /// Ends the threads and the forwarding. Returns the first reason that was given.
+    pub(crate) fn stop(&self, reason: ClusterError) -> ClusterError {
+        let reason = self.update(|state| {
+            state.is_ended = true;
+            state.stopped.get_or_insert(reason).clone()
+        });
+        self.node.stop_forwarding();
+        self.end_hooks(&reason);
+        if let Some(writer) = &self.writer {
+            writer.end();
+        }
+        reason
+    }
+
+    pub(crate) fn end_hooks(&self, reason: &ClusterError) {
+        if let Some(hooks) = &self.hooks {
+            hooks.end(reason);
+        }
+    }
+
+    /// Records a failed call of the store.
+    pub(crate) fn report(&self, error: StoreError) {
+        #[cfg(feature = "tracing")]
+        tracing::warn!(target: "tenure", %error, "cluster");
+        let mut state = self.state.lock();
+        if matches!(error, StoreError::RolledBack) {
+            state.is_rolled_back = true;
+            state.is_woken = true;
+            self.changed.notify_all();
+        }
+        state.failures += 1;
+        state.last_error = Some(Arc::new(error));
+    }
+}

@@ -1,0 +1,845 @@
+//! The thread that reads the log, makes the node follow it, and proposes changes.
+//!
+//! There is no leader. In each round a member reads the log and the sessions, changes a draft of
+//! the map, and appends the difference at the next index. Of members that try at once, one wins,
+//! and the others begin a new round. A member treats an unknown outcome like a lost race: it acts
+//! only on what it reads, which is durable (rule 5 of [`Store`]).
+//!
+//! A member has three roles in turn:
+//!
+//! 1. `Member`: it serves shards. After a call of `leave` it hands them over, until it has none. It
+//!    stops if no member can take them.
+//! 2. `Flushing`: it delivers the requests that its node has forwarded so far, for a term at most.
+//! 3. `Left`: it opens a session only to carry the requests of its guards, and changes only message
+//!    batches. It stops when it is dropped.
+//!
+//! # Why a key never has two servers
+//!
+//! 1. A node serves a shard only while the log names its session as the owner, and only within its
+//!    term (`term.rs`).
+//! 2. A living owner changes only by its own entry, and has frozen the shard before it
+//!    (`local_shards.rs`).
+//! 3. Any other change of the owner needs a read that misses the owner's session. Its term has
+//!    ended by then, never to run again, and no holder was given a deadline beyond that term.
+//! 4. The holders of the leases in an export know deadlines within the term that the sender had at
+//!    the export. That term may outlast the target's. So the target renews its session before it
+//!    imports, and rule 3 then covers these deadlines. A shard that is `Arriving` opens without its
+//!    leases only a whole term after this member first saw its blob range.
+//! 5. A member closes its session early only if it has handed over all shards, or after its term.
+//! 6. A member that reclaims a shard for its next session is that shard's owner still, so rule 2
+//!    covers it.
+//!
+//! # After an outage of the store
+//!
+//! The sessions of all members may have ended, although no member has failed. The first one that is
+//! back must not take the shards that the others are about to reclaim. So a member whose own term
+//! was lost or nearly over takes nothing over for a term. That only delays a takeover, so safety
+//! does not depend on it.
+//!
+//! # A store that has lost data
+//!
+//! A store may come back from a backup without a failed call, and its log may have grown again. So
+//! a member reads its last entry again and compares it: four times a term, after a failure, and
+//! after its own append. Four times a term it also checks the streams (`journal/stream_ends.rs`).
+//!
+//! A loss in one stream means that the others may have lost records too, and their members may be
+//! dead. So a member does not just store its own locks again. It closes its shards, marks the log
+//! (`map/log.rs`), and stops. It keeps its session and tries again until the mark is stored.
+
+use std::mem;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::local_shards::{self, LocalShards};
+use super::lookup::Lookup;
+use super::relay::View;
+use super::request::{self, Request};
+use super::session::Session;
+use super::shared::{Shared, Term};
+use super::tokens::{self, TokenWatch};
+use crate::Timestamp;
+use crate::collections::SortedMap;
+use crate::node::Span;
+use crate::node::cluster::journal::stream_ends::Gone;
+use crate::node::cluster::journal::sweeper::Sweeper;
+use crate::node::cluster::map::log::Log;
+use crate::node::cluster::map::record::{BlobRange, NO_OWNER, Phase, Record};
+use crate::node::cluster::map::restarts::{Restarts, Suspects};
+use crate::node::cluster::map::{Map, Membership, spread};
+use crate::node::cluster::pending::Reply;
+use crate::node::cluster::{Cluster, ClusterError, Routes, SessionId, Store, StoreError};
+
+/// The pause between rounds while shards are changing.
+const BUSY_POLL: Duration = Duration::from_millis(20);
+
+/// How long a member holds back its change for the next piece of another member's long change.
+const PIECE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How often in a term a member looks for lost data.
+const CHECKS_PER_TERM: u32 = 4;
+
+/// The call of `join`, until it is answered.
+pub(crate) struct Joining {
+    pub(crate) cluster: Cluster,
+    pub(crate) reply: Reply<Cluster>,
+    pub(crate) deadline: Option<Instant>,
+    /// For a cluster that does not exist yet.
+    pub(crate) spans: Vec<Span>,
+    pub(crate) first_epoch: u64,
+}
+
+pub(crate) struct Worker {
+    shared: Arc<Shared>,
+    store: Arc<dyn Store>,
+    log: Log,
+    joining: Option<Joining>,
+    role: Role,
+    session: Option<Session>,
+    /// The shards of a lost term, until the next session reclaims them.
+    retained: Option<LocalShards>,
+    /// The lost terms whose sessions the store may still have.
+    former: Vec<Term>,
+    /// When each owner that has gone may be taken over.
+    grace_periods: SortedMap<SessionId, Timestamp>,
+    restarts: Restarts,
+    requests: Vec<Request>,
+    lookups: Vec<Lookup>,
+    leave_replies: Vec<Reply<()>>,
+    /// When this member first saw each blob range that is in the map.
+    blob_ranges: SortedMap<BlobRange, Timestamp>,
+    /// The count of failures at the last read.
+    failures: u64,
+    last_entry_seen: Instant,
+    /// When to look for lost data next.
+    next_check: Instant,
+    /// Whether the last read has failed.
+    is_cut_off: bool,
+    /// Whether an append was tried since the last read.
+    has_proposed: bool,
+    tokens: TokenWatch,
+    sweeper: Sweeper,
+}
+
+#[derive(Clone, Copy)]
+enum Role {
+    Member,
+    /// Waits for the requests with numbers below this one.
+    Flushing {
+        below: u64,
+        since: Instant,
+    },
+    Left {
+        last_busy: Instant,
+    },
+}
+
+/// When the next round begins, unless the thread is woken.
+enum Next {
+    Now,
+    Soon,
+    Later,
+    /// Only when the thread is woken.
+    Never,
+}
+
+impl Worker {
+    pub(crate) fn new(shared: Arc<Shared>, store: Arc<dyn Store>, joining: Joining) -> Self {
+        Self {
+            shared,
+            store,
+            log: Log::default(),
+            joining: Some(joining),
+            role: Role::Member,
+            session: None,
+            retained: None,
+            former: Vec::new(),
+            grace_periods: SortedMap::new(),
+            restarts: Restarts::default(),
+            requests: Vec::new(),
+            lookups: Vec::new(),
+            leave_replies: Vec::new(),
+            blob_ranges: SortedMap::new(),
+            failures: 0,
+            last_entry_seen: Instant::now(),
+            next_check: Instant::now(),
+            is_cut_off: false,
+            has_proposed: false,
+            tokens: TokenWatch::default(),
+            sweeper: Sweeper::default(),
+        }
+    }
+
+    pub(crate) fn run(mut self) {
+        let idle = self.shared.idle_poll();
+        let mut backoff = Duration::ZERO;
+        loop {
+            let next = self.round();
+            let has_failed = self.shared.state.lock().failures != self.failures;
+            backoff = if has_failed {
+                (backoff * 2).max(BUSY_POLL / 4).min(idle)
+            } else {
+                Duration::ZERO
+            };
+            let pause = match next {
+                Ok(Next::Now) => backoff,
+                Ok(Next::Soon) => backoff.max(BUSY_POLL).min(idle),
+                Ok(Next::Later) => idle,
+                Ok(Next::Never) => Duration::MAX,
+                Err(error) => {
+                    if matches!(error, ClusterError::RolledBack { .. }) && self.log.is_created() {
+                        self.mark_log(&error);
+                    }
+                    self.shared.stop(error);
+                    return;
+                }
+            };
+            let mut state = self.shared.state.lock();
+            self.shared
+                .changed
+                .wait_while_for(&mut state, |state| !state.is_woken, pause);
+        }
+    }
+
+    /// Closes the shards, and tells all other members of the loss. Returns when that is done, or
+    /// the member is dropped.
+    fn mark_log(&mut self, reason: &ClusterError) {
+        self.session = None;
+        self.retained = None;
+        loop {
+            match self.log.mark(&*self.store) {
+                Ok(()) => return,
+                Err(StoreError::Conflict) if !self.shared.state.lock().is_ended => continue,
+                Err(error) => self.shared.report(error),
+            }
+            // The first try comes before this, since the user may end the process on seeing it.
+            self.shared.update(|state| {
+                state.stopped.get_or_insert_with(|| reason.clone());
+            });
+            self.shared.end_hooks(reason);
+            self.refuse_calls(reason);
+            // The call of `join` holds a handle.
+            if let Some(joining) = self.joining.take() {
+                joining.reply.send(Err(reason.clone()));
+            }
+            let mut state = self.shared.state.lock();
+            let pause = self.shared.idle_poll();
+            (self.shared.changed).wait_while_for(&mut state, |state| !state.is_ended, pause);
+            if state.is_ended {
+                return;
+            }
+        }
+    }
+
+    /// Reads the store once, acts on the map, and appends at most one change. An error stops the
+    /// member.
+    fn round(&mut self) -> Result<Next, ClusterError> {
+        let store_has_failed = self.take_calls()?;
+        self.check_term()?;
+        if matches!(self.role, Role::Left { .. })
+            && self.session.is_none()
+            && !self.shared.outbox.has_fresh()
+        {
+            return Ok(Next::Never);
+        }
+        let is_check_due =
+            !self.is_cut_off && self.log.is_created() && Instant::now() >= self.next_check;
+        let gone = if is_check_due {
+            self.check_streams()?
+        } else {
+            None
+        };
+        let has_proposed = mem::take(&mut self.has_proposed);
+        let after = if has_proposed || store_has_failed || is_check_due {
+            // The last entry comes again, and `Log::follow` compares it.
+            self.log.last.saturating_sub(1)
+        } else {
+            self.log.last
+        };
+        let read = self.store.read(after);
+        self.is_cut_off = read.is_err();
+        let changes = match read {
+            Ok(changes) => changes,
+            Err(error) => {
+                self.next_check = Instant::now();
+                return self.failed(error);
+            }
+        };
+        let before = self.log.last;
+        self.log.follow(&changes)?;
+        if let Some(joining) = &self.joining {
+            self.log.check_first_epoch(joining.first_epoch)?;
+        }
+        if let Some(gone) = gone {
+            let ends = &self.shared.stream_ends;
+            let concluded = ends.conclude(gone, &self.log.map, &changes.sessions);
+            concluded.map_err(|_| self.log.rolled_back())?;
+        }
+        if self.log.last != before {
+            self.publish_routes()?;
+        }
+        let Some(session) = self.session.as_ref().map(|session| session.id) else {
+            return self.begin_session();
+        };
+        if !changes.sessions.contains(&session) {
+            self.give_up_term()?;
+            return self.failed(StoreError::SessionEnded);
+        }
+        self.close_former_sessions();
+        self.work(&changes.sessions)
+    }
+
+    /// Begins the check for lost data. `None` without a journal, and if the store has failed.
+    fn check_streams(&mut self) -> Result<Option<Gone>, ClusterError> {
+        let shared = &self.shared;
+        self.next_check = Instant::now() + shared.term / CHECKS_PER_TERM;
+        if shared.writer.is_none() {
+            return Ok(None);
+        }
+        match shared.stream_ends.check(&*self.store, &self.log.map) {
+            Ok(gone) => Ok(Some(gone)),
+            Err(StoreError::RolledBack) => Err(self.log.rolled_back()),
+            Err(error) => {
+                self.next_check = Instant::now() + shared.idle_poll();
+                shared.report(error);
+                Ok(None)
+            }
+        }
+    }
+
+    fn begin_session(&mut self) -> Result<Next, ClusterError> {
+        debug_assert!(
+            self.shared.current_term().is_none(),
+            "a term outlives its session"
+        );
+        if self.retained.is_none() {
+            local_shards::close_all(&self.shared.node)?;
+        }
+        let id = match self.shared.begin_term(&*self.store) {
+            Ok(id) => id,
+            Err(error) => return self.failed(error),
+        };
+        let has_left = matches!(self.role, Role::Left { .. });
+        let local_shards = if let Some(mut local_shards) = self.retained.take() {
+            // After a longer outage the other members have closed their shards too.
+            let now = self.shared.node.precise_now();
+            self.shared.state.lock().outage_ended = (!local_shards.is_overdue()).then_some(now);
+            self.grace_periods.clear();
+            local_shards.switch_session(id);
+            local_shards
+        } else {
+            let writer = if has_left {
+                None
+            } else {
+                self.shared.writer.clone()
+            };
+            LocalShards::new(Arc::clone(&self.shared), id, writer)
+        };
+        if has_left {
+            self.shared.run_term();
+        }
+        self.session = Some(Session::new(&self.shared, id, local_shards));
+        Ok(Next::Now)
+    }
+
+    /// Takes the new calls. Returns whether a call of the store has failed since the last round
+    /// began.
+    fn take_calls(&mut self) -> Result<bool, ClusterError> {
+        let mut state = self.shared.state.lock();
+        state.is_woken = false;
+        if state.is_rolled_back {
+            return Err(self.log.rolled_back());
+        }
+        if state.is_ended
+            && let Some(reason) = &state.stopped
+        {
+            return Err(reason.clone());
+        }
+        self.requests.append(&mut state.requests);
+        self.lookups.append(&mut state.lookups);
+        self.leave_replies.append(&mut state.leave_replies);
+        self.lookups.retain(|lookup| !lookup.reply.is_abandoned());
+        self.requests
+            .retain(|request| request.is_change() || !request.reply.is_abandoned());
+        if let Some(joining) = &self.joining
+            && (joining.reply.is_abandoned()
+                || joining.deadline.is_some_and(|deadline| Instant::now() >= deadline)
+                // The writer's errors come this way.
+                || matches!(state.last_error.as_deref(), Some(StoreError::Refused(_))))
+        {
+            return Err(state
+                .last_error
+                .clone()
+                .map_or(ClusterError::TimedOut, ClusterError::Store));
+        }
+        Ok(mem::replace(&mut self.failures, state.failures) != state.failures)
+    }
+
+    fn failed(&mut self, error: StoreError) -> Result<Next, ClusterError> {
+        if self.joining.is_some() && matches!(error, StoreError::Refused(_)) {
+            return Err(error.into());
+        }
+        self.shared.report(error);
+        if let Some(local_shards) = &mut self.retained
+            && local_shards.is_overdue()
+        {
+            local_shards.release()?;
+        }
+        Ok(Next::Now)
+    }
+
+    fn check_term(&mut self) -> Result<(), ClusterError> {
+        match self.shared.current_term() {
+            Some(term) if !term.is_lost => Ok(()),
+            _ => self.give_up_term(),
+        }
+    }
+
+    /// Ends the session, if there is one, and keeps its shards for the next. A member that was
+    /// leaving stops.
+    fn give_up_term(&mut self) -> Result<(), ClusterError> {
+        let term = self.shared.state.lock().term.take();
+        if let Some(term) = term {
+            self.former.push(term);
+        }
+        if let Some(Session {
+            mut local_shards, ..
+        }) = self.session.take()
+        {
+            // The store has ended the session early. Only closing the shards stops the node now.
+            if self.shared.node.term_left() != Some(Duration::ZERO) {
+                local_shards.release()?;
+            }
+            // The store may have lost the session with other data. Its stream shows that only until
+            // the shards are reclaimed.
+            self.next_check = Instant::now();
+            local_shards.record_loss(term);
+            debug_assert!(
+                self.retained.is_none(),
+                "the session has not taken the retained shards"
+            );
+            self.retained = Some(local_shards);
+        }
+        if self.leave_replies.is_empty() {
+            Ok(())
+        } else {
+            Err(ClusterError::TermLost)
+        }
+    }
+
+    /// A store that was down may keep a session for another term. Its shards are served sooner if
+    /// it is closed. That waits until this member has reclaimed those that it still has.
+    fn close_former_sessions(&mut self) {
+        if self.former.is_empty() || !self.shared.has_term_for(Duration::ZERO) {
+            return;
+        }
+        let now = self.shared.node.precise_now();
+        self.former.retain(|former| {
+            let is_over = now >= former.renewed.saturating_add(self.shared.term);
+            if is_over && let Err(error) = self.store.close_session(former.session) {
+                self.shared.report(error);
+            }
+            !is_over
+        });
+    }
+
+    fn publish_routes(&mut self) -> Result<(), ClusterError> {
+        let map = &self.log.map;
+        let shared = &self.shared;
+        if self.log.is_created() {
+            map.settings.admits(&shared.settings(0))?;
+        }
+        let now = shared.node.precise_now();
+        let known_ranges = mem::take(&mut self.blob_ranges);
+        for range in map.shards.unsettled().filter_map(Record::blob_range) {
+            let first_seen = known_ranges.get(&range).copied().unwrap_or(now);
+            self.blob_ranges.insert(range, first_seen);
+        }
+        self.last_entry_seen = Instant::now();
+        shared
+            .routes
+            .store(Arc::new(Routes::new(Arc::clone(map), self.log.version)));
+        let mut state = shared.state.lock();
+        state.last_read = self.log.last;
+        shared.changed.notify_all();
+        let version = self.log.version;
+        let mut replies = Vec::new();
+        for watcher in state
+            .watchers
+            .extract_if(.., |watcher| watcher.version < version)
+        {
+            replies.push(watcher.reply);
+        }
+        drop(state);
+        for reply in replies {
+            reply.send(Ok(()));
+        }
+        Ok(())
+    }
+
+    /// The part of a round that needs a living session.
+    fn work(&mut self, sessions: &[SessionId]) -> Result<Next, ClusterError> {
+        let Some(mut session) = self.session.take() else {
+            return Ok(Next::Now);
+        };
+        debug_assert_eq!(
+            self.shared.current_term().map(|term| term.session),
+            Some(session.id),
+            "the term is of another session"
+        );
+        let map = Arc::clone(&self.log.map);
+        let store = Arc::clone(&self.store);
+        let has_stream = session.local_shards.has_stream();
+        let mut draft = if matches!(self.role, Role::Left { .. }) {
+            Map::clone(&map)
+        } else if !has_stream {
+            if !self.leave_replies.is_empty() && self.shared.state.lock().is_stalled() {
+                return Err(ClusterError::TermLost);
+            }
+            // This may last. Meanwhile waiters and guards have to find the next owners.
+            session.local_shards.close_departed(&map)?;
+            self.answer_calls(session.id, sessions);
+            Map::clone(&map)
+        } else {
+            session
+                .local_shards
+                .follow(&*store, &mut session.blobs, &map, &|range| {
+                    self.have_leases_ended(range)
+                })?;
+            self.answer_calls(session.id, sessions);
+            self.draft(&session, sessions)
+        };
+        let is_settled = draft.has_routes_of(&map);
+        if is_settled {
+            // A step that changes nothing is in the log already.
+            self.conclude_requests(true);
+        }
+        let version = self.log.version;
+        session.exchange_messages(
+            &*store,
+            View {
+                map: &map,
+                version,
+                sessions,
+            },
+        );
+        session.relay.draft(&mut draft, sessions);
+
+        let has_change = !is_settled || draft.batches != map.batches;
+        let next = if has_change {
+            self.propose(&mut session, &draft)?
+        } else if (has_stream && self.are_shards_changing())
+            || session.relay.is_busy()
+            || !self.leave_replies.is_empty()
+        {
+            Next::Soon
+        } else {
+            Next::Later
+        };
+        session.remove_blobs(&*store, &map, has_change);
+        self.session = Some(session);
+        if self.shared.writer.is_some()
+            && self.log.is_created()
+            && let Err(error) = self.sweeper.sweep(&*store, &map, sessions)
+        {
+            self.shared.report(error);
+        }
+        if is_settled && has_stream {
+            self.advance_role()?;
+        }
+        Ok(next)
+    }
+
+    /// Whether a shard waits for a step, and there is a member that can take it.
+    fn are_shards_changing(&self) -> bool {
+        let map = &self.log.map;
+        map.has_active_member() && (map.is_uneven || !map.is_quiet(self.shared.node.max_epoch()))
+    }
+
+    /// Tells the requests whether the draft with their steps is known to be in the log.
+    fn conclude_requests(&mut self, is_appended: bool) {
+        for request in &mut self.requests {
+            request.conclude(is_appended);
+        }
+    }
+
+    /// Whether no holder relies on the leases in a blob range any more (rule 4).
+    fn have_leases_ended(&self, blob_range: BlobRange) -> bool {
+        let longest = self.shared.term + self.shared.margin;
+        let seen = self.blob_ranges.get(&blob_range);
+        seen.is_some_and(|seen| self.shared.node.precise_now() >= seen.saturating_add(longest))
+    }
+
+    fn answer_calls(&mut self, session: SessionId, sessions: &[SessionId]) {
+        let map = &self.log.map;
+        let max_epoch = self.shared.node.max_epoch();
+        let is_complete = map.members.keys().all(|member| sessions.contains(member));
+        if map.members.contains_key(&session) && is_complete {
+            if let Some(Joining { cluster, reply, .. }) = self.joining.take() {
+                reply.send(Ok(cluster));
+            }
+            self.requests
+                .retain_mut(|request| request.keeps_waiting(map, max_epoch));
+        }
+        let routes = self.shared.own_routes();
+        self.lookups
+            .retain_mut(|lookup| lookup.keeps_waiting(&routes, &self.shared.node, sessions));
+    }
+
+    /// The map with the next steps of this member, and of its callers.
+    fn draft(&mut self, session: &Session, sessions: &[SessionId]) -> Map {
+        let max_epoch = self.shared.node.max_epoch();
+        let mut draft = match &self.joining {
+            Some(joining) if !self.log.is_created() => joining.first_map(&self.shared, session.id),
+            _ => Map::clone(&self.log.map),
+        };
+        draft.members.retain(|member, _| sessions.contains(member));
+        let member = draft
+            .members
+            .entry(session.id)
+            .or_insert_with(|| Membership {
+                address: self.shared.address.to_string(),
+                joined: self.log.last,
+                is_leaving: false,
+                only_routes: self.shared.only_routes,
+            });
+        member.is_leaving = !self.leave_replies.is_empty();
+        session.local_shards.draft(&mut draft, &self.log.map);
+        draft.is_uneven |= !draft.servers().eq(self.log.map.servers());
+        spread::withdraw_offers(&mut draft);
+        tokens::raise_epochs(&mut draft, &self.tokens.low_shards(&self.shared));
+        // The shards that this member is about to reclaim look like orphans, and its load is not
+        // known yet.
+        if session.local_shards.is_reclaiming() {
+            return draft;
+        }
+        let now = self.shared.node.precise_now();
+        let suspects = self.restarts.suspects(&draft, now, self.shared.term);
+        self.take_over(&mut draft, session.id, &suspects);
+        if draft.is_uneven {
+            spread::rebalance(&mut draft, &suspects, max_epoch);
+        }
+        request::draft(&mut self.requests, &mut draft, max_epoch);
+        // Without a term the session may be about to end, and the leases would end with it.
+        if self.shared.has_term_for(Duration::ZERO) {
+            spread::accept_offers(&mut draft, session.id);
+        }
+        draft
+    }
+
+    /// Gives the shards of the members that have gone to others: the first step of a failover.
+    fn take_over(&mut self, draft: &mut Map, session: SessionId, suspects: &Suspects) {
+        debug_assert!(
+            draft.members.contains_key(&session),
+            "the draft lacks its author"
+        );
+        let now = self.shared.node.precise_now();
+        self.update_grace_periods(draft);
+        let max_epoch = self.shared.node.max_epoch();
+        spread::take_over(draft, session, suspects, max_epoch, &|orphan| {
+            self.delays_takeover(orphan, session, now)
+        });
+    }
+
+    /// Gives each owner that has gone a grace period, which ends a term after the last outage.
+    fn update_grace_periods(&mut self, draft: &Map) {
+        let outage_ended = self.shared.state.lock().outage_ended;
+        let new_end = match outage_ended {
+            Some(ended) => ended.saturating_add(self.shared.term),
+            None => Timestamp::ZERO,
+        };
+        let earlier = mem::take(&mut self.grace_periods);
+        for (owner, _) in draft.shards.owners() {
+            if !draft.members.contains_key(&owner) {
+                // The first grace period applies, so that one outage after another can't delay a
+                // takeover forever.
+                let end = earlier.get(&owner).copied().unwrap_or(new_end);
+                self.grace_periods.insert(owner, end);
+            }
+        }
+    }
+
+    /// Whether this member must not yet give away a shard whose owner has gone.
+    fn delays_takeover(&self, orphan: &Record, session: SessionId, now: Timestamp) -> bool {
+        if let Some(&end) = self.grace_periods.get(&orphan.owner)
+            && now < end
+        {
+            return true;
+        }
+        match orphan.phase {
+            // A vacant shard names its owner's stream at once. The sweeper relies on a member being
+            // listed before that.
+            Phase::Vacant => !self.log.map.members.contains_key(&session),
+            // With a journal, the leases in a blob range are also in a stream.
+            Phase::Arriving(range) => !self.shared.has_journal && !self.have_leases_ended(range),
+            _ => false,
+        }
+    }
+
+    /// Tries to append the draft, unless another member is in the middle of a long change.
+    fn propose(&mut self, session: &mut Session, draft: &Map) -> Result<Next, ClusterError> {
+        debug_assert!(!self.has_proposed, "two proposals follow one read");
+        if self.log.is_unfinished() && self.last_entry_seen.elapsed() < PIECE_TIMEOUT {
+            self.conclude_requests(false);
+            return Ok(Next::Soon);
+        }
+        let outcome = self.log.propose(&*self.store, draft);
+        self.has_proposed = true;
+        self.conclude_requests(outcome.is_ok());
+        match outcome {
+            Ok(()) => {
+                session.relay.conclude();
+                Ok(Next::Now)
+            }
+            Err(StoreError::Conflict) => Ok(Next::Now),
+            Err(error) => self.failed(error),
+        }
+    }
+
+    /// Takes the steps of leaving. The log shows whether this member is leaving.
+    fn advance_role(&mut self) -> Result<(), ClusterError> {
+        let Some(session) = &mut self.session else {
+            return Ok(());
+        };
+        let map = &self.log.map;
+        let term = self.shared.term;
+        let has_successors = map.has_active_member();
+        match self.role {
+            Role::Member | Role::Flushing { .. } if self.leave_replies.is_empty() => {}
+            Role::Member | Role::Flushing { .. } if !has_successors => {
+                if session.local_shards.is_flushed()? {
+                    self.leave();
+                    return Err(ClusterError::Stopped);
+                }
+            }
+            Role::Member if is_handing_over(session, map, self.shared.node.max_epoch()) => {}
+            Role::Member => {
+                let below = self.shared.outbox.next_number();
+                self.role = Role::Flushing {
+                    below,
+                    since: Instant::now(),
+                };
+                // The next round takes these requests from the outbox.
+                self.shared.wake_worker();
+            }
+            Role::Flushing { below, since } => {
+                if !session.relay.has_requests_below(below) || since.elapsed() > term {
+                    self.leave();
+                }
+            }
+            Role::Left { .. } if session.relay.is_busy() => {
+                self.role = Role::Left {
+                    last_busy: Instant::now(),
+                }
+            }
+            Role::Left { last_busy } => {
+                if last_busy.elapsed() > term {
+                    self.end_session();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn leave(&mut self) {
+        self.role = Role::Left {
+            last_busy: Instant::now(),
+        };
+        self.shared.update(|state| {
+            state.stopped.get_or_insert(ClusterError::Stopped);
+        });
+        self.shared.end_hooks(&ClusterError::Stopped);
+        self.end_session();
+        for reply in self.leave_replies.drain(..) {
+            reply.send(Ok(()));
+        }
+        self.refuse_calls(&ClusterError::Stopped);
+    }
+
+    fn end_session(&mut self) {
+        self.session = None;
+        let term = self.shared.update(|state| state.term.take());
+        // With a shard left, the session has to run out: holders rely on their leases until the
+        // term ends.
+        if let Some(Term { session, .. }) = term
+            && self.log.map.shards.count_of(session) == 0
+            && let Err(error) = self.store.close_session(session)
+        {
+            self.shared.report(error);
+        }
+    }
+
+    /// Answers all calls that are waiting. The member has stopped, so no more come.
+    fn refuse_calls(&mut self, reason: &ClusterError) {
+        let mut state = self.shared.state.lock();
+        debug_assert!(state.stopped.is_some(), "the member still takes calls");
+        self.requests.append(&mut state.requests);
+        self.lookups.append(&mut state.lookups);
+        self.leave_replies.append(&mut state.leave_replies);
+        for watcher in state.watchers.drain(..) {
+            self.leave_replies.push(watcher.reply);
+        }
+        drop(state);
+        for request in self.requests.drain(..) {
+            request.reply.send(Err(reason.clone()));
+        }
+        for reply in self.leave_replies.drain(..) {
+            reply.send(Err(reason.clone()));
+        }
+        for lookup in self.lookups.drain(..) {
+            lookup.reply.send(Err(reason.clone()));
+        }
+    }
+}
+
+/// Whether a shard of this session can still go to another member, or is in transit there.
+fn is_handing_over(session: &Session, map: &Map, max_epoch: u64) -> bool {
+    for record in map.shards.unsettled() {
+        if record.owner == session.id || record.stream() == session.id {
+            return true;
+        }
+    }
+    if session.local_shards.is_handing_over(map) {
+        return true;
+    }
+    map.shards
+        .iter()
+        .any(|record| record.owner == session.id && record.can_move(max_epoch))
+}
+
+impl Joining {
+    fn first_map(&self, shared: &Shared, session: SessionId) -> Map {
+        let (owner, phase) = if shared.only_routes {
+            (NO_OWNER, Phase::Vacant)
+        } else {
+            (session, Phase::Opening)
+        };
+        let mut map = Map {
+            settings: shared.settings(session.get()),
+            ..Map::default()
+        };
+        for span in &self.spans {
+            map.shards.put(Record {
+                span: span.clone(),
+                owner,
+                epoch: self.first_epoch,
+                phase,
+                pin: None,
+            });
+        }
+        map
+    }
+}
+
+/// Also runs if the store panics. The session is left to run out.
+impl Drop for Worker {
+    fn drop(&mut self) {
+        let reason = self.shared.stop(ClusterError::Stopped);
+        self.session = None;
+        self.retained = None;
+        self.shared.update(|state| state.term = None);
+        self.refuse_calls(&reason);
+        if let Some(joining) = &self.joining {
+            joining.reply.send(Err(reason));
+        }
+    }
+}

@@ -1,0 +1,265 @@
+//! The thread that stores the journal's deltas in the stream of the member's session.
+//! `journaled.rs` has the protocol.
+//!
+//! Only this thread applies anything to the member's journal, or makes it forget. It stores the
+//! same steps in the same order, so a replay of the stream gives that journal. All changes that
+//! come during one append make up the next delta.
+//!
+//! The writer has four states:
+//!
+//! 1. *Idle*, until the worker names a session.
+//! 2. *Beginning*: it stores a base in that session's stream, until the store confirms it.
+//! 3. *Paused*: it keeps the delta that was in flight, until the worker resumes it.
+//! 4. *Running*: it stores that delta, the worker's commands, and new deltas, until the session
+//!    ends or the worker names another.
+//!
+//! It repeats an append until the store confirms it, or the stream is given up. So a number never
+//! has two contents. An append that takes a term costs the member its session (`term.rs`), and one
+//! that finds records missing stops the member.
+
+use std::future::{Future, poll_fn};
+use std::mem;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+use super::shared::Shared;
+use crate::engine::block_on::block_on;
+use crate::node::ShardError;
+use crate::node::cluster::journal::commands::{Command, Writer};
+use crate::node::cluster::journal::stream::{self, Change, Stream};
+use crate::node::cluster::{ClusterError, SessionId, Store, StoreError};
+
+/// The pause before an append is repeated. It doubles up to the worker's pause at rest.
+const FIRST_PAUSE: Duration = Duration::from_millis(2);
+
+/// A longer delta has woken many callers. The writer lingers for a quarter of its append, so that
+/// their next locks share the next one. Otherwise they form two groups, and each waits for the
+/// append of the other.
+const LARGE_DELTA: usize = 1 << 10;
+const LONGEST_LINGER: Duration = Duration::from_micros(300);
+
+enum Task {
+    End,
+    Begin(SessionId),
+    Commands(Vec<Command>),
+    Delta(Vec<u8>),
+}
+
+/// The stream takes no more records.
+struct GivenUp;
+
+fn is_base_due(shared: &Shared, stream: &Stream) -> bool {
+    stream.needs_base() && (stream.is_base_overdue() || are_all_shards_served(shared))
+}
+
+fn are_all_shards_served(shared: &Shared) -> bool {
+    let routes = shared.routes.load();
+    routes.map().shards.unsettled().next().is_none()
+}
+
+impl Writer {
+    /// The body of the thread.
+    pub(crate) fn run(&self, shared: &Shared, store: &dyn Store) {
+        // If the store panics, the worker has to stop too.
+        scopeguard::defer! { shared.stop(ClusterError::Stopped); }
+        if let Err(error) = self.serve(shared, store) {
+            shared.stop(error.into());
+        }
+    }
+
+    fn serve(&self, shared: &Shared, store: &dyn Store) -> Result<(), ShardError> {
+        let mut session = None;
+        let mut stream = None::<Stream>;
+        let mut in_flight = None;
+        loop {
+            match self.next_task(session, stream.is_some(), &mut in_flight) {
+                Task::End => return Ok(()),
+                Task::Begin(next) => {
+                    session = Some(next);
+                    stream = Some(Stream::new(next));
+                    if self.store(shared, store, &mut stream, &Change::base(&self.journal)?) {
+                        self.control.lock().begun = session;
+                        shared.wake_worker();
+                    }
+                }
+                Task::Commands(commands) => {
+                    debug_assert!(in_flight.is_none(), "commands overtake a delta");
+                    let has_steps = commands
+                        .iter()
+                        .any(|command| !matches!(command, Command::Forget(_)));
+                    let mut change = if has_steps {
+                        self.begin_change(shared, stream.as_ref())?
+                    } else {
+                        Change::default()
+                    };
+                    let flags = self.execute(commands, &mut change)?;
+                    if has_steps && self.store(shared, store, &mut stream, &change) {
+                        for is_stored in flags {
+                            is_stored.store(true, Ordering::SeqCst);
+                        }
+                        shared.wake_worker();
+                    }
+                }
+                Task::Delta(delta) => {
+                    debug_assert!(in_flight.is_none(), "a delta overtakes another");
+                    let mut change = self.begin_change(shared, stream.as_ref())?;
+                    change.apply(&delta);
+                    let begin = Instant::now();
+                    if self.store(shared, store, &mut stream, &change) {
+                        let took = begin.elapsed();
+                        self.journal.apply(&delta)?;
+                        if delta.len() > LARGE_DELTA {
+                            std::thread::sleep((took / 4).min(LONGEST_LINGER));
+                        }
+                    } else {
+                        in_flight = Some(delta);
+                    }
+                }
+            }
+        }
+    }
+
+    /// An empty change, or a base if one is due. A base shares the append of the next steps, so
+    /// that no caller waits for one more round trip.
+    fn begin_change(&self, shared: &Shared, stream: Option<&Stream>) -> Result<Change, ShardError> {
+        debug_assert!(stream.is_some(), "the writer runs without a stream");
+        match stream {
+            Some(stream) if is_base_due(shared, stream) => Change::base(&self.journal),
+            _ => Ok(Change::default()),
+        }
+    }
+
+    /// Waits for a task. The delta in flight comes before the commands, since these may forget its
+    /// shards.
+    fn next_task(
+        &self,
+        session: Option<SessionId>,
+        has_stream: bool,
+        in_flight: &mut Option<Vec<u8>>,
+    ) -> Task {
+        let mut next_delta = pin!(self.journal.next());
+        let task = poll_fn(|context| {
+            let mut control = self.control.lock();
+            control.waker = Some(context.waker().clone());
+            if control.is_ended {
+                return Poll::Ready(Task::End);
+            }
+            if control.session != session
+                && let Some(next) = control.session
+            {
+                return Poll::Ready(Task::Begin(next));
+            }
+            if !control.is_running || !has_stream {
+                return Poll::Pending;
+            }
+            if let Some(delta) = in_flight.take() {
+                return Poll::Ready(Task::Delta(delta));
+            }
+            if !control.commands.is_empty() {
+                return Poll::Ready(Task::Commands(mem::take(&mut control.commands)));
+            }
+            drop(control);
+            next_delta.as_mut().poll(context).map(Task::Delta)
+        });
+        block_on(task, None, None).unwrap_or(Task::End)
+    }
+
+    /// Returns the flags of the adoptions.
+    fn execute(
+        &self,
+        commands: Vec<Command>,
+        change: &mut Change,
+    ) -> Result<Vec<Arc<AtomicBool>>, ShardError> {
+        let mut flags = Vec::new();
+        for command in commands {
+            match command {
+                Command::Forget(span) => self.journal.forget(span)?,
+                Command::Pause(span) => {
+                    change.depart(&span);
+                    self.journal.pause(&span, 0);
+                }
+                Command::Adopt {
+                    span,
+                    snapshot,
+                    is_stored,
+                } => {
+                    change.adopt(&span, &snapshot);
+                    self.journal.forget(&span)?;
+                    self.journal.apply(&snapshot)?;
+                    self.journal.pause(&span, 0);
+                    flags.push(is_stored);
+                }
+            }
+        }
+        Ok(flags)
+    }
+
+    /// Returns whether the change is durable. Otherwise the stream is gone.
+    fn store(
+        &self,
+        shared: &Shared,
+        store: &dyn Store,
+        stream: &mut Option<Stream>,
+        change: &Change,
+    ) -> bool {
+        let Some(open) = stream else {
+            return false;
+        };
+        let session = open.session;
+        let written = open.write(change, &shared.node, |number, record, keep_from| {
+            shared.state.lock().renewals_in_append = Some(0);
+            let appended = self.repeat(shared, session, || {
+                stream::append(store, session, number, record, keep_from)
+            });
+            shared.state.lock().renewals_in_append = None;
+            if appended.is_ok() {
+                shared.stream_ends.note(session, number);
+            }
+            appended
+        });
+        if written.is_err() {
+            *stream = None;
+        }
+        written.is_ok()
+    }
+
+    /// Calls `append` until the store confirms it, or the session's stream is given up.
+    fn repeat(
+        &self,
+        shared: &Shared,
+        session: SessionId,
+        append: impl Fn() -> Result<(), StoreError>,
+    ) -> Result<(), GivenUp> {
+        let mut pause = FIRST_PAUSE;
+        loop {
+            match append() {
+                Ok(()) => return Ok(()),
+                Err(StoreError::SessionEnded) => {
+                    shared.lose_term(session);
+                    return Err(GivenUp);
+                }
+                Err(error @ StoreError::RolledBack) => {
+                    shared.report(error);
+                    return Err(GivenUp);
+                }
+                Err(error) => shared.report(error),
+            }
+            let given_up = poll_fn(|context| {
+                let mut control = self.control.lock();
+                control.waker = Some(context.waker().clone());
+                if control.is_ended || control.session != Some(session) {
+                    Poll::Ready(GivenUp)
+                } else {
+                    Poll::Pending
+                }
+            });
+            if block_on(given_up, Some(Instant::now() + pause), None).is_some() {
+                return Err(GivenUp);
+            }
+            pause = (pause * 2).min(shared.idle_poll());
+        }
+    }
+}

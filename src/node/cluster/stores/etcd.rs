@@ -1,0 +1,222 @@
+//! The store of a cluster in etcd.
+
+mod registry;
+mod requests;
+
+use std::fmt;
+use std::time::Duration;
+
+use self::requests::Requests;
+use super::pool::{Pool, TIMEOUT, check_cluster};
+use crate::node::cluster::{Changes, Registry, SessionId, Store, StoreError};
+use crate::reservation::ConnectError;
+use crate::reservation::remote::etcd::{Connection, Servers};
+
+/// The store of one cluster in etcd, under the keys `tenure-cluster/<cluster>/`.
+///
+/// It connects at its first call, and starts no thread. So it can be made and dropped inside an
+/// async runtime. (The lookup of a host name takes a thread while it lasts.)
+///
+/// # Costs
+///
+/// A member has two connections, one lease and one watch, however many shards there are. At rest it
+/// only reads and renews its lease, which makes no revision. The leases of moving shards, and later
+/// the calls of their guards, pass through etcd and stay in its history. So let etcd compact it:
+/// `--auto-compaction-retention=1m`.
+///
+/// A journal takes a third connection. **Each record is a revision, and stays in the history after
+/// its removal.** So the database holds what the journals write in up to twice the retention time,
+/// and etcd takes no writes once it reaches its quota (2 GiB by default). The same holds for each
+/// swap of a registry. The store never compacts by itself, since that would cut the history of all
+/// other users of the etcd. Keep `--max-request-bytes` at 1.5 MiB, its default, or above.
+///
+/// # Requirements
+///
+/// - **Servers of version 3.4.31, 3.5.13 or later.** Older ones may end a lease although it was
+///   renewed. Then two members may grant for the rest of a term, and only the tokens protect a
+///   resource.
+/// - **A user** needs to read and write the keys above.
+/// - **Terms** are rounded up to whole seconds, and to etcd's minimum: 2 s with its default timing.
+///   A restart of etcd, or a new leader, gives all sessions a full term again.
+///
+/// ```
+/// use tenure::node::cluster::Etcd;
+///
+/// let endpoints = ["http://10.0.0.1:2379", "http://10.0.0.2:2379"];
+/// let store = Etcd::new(endpoints, "orders")?.user("app", "secret");
+/// assert!(!format!("{store:?}").contains("secret"));
+/// # Ok::<(), tenure::reservation::ConnectError>(())
+/// ```
+pub struct Etcd {
+    servers: Servers,
+    cluster: String,
+    timeout: Duration,
+    pool: Box<Pool<Requests>>,
+}
+
+impl Etcd {
+    /// The store of that cluster, in the servers with those addresses, like `http://10.0.0.1:2379`.
+    ///
+    /// Give every server: after a failure or a timeout, the next one is asked.
+    ///
+    /// # Errors
+    ///
+    /// [`ConnectError::Name`] if there is no address, or unless the cluster's name has 1 to 512
+    /// bytes without slashes and control characters.
+    pub fn new<E: Into<String>>(
+        endpoints: impl IntoIterator<Item = E>,
+        cluster: &str,
+    ) -> Result<Self, ConnectError> {
+        check_cluster(cluster)?;
+        let servers = Servers::new(endpoints);
+        servers.check()?;
+        Ok(Self::of(servers, cluster.to_owned(), TIMEOUT))
+    }
+
+    /// Logs in as that user, and again when the server's token has expired. Errors and `Debug`
+    /// never show the password.
+    #[must_use]
+    pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
+        self.servers.user = Some((name.into(), password.into()));
+        Self::of(self.servers, self.cluster, self.timeout)
+    }
+
+    /// Connects over TLS. Endpoints are then `https://HOST:PORT` or `HOST:PORT`.
+    #[cfg(feature = "etcd-tls")]
+    #[must_use]
+    pub fn tls(mut self, tls: &crate::reservation::Tls) -> Self {
+        self.servers.tls = Some(tls.clone());
+        Self::of(self.servers, self.cluster, self.timeout)
+    }
+
+    /// How long a call may take with its retries: 5 s unless set. A keep-alive takes a quarter of
+    /// the term at most.
+    #[must_use]
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self::of(self.servers, self.cluster, timeout)
+    }
+
+    /// Named values in the same servers, over a connection of their own. A name is a whole key.
+    #[must_use]
+    pub fn registry(&self) -> Registry {
+        Registry::new(self.timeout, |timeout| {
+            Connection::new(self.servers.clone(), timeout)
+        })
+    }
+
+    fn of(servers: Servers, cluster: String, timeout: Duration) -> Self {
+        let connection = |timeout| Requests::new(servers.clone(), &cluster, timeout);
+        Self {
+            pool: Box::new(Pool::new(timeout, connection)),
+            servers,
+            cluster,
+            timeout,
+        }
+    }
+}
+
+impl Store for Etcd {
+    fn open_session(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
+        self.pool.open(
+            async |connection| connection.grant(session, term).await,
+            async |connection| connection.publish(session).await,
+        )
+    }
+
+    fn keep_alive(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
+        self.pool.keep_alive(term, async |connection| {
+            connection.keep_alive(session).await
+        })
+    }
+
+    fn close_session(&self, session: SessionId) -> Result<(), StoreError> {
+        self.pool
+            .call(async |connection| connection.close(session).await)
+    }
+
+    fn read(&self, after: u64) -> Result<Changes, StoreError> {
+        self.pool
+            .call(async |connection| connection.read(after).await)
+    }
+
+    fn append(&self, index: u64, entry: &[u8], keep_from: u64) -> Result<(), StoreError> {
+        let appended = self
+            .pool
+            .call(async |connection| connection.append(index, entry, keep_from).await)?;
+        appended.then_some(()).ok_or(StoreError::Conflict)
+    }
+
+    fn put_blob(&self, session: SessionId, number: u64, blob: &[u8]) -> Result<(), StoreError> {
+        let stored = self
+            .pool
+            .call(async |connection| connection.put_blob(session, number, blob).await)?;
+        stored.then_some(()).ok_or(StoreError::SessionEnded)
+    }
+
+    fn blob(&self, session: SessionId, number: u64) -> Result<Option<Vec<u8>>, StoreError> {
+        self.pool
+            .call(async |connection| connection.blob(session, number).await)
+    }
+
+    fn remove_blobs(&self, session: SessionId, below: u64) -> Result<(), StoreError> {
+        self.pool
+            .call(async |connection| connection.remove_blobs(session, below).await)
+    }
+
+    fn wait(&self, after: u64, timeout: Duration) -> bool {
+        self.pool.wait(after, timeout)
+    }
+
+    fn keeps_journals(&self) -> bool {
+        true
+    }
+
+    fn checks_records(&self) -> bool {
+        true
+    }
+
+    fn append_record(
+        &self,
+        session: SessionId,
+        number: u64,
+        record: &[u8],
+        keep_from: u64,
+    ) -> Result<(), StoreError> {
+        self.pool.call_for_journal(async |connection| {
+            connection
+                .append_record(session, number, record, keep_from)
+                .await
+        })?
+    }
+
+    fn records(&self, session: SessionId, after: u64) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
+        self.pool
+            .call(async |connection| connection.records(session, after).await)
+    }
+
+    fn stream_ends(&self, streams: &[(SessionId, u64)]) -> Result<Vec<u64>, StoreError> {
+        self.pool
+            .call(async |connection| connection.stream_ends(streams).await)
+    }
+
+    fn streams(&self) -> Result<Vec<SessionId>, StoreError> {
+        self.pool
+            .call(async |connection| connection.streams().await)
+    }
+
+    fn remove_stream(&self, session: SessionId) -> Result<(), StoreError> {
+        self.pool
+            .call(async |connection| connection.remove_stream(session).await)
+    }
+}
+
+/// Without the password.
+impl fmt::Debug for Etcd {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Etcd")
+            .field("endpoints", &self.servers)
+            .field("cluster", &self.cluster)
+            .field("timeout", &self.timeout)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,77 @@
+//! The requests of a registry to etcd. A name is a whole key, and each request is one transaction,
+//! or one for each swap.
+
+use etcd_client::{
+    Compare, CompareOp, DeleteOptions, GetOptions, KvClient, Txn, TxnOp, TxnOpResponse,
+};
+use tokio::task::JoinSet;
+
+use crate::node::cluster::stores::registry::{self, Attempt, Handle, Request, Swap, Values};
+use crate::reservation::remote::etcd::Connection;
+use crate::reservation::remote::retry::{Fault, Reconnect};
+
+impl registry::Connection for Connection {
+    fn reconnect(&mut self) -> &mut dyn Reconnect {
+        self
+    }
+
+    fn handle(&mut self) -> Attempt<'_, Box<dyn Handle>> {
+        Box::pin(async { Ok(Box::new(self.kv().await?) as Box<dyn Handle>) })
+    }
+}
+
+impl Handle for KvClient {
+    fn send(self: Box<Self>, request: Request<'_>) -> Attempt<'_, Values> {
+        Box::pin(async move {
+            // etcd syncs concurrent transactions together.
+            let mut values = Values::new();
+            let mut calls = JoinSet::new();
+            for transaction in transactions(request) {
+                let mut client = (*self).clone();
+                calls.spawn(async move { client.txn(transaction).await });
+            }
+            while let Some(ended) = calls.join_next().await {
+                let response = ended.map_err(|error| Fault::Transient(error.to_string()))??;
+                for answer in response.op_responses() {
+                    if let TxnOpResponse::Get(mut found) = answer {
+                        values.extend(found.take_kvs().into_iter().map(|stored| {
+                            let (name, value) = stored.into_key_value();
+                            (String::from_utf8_lossy(&name).into_owned(), value)
+                        }));
+                    }
+                }
+            }
+            Ok(values)
+        })
+    }
+}
+
+fn transactions(request: Request<'_>) -> Vec<Txn> {
+    let steps = match request {
+        Request::Get(names) => {
+            let reads = names.iter().map(|name| TxnOp::get(name.as_str(), None));
+            reads.collect()
+        }
+        Request::List(prefix) => vec![TxnOp::get(prefix, Some(GetOptions::new().with_prefix()))],
+        Request::Swap(swaps) => return swaps.iter().map(swap).collect(),
+        Request::Remove { first, end } => vec![TxnOp::delete(
+            first,
+            Some(DeleteOptions::new().with_range(end)),
+        )],
+    };
+    vec![Txn::new().and_then(steps)]
+}
+
+fn swap(swap: &Swap<'_>) -> Txn {
+    let name = swap.name;
+    let condition = match swap.old {
+        Some(old) => Compare::value(name, CompareOp::Equal, old),
+        None => Compare::create_revision(name, CompareOp::Equal, 0),
+    };
+    let mut steps = vec![TxnOp::put(name, swap.new, None), TxnOp::get(name, None)];
+    steps.extend(
+        swap.other
+            .map(|(name, value)| TxnOp::put(name, value, None)),
+    );
+    Txn::new().when([condition]).and_then(steps)
+}
