@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::*;
+use crate::collections::SortedMap;
 use crate::node::Span;
 use crate::node::cluster::map::record::{BlobRange, Phase, Record};
 use crate::node::cluster::map::{Link, Membership, Settings};
@@ -47,13 +48,13 @@ fn map_of(spans: impl IntoIterator<Item = Span>) -> Map {
             has_journal: false,
         },
         is_uneven: true,
-        members: [(session(7), member)].into(),
+        members: [(session(7), member)].into_iter().collect(),
         shards: spans
             .into_iter()
             .zip(phases.into_iter().cycle())
             .map(record)
             .collect(),
-        batches: [].into(),
+        batches: SortedMap::new(),
     }
 }
 

@@ -165,7 +165,7 @@ impl Requests {
             for stored in answer.take_kvs() {
                 let number = number_after(&prefix, &stored)?;
                 next = number.saturating_add(1);
-                bytes = bytes + stored.value().len();
+                bytes += stored.value().len();
                 page.push((number, stored.into_key_value().1));
             }
             count = PAGE_BYTES.saturating_sub(bytes) / MAX_VALUE;
