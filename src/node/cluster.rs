@@ -92,6 +92,7 @@ pub use self::stores::memory::Memory;
 #[cfg(feature = "postgres")]
 pub use self::stores::postgres::Postgres;
 #[cfg(any(feature = "etcd", feature = "postgres"))]
+#[doc(hidden)]
 pub use self::stores::registry::{Registry, Swap};
 use crate::ToKey;
 use crate::node::{Node, NodeBuilder, Span};

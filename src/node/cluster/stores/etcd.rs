@@ -98,6 +98,7 @@ impl Etcd {
 
     /// Named values in the same servers, over a connection of their own. A name is a whole key.
     #[must_use]
+    #[doc(hidden)]
     pub fn registry(&self) -> Registry {
         Registry::new(self.timeout, |timeout| {
             Connection::new(self.servers.clone(), timeout)

@@ -102,6 +102,7 @@ impl Postgres {
     /// They are the rows of `tenure_cluster (name text PRIMARY KEY, value bytea NOT NULL)`, which
     /// it creates if it is missing.
     #[must_use]
+    #[doc(hidden)]
     pub fn registry(&self) -> Registry {
         Registry::new(self.timeout, |timeout| {
             Table::new(self.servers.clone(), timeout)
