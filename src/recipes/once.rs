@@ -63,9 +63,8 @@ type Fingerprint = Arc<[u8]>;
 ///
 /// - [`run`](Self::run) and [`run_async`](Self::run_async) keep them in memory, for all clones.
 ///   After a crash, all operations may run again.
-/// - [`run_in_postgres`](Self::run_in_postgres) and [`run_in_sqlite`](Self::run_in_sqlite) keep
-///   them in a table. The operation's changes and its outcome commit atomically, in one
-///   transaction.
+/// - `run_in_postgres` and `run_in_sqlite` keep them in a table. The operation's changes and its
+///   outcome commit atomically, in one transaction.
 ///
 /// # Examples
 ///
