@@ -9,7 +9,7 @@
 # notices, is said in its first lines. The tree is copied; nothing here is touched. What it depends on is built for both.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
+export TENURE_TEST_FULL=1 CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
 log="$CARGO_TARGET_DIR/teeth/log"
 tree="$CARGO_TARGET_DIR/teeth/tree"
 # A broken test may wait for ever.

@@ -12,6 +12,7 @@
 )]
 
 pub mod clock;
+pub mod effort;
 pub mod ledger;
 pub mod lock_modes;
 pub mod observed;

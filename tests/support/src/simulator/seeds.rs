@@ -14,6 +14,7 @@ use std::{panic, thread};
 use super::remote::{self, Fault, Log, Plan};
 use super::script::{Acquisition, Begin, Options, Script, Step};
 use super::{Notes, Subject};
+use crate::effort::sample;
 
 /// A case that takes longer is in a deadlock. It is not shrunk.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -123,7 +124,8 @@ fn variable(name: &str) -> Option<u64> {
 }
 
 fn seed_count() -> u64 {
-    variable("TENURE_TEST_SEEDS").unwrap_or(if cfg!(debug_assertions) { 100 } else { 1_000 })
+    let all = if cfg!(debug_assertions) { 100 } else { 1_000 };
+    variable("TENURE_TEST_SEEDS").unwrap_or(sample(all))
 }
 
 pub fn bytes(seed: u64, length: usize) -> Vec<u8> {
@@ -259,7 +261,7 @@ pub fn simulate_remote_callers<L: Log + 'static>() {
 
 /// Checks that some seeds give the same messages and tokens in each run.
 pub fn assert_seeds_replay<L: Log>() {
-    for seed in 0..variable("TENURE_TEST_SEEDS").map_or(5, |count| count.div_ceil(20)) {
+    for seed in 0..variable("TENURE_TEST_SEEDS").map_or(sample(5), |count| count.div_ceil(20)) {
         let Remote(plan, _) = Remote::<L>::of_seed(seed);
         assert_eq!(
             remote::run::<L>(&plan),

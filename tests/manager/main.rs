@@ -1,0 +1,9 @@
+//! A `LockManager`, and what is built on one.
+
+mod checkpoints;
+mod leases;
+mod queues;
+mod recipes;
+mod replica;
+mod threads;
+mod transactions;

@@ -1,0 +1,385 @@
+//! Leases, sets of leases and sessions on other nodes.
+
+use std::pin::{Pin, pin};
+use std::task::Poll;
+
+use tenure::{
+    AcquireError, DurableError, FencingToken, Lease, Loss, Mode, ReleaseError, RenewError,
+    SessionError,
+};
+
+use crate::coordinator::world::{CLIENT, STEP, TTL, World, poll};
+
+#[test]
+fn a_lease_has_all_its_calls_across_moves() {
+    for at in [CLIENT, 0] {
+        let world = World::instant();
+        let (node, key) = (
+            &world.nodes[at],
+            "a key whose name is too long for its identity",
+        );
+        let mut lease = node.try_acquire(key, 1, TTL).unwrap();
+        let (first, lost) = (lease.token(), lease.lost());
+        assert!(
+            matches!(node.try_acquire(key, 2, TTL), Err(AcquireError::Held { token, .. }) if token == first)
+        );
+        lease.renew(10 * TTL).unwrap();
+        world.pass(4 * TTL);
+        world.relocate(0, 1);
+        assert!(lease.is_live() && lease.remaining() > 5 * TTL);
+        assert_eq!(lease.durable().wait(), Err(DurableError::NoJournal));
+
+        lease.downgrade().unwrap();
+        let reader = node.acquire(key, 2, TTL).shared().try_now().unwrap();
+        assert_eq!(
+            lease.upgrade(TTL).wait_timeout(std::time::Duration::ZERO),
+            Err(AcquireError::TimedOut)
+        );
+        assert_eq!(lease.mode(), Mode::Shared);
+        let mut upgrade = lease.upgrade(TTL);
+        assert!(poll(Pin::new(&mut upgrade)).is_pending());
+        world.relocate(0, 2);
+        drop(reader);
+        world.run(upgrade).unwrap();
+        assert!(lease.token() > first && lost.now().is_none());
+        assert_eq!(
+            node.validate(key, lease.token()).unwrap().mode,
+            Mode::Exclusive
+        );
+        lease.release().unwrap();
+        assert_eq!((world.locks(), lost.now()), (0, Some(Loss::Released)));
+    }
+}
+
+#[test]
+fn a_grant_and_a_renewal_survive_a_failover() {
+    let world = World::new(true);
+    let lease = world
+        .run(world.client().acquire("k", 1, TTL).try_async())
+        .unwrap();
+    world.relocate(1, 2);
+    let until = world.run(lease.renew_async(10 * TTL)).unwrap();
+    world.pass(5 * TTL);
+    world.relocate(1, 0);
+    assert!(world.run(lease.durable()).unwrap() >= until);
+    world.run(lease.release_async()).unwrap();
+    world.relocate(1, 1);
+    world.settle();
+    assert_eq!(world.nodes[1].holder("k"), Ok(None));
+}
+
+#[test]
+fn the_options_of_a_lease_reach_its_shard_and_move_with_it() {
+    for has_journals in [false, true] {
+        let world = World::new(has_journals);
+        let acquire = |key| world.client().acquire(key, 1, TTL);
+        let expired = world.run(acquire("j").lock_delay(3 * TTL)).unwrap();
+        let released = world.run(acquire("k").lock_delay(3 * TTL)).unwrap();
+        world
+            .run(
+                world
+                    .run(acquire("l").min_hold(3 * TTL))
+                    .unwrap()
+                    .release_async(),
+            )
+            .unwrap();
+        let _permits = [(); 2].map(|()| world.run(acquire("m").permit(2)).unwrap());
+        world.relocate(1, 2);
+        assert!(matches!(
+            world.run(acquire("m").permit(2).try_async()),
+            Err(AcquireError::Held { .. })
+        ));
+        drop(released);
+        world.pass(2 * TTL);
+        drop(expired);
+        for (key, is_delayed) in [("j", true), ("k", false), ("l", true)] {
+            let answer = world.run(acquire(key).try_async());
+            assert_eq!(
+                matches!(answer, Err(AcquireError::Delayed { .. })),
+                is_delayed,
+                "{key} {has_journals}"
+            );
+        }
+        let high = acquire("n").at_least(FencingToken::new(1 << 60).unwrap());
+        assert!(matches!(
+            world.run(high.try_async()),
+            Err(AcquireError::EpochExhausted { .. })
+        ));
+        assert!(matches!(
+            world.run(acquire("n").permit(0)),
+            Err(AcquireError::Permits { of: 0 })
+        ));
+    }
+}
+
+#[test]
+fn a_reentrant_lease_ends_with_its_last_entry() {
+    let world = World::instant();
+    let enter = |mode| {
+        world
+            .client()
+            .acquire("k", 1, TTL)
+            .mode(mode)
+            .reentrant()
+            .wait()
+    };
+    let (outer, inner) = (
+        enter(Mode::Exclusive).unwrap(),
+        enter(Mode::Shared).unwrap(),
+    );
+    assert_eq!(outer.token(), inner.token());
+    outer.release().unwrap();
+    assert_eq!(
+        world.nodes[1].validate("k", inner.token()).unwrap().mode,
+        Mode::Shared
+    );
+    assert!(matches!(
+        enter(Mode::Exclusive),
+        Err(AcquireError::Deadlock { .. })
+    ));
+    drop(inner);
+    assert_eq!(world.locks(), 0);
+}
+
+#[test]
+fn lost_says_how_a_lease_has_ended() {
+    let world = World::instant();
+    let acquire = |key| world.client().acquire(key, 1, TTL);
+    let leases = [acquire("a"), acquire("k"), acquire("x").auto_renew(3 * TTL)]
+        .map(|acquire| acquire.wait().unwrap());
+    let lost = leases.each_ref().map(Lease::lost);
+    world.nodes[1].revoke("k").unwrap();
+    world.pass(TTL + STEP);
+    assert_eq!(
+        lost.each_ref().map(tenure::Lost::now),
+        [Some(Loss::Expired), Some(Loss::Revoked), None]
+    );
+    world.pass(2 * TTL);
+    assert_eq!((lost[2].now(), world.locks()), (Some(Loss::MaxHold), 0));
+    assert!(
+        Lease::release_many(leases)
+            .iter()
+            .all(|answer| matches!(answer, Err(ReleaseError::Expired { .. })))
+    );
+}
+
+#[test]
+fn a_lease_that_was_reported_over_stays_over() {
+    let world = World::instant();
+    let lease = world.client().try_acquire("k", 1, TTL).unwrap();
+    let (lost, token) = (lease.lost(), lease.token());
+    world.network().cut_off = Some(CLIENT);
+    world.nodes[1].renew("k", token, 10 * TTL).unwrap();
+    assert_eq!(world.run(lost), Loss::Expired);
+    world.network().cut_off = None;
+    assert!(!lease.is_live());
+    assert_eq!(lease.renew(TTL), Err(RenewError::Expired { token }));
+    drop(lease);
+    assert_eq!(world.locks(), 0);
+}
+
+#[test]
+fn calls_by_token_work_from_any_node() {
+    let world = World::instant();
+    let token = world.client().try_acquire("k", 7, TTL).unwrap().detach();
+    world.nodes[0].renew("k", token, 3 * TTL).unwrap();
+    world.pass(2 * TTL);
+    assert_eq!(world.nodes[2].validate("k", token).unwrap().owner, 7.into());
+    world.client().release("k", token).unwrap();
+    assert_eq!(
+        world.client().release("k", token),
+        Err(ReleaseError::Expired { token })
+    );
+}
+
+#[test]
+fn acquire_all_waits_for_keys_on_several_nodes() {
+    let world = World::instant();
+    world
+        .client()
+        .try_acquire("k", 2, 3 * TTL)
+        .unwrap()
+        .detach();
+    let all = world
+        .run(world.client().acquire_all(["x", "k", "a"], 1, TTL))
+        .unwrap();
+    assert!(all.deadline() > world.client().now().saturating_add(TTL * 9 / 10));
+    all.renew(3 * TTL).unwrap();
+    world.pass(2 * TTL);
+    assert!(all.is_live() && world.locks() == 3);
+    world.nodes[2].revoke("x").unwrap();
+    assert_eq!(world.run(all.lost()), Loss::Revoked);
+    assert_eq!((all.release(), world.locks()), (Err(SessionError::Over), 0));
+}
+
+#[test]
+fn a_heartbeat_of_a_session_takes_one_request_to_each_node() {
+    let world = World::instant();
+    let session = world.client().session(1, TTL).unwrap();
+    let leases = ["a", "b", "k", "l", "x", "y"].map(|key| session.try_acquire(key).unwrap());
+    assert!(matches!(
+        leases[0].renew(TTL),
+        Err(RenewError::InSession { .. })
+    ));
+    world.network().requests = [0; 4];
+    for _ in 0..5 {
+        world.pass(TTL / 2);
+        session.keep_alive().unwrap();
+    }
+    assert_eq!(world.network().requests, [5, 5, 5, 0]);
+    world.nodes[1].revoke("k").unwrap();
+    session.keep_alive().unwrap();
+    assert!(session.len() == 5 && !leases[2].is_live() && leases[3].is_live());
+    session.close().unwrap();
+    assert!(world.locks() == 0 && !leases[3].is_live());
+}
+
+#[test]
+fn the_end_of_a_session_ends_its_leases_and_its_waits() {
+    for expires in [false, true] {
+        let world = World::instant();
+        let _held = world.nodes[1].try_acquire("k", 2, 10 * TTL).unwrap();
+        let session = world.client().session(1, TTL).unwrap();
+        world.pass(TTL / 2);
+        let lease = session.try_acquire("a").unwrap();
+        let (lost, mut waiting) = (lease.lost(), pin!(session.acquire("k")));
+        assert!(poll(waiting.as_mut()).is_pending());
+        if expires {
+            world.pass(TTL / 2 + STEP);
+            assert!(lost.now().is_some() && world.nodes[1].waits_for().is_empty());
+            // The shard keeps the lease for a TTL from its grant.
+            world.pass(TTL / 2);
+        } else {
+            drop(session);
+        }
+        assert!(world.locks() == 1 && world.nodes[1].waits_for().is_empty());
+        assert!(matches!(
+            poll(waiting),
+            Poll::Ready(Err(AcquireError::SessionOver))
+        ));
+        assert_eq!(lost.now(), Some(Loss::SessionOver));
+    }
+}
+
+#[test]
+fn guards_may_outlive_their_node() {
+    let world = World::instant();
+    let lease = world
+        .client()
+        .try_acquire("k", 1, TTL)
+        .unwrap()
+        .into_owned();
+    let (lost, mut waiting) = (
+        lease.lost(),
+        pin!(world.client().acquire("k", 2, TTL).into_owned()),
+    );
+    assert!(poll(waiting.as_mut()).is_pending());
+    drop(world);
+    assert!(matches!(
+        poll(waiting),
+        Poll::Ready(Err(AcquireError::Closed))
+    ));
+    assert_eq!(
+        (lost.now(), lease.release()),
+        (Some(Loss::Closed), Err(ReleaseError::Closed))
+    );
+}
+
+#[test]
+fn a_failover_during_a_downgrade_leaves_the_lease_in_force() {
+    let world = World::new(true);
+    let mut lease = world.run(world.client().acquire("k", 1, TTL)).unwrap();
+    world.network().is_instant = true;
+    assert!(poll(pin!(lease.downgrade_async())).is_pending());
+    world.relocate(1, 1);
+    world.pass(TTL / 2);
+    assert_eq!(
+        world.nodes[1].validate("k", lease.token()).unwrap().mode,
+        Mode::Shared
+    );
+}
+
+#[test]
+fn the_options_of_an_entry_are_its_own() {
+    let world = World::instant();
+    let enter = || world.client().acquire("k", 1, TTL).reentrant();
+    let (outer, inner) = (
+        enter().wait().unwrap(),
+        enter().auto_renew(10 * TTL).wait().unwrap(),
+    );
+    assert!(matches!(
+        enter().lock_delay(TTL).try_now(),
+        Err(AcquireError::Held { .. })
+    ));
+    world.pass(2 * TTL);
+    inner.release().unwrap();
+    world.pass(TTL + STEP);
+    assert!(!outer.is_live());
+}
+
+#[test]
+fn a_check_finds_that_a_lease_was_shortened() {
+    let world = World::instant();
+    let lease = world.client().try_acquire("k", 1, 10 * TTL).unwrap();
+    world.nodes[1].set_ttl("k", lease.token(), TTL).unwrap();
+    assert_eq!(lease.remaining(), TTL);
+}
+
+#[test]
+fn no_call_stays_with_a_leader_that_is_cut_off_from_its_log() {
+    for case in 0..18 {
+        let world = World::new(true);
+        world.network().follows_leaders = true;
+        world.network().polls = case % 2 == 0;
+        world.network().reaches_clients = true;
+        let lease = world
+            .run(world.client().acquire("k", 1, 100 * TTL))
+            .unwrap();
+        // The courier's turn differs.
+        for _ in 0..case / 6 {
+            world.run(lease.durable()).unwrap();
+        }
+        world.network().cut_off = Some(1);
+        world.relocate(1, 2);
+        world.settle();
+        let next = world.client().acquire("k", 2, TTL);
+        if case % 3 == 0 {
+            world.run(lease.release_async()).unwrap();
+            continue;
+        }
+        world.nodes[2].revoke("k").unwrap();
+        let granted = if case % 3 == 1 {
+            world.run(next)
+        } else {
+            world.run(next.try_async())
+        };
+        assert!(granted.is_ok(), "case {case}: {granted:?}");
+    }
+}
+
+#[test]
+fn a_session_that_is_cut_off_expires_with_its_leases() {
+    let world = World::new(true);
+    let session = world.client().session(1, TTL).unwrap();
+    let (lost, _lease) = (session.lost(), world.run(session.acquire("k")).unwrap());
+    world.network().cut_off = Some(CLIENT);
+    while session.is_live() {
+        assert_eq!(world.locks(), 1);
+        world.run(session.keep_alive_async()).unwrap_err();
+    }
+    assert_eq!(lost.now(), Some(Loss::SessionOver));
+}
+
+#[test]
+fn a_release_whose_shard_has_forgotten_it_reports_no_loss() {
+    let world = World::new(false);
+    world.connect(10 * TTL);
+    let lease = world.run(world.client().acquire("k", 1, TTL)).unwrap();
+    let mut release = pin!(lease.release_async());
+    assert!(poll(release.as_mut()).is_pending());
+    world.deliver(&world.take()[0]);
+    world.network().cut_off = Some(CLIENT);
+    world.pass(3 * TTL);
+    world.network().cut_off = None;
+    assert_eq!(world.run(release), Err(ReleaseError::Unanswered));
+}

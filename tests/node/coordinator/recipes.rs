@@ -1,0 +1,58 @@
+//! Recipes on coordinating nodes.
+
+use std::pin::pin;
+
+use tenure::node::{Node, Routing};
+use tenure::recipes::{Election, Once};
+
+use crate::coordinator::world::{CLIENT, TTL, World, poll};
+
+#[test]
+fn a_deposed_leader_wins_no_election() {
+    let world = World::new(true);
+    let campaign =
+        |node: usize| Election::new(&world.nodes[node], "a").campaign(node as u64, 100 * TTL);
+    world.network().cut_off = Some(0);
+    world.relocate(0, 2);
+    let _leader = world.run(campaign(2)).unwrap();
+    assert!(world.run(campaign(0)).is_err());
+}
+
+#[test]
+fn a_campaign_waits_through_a_long_term_and_a_failover() {
+    let world = World::new(true);
+    let campaign = |node: usize| Election::new(&world.nodes[node], "k").campaign(node as u64, TTL);
+    let leader = world.run(campaign(CLIENT).auto_renew(100 * TTL)).unwrap();
+    let (lost, mut next) = (leader.lost(), pin!(campaign(0)));
+    world.relocate(1, 2);
+    assert!(world.run_for(25 * TTL, next.as_mut()).is_none());
+    assert!(lost.now().is_none() && world.block(|| leader.is_leader(), || world.settle()));
+    drop(leader);
+    let next = world.run_for(TTL / 2, next).unwrap().unwrap();
+    world.block(|| next.resign(), || world.settle()).unwrap();
+    assert_eq!(world.locks(), 0);
+}
+
+/// The courier runs between two polls, so a call that blocks would get no answer.
+#[test]
+fn an_operation_that_runs_once_awaits_its_renewal() {
+    let routing = Routing::Hashed { slots: 1 };
+    let server = Node::new("bank", routing).unwrap();
+    server.open(0..1, 1).unwrap();
+    let client = Node::builder("bank", routing)
+        .coordinating()
+        .build()
+        .unwrap();
+    let (network, calls) = std::sync::mpsc::channel();
+    client.forward_with(20 * TTL, move |call| _ = network.send(call));
+    let once = Once::new(&client, "payments", 100 * TTL);
+    let mut run = pin!(once.run_async("a", async |_| Ok::<_, ()>(7)));
+    for _request in ["grant", "renewal"] {
+        assert!(poll(run.as_mut()).is_pending());
+        for call in calls.try_iter() {
+            call.answer(&server.receive(call.bytes()).unwrap().unwrap())
+                .unwrap();
+        }
+    }
+    assert!(matches!(poll(run), std::task::Poll::Ready(Ok(7))));
+}

@@ -1,0 +1,4 @@
+//! Nodes: their shards, journals and logs, and their coordinator.
+
+mod coordinator;
+mod shards;

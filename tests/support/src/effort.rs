@@ -1,0 +1,13 @@
+//! How much a test with seeds or rounds does.
+//!
+//! A plain `cargo test` runs each test, but only a sample of the seeds of the slow ones. With
+//! `TENURE_TEST_FULL=1`, as in CI, and in an optimised build, they run all.
+
+/// The number of seeds or rounds to run now, of a test that has `all` of them.
+pub fn sample(all: u64) -> u64 {
+    if cfg!(debug_assertions) && std::env::var_os("TENURE_TEST_FULL").is_none() {
+        all.div_ceil(10)
+    } else {
+        all
+    }
+}
