@@ -96,7 +96,7 @@ end:
     }
     :: d_step { SERVES(me) -> has_lease[me] = 1; is_promised = 1; promiser = me }  /* a grant, or a confirmation */
 
-    /* The node follows the map (local_shards.rs). */
+    /* The node follows the map (member/local_shards.rs). */
     :: d_step {
         state[me] == Frozen && !(seen.owner == me && (seen.epoch == epoch[me] || seen.phase == Changing)) ->
         state[me] = Closed; has_lease[me] = 0
