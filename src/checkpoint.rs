@@ -16,7 +16,7 @@ pub(crate) use self::content::{Content, Log, Renewal, Saved, SavedDelay, SavedOp
 pub use self::error::RestoreError;
 pub(crate) use self::ranges::{Bounds, SavedRange};
 use crate::snapshot::{Holder, SpaceRange};
-use crate::types::{FencingToken, HashSeed, Key, OwnerId, Timestamp};
+use crate::types::{FencingToken, HashSeed, Key, Nanos, Timestamp};
 
 /// A saved state of a manager: its live leases with their tokens and remaining times, the keys in a
 /// lock-delay or minimum hold, and a floor for all future tokens.
@@ -113,14 +113,14 @@ impl Checkpoint {
         let leases = self.content.by_lease().map(|entries| {
             let saved = &entries[0];
             let remaining = entries.iter().map(|entry| entry.remaining).max();
-            let remaining = remaining.unwrap_or(0);
+            let remaining = remaining.unwrap_or(Nanos::ZERO);
             Holder {
                 key: saved.key,
-                owner: OwnerId(saved.owner),
+                owner: saved.owner,
                 mode: content::mode_of(entries),
                 token: FencingToken::granted(saved.token),
-                deadline: Timestamp::from_nanos(self.content.now.saturating_add(remaining)),
-                remaining: Duration::from_nanos(remaining),
+                deadline: self.content.now.saturating_plus(remaining),
+                remaining: remaining.to_duration(),
             }
         });
         let mut leases = leases.peekable();
@@ -149,11 +149,11 @@ impl Checkpoint {
         self.content.ranges.iter().map(|saved| {
             let holder = Holder {
                 key: saved.key,
-                owner: OwnerId(saved.owner),
+                owner: saved.owner,
                 mode: saved.mode,
                 token: FencingToken::granted(saved.token),
-                deadline: Timestamp::from_nanos(self.content.now.saturating_add(saved.remaining)),
-                remaining: Duration::from_nanos(saved.remaining),
+                deadline: self.content.now.saturating_plus(saved.remaining),
+                remaining: saved.remaining.to_duration(),
             };
             let range = SpaceRange::new(saved.space, &saved.bounds.interval(), saved.is_numeric);
             (holder, range)
@@ -179,7 +179,7 @@ impl Checkpoint {
     /// ```
     pub fn delayed(&self) -> impl Iterator<Item = (Key, Duration)> + '_ {
         let kept = self.content.kept.iter();
-        kept.map(|kept| (kept.key, Duration::from_nanos(kept.remaining)))
+        kept.map(|kept| (kept.key, kept.remaining.to_duration()))
     }
 
     /// Returns the floor: all tokens of a restored manager are above it. `None` if no token had
@@ -193,7 +193,7 @@ impl Checkpoint {
     /// ```
     #[must_use]
     pub fn floor(&self) -> Option<FencingToken> {
-        FencingToken::new(self.content.floor).ok()
+        FencingToken::new(self.content.floor.0).ok()
     }
 
     /// Raises the floor to `token`, if it is lower.
@@ -217,9 +217,9 @@ impl Checkpoint {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn raise_floor(&mut self, token: FencingToken) -> Result<(), RestoreError> {
-        let floor = token.get();
+        let floor = token.to_token();
         if floor > content::MAX_RAISED {
-            return Err(RestoreError::Floor { floor });
+            return Err(RestoreError::Floor { floor: floor.0 });
         }
         if self.content.log.is_some() {
             let reason = "its floor is its log index, which must not be raised";
@@ -239,7 +239,7 @@ impl Checkpoint {
     /// ```
     #[must_use]
     pub fn now(&self) -> Timestamp {
-        Timestamp::from_nanos(self.content.now)
+        self.content.now
     }
 
     /// Returns the length of the manager's tick.
@@ -250,7 +250,7 @@ impl Checkpoint {
     /// ```
     #[must_use]
     pub fn tick(&self) -> Duration {
-        Duration::from_nanos(self.content.tick)
+        self.content.tick.to_duration()
     }
 
     /// Returns the seed with which long keys are hashed.

@@ -90,7 +90,7 @@ use self::transactions::Transactions;
 use crate::routing::Routes;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Ordering, wake};
 use crate::table::{Layout, Local, Origin, Table, Wide};
-use crate::types::HashSeed;
+use crate::types::{HashSeed, Timestamp};
 
 /// Everything behind a manager.
 pub(crate) struct Engine<L: Layout = Wide> {
@@ -308,7 +308,7 @@ impl<L: Layout> Engine<L> {
     /// Runs an operation `f` at the clock reading `now`, and then its deferred work
     /// (`after_op.rs`).
     #[inline]
-    pub(crate) fn with<R>(&self, now: u64, f: impl FnOnce(&mut ThreadState) -> R) -> R {
+    pub(crate) fn with<R>(&self, now: Timestamp, f: impl FnOnce(&mut ThreadState) -> R) -> R {
         self.with_state(thread_state::take(self), now, f)
     }
 
@@ -316,11 +316,11 @@ impl<L: Layout> Engine<L> {
     fn with_state<R>(
         &self,
         mut state: Box<ThreadState>,
-        now: u64,
+        now: Timestamp,
         f: impl FnOnce(&mut ThreadState) -> R,
     ) -> R {
         let thread = &mut *state;
-        thread.now = self.time.tick_of(now);
+        thread.tick = self.time.tick_of(now);
         thread.reading = now;
         thread.observed = self.observers.is_on();
         thread.last_end = None;
@@ -339,7 +339,7 @@ impl<L: Layout> Engine<L> {
     /// Puts back a state from [`take_fast`](Self::take_fast), after a short path that may have left
     /// deferred work.
     #[inline(always)]
-    fn finish(&self, state: Box<ThreadState>, now: u64) {
+    fn finish(&self, state: Box<ThreadState>, now: Timestamp) {
         if state.may_be_unfinished() {
             self.finish_slow(state, now);
         } else {
@@ -349,7 +349,7 @@ impl<L: Layout> Engine<L> {
 
     #[cold]
     #[inline(never)]
-    fn finish_slow(&self, state: Box<ThreadState>, now: u64) {
+    fn finish_slow(&self, state: Box<ThreadState>, now: Timestamp) {
         // With deferred work, the thread keeps its spare slots for the queues that it serves.
         if state.has_deferred_work() || !self.table.settle(&state) {
             self.with_state(state, now, |_| ());

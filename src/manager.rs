@@ -59,6 +59,7 @@ pub use self::builder::Builder;
 pub use self::durable::{Durable, Flush};
 pub use self::events::Events;
 pub use self::lease::Lease;
+use self::lease::{bad_ttl, release_error, renew_error};
 pub use self::lost::Lost;
 pub use self::multi_lease::MultiLease;
 #[cfg(feature = "retry")]
@@ -71,14 +72,13 @@ use crate::engine::driver::Driver;
 use crate::engine::ticks::BadTtl;
 use crate::engine::{Engine, Located, Seen};
 use crate::error::{AcquireError, LiftError, ReleaseError, RenewError, RevokeError, ValidateError};
-use crate::manager::lease::{bad_ttl, release_error, renew_error};
 use crate::queue::PlainRequest;
 use crate::routing::{NotServed, ShardState, SlotGate};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::sync::process::Process;
 use crate::table::{Ended, Given, Name, Wanted};
-use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp, ToKey};
+use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, ToKey, Token};
 
 /// An embedded lock manager: grants leases on keys, each with a fencing token that only rises.
 ///
@@ -175,12 +175,12 @@ impl Drop for Life {
 
 impl Holder {
     /// Describes a lease that was seen at the clock reading `now`.
-    pub(crate) fn of(engine: &Engine, seen: &Seen, now: u64) -> Self {
+    pub(crate) fn of(engine: &Engine, seen: &Seen, now: Timestamp) -> Self {
         let lease = &seen.contents;
         Self {
             mode: seen.mode,
             key: lease.key,
-            owner: OwnerId(lease.owner),
+            owner: lease.owner,
             token: FencingToken::granted(lease.token),
             deadline: engine.time.start_of(lease.deadline),
             remaining: engine.time.until(lease.deadline, now),
@@ -188,7 +188,7 @@ impl Holder {
     }
 
     /// The same, with the deadline capped at the end of the authority lease.
-    pub(crate) fn within_term(engine: &Engine, seen: &Seen, now: u64) -> Self {
+    pub(crate) fn within_term(engine: &Engine, seen: &Seen, now: Timestamp) -> Self {
         let mut seen = *seen;
         let lease = &mut seen.contents;
         lease.deadline = lease
@@ -280,7 +280,7 @@ impl LockManager {
         owner: impl Into<OwnerId>,
         ttl: Duration,
     ) -> Result<Lease<'_>, AcquireError> {
-        self.acquire_now((self.key(&key), key), owner.into(), ttl, 0, None)
+        self.acquire_now((self.key(&key), key), owner.into(), ttl, Token::NONE, None)
     }
 
     /// Acquires a lease like [`try_acquire`](Self::try_acquire), with a token of at least
@@ -313,7 +313,7 @@ impl LockManager {
             (self.key(&key), key),
             owner.into(),
             ttl,
-            at_least.get(),
+            at_least.to_token(),
             None,
         )
     }
@@ -326,12 +326,12 @@ impl LockManager {
         (key, named): (Key, impl ToKey),
         owner: OwnerId,
         ttl: Duration,
-        at_least: u64,
+        at_least: Token,
         gate: Option<SlotGate<'_>>,
     ) -> Result<Lease<'_>, AcquireError> {
         let plain = PlainRequest {
             key,
-            owner: owner.0,
+            owner,
             ttl,
             at_least,
         };
@@ -433,7 +433,7 @@ impl LockManager {
         let Some(wanted) = engine.time.plain_renewal(now, ttl) else {
             return self.renew_confined((self.key(&key), &key), token, ttl);
         };
-        let name = engine.name(key.to_key(&engine.seed), token.get());
+        let name = engine.name(key.to_key(&engine.seed), token.to_token());
         if let Some(deadline) = engine.renew_by_key_fast(&name, &wanted) {
             return Ok(engine.time.start_of(deadline));
         }
@@ -443,7 +443,12 @@ impl LockManager {
     /// Renews a lease that the fast path can't renew.
     #[cold]
     #[inline(never)]
-    fn renew_slow(&self, name: &Name, deadline: u64, now: u64) -> Result<Timestamp, RenewError> {
+    fn renew_slow(
+        &self,
+        name: &Name,
+        deadline: Tick,
+        now: Timestamp,
+    ) -> Result<Timestamp, RenewError> {
         let token = FencingToken::granted(name.token);
         let deadline = match self.in_space(name.key, token) {
             Some(lock) => lock.renew(deadline)?,
@@ -461,7 +466,7 @@ impl LockManager {
         ttl: Duration,
     ) -> Result<Timestamp, RenewError> {
         let engine = &*self.engine;
-        let name = engine.name(key, token.get());
+        let name = engine.name(key, token.to_token());
         match engine.renew_on_node_fast(&name, named.key_bytes(), ttl) {
             Some(until) => Ok(engine.time.start_of(until)),
             None => self.renew_confined_slow(named, name, ttl),
@@ -563,7 +568,7 @@ impl LockManager {
     /// The lease ends once.
     pub fn release(&self, key: impl ToKey, token: FencingToken) -> Result<(), ReleaseError> {
         let engine = &*self.engine;
-        let name = engine.name(key.to_key(&engine.seed), token.get());
+        let name = engine.name(key.to_key(&engine.seed), token.to_token());
         if engine.time.is_confined() {
             return self.release_confined(&name, &key);
         }
@@ -604,12 +609,15 @@ impl LockManager {
             return self.release(key, token);
         };
         coordinator.end_only_guard(key, token);
-        self.release_in_shard(&self.engine.name(key, token.get()), &key)
+        self.release_in_shard(&self.engine.name(key, token.to_token()), &key)
     }
 
     #[inline]
     fn release_in_shard(&self, name: &Name, named: &impl ToKey) -> Result<(), ReleaseError> {
-        let confirmed = self.engine.authority().confirm((name.key, name.token), 0);
+        let confirmed = self
+            .engine
+            .authority()
+            .confirm((name.key, name.token), Tick::ZERO);
         if self.engine.spaces().of(name.key).is_some() {
             self.release_by_name(name)?;
         } else {
@@ -637,7 +645,7 @@ impl LockManager {
     /// term has lapsed.
     pub fn validate(&self, key: impl ToKey, token: FencingToken) -> Result<Holder, ValidateError> {
         let engine = &*self.engine;
-        let name = engine.name(key.to_key(&engine.seed), token.get());
+        let name = engine.name(key.to_key(&engine.seed), token.to_token());
         let now = engine.time.now();
         if let Some(found) = engine.live_fast(name.key, name.hash, now)
             && found.token == name.token
@@ -658,7 +666,7 @@ impl LockManager {
         named: impl ToKey,
     ) -> Result<Holder, ValidateError> {
         let engine = &*self.engine;
-        let name = &self.engine.name(key, token.get());
+        let name = &self.engine.name(key, token.to_token());
         if let Some(found) = self.validate_elsewhere(name, named.key_bytes()) {
             return found;
         }
@@ -676,7 +684,9 @@ impl LockManager {
                     })
             }),
         };
-        let confirmed = engine.authority().confirm((key, token.get()), 0);
+        let confirmed = engine
+            .authority()
+            .confirm((key, token.to_token()), Tick::ZERO);
         let seen = seen.map_err(|error| match self.unless_deposed(&named, name, error) {
             // The next leader may have renewed it.
             ValidateError::Expired { .. }
@@ -829,7 +839,7 @@ impl LockManager {
     /// Returns the time on the manager's clock, as its operations read it.
     #[must_use]
     pub fn now(&self) -> Timestamp {
-        Timestamp::from_nanos(self.engine.time.now())
+        self.engine.time.now()
     }
 
     /// Returns the length of a tick, to which deadlines are rounded up.
@@ -849,7 +859,7 @@ impl LockManager {
         key.to_key(&self.engine.seed)
     }
 
-    fn holder_of(&self, seen: &Seen, now: u64) -> Holder {
+    fn holder_of(&self, seen: &Seen, now: Timestamp) -> Holder {
         Holder::within_term(&self.engine, seen, now)
     }
 
@@ -872,8 +882,10 @@ impl LockManager {
         if !time.is_confined() {
             return holder;
         }
-        let term_end = engine.authority().term_end(holder.key, holder.token.get());
-        let deadline = time.start_of(time.tick_of(holder.deadline.as_nanos()).min(term_end));
+        let term_end = engine
+            .authority()
+            .term_end(holder.key, holder.token.to_token());
+        let deadline = time.start_of(time.tick_of(holder.deadline).min(term_end));
         let cut_off = holder.deadline.saturating_duration_since(deadline);
         Holder {
             deadline,
@@ -883,7 +895,7 @@ impl LockManager {
     }
 
     /// Describes a lease for a list of all, if it is live and not wholly exported.
-    fn live(&self, seen: &Seen, now: u64) -> Option<Holder> {
+    fn live(&self, seen: &Seen, now: Timestamp) -> Option<Holder> {
         let engine = &*self.engine;
         let lock = (seen.contents.key, seen.contents.token);
         let has_left = engine.time.is_confined()

@@ -48,7 +48,7 @@ use crate::queue::PlainRequest;
 pub use crate::routing::{NotServed, Routing, ShardError, ShardState, Span};
 use crate::routing::{Record, SlotGate};
 use crate::snapshot::Holder;
-use crate::types::{Key, OwnerId, ToKey};
+use crate::types::{Epoch, Key, OwnerId, ToKey, Token};
 
 /// A lock manager whose keys belong to shards. It grants only the keys of the shards that are open
 /// on it. With [one option](NodeBuilder::coordinating), its guards lock the keys of all nodes.
@@ -215,6 +215,11 @@ impl Node {
     /// Returns the highest epoch that a shard can have: 1,040,383 by default.
     #[must_use]
     pub fn max_epoch(&self) -> u64 {
+        self.last_epoch().0
+    }
+
+    /// The highest epoch that a shard can have.
+    fn last_epoch(&self) -> Epoch {
         self.handler().routes.max_epoch()
     }
 
@@ -264,7 +269,7 @@ impl Node {
         ShardInfo {
             span: record.span.clone(),
             state: record.gate.state(),
-            epoch: record.gate.epoch(),
+            epoch: record.gate.epoch().0,
             tokens_left: self.handler().tokens_left(record.gate),
         }
     }
@@ -318,15 +323,15 @@ impl Node {
         if self.locks.engine().shards().may_pin(&named) {
             let plain = PlainRequest {
                 key,
-                owner: owner.0,
+                owner,
                 ttl,
-                at_least: 0,
+                at_least: Token::NONE,
             };
             let located = self.locks.acquire_named(&plain, &{ named })?;
             return Ok(Lease::new(self.locks.engine(), key, owner, &located));
         }
         self.locks
-            .acquire_now((key, named), owner, ttl, 0, Some(gate))
+            .acquire_now((key, named), owner, ttl, Token::NONE, Some(gate))
     }
 
     /// Returns the live lease of `key`, like [`LockManager::holder`].

@@ -83,7 +83,7 @@ use crate::error::AcquireError;
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicU64, AtomicUsize, MODELLED, Mutex, MutexGuard, Ordering};
 use crate::table::{BY_TOKEN, Contents, InSession, Pin, table_can_hold};
-use crate::types::{Key, Loss, Mode};
+use crate::types::{Key, Loss, Mode, OwnerId, Tick, Token};
 
 const STRIPES: usize = if MODELLED { 4 } else { 64 };
 
@@ -100,7 +100,7 @@ pub(crate) struct Request {
     pub(crate) options: LeaseOptions,
     pub(crate) session: Option<Arc<SessionCore>>,
     /// The token of the lease that this request upgrades.
-    pub(crate) upgrade: Option<u64>,
+    pub(crate) upgrade: Option<Token>,
     /// The entry of the guard that asks for the upgrade, or `BY_TOKEN`.
     pub(crate) entry: u64,
     /// The lease will have no guard: the caller keeps the token.
@@ -184,7 +184,7 @@ pub(crate) fn add_weak<T>(list: &mut Vec<T>, new: T, is_there: impl Fn(&T) -> bo
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timer {
     pub(crate) cell: u32,
-    pub(crate) set_to: u64,
+    pub(crate) set_to: Tick,
 }
 
 /// A resource that the first waiter lacks, although no lease or lock-delay blocks it.
@@ -197,7 +197,7 @@ pub(crate) enum Shortage {
     Authority,
     /// The next block of tokens: `wanted` would have had to be granted, and `last` is the last
     /// token that may be.
-    Tokens { wanted: u64, last: u64 },
+    Tokens { wanted: Token, last: Token },
     /// Memory of the table.
     Memory,
 }
@@ -216,7 +216,7 @@ pub(crate) struct KeyQueue {
     /// While lanes are open, the queue has no waiter, and `holders` lacks the leases in them.
     pub(crate) lanes: Option<OpenLanes>,
     /// Its only lease belongs to that set, and has that token (`engine/session/deferred/sets.rs`).
-    pub(crate) set: Option<(InSession, u64)>,
+    pub(crate) set: Option<(InSession, Token)>,
     waiters: WaitList,
     /// The light waiters. They come after all others.
     pub(crate) line: Line,
@@ -226,9 +226,9 @@ pub(crate) struct KeyQueue {
     /// served.
     has_lapsed_upgrader: bool,
     /// The end of the lock-delay. Until then the key takes a slot within the limit on leases.
-    pub(crate) delayed_until: Option<u64>,
+    pub(crate) delayed_until: Option<Tick>,
     /// The signals of guards that watch for the end of a plain lease, with its token.
-    watches: Vec<(u64, Weak<Signal>)>,
+    watches: Vec<(Token, Weak<Signal>)>,
     pub(crate) timer: Option<Timer>,
     /// The resource that the first waiter lacks, if any.
     pub(crate) wants: Option<Shortage>,
@@ -236,9 +236,9 @@ pub(crate) struct KeyQueue {
     pub(crate) slot_ticket: Option<u64>,
     /// The tick at which the first waiter is tried again, if no thread will report the end of its
     /// shortage.
-    pub(crate) retry: Option<u64>,
+    pub(crate) retry: Option<Tick>,
     /// Waiters that would enter a lease of their owner, by owner and number.
-    reentrant: SortedSet<(u64, u64)>,
+    reentrant: SortedSet<(OwnerId, u64)>,
     /// The key's last lease that has ended. Set only while the engine is observed.
     pub(crate) last: Option<Contents>,
 }
@@ -330,7 +330,7 @@ impl KeyQueue {
     }
 
     /// Notes that the lease with that token has ended.
-    pub(crate) fn note_end(&mut self, token: u64) {
+    pub(crate) fn note_end(&mut self, token: Token) {
         self.has_lapsed_upgrader |= self.upgraders.hides_upgrade_of(token);
     }
 
@@ -383,9 +383,9 @@ impl KeyQueue {
     /// Whether only its leases could block a new request at that tick, so that the queue need not
     /// be served first.
     #[inline]
-    pub(crate) fn is_quiescent(&self, now: u64) -> bool {
+    pub(crate) fn is_quiescent(&self, tick: Tick) -> bool {
         !self.has_waiters()
-            && self.timer.is_none_or(|timer| timer.set_to > now)
+            && self.timer.is_none_or(|timer| timer.set_to > tick)
             && !self.holders.has_sessions()
             && self.delayed_until.is_none()
             && self.watches.is_empty()
@@ -402,9 +402,9 @@ impl KeyQueue {
 
     /// Whether the queue has nothing to do at that tick but to grant its key in order.
     #[inline(always)]
-    pub(crate) fn is_simple(&self, now: u64) -> bool {
+    pub(crate) fn is_simple(&self, tick: Tick) -> bool {
         self.holders.are_light()
-            && self.holders.lights().due() > now
+            && self.holders.lights().due() > tick
             && !self.has_upgraders()
             && !self.has_reentrants()
             && self.delayed_until.is_none()
@@ -414,9 +414,9 @@ impl KeyQueue {
 
     /// Whether a new request in that mode has to wait at that tick, even if the queue is served.
     #[inline]
-    pub(crate) fn is_closed_to(&self, mode: Mode, now: u64) -> bool {
+    pub(crate) fn is_closed_to(&self, mode: Mode, tick: Tick) -> bool {
         let first = self.head().map_or(mode, |head| head.request.mode);
-        !self.has_upgraders() && self.holders.lights().blocks(first, now)
+        !self.has_upgraders() && self.holders.lights().blocks(first, tick)
     }
 
     #[inline]
@@ -426,7 +426,7 @@ impl KeyQueue {
 
     /// The next tick at which the queue has to be served.
     #[inline]
-    pub(crate) fn next_due(&self) -> Option<u64> {
+    pub(crate) fn next_due(&self) -> Option<Tick> {
         let holders = self.holders.next_due().into_iter();
         let lanes = self.lanes.as_ref().map(|lanes| lanes.sharing.until);
         holders
@@ -437,7 +437,7 @@ impl KeyQueue {
     }
 
     /// The waiters that would enter a lease of that owner.
-    pub(crate) fn reentrants(&self, owner: u64) -> Vec<Arc<Waiter>> {
+    pub(crate) fn reentrants(&self, owner: OwnerId) -> Vec<Arc<Waiter>> {
         let theirs = self.reentrant.range((owner, 0)..=(owner, u64::MAX));
         let waiters = theirs.filter_map(|(_, number)| self.waiters.get(*number));
         waiters.cloned().collect()
@@ -484,21 +484,21 @@ impl KeyQueue {
     }
 
     /// Extends the lock-delay to that tick. Returns true if there was none before.
-    pub(crate) fn delay_until(&mut self, tick: u64) -> bool {
+    pub(crate) fn delay_until(&mut self, tick: Tick) -> bool {
         let new = self.delayed_until.is_none();
         self.delayed_until = self.delayed_until.max(Some(tick));
         new
     }
 
     /// Adds the signal of a guard that watches for the end of the table's lease.
-    pub(crate) fn watch(&mut self, token: u64, signal: &Arc<Signal>) {
+    pub(crate) fn watch(&mut self, token: Token, signal: &Arc<Signal>) {
         let watch = (token, Arc::downgrade(signal));
         add_watch(&mut self.watches, watch, |(_, signal)| signal);
     }
 
     /// Sets the signals of the guards of a lease that is over.
     #[inline]
-    pub(crate) fn signal_end(&mut self, token: u64, loss: Loss, wakes: &mut Vec<Waker>) {
+    pub(crate) fn signal_end(&mut self, token: Token, loss: Loss, wakes: &mut Vec<Waker>) {
         if self.watches.is_empty() {
             return;
         }
@@ -529,13 +529,13 @@ impl KeyQueue {
     }
 
     /// Puts back the signals from [`take_watches`](Self::take_watches).
-    pub(crate) fn return_watches(&mut self, token: u64, watches: Vec<Weak<Signal>>) {
+    pub(crate) fn return_watches(&mut self, token: Token, watches: Vec<Weak<Signal>>) {
         self.watches
             .extend(watches.into_iter().map(|watch| (token, watch)));
     }
 
     /// Takes out the signals of the guards of that lease.
-    pub(crate) fn take_watches(&mut self, token: u64) -> Vec<Weak<Signal>> {
+    pub(crate) fn take_watches(&mut self, token: Token) -> Vec<Weak<Signal>> {
         if self.watches.is_empty() {
             return vec![];
         }
@@ -543,7 +543,7 @@ impl KeyQueue {
             .into_iter()
             .partition(|watch| watch.0 == token);
         self.watches = stay;
-        let gone: Vec<(u64, _)> = gone;
+        let gone: Vec<(Token, _)> = gone;
         gone.into_iter().map(|watch| watch.1).collect()
     }
 }

@@ -126,7 +126,7 @@ use crate::error::BuildError;
 use crate::manager::LockManager;
 use crate::snapshot::Holder;
 use crate::table::Origin;
-use crate::types::{HashSeed, Key, Timestamp, ToKey};
+use crate::types::{HashSeed, Key, Timestamp, ToKey, Token};
 
 /// A lock manager as a deterministic state machine; see the [module](self).
 ///
@@ -219,7 +219,7 @@ impl Replica {
         let locks = builder(&clock, tick, max_leases)
             .key_seed(seed)
             .origin(Origin {
-                floor: 0,
+                floor: Token::NONE,
                 exact: true,
             })
             .build()?;
@@ -252,7 +252,7 @@ impl Replica {
         let clock = ManualClock::new();
         clock.set(now);
         let origin = Origin {
-            floor: log.last_applied,
+            floor: Token(log.last_applied),
             exact: true,
         };
         let locks = builder(&clock, checkpoint.tick(), max_leases).restore_from(
@@ -306,7 +306,7 @@ impl Replica {
     pub fn checkpoint(&self) -> Checkpoint {
         let mut content = save(self.engine());
         // The table's own floor depends on how often it was resized.
-        content.floor = self.last_applied;
+        content.floor = Token(self.last_applied);
         content.log = Some(Log {
             last_applied: self.last_applied,
             max_leases: self.max_leases as u32,
@@ -480,7 +480,7 @@ impl Replica {
         now: Timestamp,
         log_index: u64,
     ) -> Result<Outcome, ReplicaError> {
-        if !(1..=MAX_AT_LEAST).contains(&log_index) {
+        if !(1..=MAX_AT_LEAST.0).contains(&log_index) {
             return Err(ReplicaError::LogIndex { log_index });
         }
         if log_index <= self.last_applied {

@@ -50,7 +50,7 @@ pub use self::span::Span;
 pub(crate) use self::span_map::SpanMap;
 use crate::sync::hint::unlikely;
 use crate::sync::{AtomicU64, Ordering, zeroed_words};
-use crate::types::{Key, MAX_SLOTS};
+use crate::types::{Epoch, Key, MAX_SLOTS, Tick, Token};
 
 /// How a [`Node`](crate::Node) finds the shard of a key. All nodes of a cluster need the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -305,13 +305,13 @@ impl Routes {
     /// Stops the gates of the shards whose own authority terms are over at that tick. Then passes
     /// the earliest end among the others to `then`, under the same lock. Returns whether it has
     /// stopped any, and that end.
-    pub(crate) fn stop_lapsed(&self, tick: u64, then: impl FnOnce(Option<u64>)) -> (bool, u64) {
+    pub(crate) fn stop_lapsed(&self, tick: Tick, then: impl FnOnce(Option<Tick>)) -> (bool, Tick) {
         let mut map = self.map.write().unwrap_or_else(PoisonError::into_inner);
         let mut has_stopped = false;
         let mut next = None;
         for record in map.iter_mut().filter(|record| !record.is_stopped) {
             if record.term() > tick {
-                next = Some(record.term().min(next.unwrap_or(u64::MAX)));
+                next = Some(record.term().min(next.unwrap_or(Tick::ENDLESS)));
                 continue;
             }
             if !std::mem::replace(&mut has_stopped, true) {
@@ -321,7 +321,7 @@ impl Routes {
             self.publish(record);
         }
         then(next);
-        (has_stopped, next.unwrap_or(u64::MAX))
+        (has_stopped, next.unwrap_or(Tick::ENDLESS))
     }
 
     /// Held by each call that changes a lease without a grant, from its load of the gate to its
@@ -336,13 +336,13 @@ impl Routes {
     }
 
     /// The highest epoch: its last token can still be the floor of a checkpoint.
-    pub(crate) fn max_epoch(&self) -> u64 {
-        (((1 << 63) - (1 << 56)) >> self.counter_bits) - 1
+    pub(crate) fn max_epoch(&self) -> Epoch {
+        Epoch(((1 << 63) - (1 << 56)) >> self.counter_bits) - 1
     }
 
     /// The highest token of that epoch.
-    pub(crate) fn last_token(&self, epoch: u64) -> u64 {
-        ((epoch + 1) << self.counter_bits) - 1
+    pub(crate) fn last_token(&self, epoch: Epoch) -> Token {
+        Token((epoch.0 + 1) << self.counter_bits) - 1
     }
 
     /// The bits in which a token equals the table's counter that it was made from.

@@ -167,10 +167,10 @@ use self::token_limit::TokenLimit;
 pub(crate) use self::token_limit::{GROUPS_A_STEP, Steps};
 use crate::routing::Routes;
 use crate::sync::{Arc, AtomicBool, AtomicU64, AtomicUsize, Mutex, SharedArc};
-use crate::types::{BucketHasher, Mode};
+use crate::types::{BucketHasher, Mode, Token};
 
 /// The greatest token: what a signed 64-bit database column holds.
-pub(crate) const MAX_TOKEN: u64 = i64::MAX as u64;
+pub(crate) const MAX_TOKEN: Token = Token(i64::MAX as u64);
 
 /// Cells that a walk passes before it reloads its bucket (rule 13).
 const WALK_CHECK: usize = 32;
@@ -324,7 +324,7 @@ pub(crate) const BY_TOKEN: u64 = u64::MAX;
 pub(crate) struct Name {
     pub(crate) key: crate::Key,
     pub(crate) hash: u64,
-    pub(crate) token: u64,
+    pub(crate) token: Token,
     /// The number of the entry that the caller's guard belongs to, or [`BY_TOKEN`].
     pub(crate) entry: u64,
 }
@@ -377,7 +377,11 @@ impl<L: Layout> Table<L> {
     /// `None` if the allocation fails.
     pub(crate) fn new(buckets: usize, hasher: BucketHasher) -> Option<Self> {
         let min_buckets = buckets.next_power_of_two();
-        let first = Arc::new(Array::first::<L>(min_buckets, 0, (MAX_TOKEN, false))?);
+        let first = Arc::new(Array::first::<L>(
+            min_buckets,
+            Token::NONE,
+            (MAX_TOKEN, false),
+        )?);
         Some(Self {
             slab: Slab::new()?,
             current: SharedArc::new(Some(first)),

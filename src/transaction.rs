@@ -43,7 +43,7 @@ use crate::manager::engine_ref::EngineRef;
 use crate::manager::remote::{self, Wait, blocking};
 use crate::manager::{LockManager, coordinated, durable};
 use crate::queue::Phase;
-use crate::types::{FencingToken, Key, OwnerId, Timestamp, ToKey};
+use crate::types::{FencingToken, Key, OwnerId, Timestamp, ToKey, Token};
 
 /// A savepoint, and the lengths of the transaction's lists at it.
 #[derive(Clone, Copy, Debug)]
@@ -92,7 +92,7 @@ impl LockManager {
     pub fn transaction(&self, owner: impl Into<OwnerId>, ttl: Duration) -> Transaction<'_> {
         Transaction {
             engine: EngineRef::Borrowed(&self.engine, None),
-            state: spare::begin(&self.engine, owner.into().0, ttl),
+            state: spare::begin(&self.engine, owner.into(), ttl),
         }
     }
 }
@@ -234,7 +234,7 @@ impl Transaction<'_> {
     /// Returns the owner of the transaction and of its locks.
     #[must_use]
     pub fn owner(&self) -> OwnerId {
-        OwnerId(self.state.owner)
+        self.state.owner
     }
 
     /// Returns the number of its locks: one for each key, position and range.
@@ -357,22 +357,22 @@ impl Transaction<'_> {
 
         let engine = self.engine.get();
         let transactions = engine.transactions();
-        let now = engine.time.tick_of(engine.time.now());
+        let current_tick = engine.time.tick_of(engine.time.now());
         if self.state.check_forfeits().is_err() {
-            return Some(engine.time.start_of(now));
+            return Some(engine.time.start_of(current_tick));
         }
         let locks = self.state.locks.from(0).map(Lock::name);
         let (remote, here): (Vec<_>, Vec<_>) =
             locks.partition(|&lock| transactions.is_exported(lock));
-        let of = |&(key, token): &(Key, u64)| {
-            let deadline = transactions.deadline(key, token).unwrap_or(now);
+        let of = |&(key, token): &(Key, Token)| {
+            let deadline = transactions.deadline(key, token).unwrap_or(current_tick);
             deadline.min(engine.authority().term_end(key, token))
         };
         let ask = || {
             let sent = remote::send(engine, &remote, Op::Check, self.state.member());
             blocking(sent.outcome(engine, Wait::Block)).result()
         };
-        let elsewhere = (!remote.is_empty()).then(|| ask().unwrap_or(now));
+        let elsewhere = (!remote.is_empty()).then(|| ask().unwrap_or(current_tick));
         let first = here.iter().map(of).chain(elsewhere).min();
         first.map(|tick| engine.time.start_of(tick))
     }

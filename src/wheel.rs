@@ -119,6 +119,7 @@ use self::shard::{HORIZON_BITS, Shard, clamp};
 use self::turn::{Backlog, Tally, Turn};
 use self::word::Word;
 use crate::sync::{AtomicU64, Mutex, Ordering, fence};
+use crate::types::Tick;
 
 /// The last tick that the wheel can be turned to, from its start: one step before deadlines stop
 /// fitting a word.
@@ -161,7 +162,7 @@ pub(crate) struct Advanced {
 #[derive(Debug)]
 pub(crate) struct Wheel {
     /// The tick that the wheel started at. Inside, ticks count from there; none is from before.
-    start: u64,
+    start: Tick,
     shards: Box<[CachePadded<Shard>]>,
     /// The tick that the driver sleeps until: 0 while it is awake, `u64::MAX` if only a wake-up
     /// ends its sleep.
@@ -174,7 +175,7 @@ pub(crate) struct Wheel {
 
 impl Wheel {
     /// A wheel at tick `start`, in `shards` shards or a few more.
-    pub(crate) fn new(shards: usize, start: u64) -> Self {
+    pub(crate) fn new(shards: usize, start: Tick) -> Self {
         let shards = shards.max(1).next_power_of_two();
         Self {
             start,
@@ -191,25 +192,25 @@ impl Wheel {
     ///
     /// The word must be loaded after a sequentially consistent fence that comes after the deadline
     /// was published; then true is a promise. The tick is not before the wheel's start, and below
-    /// `u64::MAX`.
-    pub(crate) fn covers(&self, word: u64, tick: u64) -> bool {
+    /// [`Tick::ENDLESS`].
+    pub(crate) fn covers(&self, word: u64, tick: Tick) -> bool {
         debug_assert!(tick >= self.start, "tick {tick} is before the wheel's time");
-        debug_assert!(tick < u64::MAX, "an unlinked cell covers no tick");
-        Word(word).first_visit() <= tick.wrapping_sub(self.start)
+        debug_assert!(tick < Tick::ENDLESS, "an unlinked cell covers no tick");
+        Word(word).first_visit() <= tick.0.wrapping_sub(self.start.0)
     }
 
     /// Whether the cell is linked at that tick or before: the cheap half of
     /// [`covers`](Self::covers), and true of most cells.
     #[inline(always)]
-    pub(crate) fn is_linked_by(&self, word: u64, tick: u64) -> bool {
+    pub(crate) fn is_linked_by(&self, word: u64, tick: Tick) -> bool {
         Self::is_within(word, self.bound(tick))
     }
 
     /// The first half of [`is_linked_by`](Self::is_linked_by), for a caller that asks about one
     /// tick many times.
     #[inline(always)]
-    pub(crate) fn bound(&self, tick: u64) -> u64 {
-        Word::bound(tick.wrapping_sub(self.start))
+    pub(crate) fn bound(&self, tick: Tick) -> u64 {
+        Word::bound(tick.0.wrapping_sub(self.start.0))
     }
 
     /// The second half.
@@ -224,8 +225,8 @@ impl Wheel {
     /// The deadline must have been published before, for the visit to see it.
     #[cold]
     #[must_use]
-    pub(crate) fn register(&self, cells: &impl Cells, cell: u32, tick: u64) -> bool {
-        self.register_at(cells, cell, tick.saturating_sub(self.start))
+    pub(crate) fn register(&self, cells: &impl Cells, cell: u32, tick: Tick) -> bool {
+        self.register_at(cells, cell, tick.ticks_since(self.start))
     }
 
     /// The same, for a tick that counts from the wheel's start.
@@ -290,16 +291,16 @@ impl Wheel {
     pub(crate) fn advance_to(
         &self,
         cells: &impl Cells,
-        now: u64,
-        mut visit: impl FnMut(u32, u64) -> Option<u64>,
+        now: Tick,
+        mut visit: impl FnMut(u32, Tick) -> Option<Tick>,
     ) -> Option<Advanced> {
         let start = self.start;
         let mut visit = |cell, now| {
             let next = visit(cell, start + now);
-            next.map(|tick: u64| tick.saturating_sub(start))
+            next.map(|tick: Tick| tick.ticks_since(start))
         };
         // A wheel at its end stands still instead of wrapping.
-        let now = now.saturating_sub(start).min(LAST_NOW);
+        let now = now.ticks_since(start).min(LAST_NOW);
         // Publishes the tick to whichever thread gets the lock. Of several the latest counts, so
         // the wheel never turns back. Partner: the acquire below, in that thread.
         self.wanted.fetch_max(now, Ordering::AcqRel);
@@ -376,7 +377,7 @@ impl Wheel {
     /// Never later than the tick of any cell that is fully registered; earlier when cells
     /// have to be moved, which takes a few advances on a cell's way. It is not after the wheel's
     /// position if something is overdue. Costs up to 5,120 loads of 320 lines a shard.
-    pub(crate) fn next_due(&self) -> Option<u64> {
+    pub(crate) fn next_due(&self) -> Option<Tick> {
         self.first_due().map(|due| self.start + due)
     }
 
@@ -389,8 +390,8 @@ impl Wheel {
     /// woken). False if it must not, because something is due before. If true, each thread that
     /// registers a cell for an earlier tick has to wake the driver, which must call
     /// [`woke`](Self::woke) when it goes on.
-    pub(crate) fn prepare_sleep(&self, until: Option<u64>) -> bool {
-        let until = until.map_or(u64::MAX, |until| until.saturating_sub(self.start));
+    pub(crate) fn prepare_sleep(&self, until: Option<Tick>) -> bool {
+        let until = until.map_or(u64::MAX, |until| until.ticks_since(self.start));
         self.sleep_until.store(until, Ordering::Relaxed);
         // Partner: the fence before each `asleep_at`.
         fence(Ordering::SeqCst);

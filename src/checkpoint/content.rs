@@ -16,14 +16,13 @@
 //! A checkpoint is written in the oldest format that can represent it. So one without such leases
 //! has format 1, which every version reads.
 
-use std::time::Duration;
-
 use super::ranges::check_length;
 use super::{RestoreError, SavedRange};
 use crate::clock::limits::{MAX_TICK, MIN_TICK};
 use crate::table::{MOST_SHARERS, table_can_hold};
 use crate::types::{
-    FencingToken, HashSeed, KINDS, Key, KeyHash, MAX_PERMITS, Mode, are_compatible,
+    FencingToken, HashSeed, KINDS, Key, KeyHash, MAX_PERMITS, Mode, Nanos, OwnerId, Timestamp,
+    Token, are_compatible,
 };
 
 /// The first format, used by all checkpoints that do not need a later one.
@@ -36,11 +35,11 @@ pub(crate) const FORMAT: u32 = 5;
 pub(crate) const WITH_RANGES: u32 = 4;
 
 /// The highest floor that can be restored. It leaves 2^55 tokens above it.
-pub(crate) const MAX_FLOOR: u64 = FencingToken::MAX.get() - (1 << 55);
+pub(crate) const MAX_FLOOR: Token = Token(FencingToken::MAX.get() - (1 << 55));
 
 /// The highest value to which a floor can be raised. It leaves 2^55 tokens up to [`MAX_FLOOR`],
 /// which the restored manager can grant before its own checkpoints can't be restored.
-pub(crate) const MAX_RAISED: u64 = MAX_FLOOR - (1 << 55);
+pub(crate) const MAX_RAISED: Token = Token(MAX_FLOOR.0 - (1 << 55));
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Deserialize))]
@@ -48,10 +47,10 @@ pub(crate) struct Content {
     pub(crate) format: u32,
     /// Only its secret: see `hash`.
     pub(crate) seed: HashSeed,
-    pub(crate) tick: u64,
+    pub(crate) tick: Nanos,
     /// The reading of the manager's clock.
-    pub(crate) now: u64,
-    pub(crate) floor: u64,
+    pub(crate) now: Timestamp,
+    pub(crate) floor: Token,
     /// Only for replicas.
     pub(crate) log: Option<Log>,
     /// Sorted by key and token. The entries of a lease are in the order of their arrival.
@@ -75,16 +74,19 @@ pub(crate) struct Log {
 }
 
 /// An entry of a lease. Most leases have one.
+///
+/// Its times count from the moment of its checkpoint or export. In a journal they count from the
+/// origin of a clock: see [`Nanos::after_origin`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Saved {
     pub(crate) key: Key,
-    pub(crate) owner: u64,
-    pub(crate) token: u64,
+    pub(crate) owner: OwnerId,
+    pub(crate) token: Token,
     pub(crate) mode: Mode,
     /// The number of identical entries. More than one only in format 1.
     pub(crate) entries: u32,
-    pub(crate) remaining: u64,
+    pub(crate) remaining: Nanos,
     pub(crate) terms: Option<SavedOptions>,
 }
 
@@ -93,11 +95,11 @@ pub(crate) struct Saved {
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct SavedOptions {
     /// After an unclean end, the key is blocked for so long.
-    pub(crate) lock_delay: u64,
+    pub(crate) lock_delay: Nanos,
     /// The key is granted to no other acquisition for so long from `now`.
-    pub(crate) min_hold: u64,
+    pub(crate) min_hold: Nanos,
     /// The lease ends after this time at the latest.
-    pub(crate) max_hold: Option<u64>,
+    pub(crate) max_hold: Option<Nanos>,
     /// The automatic renewal of the lease. Exports have it. In a checkpoint of an earlier version
     /// it is ignored, since the lease's guard is gone.
     pub(crate) renewal: Option<Renewal>,
@@ -106,15 +108,15 @@ pub(crate) struct SavedOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Renewal {
-    pub(crate) ttl: u64,
+    pub(crate) ttl: Nanos,
     /// The time of the next renewal.
-    pub(crate) due: u64,
+    pub(crate) due: Nanos,
 }
 
 impl Renewal {
     /// As `due`: no caller has taken the entry yet. The renewal begins when its guard has renewed
     /// it.
-    pub(crate) const UNTAKEN: u64 = u64::MAX;
+    pub(crate) const UNTAKEN: Nanos = Nanos::MAX;
 }
 
 /// A key in a lock-delay or minimum hold after its last lease.
@@ -122,7 +124,7 @@ impl Renewal {
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct SavedDelay {
     pub(crate) key: Key,
-    pub(crate) remaining: u64,
+    pub(crate) remaining: Nanos,
 }
 
 impl Saved {
@@ -141,7 +143,7 @@ impl Saved {
     }
 
     /// Returns the key and the token, by which leases are sorted.
-    pub(crate) fn name(&self) -> (Key, u64) {
+    pub(crate) fn name(&self) -> (Key, Token) {
         (self.key, self.token)
     }
 }
@@ -156,8 +158,8 @@ impl Content {
         Self {
             format: Self::format_of(&leases, &ranges, KeyHash::SipHash),
             seed: HashSeed::new(0),
-            tick: MIN_TICK.as_nanos() as u64,
-            now: 0,
+            tick: Nanos(MIN_TICK.as_nanos() as u64),
+            now: Timestamp::ZERO,
             floor: MAX_FLOOR,
             log: None,
             leases,
@@ -224,12 +226,14 @@ impl Content {
                 known: FORMAT,
             });
         }
-        let tick = Duration::from_nanos(self.tick);
+        let tick = self.tick.to_duration();
         if !(MIN_TICK..=MAX_TICK).contains(&tick) {
             return Err(RestoreError::Tick { tick });
         }
         if self.floor > MAX_FLOOR {
-            return Err(RestoreError::Floor { floor: self.floor });
+            return Err(RestoreError::Floor {
+                floor: self.floor.0,
+            });
         }
         for pair in self.leases.windows(2) {
             let lease = &pair[0];
@@ -275,11 +279,11 @@ impl Content {
     fn check_lease(&self, lease: &Saved) -> Result<(), RestoreError> {
         let key = lease.key;
         let bad = |reason| Err(RestoreError::Lease { key, reason });
-        if !(1..=self.floor).contains(&lease.token) {
+        if !(Token(1)..=self.floor).contains(&lease.token) {
             return Err(RestoreError::Token {
                 key,
-                token: lease.token,
-                floor: self.floor,
+                token: lease.token.0,
+                floor: self.floor.0,
             });
         }
         check_length(key, lease.remaining)?;
@@ -307,7 +311,7 @@ impl Content {
     /// Checks the rules that apply only to replicas.
     fn check_log(&self, log: Log) -> Result<(), RestoreError> {
         let bad = |reason| Err(RestoreError::Replica { reason });
-        if log.last_applied != self.floor {
+        if Token(log.last_applied) != self.floor {
             return bad("its floor is not its log index");
         }
         if self.len() + self.kept.len() > log.max_leases as usize {

@@ -1,10 +1,8 @@
 //! The locks of spaces, as checkpoints and exports store them.
 
-use std::time::Duration;
-
 use super::RestoreError;
 use crate::clock::limits::LONGEST_TTL;
-use crate::types::{Interval, Key, Mode, Point};
+use crate::types::{Interval, Key, Mode, Nanos, OwnerId, Point, Token};
 
 /// The byte strings from `start` on, and before `end` if there is one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,10 +35,11 @@ pub(crate) struct SavedRange {
     /// The name of the space.
     pub(crate) space: Key,
     pub(crate) key: Key,
-    pub(crate) owner: u64,
-    pub(crate) token: u64,
+    pub(crate) owner: OwnerId,
+    pub(crate) token: Token,
     pub(crate) mode: Mode,
-    pub(crate) remaining: u64,
+    /// In a journal, it counts from the origin of a clock.
+    pub(crate) remaining: Nanos,
     /// Its bounds were given as numbers.
     pub(crate) is_numeric: bool,
     pub(crate) was_transferred: bool,
@@ -53,7 +52,7 @@ pub(crate) struct SavedRange {
 
 impl SavedRange {
     /// The key and the token, by which locks are sorted.
-    pub(crate) fn name(&self) -> (Key, u64) {
+    pub(crate) fn name(&self) -> (Key, Token) {
         (self.key, self.token)
     }
 
@@ -66,10 +65,14 @@ impl SavedRange {
     }
 
     /// Checks that a manager with that floor can have this lock.
-    pub(super) fn check(&self, floor: u64) -> Result<(), RestoreError> {
+    pub(super) fn check(&self, floor: Token) -> Result<(), RestoreError> {
         let (key, token) = self.name();
-        if !(1..=floor).contains(&token) {
-            return Err(RestoreError::Token { key, token, floor });
+        if !(Token(1)..=floor).contains(&token) {
+            return Err(RestoreError::Token {
+                key,
+                token: token.0,
+                floor: floor.0,
+            });
         }
         check_length(key, self.remaining)?;
         let whole = self.bounds.interval();
@@ -88,10 +91,10 @@ impl SavedRange {
     }
 }
 
-pub(super) fn check_length(key: Key, nanos: u64) -> Result<(), RestoreError> {
-    let reason = if nanos == 0 {
+pub(super) fn check_length(key: Key, nanos: Nanos) -> Result<(), RestoreError> {
+    let reason = if nanos == Nanos::ZERO {
         "has no time left"
-    } else if Duration::from_nanos(nanos) > LONGEST_TTL {
+    } else if nanos.to_duration() > LONGEST_TTL {
         "has more time left than any can have"
     } else {
         return Ok(());

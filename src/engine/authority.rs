@@ -50,7 +50,6 @@ pub(super) use self::handler::AuthorityHandler;
 pub(crate) use self::keeper::step_within;
 pub(crate) use self::keeper::{Keeper, KeeperThread, end, maintain, step};
 pub(super) use self::term::TermHandler;
-use crate::engine::ticks::ENDLESS;
 use crate::queue::{Request, WaitPolicy};
 use crate::reservation::{self, Block, ReservationError, Standing};
 use crate::sync::task::TaskSlot;
@@ -58,6 +57,7 @@ use crate::sync::task::TaskSlot;
 use crate::sync::wake::call_each;
 use crate::sync::wake::{Postponed, postpone};
 use crate::sync::{AtomicBool, AtomicU64, Ordering};
+use crate::types::Tick;
 
 /// The state of an engine's reservation, if it has one.
 #[derive(Debug)]
@@ -111,7 +111,7 @@ impl Default for Authority {
             has_resigned: AtomicBool::default(),
             is_elsewhere: AtomicBool::default(),
             last_token: AtomicU64::default(),
-            alarm: AtomicU64::new(ENDLESS),
+            alarm: AtomicU64::new(Tick::ENDLESS.0),
             ending: crate::sync::Mutex::new(()),
         }
     }

@@ -26,7 +26,7 @@ use crate::queue::KeyQueue;
 use crate::routing::{NoToken, NotServed, ShardState};
 use crate::sync::{AtomicBool, Ordering};
 use crate::table::{Ask, BY_TOKEN, Found, Granted, Layout, MAX_TOKEN, Name, Refused, Table};
-use crate::types::{HashSeed, Key};
+use crate::types::{HashSeed, Key, Tick, Timestamp, Token};
 
 /// A name stays for so long after its lease would have ended here. The move to the next node adds
 /// time to the lease.
@@ -58,7 +58,7 @@ impl<L: Layout> Base<L> {
 
     /// The name under which the table and the queues find a lease by its token.
     #[inline]
-    pub(crate) fn name(&self, key: Key, token: u64) -> Name {
+    pub(crate) fn name(&self, key: Key, token: Token) -> Name {
         Name {
             key,
             hash: self.table.hash(key),
@@ -81,7 +81,7 @@ impl<L: Layout> Base<L> {
     /// wheel word, loaded after the cell was published: loaded before, it could show a registration
     /// that the wheel has used up.
     #[inline(always)]
-    pub(crate) fn schedule(&self, cell: u32, word: u64, deadline: u64) {
+    pub(crate) fn schedule(&self, cell: u32, word: u64, deadline: Tick) {
         if !self.timers.wheel().is_linked_by(word, deadline) {
             self.schedule_slow(cell, word, deadline);
         }
@@ -89,7 +89,7 @@ impl<L: Layout> Base<L> {
 
     #[cold]
     #[inline(never)]
-    pub(super) fn schedule_slow(&self, cell: u32, word: u64, deadline: u64) {
+    pub(super) fn schedule_slow(&self, cell: u32, word: u64, deadline: Tick) {
         self.timers.register(&self.table, cell, word, deadline);
     }
 
@@ -126,7 +126,7 @@ impl<L: Layout> Base<L> {
     /// The name is kept for longer than that. But calls by token may have renewed the lease on its
     /// next node since.
     #[cold]
-    pub(crate) fn check_traceable(&self, key: Key, deadline: u64) -> Result<(), NotServed> {
+    pub(crate) fn check_traceable(&self, key: Key, deadline: Tick) -> Result<(), NotServed> {
         let time = &self.time;
         let shards = self.shards();
         let is_late = || time.after(deadline, NAME_GRACE) <= time.tick_of(time.now());
@@ -156,34 +156,39 @@ impl<L: Layout> Base<L> {
         thread: &mut ThreadState,
         (key, hash): (Key, u64),
         queue: Option<&KeyQueue>,
-    ) -> (Vec<Found<L>>, bool, u64) {
+    ) -> (Vec<Found<L>>, bool, Timestamp) {
         let over_in_queue = |now| queue.map_or(0, |queue| queue.holders.over(now).len());
         let mut now = thread.refresh_now(&self.time);
         loop {
-            let before = thread.now;
+            let before = thread.tick;
             let (found, marked) = self.table.all_live(thread, key, hash);
             now = now.max(thread.refresh_now(&self.time));
-            let is_over = |lease: &Found<L>| lease.contents.deadline <= thread.now;
-            if !found.iter().any(is_over) && over_in_queue(before) == over_in_queue(thread.now) {
+            let is_over = |lease: &Found<L>| lease.contents.deadline <= thread.tick;
+            if !found.iter().any(is_over) && over_in_queue(before) == over_in_queue(thread.tick) {
                 return (found, marked, now);
             }
         }
     }
     /// The error for a refusal of the table. `capacity` is the limit to report if no slot or cell
     /// is free.
-    pub(super) fn denial(&self, refused: Refused, capacity: usize, now: u64) -> Denied {
+    pub(super) fn denial(&self, refused: Refused, capacity: usize, now: Timestamp) -> Denied {
         Denied::Other(match refused {
             Refused::Held(lease) => return Denied::held(&self.time, &lease, now),
             // The next round finds that the key needs a queue.
             Refused::Crowded | Refused::InSession => return Denied::Again,
             Refused::NoToken { wanted } => match self.table.last_allowed() {
-                MAX_TOKEN => AcquireError::TokensExhausted { wanted },
+                MAX_TOKEN => AcquireError::TokensExhausted { wanted: wanted.0 },
                 // The table is shut.
-                0 => self.terms().shut_error(wanted, now),
-                last => AcquireError::TokensNotReserved { wanted, last },
+                Token::NONE => self.terms().shut_error(wanted, now),
+                last => AcquireError::TokensNotReserved {
+                    wanted: wanted.0,
+                    last: last.0,
+                },
             },
             Refused::Gate(NoToken::NotServed(refusal)) => refusal.into(),
-            Refused::Gate(NoToken::Exhausted(epoch)) => AcquireError::EpochExhausted { epoch },
+            Refused::Gate(NoToken::Exhausted(epoch)) => {
+                AcquireError::EpochExhausted { epoch: epoch.0 }
+            }
             Refused::Gate(NoToken::Lapsed) => AcquireError::AuthorityLost,
             Refused::Gate(NoToken::Nameless) => AcquireError::Unroutable,
             Refused::ShardFull(limit) => AcquireError::ShardFull { limit },

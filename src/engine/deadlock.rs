@@ -45,7 +45,7 @@ use crate::queue::{Age, Entered, Request, WaitPolicy, Waiter, Work};
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, MODELLED, Mutex};
 use crate::table::Layout;
-use crate::types::{Key, OwnerId, Prevention, Victim};
+use crate::types::{Key, OwnerId, Prevention, Token, Victim};
 
 /// Number of cycles that are kept for inspection.
 const KEPT: usize = 16;
@@ -79,9 +79,9 @@ pub(crate) struct Detector {
 #[derive(Debug)]
 pub(super) enum Blocker {
     Lease {
-        owner: u64,
+        owner: OwnerId,
         key: Key,
-        token: u64,
+        token: Token,
         /// The lease blocks this earlier waiter of the same key, and so blocks the later one
         /// indirectly.
         behind: Option<Arc<Waiter>>,
@@ -91,7 +91,7 @@ pub(super) enum Blocker {
 }
 
 impl Blocker {
-    pub(super) fn lease(owner: u64, key: Key, token: u64) -> Self {
+    pub(super) fn lease(owner: OwnerId, key: Key, token: Token) -> Self {
         Self::Lease {
             owner,
             key,
@@ -100,14 +100,14 @@ impl Blocker {
         }
     }
 
-    fn token(&self) -> Option<u64> {
+    fn token(&self) -> Option<Token> {
         match self {
             Self::Lease { token, .. } => Some(*token),
             Self::Waiter(_) => None,
         }
     }
 
-    fn owner(&self) -> u64 {
+    fn owner(&self) -> OwnerId {
         match self {
             Self::Lease { owner, .. } => *owner,
             Self::Waiter(waiter) => waiter.request.plain.owner,
@@ -282,7 +282,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     }
 
     /// Breaks the cycles through an owner that has got a lease ahead of the key's waiters.
-    pub(super) fn break_cycles_of(self, owner: u64) {
+    pub(super) fn break_cycles_of(self, owner: OwnerId) {
         if self.engine.detector.is_on() && self.engine.queues().waiting() > 0 {
             let _postponed = postpone();
             let waiters = self.engine.detector.owners.lock().of(owner);
@@ -344,7 +344,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     }
 
     /// Whether a waiter other than this one may wait for that lock.
-    fn is_awaited(self, lock: (Key, u64), own: &Arc<Waiter>) -> bool {
+    fn is_awaited(self, lock: (Key, Token), own: &Arc<Waiter>) -> bool {
         match self.engine.spaces().of(lock.0) {
             Some(space) => !self.engine.spaces().blocked_by(&space, lock, 1).is_empty(),
             None => self.engine.queues().is_awaited(lock.0, own),
@@ -449,7 +449,7 @@ fn waits_of(cycle: &[Arc<Waiter>]) -> impl Iterator<Item = (&Arc<Waiter>, &Arc<W
 
 /// The owner and the key of each waiter.
 fn cycle_of(waiters: &[Arc<Waiter>]) -> Cycle {
-    let wait = |waiter: &Arc<Waiter>| (OwnerId(waiter.request.plain.owner), waiter.key());
+    let wait = |waiter: &Arc<Waiter>| (waiter.request.plain.owner, waiter.key());
     Cycle {
         waits: waiters.iter().map(wait).collect(),
     }

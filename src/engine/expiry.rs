@@ -25,6 +25,7 @@ use crate::sync::facade::thread::{self, Thread};
 use crate::sync::task::TaskSlot;
 use crate::sync::{AtomicU64, MODELLED};
 use crate::table::{Layout, Table, Turned};
+use crate::types::Tick;
 use crate::wheel::{Advances, Cells, Wheel};
 
 /// The wheel, and the threads that turn it.
@@ -71,7 +72,7 @@ impl Timers {
         table: &Table<L>,
         cell: u32,
         word: u64,
-        deadline: u64,
+        deadline: Tick,
     ) {
         if self.wheel.covers(word, deadline) {
             return;

@@ -37,12 +37,12 @@ pub(crate) use crate::table::CHUNK;
 use crate::table::{
     Ask, Cell, ChainGrant, Checks, Found, Given, Granted, LastStamp, Layout, Local, Stamp,
 };
-use crate::types::{FencingToken, Key, Mode};
+use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, Token};
 use crate::wheel::Wheel;
 
 /// The highest `at_least` that a caller may ask for. A jump of tokens moves the tokens of all keys,
 /// so the rest of the range is kept for later grants: 2^56 of the busiest key.
-pub(crate) const MAX_AT_LEAST: u64 = FencingToken::MAX.get() - (1 << 56);
+pub(crate) const MAX_AT_LEAST: Token = Token(FencingToken::MAX.get() - (1 << 56));
 
 /// A lease with the address of its cell, which spares its release the look-up. For a lease that a
 /// queue holds, that is the null cell.
@@ -52,8 +52,8 @@ pub(crate) type Located<'e> = (Acquired, Cell<'e>);
 #[derive(Debug)]
 struct Unstamped {
     key: Key,
-    owner: u64,
-    at_least: u64,
+    owner: OwnerId,
+    at_least: Token,
 }
 
 impl Unstamped {
@@ -133,7 +133,7 @@ impl<L: Layout> Engine<L> {
 
     /// Takes the thread's state, with a stamp for that TTL. `None` if there is no fast path for it.
     #[inline(always)]
-    fn take_stamped(&self, now: u64, ttl: Duration) -> Option<Box<ThreadState>> {
+    fn take_stamped(&self, now: Timestamp, ttl: Duration) -> Option<Box<ThreadState>> {
         let mut state = self.take_fast()?;
         if state.last.is_of(now, ttl) || self.stamp(&mut state, now, ttl) {
             return Some(state);
@@ -145,7 +145,7 @@ impl<L: Layout> Engine<L> {
     /// Converts a TTL to a deadline, for this grant and for the next ones with the same TTL at the
     /// same reading of the clock. False if the TTL is not valid.
     #[inline]
-    pub(super) fn stamp(&self, thread: &mut ThreadState, now: u64, ttl: Duration) -> bool {
+    pub(super) fn stamp(&self, thread: &mut ThreadState, now: Timestamp, ttl: Duration) -> bool {
         let deadline = self.time.deadline(now, ttl);
         if let Ok(deadline) = deadline {
             thread.last = LastStamp::new(
@@ -343,7 +343,7 @@ impl<L: Layout> Engine<L> {
     #[inline(always)]
     pub(crate) fn grant_recorded(
         &self,
-        now: u64,
+        now: Timestamp,
         plain: &PlainRequest,
         given: Given<'_>,
         gate: &KnownGate,
@@ -526,7 +526,7 @@ pub(crate) enum Conflict {
 
 impl PlainRequest {
     #[inline(always)]
-    pub(super) fn ask(&self, hash: u64, deadline: u64, mode: Mode) -> Ask {
+    pub(super) fn ask(&self, hash: u64, deadline: Tick, mode: Mode) -> Ask {
         Ask {
             key: self.key,
             hash,
@@ -542,7 +542,7 @@ impl PlainRequest {
 
 impl Acquired {
     #[inline(always)]
-    pub(super) fn new(granted: &Granted, deadline: u64) -> Self {
+    pub(super) fn new(granted: &Granted, deadline: Tick) -> Self {
         Self {
             handle: granted.handle,
             token: granted.token,

@@ -19,7 +19,7 @@ use super::thread_state::{self, ThreadState};
 use super::{Engine, after_op};
 use crate::queue::Request;
 use crate::table::{BY_TOKEN, Contents, Ended, FIRST_ENTRY, Handle, Layout, Name, RenewalFailure};
-use crate::types::Key;
+use crate::types::{Key, Tick, Timestamp, Token};
 
 /// The operations on leases that exist, without the fast paths.
 #[derive(Clone, Copy)]
@@ -36,9 +36,9 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
     pub(crate) fn renew_by_key(
         self,
         name: &Name,
-        deadline: u64,
-        now: u64,
-    ) -> Result<(u64, Handle), RenewalFailure> {
+        deadline: Tick,
+        now: Timestamp,
+    ) -> Result<(Tick, Handle), RenewalFailure> {
         self.engine.with(now, |thread| {
             let renewed =
                 self.engine
@@ -66,8 +66,8 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         self,
         handle: Handle,
         key: Key,
-        token: u64,
-        now: u64,
+        token: Token,
+        now: Timestamp,
         dropped: bool,
     ) -> Result<(), Ended> {
         let may_be_light = handle.queued_code().is_some() && handle.entry() == FIRST_ENTRY;
@@ -121,7 +121,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         if was_in_table { in_table() } else { released }
     }
 
-    pub(crate) fn release_by_key(self, name: &Name, now: u64) -> Result<(), Ended> {
+    pub(crate) fn release_by_key(self, name: &Name, now: Timestamp) -> Result<(), Ended> {
         self.engine.with(now, |thread| {
             let released =
                 self.engine
@@ -147,7 +147,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         }
     }
 
-    pub(crate) fn validate(self, name: &Name, now: u64) -> Result<Seen, Ended> {
+    pub(crate) fn validate(self, name: &Name, now: Timestamp) -> Result<Seen, Ended> {
         self.engine.with(now, |thread| {
             let found =
                 self.engine
@@ -166,7 +166,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         })
     }
 
-    pub(crate) fn deadline_by_handle(self, handle: Handle, name: &Name) -> Option<(u64, Handle)> {
+    pub(crate) fn deadline_by_handle(self, handle: Handle, name: &Name) -> Option<(Tick, Handle)> {
         if handle.is_in_session() {
             return Some((self.engine.sessions().deadline_of(handle, name)?, handle));
         }
@@ -181,7 +181,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
     }
 
     /// Ends the leases of the key, and returns them.
-    pub(crate) fn revoke(self, key: Key, now: u64) -> Vec<Seen> {
+    pub(crate) fn revoke(self, key: Key, now: Timestamp) -> Vec<Seen> {
         let hash = self.engine.table.hash(key);
         self.engine.with(now, |thread| {
             let live = self
@@ -204,13 +204,13 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
 
     /// The live lease of the key; if there are several, the one that lasts longest. Ends leases
     /// that are over.
-    pub(crate) fn live(self, key: Key, now: u64) -> Option<Seen> {
+    pub(crate) fn live(self, key: Key, now: Timestamp) -> Option<Seen> {
         let all = self.all_live(key, now);
         all.into_iter().max_by_key(|seen| seen.contents.deadline)
     }
 
     /// All live leases of the key, in the order of their tokens. Ends leases that are over.
-    pub(crate) fn all_live(self, key: Key, now: u64) -> Vec<Seen> {
+    pub(crate) fn all_live(self, key: Key, now: Timestamp) -> Vec<Seen> {
         let hash = self.engine.table.hash(key);
         self.engine.with(now, |thread| {
             let (found, marked, _) =
@@ -234,7 +234,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
     }
 
     /// The lease with that key and token, if it is still there, over or not.
-    pub(crate) fn find(self, name: &Name, now: u64) -> Option<Seen> {
+    pub(crate) fn find(self, name: &Name, now: Timestamp) -> Option<Seen> {
         self.engine.with(now, |thread| {
             match self.engine.table.find_named(thread, name) {
                 Ok(found) => Some(Seen::in_table(&found)),
@@ -246,7 +246,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
 
     /// A tick before which the lease, or its named entry, does not expire. `None` if it is over or
     /// was transferred.
-    pub(crate) fn owned_until(self, name: &Name) -> Option<u64> {
+    pub(crate) fn owned_until(self, name: &Name) -> Option<Tick> {
         let seen = self.validate(name, self.engine.time.now()).ok()?;
         if seen.handle.queued_code().is_none() {
             return Some(seen.contents.deadline);
@@ -283,7 +283,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
     }
 
     /// Whether the request would enter a live lease of its owner if it were reentrant.
-    pub(crate) fn enters(self, request: &Request, now: u64) -> bool {
+    pub(crate) fn enters(self, request: &Request, now: Timestamp) -> bool {
         let plain = &request.plain;
         let key = plain.key;
         let hash = self.engine.table.hash(plain.key);

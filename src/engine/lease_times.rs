@@ -5,13 +5,13 @@ use std::time::Duration;
 use super::ticks::{Timeline, nanos};
 use crate::collections::SortedMap;
 use crate::queue::{AutoRenewal, Entry, Holder, KeyQueue, LeaseOptions, Request, delayed};
-use crate::types::Loss;
+use crate::types::{Loss, Nanos, Tick, Timestamp, Token};
 
 /// The least length of a lease that the manager renews, in ticks: one tick for each third.
 pub(super) const MIN_RENEWED_TICKS: u64 = 3;
 
 /// The entry that the request asks for, counted from `tick`.
-pub(super) fn entry(time: &Timeline, tick: u64, request: &Request, deadline: u64) -> Entry {
+pub(super) fn entry(time: &Timeline, tick: Tick, request: &Request, deadline: Tick) -> Entry {
     let mut entry = entry_of(time, tick, request.plain.ttl, &request.options, deadline);
     entry.mode = request.mode;
     entry.unguarded = request.unguarded;
@@ -28,10 +28,10 @@ pub(super) fn entry(time: &Timeline, tick: u64, request: &Request, deadline: u64
 #[inline]
 pub(super) fn entry_of(
     time: &Timeline,
-    tick: u64,
+    tick: Tick,
     ttl: Duration,
     options: &LeaseOptions,
-    deadline: u64,
+    deadline: Tick,
 ) -> Entry {
     let after = |length| time.after(tick + 1, length);
     let mut entry = Entry {
@@ -61,18 +61,18 @@ pub(super) fn entry_of(
 #[inline]
 pub(super) fn first_due(
     time: &Timeline,
-    now: u64,
+    now: Timestamp,
     ttl: Duration,
     options: &LeaseOptions,
-    deadline: u64,
-) -> Option<u64> {
+    deadline: Tick,
+) -> Option<Tick> {
     let Some(max_hold) = options.max_hold else {
         return Some(deadline);
     };
     let tick = time.tick_of(now);
-    let left = deadline.saturating_sub(tick);
+    let left = deadline.ticks_since(tick);
     // A quarter, since it takes no division.
-    let part = time.tick_of(nanos(ttl) / 4).min(left / 4).max(1);
+    let part = time.ticks_in(nanos(ttl) / 4).min(left / 4).max(1);
     (left >= MIN_RENEWED_TICKS && nanos(max_hold) >= time.nanos_until(deadline, now))
         .then_some(tick + part)
 }
@@ -81,7 +81,7 @@ pub(super) fn first_due(
 /// the lease's session has been closed since the lease was found live, it is the deadline that the
 /// session had. If the lease is one of an unfinished `acquire_all`, its time begins with the last
 /// key, so it is reported as if that were granted now.
-pub(super) fn reported_deadline(time: &Timeline, holder: &Holder) -> u64 {
+pub(super) fn reported_deadline(time: &Timeline, holder: &Holder) -> Tick {
     let deadline = holder.deadline();
     match &holder.session {
         Some(session) if deadline >= time.last_tick() => time
@@ -91,28 +91,33 @@ pub(super) fn reported_deadline(time: &Timeline, holder: &Holder) -> u64 {
     }
 }
 
-/// How long the lease lasts, in nanoseconds, as it is reported to other callers.
-pub(super) fn remaining(time: &Timeline, holder: &Holder, now: u64) -> u64 {
+/// How long the lease lasts, as it is reported to other callers.
+pub(super) fn remaining(time: &Timeline, holder: &Holder, now: Timestamp) -> Nanos {
     time.nanos_until(reported_deadline(time, holder), now)
 }
 
 /// The end of the lock-delay after a lease that has ended in that way.
-pub(super) fn delayed_until(time: &Timeline, holder: &Holder, loss: Loss, now: u64) -> Option<u64> {
+pub(super) fn delayed_until(
+    time: &Timeline,
+    holder: &Holder,
+    loss: Loss,
+    current_tick: Tick,
+) -> Option<Tick> {
     let end = match loss {
         _ if is_clean(holder, loss) => None,
         // The lease ended in the middle of this tick.
-        Loss::Revoked => Some(now + 1),
+        Loss::Revoked => Some(current_tick + 1),
         // Not this thread's time: the clock of the thread that found the session over may be ahead.
         _ => Some(holder.deadline()),
     };
     let by_entry = |entry: &Entry| {
-        let lapsed = (entry.deadline <= now).then_some(entry.deadline);
+        let lapsed = (entry.deadline <= current_tick).then_some(entry.deadline);
         let after = |tick, length| time.after(tick, length);
         let delayed = lapsed.or(end).map(|end| delayed(entry, end, after));
-        delayed.unwrap_or(0).max(entry.min_until)
+        delayed.unwrap_or(Tick::ZERO).max(entry.min_until)
     };
     let until = holder.taken().map(by_entry).chain([holder.delayed_until]);
-    until.max().filter(|&until| until > now)
+    until.max().filter(|&until| until > current_tick)
 }
 
 /// The queue's leases that are over at that tick, swept or not, and the end of the key's
@@ -120,9 +125,9 @@ pub(super) fn delayed_until(time: &Timeline, holder: &Holder, loss: Loss, now: u
 pub(super) fn over_and_delayed(
     time: &Timeline,
     queue: &KeyQueue,
-    tick: u64,
-) -> (SortedMap<u64, Loss>, Option<u64>) {
-    let over: SortedMap<u64, Loss> = queue.holders.over(tick).into_iter().collect();
+    tick: Tick,
+) -> (SortedMap<Token, Loss>, Option<Tick>) {
+    let over: SortedMap<Token, Loss> = queue.holders.over(tick).into_iter().collect();
     let left_by = |(&token, &loss)| {
         let holder = queue.holders.get(token)?;
         delayed_until(time, holder, loss, tick)

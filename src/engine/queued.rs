@@ -65,7 +65,7 @@ use crate::error::AcquireError;
 use crate::queue::{KeyQueue, Queues, Stripe, Tickets, Waiter};
 use crate::sync::MutexGuard;
 use crate::table::{Due, Layout, Marked};
-use crate::types::Key;
+use crate::types::{Key, Timestamp};
 
 /// The queues of all keys.
 #[derive(Debug)]
@@ -346,7 +346,7 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Reads the clock again. The thread may have waited for the lock, and a TTL counts from the
     /// grant.
-    fn refresh_now(&mut self) -> u64 {
+    fn refresh_now(&mut self) -> Timestamp {
         self.thread.refresh_now(&self.base.time)
     }
 }
@@ -380,7 +380,7 @@ struct LockedQueue<'a, L: Layout> {
 
 impl<L: Layout> LockedQueue<'_, L> {
     /// See [`LockedKey::refresh_now`].
-    fn refresh_now(&mut self) -> u64 {
+    fn refresh_now(&mut self) -> Timestamp {
         self.thread.refresh_now(&self.base.time)
     }
 

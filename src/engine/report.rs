@@ -2,13 +2,10 @@
 //!
 //! They are kept in the thread's state, and delivered after the operation, with no lock held.
 
-#[cfg(feature = "metrics")]
-use std::time::Duration;
-
 use crate::error::Cycle;
 use crate::events::Event;
 use crate::sync::wake::call_each;
-use crate::types::Key;
+use crate::types::{Key, Nanos, Token};
 
 /// A report for recorders and subscribers.
 #[derive(Clone, Debug)]
@@ -18,14 +15,14 @@ use crate::types::Key;
 )]
 pub(crate) enum Report {
     /// A waiting acquisition got its answer after this many nanoseconds.
-    Waited(u64),
+    Waited(Nanos),
     /// An acquisition has left its queue with nothing.
     GaveUp,
     /// A lease has ended that was held for this many nanoseconds.
-    Held(u64),
+    Held(Nanos),
     Deadlock(Box<Cycle>),
     /// The manager stops renewing a lease, which has reached its `max_hold`.
-    AutoRenewalEnded(Key, u64),
+    AutoRenewalEnded(Key, Token),
     Event(Event),
 }
 
@@ -43,11 +40,11 @@ impl Report {
         use metrics::{counter, histogram};
         match self {
             Self::Waited(nanos) => {
-                histogram!("tenure_wait_seconds").record(Duration::from_nanos(*nanos));
+                histogram!("tenure_wait_seconds").record(nanos.to_duration());
             }
             Self::GaveUp => counter!("tenure_waits_given_up").increment(1),
             Self::Held(nanos) => {
-                histogram!("tenure_hold_seconds").record(Duration::from_nanos(*nanos));
+                histogram!("tenure_hold_seconds").record(nanos.to_duration());
             }
             Self::Deadlock(_) => counter!("tenure_deadlocks").increment(1),
             Self::AutoRenewalEnded(..) => counter!("tenure_keepers_given_up").increment(1),
@@ -65,7 +62,7 @@ impl Report {
             Self::AutoRenewalEnded(key, token) => tracing::warn!(
                 target: "tenure",
                 %key,
-                token,
+                token = token.0,
                 "not renewed any more: held for as long as it may"
             ),
             Self::Event(event) => tracing::debug!(

@@ -38,13 +38,14 @@ use super::Engine;
 use crate::routing::Span;
 use crate::sync::{Arc, hint};
 use crate::table::Layout;
+use crate::types::Tick;
 
 /// The node of an engine.
 pub(crate) trait Host<L: Layout>: Forwarding<L> + Journaling<L> + Any + Send + Sync {
     fn coordination(&self) -> Option<&dyn Coordination>;
     /// Stops the gates of the shards whose terms are over at that tick. Returns whether there were
     /// any, and the next end of a term.
-    fn stop_lapsed(&self, engine: &Engine<L>, tick: u64) -> (bool, u64);
+    fn stop_lapsed(&self, engine: &Engine<L>, tick: Tick) -> (bool, Tick);
     /// The term of the shards in the span, or of all, was renewed after a lapse.
     fn term_is_back(&self, engine: &Engine<L>, span: Option<&Span>);
     /// The engine closes. The caller wakes the result.

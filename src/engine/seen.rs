@@ -4,7 +4,7 @@ use super::lease_times::reported_deadline;
 use super::ticks::Timeline;
 use crate::queue::Holder;
 use crate::table::{Contents, FIRST_ENTRY, Found, Handle, Layout};
-use crate::types::{Key, Mode};
+use crate::types::{Key, Mode, Tick};
 
 /// A lease as it was seen, in the table or in a queue.
 #[derive(Clone, Copy, Debug)]
@@ -32,7 +32,7 @@ impl Seen {
     }
 
     /// A lease that a queue holds, with that deadline, for the guard of its first entry.
-    pub(in crate::engine) fn queued(key: Key, holder: &Holder, deadline: u64) -> Self {
+    pub(in crate::engine) fn queued(key: Key, holder: &Holder, deadline: Tick) -> Self {
         Self {
             contents: Contents {
                 key,

@@ -16,7 +16,7 @@ use scopeguard::{ScopeGuard, guard};
 use self::deferred::Deferred;
 pub(super) use self::leases::Backing;
 use super::thread_state::ThreadState;
-use super::ticks::{BadTtl, ENDLESS, nanos};
+use super::ticks::{BadTtl, nanos};
 use super::{Engine, after_op};
 use crate::collections::SortedSet;
 use crate::error::AcquireError;
@@ -24,7 +24,7 @@ use crate::queue::{PlainRequest, SessionCore};
 use crate::sync::failpoint::failpoint;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex};
 use crate::table::{Due, Layout};
-use crate::types::{HolderId, Loss, OwnerId};
+use crate::types::{HolderId, Loss, OwnerId, Tick, Timestamp, Token};
 
 /// The least number of ticks for which an `acquire_all` keeps its keys without a poll. Its future
 /// is woken three times in that time, and each needs a tick.
@@ -42,7 +42,7 @@ pub(crate) struct Sessions {
     deferred: Deferred,
     by_id: [Mutex<HashMap<HolderId, Arc<SessionCore>, RandomState>>; SHARDS],
     /// The owners and numbers of those of which a lease was exported.
-    exported: Mutex<SortedSet<(u64, u64)>>,
+    exported: Mutex<SortedSet<(OwnerId, u64)>>,
     has_exported: AtomicBool,
     next_id: AtomicU64,
     is_used: AtomicBool,
@@ -71,11 +71,11 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         let now = self.engine.time.now();
         let plain = PlainRequest {
             key: crate::Key::from_raw(0),
-            owner: owner.0,
+            owner,
             ttl,
-            at_least: 0,
+            at_least: Token::NONE,
         };
-        let deadline = match self.engine.terms().deadline_within(ENDLESS, now, ttl) {
+        let deadline = match self.engine.terms().deadline_within(Tick::ENDLESS, now, ttl) {
             // Without an authority, its acquisitions wait for one, or are refused each by itself.
             Err(BadTtl::NoAuthority) if gathers => self.poll_deadline(now, ttl),
             Ok(deadline) => deadline,
@@ -88,7 +88,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         self,
         owner: OwnerId,
         ttl: Duration,
-        deadline: u64,
+        deadline: Tick,
         gathers: bool,
     ) -> Result<Arc<SessionCore>, AcquireError> {
         let id = self.engine.sessions.next_id();
@@ -96,9 +96,9 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         let core = if gathers {
             let until = self.poll_deadline(now, ttl);
             let last = self.engine.time.last_tick();
-            SessionCore::gathering(id, owner.0, ttl, until, last)
+            SessionCore::gathering(id, owner, ttl, until, last)
         } else {
-            SessionCore::new(id, owner.0, ttl, deadline)
+            SessionCore::new(id, owner, ttl, deadline)
         };
         let core = Arc::new(core);
         if !self
@@ -137,9 +137,9 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
     pub(crate) fn end(self, core: &Arc<SessionCore>, failed: bool) -> bool {
         let now = self.engine.time.now();
         self.engine.with(now, |thread| {
-            let closed = !core.is_over(thread.now)
+            let closed = !core.is_over(thread.tick)
                 && if failed {
-                    core.fail(thread.now)
+                    core.fail(thread.tick)
                 } else {
                     core.close()
                 };
@@ -186,7 +186,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
 
     /// The tick until which an `acquire_all` keeps its keys, if it was polled at the clock reading
     /// `now`. An authority matters only for the last grant, so its limit does not count here.
-    fn poll_deadline(self, now: u64, ttl: Duration) -> u64 {
+    fn poll_deadline(self, now: Timestamp, ttl: Duration) -> Tick {
         let last = self.engine.time.last_tick();
         let until = self.engine.time.resumed(now, nanos(ttl)).unwrap_or(last);
         until
@@ -202,7 +202,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         let Some(core) = self.engine.sessions.get(id) else {
             return;
         };
-        if core.is_over(thread.now) {
+        if core.is_over(thread.tick) {
             self.wind_up(thread, &core);
             return;
         }
@@ -236,10 +236,10 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         }
     }
 
-    /// The tick after `now` at which the future of an `acquire_all` is woken.
-    fn next_poll(self, core: &SessionCore, now: u64) -> u64 {
-        let until = core.until().max(now + 1);
-        self.engine.time.part(now, core.ttl, 3).min(until)
+    /// The tick after `tick` at which the future of an `acquire_all` is woken.
+    fn next_poll(self, core: &SessionCore, tick: Tick) -> Tick {
+        let until = core.until().max(tick + 1);
+        self.engine.time.part(tick, core.ttl, 3).min(until)
     }
 
     /// Brings the light waiter of an `acquire_all` into the book of its session.

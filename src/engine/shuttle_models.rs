@@ -62,15 +62,15 @@ use shuttle::scheduler::{PctScheduler, RandomScheduler};
 use shuttle::thread::{self, JoinHandle};
 use shuttle::{Config, Runner};
 
+use super::driver::Driver;
 use super::thread_state::ThreadState;
+use super::ticks::Timeline;
 use super::{Engine, Options};
-use crate::engine::driver::Driver;
-use crate::engine::ticks::Timeline;
 use crate::error::AcquireError;
 use crate::node::holders::Holders;
 use crate::routing::{Routes, Routing, Span};
 use crate::sync::Arc;
-use crate::types::Key;
+use crate::types::{Key, Nanos};
 use crate::{
     Acquire, Clock, FencingToken, HolderId, Lease, LockManager, ManualClock, Mode, Timestamp,
     TransactionPart,
@@ -357,7 +357,12 @@ impl World {
 }
 
 fn timeline(clock: Arc<dyn Clock>) -> Timeline {
-    Timeline::new(clock, TICK.as_nanos() as u64, Duration::from_nanos(1), LONG)
+    Timeline::new(
+        clock,
+        Nanos(TICK.as_nanos() as u64),
+        Duration::from_nanos(1),
+        LONG,
+    )
 }
 
 fn at(after: Duration) -> Timestamp {

@@ -47,7 +47,7 @@ use crate::sync::shrink::shrink;
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, Mutex, MutexGuard};
 use crate::table::{Contents, Due, Layout};
-use crate::types::{Key, Loss};
+use crate::types::{Key, Loss, OwnerId, Tick, Timestamp};
 
 /// Spaces are in this many maps.
 const STRIPES: usize = 16;
@@ -137,7 +137,7 @@ struct SpaceState {
     timer: Option<Timer>,
     /// A waiter's turn has come while the manager lacked the authority or tokens. It is tried again
     /// at this tick.
-    retry: Option<u64>,
+    retry: Option<Tick>,
     /// Leases in the table that are locks of this space, and have yet to be moved here
     /// (`stored.rs`).
     strays: Vec<Key>,
@@ -283,9 +283,9 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
     }
 
     /// Lets the locks in the span, or all, expire at that tick, which has passed.
-    pub(super) fn expire(self, span: Option<&Span>, end: u64) {
+    pub(super) fn expire(self, span: Option<&Span>, end: Tick) {
         self.in_span_or_all(span, |locked, names| {
-            locked.thread.now = locked.thread.now.max(end);
+            locked.thread.tick = locked.thread.tick.max(end);
             for name in names {
                 if let Some(lock) = locked.state.table.get(name) {
                     drop(self.engine.interventions.begin(lock.owner, name.0));
@@ -297,7 +297,7 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
     }
 
     /// Sets the signals of the locks whose terms are over. The locks stay.
-    pub(super) fn signal_lapsed(self, is_over: impl Fn(u64) -> bool) {
+    pub(super) fn signal_lapsed(self, is_over: impl Fn(Tick) -> bool) {
         self.with_each(|locked| {
             let watched = locked
                 .state
@@ -335,12 +335,12 @@ struct LockedSpace<'a, L: Layout> {
     queues: &'a QueuedKeys,
     spaces: &'a Spaces,
     /// Whether an owner's transaction with that number is open.
-    has_transaction: &'a dyn Fn(u64, u64) -> bool,
+    has_transaction: &'a dyn Fn(OwnerId, u64) -> bool,
     thread: &'a mut ThreadState,
     space: &'a SpaceCore,
     state: MutexGuard<'a, SpaceState>,
     /// The reading of the clock after the lock was taken.
-    now: u64,
+    now: Timestamp,
 }
 
 /// A lock as the rest of the engine describes a lease.
@@ -358,7 +358,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     /// Ends the locks that are over.
     fn sweep(&mut self) {
         while let Some((deadline, name)) = self.state.table.first_due()
-            && deadline <= self.thread.now
+            && deadline <= self.thread.tick
         {
             if !self.keep_route(name) {
                 self.end(name, Loss::Expired);
@@ -367,7 +367,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         if self
             .state
             .retry
-            .is_some_and(|retry| retry <= self.thread.now)
+            .is_some_and(|retry| retry <= self.thread.tick)
         {
             self.retry();
         }
@@ -408,7 +408,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         counters.add_end();
         match loss {
             Loss::Expired => {
-                counters.add_expired(self.thread.now - lock.deadline);
+                counters.add_expired(self.thread.tick - lock.deadline);
                 self.base.table.keep_expired(&ended);
             }
             Loss::Revoked | Loss::Moved => counters.add_revoked(),
@@ -425,7 +425,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         }
     }
 
-    fn emit(&mut self, kind: EventKind, lock: Contents, granted: Option<u64>) {
+    fn emit(&mut self, kind: EventKind, lock: Contents, granted: Option<Timestamp>) {
         if self.thread.observed {
             let change = Change::of_range(kind, lock, granted);
             self.base.events().emit(self.thread, &change);
@@ -449,7 +449,7 @@ impl<L: Layout> LockedSpace<'_, L> {
                 return;
             }
             // A timer that fires too early is set again then.
-            (Some(due), Some(timer)) if (self.thread.now + 1..=due).contains(&timer.set_to) => {
+            (Some(due), Some(timer)) if (self.thread.tick + 1..=due).contains(&timer.set_to) => {
                 return;
             }
             (Some(due), Some(Timer { cell, .. })) => Some((cell, base.table.set_timer(cell, due))),

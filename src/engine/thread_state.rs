@@ -36,7 +36,7 @@ use crate::queue::{Contention, SessionCore, Signal, Waiter};
 use crate::sync::hint::unlikely;
 use crate::sync::{Arc, MODELLED, facade};
 use crate::table::Local;
-use crate::types::{Key, Loss};
+use crate::types::{Key, Loss, Timestamp};
 
 /// The interface of an engine for this file: it opens a thread's state, and takes it back.
 pub(crate) trait StateOwner: Debug + Send + Sync {
@@ -89,10 +89,10 @@ impl ThreadState {
     }
 
     /// Reads the clock again within an operation, and returns the reading.
-    pub(super) fn refresh_now(&mut self, time: &Timeline) -> u64 {
+    pub(super) fn refresh_now(&mut self, time: &Timeline) -> Timestamp {
         let now = time.now();
         // The thread may have turned the wheel to a later tick than this reading.
-        self.now = self.now.max(time.tick_of(now));
+        self.tick = self.tick.max(time.tick_of(now));
         self.reading = now;
         now
     }

@@ -10,12 +10,11 @@ mod term;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use self::term::ENDLESS;
 use self::term::Term;
 use crate::clock::{Clock, CoarseClock};
 use crate::sync::{AtomicU64, Ordering};
 use crate::table::Wanted;
-use crate::types::Timestamp;
+use crate::types::{Nanos, Tick, Timestamp};
 
 /// The last tick that a deadline may have, counted from the start. The wheel's words hold 42 bits.
 /// That is 139 years with a tick of 1 ms, and 13.9 years with the shortest tick, 100 microseconds.
@@ -28,10 +27,10 @@ const MAX_SECS: u64 = 1 << 33;
 /// How late a thread may notice that the machine was suspended.
 const LONGEST_SLEEP: Duration = Duration::from_secs(1);
 
-/// A duration in nanoseconds, or `u64::MAX` if it is longer.
+/// A duration in nanoseconds, or [`Nanos::MAX`] if it is longer.
 #[inline]
-pub(crate) fn nanos(length: Duration) -> u64 {
-    u64::try_from(length.as_nanos()).unwrap_or(u64::MAX)
+pub(crate) fn nanos(length: Duration) -> Nanos {
+    Nanos(u64::try_from(length.as_nanos()).unwrap_or(u64::MAX))
 }
 
 #[derive(Debug)]
@@ -58,33 +57,33 @@ pub(crate) enum BadTtl {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Renewal<'a> {
     time: &'a Timeline,
-    now: u64,
+    now: Timestamp,
     /// The wanted deadline is the tick of this reading.
-    end: u64,
+    end: Timestamp,
 }
 
 impl Wanted for Renewal<'_> {
     #[inline]
-    fn is_met_by(&self, deadline: u64) -> bool {
+    fn is_met_by(&self, deadline: Tick) -> bool {
         // The wanted deadline is after `now`, so a deadline that is not earlier is after `now` too.
         // The comparison is `end / tick <= deadline`, without a division:
-        self.end.saturating_sub(self.time.nanos_of(deadline)) < self.time.tick
+        self.end.nanos_since(self.time.start_of(deadline)) < self.time.tick
     }
 
     #[inline]
-    fn later_than(&self, deadline: u64) -> Option<u64> {
+    fn later_than(&self, deadline: Tick) -> Option<Tick> {
         let wanted = self.time.tick_of(self.end);
         (self.time.is_before(self.now, deadline) && deadline < wanted).then_some(wanted)
     }
 
     #[inline]
-    fn at_least(&self, deadline: u64) -> Option<u64> {
+    fn at_least(&self, deadline: Tick) -> Option<Tick> {
         let wanted = self.time.tick_of(self.end).max(deadline);
         self.time.is_before(self.now, deadline).then_some(wanted)
     }
 
     #[inline]
-    fn ticks(&self) -> (u64, u64) {
+    fn ticks(&self) -> (Tick, Tick) {
         (self.time.tick_of(self.now), self.time.tick_of(self.end))
     }
 }
@@ -96,33 +95,33 @@ pub(crate) struct Timeline {
     /// tried here first, without a check which clock it is.
     ticking: CoarseClock,
     source: Source,
-    tick: u64,
+    tick: Nanos,
     /// `floor((2^64 - 1) / tick)`.
     reciprocal: u64,
     /// Added to each TTL: the clock's resolution, and one tick less a nanosecond for rounding up.
-    slack: u64,
+    slack: Nanos,
     /// The highest reading so far, for a clock that might go backwards.
     highest: AtomicU64,
     /// The tick of the first reading. No reading is earlier.
-    start: u64,
+    start: Tick,
     min_ttl: Duration,
     max_ttl: Duration,
     /// The highest reading from which a deadline may be computed.
-    last_end: u64,
-    last_tick: u64,
+    last_end: Timestamp,
+    last_tick: Tick,
     term: Term,
     /// The clock may go on while the machine is suspended.
     counts_suspend: bool,
     is_timeless: bool,
     /// The limits of TTLs, in nanoseconds.
-    min_nanos: u64,
-    max_nanos: u64,
+    min_nanos: Nanos,
+    max_nanos: Nanos,
 }
 
 impl Timeline {
     pub(crate) fn new(
         clock: Arc<dyn Clock>,
-        tick: u64,
+        tick: Nanos,
         min_ttl: Duration,
         max_ttl: Duration,
     ) -> Self {
@@ -136,23 +135,24 @@ impl Timeline {
             ticking,
             source,
             tick,
-            reciprocal: u64::MAX / tick,
-            slack: resolution.saturating_add(tick - 1),
+            reciprocal: u64::MAX / tick.0,
+            slack: resolution.saturating_add(tick - Nanos(1)),
             highest: AtomicU64::new(0),
-            start: 0,
+            start: Tick::ZERO,
             min_ttl,
             max_ttl,
-            last_end: 0,
-            last_tick: 0,
-            term: Term::endless(0),
+            last_end: Timestamp::ZERO,
+            last_tick: Tick::ZERO,
+            term: Term::endless(Timestamp::ZERO),
             counts_suspend: false,
-            min_nanos: min_ttl.as_nanos() as u64,
-            max_nanos: max_ttl.as_nanos() as u64,
+            min_nanos: Nanos(min_ttl.as_nanos() as u64),
+            max_nanos: Nanos(max_ttl.as_nanos() as u64),
         };
         time.start = time.tick_of(time.now());
         // To the end of that tick.
         let last = time.start.saturating_add(LAST_TICK);
-        time.last_end = last.saturating_mul(tick).saturating_add(tick - 1);
+        time.last_end =
+            Timestamp::from_nanos(last.0.saturating_mul(tick.0)).saturating_plus(tick - Nanos(1));
         time.last_tick = time.tick_of(time.last_end);
         time.term = Term::endless(time.last_end);
         time
@@ -201,15 +201,15 @@ impl Timeline {
     }
 
     /// The tick at which the clock was read first.
-    pub(crate) fn start(&self) -> u64 {
+    pub(crate) fn start(&self) -> Tick {
         self.start
     }
 
-    /// The clock's reading in nanoseconds, never less than an earlier one.
+    /// The clock's reading, never less than an earlier one.
     #[inline(always)]
-    pub(crate) fn now(&self) -> u64 {
+    pub(crate) fn now(&self) -> Timestamp {
         match self.ticking.ticked() {
-            Some(nanos) => nanos,
+            Some(nanos) => Timestamp::from_nanos(nanos),
             None => self.now_slow(),
         }
     }
@@ -218,14 +218,14 @@ impl Timeline {
     /// equals no reading that a deadline was made of. So a fast path compares it without another
     /// test, and falls back if that fails.
     #[inline(always)]
-    pub(crate) fn now_at_most(&self) -> u64 {
-        self.ticking.at_most()
+    pub(crate) fn now_at_most(&self) -> Timestamp {
+        Timestamp::from_nanos(self.ticking.at_most())
     }
 
     /// A number that is before that tick if and only if the clock's reading is. It is that reading,
     /// unless the clock is coarse and the tick is over a century ahead.
     #[inline(always)]
-    pub(crate) fn now_for(&self, tick: u64) -> u64 {
+    pub(crate) fn now_for(&self, tick: Tick) -> Timestamp {
         let at_most = self.now_at_most();
         if self.is_before(at_most, tick) {
             at_most
@@ -236,75 +236,76 @@ impl Timeline {
 
     #[cold]
     #[inline(never)]
-    fn now_slow(&self) -> u64 {
+    fn now_slow(&self) -> Timestamp {
         match &self.source {
-            Source::Coarse(clock) => clock.now().as_nanos(),
-            Source::Other(clock) => self.clamp(clock.now().as_nanos()),
+            Source::Coarse(clock) => clock.now(),
+            Source::Other(clock) => self.clamp(clock.now()),
         }
     }
 
     /// The same, as fresh as the clock can be read.
-    pub(crate) fn precise_now(&self) -> u64 {
+    pub(crate) fn precise_now(&self) -> Timestamp {
         match &self.source {
-            Source::Coarse(clock) => clock.precise_now().as_nanos(),
-            Source::Other(clock) => self.clamp(clock.precise_now().as_nanos()),
+            Source::Coarse(clock) => clock.precise_now(),
+            Source::Other(clock) => self.clamp(clock.precise_now()),
         }
     }
 
-    fn clamp(&self, now: u64) -> u64 {
-        let highest = self.highest.load(Ordering::Acquire);
+    fn clamp(&self, now: Timestamp) -> Timestamp {
+        let highest = Timestamp::from_nanos(self.highest.load(Ordering::Acquire));
         if now <= highest {
             return highest;
         }
-        self.highest.fetch_max(now, Ordering::AcqRel).max(now)
+        let highest = self.highest.fetch_max(now.as_nanos(), Ordering::AcqRel);
+        Timestamp::from_nanos(highest).max(now)
     }
 
     /// The tick of a reading.
     #[inline]
-    pub(crate) fn tick_of(&self, nanos: u64) -> u64 {
+    pub(crate) fn tick_of(&self, reading: Timestamp) -> Tick {
+        Tick(self.ticks_in(reading.since_origin()))
+    }
+
+    /// The number of whole ticks in a length of time.
+    #[inline]
+    pub(crate) fn ticks_in(&self, Nanos(nanos): Nanos) -> u64 {
         // The product falls short of `nanos / tick` by less than one, so the quotient is too low by
         // one at most.
         let quotient = ((u128::from(nanos) * u128::from(self.reciprocal)) >> 64) as u64;
-        quotient + u64::from(nanos - quotient * self.tick >= self.tick)
-    }
-
-    /// When a tick begins.
-    #[inline]
-    pub(crate) fn start_of(&self, tick: u64) -> Timestamp {
-        Timestamp::from_nanos(self.nanos_of(tick))
-    }
-
-    /// Whether a reading is before a tick.
-    #[inline]
-    pub(crate) fn is_before(&self, nanos: u64, tick: u64) -> bool {
-        nanos < self.nanos_of(tick)
+        quotient + u64::from(nanos - quotient * self.tick.0 >= self.tick.0)
     }
 
     /// When a tick begins. This does not overflow for a deadline, which was computed from a 64-bit
     /// reading.
     #[inline]
-    fn nanos_of(&self, tick: u64) -> u64 {
-        tick.wrapping_mul(self.tick)
+    pub(crate) fn start_of(&self, tick: Tick) -> Timestamp {
+        Timestamp::from_nanos(tick.0.wrapping_mul(self.tick.0))
+    }
+
+    /// Whether a reading is before a tick.
+    #[inline]
+    pub(crate) fn is_before(&self, reading: Timestamp, tick: Tick) -> bool {
+        reading < self.start_of(tick)
     }
 
     /// The time from the reading to the deadline, in nanoseconds, not yet rounded down to a tick.
     #[inline]
-    fn length(&self, ttl: Duration) -> Result<u64, BadTtl> {
+    fn length(&self, ttl: Duration) -> Result<Nanos, BadTtl> {
         if ttl.as_secs() > MAX_SECS {
             return Err(self.bad_ttl(ttl));
         }
         let nanos = ttl.as_secs() * 1_000_000_000 + u64::from(ttl.subsec_nanos());
-        if nanos.wrapping_sub(self.min_nanos) > self.max_nanos - self.min_nanos {
+        if nanos.wrapping_sub(self.min_nanos.0) > (self.max_nanos - self.min_nanos).0 {
             return Err(self.bad_ttl(ttl));
         }
-        Ok(nanos.saturating_add(self.slack))
+        Ok(Nanos(nanos).saturating_add(self.slack))
     }
 
     /// The tick at which a lease of `ttl` is over that is granted at the reading `now`. If shards
     /// have terms, a slow path asks
     /// [`TermHandler::deadline`](super::authority::TermHandler::deadline) instead.
     #[inline(always)]
-    pub(crate) fn deadline(&self, now: u64, ttl: Duration) -> Result<u64, BadTtl> {
+    pub(crate) fn deadline(&self, now: Timestamp, ttl: Duration) -> Result<Tick, BadTtl> {
         let deadline = self.deadline_of(now, ttl)?;
         self.grants_all(now)
             .then_some(deadline)
@@ -313,22 +314,22 @@ impl Timeline {
 
     /// The same whatever the term is.
     #[inline(always)]
-    pub(crate) fn deadline_of(&self, now: u64, ttl: Duration) -> Result<u64, BadTtl> {
+    pub(crate) fn deadline_of(&self, now: Timestamp, ttl: Duration) -> Result<Tick, BadTtl> {
         Ok(self.tick_of(self.renewal(now, ttl)?.end))
     }
 
     /// The tick at which a lease is over that has `left` nanoseconds left at the reading `now`;
     /// `None` if that is after the last tick. Rounded up as for a grant, but without the limits of
     /// TTLs.
-    pub(crate) fn resumed(&self, now: u64, left: u64) -> Option<u64> {
-        let end = now.checked_add(left)?.checked_add(self.slack)?;
+    pub(crate) fn resumed(&self, now: Timestamp, left: Nanos) -> Option<Tick> {
+        let end = now.checked_plus(left)?.checked_plus(self.slack)?;
         (end <= self.last_end).then(|| self.tick_of(end))
     }
 
     /// The deadline of a renewal whatever the term is, with the division left for later.
     #[inline(always)]
-    pub(crate) fn renewal(&self, now: u64, ttl: Duration) -> Result<Renewal<'_>, BadTtl> {
-        match now.checked_add(self.length(ttl)?) {
+    pub(crate) fn renewal(&self, now: Timestamp, ttl: Duration) -> Result<Renewal<'_>, BadTtl> {
+        match now.checked_plus(self.length(ttl)?) {
             Some(end) if end <= self.last_end => Ok(Renewal {
                 time: self,
                 now,
@@ -340,8 +341,8 @@ impl Timeline {
 
     /// The same if the TTL is in range, and the engine has neither a term nor shards.
     #[inline(always)]
-    pub(crate) fn plain_renewal(&self, now: u64, ttl: Duration) -> Option<Renewal<'_>> {
-        let end = now.checked_add(self.length(ttl).ok()?)?;
+    pub(crate) fn plain_renewal(&self, now: Timestamp, ttl: Duration) -> Option<Renewal<'_>> {
+        let end = now.checked_plus(self.length(ttl).ok()?)?;
         let time = self;
         (end <= self.unconfined_end()).then_some(Renewal { time, now, end })
     }
@@ -365,51 +366,49 @@ impl Timeline {
     }
 
     #[cold]
-    fn out_of_time(&self, now: u64) -> BadTtl {
-        let left = self.last_end.saturating_sub(now).saturating_sub(self.slack);
+    fn out_of_time(&self, now: Timestamp) -> BadTtl {
+        let left = self.last_end.nanos_since(now).saturating_sub(self.slack);
         BadTtl::TooLong {
-            max: Duration::from_nanos(left),
+            max: left.to_duration(),
         }
     }
 
     /// The time from `now` to the start of `tick`.
-    pub(crate) fn until(&self, tick: u64, now: u64) -> Duration {
-        Duration::from_nanos(self.nanos_until(tick, now))
+    pub(crate) fn until(&self, tick: Tick, now: Timestamp) -> Duration {
+        self.nanos_until(tick, now).to_duration()
     }
 
     /// The same in nanoseconds.
     #[inline]
-    pub(crate) fn nanos_until(&self, tick: u64, now: u64) -> u64 {
-        self.nanos_of(tick).saturating_sub(now)
+    pub(crate) fn nanos_until(&self, tick: Tick, now: Timestamp) -> Nanos {
+        self.start_of(tick).nanos_since(now)
     }
 
     /// The last tick that a deadline may have.
-    pub(crate) fn last_tick(&self) -> u64 {
+    pub(crate) fn last_tick(&self) -> Tick {
         self.last_tick
     }
 
     /// The first tick that begins `length` or longer after the start of `tick`.
-    pub(crate) fn after(&self, tick: u64, length: Duration) -> u64 {
-        let nanos = u64::try_from(length.as_nanos()).unwrap_or(u64::MAX);
-        let ticks = nanos.div_ceil(self.tick);
+    pub(crate) fn after(&self, tick: Tick, length: Duration) -> Tick {
+        let ticks = nanos(length).0.div_ceil(self.tick.0);
         tick.saturating_add(ticks).min(self.last_tick())
     }
 
-    /// The tick that comes one of `parts` equal parts of `length` after `now`, and one tick or
+    /// The tick that comes one of `parts` equal parts of `length` after `tick`, and one tick or
     /// more.
-    pub(crate) fn part(&self, now: u64, length: Duration, parts: u32) -> u64 {
-        let nanos = u64::try_from((length / parts).as_nanos()).unwrap_or(u64::MAX);
-        now.saturating_add((nanos / self.tick).max(1))
-            .min(self.last_tick())
+    pub(crate) fn part(&self, tick: Tick, length: Duration, parts: u32) -> Tick {
+        let ticks = nanos(length / parts).0 / self.tick.0;
+        tick.saturating_add(ticks.max(1)).min(self.last_tick())
     }
 
     pub(crate) fn tick(&self) -> Duration {
-        Duration::from_nanos(self.tick)
+        self.tick.to_duration()
     }
 
     /// How far a reading may lag.
     pub(crate) fn resolution(&self) -> Duration {
-        Duration::from_nanos(self.slack - (self.tick - 1))
+        (self.slack - (self.tick - Nanos(1))).to_duration()
     }
 }
 

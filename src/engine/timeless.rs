@@ -7,7 +7,7 @@ use super::Engine;
 use super::thread_state::{self, ThreadState};
 use crate::queue::PlainRequest;
 use crate::table::{Granted, Handle, Layout};
-use crate::types::{Key, Mode};
+use crate::types::{Key, Mode, Timestamp, Token};
 
 /// The table, for a thread that grants or releases some leases in a row.
 pub(crate) struct Timeless<'a, L: Layout> {
@@ -39,7 +39,7 @@ impl<L: Layout> Timeless<'_, L> {
     /// The same if the thread has the stamp for that TTL, which any slower grant makes.
     #[inline(always)]
     pub(crate) fn stamped(self, ttl: Duration) -> Option<Self> {
-        self.thread.last.is_of(0, ttl).then_some(self)
+        self.thread.last.is_of(Timestamp::ZERO, ttl).then_some(self)
     }
 
     /// Grants a lease with that stamp, if the word of its bucket rules out the key.
@@ -53,7 +53,7 @@ impl<L: Layout> Timeless<'_, L> {
 
     /// Releases a lease whose bucket is as its grant left it.
     #[inline(always)]
-    pub(crate) fn release(&mut self, handle: Handle, token: u64) -> bool {
+    pub(crate) fn release(&mut self, handle: Handle, token: Token) -> bool {
         self.engine.table.release_fast(self.thread, handle, token)
     }
 }

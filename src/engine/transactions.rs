@@ -12,7 +12,7 @@ use crate::error::AcquireError;
 use crate::queue::{HolderCache, TransactionCore, Waiter};
 use crate::sync::{Arc, AtomicBool, MODELLED, Mutex, MutexGuard};
 use crate::table::Layout;
-use crate::types::{Key, OwnerId};
+use crate::types::{Key, OwnerId, Token};
 
 /// The events of the engine that a transaction has to act on.
 pub(crate) trait Hooks<L: Layout>: Sync {
@@ -26,7 +26,7 @@ pub(crate) trait Hooks<L: Layout>: Sync {
     /// An older transaction of that owner waits for it.
     fn wound(&self, engine: &Engine<L>, core: &TransactionCore, by: OwnerId);
     /// Its timer is due. Called within an operation.
-    fn timer_fired(&self, engine: &Engine<L>, thread: &mut ThreadState, owner: u64, id: u64);
+    fn timer_fired(&self, engine: &Engine<L>, thread: &mut ThreadState, owner: OwnerId, id: u64);
 }
 
 const STRIPE_BITS: u32 = if MODELLED { 1 } else { 6 };
@@ -46,7 +46,7 @@ pub(crate) struct Transactions<L: Layout> {
 
 #[derive(Debug, Default)]
 pub(crate) struct Stripe {
-    pub(crate) cores: SortedMap<(u64, u64), Arc<TransactionCore>>,
+    pub(crate) cores: SortedMap<(OwnerId, u64), Arc<TransactionCore>>,
     /// The number of ids that it has given out.
     begun: u64,
 }
@@ -62,15 +62,15 @@ impl<L: Layout> Transactions<L> {
         }
     }
 
-    pub(crate) fn index(owner: u64) -> u64 {
-        owner.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - STRIPE_BITS)
+    pub(crate) fn index(owner: OwnerId) -> u64 {
+        owner.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - STRIPE_BITS)
     }
 
-    pub(crate) fn stripe(&self, owner: u64) -> MutexGuard<'_, Stripe> {
+    pub(crate) fn stripe(&self, owner: OwnerId) -> MutexGuard<'_, Stripe> {
         self.stripes[Self::index(owner) as usize].lock()
     }
 
-    pub(crate) fn of_owner(&self, owner: u64) -> Vec<Arc<TransactionCore>> {
+    pub(crate) fn of_owner(&self, owner: OwnerId) -> Vec<Arc<TransactionCore>> {
         let stripe = self.stripe(owner);
         let own = stripe.cores.range((owner, 0)..=(owner, u64::MAX));
         own.map(|(_, core)| Arc::clone(core)).collect()
@@ -81,7 +81,7 @@ impl<L: Layout> Transactions<L> {
     pub(crate) fn next_id(
         &self,
         stripe: &mut Stripe,
-        owner: u64,
+        owner: OwnerId,
         hooks: &'static dyn Hooks<L>,
     ) -> u64 {
         self.hooks.get_or_init(|| hooks);
@@ -95,11 +95,11 @@ impl<L: Layout> Transactions<L> {
     }
 
     /// The caller may hold the lock of a space.
-    pub(crate) fn has(&self, owner: u64, id: u64) -> bool {
+    pub(crate) fn has(&self, owner: OwnerId, id: u64) -> bool {
         self.stripe(owner).cores.contains_key(&(owner, id))
     }
 
-    pub(crate) fn get(&self, owner: u64, id: u64) -> Option<Arc<TransactionCore>> {
+    pub(crate) fn get(&self, owner: OwnerId, id: u64) -> Option<Arc<TransactionCore>> {
         self.stripe(owner).cores.get(&(owner, id)).cloned()
     }
 }
@@ -110,8 +110,8 @@ impl HolderCache {
     pub(crate) fn get(
         &mut self,
         all: &Transactions<impl Layout>,
-        owner: u64,
-        (key, token): (Key, u64),
+        owner: OwnerId,
+        (key, token): (Key, Token),
     ) -> Option<Arc<TransactionCore>> {
         if self.of.replace((owner, key)) != self.of {
             let stripe = all.stripe(owner);

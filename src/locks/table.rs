@@ -23,13 +23,13 @@ use crate::queue::{
 use crate::sync::Arc;
 use crate::sync::hint::unlikely;
 use crate::table::{Given, Handle, Name, Wide};
-use crate::types::{HashSeed, Key, Mode};
+use crate::types::{HashSeed, Key, Mode, Tick, Timestamp, Token};
 
 /// The TTLs are below this many seconds, which is within the default limit.
 const TTLS: u64 = 1 << 24;
 
 /// A tick that the clock never reaches, and before which no lease ends.
-const NEXT_TICK: u64 = 1;
+const NEXT_TICK: Tick = Tick(1);
 
 /// The number of reference counts that owned guards use.
 const COUNTS: usize = 16;
@@ -117,7 +117,7 @@ pub(super) struct Member {
 #[derive(Clone, Copy)]
 pub(super) struct Held {
     handle: Handle,
-    pub(super) token: u64,
+    pub(super) token: Token,
 }
 
 impl Held {
@@ -127,7 +127,7 @@ impl Held {
             location: 0,
             state: 0,
         },
-        token: 0,
+        token: Token::NONE,
     };
 }
 
@@ -195,7 +195,7 @@ impl Table {
     }
 
     #[inline(always)]
-    fn held_in_table(&self, handle: Handle, token: u64) -> Held {
+    fn held_in_table(&self, handle: Handle, token: Token) -> Held {
         if handle.ends_round::<Wide>() {
             unlikely();
             self.rounds.fetch_add(1, Ordering::Relaxed);
@@ -441,9 +441,10 @@ impl Table {
 
     #[cold]
     #[inline(never)]
-    fn unlock_slow(&self, key: Key, handle: Handle, token: u64) {
+    fn unlock_slow(&self, key: Key, handle: Handle, token: Token) {
         // The bucket has changed, or the key's queue has taken the lock over.
-        if handle.queued_code().is_none() && self.engine.release_in_place(handle, token, 0)
+        if handle.queued_code().is_none()
+            && self.engine.release_in_place(handle, token, Timestamp::ZERO)
             || self.engine.queues().release_in_queue::<true>((key, token))
         {
             return;

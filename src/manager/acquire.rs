@@ -44,7 +44,7 @@ use crate::queue::{
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::table::{self, Given, table_can_hold};
-use crate::types::{FencingToken, Key, Mode, OwnerId, ToKey};
+use crate::types::{FencingToken, Key, Mode, OwnerId, ToKey, Token};
 
 impl LockManager {
     /// Waits until `key` is free, and then acquires a lease of length `ttl` on it for `owner`.
@@ -129,9 +129,9 @@ impl LockManager {
     ) -> Acquire<'_> {
         let plain = PlainRequest {
             key,
-            owner: owner.0,
+            owner,
             ttl,
-            at_least: 0,
+            at_least: Token::NONE,
         };
         Acquire::of_key(
             &self.engine,
@@ -181,9 +181,9 @@ impl Extras {
     fn pinned(key: Key, name: Option<table::Pin>) -> Self {
         let plain = PlainRequest {
             key,
-            owner: 0,
+            owner: OwnerId(0),
             ttl: Duration::ZERO,
-            at_least: 0,
+            at_least: Token::NONE,
         };
         Self::Request(Request {
             name,
@@ -414,19 +414,14 @@ impl<'m> Acquire<'m> {
         let PlainRequest { key, owner, .. } = self.plain;
         let EngineRef::Borrowed(engine, _) = self.engine else {
             let engine = self.engine.clone();
-            return Ok(Lease::with_engine(
-                engine,
-                key,
-                OwnerId(owner),
-                &slow(self)?,
-            ));
+            return Ok(Lease::with_engine(engine, key, owner, &slow(self)?));
         };
         let mut this = ManuallyDrop::new(self);
         let located = match this.grant_fast(engine) {
             Some(located) => located,
             None => engine.locate(slow(this.take(EngineRef::Borrowed(engine, None)))?),
         };
-        Ok(Lease::new(engine, key, OwnerId(owner), &located))
+        Ok(Lease::new(engine, key, owner, &located))
     }
 
     /// Grants the lease, or joins the queue if the caller `may_wait`.
@@ -612,7 +607,7 @@ impl<'m> Acquire<'m> {
     /// [`try_acquire_at_least`](crate::LockManager::try_acquire_at_least).
     #[inline(always)]
     pub fn at_least(mut self, token: FencingToken) -> Self {
-        self.plain.at_least = token.get();
+        self.plain.at_least = token.to_token();
         self
     }
 
@@ -679,12 +674,7 @@ impl<'m> Acquire<'m> {
             // It has nothing to drop.
             std::mem::forget(self);
             let located = engine.grant_in_mode(plain, mode, coordinated::grant)?;
-            return Ok(Lease::new(
-                engine,
-                plain.key,
-                OwnerId(plain.owner),
-                &located,
-            ));
+            return Ok(Lease::new(engine, plain.key, plain.owner, &located));
         }
         self.grant_or(Self::try_slow)
     }
@@ -991,7 +981,7 @@ impl<'m> Acquire<'m> {
 
     fn lease(&self, acquired: &Acquired) -> Lease<'m> {
         let PlainRequest { key, owner, .. } = self.plain;
-        Lease::with_engine(self.engine.clone(), key, OwnerId(owner), acquired)
+        Lease::with_engine(self.engine.clone(), key, owner, acquired)
     }
 
     /// [`poll_light`](Self::poll_light) with the address of the cell. This result has a tag of its
@@ -1179,12 +1169,7 @@ impl<'m> Future for Acquire<'m> {
         let EngineRef::Borrowed(engine, _) = self.engine else {
             let acquired = ready!(self.poll_owned(context))?;
             let engine = self.engine.clone();
-            return Poll::Ready(Ok(Lease::with_engine(
-                engine,
-                key,
-                OwnerId(owner),
-                &acquired,
-            )));
+            return Poll::Ready(Ok(Lease::with_engine(engine, key, owner, &acquired)));
         };
         let located = if let Some(located) = self.grant_fast(engine) {
             self.step(State::Done);
@@ -1192,7 +1177,7 @@ impl<'m> Future for Acquire<'m> {
         } else {
             ready!(self.poll_located(engine, context))?
         };
-        Poll::Ready(Ok(Lease::new(engine, key, OwnerId(owner), &located)))
+        Poll::Ready(Ok(Lease::new(engine, key, owner, &located)))
     }
 }
 
@@ -1210,7 +1195,7 @@ impl fmt::Debug for Acquire<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Acquire")
             .field("key", &self.plain.key)
-            .field("owner", &self.plain.owner)
+            .field("owner", &self.plain.owner.0)
             .field("ttl", &self.plain.ttl)
             .field("waiting", &self.state.waits())
             .finish_non_exhaustive()

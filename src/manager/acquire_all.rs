@@ -51,7 +51,7 @@ use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::sync::spare::SpareList;
 use crate::table::{self, InSession};
-use crate::types::{FencingToken, Key, Mode, OwnerId, ToKey, sort_by_key};
+use crate::types::{FencingToken, Key, Mode, OwnerId, ToKey, Token, sort_by_key};
 
 impl LockManager {
     /// Waits until all `keys` are free, and then acquires all of them for `owner`: all or nothing.
@@ -433,9 +433,9 @@ impl<'m> AcquireAll<'m> {
     fn plain(&self, key: Key) -> PlainRequest {
         PlainRequest {
             key,
-            owner: self.owner.0,
+            owner: self.owner,
             ttl: self.ttl,
-            at_least: 0,
+            at_least: Token::NONE,
         }
     }
 

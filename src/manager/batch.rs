@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use super::LockManager;
+use super::{Lease, LockManager};
 use crate::collections::CompactSort;
 use crate::engine::CHUNK;
 use crate::error::AcquireError;
-use crate::manager::Lease;
 use crate::queue::PlainRequest;
-use crate::types::{Key, OwnerId, ToKey};
+use crate::types::{Key, OwnerId, ToKey, Token};
 
 impl LockManager {
     /// Tries to acquire a lease on each of many independent keys. The answers are those of single
@@ -194,9 +193,9 @@ impl LockManager {
         answers.reserve(keys.len());
         let plain = |key| PlainRequest {
             key,
-            owner: owner.0,
+            owner,
             ttl,
-            at_least: 0,
+            at_least: Token::NONE,
         };
         self.engine.grant_chunk(keys, plain, |key, granted| {
             answers.push(granted.map(|located| Lease::new(&self.engine, key, owner, &located)));

@@ -6,6 +6,7 @@ use std::{fmt, io};
 
 use parking_lot::Mutex;
 
+use super::LockManager;
 #[cfg(feature = "tokio")]
 use crate::clock::TokioClock;
 use crate::clock::limits::{LONGEST_TTL, MAX_TICK, MIN_TICK};
@@ -17,12 +18,11 @@ use crate::engine::task::Duty;
 use crate::engine::ticks::Timeline;
 use crate::engine::{Engine, Options, Policy};
 use crate::error::BuildError;
-use crate::manager::LockManager;
 use crate::reservation::Reservation;
 use crate::routing::Routes;
 use crate::sync::Arc;
 use crate::table::{Layout, Origin, Wide};
-use crate::types::{HashSeed, KeyHash, Prevention, Victim};
+use crate::types::{HashSeed, KeyHash, Nanos, Prevention, Timestamp, Victim};
 
 pub(crate) const DEFAULT_TICK: Duration = Duration::from_millis(1);
 const DEFAULT_MAX_TTL: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -486,7 +486,7 @@ impl Builder {
         self.counts_suspend = has_term || has_shard_terms;
         self.build_with(|engine| {
             if has_term {
-                engine.time.begin_term(0);
+                engine.time.begin_term(Timestamp::ZERO);
             }
             Ok(())
         })
@@ -538,7 +538,7 @@ impl Builder {
         if !(MIN_TICK..=MAX_TICK).contains(&tick) {
             return Err(BuildError::Tick { tick });
         }
-        let tick = tick.as_nanos() as u64;
+        let tick = Nanos(tick.as_nanos() as u64);
         let clock = self.clock_or_default();
         let resolution = clock.resolution();
         if resolution > MAX_RESOLUTION {
@@ -546,8 +546,8 @@ impl Builder {
         }
         // A deadline is up to the TTL, the resolution and the rest of a tick away, and has to fit
         // an era.
-        let era = Duration::from_nanos(tick.saturating_mul(Wide::MAX_TTL)).min(LONGEST_TTL);
-        let spare = resolution + 2 * Duration::from_nanos(tick);
+        let era = Duration::from_nanos(tick.0.saturating_mul(Wide::MAX_TTL)).min(LONGEST_TTL);
+        let spare = resolution + 2 * tick.to_duration();
         let limit = era.saturating_sub(spare);
         let min = self.min_ttl.unwrap_or(Duration::from_nanos(1));
         let max = self.max_ttl.unwrap_or(limit.min(DEFAULT_MAX_TTL));

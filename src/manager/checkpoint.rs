@@ -137,7 +137,7 @@ impl Builder {
         let content = checkpoint.content();
         let floor = content.floor;
         if floor > MAX_FLOOR {
-            return Err(RestoreError::Floor { floor });
+            return Err(RestoreError::Floor { floor: floor.0 });
         }
         let is_other_seed = |given: HashSeed| given.get() != content.seed.get();
         if self.given_seed().is_some_and(is_other_seed) {

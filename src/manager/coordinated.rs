@@ -18,7 +18,7 @@ use crate::engine::seam::coordination::{
 use crate::error::{AcquireError, ReleaseError, RenewError, SessionError, TransactionError};
 use crate::queue::{Acquired, PlainRequest};
 use crate::table::{Given, Handle};
-use crate::types::{FencingToken, Key, MAX_PERMITS, Mode, OwnerId, Timestamp};
+use crate::types::{FencingToken, Key, MAX_PERMITS, Mode, OwnerId, Tick, Timestamp, Token};
 
 /// A `max_hold` shortens no TTL below this, so that the grant outlasts its reply.
 const SHORTEST_HOLD: Duration = Duration::from_secs(1);
@@ -97,9 +97,9 @@ pub(super) async fn await_ending(
 pub(crate) fn check(engine: &Engine, ttl: Duration, mode: Mode) -> Result<(), AcquireError> {
     let plain = PlainRequest {
         key: Key::from_raw(0),
-        owner: 0,
+        owner: OwnerId(0),
         ttl,
-        at_least: 0,
+        at_least: Token::NONE,
     };
     engine
         .time
@@ -139,7 +139,7 @@ pub(crate) fn target(engine: &Engine, key: Key, given: Given<'_>) -> Result<Targ
 /// The request for a lease without options, which does not wait.
 pub(super) fn lease_request(plain: &PlainRequest, mode: Mode) -> LeaseRequest {
     LeaseRequest {
-        owner: OwnerId(plain.owner),
+        owner: plain.owner,
         ttl: plain.ttl,
         mode,
         conditions: Conditions {
@@ -159,8 +159,8 @@ pub(super) fn acquired(entry: &dyn CoordinatedLease, token: FencingToken) -> Acq
     let mode = entry.holder().mode().unwrap_or_default();
     Acquired {
         handle: Handle::queued(mode.code(), entry.number()),
-        token: token.get(),
-        deadline: 0,
+        token: token.to_token(),
+        deadline: Tick::ZERO,
     }
 }
 
@@ -261,8 +261,7 @@ pub(super) async fn renew(
 ) -> Result<Timestamp, RenewError> {
     let renewed = answer(engine, wait, holder.spawn_confirm(Some(ttl))).await;
     let until = renewed.map_err(|error| renew_error(error, token))?.until;
-    Ok(until
-        .unwrap_or_else(|| Timestamp::from_nanos(engine.time.precise_now()).saturating_add(ttl)))
+    Ok(until.unwrap_or_else(|| engine.time.precise_now().saturating_add(ttl)))
 }
 
 /// The error of a wait that had no time.

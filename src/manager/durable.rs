@@ -15,7 +15,7 @@ use crate::error::{DurableError, TransactionError};
 use crate::queue::LockName;
 use crate::routing::{NotServed, ShardState, Span};
 use crate::sync::Arc;
-use crate::types::{FencingToken, Timestamp};
+use crate::types::{FencingToken, Tick, Timestamp};
 
 /// Resolves when locks are durable, with the time until which they are safe whichever node fails.
 ///
@@ -39,7 +39,7 @@ pub struct Durable {
 struct RemoteCalls {
     answers: Arc<Answers>,
     /// No call was made after this tick.
-    asked: u64,
+    asked: Tick,
     losses: Losses,
 }
 
@@ -99,7 +99,7 @@ pub(crate) async fn outcome(
     engine: &Engine,
     commit: &Commit,
     wait: Wait,
-) -> Result<u64, CommitFailure> {
+) -> Result<Timestamp, CommitFailure> {
     let answer = poll_fn(|context| commit.poll(context));
     let answer = match wait {
         Wait::Block if may_wait() => commit
@@ -114,10 +114,8 @@ pub(crate) async fn outcome(
 impl Durable {
     /// Waits for locks on this node, which end at that tick at the latest, and for the changes in
     /// these `spans`.
-    pub(crate) fn new(engine: &Engine, locks: &[LockName], spans: &[Span], deadline: u64) -> Self {
-        let until = engine
-            .time
-            .nanos_until(deadline.min(engine.time.last_tick()), 0);
+    pub(crate) fn new(engine: &Engine, locks: &[LockName], spans: &[Span], deadline: Tick) -> Self {
+        let until = engine.time.start_of(deadline.min(engine.time.last_tick()));
         let commit = match engine.host() {
             _ if engine.is_closed() => Err(DurableError::Closed),
             Some(host) => Ok(host.wait_for_all(engine, locks, spans, until)),
@@ -131,7 +129,7 @@ impl Durable {
         engine: &Engine,
         leases: &[LockName],
         spans: &[Span],
-        deadline: u64,
+        deadline: Tick,
         (member, losses): (Member, Losses),
     ) -> Self {
         let forward = engine.forwarding();
@@ -191,14 +189,14 @@ impl Durable {
 
     fn answer(
         &self,
-        here: impl FnOnce(&Commit) -> Poll<Result<u64, CommitFailure>>,
+        here: impl FnOnce(&Commit) -> Poll<Result<Timestamp, CommitFailure>>,
         elsewhere: impl FnOnce(&Answers) -> Poll<Outcome>,
     ) -> Poll<Result<Timestamp, DurableError>> {
         let mut until = ready!(here(self.commit.as_ref().map_err(|error| *error)?))?;
         if let Some(remote) = &self.remote {
             until = until.min(remote.judge(&self.engine, ready!(elsewhere(&remote.answers)))?);
         }
-        Poll::Ready(Ok(Timestamp::from_nanos(until)))
+        Poll::Ready(Ok(until))
     }
 
     /// Blocks the thread until the answer has come. Never call it on the thread that cuts or
@@ -249,7 +247,7 @@ fn durable_until(checked: Result<Confirmed, TransactionError>) -> Result<Timesta
 
 impl RemoteCalls {
     /// The reading until which its leases are safe.
-    fn judge(&self, engine: &Engine, mut outcome: Outcome) -> Result<u64, DurableError> {
+    fn judge(&self, engine: &Engine, mut outcome: Outcome) -> Result<Timestamp, DurableError> {
         if let Losses::AreSkipped = self.losses {
             outcome
                 .failed
@@ -257,9 +255,7 @@ impl RemoteCalls {
         }
         match outcome.result() {
             Ok(until) if until <= self.asked => Err(DurableError::NoJournal),
-            Ok(until) => Ok(engine
-                .time
-                .nanos_until(until.min(engine.time.last_tick()), 0)),
+            Ok(until) => Ok(engine.time.start_of(until.min(engine.time.last_tick()))),
             Err((lease, Failure::Unanswered)) => Err(CommitFailure::NotServed(
                 engine.forwarding().refusal(&outcome, lease.0),
                 None,

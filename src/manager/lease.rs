@@ -19,7 +19,7 @@ use crate::queue::Acquired;
 use crate::sync::Ordering;
 use crate::sync::facade::AtomicU64;
 use crate::table::{Ended, Handle, Name, RenewalFailure, Wanted, Wide};
-use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp};
+use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, Token};
 
 /// A lease on a key, as a guard: dropping it releases the lease.
 ///
@@ -78,7 +78,7 @@ pub struct Lease<'m> {
     /// Its halves: the alignment of a `Key` would make the guard larger.
     key: [u64; 2],
     /// 0 once the guard has been given up.
-    token: u64,
+    token: Token,
     owner: OwnerId,
     // The lease as this guard last saw it. These three values may be out of date, and two renewals
     // at the same time may leave values of both. That is harmless: a deadline is at worst too
@@ -123,7 +123,7 @@ impl<'m> Lease<'m> {
             owner,
             location: AtomicU64::new(acquired.handle.location),
             state: AtomicU64::new(acquired.handle.state),
-            deadline: AtomicU64::new(acquired.deadline),
+            deadline: AtomicU64::new(acquired.deadline.0),
         }
     }
 
@@ -180,14 +180,14 @@ impl<'m> Lease<'m> {
     }
 
     /// The deadline of the lease on this manager, whatever its term is.
-    fn last_deadline(&self) -> u64 {
+    fn last_deadline(&self) -> Tick {
         if let Some(entry) = self.coordinated() {
             return self.tick_of(entry.holder().deadline().unwrap_or_default());
         }
 
         // The lease may have been renewed by token.
         self.current_deadline()
-            .unwrap_or_else(|| self.deadline.load(Ordering::Relaxed))
+            .unwrap_or_else(|| Tick(self.deadline.load(Ordering::Relaxed)))
     }
 
     /// Returns how long the lease still lasts, or zero if it is not [live](Self::is_live).
@@ -234,7 +234,7 @@ impl<'m> Lease<'m> {
     }
 
     /// Returns the deadline of the lease if it is after `now` and the lease is in force.
-    fn live_until(&self, now: u64, wait: Wait) -> Option<u64> {
+    fn live_until(&self, now: Timestamp, wait: Wait) -> Option<Tick> {
         if self.engine.get().time.is_confined() {
             return self.safe_until(self.member(), wait, || self.live_here(now));
         }
@@ -242,7 +242,7 @@ impl<'m> Lease<'m> {
     }
 
     /// The same whatever its term and its shard are.
-    fn live_here(&self, now: u64) -> Option<u64> {
+    fn live_here(&self, now: Timestamp) -> Option<Tick> {
         let engine = self.engine.get();
         let deadline = self.current_deadline()?;
         if engine.time.is_before(now, deadline) {
@@ -255,7 +255,7 @@ impl<'m> Lease<'m> {
     }
 
     /// Returns the deadline of the lease if the lease still exists, expired or not.
-    fn current_deadline(&self) -> Option<u64> {
+    fn current_deadline(&self) -> Option<Tick> {
         let engine = self.engine.get();
         let name = self.name();
         let seen = engine
@@ -278,12 +278,12 @@ impl<'m> Lease<'m> {
 
     /// Remembers how the lease was last seen, and returns its deadline.
     #[inline]
-    fn note(&self, (deadline, handle): (u64, Handle)) -> u64 {
+    fn note(&self, (deadline, handle): (Tick, Handle)) -> Tick {
         // Release pairs with the acquire in `handle`: the memory of the cell may be new to the
         // thread that reads it next.
         self.location.store(handle.location, Ordering::Release);
         self.state.store(handle.state, Ordering::Relaxed);
-        self.deadline.store(deadline, Ordering::Relaxed);
+        self.deadline.store(deadline.0, Ordering::Relaxed);
         deadline
     }
 
@@ -325,7 +325,7 @@ impl<'m> Lease<'m> {
             return self.renew_confined(ttl);
         };
         // True of all renewals with one TTL within one tick, except the first.
-        let known = self.deadline.load(Ordering::Relaxed);
+        let known = Tick(self.deadline.load(Ordering::Relaxed));
         // It may have been shortened since (`LockManager::set_ttl`).
         if wanted.is_met_by(known)
             && engine.is_unchanged(self.handle(), self.key(), self.token, known)
@@ -337,7 +337,7 @@ impl<'m> Lease<'m> {
 
     /// Renews the lease to a later deadline than the known one.
     #[inline(always)]
-    fn renew_fast(&self, wanted: &Renewal<'_>, now: u64) -> Result<Timestamp, RenewError> {
+    fn renew_fast(&self, wanted: &Renewal<'_>, now: Timestamp) -> Result<Timestamp, RenewError> {
         let engine = self.engine.get();
         if engine.observers.is_on() {
             return self.renew_by_key(wanted, now);
@@ -346,7 +346,7 @@ impl<'m> Lease<'m> {
         if let Some((deadline, handle)) = renewed {
             // The lease is still in the same cell.
             self.state.store(handle.state, Ordering::Relaxed);
-            self.deadline.store(deadline, Ordering::Relaxed);
+            self.deadline.store(deadline.0, Ordering::Relaxed);
             return Ok(engine.time.start_of(deadline));
         }
         self.renew_slow(wanted, now)
@@ -355,7 +355,7 @@ impl<'m> Lease<'m> {
     /// Renews a lease that has changed since it was last seen, or that is not plain.
     #[cold]
     #[inline(never)]
-    fn renew_slow(&self, wanted: &Renewal<'_>, now: u64) -> Result<Timestamp, RenewError> {
+    fn renew_slow(&self, wanted: &Renewal<'_>, now: Timestamp) -> Result<Timestamp, RenewError> {
         let engine = self.engine.get();
         let name = self.name();
         let renewed = match engine.renew_fast(self.handle(), &name, wanted) {
@@ -367,7 +367,7 @@ impl<'m> Lease<'m> {
 
     /// Renews the lease by its key, so that subscribers receive an event.
     #[cold]
-    fn renew_by_key(&self, wanted: &Renewal<'_>, now: u64) -> Result<Timestamp, RenewError> {
+    fn renew_by_key(&self, wanted: &Renewal<'_>, now: Timestamp) -> Result<Timestamp, RenewError> {
         let engine = self.engine.get();
         let renewed = renew_by_key(engine, &self.name(), wanted.ticks().1, now)?;
         Ok(engine.time.start_of(self.note(renewed)))
@@ -406,7 +406,7 @@ impl<'m> Lease<'m> {
             location: *self.location.get_mut(),
             state: *self.state.get_mut(),
         };
-        let deadline = *self.deadline.get_mut();
+        let deadline = Tick(*self.deadline.get_mut());
         let engine = self.engine.get();
         let key = self.key();
         let token = self.token;
@@ -422,7 +422,7 @@ impl<'m> Lease<'m> {
     fn discard(mut this: ManuallyDrop<Self>) {
         // A guard that borrows has nothing to drop.
         if let EngineRef::Owned(_) = this.engine {
-            this.token = 0;
+            this.token = Token::NONE;
             drop(ManuallyDrop::into_inner(this));
         }
     }
@@ -488,7 +488,7 @@ impl<'m> Lease<'m> {
             return Lost::new(entry.holder().signal()).of(self.engine.get());
         }
 
-        let deadline = self.deadline.load(Ordering::Relaxed);
+        let deadline = Tick(self.deadline.load(Ordering::Relaxed));
         let engine = self.engine.get();
         Lost::new(engine.queues().signal(&self.name(), deadline)).of(engine)
     }
@@ -541,7 +541,7 @@ impl<'m> Lease<'m> {
         if engine.shards().has_exported() {
             engine
                 .sessions()
-                .follow_upgrade(self.owner.0, old, acquired.token);
+                .follow_upgrade(self.owner, old, acquired.token);
         }
         self.token = acquired.token;
         if let EngineRef::Borrowed(_, cell) = &mut self.engine {
@@ -593,9 +593,9 @@ impl<'m> Lease<'m> {
 impl Drop for Lease<'_> {
     #[inline(always)]
     fn drop(&mut self) {
-        if self.token != 0 && !self.engine.is_closed() {
+        if self.token != Token::NONE && !self.engine.is_closed() {
             let handle = self.handle();
-            let deadline = *self.deadline.get_mut();
+            let deadline = Tick(*self.deadline.get_mut());
             let engine = self.engine.get();
             engine.release_dropped(
                 (handle, self.engine.cell()),
@@ -625,9 +625,9 @@ impl fmt::Debug for Lease<'_> {
 pub(super) fn renew_by_key(
     engine: &Engine,
     name: &Name,
-    deadline: u64,
-    now: u64,
-) -> Result<(u64, Handle), RenewError> {
+    deadline: Tick,
+    now: Timestamp,
+) -> Result<(Tick, Handle), RenewError> {
     let renewed = engine.leases().renew_by_key(name, deadline, now);
     renewed.map_err(|failure| renew_error(failure, FencingToken::granted(name.token)))
 }
@@ -701,7 +701,7 @@ impl EngineRef<'_> {
         let is_here = lease.lasts_by_itself()
             && engine
                 .authority()
-                .confirm((key, acquired.token), 0)
+                .confirm((key, acquired.token), Tick::ZERO)
                 .is_some();
         !self.is_closed() && (is_here || has_moved())
     }

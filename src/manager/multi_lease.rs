@@ -113,7 +113,7 @@ impl MultiLease<'_> {
             return Some(
                 holder
                     .deadline()
-                    .unwrap_or_else(|| Timestamp::from_nanos(engine.get().time.precise_now())),
+                    .unwrap_or_else(|| engine.get().time.precise_now()),
             );
         }
 
@@ -154,7 +154,7 @@ impl MultiLease<'_> {
         let leases: Vec<_> = self
             .held
             .iter()
-            .map(|(key, token)| (*key, token.get()))
+            .map(|(key, token)| (*key, token.to_token()))
             .collect();
         Durable::of_guard(
             session.engine_ref().get(),

@@ -2,16 +2,15 @@
 
 use std::collections::VecDeque;
 
-use super::LockManager;
+use super::{Events, LockManager, Lost};
 use crate::engine::Seen;
 #[cfg(feature = "histograms")]
 use crate::engine::metrics::Histograms;
 use crate::error::Cycle;
-use crate::manager::{Events, Lost};
 use crate::queue::Signal;
 use crate::routing::ShardState;
 use crate::snapshot::{Holder, KeySnapshot, WaitEdge};
-use crate::types::{FencingToken, Key, Loss, ToKey};
+use crate::types::{FencingToken, Key, Loss, Tick, ToKey, Token};
 
 impl LockManager {
     /// Returns the live lease of `key`, if there is one. Of several leases, returns the one that
@@ -23,7 +22,7 @@ impl LockManager {
     #[must_use]
     pub fn holder(&self, key: impl ToKey) -> Option<Holder> {
         let engine = &*self.engine;
-        let any = engine.name(key.to_key(&engine.seed), 0);
+        let any = engine.name(key.to_key(&engine.seed), Token::NONE);
         loop {
             let now = engine.time.now();
             let seen = match engine.live_fast(any.key, any.hash, now) {
@@ -61,7 +60,7 @@ impl LockManager {
     /// [`Moved`](crate::Loss::Moved).
     pub fn lost(&self, key: impl ToKey, token: FencingToken) -> Lost {
         let engine = &*self.engine;
-        let name = engine.name(key.to_key(&engine.seed), token.get());
+        let name = engine.name(key.to_key(&engine.seed), token.to_token());
         if let Some(lock) = self.in_space(name.key, token) {
             return lock.lost();
         }
@@ -75,7 +74,7 @@ impl LockManager {
             signal.set(Loss::Moved);
             return Lost::new(signal).of(engine);
         }
-        Lost::new(engine.queues().signal(&name, u64::MAX)).of(engine)
+        Lost::new(engine.queues().signal(&name, Tick::ENDLESS)).of(engine)
     }
 
     /// Returns the leases that have expired since the last call, with

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use super::{LockManager, renew_error};
+use super::{Lease, LockManager, renew_error};
 use crate::engine::RaiseFailure;
 use crate::error::{AcquireError, RenewError};
-use crate::manager::Lease;
 use crate::queue::{PlainRequest, Request};
 use crate::table::RenewalFailure;
-use crate::types::{FencingToken, OwnerId, Timestamp, ToKey};
+use crate::types::{FencingToken, OwnerId, Timestamp, ToKey, Token};
 
 impl LockManager {
     /// Makes a lease last for `ttl` from now, also if that is shorter than it would have lasted,
@@ -46,7 +45,7 @@ impl LockManager {
     ) -> Result<Timestamp, RenewError> {
         let engine = &*self.engine;
         let time = &self.engine.time;
-        let name = engine.name(self.key(&key), token.get());
+        let name = engine.name(self.key(&key), token.to_token());
         let term = engine.authority().term_end(name.key, name.token);
         let deadline = engine.terms().deadline_within(term, time.now(), ttl);
         let deadline = deadline.map_err(|bad| self.failure(&key, ttl, bad))?;
@@ -93,7 +92,7 @@ impl LockManager {
         at_least: FencingToken,
     ) -> Result<Timestamp, RenewError> {
         let engine = &*self.engine;
-        let name = engine.name(self.key(&key), token.get());
+        let name = engine.name(self.key(&key), token.to_token());
         if self.in_space(name.key, token).is_some() {
             // All locks of a space count on one counter, which is never raised.
             let wanted = at_least;
@@ -104,7 +103,7 @@ impl LockManager {
             return self.renew(name.key, token, ttl);
         }
         let raise = || {
-            let raised = engine.leases().raise(&name, at_least.get());
+            let raised = engine.leases().raise(&name, at_least.to_token());
             raised.map_err(|unraised| match unraised {
                 RaiseFailure::Ended(ended) => renew_error(RenewalFailure::Ended(ended), token),
                 RaiseFailure::Other(error) => error,
@@ -168,7 +167,7 @@ impl LockManager {
         token: FencingToken,
         owner: impl Into<OwnerId>,
     ) -> Result<(), RenewError> {
-        let name = self.engine.name(self.key(&key), token.get());
+        let name = self.engine.name(self.key(&key), token.to_token());
         let owner = owner.into();
         if let Some(lock) = self.in_space(name.key, token) {
             return lock.transfer(owner);
@@ -182,7 +181,7 @@ impl LockManager {
             {
                 return Err(RenewError::Coordinated { token });
             }
-            let transferred = self.engine.requests().transfer(&name, owner.0);
+            let transferred = self.engine.requests().transfer(&name, owner);
             transferred.map_err(|unchanged| renew_error(unchanged, token))
         })
     }
@@ -222,9 +221,9 @@ impl LockManager {
         let engine = &*self.engine;
         let plain = PlainRequest {
             key: key.to_key(&engine.seed),
-            owner: owner.into().0,
+            owner: owner.into(),
             ttl,
-            at_least: 0,
+            at_least: Token::NONE,
         };
         if engine.spaces().of(plain.key).is_some() {
             return Err(AcquireError::NotInSpace);
@@ -235,7 +234,7 @@ impl LockManager {
         Ok(Lease::new(
             engine,
             plain.key,
-            OwnerId(plain.owner),
+            plain.owner,
             &self.engine.locate(acquired),
         ))
     }

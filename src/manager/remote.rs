@@ -15,6 +15,7 @@ use crate::engine::seam::{Answers, Member, Op, Outcome};
 use crate::error::TransactionError;
 use crate::queue::LockName;
 use crate::sync::Arc;
+use crate::types::Token;
 
 thread_local! {
     static MAY_WAIT: Cell<bool> = const { Cell::new(true) };
@@ -98,7 +99,7 @@ impl Sent {
         if let Some(outcome) = self.answers.outcome() {
             return outcome;
         }
-        let lock = self.lock.unwrap_or((crate::Key::from_raw(0), 1));
+        let lock = self.lock.unwrap_or((crate::Key::from_raw(0), Token(1)));
         let patience = engine.forwarding().patience();
         let verdicts = poll_fn(|context| self.answers.poll(context));
         let outcome = match wait {

@@ -10,13 +10,15 @@ use super::remote::{Sent, Wait, blocking};
 use super::{Acquire, Flush, Lease, LockManager, coordinated};
 use crate::engine::seam::coordination::Coordination;
 use crate::engine::seam::{Answers, Failure, Member, Op};
-use crate::engine::ticks::{BadTtl, ENDLESS};
+use crate::engine::ticks::BadTtl;
 use crate::error::{AcquireError, DurableError, SessionError, TransactionError};
 use crate::queue::{PlainRequest, SessionCore, Signal, add_watch};
 use crate::routing::{ShardState, Span};
 use crate::sync::Arc;
 use crate::table::{BY_TOKEN, Wanted};
-use crate::types::{FencingToken, HolderId, Key, Loss, Mode, OwnerId, Timestamp, ToKey};
+use crate::types::{
+    FencingToken, HolderId, Key, Loss, Mode, OwnerId, Tick, Timestamp, ToKey, Token,
+};
 
 impl LockManager {
     /// Opens a session for `owner`: one TTL for any number of leases.
@@ -192,7 +194,7 @@ impl<'m> Session<'m> {
     /// Returns the owner of the session and of its leases.
     #[must_use]
     pub fn owner(&self) -> OwnerId {
-        OwnerId(self.core.owner)
+        self.core.owner
     }
 
     /// Returns the id by which calls find the session on each node that has some of its leases: see
@@ -236,11 +238,11 @@ impl<'m> Session<'m> {
         let time = &self.engine.get().time;
         !self.engine.is_closed()
             && !self.core.is_over(time.tick_of(time.now()))
-            && self.confirm(0).is_ok()
+            && self.confirm(Tick::ZERO).is_ok()
             && self.check_known().is_ok()
     }
 
-    fn confirm(&self, deadline: u64) -> Result<u64, SessionError> {
+    fn confirm(&self, deadline: Tick) -> Result<Tick, SessionError> {
         // Each shard answers for its own term.
         if self.coordinator().is_some() {
             return Ok(deadline);
@@ -264,7 +266,7 @@ impl<'m> Session<'m> {
         let moved = book.moved.clone();
         drop(book);
         // Those that have come here with a deadline of their own.
-        let is_here = |&(key, token): &(Key, u64)| engine.leases().is_imported(key, token);
+        let is_here = |&(key, token): &(Key, Token)| engine.leases().is_imported(key, token);
         leases + moved.iter().filter(|lock| is_here(lock)).count()
     }
 
@@ -315,9 +317,9 @@ impl<'m> Session<'m> {
         if self.core.is_over(engine.time.tick_of(engine.time.now())) && !engine.is_closed() {
             return Durable::of(engine, Err(DurableError::SessionOver));
         }
-        let has_left = |lease: &(Key, u64)| engine.shards().is_exported(lease.0);
+        let has_left = |lease: &(Key, Token)| engine.shards().is_exported(lease.0);
         // One that has moved here is not taken off the list by its release.
-        let is_live = |&(key, token): &(Key, u64)| {
+        let is_live = |&(key, token): &(Key, Token)| {
             engine
                 .leases()
                 .owned_until(&engine.name(key, token))
@@ -387,7 +389,7 @@ impl<'m> Session<'m> {
         let elsewhere = if self.engine.get().shards().has_exported() {
             blocking(self.ask_moved(Op::Renew(ttl), Wait::Block))?
         } else {
-            ENDLESS
+            Tick::ENDLESS
         };
         self.safe_until(deadline, elsewhere)
     }
@@ -440,10 +442,10 @@ impl<'m> Session<'m> {
 
     /// The tick to which a heartbeat at that reading prolongs the session.
     #[inline(always)]
-    fn wanted(&self, now: u64, ttl: Duration) -> Result<Result<u64, SessionError>, BadTtl> {
+    fn wanted(&self, now: Timestamp, ttl: Duration) -> Result<Result<Tick, SessionError>, BadTtl> {
         let engine = self.engine.get();
         let time = &self.engine.get().time;
-        let deadline = match engine.terms().deadline_within(ENDLESS, now, ttl) {
+        let deadline = match engine.terms().deadline_within(Tick::ENDLESS, now, ttl) {
             Err(BadTtl::NoAuthority) if self.core.is_over(time.tick_of(now)) => {
                 return Ok(Err(SessionError::Over));
             }
@@ -457,7 +459,7 @@ impl<'m> Session<'m> {
 
     /// Prolongs the session on this node, and returns its deadline.
     #[inline(always)]
-    fn prolong_here(&self, now: u64, wanted: u64) -> Result<u64, SessionError> {
+    fn prolong_here(&self, now: Timestamp, wanted: Tick) -> Result<Tick, SessionError> {
         let engine = self.engine.get();
         // Also without a record: its next request may come to this node.
         let deadline = self.core.keep_alive(engine.time.tick_of(now), wanted);
@@ -469,8 +471,8 @@ impl<'m> Session<'m> {
 
     /// The time until which all its leases are safe, by their deadlines here and elsewhere.
     #[inline(always)]
-    fn safe_until(&self, deadline: u64, elsewhere: u64) -> Result<Timestamp, SessionError> {
-        let has_all_left = elsewhere != ENDLESS && self.is_empty();
+    fn safe_until(&self, deadline: Tick, elsewhere: Tick) -> Result<Timestamp, SessionError> {
+        let has_all_left = elsewhere != Tick::ENDLESS && self.is_empty();
         let here = if has_all_left {
             deadline
         } else {
@@ -482,14 +484,14 @@ impl<'m> Session<'m> {
     /// Renews or checks the leases that have moved, and drops those that are over. Returns the
     /// first tick at which one may end on another node. The caller has changed the session before
     /// (`engine/queued/frozen.rs`).
-    pub(super) async fn ask_moved(&self, op: Op, wait: Wait) -> Result<u64, SessionError> {
+    pub(super) async fn ask_moved(&self, op: Op, wait: Wait) -> Result<Tick, SessionError> {
         let engine = self.engine.get();
         if !engine.shards().has_exported() {
-            return Ok(ENDLESS);
+            return Ok(Tick::ENDLESS);
         }
         let answers = engine.leases().apply_to_moved(&self.core, op);
         if self.span.is_some() {
-            return Ok(ENDLESS);
+            return Ok(Tick::ENDLESS);
         }
         self.wait_for(answers, true, wait).await
     }
@@ -499,7 +501,7 @@ impl<'m> Session<'m> {
         answers: Arc<Answers>,
         notes_losses: bool,
         wait: Wait,
-    ) -> Result<u64, SessionError> {
+    ) -> Result<Tick, SessionError> {
         let engine = self.engine.get();
         let lock = self.core.book.lock().moved.first().copied();
         let outcome = Sent { answers, lock }.outcome(engine, wait).await;
@@ -552,7 +554,7 @@ impl<'m> Session<'m> {
             && let Some(acquired) = engine.sessions().grant(&self.core, &plain, Mode::Exclusive)
         {
             let engine = self.engine.clone();
-            let owner = OwnerId(plain.owner);
+            let owner = plain.owner;
             return Ok(Lease::with_engine(engine, plain.key, owner, &acquired));
         }
         self.acquire(key).try_now()
@@ -570,7 +572,7 @@ impl<'m> Session<'m> {
             key,
             owner: self.core.owner,
             ttl: self.core.ttl,
-            at_least: 0,
+            at_least: Token::NONE,
         }
     }
 
@@ -614,7 +616,7 @@ impl<'m> Session<'m> {
             .any(|lease| shards.is_exported(lease.0))
         {
             signal.set(Loss::Moved);
-        } else if self.confirm(0).is_err() {
+        } else if self.confirm(Tick::ZERO).is_err() {
             signal.set(Loss::SessionOver);
         }
         Lost::new(signal).of(self.engine.get())
@@ -730,7 +732,11 @@ impl<'m> Session<'m> {
                 .map_err(coordinated::session_error);
         }
         let has_all_left = !self.core.book.lock().moved.is_empty() && self.is_empty();
-        let confirmed = if has_all_left { Ok(0) } else { self.confirm(0) };
+        let confirmed = if has_all_left {
+            Ok(Tick::ZERO)
+        } else {
+            self.confirm(Tick::ZERO)
+        };
         let is_repeated = self.core.was_closed();
         let recorded = self.record_close();
         let answers = engine.leases().end_session(&self.core, false);
@@ -780,7 +786,7 @@ impl Drop for Session<'_> {
 impl fmt::Debug for Session<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Session")
-            .field("owner", &self.core.owner)
+            .field("owner", &self.core.owner.0)
             .field("ttl", &self.core.ttl)
             .field("deadline", &self.deadline())
             .finish_non_exhaustive()

@@ -7,7 +7,7 @@ use crate::engine::{Engine, Gone, Seen, SpaceCore};
 use crate::error::{DurableError, ReleaseError, RenewError, ValidateError};
 use crate::sync::Arc;
 use crate::table::{Ended, RenewalFailure};
-use crate::types::{FencingToken, Key, OwnerId};
+use crate::types::{FencingToken, Key, OwnerId, Tick, Token};
 
 /// The name of a lock in a space.
 pub(super) struct InSpace<'m> {
@@ -31,8 +31,8 @@ impl LockManager {
 }
 
 impl InSpace<'_> {
-    fn name(&self) -> (Key, u64) {
-        (self.key, self.token.get())
+    fn name(&self) -> (Key, Token) {
+        (self.key, self.token.to_token())
     }
 
     fn failure(&self, gone: Gone) -> RenewError {
@@ -68,7 +68,7 @@ impl InSpace<'_> {
     }
 
     #[cold]
-    pub(super) fn renew(self, deadline: u64) -> Result<u64, RenewError> {
+    pub(super) fn renew(self, deadline: Tick) -> Result<Tick, RenewError> {
         let renew = || {
             self.engine
                 .spaces()
@@ -78,7 +78,7 @@ impl InSpace<'_> {
         renewed.map_err(|gone| self.failure(gone))
     }
 
-    pub(super) fn set_deadline(self, deadline: u64) -> Result<u64, RenewError> {
+    pub(super) fn set_deadline(self, deadline: Tick) -> Result<Tick, RenewError> {
         let set = self
             .engine
             .spaces()
@@ -90,7 +90,7 @@ impl InSpace<'_> {
         let transferred = self
             .engine
             .spaces()
-            .transfer(&self.space, self.name(), owner.0);
+            .transfer(&self.space, self.name(), owner);
         let is_position = transferred.map_err(|gone| self.failure(gone))?;
         is_position
             .then_some(())

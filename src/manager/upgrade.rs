@@ -12,7 +12,7 @@ use super::remote::Wait;
 use crate::engine::block_on::block_on;
 use crate::error::{AcquireError, Remedy};
 use crate::queue::{Acquired, Entered, PlainRequest, Request};
-use crate::types::Mode;
+use crate::types::{Mode, Token};
 
 impl<'m> Lease<'m> {
     /// Upgrades a shared lease to an exclusive one, once no other owner shares the key.
@@ -86,11 +86,11 @@ impl<'m> Lease<'m> {
     /// ```
     pub fn upgrade_to(&mut self, mode: Mode, ttl: Duration) -> Upgrade<'_, 'm> {
         let engine = self.engine_ref().get();
-        let lease = (self.key(), self.token().get());
+        let lease = (self.key(), self.token().to_token());
         // A session's lease that has left and come back has a deadline of its own, which follows
         // that of the session.
         let is_in_session =
-            engine.shards().has_exported() && engine.sessions().has_moved(self.owner().0, lease);
+            engine.shards().has_exported() && engine.sessions().has_moved(self.owner(), lease);
         let ttl = if is_in_session {
             engine.time.shortest_ttl()
         } else {
@@ -285,12 +285,12 @@ impl Upgrading {
         }
         let plain = PlainRequest {
             key: lease.key(),
-            owner: lease.owner().0,
+            owner: lease.owner(),
             ttl: self.ttl,
-            at_least: 0,
+            at_least: Token::NONE,
         };
         let mut request = Request::in_mode(plain, self.mode);
-        request.upgrade = Some(lease.token().get());
+        request.upgrade = Some(lease.token().to_token());
         request.entry = lease.entry();
         Ok(request)
     }

@@ -39,7 +39,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::ShardError;
 use crate::engine::ticks::nanos;
 use crate::queue::{LockName, Steps};
-use crate::types::{FencingToken, HolderId, Key, MAX_PERMITS, Mode, OwnerId};
+use crate::types::{
+    Epoch, FencingToken, HolderId, Key, MAX_PERMITS, Mode, Nanos, OwnerId, Timestamp, Token,
+};
 
 /// A mode is stored as its index here.
 pub(super) const MODES: [Mode; 6] = [
@@ -224,12 +226,32 @@ impl Writer {
     }
 
     pub(super) fn time(&mut self, time: Duration) {
-        self.number(nanos(time));
+        self.nanos(nanos(time));
+    }
+
+    #[inline]
+    pub(super) fn nanos(&mut self, length: Nanos) {
+        self.number(length.0);
+    }
+
+    #[inline]
+    pub(super) fn timestamp(&mut self, time: Timestamp) {
+        self.number(time.as_nanos());
+    }
+
+    #[inline]
+    pub(super) fn epoch(&mut self, epoch: Epoch) {
+        self.number(epoch.0);
+    }
+
+    #[inline]
+    pub(super) fn token(&mut self, token: Token) {
+        self.number(token.0);
     }
 
     pub(super) fn lock(&mut self, (key, token): LockName) {
         self.key(key);
-        self.number(token);
+        self.token(token);
     }
 
     pub(super) fn id(&mut self, id: HolderId) {
@@ -376,8 +398,20 @@ impl<'b> Reader<'b> {
         self.number().map(Duration::from_nanos)
     }
 
-    pub(super) fn token(&mut self) -> Option<u64> {
-        Some(FencingToken::new(self.number()?).ok()?.get())
+    pub(super) fn token(&mut self) -> Option<Token> {
+        Some(FencingToken::new(self.number()?).ok()?.to_token())
+    }
+
+    pub(super) fn nanos(&mut self) -> Option<Nanos> {
+        self.number().map(Nanos)
+    }
+
+    pub(super) fn timestamp(&mut self) -> Option<Timestamp> {
+        self.number().map(Timestamp::from_nanos)
+    }
+
+    pub(super) fn epoch(&mut self) -> Option<Epoch> {
+        self.number().map(Epoch)
     }
 
     pub(super) fn lock(&mut self) -> Option<LockName> {

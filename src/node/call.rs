@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::engine::seam::{Failure, Member, Op, Stamp};
 use crate::queue::{LockName, Steps};
 use crate::sync::Arc;
+use crate::types::Nanos;
 
 /// A holder's request about one lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +37,7 @@ pub(crate) enum Verdict {
     /// For how many more nanoseconds the lock is safe, or why it was not in force. The shard that
     /// says so ends before `next`.
     Done {
-        left: Result<u64, Failure>,
+        left: Result<Nanos, Failure>,
         next: Option<Vec<u8>>,
         stamp: Option<Stamp>,
     },

@@ -29,7 +29,7 @@ use super::outbox::Parcel;
 use super::{Routing, Span};
 use crate::engine::Engine;
 use crate::sync::{Arc, Mutex};
-use crate::types::Timestamp;
+use crate::types::{Nanos, Timestamp};
 
 /// See the head of this file.
 pub(super) struct Server {
@@ -72,18 +72,16 @@ impl Server {
 
 impl Host for Arc<Server> {
     fn now(&self) -> Timestamp {
-        Timestamp::from_nanos(
-            self.engine
-                .upgrade()
-                .map_or(0, |engine| engine.time.precise_now()),
-        )
+        self.engine
+            .upgrade()
+            .map_or(Timestamp::ZERO, |engine| engine.time.precise_now())
     }
 
     fn set_alarm(&self, at: Timestamp) {
         let Some(engine) = self.engine.upgrade() else {
             return;
         };
-        let tick = engine.time.tick_of(at.as_nanos().saturating_sub(1)) + 1;
+        let tick = engine.time.tick_of(at.saturating_minus(Nanos(1))) + 1;
         if tick < engine.time.last_tick() {
             engine.expiry().alarm(tick, move |engine| {
                 engine

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use crate::engine::ticks::nanos;
 use crate::queue::{LockName, Phase};
-use crate::types::{HolderId, OwnerId};
+use crate::types::{HolderId, OwnerId, Timestamp};
 
 /// Identifies a lock within its transaction. Exports store it, so it is the same in every version.
 #[inline]
 pub(crate) fn fingerprint((key, token): LockName) -> u64 {
     let mix = |word: u64| (word ^ word >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let raw = key.as_raw();
-    mix(mix(mix(raw as u64) ^ (raw >> 64) as u64) ^ token)
+    mix(mix(mix(raw as u64) ^ (raw >> 64) as u64) ^ token.0)
 }
 
 /// How a transaction has ended.
@@ -93,17 +93,18 @@ impl Eq for End {}
 /// transaction, and a list that grew would leave holes in the heap.
 const CHUNK: usize = 256;
 
-/// The ends of a shard, in *generations* that are dropped together. Times are in nanoseconds.
+/// The ends of a shard, in *generations* that are dropped together. In an export, the times are
+/// those of a clock whose origin is the moment of the export.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Ends(Vec<(u64, Vec<Arc<End>>)>);
+pub(crate) struct Ends(Vec<(Timestamp, Vec<Arc<End>>)>);
 
 impl Ends {
     /// The time of the generation that is remembered for at least a TTL from now, and for a quarter
     /// more at most.
-    pub(crate) fn generation(now: u64, ttl: Duration) -> u64 {
+    pub(crate) fn generation(now: Timestamp, ttl: Duration) -> Timestamp {
         let ttl = nanos(ttl);
-        let width = (ttl / 8).next_power_of_two();
-        now.saturating_add(ttl) | (width - 1)
+        let width = (ttl.0 / 8).next_power_of_two();
+        Timestamp::from_nanos(now.saturating_plus(ttl).as_nanos() | (width - 1))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -111,7 +112,7 @@ impl Ends {
     }
 
     #[inline(always)]
-    pub(crate) fn push(&mut self, until: u64, end: Arc<End>) {
+    pub(crate) fn push(&mut self, until: Timestamp, end: Arc<End>) {
         match self.0.last_mut() {
             Some((last, ends)) if *last == until && ends.len() < ends.capacity() => ends.push(end),
             _ => self.push_slow(until, end),
@@ -119,7 +120,7 @@ impl Ends {
     }
 
     #[inline(never)]
-    fn push_slow(&mut self, until: u64, end: Arc<End>) {
+    fn push_slow(&mut self, until: Timestamp, end: Arc<End>) {
         let at = self.0.partition_point(|(time, _)| *time <= until);
         let last = self.0[..at].last_mut().filter(|(time, _)| *time == until);
         let mut chunk = match last {
@@ -132,25 +133,25 @@ impl Ends {
     }
 
     /// Each end, with the time until which it is remembered.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &Arc<End>)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Timestamp, &Arc<End>)> {
         let generations = self.0.iter();
         generations.flat_map(|(until, ends)| ends.iter().map(move |end| (*until, end)))
     }
 
     /// The newest end of that generation.
-    pub(crate) fn last(&self, until: u64) -> Option<&Arc<End>> {
+    pub(crate) fn last(&self, until: Timestamp) -> Option<&Arc<End>> {
         let at = self.0.partition_point(|(time, _)| *time <= until);
         let (_, ends) = self.0[..at].last().filter(|(time, _)| *time == until)?;
         ends.last()
     }
 
     /// When the oldest generation goes.
-    pub(crate) fn first_due(&self) -> Option<u64> {
+    pub(crate) fn first_due(&self) -> Option<Timestamp> {
         Some(self.0.first()?.0)
     }
 
     /// Takes out the generations whose time is up.
-    pub(crate) fn take_due(&mut self, now: u64) -> Self {
+    pub(crate) fn take_due(&mut self, now: Timestamp) -> Self {
         let due = self.0.partition_point(|(until, _)| *until <= now);
         if due == self.0.len() {
             return std::mem::take(self);
@@ -159,7 +160,11 @@ impl Ends {
     }
 
     /// Adds the ends of a neighboring shard, except those that it has for as long. Returns these.
-    pub(crate) fn absorb(&mut self, other: &Self, convert: impl Fn(u64) -> u64) -> Vec<Arc<End>> {
+    pub(crate) fn absorb(
+        &mut self,
+        other: &Self,
+        convert: impl Fn(Timestamp) -> Timestamp,
+    ) -> Vec<Arc<End>> {
         let known = self.iter().map(|(until, end)| (Arc::as_ptr(end), until));
         let known: foldhash::HashMap<_, _> = known.collect();
         let mut repeated = vec![];

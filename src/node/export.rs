@@ -46,7 +46,7 @@ use super::{ShardError, Span};
 use crate::checkpoint::{Bounds, Content, Renewal, Saved, SavedDelay, SavedOptions, SavedRange};
 use crate::collections::SortedMap;
 use crate::queue::{Numbered, Numbering, Phase};
-use crate::types::Key;
+use crate::types::{Key, OwnerId, Token};
 
 const FRAME: Frame = Frame {
     magic: *b"tenureSX",
@@ -83,13 +83,13 @@ impl Export {
     /// Returns the epoch that it was made for.
     #[must_use]
     pub fn epoch(&self) -> u64 {
-        self.shard.epochs.1
+        self.shard.epochs.1.0
     }
 
     /// Returns the epoch that the shard had when it was frozen.
     #[must_use]
     pub fn source_epoch(&self) -> u64 {
-        self.shard.epochs.0
+        self.shard.epochs.0.0
     }
 
     /// Returns the number of leases.
@@ -129,14 +129,14 @@ impl Export {
         let mut out = Writer::new(FRAME, format, 256 + PLAIN_BYTES * content.leases.len());
         out.put(self.fingerprint.to_le_bytes());
         out.span(span);
-        out.number(epochs.0);
-        out.number(epochs.1);
+        out.epoch(epochs.0);
+        out.epoch(epochs.1);
         out.list(&content.leases, |out, entry| {
             out.entry(entry, transferred.binary_search(&entry.name()).is_ok());
         });
         out.list(&content.kept, |out, kept| {
             out.key(kept.key);
-            out.number(kept.remaining);
+            out.nanos(kept.remaining);
         });
         out.list(names, Writer::name);
         if format >= 2 {
@@ -233,7 +233,7 @@ impl Writer {
         self.number(numbering.next);
         self.list(&numbering.entries, |out, entry| {
             out.number(entry.number);
-            out.number(entry.token);
+            out.token(entry.token);
             out.put([u8::from(entry.is_guarded)]);
             out.option(entry.lapsed, |out, mode| out.mode(mode, 0));
         });
@@ -292,34 +292,34 @@ impl Writer {
     pub(super) fn range(&mut self, range: &SavedRange) {
         self.key(range.space);
         self.key(range.key);
-        self.number(range.owner);
-        self.number(range.token);
+        self.number(range.owner.0);
+        self.token(range.token);
         let flags =
             u8::from(range.was_transferred) * TRANSFERRED + u8::from(range.is_numeric) * NUMERIC;
         self.put([index_of(range.mode) + flags]);
-        self.number(range.remaining);
+        self.nanos(range.remaining);
         self.bounds(&range.bounds);
         self.list(&range.parts, Self::bounds);
     }
 
     pub(super) fn entry(&mut self, entry: &Saved, was_transferred: bool) {
         self.key(entry.key);
-        self.number(entry.owner);
-        self.number(entry.token);
+        self.number(entry.owner.0);
+        self.token(entry.token);
         self.mode(entry.mode, u8::from(was_transferred) * TRANSFERRED);
         if self.is_compact {
             self.number(entry.entries.into());
         } else {
             self.put(entry.entries.to_le_bytes());
         }
-        self.number(entry.remaining);
+        self.nanos(entry.remaining);
         self.option(entry.terms, |out, options| {
-            out.number(options.lock_delay);
-            out.number(options.min_hold);
-            out.option(options.max_hold, Self::number);
+            out.nanos(options.lock_delay);
+            out.nanos(options.min_hold);
+            out.option(options.max_hold, Self::nanos);
             out.option(options.renewal, |out, renewal| {
-                out.number(renewal.ttl);
-                out.number(renewal.due);
+                out.nanos(renewal.ttl);
+                out.nanos(renewal.due);
             });
         });
     }
@@ -329,7 +329,7 @@ impl Reader<'_> {
     fn export(&mut self, format: u32) -> Option<Export> {
         let fingerprint = u128::from_le_bytes(self.take()?);
         let span = self.span()?;
-        let epochs = (self.number()?, self.number()?);
+        let epochs = (self.epoch()?, self.epoch()?);
         let mut leases = Vec::<Saved>::with_capacity(self.len() / PLAIN_BYTES);
         let mut transferred = vec![];
         for _ in 0..self.number()? {
@@ -344,7 +344,7 @@ impl Reader<'_> {
         }
         let kept = self.list(|reader| {
             let key = reader.key()?;
-            let remaining = reader.number()?;
+            let remaining = reader.nanos()?;
             Some(SavedDelay { key, remaining })
         })?;
         let names = self.list(Self::name)?;
@@ -404,7 +404,7 @@ impl Reader<'_> {
         let entry = |reader: &mut Self| {
             Some(Numbered {
                 number: reader.number()?,
-                token: reader.number()?,
+                token: Token(reader.number()?),
                 is_guarded: reader.option(|_| Some(()))?.is_some(),
                 lapsed: reader.option(Self::mode)?,
             })
@@ -451,7 +451,7 @@ impl Reader<'_> {
     /// With whether its lease was transferred.
     pub(super) fn entry(&mut self) -> Option<(Saved, bool)> {
         let key = self.key()?;
-        let owner = self.number()?;
+        let owner = OwnerId(self.number()?);
         let token = self.token()?;
         let [index] = self.take()?;
         let mode = self.mode_at(index % TRANSFERRED)?;
@@ -465,7 +465,7 @@ impl Reader<'_> {
             } else {
                 self.small()?
             },
-            remaining: self.number()?,
+            remaining: self.nanos()?,
             terms: self.option(Self::options)?,
         };
         Some((entry, index >= TRANSFERRED))
@@ -481,7 +481,7 @@ impl Reader<'_> {
     pub(super) fn range(&mut self) -> Option<SavedRange> {
         let space = self.key()?;
         let key = self.key()?;
-        let owner = self.number()?;
+        let owner = OwnerId(self.number()?);
         let token = self.token()?;
         let [index] = self.take()?;
         Some(SavedRange {
@@ -492,7 +492,7 @@ impl Reader<'_> {
             mode: *MODES.get(usize::from(index % NUMERIC))?,
             is_numeric: index & NUMERIC != 0,
             was_transferred: index & TRANSFERRED != 0,
-            remaining: self.number()?,
+            remaining: self.nanos()?,
             bounds: self.bounds()?,
             parts: self.list(Self::bounds)?,
         })
@@ -500,12 +500,12 @@ impl Reader<'_> {
 
     fn options(&mut self) -> Option<SavedOptions> {
         Some(SavedOptions {
-            lock_delay: self.number()?,
-            min_hold: self.number()?,
-            max_hold: self.option(Self::number)?,
+            lock_delay: self.nanos()?,
+            min_hold: self.nanos()?,
+            max_hold: self.option(Self::nanos)?,
             renewal: self.option(|reader| {
-                let ttl = reader.number()?;
-                let due = reader.number()?;
+                let ttl = reader.nanos()?;
+                let due = reader.nanos()?;
                 Some(Renewal { ttl, due })
             })?,
         })

@@ -10,20 +10,20 @@ use crate::checkpoint::{Bounds, Content};
 use crate::collections::{CompactSort, SortedMap};
 use crate::queue::{LockName, Numbering, Phase, Steps};
 use crate::routing::Span;
-use crate::types::{HolderId, Key};
+use crate::types::{Epoch, HolderId, Key, Token};
 
 /// The leases of a shard, on their way to another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Exported {
     pub(crate) span: Span,
     /// The epoch that the shard had, and the one that it gets.
-    pub(crate) epochs: (u64, u64),
+    pub(crate) epochs: (Epoch, Epoch),
     pub(crate) content: Content,
     /// The names of the keys that need one to be routed, sorted by key.
     pub(crate) names: Vec<(Key, Arc<[u8]>)>,
     /// The leases that were transferred, sorted by key and token. If one comes back to the node of
     /// its transaction, that must still count it as lost.
-    pub(crate) transferred: Vec<(Key, u64)>,
+    pub(crate) transferred: Vec<(Key, Token)>,
     pub(crate) holders: SavedHolders,
 }
 
@@ -74,7 +74,7 @@ pub(crate) struct SavedTransaction {
     pub(crate) released: Vec<(u64, Vec<Bounds>)>,
     /// The tokens that its locks had before upgrades, sorted. The bytes of an export have them
     /// among the released ones.
-    pub(crate) earlier: Vec<(LockName, Vec<u64>)>,
+    pub(crate) earlier: Vec<(LockName, Vec<Token>)>,
 }
 
 impl SavedTransaction {

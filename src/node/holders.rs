@@ -77,7 +77,7 @@ use crate::queue::TransactionCore;
 use crate::routing::{NotServed, Routing, ShardState, ShardedLock, Span, SpanMap};
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicU64, MODELLED, Mutex, MutexGuard, Ordering};
-use crate::types::HolderId;
+use crate::types::{HolderId, Tick, Timestamp};
 
 const STRIPES: usize = if MODELLED { 1 } else { 64 };
 
@@ -125,7 +125,7 @@ struct Holder {
 struct Plain {
     /// The transaction is plain, and its records are kept for long enough, up to this reading of
     /// the clock. 0 if it is not plain.
-    until: u64,
+    until: Timestamp,
     is_prepared: bool,
     has_age: bool,
 }
@@ -144,7 +144,7 @@ impl Holders {
             ranges: ShardedLock::default(),
             ended: Ended::new(),
             entered: Entered::default(),
-            next_sweep: AtomicU64::new(u64::MAX),
+            next_sweep: AtomicU64::new(Tick::ENDLESS.0),
         }
     }
 
@@ -189,7 +189,10 @@ impl Holders {
     fn serving(&self, engine: &Engine, span: &Span) -> Result<Vec<Arc<Shard>>, NotServed> {
         let refusal = |state| {
             let epoch = engine.node().routes.map().epoch_of(span);
-            NotServed { state, epoch }
+            NotServed {
+                state,
+                epoch: epoch.0,
+            }
         };
         if self.routing.check(span).is_err() {
             return Err(refusal(ShardState::Unrouted));
@@ -216,9 +219,9 @@ impl Holders {
 
     /// Makes sure that a sweep runs at that tick.
     #[inline]
-    fn sweep_at(&self, engine: &Engine, tick: u64) {
-        if tick < self.next_sweep.load(Ordering::SeqCst)
-            && tick < self.next_sweep.fetch_min(tick, Ordering::SeqCst)
+    fn sweep_at(&self, engine: &Engine, tick: Tick) {
+        if tick < Tick(self.next_sweep.load(Ordering::SeqCst))
+            && tick < Tick(self.next_sweep.fetch_min(tick.0, Ordering::SeqCst))
         {
             engine.expiry().alarm(tick, |engine| {
                 engine.node_state().holders.sweep_now(engine);
@@ -227,13 +230,13 @@ impl Holders {
     }
 
     /// The same for the generation of ends with that time.
-    fn sweep_after(&self, engine: &Engine, nanos: u64) {
-        self.sweep_at(engine, engine.time.tick_of(nanos).saturating_add(1));
+    fn sweep_after(&self, engine: &Engine, reading: Timestamp) {
+        self.sweep_at(engine, engine.time.tick_of(reading).saturating_add(1));
     }
 
     /// Forgets idle transactions in the order of their ids. Each frees a timer and leaves notes, so
     /// the order of the stripes would keep a simulation from replaying.
-    fn forget_in_order(&self, engine: &Engine, tick: u64) {
+    fn forget_in_order(&self, engine: &Engine, tick: Tick) {
         let mut due = vec![];
         for stripe in &self.stripes {
             for (&id, holder) in &*stripe.lock() {
@@ -263,14 +266,14 @@ impl Holders {
         let now = engine.time.precise_now();
         let tick = time.tick_of(now);
         // An earlier alarm has replaced this one.
-        if self.next_sweep.load(Ordering::SeqCst) > tick {
+        if Tick(self.next_sweep.load(Ordering::SeqCst)) > tick {
             return;
         }
-        self.next_sweep.store(u64::MAX, Ordering::SeqCst);
+        self.next_sweep.store(Tick::ENDLESS.0, Ordering::SeqCst);
         if time.is_simulated() {
             self.forget_in_order(engine, tick);
         }
-        let mut next = u64::MAX;
+        let mut next = Tick::ENDLESS;
         let mut visited = 0;
         for stripe in &self.stripes {
             let _postponed = crate::sync::wake::postpone();
@@ -278,7 +281,7 @@ impl Holders {
             visited += stripe.len();
             stripe.retain(|&id, holder| {
                 let due = call::Call::new(engine, self, id, holder).forget_if_idle(tick);
-                next = next.min(due.unwrap_or(u64::MAX));
+                next = next.min(due.unwrap_or(Tick::ENDLESS));
                 due.is_some()
             });
             shrink(&mut stripe);
@@ -293,8 +296,8 @@ impl Holders {
                 first_end = first_end.into_iter().chain(due).min();
             });
         }
-        let first_end = first_end.map(|nanos| time.tick_of(nanos).saturating_add(1));
-        let next = next.min(first_end.unwrap_or(u64::MAX));
+        let first_end = first_end.map(|reading| time.tick_of(reading).saturating_add(1));
+        let next = next.min(first_end.unwrap_or(Tick::ENDLESS));
         if next < time.last_tick() {
             let pause = SWEEP_PAUSE.saturating_mul(u32::try_from(visited).unwrap_or(u32::MAX));
             self.sweep_at(engine, next.max(time.after(tick, pause)).max(tick + 1));

@@ -89,7 +89,7 @@ use crate::engine::Engine;
 use crate::routing::{Span, SpanMap};
 use crate::sync::{AtomicBool, Mutex};
 use crate::table::HeldName;
-use crate::types::Key;
+use crate::types::{Epoch, Key};
 
 /// One journal.
 #[derive(Debug)]
@@ -111,7 +111,7 @@ struct State {
     images: SpanMap<Image>,
     /// The spans that have left this log, with their last epochs here. Their late deltas are
     /// ignored.
-    forgotten: SpanMap<u64>,
+    forgotten: SpanMap<Epoch>,
     /// The versions of the deltas that could not be applied.
     gaps: SpanMap<Version>,
     sequence: Sequence,
@@ -136,7 +136,7 @@ struct State {
 /// A shard that the journal leads.
 #[derive(Debug, Default)]
 struct Led {
-    epoch: u64,
+    epoch: Epoch,
     pins: Pins,
     /// The last of the [`State::readings`] that has had it.
     reading: u64,

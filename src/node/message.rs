@@ -57,7 +57,7 @@ pub(super) fn write_answer(fingerprint: u128, call: &Call, verdict: &Verdict) ->
             match left {
                 Ok(left) => {
                     out.put([1]);
-                    out.number(*left);
+                    out.nanos(*left);
                 }
                 Err(Failure::Over | Failure::Unanswered) => out.put([2]),
                 Err(Failure::Aborted(by)) => {
@@ -169,7 +169,7 @@ impl Reader<'_> {
                     steps: self.steps()?,
                 }));
             }
-            [1] => Ok(self.number()?),
+            [1] => Ok(self.nanos()?),
             [2] => Err(Failure::Over),
             [3] => Err(Failure::Aborted(self.owner()?)),
             [4] => return Some(Message::Answer(origin, number, Verdict::Later)),

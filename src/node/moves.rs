@@ -56,7 +56,7 @@ use crate::queue::{LockName, Numbering};
 use crate::routing::{Gate, NotServed, ShardError, ShardState, Span};
 use crate::sync::wake::postpone;
 use crate::sync::{Mutex, Ordering};
-use crate::types::{Key, Loss};
+use crate::types::{Epoch, Key, Loss, Nanos, OwnerId, Tick, Token};
 
 /// The keys that the freeze of a shard has found. No other key of it can get a lease or a queue.
 #[derive(Debug, Default)]
@@ -145,7 +145,7 @@ impl NodeHandler<'_> {
         self.scan(spans, true)
     }
 
-    pub(crate) fn thaw(self, span: &Span, epoch: u64) -> Result<(), ShardError> {
+    pub(crate) fn thaw(self, span: &Span, epoch: Epoch) -> Result<(), ShardError> {
         self.routes.routing.check(span)?;
         self.change(|all| {
             let map = self.routes.map();
@@ -154,7 +154,7 @@ impl NodeHandler<'_> {
             let exported_for = record.exported_for;
             let journal = Log::of(record);
             drop(map);
-            if epoch != gate.epoch() || exported_for > 0 {
+            if epoch != gate.epoch() || exported_for > Epoch::NONE {
                 self.check_epoch(epoch, gate.epoch().max(exported_for))?;
             }
             let frozen = all.remove(span).unwrap_or_default();
@@ -180,7 +180,7 @@ impl NodeHandler<'_> {
         })
     }
 
-    pub(crate) fn export(self, span: &Span, epoch: u64) -> Result<Exported, ShardError> {
+    pub(crate) fn export(self, span: &Span, epoch: Epoch) -> Result<Exported, ShardError> {
         let mut export = self.read_frozen(span, epoch)?;
         for saved in &mut export.holders.transactions {
             saved.settle_upgrades();
@@ -189,7 +189,7 @@ impl NodeHandler<'_> {
     }
 
     /// Marks a frozen shard as exported for that epoch, and reads it.
-    pub(super) fn read_frozen(self, span: &Span, epoch: u64) -> Result<Exported, ShardError> {
+    pub(super) fn read_frozen(self, span: &Span, epoch: Epoch) -> Result<Exported, ShardError> {
         self.routes.routing.check(span)?;
         self.change(|all| {
             let source = self
@@ -212,7 +212,7 @@ impl NodeHandler<'_> {
     fn mark_and_read(
         self,
         span: &Span,
-        epochs: (u64, u64),
+        epochs: (Epoch, Epoch),
         frozen: &mut Frozen,
         departure: Departure,
     ) -> Exported {
@@ -241,7 +241,7 @@ impl NodeHandler<'_> {
     fn read(
         self,
         span: &Span,
-        epochs: (u64, u64),
+        epochs: (Epoch, Epoch),
         frozen: &mut Frozen,
         leaving: Leaving,
     ) -> Exported {
@@ -255,7 +255,7 @@ impl NodeHandler<'_> {
             // Before the leases: a name is dropped only after them.
             let name = self.routes.name_of(key);
             let before = saver.len();
-            let mut last = 0;
+            let mut last = Tick::ZERO;
             let shown = name
                 .is_none()
                 .then(|| engine.table.shown_name(key))
@@ -350,7 +350,7 @@ impl NodeHandler<'_> {
         let record = map.find(span.start());
         let journal = record.and_then(Log::of);
         let unexported = record
-            .filter(|record| record.exported_for == 0)
+            .filter(|record| record.exported_for == Epoch::NONE)
             .map(|record| record.gate.epoch());
         drop(map);
         // Its locks may live on in the journal. So their holders are treated as after a move.
@@ -367,7 +367,7 @@ impl NodeHandler<'_> {
             .routes
             .map()
             .find(span.start())
-            .is_some_and(|record| record.exported_for > 0);
+            .is_some_and(|record| record.exported_for > Epoch::NONE);
         let loss = if is_exported {
             Loss::Moved
         } else {
@@ -440,7 +440,7 @@ impl NodeHandler<'_> {
                 self.routes.count_over(lease[0].key, usize::MAX);
             }
         }
-        let mark = |&(key, token): &(Key, u64)| {
+        let mark = |&(key, token): &(Key, Token)| {
             self.with_key(key, |locked| locked.mark_transferred(token))
         };
         let number = |((key, token), numbering): &(LockName, Numbering)| {
@@ -487,7 +487,7 @@ impl NodeHandler<'_> {
                 map.update(span, |record| {
                     record.gate = open;
                     record.is_imported = true;
-                    record.exported_for = 0;
+                    record.exported_for = Epoch::NONE;
                     record.journal = journal.map(|log| Arc::clone(log) as _);
                 });
             });
@@ -521,8 +521,8 @@ impl NodeHandler<'_> {
                 _ => continue,
             };
             return Err(ShardError::StaleExport {
-                source_epoch,
-                known,
+                source_epoch: source_epoch.0,
+                known: known.0,
             });
         }
         map.check_closed(span)
@@ -533,7 +533,7 @@ impl NodeHandler<'_> {
         let routes = self.routes;
         let (source, epoch) = export.epochs;
         routes.routing.check(&export.span)?;
-        self.check_epoch(source, 0)?;
+        self.check_epoch(source, Epoch::NONE)?;
         self.check_epoch(epoch, source)?;
         let last = routes.last_token(source);
         let leases = &export.content.leases;
@@ -578,7 +578,7 @@ impl NodeHandler<'_> {
             return Err(ShardError::malformed("a key is outside of the span"));
         }
         // A lock that is missing or was transferred is lost.
-        let may_have = |owner: u64, lock: &(Key, u64)| {
+        let may_have = |owner: OwnerId, lock: &(Key, Token)| {
             let lease = leases.binary_search_by_key(lock, Saved::name).ok();
             let range = ranges.binary_search_by_key(lock, SavedRange::name).ok();
             lease.is_none_or(|at| {
@@ -589,7 +589,7 @@ impl NodeHandler<'_> {
             saved
                 .locks
                 .iter()
-                .all(|(lock, _)| may_have(saved.id.owner().0, lock))
+                .all(|(lock, _)| may_have(saved.id.owner(), lock))
         };
         let is_leased = |lease| leases.binary_search_by_key(lease, Saved::name).is_ok();
         if !export.holders.transactions.iter().all(is_held)
@@ -625,7 +625,9 @@ impl NodeHandler<'_> {
             .map(|lease| lease.remaining)
             .chain(ranges.iter().map(|range| range.remaining))
             .max();
-        let fits = time.resumed(time.now(), longest.unwrap_or(0)).map(drop);
+        let fits = time
+            .resumed(time.now(), longest.unwrap_or(Nanos::ZERO))
+            .map(drop);
         fits.ok_or_else(|| ShardError::malformed("a lease lasts longer than this node can count"))
     }
 }

@@ -42,7 +42,7 @@ use crate::queue::{IntervalIndex, LockName, Steps};
 use crate::routing::Span;
 use crate::sync::wake::{call_each, discard, run_unless_postponed};
 use crate::sync::{Arc, Mutex};
-use crate::types::{Interval, Mode};
+use crate::types::{Interval, Mode, Nanos, Tick, Timestamp};
 
 /// A call that has had no verdict for so long is given up.
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -80,12 +80,12 @@ pub(super) struct Outbox {
 struct Calls {
     by_number: SortedMap<u64, Pending>,
     /// Ticks and numbers.
-    due: SortedSet<(u64, u64)>,
+    due: SortedSet<(Tick, u64)>,
     /// The numbers by the positions of their locks. The index's mode is unused.
     by_position: IntervalIndex<u64>,
     count: u64,
     /// The tick of the next alarm.
-    alarm: Option<u64>,
+    alarm: Option<Tick>,
 }
 
 struct Pending {
@@ -94,10 +94,10 @@ struct Pending {
     end: Option<Span>,
     answers: Weak<Answers>,
     /// The clock reading before it was first sent. Its verdict counts from here.
-    asked: u64,
+    asked: Timestamp,
     /// The tick of the last reply, or of its start.
-    heard: u64,
-    due: u64,
+    heard: Tick,
+    due: Tick,
     tries: u32,
 }
 
@@ -125,7 +125,7 @@ impl Pending {
         range.map_or_else(|| Interval::of_bytes(first, first), Span::positions)
     }
 
-    fn finish(self, result: Result<u64, Failure>) {
+    fn finish(self, result: Result<Tick, Failure>) {
         if let Some(answers) = self.answers.upgrade() {
             answers.note(self.call.lock, result);
             answers.finish_one();
@@ -306,7 +306,7 @@ impl OutboxHandler<'_> {
         sent.retain(|(_, call)| {
             let verdict = if self.is_taken_back(call) {
                 Some(Verdict::Done {
-                    left: Ok(0),
+                    left: Ok(Nanos::ZERO),
                     next: None,
                     stamp: None,
                 })
@@ -419,7 +419,7 @@ impl OutboxHandler<'_> {
             }
         };
         let until = left.map(|left| {
-            time.tick_of(pending.asked.saturating_add(left))
+            time.tick_of(pending.asked.saturating_plus(left))
                 .min(time.last_tick())
         });
         if let (Op::Check, Ok(until)) = (pending.call.op, until)

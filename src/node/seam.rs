@@ -24,6 +24,7 @@ use crate::queue::{LockName, SessionCore, Steps};
 use crate::routing::{Router, Span};
 use crate::sync::Arc;
 use crate::table::Wide;
+use crate::types::{Tick, Timestamp};
 
 /// The state that a node adds to an engine.
 pub(super) struct NodeState {
@@ -71,7 +72,7 @@ impl Host<Wide> for NodeState {
         Some(self.coordinator.get()?)
     }
 
-    fn stop_lapsed(&self, engine: &Engine, tick: u64) -> (bool, u64) {
+    fn stop_lapsed(&self, engine: &Engine, tick: Tick) -> (bool, Tick) {
         engine.node().stop_lapsed(tick)
     }
 
@@ -127,7 +128,7 @@ impl Journaling<Wide> for NodeState {
         engine: &Engine,
         locks: &[LockName],
         spans: &[Span],
-        until: u64,
+        until: Timestamp,
     ) -> Arc<Commit> {
         engine.node().journals().wait_for_all(locks, spans, until)
     }

@@ -36,10 +36,7 @@ impl Node {
     /// without a term, or on [the node of a cluster](super::cluster::Cluster::node).
     pub fn extend_term(&self, until: Timestamp) {
         if self.has_term() && !self.is_managed {
-            self.locks
-                .engine()
-                .authority()
-                .extend_term(until.as_nanos());
+            self.locks.engine().authority().extend_term(until);
         }
     }
 
@@ -80,7 +77,7 @@ impl Node {
         span: impl Into<Span>,
         until: Timestamp,
     ) -> Result<(), ShardError> {
-        self.handler().extend_term(&span.into(), until.as_nanos())
+        self.handler().extend_term(&span.into(), until)
     }
 
     /// Returns the rest of the node's term, or `None` if it was built without one.
@@ -93,6 +90,6 @@ impl Node {
     /// Returns the time on the node's clock, without the lag of [`now`](crate::LockManager::now).
     #[must_use]
     pub fn precise_now(&self) -> Timestamp {
-        Timestamp::from_nanos(self.locks.engine().time.precise_now())
+        self.locks.engine().time.precise_now()
     }
 }

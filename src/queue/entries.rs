@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use crate::collections::{SortedMap, SortedSet};
 use crate::table::BY_TOKEN;
-use crate::types::{KINDS, Mode};
+use crate::types::{KINDS, Mode, Tick};
 
 /// If a lease has more entries than this, lapsed ones are forgotten one by one. That bounds the
 /// memory of entries that are never left.
@@ -28,21 +28,21 @@ const FEW: usize = 16;
 pub(crate) struct AutoRenewal {
     pub(crate) ttl: Duration,
     /// The tick of the next renewal.
-    pub(crate) next: u64,
+    pub(crate) next: Tick,
 }
 
 /// The mode, deadline and options of one acquisition of a lease.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Entry {
     pub(crate) mode: Mode,
-    /// In ticks. For an entry in a session, `u64::MAX` or the cap.
-    pub(crate) deadline: u64,
+    /// For an entry in a session, [`Tick::ENDLESS`] or the cap.
+    pub(crate) deadline: Tick,
     /// No renewal goes beyond this tick: the end of `max_hold`.
-    pub(crate) cap: u64,
+    pub(crate) cap: Tick,
     /// The lock-delay after an unclean end.
     pub(crate) lock_delay: Duration,
     /// Until this tick the key is granted to no other owner, even if the entry is left before.
-    pub(crate) min_until: u64,
+    pub(crate) min_until: Tick,
     pub(crate) auto_renewal: Option<AutoRenewal>,
     /// The number of acquisitions that this entry stands for. Only a checkpoint of format 1, which
     /// does not store them separately, makes more than one.
@@ -56,13 +56,13 @@ pub(crate) struct Entry {
 
 impl Entry {
     /// An exclusive entry that asks for nothing else.
-    pub(crate) fn plain(deadline: u64) -> Self {
+    pub(crate) fn plain(deadline: Tick) -> Self {
         Self {
             mode: Mode::Exclusive,
             deadline,
-            cap: u64::MAX,
+            cap: Tick::ENDLESS,
             lock_delay: Duration::ZERO,
-            min_until: 0,
+            min_until: Tick::ZERO,
             auto_renewal: None,
             times: 1,
             unguarded: true,
@@ -71,38 +71,38 @@ impl Entry {
     }
 
     /// Makes the entry last until that deadline or longer, but not beyond its cap.
-    pub(crate) fn extend(&mut self, deadline: u64) {
+    pub(crate) fn extend(&mut self, deadline: Tick) {
         self.deadline = self.deadline.max(deadline.min(self.cap));
     }
 
     /// Sets the next renewal to that tick, or to an earlier one if the entry has less than its TTL
     /// left.
-    pub(crate) fn renew_next(&mut self, now: u64, tick: u64) {
-        let third = (self.deadline.saturating_sub(now) / 3).max(1);
+    pub(crate) fn renew_next(&mut self, current_tick: Tick, tick: Tick) {
+        let third = (self.deadline.ticks_since(current_tick) / 3).max(1);
         if let Some(auto_renewal) = &mut self.auto_renewal {
-            auto_renewal.next = tick.min(now.saturating_add(third));
+            auto_renewal.next = tick.min(current_tick.saturating_add(third));
         }
     }
 
     /// Postpones a renewal, because no caller has taken the entry yet. Once the entry has lapsed,
     /// the manager does not renew it before its guard has.
-    pub(crate) fn defer_renewal(&mut self, now: u64) {
-        self.renew_next(now, u64::MAX);
-        if self.deadline <= now
+    pub(crate) fn defer_renewal(&mut self, tick: Tick) {
+        self.renew_next(tick, Tick::ENDLESS);
+        if self.deadline <= tick
             && let Some(auto_renewal) = &mut self.auto_renewal
         {
-            auto_renewal.next = u64::MAX;
+            auto_renewal.next = Tick::ENDLESS;
         }
     }
 
     /// The guard has renewed the entry: the manager goes on from there.
-    pub(crate) fn resume_renewal(&mut self, now: u64) {
+    pub(crate) fn resume_renewal(&mut self, tick: Tick) {
         if let Some(auto_renewal) = self.auto_renewal {
-            self.renew_next(now, auto_renewal.next);
+            self.renew_next(tick, auto_renewal.next);
         }
     }
 
-    fn renewal(&self) -> Option<u64> {
+    fn renewal(&self) -> Option<Tick> {
         self.auto_renewal.map(|auto_renewal| auto_renewal.next)
     }
 }
@@ -111,11 +111,11 @@ impl Entry {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Summary {
     pub(crate) mode: Mode,
-    pub(crate) deadline: u64,
+    pub(crate) deadline: Tick,
     /// The lease ends at the cap of an entry.
     pub(crate) capped: bool,
     /// The next tick at which an entry has to be renewed, or the mode gets weaker.
-    pub(crate) visit: Option<u64>,
+    pub(crate) visit: Option<Tick>,
 }
 
 /// All entries of a lease. A single entry takes no list. With more, each operation takes time in
@@ -130,9 +130,9 @@ pub(crate) enum Entries {
 pub(crate) struct Many {
     by_number: SortedMap<u64, Entry>,
     /// Deadlines and entry numbers, for each kind of mode.
-    lasting: [SortedSet<(u64, u64)>; KINDS],
+    lasting: [SortedSet<(Tick, u64)>; KINDS],
     /// Ticks of the automatic renewals, and entry numbers.
-    renewals: SortedSet<(u64, u64)>,
+    renewals: SortedSet<(Tick, u64)>,
     /// Numbers of the entries that are left by token.
     unguarded: SortedSet<u64>,
 }
@@ -158,9 +158,9 @@ impl Many {
         Some(entry)
     }
 
-    fn summary(&self, now: u64) -> Summary {
+    fn summary(&self, current_tick: Tick) -> Summary {
         let of_kind = |kind: &SortedSet<_>| kind.last().copied().unwrap_or_default();
-        let last: [(u64, u64); KINDS] = self.lasting.each_ref().map(of_kind);
+        let last: [(Tick, u64); KINDS] = self.lasting.each_ref().map(of_kind);
         let (deadline, number) = last.into_iter().max().unwrap_or_default();
         // The joined mode of the entries that last beyond a tick. (Shared entries and permits
         // exclude each other. If both are left of an exclusive lease, it stays exclusive.)
@@ -169,9 +169,9 @@ impl Many {
             let modes = lasting.filter_map(|longest| Some(self.by_number.get(&longest.1)?.mode));
             modes.reduce(Mode::join)
         };
-        let mode = mode_after(now).unwrap_or_default();
+        let mode = mode_after(current_tick).unwrap_or_default();
         let ends = last.iter().map(|longest| longest.0);
-        let ends = ends.filter(|&tick| now < tick && tick < deadline);
+        let ends = ends.filter(|&tick| current_tick < tick && tick < deadline);
         let weaker = ends.filter(|&tick| mode_after(tick) != Some(mode)).min();
         let longest = self.by_number.get(&number);
         let renewal = self.renewals.first().map(|&(next, _)| next);
@@ -185,7 +185,7 @@ impl Many {
 }
 
 impl Entries {
-    pub(crate) fn summary(&self, now: u64) -> Summary {
+    pub(crate) fn summary(&self, tick: Tick) -> Summary {
         match self {
             Self::One(_, entry) => Summary {
                 mode: entry.mode,
@@ -193,7 +193,7 @@ impl Entries {
                 capped: entry.deadline >= entry.cap,
                 visit: entry.renewal(),
             },
-            Self::Many(many) => many.summary(now),
+            Self::Many(many) => many.summary(tick),
         }
     }
 
@@ -260,7 +260,7 @@ impl Entries {
     }
 
     /// Takes out one entry that has lapsed by that tick, if there are more than a few.
-    pub(crate) fn forget_lapsed(&mut self, now: u64) -> Option<(u64, Entry)> {
+    pub(crate) fn forget_lapsed(&mut self, tick: Tick) -> Option<(u64, Entry)> {
         let Self::Many(many) = self else {
             return None;
         };
@@ -269,7 +269,7 @@ impl Entries {
         }
         let firsts = many.lasting.iter().filter_map(SortedSet::first);
         let &(deadline, number) = firsts.min()?;
-        if deadline > now {
+        if deadline > tick {
             return None;
         }
         self.remove(number).map(|entry| (number, entry))
@@ -277,21 +277,21 @@ impl Entries {
 
     /// The entry that is left by a caller that has only the token: the latest one without a guard,
     /// or else the latest one.
-    pub(crate) fn by_token(&self, now: u64) -> Option<u64> {
+    pub(crate) fn by_token(&self, tick: Tick) -> Option<u64> {
         let many = match self {
             Self::One(only, _) => return Some(*only),
             Self::Many(many) => many,
         };
-        let lasts = |number: &&u64| many.by_number[number].deadline > now;
+        let lasts = |number: &&u64| many.by_number[number].deadline > tick;
         let unguarded = many.unguarded.iter().rev().find(lasts);
         let latest = || many.by_number.keys().rev().find(lasts);
         unguarded.or_else(latest).copied()
     }
 
     /// Resolves `number`, which may be `BY_TOKEN`, to the number of an entry.
-    pub(crate) fn named(&self, number: u64, now: u64) -> Option<u64> {
+    pub(crate) fn named(&self, number: u64, tick: Tick) -> Option<u64> {
         match number {
-            BY_TOKEN => self.by_token(now),
+            BY_TOKEN => self.by_token(tick),
             number => Some(number),
         }
     }
@@ -305,22 +305,22 @@ impl Entries {
     }
 
     /// The numbers of the entries that the manager has to renew by that tick.
-    pub(crate) fn to_renew(&self, now: u64) -> Vec<u64> {
+    pub(crate) fn to_renew(&self, tick: Tick) -> Vec<u64> {
         match self {
             Self::One(number, entry) => {
-                let due = entry.renewal().is_some_and(|next| next <= now);
+                let due = entry.renewal().is_some_and(|next| next <= tick);
                 due.then_some(*number).into_iter().collect()
             }
             Self::Many(many) => {
-                let due = many.renewals.range(..=(now, u64::MAX));
+                let due = many.renewals.range(..=(tick, u64::MAX));
                 due.map(|&(_, number)| number).collect()
             }
         }
     }
 
     /// The number of acquisitions that hold the lease. Takes time in the number of entries.
-    pub(crate) fn count(&self, now: u64) -> u32 {
-        let lasting = self.iter().filter(|(_, entry)| entry.deadline > now);
+    pub(crate) fn count(&self, tick: Tick) -> u32 {
+        let lasting = self.iter().filter(|(_, entry)| entry.deadline > tick);
         let times = lasting.map(|(_, entry)| entry.times);
         times.fold(0, u32::saturating_add)
     }

@@ -13,7 +13,7 @@ use super::{Request, SessionCore, Signal};
 use crate::collections::{CompactSort, SortedMap, SortedSet};
 use crate::sync::Arc;
 use crate::table::{BY_TOKEN, FIRST_ENTRY, UNKNOWN_TIME};
-use crate::types::{KINDS, Loss, Mode, are_compatible};
+use crate::types::{KINDS, Loss, Mode, OwnerId, Tick, Timestamp, Token, are_compatible};
 
 /// From this many leases on, an index finds what is due. Fewer are searched one by one.
 const MANY: usize = 16;
@@ -24,20 +24,20 @@ const TRANSFER: u64 = BY_TOKEN - 1;
 /// A lease that a queue holds.
 #[derive(Debug)]
 pub(crate) struct Holder {
-    pub(crate) token: u64,
-    pub(crate) owner: u64,
-    /// When it was granted, in nanoseconds of the manager's clock, if that is known.
-    pub(crate) granted: Option<u64>,
+    pub(crate) token: Token,
+    pub(crate) owner: OwnerId,
+    /// When it was granted, if that is known.
+    pub(crate) granted: Option<Timestamp>,
     /// The strongest mode of its entries.
     pub(crate) mode: Mode,
-    /// Its own deadline in ticks. In a session, `u64::MAX` or its cap.
-    pub(crate) deadline: u64,
+    /// Its own deadline in ticks. In a session, [`Tick::ENDLESS`] or its cap.
+    pub(crate) deadline: Tick,
     /// Its deadline is the end of `max_hold`.
     capped: bool,
     /// It has had another owner than the one to which it was granted.
     pub(crate) was_transferred: bool,
     /// The next tick at which [`maintain`](Self::maintain) has something to do.
-    visit: Option<u64>,
+    visit: Option<Tick>,
     pub(crate) session: Option<Arc<SessionCore>>,
     entries: Entries,
     next_number: u64,
@@ -46,10 +46,10 @@ pub(crate) struct Holder {
     numbers_end: u64,
     /// The tokens of the entries that were there when another one upgraded the lease, by their
     /// numbers.
-    former: SortedMap<u64, u64>,
+    former: SortedMap<u64, Token>,
     /// The end of the lock-delay that follows this lease because of entries that were left or have
     /// lapsed.
-    pub(crate) delayed_until: u64,
+    pub(crate) delayed_until: Tick,
     /// The signals of guards that watch for the end of the lease, with the numbers of their
     /// entries.
     watches: Vec<(u64, Weak<Signal>)>,
@@ -72,7 +72,12 @@ pub(crate) enum LeaveOutcome {
 }
 
 impl Holder {
-    pub(crate) fn new(token: u64, owner: u64, granted: Option<u64>, entry: Entry) -> Self {
+    pub(crate) fn new(
+        token: Token,
+        owner: OwnerId,
+        granted: Option<Timestamp>,
+        entry: Entry,
+    ) -> Self {
         let mut holder = Self {
             token,
             owner,
@@ -87,20 +92,20 @@ impl Holder {
             next_number: FIRST_ENTRY + 1,
             numbers_end: 0,
             former: SortedMap::new(),
-            delayed_until: 0,
+            delayed_until: Tick::ZERO,
             watches: vec![],
             gone: vec![],
             offered: vec![],
         };
-        holder.update(0);
+        holder.update(Tick::ZERO);
         holder
     }
 
     /// Updates mode, deadline and next visit from the entries. If no entry holds the lease any
     /// more, the mode is unchanged.
-    fn update(&mut self, now: u64) {
-        let summary = self.entries.summary(now);
-        if summary.deadline > now {
+    fn update(&mut self, tick: Tick) {
+        let summary = self.entries.summary(tick);
+        if summary.deadline > tick {
             self.mode = summary.mode;
         }
         self.deadline = summary.deadline;
@@ -109,41 +114,41 @@ impl Holder {
     }
 
     /// The lease's mode at a tick, even if the lease has not been maintained by then.
-    pub(crate) fn mode_at(&self, now: u64) -> Mode {
+    pub(crate) fn mode_at(&self, tick: Tick) -> Mode {
         match self.visit {
-            Some(visit) if visit <= now && self.deadline > now => self.entries.summary(now).mode,
+            Some(visit) if visit <= tick && self.deadline > tick => self.entries.summary(tick).mode,
             _ => self.mode,
         }
     }
 
     /// The tick at which the lease is over, unless it is renewed.
-    pub(crate) fn until(&self) -> u64 {
+    pub(crate) fn until(&self) -> Tick {
         let session = self
             .session
             .as_ref()
-            .map_or(u64::MAX, |session| session.until());
+            .map_or(Tick::ENDLESS, |session| session.until());
         self.deadline.min(session)
     }
 
     /// The last tick to which the lease may last without a call of its holder.
-    pub(crate) fn may_last_until(&self) -> u64 {
+    pub(crate) fn may_last_until(&self) -> Tick {
         let renewed = self.entries().filter(|entry| entry.auto_renewal.is_some());
-        renewed.map(|entry| entry.cap).fold(self.until(), u64::max)
+        renewed.map(|entry| entry.cap).fold(self.until(), Tick::max)
     }
 
     /// The deadline, even if the lease was ended before it.
-    pub(crate) fn deadline(&self) -> u64 {
+    pub(crate) fn deadline(&self) -> Tick {
         let session = self
             .session
             .as_ref()
-            .map_or(u64::MAX, |session| session.deadline());
+            .map_or(Tick::ENDLESS, |session| session.deadline());
         self.deadline.min(session)
     }
 
     /// How the lease has ended by that tick, if it has. Later changes of the session do not change
     /// the answer.
-    pub(crate) fn over(&self, now: u64) -> Option<Loss> {
-        if self.deadline <= now {
+    pub(crate) fn over(&self, tick: Tick) -> Option<Loss> {
+        if self.deadline <= tick {
             return Some(if self.capped {
                 Loss::MaxHold
             } else {
@@ -151,7 +156,7 @@ impl Holder {
             });
         }
         let session = self.session.as_ref()?;
-        session.is_over(now).then_some(Loss::SessionOver)
+        session.is_over(tick).then_some(Loss::SessionOver)
     }
 
     /// Notes that an entry is granted to a waiter, which has not taken it yet.
@@ -188,8 +193,8 @@ impl Holder {
     }
 
     /// The number of acquisitions that are in the lease. Takes time in that number.
-    pub(crate) fn count(&self, now: u64) -> u32 {
-        self.entries.count(now)
+    pub(crate) fn count(&self, tick: Tick) -> u32 {
+        self.entries.count(tick)
     }
 
     /// Whether the lease may be entered once more, after [`skip_numbers`](Self::skip_numbers).
@@ -198,21 +203,21 @@ impl Holder {
     }
 
     /// The entry with that number, if its guard is still good; see `entries.rs`.
-    fn good(&self, number: u64, now: u64) -> Option<&Entry> {
+    fn good(&self, number: u64, tick: Tick) -> Option<&Entry> {
         let entry = self.entries.get(number)?;
-        let good = entry.deadline > now || self.mode.covers(entry.mode);
+        let good = entry.deadline > tick || self.mode.covers(entry.mode);
         good.then_some(entry)
     }
 
     /// The deadline of that entry itself.
-    pub(crate) fn entry_deadline(&self, number: u64) -> Option<u64> {
+    pub(crate) fn entry_deadline(&self, number: u64) -> Option<Tick> {
         self.entries.get(number).map(|entry| entry.deadline)
     }
 
     /// The entry that a release by that token leaves: one that has the token. The present token
     /// stands for the others too, if no such entry lasts. Takes time in the number of entries if
     /// some have a former token.
-    pub(crate) fn entry_of(&self, token: u64, now: u64) -> Option<u64> {
+    pub(crate) fn entry_of(&self, token: Token, tick: Tick) -> Option<u64> {
         if self.former.is_empty() {
             return Some(BY_TOKEN);
         }
@@ -220,7 +225,7 @@ impl Holder {
         let own = self
             .entries
             .iter()
-            .filter(|numbered| numbered.1.deadline > now && has_token(numbered.0));
+            .filter(|numbered| numbered.1.deadline > tick && has_token(numbered.0));
         let latest = own.max_by_key(|(number, entry)| (entry.unguarded, *number));
         latest
             .map(|numbered| numbered.0)
@@ -228,25 +233,25 @@ impl Holder {
     }
 
     /// Gives an entry the present token, and returns it.
-    pub(crate) fn update_token(&mut self, number: u64) -> u64 {
+    pub(crate) fn update_token(&mut self, number: u64) -> Token {
         self.former.remove(&number);
         self.token
     }
 
     /// Whether the entry of a guard may last beyond that tick.
-    pub(crate) fn may_go_on(&self, number: u64, now: u64) -> bool {
-        self.cap_of(number, now).is_some_and(|cap| cap > now)
+    pub(crate) fn may_go_on(&self, number: u64, tick: Tick) -> bool {
+        self.cap_of(number, tick).is_some_and(|cap| cap > tick)
     }
 
     /// The tick beyond which the entry of a guard can't last.
-    pub(crate) fn cap_of(&self, number: u64, now: u64) -> Option<u64> {
-        Some(self.entries.get(self.entries.named(number, now)?)?.cap)
+    pub(crate) fn cap_of(&self, number: u64, tick: Tick) -> Option<Tick> {
+        Some(self.entries.get(self.entries.named(number, tick)?)?.cap)
     }
 
     /// Whether a caller still has the lease: by its token, or by the guard of an entry that is
     /// good.
-    pub(crate) fn is_good(&self, number: u64, now: u64) -> bool {
-        number == BY_TOKEN || self.good(number, now).is_some()
+    pub(crate) fn is_good(&self, number: u64, tick: Tick) -> bool {
+        number == BY_TOKEN || self.good(number, tick).is_some()
     }
 
     /// Adds an entry, and returns its number. `after` computes the tick that comes a given time
@@ -254,12 +259,12 @@ impl Holder {
     pub(crate) fn enter(
         &mut self,
         (entry, is_in_session): (Entry, bool),
-        now: u64,
-        after: impl Fn(u64, Duration) -> u64,
+        tick: Tick,
+        after: impl Fn(Tick, Duration) -> Tick,
     ) -> u64 {
         // Forgets two entries for each new one, so that their number falls.
         for _ in 0..2 {
-            if let Some((number, lapsed)) = self.entries.forget_lapsed(now) {
+            if let Some((number, lapsed)) = self.entries.forget_lapsed(tick) {
                 self.former.remove(&number);
                 let gone = self.watches.extract_if(.., |watch| watch.0 == number);
                 self.gone.extend(gone.map(|watch| watch.1));
@@ -275,16 +280,16 @@ impl Holder {
         };
         self.next_number = number + 1;
         self.entries.insert(number, entry);
-        self.update(now);
+        self.update(tick);
         number
     }
 
     /// Takes an entry out. Only its minimum hold stays.
-    pub(crate) fn leave(&mut self, number: u64, now: u64) -> LeaveOutcome {
-        let Some(number) = self.entries.named(number, now) else {
+    pub(crate) fn leave(&mut self, number: u64, tick: Tick) -> LeaveOutcome {
+        let Some(number) = self.entries.named(number, tick) else {
             return LeaveOutcome::Lapsed;
         };
-        let Some(entry) = self.good(number, now).copied() else {
+        let Some(entry) = self.good(number, tick).copied() else {
             // Its lock-delay began when it lapsed.
             return LeaveOutcome::Lapsed;
         };
@@ -293,7 +298,7 @@ impl Holder {
             self.entries.change(number, |entry| entry.times -= 1);
             return LeaveOutcome::StillHeld;
         }
-        self.take_out(number, now)
+        self.take_out(number, tick)
     }
 
     /// The entries that end with the session of a lease that has moved. On the new node the lease
@@ -307,13 +312,13 @@ impl Holder {
     /// Called when a panic drops the guard of an entry. Work of the holder may still be under way,
     /// so the entry's lock-delay begins. `after` computes the tick that comes a given time after
     /// another.
-    pub(crate) fn fail(&mut self, number: u64, now: u64, after: impl Fn(u64, Duration) -> u64) {
-        if let Some(number) = self.entries.named(number, now)
-            && let Some(entry) = self.good(number, now)
+    pub(crate) fn fail(&mut self, number: u64, tick: Tick, after: impl Fn(Tick, Duration) -> Tick) {
+        if let Some(number) = self.entries.named(number, tick)
+            && let Some(entry) = self.good(number, tick)
             && !entry.unwinding
         {
             // The entry ended in the middle of this tick.
-            let until = delayed(entry, now + 1, after);
+            let until = delayed(entry, tick + 1, after);
             self.delayed_until = self.delayed_until.max(until);
         }
     }
@@ -324,15 +329,15 @@ impl Holder {
     }
 
     /// Takes out an entry that no caller has taken. It leaves no trace.
-    pub(crate) fn cancel(&mut self, number: u64, now: u64) -> LeaveOutcome {
+    pub(crate) fn cancel(&mut self, number: u64, tick: Tick) -> LeaveOutcome {
         self.entries.change(number, |entry| {
-            entry.min_until = 0;
+            entry.min_until = Tick::ZERO;
             entry.lock_delay = Duration::ZERO;
         });
-        self.take_out(number, now)
+        self.take_out(number, tick)
     }
 
-    fn take_out(&mut self, number: u64, now: u64) -> LeaveOutcome {
+    fn take_out(&mut self, number: u64, tick: Tick) -> LeaveOutcome {
         if let Entries::One(only, _) = self.entries {
             return if only == number {
                 LeaveOutcome::Last
@@ -344,8 +349,8 @@ impl Holder {
             return LeaveOutcome::Lapsed;
         }
         self.former.remove(&number);
-        self.update(now);
-        if self.deadline > now {
+        self.update(tick);
+        if self.deadline > tick {
             LeaveOutcome::StillHeld
         } else {
             LeaveOutcome::Last
@@ -355,36 +360,36 @@ impl Holder {
     /// Renews the entry of a guard, or, for a caller that has only the token, all entries that
     /// last. Returns the tick until which they last at least. `None` if the guard's entry has
     /// lapsed and is no longer good.
-    pub(crate) fn renew(&mut self, number: u64, deadline: u64, now: u64) -> Option<u64> {
+    pub(crate) fn renew(&mut self, number: u64, deadline: Tick, tick: Tick) -> Option<Tick> {
         let renewed = if number == BY_TOKEN {
             let lasting = self
                 .entries
                 .iter()
-                .filter(|(_, entry)| entry.deadline > now);
+                .filter(|(_, entry)| entry.deadline > tick);
             let numbers: Vec<u64> = lasting.map(|(number, _)| number).collect();
             for number in numbers {
                 self.entries.change(number, |entry| entry.extend(deadline));
             }
             None
         } else {
-            self.good(number, now)?;
+            self.good(number, tick)?;
             self.entries.change(number, |entry| {
                 entry.extend(deadline);
-                entry.resume_renewal(now);
+                entry.resume_renewal(tick);
                 entry.deadline
             })
         };
-        self.update(now);
+        self.update(tick);
         Some(renewed.unwrap_or(self.deadline))
     }
 
     /// Makes the lease end at that tick, or at the cap of its longest entry if that is earlier. Its
     /// automatic renewal ends.
-    pub(crate) fn set_deadline(&mut self, deadline: u64, now: u64) {
+    pub(crate) fn set_deadline(&mut self, deadline: Tick, tick: Tick) {
         let lasting = self
             .entries
             .iter()
-            .filter(|numbered| numbered.1.deadline > now);
+            .filter(|numbered| numbered.1.deadline > tick);
         let numbers: Vec<u64> = lasting.map(|(number, _)| number).collect();
         for number in numbers {
             self.entries.change(number, |entry| {
@@ -392,18 +397,18 @@ impl Holder {
                 entry.auto_renewal = None;
             });
         }
-        self.update(now);
+        self.update(tick);
     }
 
     /// Changes the mode of an entry. False if the entry has lapsed.
-    pub(crate) fn set_mode(&mut self, number: u64, now: u64, new: impl Fn(Mode) -> Mode) -> bool {
-        let number = self.entries.named(number, now);
-        let Some(number) = number.filter(|&number| self.good(number, now).is_some()) else {
+    pub(crate) fn set_mode(&mut self, number: u64, tick: Tick, new: impl Fn(Mode) -> Mode) -> bool {
+        let number = self.entries.named(number, tick);
+        let Some(number) = number.filter(|&number| self.good(number, tick).is_some()) else {
             return false;
         };
         self.entries
             .change(number, |entry| entry.mode = new(entry.mode));
-        self.update(now);
+        self.update(tick);
         true
     }
 
@@ -417,36 +422,37 @@ impl Holder {
     pub(crate) fn upgrade(
         &mut self,
         number: u64,
-        (token, mode, deadline): (u64, Mode, u64),
-        now: u64,
-        after: impl Fn(u64, Duration) -> u64,
+        (token, mode, deadline): (Token, Mode, Tick),
+        tick: Tick,
+        after: impl Fn(Tick, Duration) -> Tick,
     ) -> Option<(u64, Vec<Weak<Signal>>)> {
         let by_guard = number != BY_TOKEN;
-        let number = self.entries.named(number, now)?;
-        let mut entry = *self.good(number, now)?;
+        let number = self.entries.named(number, tick)?;
+        let mut entry = *self.good(number, tick)?;
         entry.mode = mode;
         entry.times = 1;
         entry.extend(deadline);
         let mut entries = Entries::One(number, entry);
         let mut former = SortedMap::new();
         for (other, entry) in self.entries.iter().filter(|numbered| numbered.0 != number) {
-            if by_guard && self.is_good(other, now) {
+            if by_guard && self.is_good(other, tick) {
                 entries.insert(other, *entry);
                 former.insert(other, *self.former.get(&other).unwrap_or(&self.token));
             } else if !self.is_offered(other) {
                 // The lock-delay of an entry that has lapsed has begun already.
-                let delay = (entry.deadline <= now).then(|| delayed(entry, entry.deadline, &after));
+                let delay =
+                    (entry.deadline <= tick).then(|| delayed(entry, entry.deadline, &after));
                 self.delayed_until = self
                     .delayed_until
                     .max(entry.min_until)
-                    .max(delay.unwrap_or(0));
+                    .max(delay.unwrap_or(Tick::ZERO));
             }
         }
         let alone = former.is_empty();
         self.token = token;
         self.entries = entries;
         self.former = former;
-        self.update(now);
+        self.update(tick);
         let others = self
             .watches
             .extract_if(.., |watch| alone && watch.0 != number);
@@ -456,16 +462,16 @@ impl Holder {
     /// Calls `renew` for the entries that the manager has to renew by that tick, and updates the
     /// mode. An entry that its waiter has not taken yet is not renewed, but checked again later:
     /// the waiter may never take it.
-    pub(crate) fn maintain(&mut self, now: u64, renew: impl Fn(&mut Entry)) {
-        for number in self.entries.to_renew(now) {
+    pub(crate) fn maintain(&mut self, tick: Tick, renew: impl Fn(&mut Entry)) {
+        for number in self.entries.to_renew(tick) {
             if self.is_offered(number) {
                 self.entries
-                    .change(number, |entry| entry.defer_renewal(now));
+                    .change(number, |entry| entry.defer_renewal(tick));
             } else {
                 self.entries.change(number, &renew);
             }
         }
-        self.update(now);
+        self.update(tick);
     }
 
     /// Whether the manager renews any entry.
@@ -486,7 +492,7 @@ impl Holder {
     }
 
     /// Gives the lease another owner, and takes the signals that watch for that.
-    pub(crate) fn transfer(&mut self, owner: u64) -> Vec<Weak<Signal>> {
+    pub(crate) fn transfer(&mut self, owner: OwnerId) -> Vec<Weak<Signal>> {
         self.owner = owner;
         self.was_transferred = true;
         let watches = self.watches.extract_if(.., |watch| watch.0 == TRANSFER);
@@ -500,10 +506,10 @@ impl Holder {
 
     /// Takes the signals of guards that have just ceased to be good. (The signal of an entry that
     /// was left stays: for it, the end of the lease counts.)
-    pub(crate) fn take_lapsed_watches(&mut self, now: u64) -> Vec<Weak<Signal>> {
+    pub(crate) fn take_lapsed_watches(&mut self, tick: Tick) -> Vec<Weak<Signal>> {
         let mut watches = std::mem::take(&mut self.watches);
         let lapsed = watches.extract_if(.., |watch| {
-            self.entries.get(watch.0).is_some() && !self.is_good(watch.0, now)
+            self.entries.get(watch.0).is_some() && !self.is_good(watch.0, tick)
         });
         let lapsed: Vec<_> = lapsed.map(|watch| watch.1).collect();
         self.gone.extend(lapsed);
@@ -526,7 +532,7 @@ impl Holder {
         self.watches.into_iter().map(|watch| watch.1).collect()
     }
 
-    fn renewal(&self) -> Option<u64> {
+    fn renewal(&self) -> Option<Tick> {
         self.visit
     }
 
@@ -550,9 +556,9 @@ impl Holder {
 }
 
 /// The end of the lock-delay of an entry that has ended uncleanly at the tick `end`.
-pub(crate) fn delayed(entry: &Entry, end: u64, after: impl Fn(u64, Duration) -> u64) -> u64 {
+pub(crate) fn delayed(entry: &Entry, end: Tick, after: impl Fn(Tick, Duration) -> Tick) -> Tick {
     if entry.lock_delay.is_zero() {
-        0
+        Tick::ZERO
     } else {
         after(end, entry.lock_delay)
     }
@@ -561,10 +567,10 @@ pub(crate) fn delayed(entry: &Entry, end: u64, after: impl Fn(u64, Duration) -> 
 /// The next ticks at which a lease is due: its deadline and its renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct HolderDue {
-    token: u64,
+    token: Token,
     kind: usize,
-    deadline: u64,
-    renewal: Option<u64>,
+    deadline: Tick,
+    renewal: Option<Tick>,
 }
 
 impl HolderDue {
@@ -582,11 +588,11 @@ impl HolderDue {
 #[derive(Debug, Default)]
 struct HolderIndex {
     /// Owners and tokens.
-    owners: SortedSet<(u64, u64)>,
+    owners: SortedSet<(OwnerId, Token)>,
     /// Deadlines and tokens, for each kind of mode.
-    deadlines: [SortedSet<(u64, u64)>; KINDS],
+    deadlines: [SortedSet<(Tick, Token)>; KINDS],
     /// Ticks of [`Holder::maintain`], and tokens.
-    renewals: SortedSet<(u64, u64)>,
+    renewals: SortedSet<(Tick, Token)>,
 }
 
 impl HolderIndex {
@@ -613,13 +619,13 @@ impl HolderIndex {
 pub(crate) struct Holders {
     lights: Lights,
     /// Boxed, because a node of the map has capacity for eleven leases, and most queues have one.
-    by_token: SortedMap<u64, Box<Holder>>,
+    by_token: SortedMap<Token, Box<Holder>>,
     index: Option<Box<HolderIndex>>,
     /// The number of leases in each kind of mode.
     kinds: [usize; KINDS],
     in_sessions: usize,
     /// The tokens of the leases that may have former ones.
-    upgraded: SortedSet<u64>,
+    upgraded: SortedSet<Token>,
 }
 
 impl Holders {
@@ -666,7 +672,7 @@ impl Holders {
 
     /// False if there is no such light lease.
     #[inline(always)]
-    pub(crate) fn remove_light(&mut self, token: u64) -> bool {
+    pub(crate) fn remove_light(&mut self, token: Token) -> bool {
         let old = self.lights.remove(token);
         old.map(|old| self.kinds[old.mode.kind() as usize] -= 1)
             .is_some()
@@ -691,7 +697,7 @@ impl Holders {
     /// The present token of the lease that has this one, or had it and is still named by it
     /// (`entries.rs`). All methods that take a token accept both.
     #[inline]
-    pub(crate) fn current(&self, token: u64) -> u64 {
+    pub(crate) fn current(&self, token: Token) -> Token {
         if self.upgraded.is_empty() {
             token
         } else {
@@ -701,7 +707,7 @@ impl Holders {
 
     /// Takes time in the number of entries that have a former token.
     #[cold]
-    fn current_slow(&self, token: u64) -> u64 {
+    fn current_slow(&self, token: Token) -> Token {
         if self.by_token.contains_key(&token) {
             return token;
         }
@@ -713,7 +719,7 @@ impl Holders {
         named.map_or(token, |holder| holder.token)
     }
 
-    pub(crate) fn get(&self, token: u64) -> Option<&Holder> {
+    pub(crate) fn get(&self, token: Token) -> Option<&Holder> {
         self.by_token
             .get(&self.current(token))
             .map(|holder| &**holder)
@@ -744,7 +750,7 @@ impl Holders {
         }
     }
 
-    pub(crate) fn remove(&mut self, token: u64) -> Option<Holder> {
+    pub(crate) fn remove(&mut self, token: Token) -> Option<Holder> {
         let holder = self.by_token.remove(&self.current(token))?;
         self.upgraded.remove(&holder.token);
         self.count(&holder, -1);
@@ -759,7 +765,11 @@ impl Holders {
     }
 
     /// Changes a lease, but not its token or its owner.
-    pub(crate) fn change<R>(&mut self, token: u64, f: impl FnOnce(&mut Holder) -> R) -> Option<R> {
+    pub(crate) fn change<R>(
+        &mut self,
+        token: Token,
+        f: impl FnOnce(&mut Holder) -> R,
+    ) -> Option<R> {
         let holder = self.by_token.get_mut(&self.current(token))?;
         let mode = holder.mode;
         let due = HolderDue::of(holder);
@@ -812,7 +822,7 @@ impl Holders {
     }
 
     /// Whether a lease other than that of the token blocks its upgrade to that mode.
-    pub(crate) fn is_in_the_way(&self, token: u64, mode: Mode) -> bool {
+    pub(crate) fn is_in_the_way(&self, token: Token, mode: Mode) -> bool {
         let own = self.get(token).map(|holder| holder.mode.kind());
         let others = |kind, count| count > usize::from(own == Some(kind));
         let mut kinds = (0..).zip(self.kinds);
@@ -836,10 +846,12 @@ impl Holders {
 
     /// The lease that the request enters, if there is one. Takes time in the number of the owner's
     /// leases.
-    pub(crate) fn entered_by(&self, request: &Request) -> Option<u64> {
+    pub(crate) fn entered_by(&self, request: &Request) -> Option<Token> {
         let owner = request.plain.owner;
         let entered = if let Some(index) = &self.index {
-            let own = index.owners.range((owner, 0)..=(owner, u64::MAX));
+            let own = index
+                .owners
+                .range((owner, Token::NONE)..=(owner, Token::ABOVE_ALL));
             let mut own = own.filter_map(|&(_, token)| self.get(token));
             own.find(|holder| holder.is_entered_by(request))
         } else {
@@ -867,7 +879,7 @@ impl Holders {
 
     /// Of the leases in these kinds of modes, the one that lasts longest, or nearly so. Never that
     /// of the token `but`.
-    pub(crate) fn last_of(&self, kinds: u64, but: u64) -> Option<&Holder> {
+    pub(crate) fn last_of(&self, kinds: u64, but: Token) -> Option<&Holder> {
         let Some(index) = &self.index else {
             let others = self.of_kinds(kinds).filter(|holder| holder.token != but);
             return others.max_by_key(|holder| holder.until());
@@ -880,8 +892,8 @@ impl Holders {
 
     /// The leases that are over at that tick. Takes time in their number, and in that of all leases
     /// if some are in sessions.
-    pub(crate) fn over(&self, now: u64) -> Vec<(u64, Loss)> {
-        let visit = |holder: &Holder| Some((holder.token, holder.over(now)?));
+    pub(crate) fn over(&self, tick: Tick) -> Vec<(Token, Loss)> {
+        let visit = |holder: &Holder| Some((holder.token, holder.over(tick)?));
         let Some(index) = &self.index else {
             return self.iter().filter_map(visit).collect();
         };
@@ -890,7 +902,7 @@ impl Holders {
         }
         let of_kinds = index.deadlines.iter();
         let mut over: Vec<_> = of_kinds
-            .flat_map(|deadlines| deadlines.range(..=(now, u64::MAX)))
+            .flat_map(|deadlines| deadlines.range(..=(tick, Token::ABOVE_ALL)))
             .collect();
         over.compact_sort();
         let over = over.into_iter();
@@ -899,17 +911,17 @@ impl Holders {
     }
 
     /// The leases that need [`Holder::maintain`] by that tick.
-    pub(crate) fn to_maintain(&self, now: u64) -> Vec<u64> {
+    pub(crate) fn to_maintain(&self, tick: Tick) -> Vec<Token> {
         if let Some(index) = &self.index {
-            let renewals = index.renewals.range(..=(now, u64::MAX));
+            let renewals = index.renewals.range(..=(tick, Token::ABOVE_ALL));
             return renewals.map(|&(_, token)| token).collect();
         }
-        let due = |holder: &&Holder| holder.renewal().is_some_and(|next| next <= now);
+        let due = |holder: &&Holder| holder.renewal().is_some_and(|next| next <= tick);
         self.iter().filter(due).map(|holder| holder.token).collect()
     }
 
     /// The next tick at which a lease is due. (Sessions have timers of their own.)
-    pub(crate) fn next_due(&self) -> Option<u64> {
+    pub(crate) fn next_due(&self) -> Option<Tick> {
         let next = if self.are_light() {
             None
         } else if let Some(index) = &self.index {
@@ -921,10 +933,15 @@ impl Holders {
                 .chain(renewal);
             firsts.map(|&(tick, _)| tick).min()
         } else {
-            let due = |holder: &Holder| holder.deadline.min(holder.renewal().unwrap_or(u64::MAX));
+            let due = |holder: &Holder| {
+                holder
+                    .deadline
+                    .min(holder.renewal().unwrap_or(Tick::ENDLESS))
+            };
             self.iter().map(due).min()
         };
-        Some(next.unwrap_or(u64::MAX).min(self.lights.due())).filter(|&tick| tick < u64::MAX)
+        Some(next.unwrap_or(Tick::ENDLESS).min(self.lights.due()))
+            .filter(|&tick| tick < Tick::ENDLESS)
     }
 }
 

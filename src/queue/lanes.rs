@@ -35,7 +35,7 @@ use super::Light;
 use crate::collections::CompactSort;
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicUsize, MODELLED, Mutex, MutexGuard, Ordering};
-use crate::types::{Key, Mode};
+use crate::types::{Key, Mode, Tick, Token};
 
 const LANE_BITS: u32 = if MODELLED { 1 } else { 5 };
 const LANES: usize = 1 << LANE_BITS;
@@ -90,12 +90,12 @@ pub(crate) struct Sharing {
     pub(crate) mode: Mode,
     /// They grant before this tick only. The queue's timer fires by then, and no lease of the key
     /// ends earlier.
-    pub(crate) until: u64,
+    pub(crate) until: Tick,
 }
 
 impl Sharing {
     #[inline(always)]
-    pub(crate) fn allows(self, mode: Mode, deadline: u64) -> bool {
+    pub(crate) fn allows(self, mode: Mode, deadline: Tick) -> bool {
         let kind = mode.kind();
         (kind == self.mode.kind() || kind == Mode::IntentionShared.kind()) && deadline >= self.until
     }
@@ -137,9 +137,9 @@ impl Lanes {
     #[inline(always)]
     pub(crate) fn release(
         &self,
-        (key, token): (Key, u64),
+        (key, token): (Key, Token),
         Seat(seat): Seat,
-        is_live: impl Fn(u64) -> bool,
+        is_live: impl Fn(Tick) -> bool,
     ) -> bool {
         let mut lane = self.lock(seat - 1);
         let index = (seat - 1) >> LANE_BITS;
@@ -148,8 +148,8 @@ impl Lanes {
             && lease.token == token
             && is_live(lease.deadline)
         {
-            lease.token = 0;
-            lease.deadline = open.free.into();
+            lease.token = Token::NONE;
+            lease.deadline = Tick(open.free.into());
             open.free = index;
             return true;
         }
@@ -157,7 +157,7 @@ impl Lanes {
     }
 
     /// The deadline of the lease with that token, if it is in that seat.
-    pub(crate) fn deadline(&self, (key, token): (Key, u64), Seat(seat): Seat) -> Option<u64> {
+    pub(crate) fn deadline(&self, (key, token): (Key, Token), Seat(seat): Seat) -> Option<Tick> {
         let lane = self.lock(seat - 1);
         let index = (seat - 1) >> LANE_BITS;
         let lease = lane.0.get(&key)?.seats.get(index as usize)?;
@@ -168,7 +168,12 @@ impl Lanes {
 impl Lane {
     /// The key, if it is open here for such a lease.
     #[inline(always)]
-    pub(crate) fn open_for(&mut self, key: Key, mode: Mode, deadline: u64) -> Option<&mut OpenKey> {
+    pub(crate) fn open_for(
+        &mut self,
+        key: Key,
+        mode: Mode,
+        deadline: Tick,
+    ) -> Option<&mut OpenKey> {
         let has_free_seat = |open: &OpenKey| open.free < SEATS;
         (self.0.get_mut(&key))
             .filter(|open| open.sharing.allows(mode, deadline) && has_free_seat(open))
@@ -181,7 +186,7 @@ impl OpenKey {
     pub(crate) fn hold(&mut self, lane: u32, lease: Light) -> Seat {
         let index = self.free;
         if let Some(seat) = self.seats.get_mut(index as usize) {
-            self.free = std::mem::replace(seat, lease).deadline as u32;
+            self.free = std::mem::replace(seat, lease).deadline.0 as u32;
         } else {
             self.seats.push(lease);
             self.free += 1;
@@ -218,7 +223,7 @@ impl OpenLanes {
         for lane in (0..LANES as u32).filter(|lane| self.open >> lane & 1 == 1) {
             let keys = &mut self.all.lock(lane).0;
             let seats = keys.remove(&key).into_iter().flat_map(|open| open.seats);
-            leases.extend(seats.filter(|lease| lease.token != 0));
+            leases.extend(seats.filter(|lease| lease.token != Token::NONE));
             shrink(keys);
         }
         leases.compact_sort_by_key(|lease| lease.token);

@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 
 use crate::table::Contents;
-use crate::types::{Key, Mode, ModeBits};
+use crate::types::{Key, Mode, ModeBits, OwnerId, Tick, Timestamp, Token};
 
 /// A queue has this many light leases at most, since a release moves up to half of them.
 pub(super) const MOST: usize = 1_024;
@@ -17,18 +17,17 @@ pub(super) const MOST: usize = 1_024;
 /// A lease that the table could hold, and that is no permit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Light {
-    pub(crate) token: u64,
-    pub(crate) owner: u64,
-    /// In ticks.
-    pub(crate) deadline: u64,
+    pub(crate) token: Token,
+    pub(crate) owner: OwnerId,
+    pub(crate) deadline: Tick,
     pub(crate) mode: ModeBits,
     /// When it was granted, or [`UNKNOWN_TIME`].
-    pub(super) granted: u64,
+    pub(super) granted: Timestamp,
 }
 
 impl Light {
     #[inline(always)]
-    pub(crate) fn of(lease: &Contents, granted: u64) -> Self {
+    pub(crate) fn of(lease: &Contents, granted: Timestamp) -> Self {
         Self {
             granted,
             token: lease.token,
@@ -59,14 +58,14 @@ impl Light {
 pub(crate) struct Lights {
     by_token: VecDeque<Light>,
     /// None of them expires before this tick.
-    due: u64,
+    due: Tick,
 }
 
 impl Default for Lights {
     fn default() -> Self {
         Self {
             by_token: VecDeque::new(),
-            due: u64::MAX,
+            due: Tick::ENDLESS,
         }
     }
 }
@@ -84,7 +83,7 @@ impl Lights {
 
     /// A tick before which none of them expires.
     #[inline]
-    pub(crate) fn due(&self) -> u64 {
+    pub(crate) fn due(&self) -> Tick {
         self.due
     }
 
@@ -106,13 +105,13 @@ impl Lights {
 
     /// Whether the oldest of them blocks that mode, and is live at that tick.
     #[inline]
-    pub(crate) fn blocks(&self, mode: Mode, now: u64) -> bool {
+    pub(crate) fn blocks(&self, mode: Mode, tick: Tick) -> bool {
         let excludes = |lease: &Light| mode.excluded_kinds() >> lease.mode.kind() & 1 == 1;
-        self.due > now && self.by_token.front().is_some_and(excludes)
+        self.due > tick && self.by_token.front().is_some_and(excludes)
     }
 
     #[inline(never)]
-    fn index_of(&self, token: u64) -> Option<usize> {
+    fn index_of(&self, token: Token) -> Option<usize> {
         let index = self
             .by_token
             .binary_search_by_key(&token, |lease| lease.token);
@@ -120,7 +119,7 @@ impl Lights {
     }
 
     #[inline(always)]
-    pub(crate) fn get(&self, token: u64) -> Option<&Light> {
+    pub(crate) fn get(&self, token: Token) -> Option<&Light> {
         match self.by_token.front()? {
             oldest if oldest.token == token => Some(oldest),
             _ => self.by_token.get(self.index_of(token)?),
@@ -150,7 +149,7 @@ impl Lights {
     }
 
     #[inline(always)]
-    pub(super) fn remove(&mut self, token: u64) -> Option<Light> {
+    pub(super) fn remove(&mut self, token: Token) -> Option<Light> {
         let old = if self.by_token.front()?.token == token {
             self.by_token.pop_front()
         } else if self.by_token.back()?.token == token {
@@ -159,7 +158,7 @@ impl Lights {
             self.by_token.remove(self.index_of(token)?)
         };
         if self.is_empty() {
-            self.due = u64::MAX;
+            self.due = Tick::ENDLESS;
         }
         old
     }

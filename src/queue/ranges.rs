@@ -24,22 +24,21 @@ use self::waiters::Waiters;
 use super::Signal;
 use crate::collections::SortedSet;
 use crate::sync::shrink::shrink;
-use crate::types::{Interval, Key, Mode};
+use crate::types::{Interval, Key, Mode, OwnerId, Tick, Timestamp, Token};
 
 /// The key and the token of a lock.
-pub(crate) type LockName = (Key, u64);
+pub(crate) type LockName = (Key, Token);
 
 /// A lock on a position or a range.
 #[derive(Debug)]
 pub(crate) struct RangeLock {
-    pub(crate) owner: u64,
+    pub(crate) owner: OwnerId,
     /// The id of its transaction, whose other locks it does not exclude. 0 until one resumes it.
     pub(crate) transaction: u64,
     pub(crate) mode: Mode,
-    /// In ticks.
-    pub(crate) deadline: u64,
-    /// When it was granted, in nanoseconds of the manager's clock, if that is known.
-    pub(crate) granted: Option<u64>,
+    pub(crate) deadline: Tick,
+    /// When it was granted, if that is known.
+    pub(crate) granted: Option<Timestamp>,
     /// The interval that was granted.
     pub(crate) whole: Interval,
     /// Its bounds were given as numbers.
@@ -58,7 +57,7 @@ pub(crate) struct RangeLock {
 
 impl RangeLock {
     /// A lock of no transaction yet.
-    pub(crate) fn new(owner: u64, mode: Mode, whole: Interval, deadline: u64) -> Self {
+    pub(crate) fn new(owner: OwnerId, mode: Mode, whole: Interval, deadline: Tick) -> Self {
         Self {
             owner,
             transaction: 0,
@@ -105,7 +104,7 @@ pub(crate) struct RangeTable {
     /// Each with its serial number in the index.
     locks: HashMap<LockName, (u64, RangeLock), RandomState>,
     held: Index<LockName>,
-    deadlines: SortedSet<(u64, LockName)>,
+    deadlines: SortedSet<(Tick, LockName)>,
     serial: u64,
     /// The transaction that has all locks, if that is known; or 0. It needs no search for a
     /// conflict.
@@ -181,7 +180,7 @@ impl RangeTable {
         Some(result)
     }
 
-    pub(crate) fn set_deadline(&mut self, name: LockName, deadline: u64) {
+    pub(crate) fn set_deadline(&mut self, name: LockName, deadline: Tick) {
         if let Some((_, lock)) = self.locks.get_mut(&name)
             && lock.deadline != deadline
         {
@@ -192,7 +191,7 @@ impl RangeTable {
     }
 
     /// The lock that ends first, with its deadline.
-    pub(crate) fn first_due(&self) -> Option<(u64, LockName)> {
+    pub(crate) fn first_due(&self) -> Option<(Tick, LockName)> {
         self.deadlines.first().copied()
     }
 

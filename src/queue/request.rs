@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use crate::table::Handle;
-use crate::types::Key;
+use crate::types::{Key, OwnerId, Tick, Token};
 
 /// The part of a request that a plain lease needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PlainRequest {
     pub(crate) key: Key,
-    pub(crate) owner: u64,
+    pub(crate) owner: OwnerId,
     pub(crate) ttl: Duration,
     /// The lowest token that is acceptable; 0 for any.
-    pub(crate) at_least: u64,
+    pub(crate) at_least: Token,
 }
 
 impl PlainRequest {
@@ -21,9 +21,9 @@ impl PlainRequest {
     pub(crate) fn timeless(key: Key) -> Self {
         Self {
             key,
-            owner: 0,
+            owner: OwnerId(0),
             ttl: Duration::ZERO,
-            at_least: 0,
+            at_least: Token::NONE,
         }
     }
 }
@@ -32,9 +32,8 @@ impl PlainRequest {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Acquired {
     pub(crate) handle: Handle,
-    pub(crate) token: u64,
-    /// In ticks.
-    pub(crate) deadline: u64,
+    pub(crate) token: Token,
+    pub(crate) deadline: Tick,
 }
 
 /// The options of a lease besides key, mode and TTL.

@@ -3,7 +3,7 @@
 //! Each has a slot in a list, and its cell in the table names that slot. So adding one and taking
 //! it out takes no search.
 
-use crate::types::Key;
+use crate::types::{Key, Token};
 
 /// A list with more capacity than this is dropped when it is empty.
 const SMALL: usize = 64;
@@ -21,7 +21,7 @@ const UNGUARDED: u64 = 1 << 63;
 struct SessionEntry {
     key: Key,
     /// 0 if the slot is free.
-    token: u64,
+    token: Token,
     /// The hash of the key. In a free slot, the index of the next free one.
     hash: u64,
 }
@@ -65,7 +65,7 @@ impl Slots {
 
     /// Adds a lease in the [`next`](Self::next) slot.
     #[inline]
-    pub(crate) fn add(&mut self, key: Key, token: u64, hash: u64) {
+    pub(crate) fn add(&mut self, key: Key, token: Token, hash: u64) {
         let slot = SessionEntry { key, token, hash };
         match self.all.get_mut(self.first_free as usize) {
             Some(free) => {
@@ -78,25 +78,25 @@ impl Slots {
     }
 
     /// Notes that a lease has no guard any more. False if it is not there.
-    pub(crate) fn unguard(&mut self, at: u32, lease: (Key, u64)) -> bool {
+    pub(crate) fn unguard(&mut self, at: u32, lease: (Key, Token)) -> bool {
         let found = self.all.get_mut(at as usize);
         let found = found.filter(|slot| (slot.key, slot.token) == lease);
-        found.map(|slot| slot.token |= UNGUARDED).is_some()
+        found.map(|slot| slot.token.0 |= UNGUARDED).is_some()
     }
 
-    pub(crate) fn is_unguarded(&self, at: u32, token: u64) -> bool {
+    pub(crate) fn is_unguarded(&self, at: u32, token: Token) -> bool {
         let found = self.all.get(at as usize);
-        found.is_some_and(|slot| slot.token == token | UNGUARDED)
+        found.is_some_and(|slot| slot.token.0 == token.0 | UNGUARDED)
     }
 
     /// Takes a lease out. False if it is not there.
     #[inline]
-    pub(crate) fn remove(&mut self, at: u32, token: u64) -> bool {
+    pub(crate) fn remove(&mut self, at: u32, token: Token) -> bool {
         let found = self.all.get_mut(at as usize);
-        let Some(slot) = found.filter(|slot| slot.token & !UNGUARDED == token) else {
+        let Some(slot) = found.filter(|slot| Token(slot.token.0 & !UNGUARDED) == token) else {
             return false;
         };
-        slot.token = 0;
+        slot.token = Token::NONE;
         slot.hash = u64::from(self.first_free);
         self.first_free = at;
         self.taken -= 1;
@@ -107,9 +107,9 @@ impl Slots {
     }
 
     /// All leases, by key and token, with the hashes of the keys.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = ((Key, u64), u64)> {
-        let taken = self.all.iter().filter(|slot| slot.token != 0);
-        taken.map(|slot| ((slot.key, slot.token & !UNGUARDED), slot.hash))
+    pub(crate) fn iter(&self) -> impl Iterator<Item = ((Key, Token), u64)> {
+        let taken = self.all.iter().filter(|slot| slot.token != Token::NONE);
+        taken.map(|slot| ((slot.key, Token(slot.token.0 & !UNGUARDED)), slot.hash))
     }
 }
 

@@ -11,17 +11,17 @@ use super::{Signal, Waiter, add_weak};
 use crate::collections::SortedSet;
 use crate::routing::Span;
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
-use crate::types::{Key, Loss};
+use crate::types::{Key, Loss, OwnerId, Tick, Token};
 
 /// The engine's part of a session.
 ///
 /// The word is one of these:
 ///
-/// - `deadline << 3`: the session lives up to that tick. It may get a later deadline, or end.
-/// - `deadline << 3 | GATHERS`: the same for an `acquire_all` that waits for some of its keys
+/// - `deadline.0 << 3`: the session lives up to that tick. It may get a later deadline, or end.
+/// - `deadline.0 << 3 | GATHERS`: the same for an `acquire_all` that waits for some of its keys
 ///   (`manager/acquire_all.rs`). It may also lose `GATHERS`.
-/// - `deadline << 3 | OVER`: it has expired. This is final.
-/// - `deadline << 3 | OVER | CLOSED`: it was closed. This is final.
+/// - `deadline.0 << 3 | OVER`: it has expired. This is final.
+/// - `deadline.0 << 3 | OVER | CLOSED`: it was closed. This is final.
 ///
 /// A thread that finds the deadline passed first sets `OVER`, by a compare-and-swap on the word
 /// with that deadline. If a keep-alive comes before, the compare-and-swap fails, and the session
@@ -29,10 +29,10 @@ use crate::types::{Key, Loss};
 #[derive(Debug)]
 pub(crate) struct SessionCore {
     pub(crate) id: u64,
-    pub(crate) owner: u64,
+    pub(crate) owner: OwnerId,
     pub(crate) ttl: Duration,
     /// The deadline that is reported while the session `GATHERS` keys: the last possible tick.
-    last: u64,
+    last: Tick,
     word: AtomicU64,
     pub(crate) book: Mutex<Book>,
 }
@@ -45,7 +45,7 @@ pub(crate) struct Book {
     /// The timer's cell, while the session has one.
     pub(crate) timer: Option<u32>,
     /// Its leases that queues hold, by key and token, with the hashes of the keys.
-    held: HashMap<(Key, u64), u64, RandomState>,
+    held: HashMap<(Key, Token), u64, RandomState>,
     /// Its leases that the table holds.
     pub(crate) in_table: Slots,
     /// Its acquisitions that may wait. Those that have ended are dropped now and then.
@@ -57,16 +57,16 @@ pub(crate) struct Book {
     /// Its leases are those of a finished `acquire_all`, whose holder needs all of them.
     sealed: bool,
     /// The token of the first of these that was lost, and how.
-    pub(crate) lost: Option<(u64, Loss)>,
+    pub(crate) lost: Option<(Token, Loss)>,
     /// Its leases that have been exported or imported, by key and token. They have deadlines of
     /// their own, wherever they are.
-    pub(crate) moved: SortedSet<(Key, u64)>,
+    pub(crate) moved: SortedSet<(Key, Token)>,
     /// Its id in the cluster, together with its owner, if it has one.
     pub(crate) number: Option<u64>,
     /// It was opened by its id, and has no guard on this node.
     pub(crate) is_by_id: bool,
     /// The tick at which its coordinator has last closed it, if it was over before.
-    pub(crate) closed_late: Option<u64>,
+    pub(crate) closed_late: Option<Tick>,
     /// The TTL that its coordinator has named, if that is longer than its own. One that has arrived
     /// after its expiry has only the time for which it is remembered.
     pub(crate) asked_ttl: Duration,
@@ -77,7 +77,7 @@ pub(crate) struct Book {
 
 impl Book {
     /// Adds a lease. False if the session is over.
-    pub(crate) fn add_lease(&mut self, key: Key, token: u64, hash: u64) -> bool {
+    pub(crate) fn add_lease(&mut self, key: Key, token: Token, hash: u64) -> bool {
         if !self.closed {
             self.held.insert((key, token), hash);
         }
@@ -85,13 +85,13 @@ impl Book {
     }
 
     /// Takes out a lease that a queue has held.
-    pub(crate) fn remove_lease(&mut self, key: Key, token: u64) {
+    pub(crate) fn remove_lease(&mut self, key: Key, token: Token) {
         self.held.remove(&(key, token));
     }
 
     /// The same for a lease that has ended or has another owner. Returns the signals that the
     /// caller has to set.
-    pub(crate) fn lose_lease(&mut self, key: Key, token: u64, loss: Loss) -> Vec<Weak<Signal>> {
+    pub(crate) fn lose_lease(&mut self, key: Key, token: Token, loss: Loss) -> Vec<Weak<Signal>> {
         self.remove_lease(key, token);
         if !self.sealed || matches!(loss, Loss::SessionOver | Loss::Moved) {
             return vec![];
@@ -101,7 +101,7 @@ impl Book {
     }
 
     /// Notes that a lease is being exported. Returns the signals that the caller has to set.
-    pub(crate) fn note_moved(&mut self, key: Key, token: u64) -> Vec<Weak<Signal>> {
+    pub(crate) fn note_moved(&mut self, key: Key, token: Token) -> Vec<Weak<Signal>> {
         self.moved.insert((key, token));
         if self.sealed {
             std::mem::take(&mut self.watches)
@@ -120,7 +120,7 @@ impl Book {
     }
 
     /// The same with their tokens.
-    pub(crate) fn all_leases(&self) -> Vec<(Key, u64)> {
+    pub(crate) fn all_leases(&self) -> Vec<(Key, Token)> {
         let in_table = self.in_table.iter().map(|(lease, _)| lease);
         let mut all: Vec<_> = self.held.keys().copied().collect();
         all.sort_unstable();
@@ -137,7 +137,7 @@ impl Book {
 
     /// A queue has taken over the lease in that slot of `in_table`. Returns whether the lease has
     /// no guard.
-    pub(crate) fn queue_lease(&mut self, slot: u32, (key, token): (Key, u64), hash: u64) -> bool {
+    pub(crate) fn queue_lease(&mut self, slot: u32, (key, token): (Key, Token), hash: u64) -> bool {
         let is_unguarded = self.in_table.is_unguarded(slot, token);
         // If the session is over, the thread that winds it up has the lease on its list.
         if self.in_table.remove(slot, token) {
@@ -152,7 +152,7 @@ impl Book {
     }
 
     /// Takes out all leases, by key and token, with the hashes of the keys.
-    pub(crate) fn take_leases(&mut self) -> Vec<((Key, u64), u64)> {
+    pub(crate) fn take_leases(&mut self) -> Vec<((Key, Token), u64)> {
         let held = std::mem::take(&mut self.held);
         let in_table = std::mem::take(&mut self.in_table);
         let mut all = Vec::with_capacity(held.len() + in_table.len());
@@ -164,7 +164,7 @@ impl Book {
     }
 
     /// Puts leases back that were taken out.
-    pub(crate) fn return_leases(&mut self, leases: impl Iterator<Item = ((Key, u64), u64)>) {
+    pub(crate) fn return_leases(&mut self, leases: impl Iterator<Item = ((Key, Token), u64)>) {
         self.held.extend(leases);
     }
 
@@ -195,24 +195,35 @@ const CLOSED: u64 = 2;
 const GATHERS: u64 = 4;
 const FLAGS: u32 = 3;
 
+#[inline]
+fn deadline_in(word: u64) -> Tick {
+    Tick(word >> FLAGS)
+}
+
 impl SessionCore {
-    pub(crate) fn new(id: u64, owner: u64, ttl: Duration, deadline: u64) -> Self {
+    pub(crate) fn new(id: u64, owner: OwnerId, ttl: Duration, deadline: Tick) -> Self {
         Self {
             id,
             owner,
             ttl,
             last: deadline,
-            word: AtomicU64::new(deadline << FLAGS),
+            word: AtomicU64::new(deadline.0 << FLAGS),
             book: Mutex::new(Book::default()),
         }
     }
 
     /// The session of an `acquire_all` that has not been granted all its keys yet. `last` is the
     /// last possible tick.
-    pub(crate) fn gathering(id: u64, owner: u64, ttl: Duration, deadline: u64, last: u64) -> Self {
+    pub(crate) fn gathering(
+        id: u64,
+        owner: OwnerId,
+        ttl: Duration,
+        deadline: Tick,
+        last: Tick,
+    ) -> Self {
         Self {
             last,
-            word: AtomicU64::new(deadline << FLAGS | GATHERS),
+            word: AtomicU64::new(deadline.0 << FLAGS | GATHERS),
             ..Self::new(id, owner, ttl, deadline)
         }
     }
@@ -229,41 +240,45 @@ impl SessionCore {
     }
 
     /// The deadline in ticks; 0 if the session is over.
-    pub(crate) fn until(&self) -> u64 {
+    pub(crate) fn until(&self) -> Tick {
         let word = self.word.load(Ordering::Acquire);
-        if word & OVER == 0 { word >> FLAGS } else { 0 }
+        if word & OVER == 0 {
+            deadline_in(word)
+        } else {
+            Tick::ZERO
+        }
     }
 
     /// The deadline in ticks; 0 if the session is over, or still gathers keys.
     #[inline]
-    pub(crate) fn until_if_whole(&self) -> u64 {
+    pub(crate) fn until_if_whole(&self) -> Tick {
         let word = self.word.load(Ordering::Acquire);
         if word & (OVER | GATHERS) == 0 {
-            word >> FLAGS
+            deadline_in(word)
         } else {
-            0
+            Tick::ZERO
         }
     }
 
     /// The session's last deadline, over or not, as it is reported to other callers. An
     /// `acquire_all` has none before its last grant.
-    pub(crate) fn deadline(&self) -> u64 {
+    pub(crate) fn deadline(&self) -> Tick {
         let word = self.word.load(Ordering::Acquire);
         if word & GATHERS == 0 {
-            word >> FLAGS
+            deadline_in(word)
         } else {
             self.last
         }
     }
 
     /// Whether the session is over at that tick. If so, it is over for good.
-    pub(crate) fn is_over(&self, now: u64) -> bool {
+    pub(crate) fn is_over(&self, tick: Tick) -> bool {
         let mut word = self.word.load(Ordering::Acquire);
         loop {
             if word & OVER != 0 {
                 return true;
             }
-            if word >> FLAGS > now {
+            if deadline_in(word) > tick {
                 return false;
             }
             match self.change(word, word | OVER) {
@@ -275,28 +290,28 @@ impl SessionCore {
 
     /// Makes the session last until that deadline or longer, and returns its deadline. `None` if it
     /// is over.
-    pub(crate) fn keep_alive(&self, now: u64, deadline: u64) -> Option<u64> {
-        let later = |word: u64| (word >> FLAGS).max(deadline) << FLAGS | word & GATHERS;
-        self.move_deadline(now, later)
+    pub(crate) fn keep_alive(&self, tick: Tick, deadline: Tick) -> Option<Tick> {
+        let later = |word: u64| deadline_in(word).max(deadline).0 << FLAGS | word & GATHERS;
+        self.move_deadline(tick, later)
     }
 
     /// Sets the deadline, earlier or later, when all keys of an `acquire_all` are granted. False if
     /// the session is over.
-    pub(crate) fn set_deadline(&self, now: u64, deadline: u64) -> bool {
-        self.move_deadline(now, |_| deadline << FLAGS).is_some()
+    pub(crate) fn set_deadline(&self, tick: Tick, deadline: Tick) -> bool {
+        self.move_deadline(tick, |_| deadline.0 << FLAGS).is_some()
     }
 
     /// Takes one compare-and-swap if no other thread moves the deadline, and none if it stays the
     /// same.
-    fn move_deadline(&self, now: u64, to: impl Fn(u64) -> u64) -> Option<u64> {
-        while !self.is_over(now) {
+    fn move_deadline(&self, tick: Tick, to: impl Fn(u64) -> u64) -> Option<Tick> {
+        while !self.is_over(tick) {
             let word = self.word.load(Ordering::Acquire);
             if word & OVER != 0 {
                 break;
             }
             let new = to(word);
             if new == word || self.change(word, new).is_ok() {
-                return Some(new >> FLAGS);
+                return Some(deadline_in(new));
             }
         }
         None
@@ -309,8 +324,8 @@ impl SessionCore {
 
     /// Ends the session as if its deadline had come at the end of this tick. False if it was over
     /// before.
-    pub(crate) fn fail(&self, now: u64) -> bool {
-        let at = |word: u64| (word >> FLAGS).min(now + 1);
+    pub(crate) fn fail(&self, tick: Tick) -> bool {
+        let at = |word: u64| deadline_in(word).min(tick + 1).0;
         self.end(|word| Some(at(word) << FLAGS | OVER))
     }
 
@@ -340,18 +355,18 @@ impl SessionCore {
 
     /// Adds a lease that is granted now. If it is one of an `acquire_all`, the session lasts for a
     /// whole TTL from now, so that the caller can take notice. False if the session is over at the
-    /// tick `now`, which the caller has read after the lease got its token.
+    /// tick `tick`, which the caller has read after the lease got its token.
     pub(crate) fn add_lease(
         &self,
-        now: u64,
-        (key, token): (Key, u64),
+        tick: Tick,
+        (key, token): (Key, Token),
         hash: u64,
-        until: u64,
+        until: Tick,
     ) -> bool {
         let lives = if self.gathers() {
-            self.keep_alive(now, until).is_some()
+            self.keep_alive(tick, until).is_some()
         } else {
-            !self.is_over(now)
+            !self.is_over(tick)
         };
         lives && self.book.lock().add_lease(key, token, hash)
     }
@@ -375,20 +390,25 @@ mod loom_models {
     #[test]
     fn loom_a_keep_alive_that_is_granted_is_kept() {
         explore(32, "", || {
-            let core = Arc::new(SessionCore::new(1, 1, Duration::from_millis(10), 10));
+            let core = Arc::new(SessionCore::new(
+                1,
+                OwnerId(1),
+                Duration::from_millis(10),
+                Tick(10),
+            ));
             let keeper = {
                 let core = Arc::clone(&core);
                 // This thread's clock shows 9.
-                thread::spawn(move || core.keep_alive(9, 19))
+                thread::spawn(move || core.keep_alive(Tick(9), Tick(19)))
             };
             // This thread's clock shows 10, the deadline.
-            let over = core.is_over(10);
+            let over = core.is_over(Tick(10));
             let kept = keeper.join().expect("no panic");
             assert_eq!(kept.is_some(), !over, "one of them has decided");
-            assert_eq!(core.is_over(18), over);
-            assert_eq!(core.until(), if over { 0 } else { 19 });
+            assert_eq!(core.is_over(Tick(18)), over);
+            assert_eq!(core.until(), if over { Tick::ZERO } else { Tick(19) });
             // A session that is over never lives again.
-            assert_eq!(core.keep_alive(9, 30).is_some(), !over);
+            assert_eq!(core.keep_alive(Tick(9), Tick(30)).is_some(), !over);
         });
     }
 
@@ -396,20 +416,25 @@ mod loom_models {
     #[test]
     fn loom_a_session_ends_once() {
         explore(32, "", || {
-            let core = Arc::new(SessionCore::new(1, 1, Duration::from_millis(10), 10));
+            let core = Arc::new(SessionCore::new(
+                1,
+                OwnerId(1),
+                Duration::from_millis(10),
+                Tick(10),
+            ));
             let closer = {
                 let core = Arc::clone(&core);
                 thread::spawn(move || core.close())
             };
             let other = {
                 let core = Arc::clone(&core);
-                thread::spawn(move || core.keep_alive(9, 19))
+                thread::spawn(move || core.keep_alive(Tick(9), Tick(19)))
             };
             let again = core.close();
             let closed = closer.join().expect("no panic");
             let _ = other.join().expect("no panic");
             assert!(closed != again, "both or neither ended it");
-            assert!(core.is_over(0), "over before any deadline");
+            assert!(core.is_over(Tick::ZERO), "over before any deadline");
         });
     }
 }

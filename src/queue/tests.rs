@@ -1,4 +1,5 @@
 use super::*;
+use crate::types::{OwnerId, Tick, Token};
 use std::cell::Cell;
 
 /// Most items stay, and one at a time is replaced. A list that is full each time would be searched
@@ -32,16 +33,16 @@ fn a_list_is_seldom_searched_for_items_that_are_gone() {
 fn signals_that_are_gone_take_no_memory_for_long() {
     let stay: Vec<_> = (0..20).map(|_| Signal::new()).collect();
     let mut queue = KeyQueue::default();
-    let mut holder = Holder::new(1, 1, None, Entry::plain(10));
+    let mut holder = Holder::new(Token(1), OwnerId(1), None, Entry::plain(Tick(10)));
     for staying in &stay {
         for _ in 0..100 {
-            queue.watch(1, &Signal::new());
+            queue.watch(Token(1), &Signal::new());
             holder.watch(1, &Signal::new());
         }
-        queue.watch(1, staying);
+        queue.watch(Token(1), staying);
         holder.watch(1, staying);
     }
-    let watches = queue.take_watches(1);
+    let watches = queue.take_watches(Token(1));
     for watches in [watches, holder.into_watches()] {
         assert!(watches.len() <= 4 * stay.len());
         let there = watches.iter().filter(|watch| watch.strong_count() > 0);
@@ -54,16 +55,16 @@ fn signals_that_are_gone_take_no_memory_for_long() {
 fn watches_that_are_put_back_are_signalled() {
     let (stays, goes) = (Signal::new(), Signal::new());
     let mut queue = KeyQueue::default();
-    queue.watch(1, &stays);
-    queue.watch(2, &goes);
-    let taken = queue.take_watches(1);
+    queue.watch(Token(1), &stays);
+    queue.watch(Token(2), &goes);
+    let taken = queue.take_watches(Token(1));
     assert_eq!(taken.len(), 1);
-    queue.return_watches(1, taken);
+    queue.return_watches(Token(1), taken);
     queue.unwatch(&goes);
     let mut wakes = vec![];
-    queue.signal_end(1, Loss::Released, &mut wakes);
+    queue.signal_end(Token(1), Loss::Released, &mut wakes);
     assert_eq!(crate::Lost::new(stays).now(), Some(Loss::Released));
-    queue.signal_end(2, Loss::Released, &mut wakes);
+    queue.signal_end(Token(2), Loss::Released, &mut wakes);
     assert_eq!(crate::Lost::new(goes).now(), None);
     assert!(queue.is_empty() && wakes.is_empty());
 }

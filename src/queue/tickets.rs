@@ -31,7 +31,7 @@ use std::task::Waker;
 use super::{Acquired, PlainRequest, WaitPolicy, Waiter};
 use crate::sync::Arc;
 use crate::table::InSession;
-use crate::types::Mode;
+use crate::types::{Mode, Timestamp};
 
 /// The number of no slot.
 const NONE: u32 = u32::MAX;
@@ -69,8 +69,8 @@ pub(crate) enum TicketState {
 #[derive(Debug)]
 pub(crate) struct LightWaiter {
     pub(crate) request: LightRequest,
-    /// When it joined the queue, in nanoseconds of the manager's clock.
-    pub(crate) since: u64,
+    /// When it joined the queue.
+    pub(crate) since: Timestamp,
     /// Its number in the order of arrival, if it is counted among the manager's waiters.
     pub(crate) number: Option<u64>,
     pub(crate) state: TicketState,
@@ -149,7 +149,7 @@ impl Tickets {
         &mut self,
         line: &mut Line,
         request: &LightRequest,
-        since: u64,
+        since: Timestamp,
         number: Option<u64>,
         waker: Waker,
     ) -> u32 {
@@ -186,7 +186,7 @@ impl Tickets {
         self.first_free = self.slots.len() as u32;
         self.slots.push(LightWaiter {
             request: *request,
-            since: 0,
+            since: Timestamp::ZERO,
             number: None,
             state: TicketState::Free,
             before: NONE,

@@ -31,7 +31,7 @@ use smallvec::SmallVec;
 use super::{LockName, Waiter};
 use crate::collections::SortedSet;
 use crate::sync::{Arc, Mutex};
-use crate::types::{HolderId, Key, Mode, OwnerId};
+use crate::types::{HolderId, Key, Mode, OwnerId, Tick, Token};
 
 /// The steps at which a lock was asked for by id, each with its mode.
 pub(crate) type Steps = SmallVec<[(u64, Mode); 1]>;
@@ -41,7 +41,7 @@ pub(crate) type Steps = SmallVec<[(u64, Mode); 1]>;
 pub(crate) struct TransactionCore {
     /// Unique among all transactions of the manager. Never 0.
     pub(crate) id: u64,
-    pub(crate) owner: u64,
+    pub(crate) owner: OwnerId,
     pub(crate) ttl: Duration,
     pub(crate) state: Mutex<Published>,
 }
@@ -88,10 +88,10 @@ pub(crate) struct Published {
     /// The steps that its coordinator has rolled back.
     pub(crate) undone: Undone,
     /// Its records are kept up to this tick, or for as long as one has a lock.
-    pub(crate) kept_until: u64,
+    pub(crate) kept_until: Tick,
     /// The tokens of its locks. All are here while it waits, and always if other threads may keep
     /// it alive or abort it.
-    pub(crate) locks: HashMap<Key, u64, RandomState>,
+    pub(crate) locks: HashMap<Key, Token, RandomState>,
     /// Set before its guard resumes a lock.
     pub(crate) has_resumed: bool,
     /// The locks that such a guard still lists, and that are no longer its own
@@ -110,10 +110,10 @@ pub(crate) struct Published {
     pub(crate) confirming: Weak<()>,
     /// The tick at which a third of the TTL has passed since it began or was last renewed by the
     /// manager.
-    pub(crate) renew_at: u64,
+    pub(crate) renew_at: Tick,
     /// The tick up to which the manager renews its locks even if it does not wait; 0 if it does
     /// not.
-    pub(crate) renew_until: u64,
+    pub(crate) renew_until: Tick,
     /// Some of its locks may have left before that renewal began, so their next node does not renew
     /// them.
     pub(crate) forwards_renewals: bool,
@@ -187,7 +187,7 @@ impl TransactionCore {
         HolderId::new(self.owner, state.number)
     }
 
-    pub(crate) fn token_of(&self, key: Key) -> Option<u64> {
+    pub(crate) fn token_of(&self, key: Key) -> Option<Token> {
         self.state.lock().locks.get(&key).copied()
     }
 
@@ -202,7 +202,7 @@ impl TransactionCore {
     }
 
     /// The keys and tokens of its locks.
-    pub(crate) fn locks(&self) -> Vec<(Key, u64)> {
+    pub(crate) fn locks(&self) -> Vec<(Key, Token)> {
         let state = self.state.lock();
         let mut locks: Vec<_> = state
             .locks
@@ -217,7 +217,7 @@ impl TransactionCore {
 }
 
 /// The age that a transaction was given, and its owner. Lower is older.
-pub(crate) type Rank = (u64, u64);
+pub(crate) type Rank = (u64, OwnerId);
 
 /// How a transaction ranks when one of several has to fail.
 #[derive(Clone, Copy, Debug, Default)]
@@ -247,6 +247,6 @@ pub(crate) struct Work {
 /// looks up the sharers of a key one after the other, and all may have the same owner.
 #[derive(Debug, Default)]
 pub(crate) struct HolderCache {
-    pub(crate) of: Option<(u64, Key)>,
-    pub(crate) holders: Vec<(u64, Arc<TransactionCore>)>,
+    pub(crate) of: Option<(OwnerId, Key)>,
+    pub(crate) holders: Vec<(Token, Arc<TransactionCore>)>,
 }

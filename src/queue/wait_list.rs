@@ -10,7 +10,7 @@ use std::ops::{Bound, RangeBounds};
 use super::{Rank, Waiter};
 use crate::collections::{SortedMap, SortedSet};
 use crate::sync::Arc;
-use crate::types::Mode;
+use crate::types::{Mode, Token};
 
 /// A list with more waiters than this has an index.
 const FEW: usize = 16;
@@ -38,7 +38,7 @@ struct Many {
     by_number: SortedMap<u64, ListItem>,
     by_class: SortedSet<(Class, u64)>,
     /// The tokens of the leases that are to be upgraded, and the numbers of their waiters.
-    upgrades: SortedSet<(u64, u64)>,
+    upgrades: SortedSet<(Token, u64)>,
     /// The numbers of the waiters whose transactions have an age.
     by_rank: SortedSet<(Rank, u64)>,
 }
@@ -158,7 +158,7 @@ impl WaitList {
     }
 
     /// Whether the list is long, and one of its waiters upgrades the lease with that token.
-    pub(super) fn hides_upgrade_of(&self, token: u64) -> bool {
+    pub(super) fn hides_upgrade_of(&self, token: Token) -> bool {
         let has = |many: &Many| {
             let mut upgrades = many.upgrades.range((token, 0)..=(token, u64::MAX));
             upgrades.next().is_some()

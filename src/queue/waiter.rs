@@ -5,7 +5,7 @@ use std::task::{Context, Poll, Waker};
 use super::{Acquired, Request};
 use crate::error::AcquireError;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering, wake};
-use crate::types::Key;
+use crate::types::{Key, Timestamp};
 
 /// The result of an acquisition that may wait.
 #[derive(Debug)]
@@ -28,8 +28,8 @@ enum Answer {
 pub(crate) struct Waiter {
     pub(crate) request: Request,
     pub(crate) hash: u64,
-    /// When it joined the queue, in nanoseconds of the manager's clock.
-    pub(crate) since: u64,
+    /// When it joined the queue.
+    pub(crate) since: Timestamp,
     /// Its number in the queue. Written under the queue's lock.
     pub(super) number: AtomicU64,
     answer: Mutex<Answer>,
@@ -41,7 +41,7 @@ pub(crate) struct Waiter {
 
 impl Waiter {
     #[inline(always)]
-    pub(crate) fn new(request: Request, hash: u64, since: u64) -> Arc<Self> {
+    pub(crate) fn new(request: Request, hash: u64, since: Timestamp) -> Arc<Self> {
         Arc::new(Self {
             request,
             hash,

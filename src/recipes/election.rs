@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::derived;
 use crate::manager::engine_ref::EngineRef;
 use crate::queue::{PlainRequest, Request, WaitPolicy};
+use crate::types::Token;
 use crate::{
     Acquire, AcquireError, FencingToken, Holder, Key, Lease, LockManager, Lost, OwnerId,
     ReleaseError, RenewError, Timestamp, ToKey,
@@ -117,9 +118,9 @@ impl Election {
     pub fn campaign(&self, owner: impl Into<OwnerId>, ttl: Duration) -> Campaign {
         let mut request = Request::plain(PlainRequest {
             key: self.key,
-            owner: owner.into().0,
+            owner: owner.into(),
             ttl,
-            at_least: 0,
+            at_least: Token::NONE,
         });
         request.waits = WaitPolicy::Always;
         let engine = EngineRef::Owned(self.locks.engine().share());

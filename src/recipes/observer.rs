@@ -29,6 +29,7 @@ use super::election::{Election, Leader};
 use crate::manager::Acquire;
 use crate::manager::engine_ref::EngineRef;
 use crate::queue::{PlainRequest, Request};
+use crate::types::Token;
 use crate::{AcquireError, FencingToken, Lease, Lost, OwnerId};
 
 /// The longest time for which an observer relies on its watch, on the manager's clock.
@@ -69,9 +70,9 @@ impl Watch {
     fn acquire(election: &Election, ttl: Duration) -> Result<Lease<'_>, AcquireError> {
         let plain = PlainRequest {
             key: election.watched,
-            owner: 0,
+            owner: OwnerId(0),
             ttl,
-            at_least: 0,
+            at_least: Token::NONE,
         };
         let engine = EngineRef::Borrowed(election.locks.engine(), None);
         Acquire::of_request(engine, Request::plain(plain))

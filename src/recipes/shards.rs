@@ -241,7 +241,7 @@ impl ShardPool {
         let engine = self.locks.engine();
         engine
             .leases()
-            .owned_until(&engine.name(key, token.get()))
+            .owned_until(&engine.name(key, token.to_token()))
             .is_some()
     }
 
@@ -351,7 +351,7 @@ impl Member {
         let (key, token) = self.slot_lease();
         let locks = &self.pool.locks;
         let engine = self.pool.locks.engine();
-        let name = engine.name(key, token.get());
+        let name = engine.name(key, token.to_token());
         let slot = locks.lost(key, token).or_transferred(engine, &name);
         if self.session.is_live() && slot.now() != Some(Loss::Unwatched) {
             slot
@@ -437,7 +437,7 @@ impl Member {
                 let engine = pool.locks.engine();
                 engine
                     .leases()
-                    .release_if_owned(&engine.name(pool.key(*shard), held.token.get()), false);
+                    .release_if_owned(&engine.name(pool.key(*shard), held.token.to_token()), false);
             }
             !held.surplus
         });

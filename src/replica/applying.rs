@@ -11,7 +11,7 @@ use crate::engine::{Denied, Seen};
 use crate::error::AcquireError;
 use crate::queue::{Acquired, PlainRequest, Request};
 use crate::table::RenewalFailure;
-use crate::types::{FencingToken, Key, MAX_PERMITS, Mode, OwnerId, Timestamp};
+use crate::types::{FencingToken, Key, MAX_PERMITS, Mode, Timestamp, Token};
 
 /// The reason why a command did not do what it asks for.
 pub(super) enum Failed {
@@ -32,23 +32,20 @@ impl Replica {
             Command::Acquire { .. } => self.acquire(command, log_index),
             Command::Renew { key, token, ttl } => self.renew(key, token, ttl),
             Command::Release { key, token } => {
-                let name = self.engine().name(key, token.get());
-                let released = self
-                    .engine()
-                    .leases()
-                    .release_by_key(&name, self.now.as_nanos());
+                let name = self.engine().name(key, token.to_token());
+                let released = self.engine().leases().release_by_key(&name, self.now);
                 released.map_err(|_| Failed::NotHeld)?;
                 Ok(Outcome::Released)
             }
             Command::Revoke { key } => {
-                let revoked = self.engine().leases().revoke(key, self.now.as_nanos());
+                let revoked = self.engine().leases().revoke(key, self.now);
                 if revoked.is_empty() {
                     return Err(Failed::NotHeld);
                 }
                 let mut leases = Vec::with_capacity(revoked.len());
                 for seen in &revoked {
                     let token = FencingToken::granted(seen.contents.token);
-                    leases.push((OwnerId(seen.contents.owner), token));
+                    leases.push((seen.contents.owner, token));
                 }
                 Ok(Outcome::Revoked { leases })
             }
@@ -89,18 +86,18 @@ impl Replica {
         }
         let mut request = Request::plain(PlainRequest {
             key,
-            owner: owner.0,
+            owner,
             ttl,
-            at_least: 0,
+            at_least: Token::NONE,
         });
         request.mode = mode;
         request.unguarded = true;
         request.unwinding = false;
-        let enters = reentrant && self.engine().leases().enters(&request, self.now.as_nanos());
+        let enters = reentrant && self.engine().leases().enters(&request, self.now);
         request.reentrant = enters;
         if !enters {
             // Entering a lease is not a grant, and needs no token.
-            request.plain.at_least = log_index;
+            request.plain.at_least = Token(log_index);
         }
         request.options.lock_delay = lock_delay;
         request.options.min_hold = min_hold;
@@ -120,12 +117,12 @@ impl Replica {
     fn renew(&self, key: Key, token: FencingToken, ttl: Duration) -> Result<Outcome, Failed> {
         self.check_ttl(ttl)?;
         let engine = self.engine();
-        let now = self.now.as_nanos();
+        let now = self.now;
         let deadline = engine.time.deadline(now, ttl);
         let deadline = deadline.map_err(|_| Failed::OutOfMemory)?;
         match engine
             .leases()
-            .renew_by_key(&engine.name(key, token.get()), deadline, now)
+            .renew_by_key(&engine.name(key, token.to_token()), deadline, now)
         {
             Ok((deadline, _)) => Ok(Outcome::Renewed {
                 deadline: engine.time.start_of(deadline),
@@ -151,9 +148,9 @@ impl Replica {
             key,
             owner: lease.contents.owner,
             ttl,
-            at_least: log_index,
+            at_least: Token(log_index),
         });
-        request.upgrade = Some(token.get());
+        request.upgrade = Some(token.to_token());
         let upgraded = self.engine().queues().upgrade_now(&request);
         let acquired = upgraded.map_err(|denied| self.failed(denied))?;
         let (token, deadline) = self.granted(&acquired);
@@ -165,7 +162,7 @@ impl Replica {
         if let Mode::Permit { .. } = lease.mode {
             return Err(Refusal::Mode { mode: lease.mode }.into());
         }
-        let name = self.engine().name(key, token.get());
+        let name = self.engine().name(key, token.to_token());
         // The lease exists, so there is no error.
         let shared = self.engine().leases().weaken(&name, Mode::Shared);
         shared.map_err(|_| Failed::NotHeld)?;
@@ -173,8 +170,8 @@ impl Replica {
     }
 
     fn seen(&self, key: Key, token: FencingToken) -> Result<Seen, Failed> {
-        let name = self.engine().name(key, token.get());
-        let seen = self.engine().leases().validate(&name, self.now.as_nanos());
+        let name = self.engine().name(key, token.to_token());
+        let seen = self.engine().leases().validate(&name, self.now);
         seen.map_err(|_| Failed::NotHeld)
     }
 

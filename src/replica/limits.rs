@@ -9,7 +9,7 @@ use crate::engine::MAX_AT_LEAST;
 use crate::engine::ticks::LAST_TICK;
 use crate::manager::LockManager;
 use crate::manager::builder::{Builder, DEFAULT_TICK};
-use crate::types::Timestamp;
+use crate::types::{Nanos, Timestamp, Token};
 
 /// The largest limit on leases. A lease takes two cells of the table at most, and the table always
 /// has six times as many. So whether a lease fits depends on the number of leases only.
@@ -117,24 +117,24 @@ pub(super) fn check(checkpoint: &Checkpoint, log: Log) -> Result<(), RestoreErro
     if !(1..=MOST_LEASES).contains(&(log.max_leases as usize)) {
         return refuse("its number of leases is out of range");
     }
-    if log.last_applied > MAX_AT_LEAST {
+    if Token(log.last_applied) > MAX_AT_LEAST {
         return refuse("its log index is no token");
     }
-    let end = end(checkpoint.tick()).as_nanos();
-    let most = max_ttl(checkpoint.tick()).as_nanos() as u64;
+    let end = end(checkpoint.tick());
+    let most = Nanos(max_ttl(checkpoint.tick()).as_nanos() as u64);
     if content.now > end {
         return refuse("its time is after the end");
     }
     for lease in &content.leases {
         let terms = lease.terms.unwrap_or_default();
-        if lease.remaining > end - content.now
+        if lease.remaining > end.nanos_since(content.now)
             || terms.lock_delay > most
-            || terms.min_hold > 2 * most
+            || terms.min_hold > most * 2
         {
             return refuse("a lease lasts longer than any can");
         }
     }
-    if content.kept.iter().any(|kept| kept.remaining > 2 * most) {
+    if content.kept.iter().any(|kept| kept.remaining > most * 2) {
         return refuse("a key is kept free for longer than any can be");
     }
     Ok(())

@@ -1,4 +1,5 @@
 use super::*;
+use crate::types::{Timestamp, Token};
 
 /// All replicas have the seed, and so does each snapshot. It must not reveal to a client which keys
 /// share a bucket.
@@ -10,8 +11,8 @@ fn each_replica_places_keys_in_its_own_way() {
     for other in [second, restored] {
         assert_eq!(other.key("a name of more than fifteen bytes"), key);
         assert_ne!(
-            other.engine().name(key, 0).hash,
-            first.engine().name(key, 0).hash
+            other.engine().name(key, Token::NONE).hash,
+            first.engine().name(key, Token::NONE).hash
         );
     }
 }

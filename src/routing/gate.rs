@@ -28,11 +28,10 @@
 //! left, and a token equals its counter in all lower bits. A release finds the bucket's version
 //! from those (rule G).
 
-use crate::types::Key;
-use std::ops::RangeInclusive;
-
 use super::{NotServed, ShardState};
 use crate::sync::{AtomicU64, Ordering};
+use crate::types::{Epoch, Key, Token};
+use std::ops::RangeInclusive;
 
 /// With more, the bits that a token shares with its counter would be too few for rule G.
 pub(crate) const EPOCH_BITS: RangeInclusive<u32> = 8..=24;
@@ -54,7 +53,7 @@ pub(crate) struct Gate(pub(super) u64);
 pub(crate) enum NoToken {
     NotServed(NotServed),
     /// That epoch has none left, or none as high as was asked for.
-    Exhausted(u64),
+    Exhausted(Epoch),
     /// The term of the shard has lapsed.
     Lapsed,
     Nameless,
@@ -81,9 +80,9 @@ impl Gate {
     pub(super) const NAMELESS: Self = Self(NOT_OPEN | 1 << BITS_SHIFT);
 
     /// An open gate. No counter of the table is below `lowest`.
-    pub(crate) fn open(epoch: u64, lowest: u64, counter_bits: u32) -> Self {
-        let origin = lowest >> (counter_bits - 1) << (counter_bits - 1);
-        let offset = (epoch << counter_bits).wrapping_sub(origin);
+    pub(crate) fn open(epoch: Epoch, lowest: Token, counter_bits: u32) -> Self {
+        let origin = lowest.0 >> (counter_bits - 1) << (counter_bits - 1);
+        let offset = (epoch.0 << counter_bits).wrapping_sub(origin);
         let end = (origin + (1 << counter_bits) - (1 << 32)) & END;
         Self(end | u64::from(counter_bits - 32) << BITS_SHIFT | offset >> OFFSET_SHIFT)
     }
@@ -159,9 +158,9 @@ impl Gate {
         }
     }
 
-    pub(crate) fn epoch(self) -> u64 {
+    pub(crate) fn epoch(self) -> Epoch {
         let counter_bits = (self.0 as u32 >> BITS_SHIFT) + 32;
-        (self.0 & END).wrapping_add(self.0 << OFFSET_SHIFT) >> counter_bits
+        Epoch((self.0 & END).wrapping_add(self.0 << OFFSET_SHIFT) >> counter_bits)
     }
 
     #[inline(always)]
@@ -171,7 +170,7 @@ impl Gate {
 
     pub(crate) fn refusal(self) -> NotServed {
         let state = self.state();
-        let epoch = self.epoch();
+        let epoch = self.epoch().0;
         NotServed { state, epoch }
     }
 
@@ -186,9 +185,9 @@ impl Gate {
 
     /// The token for that counter, if the gate is open and its epoch has one.
     #[inline(always)]
-    pub(crate) fn token(self, counter: u64) -> Option<u64> {
-        (counter.cast_signed() < self.0.cast_signed())
-            .then_some(counter.wrapping_add(self.0 << OFFSET_SHIFT))
+    pub(crate) fn token(self, counter: Token) -> Option<Token> {
+        (counter.0.cast_signed() < self.0.cast_signed())
+            .then_some(Token(counter.0.wrapping_add(self.0 << OFFSET_SHIFT)))
     }
 
     /// Why [`token`](Self::token) gave none.
@@ -202,7 +201,7 @@ impl Gate {
     }
 
     /// The tokens of the epoch above that of this counter, at least.
-    pub(crate) fn tokens_left(self, counter: u64) -> u64 {
-        (self.0 & END).saturating_sub(counter)
+    pub(crate) fn tokens_left(self, counter: Token) -> u64 {
+        Token(self.0 & END).count_above(counter)
     }
 }

@@ -14,7 +14,7 @@ use foldhash::fast::RandomState;
 use super::{Gate, ShardError, ShardState, Span};
 use crate::collections::SortedMap;
 use crate::sync::{AtomicU64, Mutex, MutexGuard, Ordering};
-use crate::types::Key;
+use crate::types::{Epoch, Key, Tick};
 
 /// The journal of a shard.
 pub(crate) trait ShardJournal: Any + std::fmt::Debug + Send + Sync {
@@ -28,7 +28,7 @@ pub(crate) struct Record {
     pub(crate) span: Span,
     pub(crate) gate: Gate,
     /// The highest epoch for which it was exported; 0 if it was not.
-    pub(crate) exported_for: u64,
+    pub(crate) exported_for: Epoch,
     /// It got its epoch by an import.
     pub(crate) is_imported: bool,
     pub(crate) quota: Quota,
@@ -45,7 +45,7 @@ impl Record {
         Self {
             span,
             gate,
-            exported_for: 0,
+            exported_for: Epoch::NONE,
             is_imported: false,
             quota: Quota::default(),
             term: AtomicU64::new(0),
@@ -54,13 +54,13 @@ impl Record {
         }
     }
 
-    pub(crate) fn term(&self) -> u64 {
-        self.term.load(Ordering::SeqCst)
+    pub(crate) fn term(&self) -> Tick {
+        Tick(self.term.load(Ordering::SeqCst))
     }
 
     /// Makes its term end at that tick or later, and returns the old end.
-    pub(crate) fn extend_term(&self, end: u64) -> u64 {
-        self.term.fetch_max(end, Ordering::SeqCst)
+    pub(crate) fn extend_term(&self, end: Tick) -> Tick {
+        Tick(self.term.fetch_max(end.0, Ordering::SeqCst))
     }
 
     /// Its gate as grants see it.
@@ -163,7 +163,7 @@ impl ShardMap {
         Err(ShardError::NotInState {
             span: span.clone(),
             state: gate.state(),
-            epoch: gate.epoch(),
+            epoch: gate.epoch().0,
         })
     }
 
@@ -181,16 +181,16 @@ impl ShardMap {
             Some(other) => Err(ShardError::Overlaps {
                 span: span.clone(),
                 other: other.span.clone(),
-                epoch: other.gate.epoch(),
+                epoch: other.gate.epoch().0,
             }),
             None => Ok(()),
         }
     }
 
     /// The highest epoch that a part of the span has had here; 0 if there was none.
-    pub(crate) fn epoch_of(&self, span: &Span) -> u64 {
+    pub(crate) fn epoch_of(&self, span: &Span) -> Epoch {
         let epochs = self.overlapping(span).map(|record| record.gate.epoch());
-        epochs.max().unwrap_or(0)
+        epochs.max().unwrap_or(Epoch::NONE)
     }
 
     /// Removes what lies within the span, and returns the records that it has touched. Their other

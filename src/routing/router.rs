@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::{
     Gate, Record, Routes, Routing, ShardMap, ShardState, ShardedLockReadGuard, Span, SpanMap,
 };
-use crate::types::{Key, Point};
+use crate::types::{Epoch, Key, Point, Tick};
 
 /// The names of the keys that are in use (`table/names`).
 pub(crate) trait KeyNames {
@@ -66,13 +66,14 @@ impl<'t> Router<'t> {
     /// Whether the key's shard was exported, and has not opened since.
     #[inline(never)]
     pub(crate) fn is_exported(self, key: Key) -> bool {
-        let is_exported = |record: &Record| !record.gate.is_open() && record.exported_for > 0;
+        let is_exported =
+            |record: &Record| !record.gate.is_open() && record.exported_for > Epoch::NONE;
         (self.has_ranges() || !self.gate(key).is_open())
             && self.record_of(key, is_exported) == Some(true)
     }
 
     /// The end of the own term of the key's shard, if that is open or frozen.
-    pub(crate) fn term_of(self, key: Key) -> Option<u64> {
+    pub(crate) fn term_of(self, key: Key) -> Option<Tick> {
         let is_here = |record: &Record| record.gate.state() != ShardState::Closed;
         self.record_of(key, |record| is_here(record).then(|| record.term()))?
     }

@@ -14,7 +14,7 @@ use super::local::Local;
 use super::{Cell, Given, Table};
 use crate::routing::{Gate, Router, Routes, SlotGate};
 use crate::sync::hint::unlikely;
-use crate::types::Key;
+use crate::types::{Key, Token};
 
 impl<L: Layout> Table<L> {
     /// Limits the number of leases: a fast grant needs a slot from its thread's loan. No thread has
@@ -44,8 +44,8 @@ impl<L: Layout> Table<L> {
         &self,
         local: &Local,
         (ask, checks): (&Ask, Checks<'_>),
-        (version, counter): (u64, u64),
-    ) -> Option<u64> {
+        (version, counter): (u64, Token),
+    ) -> Option<Token> {
         let token = match (checks, &self.routes) {
             (Checks::Gate(gate), _) => self.pass(local, (ask, gate), counter, true)?,
             (Checks::Ungated, _) | (_, None) => counter,
@@ -81,9 +81,9 @@ impl<L: Layout> Table<L> {
         &self,
         local: &Local,
         (ask, gate): (&Ask, SlotGate<'_>),
-        counter: u64,
+        counter: Token,
         notes: bool,
-    ) -> Option<u64> {
+    ) -> Option<Token> {
         let mut gate = gate.load();
         if let token @ Some(_) = gate.token(counter) {
             return token;
@@ -103,7 +103,12 @@ impl<L: Layout> Table<L> {
 
     /// Rule O: the token by the gate of a journal, if the key could be noted.
     #[inline(always)]
-    fn pass_journal(&self, local: &Local, (ask, gate): (&Ask, Gate), counter: u64) -> Option<u64> {
+    fn pass_journal(
+        &self,
+        local: &Local,
+        (ask, gate): (&Ask, Gate),
+        counter: Token,
+    ) -> Option<Token> {
         (gate.is_journaled() && self.note_grant(local, ask))
             .then(|| gate.noting().token(counter))?
     }
@@ -144,7 +149,7 @@ impl<L: Layout> Table<L> {
 
     /// The token of a grant of `key` with that counter, unless its gate refuses.
     #[inline(always)]
-    pub(super) fn gated(&self, local: &Local, key: Key, counter: u64) -> Option<u64> {
+    pub(super) fn gated(&self, local: &Local, key: Key, counter: Token) -> Option<Token> {
         match &self.routes {
             None => Some(counter),
             Some(routes) => {
@@ -162,7 +167,7 @@ impl<L: Layout> Table<L> {
         routes: &Routes,
         local: &Local,
         (key, given): (Key, Given<'_>),
-        counter: u64,
+        counter: Token,
     ) -> Gate {
         if routes.has_fast_gates {
             return routes.fast_gate(key).load();

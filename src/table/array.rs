@@ -13,6 +13,7 @@ use super::bucket::{BucketWord, Head};
 use super::layout::Layout;
 use crate::sync::hint::prefetch;
 use crate::sync::{Arc, AtomicU64, AtomicUsize, Ordering, SharedArc, zeroed_words};
+use crate::types::Token;
 
 /// The buckets of one generation, in a power-of-two number.
 ///
@@ -24,7 +25,7 @@ pub(crate) struct Array {
     words: Box<[AtomicU64]>,
     mask: usize,
     /// Tokens of this array are `base + version`.
-    pub(crate) base: u64,
+    pub(crate) base: Token,
     /// The last version that a change may make here: within [`Layout::VERSION_SOFT`] and the range
     /// of tokens.
     pub(crate) version_limit: u64,
@@ -47,19 +48,19 @@ impl Array {
     /// limit, and whether the array is shut.
     pub(crate) fn new<L: Layout>(
         buckets: usize,
-        base: u64,
+        base: Token,
         parent: Option<Arc<Array>>,
-        (allowed, shut): (u64, bool),
+        (allowed, shut): (Token, bool),
     ) -> Option<Self> {
         debug_assert!(buckets.is_power_of_two());
         let left = parent.as_ref().map_or(0, |parent| parent.len());
-        let version_limit = L::VERSION_SOFT.min(super::MAX_TOKEN.saturating_sub(base));
+        let version_limit = L::VERSION_SOFT.min(super::MAX_TOKEN.count_above(base));
         Some(Self {
             words: zeroed_words(buckets)?,
             mask: buckets - 1,
             base,
             version_limit,
-            grant_limit: AtomicU64::new(version_limit.min(allowed.saturating_sub(base))),
+            grant_limit: AtomicU64::new(version_limit.min(allowed.count_above(base))),
             shut,
             parent: SharedArc::new(parent),
             left: AtomicUsize::new(left).into(),
@@ -70,8 +71,8 @@ impl Array {
     /// The first generation: every bucket `NORMAL` and empty.
     pub(crate) fn first<L: Layout>(
         buckets: usize,
-        base: u64,
-        allowed: (u64, bool),
+        base: Token,
+        allowed: (Token, bool),
     ) -> Option<Self> {
         let array = Self::new::<L>(buckets, base, None, allowed)?;
         for word in &array.words {
@@ -94,9 +95,9 @@ impl Array {
     }
 
     /// Lets grants make tokens up to that one. The array is not shut.
-    pub(crate) fn allow(&self, token: u64) {
+    pub(crate) fn allow(&self, token: Token) {
         debug_assert!(!self.shut);
-        let limit = self.version_limit.min(token.saturating_sub(self.base));
+        let limit = self.version_limit.min(token.count_above(self.base));
         self.grant_limit.store(limit, Ordering::Relaxed);
     }
 

@@ -2,18 +2,17 @@
 
 use super::cell::Contents;
 use crate::routing::{KnownGate, SlotGate};
-use crate::types::{Key, Mode};
+use crate::types::{Key, Mode, OwnerId, Tick, Token};
 
 /// A request for a grant.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ask {
     pub(crate) key: Key,
     pub(crate) hash: u64,
-    pub(crate) owner: u64,
-    /// In ticks.
-    pub(crate) deadline: u64,
+    pub(crate) owner: OwnerId,
+    pub(crate) deadline: Tick,
     /// The least token; 0 for any. In an exact table, the token.
-    pub(crate) at_least: u64,
+    pub(crate) at_least: Token,
     /// The caller holds the lock of the key's queue, and the queue admits the lease. Without this,
     /// a key that has a queue is refused.
     pub(crate) admitted: bool,
@@ -24,7 +23,7 @@ pub(crate) struct Ask {
 
 impl Ask {
     #[inline]
-    pub(crate) fn contents(&self, token: u64) -> Contents {
+    pub(crate) fn contents(&self, token: Token) -> Contents {
         Contents {
             key: self.key,
             token,

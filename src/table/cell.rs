@@ -42,7 +42,7 @@ use super::layout::Layout;
 use super::{Handle, Name};
 use crate::sync::hint::prefetch;
 use crate::sync::{AtomicU64, Ordering, fence_after_rmw};
-use crate::types::{Key, Mode, ModeBits};
+use crate::types::{Key, Mode, ModeBits, OwnerId, Tick, Token};
 
 /// The two low bits of a tag distinguish a held lease (1) and a frozen one (2) from all else (0 and
 /// 3). The three above are then the kind of its mode. So a test for any lease reads two bits.
@@ -197,14 +197,14 @@ impl<L: Layout> State<L> {
 
     /// The deadline in ticks, for a cell of that era.
     #[inline]
-    pub(crate) fn deadline(self, era: u64) -> u64 {
-        (era << L::ERA_SHIFT) + (self.0 >> DEADLINE_SHIFT & ((1 << L::DEADLINE_BITS) - 1))
+    pub(crate) fn deadline(self, era: u64) -> Tick {
+        Tick(era << L::ERA_SHIFT) + (self.0 >> DEADLINE_SHIFT & ((1 << L::DEADLINE_BITS) - 1))
     }
 
     /// The same state with another deadline, if that fits the era. It is never before the era.
     #[inline]
-    pub(crate) fn with_deadline(self, era: u64, deadline: u64) -> Option<Self> {
-        let offset = deadline - (era << L::ERA_SHIFT);
+    pub(crate) fn with_deadline(self, era: u64, deadline: Tick) -> Option<Self> {
+        let offset = deadline - Tick(era << L::ERA_SHIFT);
         (offset < 1 << L::DEADLINE_BITS).then(|| Self::new(self.life(), offset, self.tag()))
     }
 
@@ -285,8 +285,7 @@ impl Link {
 /// at a renewal. (A renewal never shortens.)
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Stamp {
-    /// In ticks.
-    pub(crate) deadline: u64,
+    pub(crate) deadline: Tick,
     /// A [`Link`] with no cell behind.
     link: u64,
     /// A [`State`] of life 0, plus one: see [`State::next_life`].
@@ -298,14 +297,14 @@ pub(crate) struct Stamp {
 
 impl Stamp {
     #[inline]
-    pub(crate) fn new<L: Layout>(deadline: u64) -> Self {
+    pub(crate) fn new<L: Layout>(deadline: Tick) -> Self {
         Self::tagged::<L>(deadline, HELD)
     }
 
     #[inline]
-    fn tagged<L: Layout>(deadline: u64, tag: u64) -> Self {
-        let era = deadline >> L::ERA_SHIFT;
-        let offset = deadline - (era << L::ERA_SHIFT);
+    fn tagged<L: Layout>(deadline: Tick, tag: u64) -> Self {
+        let era = deadline.0 >> L::ERA_SHIFT;
+        let offset = deadline - Tick(era << L::ERA_SHIFT);
         Self {
             deadline,
             link: era << 32 | u64::from(Head::EMPTY.0),
@@ -338,9 +337,9 @@ impl Stamp {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Contents {
     pub(crate) key: Key,
-    pub(crate) token: u64,
-    pub(crate) owner: u64,
-    pub(crate) deadline: u64,
+    pub(crate) token: Token,
+    pub(crate) owner: OwnerId,
+    pub(crate) deadline: Tick,
     pub(crate) mode: ModeBits,
 }
 
@@ -402,13 +401,13 @@ impl<'a> Cell<'a> {
     }
 
     #[inline]
-    pub(crate) fn token(self) -> u64 {
-        self.0[TOKEN].load(Ordering::Acquire)
+    pub(crate) fn token(self) -> Token {
+        Token(self.0[TOKEN].load(Ordering::Acquire))
     }
 
     #[inline]
-    pub(crate) fn owner(self) -> u64 {
-        self.0[OWNER].load(Ordering::Acquire)
+    pub(crate) fn owner(self) -> OwnerId {
+        OwnerId(self.0[OWNER].load(Ordering::Acquire))
     }
 
     #[inline]
@@ -442,21 +441,21 @@ impl<'a> Cell<'a> {
     /// Fills a private cell as the mark of a queue. The bucket's version replaces the deadline, so
     /// that the states of two marks differ even if the life has wrapped.
     pub(crate) fn prepare_mark<L: Layout>(self, key: Key, version: u64, behind: Head) {
-        let stamp = Stamp::tagged::<L>(version, MARK);
-        self.fill(key, 0, &stamp, behind);
-        let _: State<L> = self.start(0, || stamp);
+        let stamp = Stamp::tagged::<L>(Tick(version), MARK);
+        self.fill(key, OwnerId(0), &stamp, behind);
+        let _: State<L> = self.start(Token::NONE, || stamp);
     }
 
     /// Makes a private cell a timer.
-    pub(crate) fn prepare_timer<L: Layout>(self, key: Key, kind: u64, deadline: u64) {
+    pub(crate) fn prepare_timer<L: Layout>(self, key: Key, kind: u64, deadline: Tick) {
         let stamp = Stamp::tagged::<L>(deadline, TIMER);
-        self.fill(key, kind, &stamp, Head::EMPTY);
-        let _: State<L> = self.start(0, || stamp);
+        self.fill(key, OwnerId(kind), &stamp, Head::EMPTY);
+        let _: State<L> = self.start(Token::NONE, || stamp);
     }
 
     /// Sets a timer to another deadline. The caller holds the lock of the timer's owner, so the CAS
     /// can't fail.
-    pub(crate) fn set_timer<L: Layout>(self, deadline: u64) {
+    pub(crate) fn set_timer<L: Layout>(self, deadline: Tick) {
         let stamp = Stamp::new::<L>(deadline);
         // The wheel may visit the cell between the two stores. Then it reads the new era with the
         // old deadline, and so a time that is too late. That does no harm: the caller loads the
@@ -464,7 +463,7 @@ impl<'a> Cell<'a> {
         self.0[LINK].store(stamp.link, Ordering::Release);
         let state = self.state::<L>();
         let life = state.life();
-        let offset = deadline & ((1 << L::ERA_SHIFT) - 1);
+        let offset = deadline.0 & ((1 << L::ERA_SHIFT) - 1);
         // Publishes the deadline. There is no rival: the wheel only reads timers. It is a CAS
         // because `wheel_word` needs a read-modify-write before its fence. Partner:
         // `Turn::revisit`.
@@ -474,11 +473,11 @@ impl<'a> Cell<'a> {
 
     /// The first half of [`prepare`](Self::prepare): all words that don't depend on the bucket.
     #[inline(always)]
-    pub(crate) fn fill(self, key: Key, owner: u64, stamp: &Stamp, behind: Head) {
+    pub(crate) fn fill(self, key: Key, owner: OwnerId, stamp: &Stamp, behind: Head) {
         let raw = key.as_raw();
         self.0[KEY_LOW].store(raw as u64, Ordering::Release);
         self.0[KEY_HIGH].store((raw >> 64) as u64, Ordering::Release);
-        self.0[OWNER].store(owner, Ordering::Release);
+        self.0[OWNER].store(owner.0, Ordering::Release);
         // Rule M: a link never keeps `CLEAR`.
         let behind = behind.without_clear().0 & !Head::EMPTY.0;
         self.0[LINK].store(stamp.link | u64::from(behind), Ordering::Release);
@@ -489,8 +488,8 @@ impl<'a> Cell<'a> {
     ///
     /// The stamp is read after the state, so that its words need no registers.
     #[inline(always)]
-    pub(crate) fn start<L: Layout>(self, token: u64, stamp: impl FnOnce() -> Stamp) -> State<L> {
-        self.0[TOKEN].store(token, Ordering::Release);
+    pub(crate) fn start<L: Layout>(self, token: Token, stamp: impl FnOnce() -> Stamp) -> State<L> {
+        self.0[TOKEN].store(token.0, Ordering::Release);
         let state = self.state::<L>().next_life(&stamp());
         self.set_state(state);
         state

@@ -35,7 +35,7 @@ impl<L: Layout> Table<L> {
     ) -> Result<Found<L>, NotFound> {
         loop {
             let found = self.find_where(local, (key, hash), &meant)?;
-            if found.contents.deadline > local.now {
+            if found.contents.deadline > local.tick {
                 return Ok(found);
             }
             // Races with a renewal by a thread that read the clock earlier, and with other ends.
@@ -84,7 +84,7 @@ impl<L: Layout> Table<L> {
                 self.help_bucket(local, hash);
                 continue;
             }
-            if contents.deadline > local.now {
+            if contents.deadline > local.tick {
                 return Visit::At(contents.deadline);
             }
             let hash = self.hash(contents.key);
@@ -100,7 +100,7 @@ impl<L: Layout> Table<L> {
                         key: contents.key,
                         hash,
                     });
-                    return Visit::At(local.now + 1);
+                    return Visit::At(local.tick + 1);
                 }
                 // Publishes the expiry. If a renewal, a freeze or another end comes first, this
                 // fails. The next round reads the state in either case, and returns the tick of the
@@ -108,7 +108,7 @@ impl<L: Layout> Table<L> {
                 self.kill_seen(local, hash, (at, cell), state, &contents, KILLED_EXPIRED);
             } else if bucket.load::<L>() == word && cell.state::<L>() == state {
                 // Filled in, but not published yet; or unlinked, and about to be `DEAD`.
-                return Visit::At(local.now + 1);
+                return Visit::At(local.tick + 1);
             }
         }
     }

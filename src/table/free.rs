@@ -115,7 +115,7 @@ impl<L: Layout> Table<L> {
             }
             // If another thread has popped this batch, this is garbage; but then the tag has
             // changed, and the CAS fails.
-            let below = self.slab.cell(first).token() & u64::from(u32::MAX);
+            let below = self.slab.cell(first).token().0 & u64::from(u32::MAX);
             let new = Self::next_tag(head) | below;
             // Publishes: the batch is off the stack, and this thread's alone. If another pop or a
             // push comes first, the tag differs, and the loop goes on from the new top. Acquire, on

@@ -29,7 +29,7 @@ use crate::routing::NoToken;
 use crate::sync::Ordering;
 use crate::sync::failpoint::failpoint;
 use crate::sync::hint::unlikely;
-use crate::types::{Key, Mode, are_compatible};
+use crate::types::{Key, Mode, Tick, Token, are_compatible};
 
 /// A bucket may keep one dead cell for each live one, and this many more.
 pub(super) const DEAD_ALLOWED: usize = 4;
@@ -49,7 +49,7 @@ pub(super) const MOST_CELLS: usize = 2 * MOST_SHARERS;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Granted {
     pub(crate) handle: Handle,
-    pub(crate) token: u64,
+    pub(crate) token: Token,
     /// The cell's wheel word, loaded after the grant was published.
     pub(crate) wheel: u64,
 }
@@ -57,7 +57,7 @@ pub(crate) struct Granted {
 impl Granted {
     /// To be called after the CAS that publishes the grant: `wheel_word` relies on it.
     #[inline(always)]
-    pub(super) fn new(cell: Cell<'_>, handle: Handle, token: u64) -> Self {
+    pub(super) fn new(cell: Cell<'_>, handle: Handle, token: Token) -> Self {
         Self {
             handle,
             token,
@@ -78,7 +78,7 @@ pub(crate) enum Refused {
     InSession,
     NoCell,
     NoToken {
-        wanted: u64,
+        wanted: Token,
     },
     /// The key's gate gives no token (rule N).
     Gate(NoToken),
@@ -149,7 +149,7 @@ impl<L: Layout> Table<L> {
         ask: &Ask,
         checks: Checks<'_>,
         stamp: impl Fn(&Local) -> Stamp,
-        is_live: impl Fn(&Local, u64) -> bool,
+        is_live: impl Fn(&Local, Tick) -> bool,
     ) -> ChainGrant<'_> {
         self.grant_with(
             local,
@@ -300,7 +300,7 @@ impl<L: Layout> Table<L> {
         local: &mut Local,
         (ask, given): (&Ask, Given<'_>),
         stamp: impl Fn(&Local) -> Stamp,
-        is_live: impl Fn(u64) -> bool,
+        is_live: impl Fn(Tick) -> bool,
     ) -> ChainGrant<'_> {
         self.grant_with(
             local,
@@ -392,7 +392,7 @@ impl<L: Layout> Table<L> {
         (at.cell() == 0).then_some(keep).ok_or(None)
     }
 
-    /// Grants the lease if no live lease of the key conflicts at `local.now`: the whole of rule 1.
+    /// Grants the lease if no live lease of the key conflicts at `local.tick`: the whole of rule 1.
     ///
     /// Lock-free: a retry means that another operation on this bucket succeeded.
     #[inline(never)]
@@ -494,11 +494,11 @@ impl<L: Layout> Table<L> {
         let base = local.array.base;
         // The counters of a node are never raised: that would use up the epochs of other shards.
         let at_least = if self.routes.is_some() {
-            0
+            Token::NONE
         } else {
             ask.at_least
         };
-        let version = (word.version() + 1).max(at_least.saturating_sub(base));
+        let version = (word.version() + 1).max(at_least.count_above(base));
         if version <= local.array.grant_limit() {
             return Ok(Some(version));
         }
@@ -548,7 +548,7 @@ impl<L: Layout> Table<L> {
     pub(super) fn registration_guard<'l>(
         local: &'l mut Local,
         cell: u32,
-        deadline: u64,
+        deadline: Tick,
     ) -> ScopeGuard<&'l mut Local, impl FnOnce(&'l mut Local)> {
         guard(local, move |local| {
             local.moved.push(Moved { cell, deadline });
@@ -557,7 +557,7 @@ impl<L: Layout> Table<L> {
 
     /// The token of a grant that raises its bucket to that version.
     #[inline]
-    pub(super) fn token(&self, local: &Local, version: u64, ask: &Ask) -> Result<u64, Refused> {
+    pub(super) fn token(&self, local: &Local, version: u64, ask: &Ask) -> Result<Token, Refused> {
         let counter = local.array.base + version;
         let Some(routes) = &self.routes else {
             return Ok(if self.exact { ask.at_least } else { counter });
@@ -657,7 +657,7 @@ impl<L: Layout> Table<L> {
                     if bucket.load_in_order::<L>() != word {
                         return Walk::Again;
                     }
-                    if contents.deadline <= local.now {
+                    if contents.deadline <= local.tick {
                         return Walk::Expired(at.cell(), state);
                     }
                     if contents.mode.kind() == EXCLUSIVE {

@@ -35,6 +35,7 @@ use super::local::Local;
 use super::{BucketWord, Table};
 use crate::sync::failpoint::failpoint;
 use crate::sync::{Arc, Ordering};
+use crate::types::Token;
 
 /// Groups that one refill or spill helps to move. A group that moves with its neighbours costs a
 /// fraction of one that an operation has to move by itself, so a resize should be over soon.
@@ -168,11 +169,11 @@ impl<L: Layout> Table<L> {
     /// Rule H: makes the thread's array one that can grant the token `wanted`. False if that can't
     /// be done: no memory, or no tokens.
     #[cold]
-    pub(crate) fn raise_base(&self, local: &mut Local, wanted: u64) -> bool {
+    pub(crate) fn raise_base(&self, local: &mut Local, wanted: Token) -> bool {
         // Of several threads that need a higher base, the highest counts. Relaxed: if another
         // thread makes the next array without seeing this, the loop finds its base too low, and
         // replaces it again.
-        self.need_base.fetch_max(wanted - 1, Ordering::Relaxed);
+        self.need_base.fetch_max((wanted - 1).0, Ordering::Relaxed);
         loop {
             let newest = self.newest();
             let enough = newest.base + newest.version_limit >= wanted;
@@ -269,8 +270,7 @@ impl<L: Layout> Table<L> {
             let mut version = 0;
             for (bucket, frozen) in old {
                 // Rule G: above every token that was granted there.
-                version =
-                    version.max((parent.base + frozen.version() + 1).saturating_sub(child.base));
+                version = version.max((parent.base + frozen.version() + 1).count_above(child.base));
                 self.copy_chain(&mut copies, bucket, frozen, split, |_| ());
             }
             failpoint!("resize/copied");

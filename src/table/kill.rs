@@ -24,7 +24,7 @@ use super::lookup::{Found, NotFound};
 use super::{BucketWord, LeaseEnd, Table};
 use crate::Key;
 use crate::sync::failpoint::failpoint;
-use crate::types::Loss;
+use crate::types::{Loss, OwnerId, Tick, Token};
 
 impl<L: Layout> Table<L> {
     /// Ends the live lease of the key if it is exclusive, and so the only one. `None` if it is not.
@@ -35,7 +35,7 @@ impl<L: Layout> Table<L> {
         &self,
         local: &mut Local,
         (key, hash): (Key, u64),
-        announce: impl Fn(u64) -> G,
+        announce: impl Fn(OwnerId) -> G,
     ) -> Result<Option<Found<L>>, NotFound> {
         loop {
             let found = self.live(local, key, hash)?;
@@ -57,10 +57,10 @@ impl<L: Layout> Table<L> {
         &self,
         local: &mut Local,
         (key, hash): (Key, u64),
-        token: u64,
+        token: Token,
     ) -> Result<Found<L>, NotFound> {
         loop {
-            let meant = |lease: &Contents| token == 0 || lease.token == token;
+            let meant = |lease: &Contents| token == Token::NONE || lease.token == token;
             let found = self.live_of(local, (key, hash), meant)?;
             // Races with a renewal, a freeze and other ends. After a loss the lease is looked up
             // again: it may be gone.
@@ -278,13 +278,17 @@ impl<L: Layout> Table<L> {
     }
 
     #[inline(always)]
-    fn count(&self, local: &mut Local, killed: State<L>, deadline: u64, key: impl FnOnce() -> Key) {
+    fn count(
+        &self,
+        local: &mut Local,
+        killed: State<L>,
+        deadline: Tick,
+        key: impl FnOnce() -> Key,
+    ) {
         match killed.tag() {
             // The lease goes on in its queue.
             KILLED_TAKEN => return,
-            KILLED_EXPIRED => local
-                .counters
-                .add_expired(local.now.saturating_sub(deadline)),
+            KILLED_EXPIRED => local.counters.add_expired(local.tick.ticks_since(deadline)),
             KILLED_REVOKED => local.counters.add_revoked(),
             _ => {}
         }

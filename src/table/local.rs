@@ -14,7 +14,7 @@ use super::loan::{Loan, MOST};
 use super::pins::Pin;
 use crate::routing::LastIndex;
 use crate::sync::{Arc, AtomicU64, AtomicUsize, MODELLED, Mutex, Ordering};
-use crate::types::{Key, Loss, ModeBits};
+use crate::types::{Key, Loss, ModeBits, OwnerId, Tick, Timestamp, Token};
 
 /// Free cells that a thread keeps at most.
 pub(crate) const KEPT: usize = 224;
@@ -26,7 +26,7 @@ const _: () = assert!(KEPT < u8::MAX as usize);
 const NO_CELL: u32 = u32::MAX;
 
 /// The time of a grant, if it was not recorded.
-pub(crate) const UNKNOWN_TIME: u64 = u64::MAX;
+pub(crate) const UNKNOWN_TIME: Timestamp = Timestamp::MAX;
 
 /// The owner of a timer that is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(crate) enum Due {
     /// The session of that number.
     Session(u64),
     /// The transaction of that owner with that id.
-    Transaction { owner: u64, id: u64 },
+    Transaction { owner: OwnerId, id: u64 },
     /// The space of that number.
     Space(u64),
     /// The alarms of the engine.
@@ -195,7 +195,7 @@ impl Counters {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LastStamp {
     /// The reading of the clock.
-    pub(crate) now: u64,
+    pub(crate) now: Timestamp,
     /// See [`packed`].
     ttl: u64,
     pub(crate) stamp: Stamp,
@@ -214,7 +214,7 @@ fn packed(ttl: Duration) -> u64 {
 impl Default for LastStamp {
     fn default() -> Self {
         Self {
-            now: 0,
+            now: Timestamp::ZERO,
             // No TTL has so many nanoseconds, so this matches none.
             ttl: u64::MAX,
             stamp: Stamp::default(),
@@ -225,7 +225,7 @@ impl Default for LastStamp {
 
 impl LastStamp {
     #[inline]
-    pub(crate) fn new(now: u64, ttl: Duration, stamp: Stamp, wheel_bound: u64) -> Self {
+    pub(crate) fn new(now: Timestamp, ttl: Duration, stamp: Stamp, wheel_bound: u64) -> Self {
         Self {
             now,
             ttl: packed(ttl),
@@ -235,7 +235,7 @@ impl LastStamp {
     }
 
     #[inline(always)]
-    pub(crate) fn is_of(&self, now: u64, ttl: Duration) -> bool {
+    pub(crate) fn is_of(&self, now: Timestamp, ttl: Duration) -> bool {
         self.now == now && self.ttl == packed(ttl)
     }
 
@@ -252,7 +252,7 @@ impl LastStamp {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moved {
     pub(crate) cell: u32,
-    pub(crate) deadline: u64,
+    pub(crate) deadline: Tick,
 }
 
 /// A lease that has ended.
@@ -260,14 +260,13 @@ pub(crate) struct Moved {
 pub(crate) struct LeaseEnd {
     pub(crate) key: Key,
     pub(crate) hash: u64,
-    pub(crate) token: u64,
-    pub(crate) owner: u64,
-    /// In ticks.
-    pub(crate) deadline: u64,
+    pub(crate) token: Token,
+    pub(crate) owner: OwnerId,
+    pub(crate) deadline: Tick,
     pub(crate) mode: ModeBits,
     pub(crate) loss: Loss,
     /// When it was granted, if that is reported.
-    pub(crate) granted: u64,
+    pub(crate) granted: Timestamp,
     /// The observers of the manager have been notified.
     pub(crate) is_emitted: bool,
 }
@@ -296,7 +295,7 @@ impl LeaseEnd {
     }
 
     #[inline(always)]
-    pub(super) fn granted_at(self, granted: Option<u64>) -> Self {
+    pub(super) fn granted_at(self, granted: Option<Timestamp>) -> Self {
         let granted = granted.unwrap_or(UNKNOWN_TIME);
         Self { granted, ..self }
     }
@@ -328,9 +327,9 @@ pub(crate) struct Local {
 
     pub(crate) last: LastStamp,
     /// The clock's tick, as read at the start of the operation under way.
-    pub(crate) now: u64,
+    pub(crate) tick: Tick,
     /// That reading itself.
-    pub(crate) reading: u64,
+    pub(crate) reading: Timestamp,
     /// The pin of the last name that was too long for a label that this thread wrote.
     pub(super) last_pin: RefCell<Option<Pin>>,
     /// Cells that this operation has published, and that have to be registered in the wheel.
@@ -373,7 +372,7 @@ impl Local {
 
     /// The reading of the clock for the grant under way, on a fast path or any other.
     #[inline(always)]
-    pub(super) fn latest_reading(&self) -> u64 {
+    pub(super) fn latest_reading(&self) -> Timestamp {
         self.reading.max(self.last.now)
     }
 
@@ -415,8 +414,8 @@ impl Local {
             has_many_notes: false,
 
             last: LastStamp::default(),
-            now: 0,
-            reading: 0,
+            tick: Tick::ZERO,
+            reading: Timestamp::ZERO,
             last_pin: RefCell::default(),
             moved: Vec::new(),
             lease_ends: Vec::new(),

@@ -14,6 +14,7 @@ use super::release::Ended;
 use super::{BucketWord, Handle, Head, Name, Table, WALK_CHECK};
 use crate::Key;
 use crate::collections::CompactSort;
+use crate::types::{Tick, Token};
 
 /// A lease found in its bucket. The bucket's word was the same before and after the walk. The
 /// deadline of the lease may have passed.
@@ -33,7 +34,7 @@ pub(crate) struct Found<L: Layout> {
 /// has to be asked.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NotFound {
-    newest: u64,
+    newest: Token,
     pub(crate) marked: bool,
 }
 
@@ -50,7 +51,7 @@ impl NotFound {
     /// The table keeps nothing of a lease that is over, only the last token of the bucket. So a
     /// token that another key of the bucket was given reads as expired here. It names no live lease
     /// of this key in either case.
-    pub(crate) fn ended(self, token: u64) -> Ended {
+    pub(crate) fn ended(self, token: Token) -> Ended {
         if self.marked {
             Ended::Queued
         } else {
@@ -59,7 +60,7 @@ impl NotFound {
     }
 
     /// The same for a lease that the key's queue does not hold either.
-    pub(crate) fn over(self, token: u64) -> Ended {
+    pub(crate) fn over(self, token: Token) -> Ended {
         if token > self.newest {
             Ended::NeverGranted
         } else {
@@ -192,7 +193,7 @@ impl<L: Layout> Table<L> {
         local: &Local,
         (key, hash): (Key, u64),
         few: usize,
-        is_live: impl Fn(u64) -> bool,
+        is_live: impl Fn(Tick) -> bool,
     ) -> Option<Contents> {
         let candidate = self.find_fast(&local.array, (key, hash), few)?;
         candidate
@@ -279,7 +280,7 @@ impl<L: Layout> Table<L> {
                 continue;
             }
             // A node does not know which tokens were granted elsewhere.
-            let newest = (local.array.base + word.version()) | !local.counter_mask;
+            let newest = Token((local.array.base + word.version()).0 | !local.counter_mask);
             let mut gathered = G::default();
             let mut at = word.cell();
             let mut steps = 0;

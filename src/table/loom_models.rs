@@ -34,7 +34,7 @@ use super::lookup::NotFound;
 use super::*;
 use crate::sync::Ordering;
 use crate::sync::exploring::explore;
-use crate::types::{HashSeed, Key};
+use crate::types::{HashSeed, Key, OwnerId, Tick, Token};
 
 type Small = Table<Wide>;
 
@@ -87,13 +87,13 @@ fn keys_of<const N: usize>(table: &Small, index: u64) -> [u128; N] {
 struct Lease {
     raw: u128,
     handle: Handle,
-    token: u64,
+    token: Token,
     /// The last deadline that the holder has seen.
-    deadline: u64,
+    deadline: Tick,
 }
 
 impl Lease {
-    fn new(raw: u128, granted: Granted, deadline: u64) -> Self {
+    fn new(raw: u128, granted: Granted, deadline: Tick) -> Self {
         let Granted { handle, token, .. } = granted;
         Self {
             raw,
@@ -108,7 +108,7 @@ impl Lease {
         Refused::Held(Contents {
             mode: Mode::Exclusive.into(),
             key: Key::from_raw(self.raw),
-            owner: self.raw as u64,
+            owner: OwnerId(self.raw as u64),
             token: self.token,
             deadline: self.deadline,
         })
@@ -139,7 +139,7 @@ impl Worker {
 
     fn empty(table: &Arc<Small>, path: Path, now: u64) -> Self {
         let mut local = Box::new(table.local(Arc::new(Counters::default())));
-        local.now = now;
+        local.tick = Tick(now);
         Self {
             table: Arc::clone(table),
             local,
@@ -171,14 +171,14 @@ impl Worker {
         }
     }
 
-    fn ask(&self, raw: u128, deadline: u64, admitted: bool) -> Ask {
+    fn ask(&self, raw: u128, deadline: Tick, admitted: bool) -> Ask {
         let (key, hash) = self.hashed(raw);
         Ask {
             key,
             hash,
-            owner: raw as u64,
+            owner: OwnerId(raw as u64),
             deadline,
-            at_least: 0,
+            at_least: Token::NONE,
             admitted,
             mode: Mode::Exclusive,
             permits_out: 0,
@@ -186,13 +186,13 @@ impl Worker {
     }
 
     /// The owner's number is the key's, which reveals a torn read.
-    fn grant(&mut self, raw: u128, deadline: u64) -> Result<Lease, Refused> {
+    fn grant(&mut self, raw: u128, deadline: Tick) -> Result<Lease, Refused> {
         let ask = self.ask(raw, deadline, false);
         let Self { table, local, path } = self;
         let lease = |granted| Lease::new(raw, granted, deadline);
         if *path == Path::Fast {
             let stamp = Stamp::new::<Wide>(deadline);
-            let now = local.now;
+            let now = local.tick;
             let is_live = |deadline| deadline > now;
             let first =
                 table.grant_fast(local, &ask, Checks::Ungated, |_| stamp, |_, at| is_live(at));
@@ -212,23 +212,23 @@ impl Worker {
     }
 
     /// A grant of a key that is free.
-    fn lease(&mut self, raw: u128, deadline: u64) -> Lease {
+    fn lease(&mut self, raw: u128, deadline: Tick) -> Lease {
         self.grant(raw, deadline).expect("the key is free")
     }
 
     /// The lease with its new deadline.
-    fn renew(&mut self, lease: &Lease, deadline: u64) -> Result<Lease, RenewalFailure> {
+    fn renew(&mut self, lease: &Lease, deadline: Tick) -> Result<Lease, RenewalFailure> {
         let name = self.name(lease);
         let Self { table, local, path } = self;
         let (deadline, handle) = match path {
             Path::Fast => {
-                let wanted = (local.now, deadline);
+                let wanted = (local.tick, deadline);
                 match table.renew_unchanged(lease.handle, name.key, name.token, &wanted) {
                     Some(renewed) => renewed,
                     None => table.renew(local, lease.handle, &name, deadline)?,
                 }
             }
-            Path::ByKey => match table.renew_by_key_fast(local, &name, &(local.now, deadline)) {
+            Path::ByKey => match table.renew_by_key_fast(local, &name, &(local.tick, deadline)) {
                 // The guard does not learn of a renewal by key.
                 Some(deadline) => (deadline, lease.handle),
                 None => table.renew_by_key(local, &name, deadline)?,
@@ -245,7 +245,7 @@ impl Worker {
     fn release(&mut self, lease: &Lease) -> Result<(), Ended> {
         let name = self.name(lease);
         let Self { table, local, path } = self;
-        let fast = *path == Path::Fast && lease.deadline > local.now;
+        let fast = *path == Path::Fast && lease.deadline > local.tick;
         let (handle, token) = (lease.handle, lease.token);
         if fast && table.release_fast(local, handle, token) {
             return Ok(());
@@ -253,7 +253,7 @@ impl Worker {
         if fast && table.release_in_place(local, handle, token, |_| true) {
             return Ok(());
         }
-        let now = local.now;
+        let now = local.tick;
         if *path == Path::ByKey {
             if table.release_by_key_fast(local, &name, |deadline| deadline > now) {
                 return Ok(());
@@ -264,15 +264,15 @@ impl Worker {
     }
 
     /// The deadline of the lease.
-    fn validate(&mut self, lease: &Lease) -> Result<u64, Ended> {
+    fn validate(&mut self, lease: &Lease) -> Result<Tick, Ended> {
         let name = self.name(lease);
         let Self { table, local, path } = self;
         if *path == Path::ByKey {
-            let now = local.now;
+            let now = local.tick;
             let is_live = |deadline| deadline > now;
             let candidate = table.live_fast(local, (name.key, name.hash), grant::FEW, is_live);
             if let Some(found) = candidate.filter(|found| found.token == name.token) {
-                assert_eq!(found.owner, lease.raw as u64, "a torn answer");
+                assert_eq!(found.owner, OwnerId(lease.raw as u64), "a torn answer");
                 return Ok(found.deadline);
             }
         }
@@ -282,7 +282,9 @@ impl Worker {
 
     fn revoke(&mut self, raw: u128) -> Result<(), NotFound> {
         let key = self.hashed(raw);
-        self.table.revoke(&mut self.local, key, 0).map(drop)
+        self.table
+            .revoke(&mut self.local, key, Token::NONE)
+            .map(drop)
     }
 
     /// The wheel's visit to the cell of a lease.
@@ -313,13 +315,13 @@ impl Worker {
     }
 
     /// A token for a lease of the queue's, with the mark or under it.
-    fn issue(&mut self, raw: u128, mark: bool) -> Result<u64, Refused> {
-        let ask = self.ask(raw, 100, true);
+    fn issue(&mut self, raw: u128, mark: bool) -> Result<Token, Refused> {
+        let ask = self.ask(raw, Tick(100), true);
         self.table.issue(&mut self.local, &ask, mark)
     }
 
     /// Takes the key's live lease out of the table for its queue; its token and deadline.
-    fn take_over(&mut self, raw: u128) -> Option<(u64, u64)> {
+    fn take_over(&mut self, raw: u128) -> Option<(Token, Tick)> {
         let (key, hash) = self.hashed(raw);
         loop {
             let found = self.table.live(&mut self.local, key, hash).ok()?;
@@ -332,7 +334,7 @@ impl Worker {
     }
 
     /// A grant for the head of a queue.
-    fn grant_head(&mut self, raw: u128, deadline: u64) -> Result<Granted, Refused> {
+    fn grant_head(&mut self, raw: u128, deadline: Tick) -> Result<Granted, Refused> {
         let ask = self.ask(raw, deadline, true);
         self.table.grant(&mut self.local, &ask)
     }

@@ -47,6 +47,7 @@ use super::layout::Layout;
 use super::local::Local;
 use super::{BucketWord, Checks, Due, Given, LeaseEnd, Table, WALK_CHECK};
 use crate::Key;
+use crate::types::Token;
 
 /// The result of a request for a mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +79,7 @@ impl<L: Layout> Table<L> {
         };
         loop {
             let found = match self.find(local, key, hash) {
-                Ok(found) if found.contents.deadline <= local.now => {
+                Ok(found) if found.contents.deadline <= local.tick => {
                     // Races with a late renewal, and with the wheel. The next round finds the lease
                     // live or gone.
                     self.kill(local, hash, found.cell, found.state, KILLED_EXPIRED);
@@ -287,7 +288,7 @@ impl<L: Layout> Table<L> {
     /// [`issue`](Self::issue) without a walk past leases, for a key that has a mark. `None` if a
     /// slower path has to decide.
     #[inline(always)]
-    pub(crate) fn issue_fast(&self, local: &mut Local, ask: &Ask) -> Option<u64> {
+    pub(crate) fn issue_fast(&self, local: &mut Local, ask: &Ask) -> Option<Token> {
         let word = self.only_mark(local, ask.key, ask.hash)?;
         let version = self.version_with_token(local, word, ask).ok()??;
         let token = self.token(local, version, ask).ok()?;
@@ -305,7 +306,7 @@ impl<L: Layout> Table<L> {
         local: &Local,
         ask: &Ask,
         checks: Checks<'_>,
-    ) -> Option<u64> {
+    ) -> Option<Token> {
         let array = &*local.array;
         let bucket = array.bucket(ask.hash);
         loop {
@@ -326,7 +327,7 @@ impl<L: Layout> Table<L> {
     /// set.
     ///
     /// One CAS on the bucket, like a grant. Refused if the table has a conflicting live lease.
-    pub(crate) fn issue(&self, local: &mut Local, ask: &Ask, mark: bool) -> Result<u64, Refused> {
+    pub(crate) fn issue(&self, local: &mut Local, ask: &Ask, mark: bool) -> Result<Token, Refused> {
         debug_assert!(ask.admitted, "only a queue holds leases of its own");
         let new = if mark {
             let free = local.free.pop().or_else(|| self.cell_for_grant(local));

@@ -44,7 +44,7 @@ use super::local::{Local, UNKNOWN_TIME};
 use super::pins::{Held, Pin, Pins};
 use super::{Checks, Table, WALK_CHECK};
 use crate::routing::{KeyNames, Router, Routes};
-use crate::types::Key;
+use crate::types::{Key, Tick, Timestamp, Token};
 
 /// Under introspection, each change of a lease is reported to a histogram, a recorder or a
 /// subscriber.
@@ -113,7 +113,7 @@ impl<L: Layout> Table<L> {
 
     /// The time for a lease that the thread grants now, if the table keeps such times.
     #[inline(always)]
-    pub(crate) fn time_of_grant(&self, local: &Local) -> u64 {
+    pub(crate) fn time_of_grant(&self, local: &Local) -> Timestamp {
         if self.labels_all() {
             local.latest_reading()
         } else {
@@ -124,19 +124,19 @@ impl<L: Layout> Table<L> {
     /// When the lease in that cell was granted, if that is known. It is valid only if the lease is
     /// unchanged afterwards.
     #[inline(always)]
-    pub(crate) fn granted_in(&self, cell: u32) -> Option<u64> {
+    pub(crate) fn granted_in(&self, cell: u32) -> Option<Timestamp> {
         let names = self.names.as_deref().filter(|names| names.is_for_all)?;
         Some(names.labels.time(cell)).filter(|&time| time != UNKNOWN_TIME)
     }
 
     /// The same for the report of its end, in a build that makes such reports.
     #[inline(always)]
-    pub(super) fn granted_for_report(&self, cell: u32) -> Option<u64> {
+    pub(super) fn granted_for_report(&self, cell: u32) -> Option<Timestamp> {
         REPORTS_ENDS.then(|| self.granted_in(cell))?
     }
 
     /// When the table's lease with that key and token was granted, if that is known.
-    pub(crate) fn granted_at(&self, key: Key, token: u64) -> Option<u64> {
+    pub(crate) fn granted_at(&self, key: Key, token: Token) -> Option<Timestamp> {
         let time = |at| (self.cell(at).token() == token).then(|| self.granted_in(at));
         self.labels_all().then(|| self.read_cell(key, time))??
     }
@@ -160,7 +160,7 @@ impl<L: Layout> Table<L> {
 
     /// The same with the name that the key has already, and that time.
     #[inline(never)]
-    pub(super) fn label_slow(&self, local: &Local, at: u32, key: Key, time: u64) -> bool {
+    pub(super) fn label_slow(&self, local: &Local, at: u32, key: Key, time: Timestamp) -> bool {
         let Some(names) = self.names_of(key) else {
             return true;
         };
@@ -338,7 +338,7 @@ impl<L: Layout> Table<L> {
 
     /// Keeps the key's name until that tick, also without a lease. True if
     /// [`names_due`](Self::names_due) has become earlier.
-    pub(crate) fn keep_name_until(&self, key: Key, tick: u64) -> bool {
+    pub(crate) fn keep_name_until(&self, key: Key, tick: Tick) -> bool {
         let _pin = self.pin(key, None);
         let names = self.names.as_deref();
         names.is_some_and(|names| names.pins.keep_until(key, tick))
@@ -379,14 +379,14 @@ impl<L: Layout> Table<L> {
     }
 
     /// The tick at which [`trim_names`](Self::trim_names) next has work.
-    pub(crate) fn names_due(&self) -> Option<u64> {
+    pub(crate) fn names_due(&self) -> Option<Tick> {
         self.names.as_ref()?.pins.next_due()
     }
 
     /// Does a share of the checks that are due at that tick.
-    pub(crate) fn trim_names(&self, now: u64) {
+    pub(crate) fn trim_names(&self, tick: Tick) {
         if let Some(names) = &self.names {
-            names.pins.trim(now, |key| self.has_cell(key));
+            names.pins.trim(tick, |key| self.has_cell(key));
         }
     }
 

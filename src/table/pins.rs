@@ -28,7 +28,7 @@ use foldhash::fast::RandomState;
 
 use crate::sync::shrink::{Round, shrink, shrinks};
 use crate::sync::{MODELLED, Mutex};
-use crate::types::Key;
+use crate::types::{Key, Tick};
 
 const STRIPES: usize = if MODELLED { 1 } else { 64 };
 const CHECKED: usize = 2;
@@ -53,7 +53,7 @@ struct Stripe {
     /// Some may have gone.
     long: VecDeque<Key>,
     /// The names that stay until a tick, each with that tick or an earlier one.
-    kept: BinaryHeap<Reverse<(u64, Key)>>,
+    kept: BinaryHeap<Reverse<(Tick, Key)>>,
     /// The keys of the leases that were lost last, the oldest first. Each entry counts as a pin.
     lost: VecDeque<Key>,
 }
@@ -65,7 +65,7 @@ struct Name {
     /// How many of the pins were taken for another name with the same key.
     collisions: u32,
     /// It stays until this tick. 0 if it is not in `kept`.
-    kept_until: u64,
+    kept_until: Tick,
     /// It stays until a check of `long` drops it.
     is_long: bool,
 }
@@ -123,7 +123,7 @@ impl Pins {
     pub(super) fn new() -> Self {
         Self {
             stripes: (0..STRIPES).map(|_| Shared::default()).collect(),
-            first_kept: AtomicU64::new(u64::MAX),
+            first_kept: AtomicU64::new(Tick::ENDLESS.0),
             trimming: Round::default(),
         }
     }
@@ -185,16 +185,16 @@ impl Pins {
 
     /// Keeps a pinned name until that tick. True if [`next_due`](Self::next_due) has become
     /// earlier.
-    pub(super) fn keep_until(&self, key: Key, tick: u64) -> bool {
+    pub(super) fn keep_until(&self, key: Key, tick: Tick) -> bool {
         let stripe = &mut *self.stripe(key).lock();
-        let tick = tick.max(1);
+        let tick = tick.max(Tick(1));
         let Some(name) = stripe.by_key.get_mut(&key) else {
             return false;
         };
-        let is_new = name.kept_until == 0;
+        let is_new = name.kept_until == Tick::ZERO;
         name.kept_until = name.kept_until.max(tick);
         stripe.kept.extend(is_new.then_some(Reverse((tick, key))));
-        is_new && self.first_kept.fetch_min(tick, Ordering::Relaxed) > tick
+        is_new && Tick(self.first_kept.fetch_min(tick.0, Ordering::Relaxed)) > tick
     }
 
     /// Asks for a check of all long names, if most are not in use: the table has only `leases`
@@ -211,22 +211,23 @@ impl Pins {
     }
 
     /// The tick at which [`trim`](Self::trim) next has something to do.
-    pub(super) fn next_due(&self) -> Option<u64> {
-        let now = self.trimming.is_under_way().then_some(0);
-        now.or(Some(self.first_kept.load(Ordering::Relaxed)).filter(|&tick| tick < u64::MAX))
+    pub(super) fn next_due(&self) -> Option<Tick> {
+        let at_once = self.trimming.is_under_way().then_some(Tick::ZERO);
+        at_once.or(Some(Tick(self.first_kept.load(Ordering::Relaxed)))
+            .filter(|&tick| tick < Tick::ENDLESS))
     }
 
-    /// Does a share of the checks that are due at the tick `now`.
-    pub(super) fn trim(&self, now: u64, has_cell: impl Fn(Key) -> bool) {
-        if self.first_kept.load(Ordering::Relaxed) <= now {
+    /// Does a share of the checks that are due at `current_tick`.
+    pub(super) fn trim(&self, current_tick: Tick, has_cell: impl Fn(Key) -> bool) {
+        if Tick(self.first_kept.load(Ordering::Relaxed)) <= current_tick {
             // Races with `keep_until`. If that has a stripe first, its tick is read there. If not,
             // it comes after this.
-            self.first_kept.store(u64::MAX, Ordering::Relaxed);
+            self.first_kept.store(Tick::ENDLESS.0, Ordering::Relaxed);
             for stripe in &self.stripes {
                 let mut stripe = stripe.lock();
-                stripe.drop_kept(now, &has_cell);
+                stripe.drop_kept(current_tick, &has_cell);
                 if let Some(&Reverse((tick, _))) = stripe.kept.peek() {
-                    self.first_kept.fetch_min(tick, Ordering::Relaxed);
+                    self.first_kept.fetch_min(tick.0, Ordering::Relaxed);
                 }
             }
         }
@@ -253,7 +254,7 @@ impl Stripe {
             bytes: bytes(),
             pins: 0,
             collisions: 0,
-            kept_until: 0,
+            kept_until: Tick::ZERO,
             is_long,
         })
     }
@@ -263,7 +264,7 @@ impl Stripe {
         if let Entry::Occupied(mut entry) = self.by_key.entry(key) {
             let name = entry.get_mut();
             change(name);
-            if name.pins == 0 && name.kept_until == 0 && !name.is_long {
+            if name.pins == 0 && name.kept_until == Tick::ZERO && !name.is_long {
                 entry.remove();
                 shrink(&mut self.by_key);
             }
@@ -276,7 +277,7 @@ impl Stripe {
             let Some(key) = self.long.pop_front() else {
                 break;
             };
-            let is_held = |name: &Name| name.pins > 0 || name.kept_until > 0;
+            let is_held = |name: &Name| name.pins > 0 || name.kept_until > Tick::ZERO;
             if self.by_key.get(&key).is_some_and(is_held) || has_cell(key) {
                 self.long.push_back(key);
             } else {
@@ -288,17 +289,18 @@ impl Stripe {
         }
     }
 
-    /// Expires some of the names that were kept until `now` or earlier.
-    fn drop_kept(&mut self, now: u64, has_cell: impl Fn(Key) -> bool) {
+    /// Expires some of the names that were kept until `tick` or earlier.
+    fn drop_kept(&mut self, tick: Tick, has_cell: impl Fn(Key) -> bool) {
         for _ in 0..Round::STEP / STRIPES {
-            let Some(&Reverse((_, key))) = self.kept.peek().filter(|entry| entry.0.0 <= now) else {
+            let Some(&Reverse((_, key))) = self.kept.peek().filter(|entry| entry.0.0 <= tick)
+            else {
                 break;
             };
             self.kept.pop();
             match self.by_key.get(&key).map(|name| name.kept_until) {
-                Some(later) if later > now => self.kept.push(Reverse((later, key))),
+                Some(later) if later > tick => self.kept.push(Reverse((later, key))),
                 _ => self.change(key, |name| {
-                    name.kept_until = 0;
+                    name.kept_until = Tick::ZERO;
                     name.is_long = name.is_long && (name.pins > 0 || has_cell(key));
                 }),
             }

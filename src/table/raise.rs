@@ -10,6 +10,7 @@
 use super::layout::Layout;
 use super::local::Local;
 use super::{Ask, BucketWord, MAX_TOKEN, Refused, Table};
+use crate::types::Token;
 
 /// The reason why a counter was not raised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +24,7 @@ pub(crate) enum RaiseFailure {
 
 impl<L: Layout> Table<L> {
     /// Raises the counter of the key's bucket by one, and returns it: for a lock that has no cell.
-    pub(crate) fn next_counter(&self, local: &mut Local, ask: &Ask) -> Result<u64, Refused> {
+    pub(crate) fn next_counter(&self, local: &mut Local, ask: &Ask) -> Result<Token, Refused> {
         loop {
             let word = local.array.bucket(ask.hash).load::<L>();
             if !word.is_normal() {
@@ -46,7 +47,7 @@ impl<L: Layout> Table<L> {
         &self,
         local: &mut Local,
         hash: u64,
-        to: u64,
+        to: Token,
         most: u64,
     ) -> Result<(), RaiseFailure> {
         loop {

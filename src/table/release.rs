@@ -19,7 +19,7 @@ use super::layout::Layout;
 use super::local::Local;
 use super::{BucketWord, Handle, Head, LeaseEnd, Name, Table};
 use crate::sync::failpoint::failpoint;
-use crate::types::Loss;
+use crate::types::{Loss, Tick, Token};
 
 /// Why a release did not end the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl<L: Layout> Table<L> {
     /// The head of a handle always has a hint. So if the CAS succeeds, no mark of the key is behind
     /// the cell (rule M).
     #[inline(always)]
-    pub(crate) fn release_fast(&self, local: &mut Local, handle: Handle, token: u64) -> bool {
+    pub(crate) fn release_fast(&self, local: &mut Local, handle: Handle, token: Token) -> bool {
         let cell = self.cell(handle.cell());
         Self::release_by_grant_word(local, handle, token, cell)
     }
@@ -66,7 +66,7 @@ impl<L: Layout> Table<L> {
         &self,
         local: &mut Local,
         name: &Name,
-        is_live: impl Fn(u64) -> bool,
+        is_live: impl Fn(Tick) -> bool,
     ) -> bool {
         let Some(candidate) = self.find_fast(&local.array, (name.key, name.hash), 1) else {
             return false;
@@ -91,7 +91,7 @@ impl<L: Layout> Table<L> {
     pub(crate) fn release_by_grant_word(
         local: &mut Local,
         handle: Handle,
-        token: u64,
+        token: Token,
         cell: Cell<'_>,
     ) -> bool {
         let array = &*local.array;
@@ -103,7 +103,7 @@ impl<L: Layout> Table<L> {
             return false;
         };
         // A token below the base of this array wraps, and is out of range.
-        let version = token.wrapping_sub(array.base) & local.counter_mask;
+        let version = token.0.wrapping_sub(array.base.0) & local.counter_mask;
         if version > array.version_limit {
             return false;
         }
@@ -138,8 +138,8 @@ impl<L: Layout> Table<L> {
         &self,
         local: &mut Local,
         handle: Handle,
-        token: u64,
-        is_live: impl Fn(u64) -> bool,
+        token: Token,
+        is_live: impl Fn(Tick) -> bool,
     ) -> bool {
         let cell = self.cell(handle.cell());
         let state = handle.state::<L>();
@@ -178,7 +178,7 @@ impl<L: Layout> Table<L> {
             // on as a copy.
             if !word.is_normal()
                 || !cell.is_named(state, handle, name)
-                || state.deadline(cell.era()) <= local.now
+                || state.deadline(cell.era()) <= local.tick
             {
                 return self.release_by_key(local, name);
             }
@@ -280,7 +280,7 @@ impl<L: Layout> Table<L> {
                 Ok(found) => found,
                 Err(gone) => return Err(gone.ended(name.token)),
             };
-            let expired = found.contents.deadline <= local.now;
+            let expired = found.contents.deadline <= local.tick;
             let reason = if expired {
                 KILLED_EXPIRED
             } else {

@@ -26,6 +26,7 @@ use super::release::Ended;
 use super::{Handle, Name, Table};
 use crate::Key;
 use crate::sync::failpoint::failpoint;
+use crate::types::{Tick, Token};
 
 /// Why a renewal was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,29 +41,29 @@ pub(crate) enum RenewalFailure {
 /// The deadline that a renewal wants.
 pub(crate) trait Wanted {
     /// Whether a lease with that deadline is live now, and lasts long enough.
-    fn is_met_by(&self, deadline: u64) -> bool;
+    fn is_met_by(&self, deadline: Tick) -> bool;
     /// The deadline in ticks, if a lease with that other one is live now and ends before.
-    fn later_than(&self, deadline: u64) -> Option<u64>;
+    fn later_than(&self, deadline: Tick) -> Option<Tick>;
     /// The later one of both deadlines, if a lease with that other one is live now.
-    fn at_least(&self, deadline: u64) -> Option<u64>;
+    fn at_least(&self, deadline: Tick) -> Option<Tick>;
     /// Now and the deadline, in ticks.
-    fn ticks(&self) -> (u64, u64);
+    fn ticks(&self) -> (Tick, Tick);
 }
 
-impl Wanted for (u64, u64) {
-    fn is_met_by(&self, deadline: u64) -> bool {
+impl Wanted for (Tick, Tick) {
+    fn is_met_by(&self, deadline: Tick) -> bool {
         deadline > self.0 && deadline >= self.1
     }
 
-    fn later_than(&self, deadline: u64) -> Option<u64> {
+    fn later_than(&self, deadline: Tick) -> Option<Tick> {
         (deadline > self.0 && deadline < self.1).then_some(self.1)
     }
 
-    fn at_least(&self, deadline: u64) -> Option<u64> {
+    fn at_least(&self, deadline: Tick) -> Option<Tick> {
         (deadline > self.0).then_some(self.1.max(deadline))
     }
 
-    fn ticks(&self) -> (u64, u64) {
+    fn ticks(&self) -> (Tick, Tick) {
         *self
     }
 }
@@ -81,7 +82,7 @@ impl<L: Layout> Table<L> {
         handle: Handle,
         name: &Name,
         wanted: &impl Wanted,
-    ) -> Option<(u64, Handle)> {
+    ) -> Option<(Tick, Handle)> {
         let cell = self.cell(handle.cell());
         loop {
             let state = cell.state::<L>();
@@ -99,9 +100,9 @@ impl<L: Layout> Table<L> {
                 return Some((old, seen(state)));
             }
             // Rule F, in the era that was found (rule H).
-            let (now, deadline) = wanted.ticks();
+            let (tick, deadline) = wanted.ticks();
             let renewed = state.with_deadline(era, deadline.max(old))?;
-            if old <= now {
+            if old <= tick {
                 return None;
             }
             failpoint!("renew/before");
@@ -122,9 +123,9 @@ impl<L: Layout> Table<L> {
         local: &mut Local,
         handle: Handle,
         name: &Name,
-        deadline: u64,
-    ) -> Result<(u64, Handle), RenewalFailure> {
-        match self.renew_fast(handle, name, &(local.now, deadline)) {
+        deadline: Tick,
+    ) -> Result<(Tick, Handle), RenewalFailure> {
+        match self.renew_fast(handle, name, &(local.tick, deadline)) {
             Some(renewed) => Ok(renewed),
             None => self.renew_by_key(local, name, deadline),
         }
@@ -138,7 +139,7 @@ impl<L: Layout> Table<L> {
         local: &Local,
         name: &Name,
         wanted: &impl Wanted,
-    ) -> Option<u64> {
+    ) -> Option<Tick> {
         let candidate = self.find_fast(&local.array, (name.key, name.hash), FEW)?;
         let cell = candidate.cell;
         let state = candidate.state;
@@ -166,8 +167,8 @@ impl<L: Layout> Table<L> {
         &self,
         local: &mut Local,
         name: &Name,
-        deadline: u64,
-    ) -> Result<(u64, Handle), RenewalFailure> {
+        deadline: Tick,
+    ) -> Result<(Tick, Handle), RenewalFailure> {
         // The cell and its life when this call first asked for a rebuild.
         let mut asked_in = None;
         loop {
@@ -176,7 +177,7 @@ impl<L: Layout> Table<L> {
                 Err(gone) => return Err(RenewalFailure::Ended(gone.ended(name.token))),
             };
             let old = found.contents.deadline;
-            if old <= local.now {
+            if old <= local.tick {
                 // `Expired` is returned only for a lease that is dead: no later renewal may
                 // succeed. If a renewal with an earlier reading of the clock wins, or another end,
                 // the next round finds that.
@@ -227,21 +228,26 @@ impl<L: Layout> Table<L> {
     /// tick at least. Token and key are compared too, so a later lease in the same state is not
     /// mistaken for it.
     #[inline(always)]
-    pub(crate) fn is_unchanged(&self, handle: Handle, key: Key, token: u64, until: u64) -> bool {
+    pub(crate) fn is_unchanged(&self, handle: Handle, key: Key, token: Token, until: Tick) -> bool {
         self.unchanged(handle, key, token)
             .is_some_and(|cell| handle.state::<L>().deadline(cell.era()) >= until)
     }
 
     /// The lease, if it is in exactly the state that the handle saw it in.
     #[inline(always)]
-    pub(crate) fn unchanged_lease(&self, handle: Handle, key: Key, token: u64) -> Option<Contents> {
+    pub(crate) fn unchanged_lease(
+        &self,
+        handle: Handle,
+        key: Key,
+        token: Token,
+    ) -> Option<Contents> {
         let cell = self.unchanged(handle, key, token)?;
         Some(cell.contents(handle.state::<L>()))
     }
 
     /// The cell of that lease.
     #[inline(always)]
-    fn unchanged(&self, handle: Handle, key: Key, token: u64) -> Option<Cell<'_>> {
+    fn unchanged(&self, handle: Handle, key: Key, token: Token) -> Option<Cell<'_>> {
         let cell = self.cell(handle.cell());
         let same =
             cell.state::<L>() == handle.state() && cell.token() == token && cell.key() == key;
@@ -255,9 +261,9 @@ impl<L: Layout> Table<L> {
         &self,
         handle: Handle,
         key: Key,
-        token: u64,
+        token: Token,
         wanted: &impl Wanted,
-    ) -> Option<(u64, Handle)> {
+    ) -> Option<(Tick, Handle)> {
         let cell = self.unchanged(handle, key, token)?;
         let era = cell.era();
         let state = handle.state::<L>();
@@ -280,7 +286,7 @@ impl<L: Layout> Table<L> {
     /// The deadline of the handle's lease, if it is where the handle points. `None` if only a
     /// look-up by key can find it.
     #[inline]
-    pub(crate) fn deadline_by_handle(&self, handle: Handle, name: &Name) -> Option<(u64, Handle)> {
+    pub(crate) fn deadline_by_handle(&self, handle: Handle, name: &Name) -> Option<(Tick, Handle)> {
         let cell = self.cell(handle.cell());
         let state = cell.state::<L>();
         let named = cell.is_named(state, handle, name);
@@ -292,7 +298,7 @@ impl<L: Layout> Table<L> {
         (named && cell.state::<L>() == state).then_some((deadline, seen))
     }
 
-    /// The lease that `name` names, if it is live at `local.now`.
+    /// The lease that `name` names, if it is live at `local.tick`.
     pub(crate) fn validate(&self, local: &mut Local, name: &Name) -> Result<Found<L>, Ended> {
         let is_named = |lease: &super::Contents| lease.token == name.token && name.fits_plain();
         self.live_of(local, (name.key, name.hash), is_named)

@@ -19,12 +19,13 @@ use super::local::Local;
 use super::{BucketWord, Handle, MAX_TOKEN, Table, UNKNOWN_TIME};
 use crate::Key;
 use crate::sync::{Arc, SharedArc};
+use crate::types::Token;
 
 /// Where the tokens of a table start.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Origin {
     /// All tokens that the table counts are above this one.
-    pub(crate) floor: u64,
+    pub(crate) floor: Token,
     /// Each grant gets exactly the token that it asks for. The caller makes sure that they rise.
     pub(crate) exact: bool,
 }
@@ -33,7 +34,7 @@ impl<L: Layout> Table<L> {
     /// Sets the origin of a table that has no leases yet; `None` if the allocation fails.
     pub(crate) fn with_origin(mut self, origin: Origin) -> Option<Self> {
         self.exact = origin.exact;
-        if origin.floor > 0 {
+        if origin.floor > Token::NONE {
             let first = Array::first::<L>(self.min_buckets, origin.floor, (MAX_TOKEN, false))?;
             self.current = SharedArc::new(Some(Arc::new(first)));
         }
@@ -119,9 +120,9 @@ impl<L: Layout> Table<L> {
     /// tokens that were granted there before the call are at most this one. 0 if there can be none.
     ///
     /// Like [`collect`](Self::collect), it allows for a resize meanwhile.
-    pub(crate) fn newest_token(&self, local: &mut Local, class: usize, bits: u32) -> u64 {
+    pub(crate) fn newest_token(&self, local: &mut Local, class: usize, bits: u32) -> Token {
         'again: loop {
-            let mut newest = 0;
+            let mut newest = Token::NONE;
             let buckets = local.array.len();
             let mut index = class & (buckets - 1);
             while index < buckets {

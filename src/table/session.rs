@@ -26,7 +26,7 @@ use super::grant::Granted;
 use super::layout::Layout;
 use super::local::Local;
 use super::{BucketWord, Checks, Contents, Given, Handle, Head, Table};
-use crate::types::{Key, Mode, ModeBits};
+use crate::types::{Key, Mode, ModeBits, OwnerId, Tick, Token};
 
 /// The cell's owner word is
 /// `[number of the session : 40 | index in its list : 21 | kind of the mode : 3]`.
@@ -69,11 +69,11 @@ impl InSession {
 pub(crate) struct SessionLease<L: Layout> {
     at: u32,
     state: State<L>,
-    pub(crate) token: u64,
+    pub(crate) token: Token,
     pub(crate) holder: InSession,
     pub(crate) mode: Mode,
     /// The deadline of a lease that was granted at the same time, with the TTL of the session.
-    pub(crate) deadline: u64,
+    pub(crate) deadline: Tick,
 }
 
 impl Handle {
@@ -111,7 +111,7 @@ impl<L: Layout> Table<L> {
         let stamp = stamp.in_session();
 
         let alone = Ask {
-            owner: holder.word(ask.mode),
+            owner: OwnerId(holder.word(ask.mode)),
             // Whatever its own mode is: only the queue knows which leases a session's lease is
             // compatible with.
             mode: Mode::Exclusive,
@@ -147,11 +147,11 @@ impl<L: Layout> Table<L> {
     /// The session of the lease that the handle points to. The result is valid only if the lease is
     /// still there afterwards.
     #[inline]
-    pub(crate) fn session_of(&self, handle: Handle, key: Key, token: u64) -> Option<InSession> {
+    pub(crate) fn session_of(&self, handle: Handle, key: Key, token: Token) -> Option<InSession> {
         let cell = self.cell(handle.cell());
         let state = handle.state::<L>().with_tag(SESSION);
         let named = cell.state::<L>() == state && cell.token() == token && cell.key() == key;
-        named.then(|| InSession::of_word(cell.owner()))
+        named.then(|| InSession::of_word(cell.owner().0))
     }
 
     /// Ends a lease that [`session_of`](Self::session_of) has found by its handle. False if it is
@@ -206,7 +206,7 @@ impl<L: Layout> Table<L> {
             let state = found.state;
             let cell = self.cell(at);
             let token = cell.token();
-            let owner = cell.owner();
+            let owner = cell.owner().0;
             let era = cell.era();
             // The values are of one life only if the state is unchanged.
             if cell.state::<L>() == state {
@@ -286,9 +286,9 @@ impl<L: Layout> Table<L> {
     ) {
         let contents = Contents {
             key,
-            token: 0,
-            owner: 0,
-            deadline: 0,
+            token: Token::NONE,
+            owner: OwnerId(0),
+            deadline: Tick::ZERO,
             mode: Mode::Exclusive.into(),
         };
         // No queue waits for this end: the key has no mark.

@@ -51,7 +51,7 @@ use super::local::Local;
 use crate::routing::{Router, Span};
 use crate::sync::shrink::{Round, shrinks};
 use crate::sync::{MODELLED, Mutex};
-use crate::types::{Interval, Key, Point};
+use crate::types::{Interval, Key, Point, Token};
 
 /// A freeze searches each of them, so there are fewer than of queues.
 const STRIPES: usize = if MODELLED { 1 } else { 32 };
@@ -81,7 +81,7 @@ struct Stripe {
 #[derive(Clone, Copy, Debug)]
 struct Note {
     key: Key,
-    counter: u64,
+    counter: Token,
 }
 
 type Sorted = (Point, Key);
@@ -119,7 +119,7 @@ impl<L: Layout> Table<L> {
 
     /// Notes a key that is about to get a cell, by a CAS that gives its bucket that counter.
     #[inline(always)]
-    pub(super) fn note_key(&self, local: &Local, key: Key, counter: u64) {
+    pub(super) fn note_key(&self, local: &Local, key: Key, counter: Token) {
         if self.shard_index.is_some() {
             self.note_key_slow(local, Note { key, counter });
         }

@@ -18,7 +18,7 @@ use super::layout::Layout;
 use super::local::Local;
 use super::lookup::Found;
 use super::{BucketWord, Checks, Contents, Ended, Name, Table};
-use crate::types::{Key, Mode, are_compatible};
+use crate::types::{Key, Mode, Tick, are_compatible};
 
 impl<L: Layout> Table<L> {
     /// Grants a lease if the key has no mark, and all its leases are live and compatible with the
@@ -30,7 +30,7 @@ impl<L: Layout> Table<L> {
         local: &mut Local,
         (ask, checks): (&Ask, Checks<'_>),
         stamp: &Stamp,
-        is_live: impl Fn(u64) -> bool,
+        is_live: impl Fn(Tick) -> bool,
         may_join: impl FnOnce() -> bool,
     ) -> Option<Granted> {
         let mut first = 0;
@@ -80,7 +80,7 @@ impl<L: Layout> Table<L> {
         (bucket, word): (Bucket<'_>, BucketWord<L>),
         mut at: u32,
         key: Key,
-        is_live: impl Fn(u64) -> bool,
+        is_live: impl Fn(Tick) -> bool,
     ) -> Option<Contents> {
         let mut longest = None;
         for _ in 0..MOST_CELLS {
@@ -109,7 +109,7 @@ impl<L: Layout> Table<L> {
             let (found, marked) = self.all_of(local, key, hash);
             match found
                 .iter()
-                .find(|lease| lease.contents.deadline <= local.now)
+                .find(|lease| lease.contents.deadline <= local.tick)
             {
                 // Races with a late renewal, and with the wheel. The next round finds the lease
                 // live or gone.

@@ -50,7 +50,7 @@ use super::shard_index::ShardIndex;
 use super::{BucketWord, Table};
 use crate::routing::Routes;
 use crate::sync::{AtomicBool, Mutex, Ordering};
-use crate::types::Key;
+use crate::types::{Key, Token};
 
 /// The keys that were copied during a scan.
 #[derive(Debug)]
@@ -93,7 +93,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// No later grant has a lower counter than this.
-    pub(crate) fn lowest_counter(&self) -> u64 {
+    pub(crate) fn lowest_counter(&self) -> Token {
         let newest = self.newest();
         newest
             .parent
@@ -102,7 +102,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// No grant so far has had a higher counter than this.
-    pub(crate) fn highest_counter(&self) -> u64 {
+    pub(crate) fn highest_counter(&self) -> Token {
         self.newest().base + (1 << L::VERSION_BITS)
     }
 

@@ -11,7 +11,7 @@ mod walks;
 mod words;
 
 use super::*;
-use crate::types::HashSeed;
+use crate::types::{HashSeed, OwnerId, Tick, Token};
 
 type Small = Table<Narrow>;
 
@@ -30,7 +30,7 @@ impl Bench {
         Self { table, local }
     }
 
-    fn name(&self, key: u128, token: u64) -> Name {
+    fn name(&self, key: u128, token: Token) -> Name {
         let key = crate::Key::from_raw(key);
         Name {
             key,
@@ -41,13 +41,13 @@ impl Bench {
     }
 
     /// A request for an exclusive lease, from outside the key's queue.
-    fn ask(&self, key: u128, ttl: u64, at_least: u64) -> Ask {
-        let Name { key, hash, .. } = self.name(key, 0);
+    fn ask(&self, key: u128, ttl: u64, at_least: Token) -> Ask {
+        let Name { key, hash, .. } = self.name(key, Token::NONE);
         Ask {
             key,
             hash,
-            owner: 1,
-            deadline: self.local.now + ttl,
+            owner: OwnerId(1),
+            deadline: self.local.tick + ttl,
             at_least,
             admitted: false,
             mode: Mode::Exclusive,
@@ -56,30 +56,33 @@ impl Bench {
     }
 
     /// The same from the head of the queue.
-    fn ask_as_head(&self, key: u128, at_least: u64) -> Ask {
+    fn ask_as_head(&self, key: u128, at_least: Token) -> Ask {
         let mut ask = self.ask(key, 10, at_least);
         ask.admitted = true;
         ask
     }
 
-    fn grant_at_least(&mut self, key: u128, ttl: u64, at_least: u64) -> Result<Granted, Refused> {
+    fn grant_at_least(&mut self, key: u128, ttl: u64, at_least: Token) -> Result<Granted, Refused> {
         let ask = self.ask(key, ttl, at_least);
         self.table.grant(&mut self.local, &ask)
     }
 
     /// The fast path that walks a short chain.
-    fn grant_chain(&mut self, ask: &Ask, is_live: fn(u64) -> bool) -> ChainGrant<'_> {
+    fn grant_chain(&mut self, ask: &Ask, is_live: fn(Tick) -> bool) -> ChainGrant<'_> {
         let (Self { table, local }, stamp) = (self, Stamp::new::<Narrow>(ask.deadline));
         table.grant_chain(local, (ask, Given::Pinned), |_| stamp, is_live)
     }
 
     /// Whether a request for the key is refused because of a lease.
     fn is_held(&mut self, key: u128) -> bool {
-        matches!(self.grant_at_least(key, 10, 0), Err(Refused::Held { .. }))
+        matches!(
+            self.grant_at_least(key, 10, Token::NONE),
+            Err(Refused::Held { .. })
+        )
     }
 
     fn grant(&mut self, key: u128, ttl: u64) -> Granted {
-        self.grant_at_least(key, ttl, 0).expect("free")
+        self.grant_at_least(key, ttl, Token::NONE).expect("free")
     }
 
     fn release(&mut self, key: u128, granted: Granted) -> Result<(), Ended> {
@@ -99,13 +102,13 @@ impl Bench {
         self.table.release_fast(&mut self.local, handle, token)
     }
 
-    fn release_by_key(&mut self, key: u128, token: u64) -> Result<(), Ended> {
+    fn release_by_key(&mut self, key: u128, token: Token) -> Result<(), Ended> {
         let name = self.name(key, token);
         self.table.release_by_key(&mut self.local, &name)
     }
 
     /// The deadline of the lease.
-    fn validate(&mut self, key: u128, token: u64) -> Result<u64, Ended> {
+    fn validate(&mut self, key: u128, token: Token) -> Result<Tick, Ended> {
         let name = self.name(key, token);
         let found = self.table.validate(&mut self.local, &name)?;
         Ok(found.contents.deadline)
@@ -113,12 +116,12 @@ impl Bench {
 
     /// Puts the mark of a queue.
     fn mark(&mut self, key: u128) -> Marked {
-        let Name { key, hash, .. } = self.name(key, 0);
+        let Name { key, hash, .. } = self.name(key, Token::NONE);
         self.table.put_mark(&mut self.local, key, hash)
     }
 
     fn unmark(&mut self, key: u128) {
-        let Name { key, hash, .. } = self.name(key, 0);
+        let Name { key, hash, .. } = self.name(key, Token::NONE);
         self.table.take_mark(&mut self.local, key, hash);
     }
 
@@ -132,9 +135,14 @@ impl Bench {
         self.local.array.at(0).load()
     }
 
-    fn renew(&mut self, key: u128, granted: &mut Granted, ttl: u64) -> Result<u64, RenewalFailure> {
+    fn renew(
+        &mut self,
+        key: u128,
+        granted: &mut Granted,
+        ttl: u64,
+    ) -> Result<Tick, RenewalFailure> {
         let name = self.name(key, granted.token);
-        let deadline = self.local.now + ttl;
+        let deadline = self.local.tick + ttl;
         let (deadline, handle) =
             self.table
                 .renew(&mut self.local, granted.handle, &name, deadline)?;
@@ -154,12 +162,12 @@ impl Bench {
 }
 
 /// An exclusive lease of owner 1.
-fn contents(key: u128, token: u64, deadline: u64) -> Contents {
+fn contents(key: u128, token: Token, deadline: Tick) -> Contents {
     Contents {
         mode: Mode::Exclusive.into(),
         key: crate::Key::from_raw(key),
         token,
-        owner: 1,
+        owner: OwnerId(1),
         deadline,
     }
 }
@@ -167,7 +175,7 @@ fn contents(key: u128, token: u64, deadline: u64) -> Contents {
 #[test]
 fn tokens_rise_across_many_version_wraps() {
     let mut bench = Bench::new(4);
-    let mut last = [0; 3];
+    let mut last = [Token::NONE; 3];
     for round in 0..20_000 {
         let key = round % 3;
         let granted = bench.grant(key as u128, 10);
@@ -175,8 +183,11 @@ fn tokens_rise_across_many_version_wraps() {
         last[key] = granted.token;
         assert_eq!(bench.release(key as u128, granted), Ok(()));
     }
-    assert!(last[0] > 20_000 / 3);
-    assert!(bench.table.base() > 0, "no version ever came near its end");
+    assert!(last[0] > Token(20_000 / 3));
+    assert!(
+        bench.table.base() > Token::NONE,
+        "no version ever came near its end"
+    );
 }
 
 #[test]
@@ -188,7 +199,7 @@ fn leases_and_their_handles_outlive_a_version_wrap() {
         assert!(bench.is_held(1));
         bench.release(2, other).expect("held");
     }
-    assert_eq!(bench.renew(1, &mut held, 450), Ok(450));
+    assert_eq!(bench.renew(1, &mut held, 450), Ok(Tick(450)));
     assert_eq!(bench.release(1, held), Ok(()));
     assert_eq!(bench.leases(), 0);
 }
@@ -217,14 +228,14 @@ fn a_lease_renewed_through_many_eras_keeps_its_deadline_and_token() {
     let mut bench = Bench::new(4);
     let mut held = bench.grant(1, Narrow::MAX_TTL);
     for step in 0..200 {
-        bench.local.now += 100 + step % 7;
-        let expect = bench.local.now + Narrow::MAX_TTL;
+        bench.local.tick += 100 + step % 7;
+        let expect = bench.local.tick + Narrow::MAX_TTL;
         assert_eq!(bench.renew(1, &mut held, Narrow::MAX_TTL), Ok(expect), "I5");
         assert_eq!(bench.validate(1, held.token), Ok(expect));
     }
-    assert!(bench.local.now > 20 << Narrow::ERA_SHIFT);
+    assert!(bench.local.tick > Tick(20 << Narrow::ERA_SHIFT));
     assert_eq!(bench.leases(), 1);
-    bench.local.now += Narrow::MAX_TTL;
+    bench.local.tick += Narrow::MAX_TTL;
     assert!(bench.renew(1, &mut held, 10).is_err(), "I4");
     assert_eq!(bench.leases(), 0);
 }
@@ -232,7 +243,7 @@ fn a_lease_renewed_through_many_eras_keeps_its_deadline_and_token() {
 #[test]
 fn a_jump_of_tokens_is_granted_exactly_and_raises_every_later_one() {
     let mut bench = Bench::new(4);
-    let mut floor = 1;
+    let mut floor = Token(1);
     for jump in [1, 5, 239, 240, 241, 256, 1 << 20, 1 << 40, (1 << 62) + 3] {
         floor += jump;
         let granted = bench.grant_at_least(1, 10, floor).expect("free");
@@ -251,7 +262,7 @@ fn the_last_token_is_granted_once_and_then_none() {
     let last = bench.grant_at_least(1, 10, MAX_TOKEN).expect("free");
     assert_eq!(last.token, MAX_TOKEN);
     bench.release(1, last).expect("held");
-    let refused = bench.grant_at_least(1, 10, 0).err();
+    let refused = bench.grant_at_least(1, 10, Token::NONE).err();
     let wanted = MAX_TOKEN + 1;
     assert_eq!(refused, Some(Refused::NoToken { wanted }));
     assert_eq!(bench.leases(), 0);
@@ -278,7 +289,7 @@ fn dead_cells_behind_a_live_one_do_not_pile_up() {
 #[test]
 fn growing_and_shrinking_lose_no_lease_and_no_token() {
     let mut bench = Bench::new(2);
-    let mut highest = vec![0; 3_000];
+    let mut highest = vec![Token::NONE; 3_000];
     for round in 0..3 {
         let mut held = Vec::new();
         for key in 0..3_000u128 {
@@ -331,16 +342,19 @@ fn the_wheels_visit_ends_what_is_over_and_spares_the_rest() {
     let mut bench = Bench::new(1);
     let first = bench.grant(1, 10);
     let second = bench.grant(2, 20);
-    assert_eq!(bench.visit(first), Visit::At(10));
-    bench.local.now = 10;
+    assert_eq!(bench.visit(first), Visit::At(Tick(10)));
+    bench.local.tick = Tick(10);
     assert_eq!(bench.visit(first), Visit::Nothing);
-    assert_eq!(bench.visit(second), Visit::At(20));
+    assert_eq!(bench.visit(second), Visit::At(Tick(20)));
     assert_eq!(bench.leases(), 1);
     // A cell that is filled in and not published is not ended, however old.
     let private = bench.local.free.pop().expect("a cell");
     let cell = bench.table.cell(private);
-    cell.prepare::<Narrow>(&contents(3, 1, 5), Head::EMPTY);
-    assert_eq!(bench.table.visit(&mut bench.local, private), Visit::At(11));
+    cell.prepare::<Narrow>(&contents(3, Token(1), Tick(5)), Head::EMPTY);
+    assert_eq!(
+        bench.table.visit(&mut bench.local, private),
+        Visit::At(Tick(11))
+    );
     assert_eq!(bench.leases(), 1);
 }
 
@@ -349,7 +363,7 @@ fn a_table_without_cells_still_names_the_holder_of_a_key() {
     let mut bench = Bench::new(64);
     let mut keys = 0;
     let full = loop {
-        match bench.grant_at_least(keys, 500, 0) {
+        match bench.grant_at_least(keys, 500, Token::NONE) {
             Ok(_) => keys += 1,
             Err(refused) => break refused,
         }
@@ -372,8 +386,11 @@ fn a_release_notices_a_mark_however_deep_it_stands() {
         }
         assert_eq!(bench.release(1, before), Ok(()));
         assert!(!std::mem::take(&mut bench.local.lease_ends).is_empty());
-        assert_eq!(bench.grant_at_least(1, 10, 0).err(), Some(Refused::Marked));
-        let head = bench.ask_as_head(1, 0);
+        assert_eq!(
+            bench.grant_at_least(1, 10, Token::NONE).err(),
+            Some(Refused::Marked)
+        );
+        let head = bench.ask_as_head(1, Token::NONE);
         let head = bench.table.grant(&mut bench.local, &head);
         let head = head.expect("kept for it");
         assert!(!bench.release_fast(head));
@@ -410,7 +427,7 @@ fn a_release_by_the_word_of_the_grant_fails_in_every_other_array() {
 fn a_late_release_spares_another_keys_lease_with_the_same_token() {
     let mut bench = Bench::new(2);
     let in_bucket = |bench: &Bench, bucket| {
-        let is_there = |&key: &u128| bench.name(key, 0).hash & 1 == bucket;
+        let is_there = |&key: &u128| bench.name(key, Token::NONE).hash & 1 == bucket;
         (0..1_000).find(is_there).expect("keys of both buckets")
     };
     let (a, b) = (in_bucket(&bench, 0), in_bucket(&bench, 1));
@@ -418,7 +435,7 @@ fn a_late_release_spares_another_keys_lease_with_the_same_token() {
     assert_eq!(late.token, other.token);
     assert!(bench.table.resize(&bench.table.newest(), 1));
     bench.table.help_resize(&mut bench.local, 64);
-    bench.local.now = 20;
+    bench.local.tick = Tick(20);
     assert_eq!(bench.release_by_key(a, late.token), Err(Ended::Expired));
     // Other keys take the younger free cells, and the bucket is copied once more.
     while bench.local.free.peek() != Some(late.handle.cell()) {
@@ -438,20 +455,20 @@ fn a_lease_that_was_reported_over_is_never_renewed() {
     let mut bench = Bench::new(2);
     let mut held = bench.grant(1, 10);
     // A renewal has read the clock at 5, and its thread sleeps until 20 has been seen.
-    bench.local.now = 20;
+    bench.local.tick = Tick(20);
     assert_eq!(bench.validate(1, held.token), Err(Ended::Expired));
-    bench.local.now = 5;
+    bench.local.tick = Tick(5);
     assert!(bench.renew(1, &mut held, 100).is_err(), "I4");
 }
 
 #[test]
 fn a_full_table_can_still_be_moved() {
     let mut bench = Bench::new(2);
-    let full = (0..1 << 17).find(|&key| bench.grant_at_least(key, 400, 0).is_err());
+    let full = (0..1 << 17).find(|&key| bench.grant_at_least(key, 400, Token::NONE).is_err());
     let full = full.expect("the table is full at some point");
     bench.finish_resize();
     // A jump of tokens copies every lease.
-    let name = bench.name(1, 0);
+    let name = bench.name(1, Token::NONE);
     let found = bench.table.find(&mut bench.local, name.key, name.hash);
     let token = found.expect("held").contents.token;
     assert_eq!(bench.release_by_key(1, token), Ok(()));
@@ -465,7 +482,7 @@ fn a_full_table_can_still_be_moved() {
 #[test]
 fn a_lease_is_still_watched_before_its_bucket_has_moved() {
     let mut bench = Bench::new(1);
-    let child = |bench: &Bench, key| bench.name(key, 0).hash & 1;
+    let child = |bench: &Bench, key| bench.name(key, Token::NONE).hash & 1;
     let key_of = |bench: &Bench, wanted| (0..1_000).find(|&key| child(bench, key) == wanted);
     let moved = key_of(&bench, 0).expect("keys of both children");
     let left = key_of(&bench, 1).expect("keys of both children");
@@ -473,7 +490,7 @@ fn a_lease_is_still_watched_before_its_bucket_has_moved() {
     assert!(bench.table.resize(&bench.table.newest(), 2));
     bench.local.see(bench.table.newest());
     bench.grant(moved, 100);
-    bench.local.now = 10;
+    bench.local.tick = Tick(10);
     assert_eq!(bench.visit(granted), Visit::Nothing);
     let copies = std::mem::take(&mut bench.local.moved);
     assert_eq!(copies.len(), 1, "the copy has to be watched");

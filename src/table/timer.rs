@@ -11,6 +11,7 @@ use super::layout::Layout;
 use super::local::{Due, Local};
 use crate::Key;
 use crate::sync::{Ordering, fence};
+use crate::types::{OwnerId, Tick};
 
 /// The kind of a timer's owner, in the cell's word for the owner.
 const OF_QUEUE: u64 = 0;
@@ -25,18 +26,18 @@ pub(crate) enum Visit {
     /// No further visit is needed.
     Nothing,
     /// Visit again at that tick.
-    At(u64),
+    At(Tick),
 }
 
 impl<L: Layout> Table<L> {
     /// A new timer, and the wheel's word of it; `None` if there is no cell.
-    pub(crate) fn timer(&self, local: &mut Local, due: Due, deadline: u64) -> Option<(u32, u64)> {
+    pub(crate) fn timer(&self, local: &mut Local, due: Due, deadline: Tick) -> Option<(u32, u64)> {
         let at = local.free.pop().or_else(|| self.cell_for_grant(local))?;
         let (key, kind) = match due {
             Due::KeyQueue { key, .. } => (key, OF_QUEUE),
             Due::Session(id) => (Key::from_raw(u128::from(id)), OF_SESSION),
             Due::Transaction { owner, id } => {
-                let both = u128::from(owner) << 64 | u128::from(id);
+                let both = u128::from(owner.0) << 64 | u128::from(id);
                 (Key::from_raw(both), OF_TRANSACTION)
             }
             Due::Space(number) => (Key::from_raw(u128::from(number)), OF_SPACE),
@@ -50,7 +51,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Sets a timer to another deadline, and returns the wheel's word afterwards.
-    pub(crate) fn set_timer(&self, at: u32, deadline: u64) -> u64 {
+    pub(crate) fn set_timer(&self, at: u32, deadline: Tick) -> u64 {
         let cell = self.cell(at);
         cell.set_timer::<L>(deadline);
         cell.wheel_word()
@@ -72,12 +73,12 @@ impl<L: Layout> Table<L> {
                 return None;
             }
             let key = cell.key();
-            let kind = cell.owner();
+            let kind = cell.owner().0;
             let deadline = state.deadline(cell.era());
             if cell.state::<L>() != state {
                 continue;
             }
-            if deadline > local.now {
+            if deadline > local.tick {
                 return Some(Visit::At(deadline));
             }
             let due = match kind {
@@ -87,7 +88,7 @@ impl<L: Layout> Table<L> {
                 },
                 OF_SESSION => Due::Session(key.as_raw() as u64),
                 OF_TRANSACTION => Due::Transaction {
-                    owner: (key.as_raw() >> 64) as u64,
+                    owner: OwnerId((key.as_raw() >> 64) as u64),
                     id: key.as_raw() as u64,
                 },
                 OF_ALARMS => Due::Alarm,

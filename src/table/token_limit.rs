@@ -31,6 +31,7 @@ use super::layout::Layout;
 use super::local::Local;
 use super::{MAX_TOKEN, Table};
 use crate::sync::{Arc, AtomicU64, Ordering};
+use crate::types::Token;
 
 /// Groups of buckets that one step of a move takes: less than a tick of work for a thread that has
 /// other things to do.
@@ -57,28 +58,28 @@ impl TokenLimit {
     /// Every token there is.
     pub(super) fn all() -> Self {
         Self {
-            last: AtomicU64::new(MAX_TOKEN),
-            watermark: AtomicU64::new(MAX_TOKEN),
+            last: AtomicU64::new(MAX_TOKEN.0),
+            watermark: AtomicU64::new(MAX_TOKEN.0),
             wanted: AtomicU64::new(0),
         }
     }
 
     /// Notes that the next block should reach this token.
-    pub(super) fn want(&self, token: u64) {
+    pub(super) fn want(&self, token: Token) {
         // Of several raises the highest counts, in any order. Partner: the acquire in
         // `wanted_beyond`.
-        self.wanted.fetch_max(token, Ordering::AcqRel);
+        self.wanted.fetch_max(token.0, Ordering::AcqRel);
     }
 
     /// The greatest token that may be granted without reading this limit.
-    pub(super) fn fast_limit(&self) -> u64 {
+    pub(super) fn fast_limit(&self) -> Token {
         let watermark = self.watermark.load(Ordering::Acquire);
-        watermark.min(self.last.load(Ordering::Acquire))
+        Token(watermark.min(self.last.load(Ordering::Acquire)))
     }
 
-    fn set(&self, last: u64, watermark: u64) {
-        self.watermark.store(watermark, Ordering::Release);
-        self.last.store(last, Ordering::Release);
+    fn set(&self, last: Token, watermark: Token) {
+        self.watermark.store(watermark.0, Ordering::Release);
+        self.last.store(last.0, Ordering::Release);
     }
 }
 
@@ -89,17 +90,17 @@ impl<L: Layout> Table<L> {
     /// `next` is the token that would be granted if no particular one were wanted. Only this one
     /// uses up a block: a request for a token beyond the block does not request the next block.
     #[cold]
-    pub(super) fn allow(&self, local: &mut Local, wanted: u64, next: u64) -> bool {
-        let last = self.token_limit.last.load(Ordering::Acquire);
+    pub(super) fn allow(&self, local: &mut Local, wanted: Token, next: Token) -> bool {
+        let last = self.last_allowed();
         let watermark = &self.token_limit.watermark;
         let within = if wanted > last { next } else { wanted };
-        if within > watermark.load(Ordering::Acquire) {
+        if within > Token(watermark.load(Ordering::Acquire)) {
             local.wants_block = true;
             // Publishes: the next block has been asked for, so grants may use the rest of this one.
             // Races with `set` for that block: a plain store could put the older `last` over its
             // higher watermark. Two threads may both ask, which is harmless. Partner: the acquire
             // in `fast_limit`.
-            watermark.fetch_max(last, Ordering::AcqRel);
+            watermark.fetch_max(last.0, Ordering::AcqRel);
         }
         if wanted > last || local.array.is_shut() {
             return false;
@@ -113,32 +114,32 @@ impl<L: Layout> Table<L> {
     }
 
     /// All tokens that the newest array grants are above this one.
-    pub(crate) fn base(&self) -> u64 {
+    pub(crate) fn base(&self) -> Token {
         self.newest().base
     }
 
     /// The greatest token that may be granted.
-    pub(crate) fn last_allowed(&self) -> u64 {
-        self.token_limit.last.load(Ordering::Acquire)
+    pub(crate) fn last_allowed(&self) -> Token {
+        Token(self.token_limit.last.load(Ordering::Acquire))
     }
 
     /// How far the next block should reach beyond the last one, to have all tokens that counters
     /// are to be raised to.
     pub(crate) fn wanted_beyond(&self) -> u64 {
         let wanted = self.token_limit.wanted.load(Ordering::Acquire);
-        wanted.saturating_sub(self.last_allowed())
+        Token(wanted).count_above(self.last_allowed())
     }
 
     /// Allows tokens up to `last`. They follow on those that were allowed before.
-    pub(crate) fn extend_allowance(&self, last: u64, watermark: u64) {
+    pub(crate) fn extend_allowance(&self, last: Token, watermark: Token) {
         self.token_limit.set(last, watermark);
     }
 
     /// Shuts a table that no thread has seen yet. False if there is no memory for it.
     pub(crate) fn start_shut(&self) -> bool {
-        self.token_limit.set(0, 0);
+        self.token_limit.set(Token::NONE, Token::NONE);
         let newest = self.newest();
-        let shut = Array::first::<L>(newest.len(), newest.base, (0, true));
+        let shut = Array::first::<L>(newest.len(), newest.base, (Token::NONE, true));
         // Publishes the shut array. There is no rival yet, and no lease to move.
         shut.is_some_and(|array| self.current.replace(&newest, Arc::new(array)))
     }
@@ -146,7 +147,7 @@ impl<L: Layout> Table<L> {
     /// Shuts the table, a step at a time. `None`: call it again. True: from now on nothing is
     /// granted. False: there is no memory for it.
     pub(crate) fn shut(&self, local: &mut Local, steps: &mut Steps) -> Option<bool> {
-        self.token_limit.set(0, 0);
+        self.token_limit.set(Token::NONE, Token::NONE);
         self.move_some(local, steps, Array::is_shut, true)
     }
 
@@ -162,12 +163,12 @@ impl<L: Layout> Table<L> {
         &self,
         local: &mut Local,
         steps: &mut Steps,
-        (first, last): (u64, u64),
-        watermark: u64,
+        (first, last): (Token, Token),
+        watermark: Token,
     ) -> Option<bool> {
         // Relaxed: only this thread replaces a shut array, since `resize` refuses to. A maximum,
         // because `raise_base` may have asked for more.
-        self.need_base.fetch_max(first - 1, Ordering::Relaxed);
+        self.need_base.fetch_max((first - 1).0, Ordering::Relaxed);
         let opened = self.move_some(local, steps, |newest| !newest.is_shut(), false)?;
         if opened {
             self.token_limit.set(last, watermark);
@@ -207,12 +208,12 @@ impl<L: Layout> Table<L> {
     pub(super) fn replace_array(&self, newest: &Arc<Array>, buckets: usize, shut: bool) -> bool {
         // One more than the old base: then every token of the new array is above the old one's of
         // the same version, and copies need not raise versions.
-        let base = (newest.base + 1).max(self.need_base.load(Ordering::Relaxed));
+        let base = (newest.base + 1).max(Token(self.need_base.load(Ordering::Relaxed)));
         if base >= MAX_TOKEN {
             return false;
         }
         let allowed = if shut {
-            0
+            Token::NONE
         } else {
             self.token_limit.fast_limit()
         };

@@ -25,7 +25,7 @@ use super::local::Local;
 use super::{BucketWord, Contents, Handle, Head, Name, Table};
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
-use crate::types::Mode;
+use crate::types::{Mode, Tick};
 
 /// After losing to the copies of other threads this often, the caller falls back to the key's
 /// queue.
@@ -42,8 +42,8 @@ impl<L: Layout> Table<L> {
         &self,
         local: &mut Local,
         name: &Name,
-        (mode, deadline): (Mode, u64),
-        tick: impl Fn() -> u64,
+        (mode, deadline): (Mode, Tick),
+        tick: impl Fn() -> Tick,
     ) -> Option<(Contents, Handle)> {
         if self.exact {
             return None;
@@ -58,8 +58,8 @@ impl<L: Layout> Table<L> {
         &self,
         local: &mut Local,
         name: &Name,
-        deadline: u64,
-        tick: impl Fn() -> u64,
+        deadline: Tick,
+        tick: impl Fn() -> Tick,
     ) -> Option<(Contents, Handle)> {
         self.rewrite(local, name, tick, false, |word| {
             let old = self.lease_in(word, name)?;
@@ -73,9 +73,9 @@ impl<L: Layout> Table<L> {
         &self,
         local: &mut Local,
         name: &Name,
-        tick: impl Fn() -> u64,
+        tick: impl Fn() -> Tick,
         grants: bool,
-        new: impl Fn(BucketWord<L>) -> Option<(u64, Contents)>,
+        new: impl Fn(BucketWord<L>) -> Option<(Tick, Contents)>,
     ) -> Option<(Contents, Handle)> {
         for _ in 0..ATTEMPTS {
             let array = Arc::clone(&local.array);
@@ -191,8 +191,8 @@ impl<L: Layout> Table<L> {
         &self,
         word: BucketWord<L>,
         name: &Name,
-        (mode, deadline): (Mode, u64),
-    ) -> Option<(u64, Contents)> {
+        (mode, deadline): (Mode, Tick),
+    ) -> Option<(Tick, Contents)> {
         let mut found = None;
         let mut others = vec![];
         let mut at = word.cell();

@@ -11,6 +11,7 @@
 use crate::collections::{SortedMap, SortedSet};
 use crate::engine::seam::{Outcome, Stamp};
 use crate::queue::LockName;
+use crate::types::Tick;
 
 /// See the head of this file. Some of the locks may have been released since.
 #[derive(Debug, Default)]
@@ -22,7 +23,7 @@ pub(super) struct RemoteLocks {
 #[derive(Debug)]
 struct Group {
     /// No lock of it expires before this tick, and neither does the term of one.
-    until: u64,
+    until: Tick,
     /// A check asks for the first.
     locks: SortedSet<LockName>,
 }
@@ -41,7 +42,7 @@ impl RemoteLocks {
     /// for in full.
     pub(super) fn choose(
         &mut self,
-        tick: u64,
+        tick: Tick,
         is_held: impl Fn(&LockName) -> bool,
     ) -> Vec<LockName> {
         self.groups.retain(|_, group| {

@@ -6,13 +6,12 @@ use super::Transaction;
 use crate::engine::Engine;
 use crate::engine::seam::Failure;
 use crate::engine::seam::coordination::CoordinatedHolder;
-use crate::engine::ticks::ENDLESS;
 use crate::error::TransactionError;
 use crate::manager::coordinated;
 use crate::manager::remote::{Sent, Wait, blocking};
 use crate::queue::TransactionCore;
 use crate::sync::Arc;
-use crate::types::{OwnerId, Timestamp};
+use crate::types::{OwnerId, Tick, Timestamp};
 
 impl Transaction<'_> {
     /// Returns a handle by which another thread or task keeps the transaction alive, or aborts it.
@@ -70,7 +69,7 @@ impl TransactionHandle {
     #[must_use]
     pub fn owner(&self) -> OwnerId {
         match &self.target {
-            Target::Local(core) => OwnerId(core.owner),
+            Target::Local(core) => core.owner,
             Target::Coordinated(holder) => holder.owner(),
         }
     }
@@ -120,7 +119,7 @@ impl TransactionHandle {
             failure != Failure::Over || core.token_of(key) == Some(token)
         });
         let elsewhere =
-            Some(engine.forwarding().judge(&outcome)?).filter(|&until| until != ENDLESS);
+            Some(engine.forwarding().judge(&outcome)?).filter(|&until| until != Tick::ENDLESS);
         let first = first.into_iter().chain(elsewhere).min();
         Ok(first.map(|tick| self.engine.time.start_of(tick)))
     }
@@ -142,7 +141,7 @@ impl TransactionHandle {
 impl fmt::Debug for TransactionHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TransactionHandle")
-            .field("owner", &self.owner().0)
+            .field("owner", &self.owner())
             .finish_non_exhaustive()
     }
 }

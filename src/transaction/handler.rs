@@ -25,7 +25,7 @@ use crate::queue::{HolderCache, LockName, Phase, Published, TransactionCore, Wai
 use crate::sync::wake::{postpone, run_unless_postponed};
 use crate::sync::{Arc, Mutex, Ordering};
 use crate::table::Wide;
-use crate::types::{HolderId, OwnerId};
+use crate::types::{HolderId, OwnerId, Timestamp};
 
 /// The number of a guard's transaction is `[restarts | id]`, mixed with the origin of its engine.
 /// The id has this many bits.
@@ -70,7 +70,7 @@ impl Hooks<Wide> for EngineHooks {
         engine.transactions().abort(core, Some(by));
     }
 
-    fn timer_fired(&self, engine: &Engine, thread: &mut ThreadState, owner: u64, id: u64) {
+    fn timer_fired(&self, engine: &Engine, thread: &mut ThreadState, owner: OwnerId, id: u64) {
         engine.transactions().timer_fired(thread, owner, id);
     }
 }
@@ -85,7 +85,12 @@ impl TransactionHandler<'_> {
 
     /// Makes the shared part of a guard's transaction. None of its locks was granted before the
     /// clock reading `begun`.
-    pub(crate) fn register(self, owner: u64, ttl: Duration, begun: u64) -> Arc<TransactionCore> {
+    pub(crate) fn register(
+        self,
+        owner: OwnerId,
+        ttl: Duration,
+        begun: Timestamp,
+    ) -> Arc<TransactionCore> {
         let mut stripe = self.engine.transactions.stripe(owner);
         let core = self.new_core(&mut stripe, (owner, None), ttl, begun);
         stripe.cores.insert((owner, core.id), Arc::clone(&core));
@@ -97,10 +102,10 @@ impl TransactionHandler<'_> {
         self,
         id: HolderId,
         ttl: Duration,
-        begun: u64,
+        begun: Timestamp,
     ) -> Arc<TransactionCore> {
-        let mut stripe = self.engine.transactions.stripe(id.owner().0);
-        self.new_core(&mut stripe, (id.owner().0, Some(id.number())), ttl, begun)
+        let mut stripe = self.engine.transactions.stripe(id.owner());
+        self.new_core(&mut stripe, (id.owner(), Some(id.number())), ttl, begun)
     }
 
     pub(crate) fn enlist(self, core: &Arc<TransactionCore>) {
@@ -112,9 +117,9 @@ impl TransactionHandler<'_> {
     fn new_core(
         self,
         stripe: &mut Stripe,
-        (owner, number): (u64, Option<u64>),
+        (owner, number): (OwnerId, Option<u64>),
         ttl: Duration,
-        begun: u64,
+        begun: Timestamp,
     ) -> Arc<TransactionCore> {
         let time = &self.engine.time;
         let id = self
@@ -143,7 +148,7 @@ impl TransactionHandler<'_> {
     /// The transaction with that id, if its guard is on this node.
     pub(crate) fn with_guard(self, id: HolderId) -> Option<Arc<TransactionCore>> {
         let own = self.id_of_guard(id);
-        let core = self.engine.transactions.get(id.owner().0, own)?;
+        let core = self.engine.transactions.get(id.owner(), own)?;
         let state = core.state.lock();
         let has_guard = state.number == id.number() && !state.is_by_id;
         drop(state);
@@ -184,7 +189,7 @@ impl TransactionHandler<'_> {
     }
 
     /// The transaction of that owner that is known to have the lock.
-    pub(crate) fn publisher(self, owner: u64, lock: LockName) -> Option<Arc<TransactionCore>> {
+    pub(crate) fn publisher(self, owner: OwnerId, lock: LockName) -> Option<Arc<TransactionCore>> {
         let all = &self.engine.transactions;
         let spaces = self.engine.spaces();
         match spaces.of(lock.0) {

@@ -6,7 +6,7 @@ use foldhash::fast::RandomState;
 
 use crate::queue::Acquired;
 use crate::table::Handle;
-use crate::types::{Key, Mode};
+use crate::types::{Key, Mode, Token};
 
 /// More locks than this have an index. Fewer are searched one by one, if a key may be among them.
 pub(super) const FEW: usize = 128;
@@ -24,7 +24,7 @@ const _: () = assert!(size_of::<Lock>() == 48);
 pub(super) struct Lock {
     pub(super) key: Key,
     /// 0 if the lock was released early, and left a hole.
-    pub(super) token: u64,
+    pub(super) token: Token,
     /// Where the lease was granted. If it has changed since, its release takes longer.
     pub(super) handle: Handle,
     /// The code of its mode.
@@ -75,7 +75,7 @@ impl Lock {
         self.ranges = self.ranges & RESUMED | count & !RESUMED;
     }
 
-    pub(super) fn name(&self) -> (Key, u64) {
+    pub(super) fn name(&self) -> (Key, Token) {
         (self.key, self.token)
     }
 }
@@ -123,7 +123,9 @@ impl LockList {
 
     /// The locks from that index on.
     pub(super) fn from(&self, first: usize) -> impl Iterator<Item = &Lock> {
-        self.locks[first..].iter().filter(|lock| lock.token != 0)
+        self.locks[first..]
+            .iter()
+            .filter(|lock| lock.token != Token::NONE)
     }
 
     /// For changes of anything but the key.
@@ -140,7 +142,7 @@ impl LockList {
             None => 0,
         };
         let mut rest = self.locks[first..].iter();
-        Some(first + rest.position(|lock| lock.key == key && lock.token != 0)?)
+        Some(first + rest.position(|lock| lock.key == key && lock.token != Token::NONE)?)
     }
 
     /// Whether it has a lock on the key. A series of such calls takes constant time for each.
@@ -179,7 +181,7 @@ impl LockList {
             self.known = 0;
         }
         let new = self.locks.iter().enumerate().skip(self.known);
-        for (index, lock) in new.filter(|(_, lock)| lock.token != 0) {
+        for (index, lock) in new.filter(|(_, lock)| lock.token != Token::NONE) {
             let (word, bit) = KeyFilter::bit_of(lock.key);
             self.seen.0[word] |= bit;
             if let Some(by_key) = &mut self.by_key {
@@ -192,7 +194,7 @@ impl LockList {
     /// Takes out the lock at that index, and leaves a hole.
     pub(super) fn remove(&mut self, index: usize) {
         let lock = &mut self.locks[index];
-        lock.token = 0;
+        lock.token = Token::NONE;
         self.holes += 1;
         if let Some(by_key) = &mut self.by_key {
             by_key.remove(&lock.key);
@@ -204,7 +206,7 @@ impl LockList {
         self.known = self.known.min(first);
         for lock in self.locks.drain(first..) {
             match &mut self.by_key {
-                _ if lock.token == 0 => self.holes -= 1,
+                _ if lock.token == Token::NONE => self.holes -= 1,
                 Some(by_key) if by_key.get(&lock.key) >= Some(&first) => {
                     by_key.remove(&lock.key);
                 }
@@ -247,7 +249,7 @@ impl LockList {
         for mark in marks {
             new += self.locks[old..*mark]
                 .iter()
-                .filter(|lock| lock.token != 0)
+                .filter(|lock| lock.token != Token::NONE)
                 .count();
             old = std::mem::replace(mark, new);
         }

@@ -17,7 +17,7 @@ use crate::manager::remote::{self, Sent, Wait, blocking};
 use crate::queue::{Acquired, LockName, Phase, Steps};
 use crate::sync::Arc;
 use crate::table::{FIRST_ENTRY, Handle};
-use crate::types::{HolderId, Key, Mode};
+use crate::types::{HolderId, Key, Mode, Tick, Token};
 
 /// The calls for the locks that are remote.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl State {
             .is_some_and(|rare| !rare.remote.is_empty())
     }
 
-    pub(super) fn token_of(&self, key: Key) -> Option<u64> {
+    pub(super) fn token_of(&self, key: Key) -> Option<Token> {
         Some(self.locks.with_holes()[self.locks.index_of(key)?].token)
     }
 
@@ -81,7 +81,7 @@ impl State {
         let tick = if op == Op::Check {
             time.tick_of(time.now())
         } else {
-            u64::MAX
+            Tick::ENDLESS
         };
         let remote = self.rare.as_mut()?.remote.choose(tick, is_held);
         self.ask_for(engine, &remote, op)
@@ -170,11 +170,11 @@ impl State {
     }
 
     /// A lock that another state has taken. It is released by its token.
-    pub(super) fn adopted(key: Key, token: u64, mode: Mode) -> Lock {
+    pub(super) fn adopted(key: Key, token: Token, mode: Mode) -> Lock {
         let acquired = Acquired {
             handle: Handle::queued(mode.code(), FIRST_ENTRY),
             token,
-            deadline: 0,
+            deadline: Tick::ZERO,
         };
         Lock::new(key, mode, &acquired)
     }

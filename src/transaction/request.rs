@@ -31,7 +31,7 @@ use crate::queue::{
 use crate::sync::Arc;
 use crate::sync::hint::unlikely;
 use crate::table::{FIRST_ENTRY, Given, Pin, table_can_hold};
-use crate::types::{FencingToken, Interval, Key, Mode, ToKey};
+use crate::types::{FencingToken, Interval, Key, Mode, Tick, ToKey, Token};
 
 pub(super) type Answer = Result<FencingToken, AcquireError>;
 
@@ -179,7 +179,7 @@ impl State {
             key,
             owner: self.owner,
             ttl: self.ttl,
-            at_least: 0,
+            at_least: Token::NONE,
         }
     }
 
@@ -305,7 +305,7 @@ impl State {
     }
 
     #[inline(always)]
-    fn take_new(&mut self, engine: &Engine, lock: Lock, deadline: u64) -> Answer {
+    fn take_new(&mut self, engine: &Engine, lock: Lock, deadline: Tick) -> Answer {
         if !(self.push_and_check(engine, lock, deadline) && self.is_plain()) {
             self.add_slow(engine)?;
         }
@@ -751,7 +751,7 @@ impl<'t> LockRequest<'t> {
         f.debug_struct(name)
             .field("key", &self.key)
             .field("mode", &self.mode)
-            .field("owner", &self.state.owner)
+            .field("owner", &self.state.owner.0)
             .field("waiting", &matches!(*self.step, Step::Waiting(_)))
             .finish_non_exhaustive()
     }

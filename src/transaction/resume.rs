@@ -8,7 +8,7 @@ use crate::engine::Engine;
 use crate::error::TransactionError;
 use crate::queue::{Phase, TransactionCore};
 use crate::sync::Arc;
-use crate::types::{FencingToken, Key, ToKey};
+use crate::types::{FencingToken, Key, Tick, ToKey, Token};
 
 impl Transaction<'_> {
     /// Makes live leases of its owner locks of this transaction, and renews them: after a
@@ -174,19 +174,19 @@ impl State {
         let mut new = Vec::<Lock>::new();
         let mut parts = vec![];
         for &(key, token) in names {
-            let seen = transactions.find_own(key, token.get(), self.owner);
+            let seen = transactions.find_own(key, token.to_token(), self.owner);
             let seen = seen.map_err(|lost| self.explain(engine, lost))?;
             match self.token_of(key).or(new
                 .last()
                 .filter(|lock| lock.key == key)
                 .map(|lock| lock.token))
             {
-                Some(own) if own == token.get() => continue,
+                Some(own) if own == token.to_token() => continue,
                 // One transaction can't have had both.
                 Some(_) => return Err(TransactionError::Lost { key, token }),
                 None => {}
             }
-            let mut lock = Self::adopted(key, token.get(), seen.mode);
+            let mut lock = Self::adopted(key, token.to_token(), seen.mode);
             let recorded = || engine.records()?.holder_of(engine, self.owner, lock.name());
             let former = transactions.publisher(self.owner, lock.name());
             match former.or_else(recorded).filter(|other| other.id != core.id) {
@@ -202,7 +202,7 @@ impl State {
         self.check(engine)?;
         let (first, remote) =
             transactions.renew_all(new.iter().map(Lock::name), self.ttl, |_, _| true);
-        let first = first?.unwrap_or(0);
+        let first = first?.unwrap_or(Tick::ZERO);
         if let Some(&(key, token)) = remote.first() {
             let token = FencingToken::granted(token);
             return Err(TransactionError::Moved { key, token });
@@ -230,7 +230,7 @@ impl State {
         if is_renewed_longer {
             transactions.renew_now(&core);
         }
-        let is_resumed = |&(key, token): &(Key, u64)| {
+        let is_resumed = |&(key, token): &(Key, Token)| {
             names
                 .binary_search(&(key, FencingToken::granted(token)))
                 .is_ok()

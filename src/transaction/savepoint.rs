@@ -11,7 +11,7 @@ use super::{SavepointState, Transaction};
 use crate::engine::seam::Op;
 use crate::error::TransactionError;
 use crate::queue::Steps;
-use crate::types::{Key, Mode};
+use crate::types::{Key, Mode, Token};
 
 /// A point in a transaction, made by [`Transaction::savepoint`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl State {
             .with_holes()
             .iter()
             .enumerate()
-            .filter(|(_, lock)| lock.token != 0);
+            .filter(|(_, lock)| lock.token != Token::NONE);
         let first = |(at, lock): (usize, &Lock)| {
             let step = if lock.is_resumed() {
                 0

@@ -272,7 +272,7 @@ impl Transaction<'_> {
         let covers = |&(key, token): &(Key, FencingToken)| {
             engine
                 .spaces()
-                .covers(&space.core, (key, token.get()), &position)
+                .covers(&space.core, (key, token.to_token()), &position)
         };
         self.tokens().filter(covers).map(|(_, token)| token).max()
     }

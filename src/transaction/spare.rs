@@ -8,6 +8,7 @@ use scopeguard::ScopeGuard;
 
 use super::state::State;
 use crate::engine::Engine;
+use crate::types::OwnerId;
 
 thread_local! {
     static SPARE: Cell<Option<Box<State>>> = const { Cell::new(None) };
@@ -17,7 +18,7 @@ thread_local! {
 pub(super) type Recycled = ScopeGuard<Box<State>, fn(Box<State>)>;
 
 #[inline(always)]
-pub(super) fn begin(engine: &Engine, owner: u64, ttl: Duration) -> Recycled {
+pub(super) fn begin(engine: &Engine, owner: OwnerId, ttl: Duration) -> Recycled {
     let spare = SPARE.try_with(Cell::take).ok().flatten();
     let mut state = spare.unwrap_or_default();
     state.begin(engine, owner, ttl);

@@ -28,7 +28,7 @@ use crate::manager::coordinated;
 use crate::manager::remote::{self, Sent, Wait};
 use crate::queue::{Acquired, Age, LockName, Phase, TransactionCore};
 use crate::sync::{Arc, MODELLED};
-use crate::types::{Key, Mode};
+use crate::types::{Key, Mode, OwnerId, Tick, Timestamp, Token};
 
 /// Up to so many locks are validated without a [`KeyWatch`].
 const UNWATCHED: usize = if MODELLED { 1 } else { FEW };
@@ -38,7 +38,7 @@ pub(super) const RELEASE: Op = Op::Release { unclean: false };
 /// See the head of this file.
 #[derive(Debug, Default)]
 pub(super) struct State {
-    pub(super) owner: u64,
+    pub(super) owner: OwnerId,
     pub(super) ttl: Duration,
     pub(super) locks: LockList,
     /// The name of the key that it asks for, on a manager that keeps names.
@@ -53,9 +53,9 @@ pub(super) struct State {
     /// Its owner's count of resumptions, as long as there were none but its own since it began.
     resumptions: u64,
     /// No lock expires before this tick, and neither does the term of one.
-    valid_until: u64,
+    valid_until: Tick,
     /// No lock was granted before this reading of the clock.
-    begun: u64,
+    begun: Timestamp,
     pub(super) core: Option<Arc<TransactionCore>>,
     /// The locks before this index are published.
     published: usize,
@@ -93,7 +93,7 @@ pub(super) struct Rare {
 impl State {
     /// Begins a transaction in a state that is new, or whose transaction has ended.
     #[inline(always)]
-    pub(super) fn begin(&mut self, engine: &Engine, owner: u64, ttl: Duration) {
+    pub(super) fn begin(&mut self, engine: &Engine, owner: OwnerId, ttl: Duration) {
         // The end has left neither a shared part nor a rare one.
         let Self {
             owner: own_owner,
@@ -298,7 +298,7 @@ impl State {
             Some(watch) if watch.counter().is_still(watch.validated) && is_in_time => {
                 (watch.covered, self.valid_until)
             }
-            _ => (0, u64::MAX),
+            _ => (0, Tick::ENDLESS),
         };
         // After the counter: a horizon that falls later changes it.
         until = until.min(engine.time.horizon_tick());
@@ -330,13 +330,13 @@ impl State {
     /// Adds a lock that was just granted. If this returns false, or the transaction is not plain,
     /// [`add_slow`](Self::add_slow) has to follow.
     #[inline(always)]
-    pub(super) fn push_and_check(&mut self, engine: &Engine, lock: Lock, deadline: u64) -> bool {
+    pub(super) fn push_and_check(&mut self, engine: &Engine, lock: Lock, deadline: Tick) -> bool {
         self.push(lock, deadline);
         self.is_valid(engine)
     }
 
     #[inline(always)]
-    pub(super) fn push(&mut self, lock: Lock, deadline: u64) {
+    pub(super) fn push(&mut self, lock: Lock, deadline: Tick) {
         self.locks.push(lock);
         self.valid_until = self.valid_until.min(deadline);
     }
@@ -403,7 +403,7 @@ impl State {
     pub(super) fn prevent_waits_for(
         &mut self,
         engine: &Engine,
-        lock: (Key, u64),
+        lock: (Key, Token),
     ) -> Result<(), TransactionError> {
         let age = self.rare.as_ref().and_then(|rare| rare.age.given);
         match (age, &self.core) {
@@ -432,7 +432,12 @@ impl State {
 
     /// Releases a lock at the clock reading `now`. Fails unless it was in force.
     #[inline(always)]
-    fn release(&self, engine: &Engine, lock: &Lock, now: &mut u64) -> Result<(), TransactionError> {
+    fn release(
+        &self,
+        engine: &Engine,
+        lock: &Lock,
+        now: &mut Timestamp,
+    ) -> Result<(), TransactionError> {
         if self.has_forfeited(lock) {
             return Err(lock.forfeited(engine));
         }
@@ -489,7 +494,7 @@ impl State {
             released => released,
         };
         if let Err(lost) = released {
-            self.valid_until = 0;
+            self.valid_until = Tick::ZERO;
             return Err(self.explain(engine, lost));
         }
         self.forget(index);
@@ -562,7 +567,7 @@ impl State {
     ) -> Result<(), TransactionError> {
         let _call = self.hold_imports(engine);
         for index in first..self.published {
-            if self.locks.at(index).token != 0 {
+            if self.locks.at(index).token != Token::NONE {
                 self.unpublish(index);
             }
         }
@@ -591,7 +596,7 @@ impl State {
         }
         let released = self.release_from(engine, first);
         for lock in kept {
-            self.push(*lock, 0);
+            self.push(*lock, Tick::ZERO);
         }
         released
     }
@@ -625,7 +630,7 @@ impl State {
     /// Releases the locks from that index on that need only one step each. Returns the index of the
     /// next one.
     #[inline(always)]
-    fn release_unchanged(&self, engine: &Engine, first: usize, now: u64) -> usize {
+    fn release_unchanged(&self, engine: &Engine, first: usize, now: Timestamp) -> usize {
         let locks = self.locks.with_holes()[first..].iter();
         if engine.time.is_before(now, self.valid_until) && !self.may_be_resumed(engine) {
             return first
@@ -639,13 +644,13 @@ impl State {
         &self,
         engine: &Engine,
         first: usize,
-        mut now: u64,
+        mut now: Timestamp,
     ) -> (Result<(), TransactionError>, Vec<LockName>) {
         let mut released = Ok(());
         let mut moved = vec![];
         let mut index = first;
         while let Some(lock) = self.locks.with_holes().get(index) {
-            match (lock.token != 0).then(|| self.release(engine, lock, &mut now)) {
+            match (lock.token != Token::NONE).then(|| self.release(engine, lock, &mut now)) {
                 None | Some(Ok(())) => {}
                 Some(Err(TransactionError::Moved { .. })) => moved.push(lock.name()),
                 Some(Err(lost)) => {

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use super::numbers::order_by_number;
+
 /// The owner of a lease: a number that the caller chooses (a session, a connection, a node).
 ///
 /// The manager gives it back in [`AcquireError::Held`](crate::AcquireError), so that a request that
@@ -14,13 +16,15 @@ use std::fmt;
 ///
 /// assert_eq!(OwnerId::from(7).to_string(), "7");
 /// ```
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(
     feature = "serde",
     derive(serde::Serialize, serde::Deserialize),
     serde(transparent)
 )]
 pub struct OwnerId(pub u64);
+
+order_by_number!(OwnerId);
 
 impl From<u64> for OwnerId {
     fn from(id: u64) -> Self {

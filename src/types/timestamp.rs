@@ -3,6 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use super::numbers::{Nanos, order_by_number};
+
 /// A point in time: nanoseconds since the origin of the clock that read it.
 ///
 /// Only timestamps of one clock can be compared; the system and the coarse clocks of a process
@@ -20,13 +22,15 @@ use std::time::Duration;
 /// assert_eq!(deadline.saturating_duration_since(start), Duration::from_secs(30));
 /// assert_eq!(deadline.to_string(), "31.500000000s");
 /// ```
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(
     feature = "serde",
     derive(serde::Serialize, serde::Deserialize),
     serde(transparent)
 )]
 pub struct Timestamp(u64);
+
+order_by_number!(Timestamp);
 
 impl Timestamp {
     /// The clock's origin.
@@ -180,6 +184,49 @@ impl Timestamp {
             Some(difference) => difference,
             None => Self::ZERO,
         }
+    }
+
+    #[inline]
+    pub(crate) const fn since_origin(self) -> Nanos {
+        Nanos(self.0)
+    }
+
+    /// The time from `earlier` to this point; zero if `earlier` is the later one.
+    #[inline]
+    pub(crate) const fn nanos_since(self, earlier: Self) -> Nanos {
+        Nanos(self.0.saturating_sub(earlier.0))
+    }
+
+    /// The nanoseconds since the origin, for the offset between two clocks, which may be negative.
+    #[inline]
+    pub(crate) fn signed(self) -> i128 {
+        i128::from(self.0)
+    }
+
+    /// The inverse of [`signed`](Self::signed); `None` if that is out of range.
+    #[inline]
+    pub(crate) fn from_signed(nanos: i128) -> Option<Self> {
+        u64::try_from(nanos).ok().map(Self)
+    }
+
+    #[inline]
+    pub(crate) const fn minus(self, length: Nanos) -> Self {
+        Self(self.0 - length.0)
+    }
+
+    #[inline]
+    pub(crate) fn checked_plus(self, length: Nanos) -> Option<Self> {
+        self.0.checked_add(length.0).map(Self)
+    }
+
+    #[inline]
+    pub(crate) const fn saturating_plus(self, length: Nanos) -> Self {
+        Self(self.0.saturating_add(length.0))
+    }
+
+    #[inline]
+    pub(crate) const fn saturating_minus(self, length: Nanos) -> Self {
+        Self(self.0.saturating_sub(length.0))
     }
 }
 

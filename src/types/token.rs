@@ -4,6 +4,8 @@ use std::fmt;
 use std::num::{IntErrorKind, NonZeroU64};
 use std::str::FromStr;
 
+use super::Token;
+
 /// A number that rises with each grant of a key, so that resources can refuse past holders.
 ///
 /// A token is at least 1 and at most [`MAX`](Self::MAX), so it fits a signed 64-bit database column
@@ -95,12 +97,18 @@ impl FencingToken {
     ///
     /// Has no way to fail, for which a holder of a guard would have to be ready.
     #[inline]
-    pub(crate) const fn granted(value: u64) -> Self {
+    pub(crate) const fn granted(Token(value): Token) -> Self {
         debug_assert!(value > 0 && value <= Self::MAX.get());
         match NonZeroU64::new(value) {
             Some(value) => Self(value),
             None => Self::MIN,
         }
+    }
+
+    /// The form in which the library passes it around.
+    #[inline]
+    pub(crate) const fn to_token(self) -> Token {
+        Token(self.0.get())
     }
 
     /// The number, for storing or sending.

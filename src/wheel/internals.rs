@@ -6,6 +6,7 @@
 
 use super::{Cells, Wheel};
 use crate::sync::{AtomicU64, Ordering, fence_after_rmw};
+use crate::types::Tick;
 
 /// No deadline. Others are stored as the tick + 1.
 const NONE: u64 = 0;
@@ -61,7 +62,7 @@ impl Timers {
     #[must_use]
     pub fn new(capacity: u32, shards: usize) -> Self {
         Self {
-            wheel: Wheel::new(shards, 0),
+            wheel: Wheel::new(shards, Tick::ZERO),
             memory: Memory((0..capacity).map(|_| Cell::default()).collect()),
             free: (0..capacity).rev().collect(),
         }
@@ -102,7 +103,7 @@ impl Timers {
         // Partner: the fence in `Turn::revisit`.
         fence_after_rmw();
         let word = self.memory.wheel(timer).load(Ordering::Acquire);
-        if !self.wheel.is_linked_by(word, tick) {
+        if !self.wheel.is_linked_by(word, Tick(tick)) {
             self.register(timer, word, tick);
         }
     }
@@ -110,8 +111,8 @@ impl Timers {
     #[cold]
     fn register(&self, timer: u32, word: u64, tick: u64) {
         // There is no driver to wake.
-        let _: bool =
-            !self.wheel.covers(word, tick) && self.wheel.register(&self.memory, timer, tick);
+        let _: bool = !self.wheel.covers(word, Tick(tick))
+            && self.wheel.register(&self.memory, timer, Tick(tick));
     }
 
     /// Clears a timer that stays the caller's: as a release does. The wheel is not notified.
@@ -136,13 +137,13 @@ impl Timers {
             free,
         } = self;
         let mut count = 0;
-        let advanced = wheel.advance_to(memory, now, |timer, now| {
+        let advanced = wheel.advance_to(memory, Tick(now), |timer, Tick(now)| {
             let deadline = &memory.0[timer as usize].deadline;
             loop {
                 let set = deadline.load(Ordering::Acquire);
                 let tick = set.checked_sub(1)?;
                 if tick > now {
-                    return Some(tick);
+                    return Some(Tick(tick));
                 }
                 // Publishes: the timer has fired. It stands for the CAS of an expiry, which races
                 // with a release or a renewal; the loser reads the deadline again.

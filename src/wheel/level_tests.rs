@@ -8,6 +8,7 @@ use super::shard::{
 };
 use super::turn::MOVES_PER_TICK;
 use super::*;
+use crate::types::Tick;
 
 /// The ticks of a range of the second level and of the third, what the first two levels span, and
 /// all three.
@@ -55,18 +56,31 @@ pub(super) struct Bench {
 
 impl Bench {
     pub(super) fn new(shards: usize, start: u64, cells: u32) -> Self {
-        let (wheel, memory) = (Wheel::new(shards, start), Memory::new(cells));
+        let (wheel, memory) = (Wheel::new(shards, Tick(start)), Memory::new(cells));
         Self { wheel, memory }
     }
 
     /// Registers as the engine does, and says whether the driver must be woken.
     pub(super) fn lease(&self, cell: u32, deadline: u64) -> bool {
         let word = self.memory.wheel(cell).load(Ordering::SeqCst);
-        !self.wheel.covers(word, deadline) && self.wheel.register(&self.memory, cell, deadline)
+        !self.wheel.covers(word, Tick(deadline))
+            && self.wheel.register(&self.memory, cell, Tick(deadline))
     }
 
-    pub(super) fn advance(&self, now: u64, visit: impl FnMut(u32, u64) -> Option<u64>) -> Advanced {
-        let advanced = self.wheel.advance_to(&self.memory, now, visit);
+    pub(super) fn next_due(&self) -> Option<u64> {
+        self.wheel.next_due().map(|due| due.0)
+    }
+
+    pub(super) fn advance(
+        &self,
+        now: u64,
+        mut visit: impl FnMut(u32, u64) -> Option<u64>,
+    ) -> Advanced {
+        let advanced = self
+            .wheel
+            .advance_to(&self.memory, Tick(now), |cell, tick| {
+                visit(cell, tick.0).map(Tick)
+            });
         advanced.expect("no other thread advances")
     }
 
@@ -88,7 +102,7 @@ impl Bench {
     pub(super) fn assert_advance_is_under_way(&self, now: u64) {
         let nested = self
             .wheel
-            .advance_to(&self.memory, now, |_, _| panic!("nested"));
+            .advance_to(&self.memory, Tick(now), |_, _| panic!("nested"));
         assert_eq!(nested, None);
     }
 }
@@ -161,11 +175,11 @@ fn a_crowded_range_moves_in_batches_and_delays_nothing() {
         }
         let backlogs = || bench.wheel.backlog.lock();
         let moving = || backlogs().iter().any(|backlog| backlog.moving[2] != EMPTY);
-        assert_eq!(bench.wheel.next_due(), Some(start + 3 * FAR_RANGE));
+        assert_eq!(bench.next_due(), Some(start + 3 * FAR_RANGE));
         let portions = u64::from(CELLS) / MOVES_PER_TICK;
         let mut fired = vec![0_u8; CELLS as usize];
         let (mut turns, mut in_time) = (0, false);
-        while let Some(now) = bench.wheel.next_due() {
+        while let Some(now) = bench.next_due() {
             bench.turn(now, |cell, _| {
                 assert_eq!(now, deadline(cell));
                 fired[cell as usize] += 1;
@@ -207,7 +221,7 @@ fn a_jump_into_a_range_that_is_being_moved_fires_what_is_due_in_it() {
         assert_ne!(bench.wheel.backlog.lock()[0].moving, [EMPTY; LEVELS]);
         let mut now = 3 * FAR_RANGE + jump;
         while turn(now) > 0 {
-            let due = bench.wheel.next_due().expect("cells are out");
+            let due = bench.next_due().expect("cells are out");
             assert!(due > now);
             now = due;
         }
@@ -224,7 +238,7 @@ fn a_visit_that_panics_while_cells_move_loses_none() {
     }
     assert!(!bench.lease(CELLS, 3 * FAR_RANGE + 1));
     let (mut panics, mut seen) = (0, 0);
-    while let Some(now) = bench.wheel.next_due() {
+    while let Some(now) = bench.next_due() {
         let pass = AssertUnwindSafe(|| {
             bench.advance(now, |cell, _| {
                 assert!(cell < CELLS || panics > 0, "the first visit");
@@ -241,7 +255,7 @@ fn a_visit_that_panics_while_cells_move_loses_none() {
 #[test]
 fn the_cells_of_a_shard_are_on_all_lists_of_a_slot() {
     for shards in [1, 2, 4, 8, 16] {
-        let wheel = Wheel::new(shards, 0);
+        let wheel = Wheel::new(shards, Tick::ZERO);
         for shard in &wheel.shards {
             let is_its = |cell: &u32| std::ptr::eq(wheel.shard(*cell), &raw const **shard);
             let mut counts = [0; LISTS_PER_SLOT];
@@ -279,7 +293,7 @@ fn a_visit_that_panics_leaves_no_slot_behind() {
         panics += i32::from(catch_unwind(pass).is_err());
     }
     assert_eq!((panics, &seen[..cells]), (1, &[2; 9][..]));
-    assert_eq!(bench.wheel.next_due(), None);
+    assert_eq!(bench.next_due(), None);
 }
 
 /// I10: the next tick does the work of that visit.
@@ -297,17 +311,17 @@ fn a_second_visit_that_panics_is_repeated_in_the_next_tick() {
     });
     assert!(catch_unwind(pass).is_err());
     assert_eq!(bench.advance(5, |_, _| panic!("not yet")).visits, 0);
-    assert_eq!(bench.wheel.next_due(), Some(6));
+    assert_eq!(bench.next_due(), Some(6));
     assert_eq!(bench.advance(6, |_, _| None).visits, 2);
-    assert_eq!(bench.wheel.next_due(), None);
+    assert_eq!(bench.next_due(), None);
 }
 
 #[test]
 fn a_wheel_takes_as_much_for_each_shard() {
-    let one = Wheel::new(1, 0).memory();
+    let one = Wheel::new(1, Tick::ZERO).memory();
     assert!((20 << 10..22 << 10).contains(&one), "{one} bytes a shard");
     for shards in [2, 4, 16] {
-        assert_eq!(Wheel::new(shards, 0).memory(), shards * one);
+        assert_eq!(Wheel::new(shards, Tick::ZERO).memory(), shards * one);
     }
 }
 
@@ -316,15 +330,15 @@ fn a_registration_in_the_past_lets_no_driver_sleep() {
     let bench = Bench::new(1, 0, 1);
     bench.turn(1_000, |_, _| panic!("nothing is registered"));
     assert!(!bench.lease(0, 10));
-    assert_eq!(bench.wheel.next_due(), Some(1_000));
-    assert!(!bench.wheel.prepare_sleep(Some(1_001)));
+    assert_eq!(bench.next_due(), Some(1_000));
+    assert!(!bench.wheel.prepare_sleep(Some(Tick(1_001))));
 }
 
 /// The tick from a second visit is before the driver wakes, and that from the first is not.
 #[test]
 fn a_driver_is_woken_for_what_only_a_second_visit_asks_for() {
     let bench = Bench::new(1, 0, 2);
-    assert!(bench.wheel.prepare_sleep(Some(55)));
+    assert!(bench.wheel.prepare_sleep(Some(Tick(55))));
     assert!(!bench.lease(0, 1_000) && !bench.lease(1, 1_000));
     assert!(bench.lease(0, 1));
     let mut later = [60, 50].into_iter();
@@ -338,7 +352,7 @@ fn a_driver_is_woken_for_what_only_a_second_visit_asks_for() {
     });
     assert!(later.next().is_none());
     assert!(advanced.wake);
-    assert_eq!(bench.wheel.next_due(), Some(50));
+    assert_eq!(bench.next_due(), Some(50));
 }
 
 #[test]
@@ -397,7 +411,9 @@ fn many_cells_that_are_wanted_early_are_not_looked_through() {
     };
     let turn = |now: u64| {
         memory.1.set(0);
-        let advanced = bench.wheel.advance_to(&memory, now, |_, _| Some(500_000));
+        let advanced = bench
+            .wheel
+            .advance_to(&memory, Tick(now), |_, _| Some(Tick(500_000)));
         assert_eq!(advanced.expect("no other thread advances").visits, 0);
         memory.1.get()
     };

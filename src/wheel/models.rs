@@ -9,6 +9,7 @@ use loom::thread;
 use super::*;
 use crate::sync::Arc;
 use crate::sync::exploring::explore;
+use crate::types::Tick;
 
 const FREE: u64 = 0;
 
@@ -42,7 +43,7 @@ impl Engine {
             deadline: AtomicU64::new(FREE),
         };
         Arc::new(Self {
-            wheel: Wheel::new(1, 0),
+            wheel: Wheel::new(1, Tick::ZERO),
             cells: [cell(), cell()],
         })
     }
@@ -54,12 +55,12 @@ impl Engine {
         state.swap(deadline, Ordering::AcqRel);
         fence(Ordering::SeqCst);
         let word = self.wheel(cell).load(Ordering::Acquire);
-        !self.wheel.covers(word, deadline) && self.wheel.register(self, cell, deadline)
+        !self.wheel.covers(word, Tick(deadline)) && self.wheel.register(self, cell, Tick(deadline))
     }
 
     /// Whether a driver must be woken.
     fn advance(&self, now: u64) -> bool {
-        let advanced = self.wheel.advance_to(self, now, |cell, now| {
+        let advanced = self.wheel.advance_to(self, Tick(now), |cell, Tick(now)| {
             let state = &self.cells[cell as usize].deadline;
             let deadline = state.load(Ordering::Acquire);
             let due = deadline <= now;
@@ -67,7 +68,7 @@ impl Engine {
                 // Fails if it has just been renewed: then the visit after the fence sees that.
                 let _ = state.compare_exchange(deadline, FREE, Ordering::AcqRel, Ordering::Relaxed);
             }
-            (!due).then_some(deadline)
+            (!due).then_some(Tick(deadline))
         });
         advanced.is_some_and(|advanced| advanced.wake)
     }
@@ -100,7 +101,7 @@ impl Engine {
     /// Nothing runs any more: whatever is out must fire on its tick.
     fn settle(&self, mut now: u64) {
         while let Some(first) = self.deadlines().min() {
-            let due = self.wheel.next_due().expect("a lease is registered");
+            let Tick(due) = self.wheel.next_due().expect("a lease is registered");
             assert!(due <= first.max(now), "next due at {due}, after {first}");
             now = now.max(due);
             self.advance(now);
@@ -255,8 +256,8 @@ fn two_early_registrations_against_the_advance_that_takes_them() {
                 let _ = state.fetch_update(Ordering::AcqRel, Ordering::Acquire, shorter);
                 fence(Ordering::SeqCst);
                 let word = engine.wheel(0).load(Ordering::Acquire);
-                if !engine.wheel.covers(word, deadline) {
-                    let _ = engine.wheel.register(&*engine, 0, deadline);
+                if !engine.wheel.covers(word, Tick(deadline)) {
+                    let _ = engine.wheel.register(&*engine, 0, Tick(deadline));
                 }
             })
         });
@@ -284,7 +285,7 @@ fn a_driver_does_not_sleep_through_a_registration() {
             let until = engine.wheel.next_due();
             let asleep = engine.wheel.prepare_sleep(until);
             let woken = granter.join().unwrap();
-            let oversleeps = asleep && until.is_none_or(|until| until > 1);
+            let oversleeps = asleep && until.is_none_or(|until| until > Tick(1));
             assert!(!oversleeps || woken, "asleep until {until:?}");
         });
     }
@@ -302,7 +303,7 @@ fn a_driver_does_not_sleep_through_a_registration_that_came_too_late() {
         let asleep = engine.wheel.prepare_sleep(until);
         let woken = granter.join().unwrap();
         let fired = engine.cells[0].deadline.load(Ordering::SeqCst) == FREE;
-        let oversleeps = asleep && until.is_none_or(|until| until > 1);
+        let oversleeps = asleep && until.is_none_or(|until| until > Tick(1));
         assert!(fired || !oversleeps || woken, "asleep until {until:?}");
     });
 }
@@ -351,7 +352,10 @@ fn a_reader_misses_no_cell_that_an_advance_holds() {
                 })
             };
             if let Some(due) = advances.unless_under_way(|| engine.wheel.next_due()) {
-                assert!(due.is_some_and(|due| due <= deadline), "next due: {due:?}");
+                assert!(
+                    due.is_some_and(|due| due <= Tick(deadline)),
+                    "next due: {due:?}"
+                );
             }
             driver.join().unwrap();
         });

@@ -6,6 +6,7 @@ use super::shard::Link;
 use super::word::Word;
 use super::{Cells, LAST_NOW, Wheel};
 use crate::sync::{AtomicU64, Ordering};
+use crate::types::Tick;
 
 /// The wheel's two words of some cells, and nothing else.
 #[derive(Debug)]
@@ -59,7 +60,7 @@ pub(super) struct Oracle {
 
 impl Oracle {
     pub(super) fn new(shards: usize, cells: u32, start: u64) -> Self {
-        let wheel = Wheel::new(shards, start);
+        let wheel = Wheel::new(shards, Tick(start));
         assert!(wheel.prepare_sleep(None), "an empty wheel is never due");
         Self {
             wheel,
@@ -84,7 +85,7 @@ impl Oracle {
             Step::Free { cell } => self.set(cell % cells, None),
             Step::Advance { by } => self.advance(self.now + by % (self.left() + 1)),
             Step::NextDue => {
-                if let Some(due) = self.wheel.next_due() {
+                if let Some(Tick(due)) = self.wheel.next_due() {
                     self.advance(due.max(self.now));
                 }
             }
@@ -112,7 +113,7 @@ impl Oracle {
         if self.covers(cell, deadline) {
             return;
         }
-        if self.wheel.register(&self.memory, cell, deadline) {
+        if self.wheel.register(&self.memory, cell, Tick(deadline)) {
             self.wheel.woke();
             self.sleep();
         }
@@ -121,12 +122,12 @@ impl Oracle {
 
     fn covers(&self, cell: u32, deadline: u64) -> bool {
         let word = self.memory.wheel(cell).load(Ordering::SeqCst);
-        self.wheel.covers(word, deadline.max(self.now))
+        self.wheel.covers(word, Tick(deadline.max(self.now)))
     }
 
     fn sleep(&mut self) {
         let due = self.wheel.next_due();
-        self.until = due.unwrap_or(u64::MAX);
+        self.until = due.unwrap_or(Tick::ENDLESS).0;
         assert!(self.wheel.prepare_sleep(due), "due before it was due");
     }
 
@@ -136,12 +137,12 @@ impl Oracle {
         self.wheel.woke();
         let mut fired = BTreeSet::new();
         let deadlines = &mut self.deadlines;
-        let advanced = self.wheel.advance_to(&self.memory, now, |cell, _| {
+        let advanced = self.wheel.advance_to(&self.memory, Tick(now), |cell, _| {
             let deadline = &mut deadlines[cell as usize];
             if let Some(due) = deadline.take_if(|deadline| *deadline <= now) {
                 assert!(fired.insert((due, cell)), "a cell fired twice");
             }
-            *deadline
+            deadline.map(Tick)
         });
         let advanced = advanced.expect("no other thread advances");
         assert!(!advanced.wake, "the driver is awake");

@@ -6,14 +6,15 @@ use proptest::prelude::*;
 use super::level_tests::{Bench, Deadlines, FAR_RANGE, MIDDLE_SPAN, NEAR_SPAN, RANGE, SPAN};
 use super::oracle::{Oracle, Step, fuzz_wheel};
 use super::*;
+use crate::types::Tick;
 
 #[test]
 fn an_idle_wheel_is_never_due_and_never_visits() {
     let bench = Bench::new(4, 0, 1);
-    assert_eq!(bench.wheel.next_due(), None);
+    assert_eq!(bench.next_due(), None);
     let advanced = bench.advance(1 << 45, |_, _| panic!("nothing is registered"));
     assert_eq!((advanced.visits, advanced.wake), (0, false));
-    assert_eq!(bench.wheel.next_due(), None);
+    assert_eq!(bench.next_due(), None);
 }
 
 #[test]
@@ -30,7 +31,7 @@ fn every_ttl_about_a_level_or_a_span_fires_on_its_tick() {
                 assert!(!bench.lease(0, start + ttl), "no driver sleeps");
                 let mut fired = None;
                 while fired.is_none() {
-                    let now = bench.wheel.next_due().expect("registered");
+                    let now = bench.next_due().expect("registered");
                     let advanced = bench.advance(now, |_, _| {
                         fired = (start + ttl <= now).then_some(now);
                         fired.is_none().then_some(start + ttl)
@@ -38,7 +39,7 @@ fn every_ttl_about_a_level_or_a_span_fires_on_its_tick() {
                     assert!(advanced.visits <= 2);
                 }
                 assert_eq!(fired, Some(start + ttl), "a TTL of {ttl} from {start}");
-                assert_eq!(bench.wheel.next_due(), None);
+                assert_eq!(bench.next_due(), None);
             }
         }
     }
@@ -53,7 +54,7 @@ fn a_far_deadline_is_visited_a_few_times_on_the_way_and_not_with_all_others() {
         assert!(!bench.lease(cell, deadline));
     }
     let mut visits = 0;
-    while let Some(now) = bench.wheel.next_due() {
+    while let Some(now) = bench.next_due() {
         let advanced = bench.advance(now, |_, _| (now < deadline).then_some(deadline));
         assert!(now >= deadline || advanced.visits <= 64, "{advanced:?}");
         visits += advanced.visits;
@@ -69,7 +70,7 @@ fn a_shorter_deadline_than_the_registered_one_fires_on_time() {
     assert!(!bench.lease(0, 10_000));
     assert!(!bench.lease(0, 5));
     assert!(!bench.lease(0, 3));
-    assert_eq!(bench.wheel.next_due(), Some(3));
+    assert_eq!(bench.next_due(), Some(3));
     let seen: Vec<_> = (1..=10_000).flat_map(|now| bench.fire(now)).collect();
     assert_eq!(seen, [(0, 3), (0, 3), (0, 10_000), (0, 10_000)]);
 }
@@ -142,12 +143,12 @@ fn a_tick_that_has_passed_means_the_next_advance() {
     assert!(!bench.lease(0, 10));
     assert!(!bench.lease(1, 2_000));
     assert!(!bench.lease(1, 7), "earlier than a delta can say");
-    assert_eq!(bench.wheel.next_due(), Some(1_000));
+    assert_eq!(bench.next_due(), Some(1_000));
     let mut seen = bench.fire(1_000);
     seen.dedup();
     assert_eq!(seen, [(0, 1_000), (1, 1_000)]);
     let range = (2_000 - 3) / RANGE - 1;
-    assert_eq!(bench.wheel.next_due(), Some(3 + range * RANGE));
+    assert_eq!(bench.next_due(), Some(3 + range * RANGE));
 }
 
 #[test]
@@ -156,7 +157,7 @@ fn a_visit_that_asks_for_the_past_is_repeated_at_the_next_advance_only() {
     assert!(!bench.lease(0, 5));
     for now in 5..9 {
         assert_eq!(bench.advance(now, |_, _| Some(1)).visits, 2);
-        assert_eq!(bench.wheel.next_due(), Some(now + 1));
+        assert_eq!(bench.next_due(), Some(now + 1));
     }
 }
 
@@ -180,7 +181,7 @@ fn a_million_cells_due_in_one_tick_fire_in_it() {
         });
     }
     assert!(fired.iter().all(|&fired| fired == 2));
-    assert_eq!(bench.wheel.next_due(), None);
+    assert_eq!(bench.next_due(), None);
 }
 
 #[test]
@@ -205,7 +206,7 @@ fn a_visit_may_register_and_advance() {
         [0, 1, 2],
         "due while the pass was under way, or that for the first of those: fired in it"
     );
-    while bench.wheel.next_due().is_some() {
+    while bench.next_due().is_some() {
         bench.turn(1, |cell, _| {
             assert!(cell > 2);
             None
@@ -239,7 +240,7 @@ fn a_visit_that_panics_loses_no_cell() {
         }
     }
     let (mut seen, mut panics) = (vec![0; 40], 0);
-    while let Some(now) = bench.wheel.next_due() {
+    while let Some(now) = bench.next_due() {
         let pass = AssertUnwindSafe(|| {
             bench.advance(now, |cell, _| {
                 let seen: &mut i32 = &mut seen[cell as usize];
@@ -263,7 +264,7 @@ fn a_driver_is_woken_for_what_is_due_before_it_wakes_and_for_nothing_else() {
     bench.wheel.woke();
     assert!(!bench.lease(1, 90), "it is awake");
     assert!(
-        !bench.wheel.prepare_sleep(Some(100)),
+        !bench.wheel.prepare_sleep(Some(Tick(100))),
         "something is due at 90"
     );
     assert!(bench.wheel.prepare_sleep(bench.wheel.next_due()));
@@ -293,7 +294,7 @@ fn more_than_one_reason_to_wake_the_driver_is_one() {
         later.next()
     });
     assert!(advanced.wake && later.next().is_none());
-    assert_eq!(bench.wheel.next_due(), Some(30));
+    assert_eq!(bench.next_due(), Some(30));
 }
 
 #[test]
@@ -338,12 +339,14 @@ fn a_word_says_when_the_next_visit_is_and_keeps_its_mark() {
         assert_eq!(new.in_place_of(early), new.with_queued());
         assert_eq!(new.with_queued().in_place_of(linked), new);
     }
-    let wheel = Wheel::new(1, 70);
-    assert!(wheel.covers(early.0, 3_687) && !wheel.covers(early.0, 3_686));
-    assert!(wheel.covers(Word::linked_at(0).0, 70));
-    assert!(!wheel.covers(Word::UNLINKED.0, u64::MAX - 1));
+    let wheel = Wheel::new(1, Tick(70));
+    assert!(wheel.covers(early.0, Tick(3_687)) && !wheel.covers(early.0, Tick(3_686)));
+    assert!(wheel.covers(Word::linked_at(0).0, Tick(70)));
+    assert!(!wheel.covers(Word::UNLINKED.0, Tick(u64::MAX - 1)));
     let linked = 70 + most + 3_617;
-    assert!(wheel.is_linked_by(early.0, linked) && !wheel.is_linked_by(early.0, linked - 1));
+    assert!(
+        wheel.is_linked_by(early.0, Tick(linked)) && !wheel.is_linked_by(early.0, Tick(linked - 1))
+    );
 }
 
 fn ticks() -> impl Strategy<Value = u64> {
@@ -444,7 +447,7 @@ fn no_cell_is_missed_while_threads_register_and_the_wheel_turns() {
         turn(now);
         while let Some(first) = deadlines.out().min() {
             assert!(first > now, "a cell due at {first} is still out at {now}");
-            let due = bench.wheel.next_due().expect("something is registered");
+            let due = bench.next_due().expect("something is registered");
             assert!(due <= first, "next due at {due}, after {first}");
             assert!(due > now, "due at {due}, and was not visited");
             now = due;

@@ -1,14 +1,15 @@
 use super::*;
+use crate::types::{Nanos, OwnerId, Token};
 
 #[test]
 fn each_entry_of_a_lease_needs_a_possible_number_of_permits() {
     let entry = |mode| Saved {
         key: Key::from_raw(1),
-        owner: 1,
-        token: 1,
+        owner: OwnerId(1),
+        token: Token(1),
         mode,
         entries: 1,
-        remaining: 1,
+        remaining: Nanos(1),
         terms: None,
     };
     let is_valid = |of| check_modes(&[Mode::Exclusive, Mode::Permit { of }].map(entry)).is_ok();

@@ -14,6 +14,7 @@ use crate::routing::Span;
 use crate::sync::Ordering;
 use crate::sync::wake::{postpone, wake_before_blocking};
 use crate::table::{Layout, Steps};
+use crate::types::{Timestamp, Token};
 
 /// The operations that change what an engine may grant.
 #[derive(Clone, Copy)]
@@ -30,7 +31,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
     /// Closes an engine that no other thread has seen yet: it grants nothing until it opens. False
     /// if there is no memory for that.
     pub(crate) fn start_closed(self) -> bool {
-        self.engine.time.begin_term(0);
+        self.engine.time.begin_term(Timestamp::ZERO);
         self.engine.table.start_shut()
     }
 
@@ -54,14 +55,14 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
     }
 
     /// All tokens that are granted from now on are above this one.
-    pub(in crate::engine) fn floor(self) -> u64 {
+    pub(in crate::engine) fn floor(self) -> Token {
         self.engine.table.base()
     }
 
     /// Opens a closed engine: it grants tokens of `block` until the clock reading `limit`. No lease
     /// of an earlier term is left. False if the engine stays closed, because there is no memory or
     /// because it resigns.
-    pub(in crate::engine) fn open_to_grants(self, block: Block, limit: u64) -> bool {
+    pub(in crate::engine) fn open_to_grants(self, block: Block, limit: Timestamp) -> bool {
         if !self.open_table(block) {
             return false;
         }
@@ -100,7 +101,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
             .authority
             .wants_block
             .store(false, Ordering::Release);
-        let bounds = (block.first().get(), block.last().get());
+        let bounds = (block.first().to_token(), block.last().to_token());
         let opened = self.in_steps(|thread, steps| {
             let watermark = watermark(block);
             self.engine.table.open(thread, steps, bounds, watermark)
@@ -145,11 +146,11 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
     }
 
     /// Moves the end of the term to `limit`. False if the manager resigns.
-    pub(in crate::engine) fn extend_limit(self, limit: u64) -> bool {
+    pub(in crate::engine) fn extend_limit(self, limit: Timestamp) -> bool {
         self.set_limit(limit, Timeline::renew_term)
     }
 
-    fn set_limit(self, limit: u64, set: fn(&Timeline, u64)) -> bool {
+    fn set_limit(self, limit: Timestamp, set: fn(&Timeline, Timestamp)) -> bool {
         let mut state = self.engine.authority.state.lock();
         if state.resigns {
             return false;
@@ -169,7 +170,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
 
     /// The same for a node, whose embedder keeps the term. An earlier limit than the present one
     /// changes nothing.
-    pub(crate) fn extend_term(self, limit: u64) {
+    pub(crate) fn extend_term(self, limit: Timestamp) {
         let time = &self.engine.time;
         let old = time.safe_tick();
         time.extend_term(limit);
@@ -201,7 +202,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
             .authority
             .wants_block
             .store(false, Ordering::Release);
-        let last = block.last().get();
+        let last = block.last().to_token();
         self.engine.table.extend_allowance(last, watermark(block));
         self.engine.authority.add(block, false);
     }
@@ -213,7 +214,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
 
     /// Whether the block begins right after the last token that may be granted.
     pub(super) fn follows(self, block: Block) -> bool {
-        block.first().get() == self.engine.table.last_allowed() + 1
+        block.first().to_token() == self.engine.table.last_allowed() + 1
     }
 
     /// Stops all grants for good. The authority is given up as soon as no lease is held.
@@ -289,8 +290,8 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
 }
 
 /// The token at which the next block is asked for: half of the block is left.
-fn watermark(block: Block) -> u64 {
-    let first = block.first().get();
-    let last = block.last().get();
+fn watermark(block: Block) -> Token {
+    let first = block.first().to_token();
+    let last = block.last().to_token();
     first + (last - first) / 2
 }

@@ -33,6 +33,7 @@ use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
 use crate::sync::process::Process;
 use crate::sync::wake::{has_postponed, wake_before_blocking};
+use crate::types::{Nanos, Timestamp};
 
 /// How long a campaign waits. Closing a manager may have to wait as long.
 const CAMPAIGN_TIMEOUT: Duration = Duration::from_millis(250);
@@ -50,9 +51,9 @@ pub(crate) struct Keeper {
     margin: Option<Duration>,
     state: KeeperState,
     /// The latest limit that leases were granted under.
-    limit: u64,
+    limit: Timestamp,
     /// The clock reading from which the next block can be asked for again.
-    next_block: u64,
+    next_block: Timestamp,
     /// The last step has stopped before it called the backend; see [`pauses`](Self::pauses).
     paused: bool,
     /// This step goes on where the last one has stopped.
@@ -74,10 +75,10 @@ enum KeeperState {
 
 #[derive(Clone, Copy, Debug)]
 struct Term {
-    ends: u64,
-    limit: u64,
-    renew: u64,
-    length: u64,
+    ends: Timestamp,
+    limit: Timestamp,
+    renew: Timestamp,
+    length: Nanos,
 }
 
 impl Keeper {
@@ -91,8 +92,8 @@ impl Keeper {
             tokens,
             margin,
             state: KeeperState::Without,
-            limit: 0,
-            next_block: 0,
+            limit: Timestamp::ZERO,
+            next_block: Timestamp::ZERO,
             paused: false,
             resumes: false,
         }
@@ -166,11 +167,11 @@ impl Keeper {
             let term = length;
             return Err(ReservationError::TermTooShort { term, margin });
         }
-        let ends = asked.saturating_add(nanos(length));
+        let ends = asked.saturating_plus(nanos(length));
         Ok(Some(Term {
             ends,
-            limit: ends - nanos(margin),
-            renew: asked.saturating_add(nanos(length) / 3),
+            limit: ends.minus(nanos(margin)),
+            renew: asked.saturating_plus(nanos(length) / 3),
             length: nanos(length),
         }))
     }
@@ -201,14 +202,14 @@ impl Keeper {
                         engine.authority.record_result(None);
                         term = None;
                         if open {
-                            self.limit = u64::MAX;
-                            engine.authority().extend_limit(u64::MAX);
+                            self.limit = Timestamp::MAX;
+                            engine.authority().extend_limit(Timestamp::MAX);
                         }
                     }
                     Err(ReservationError::Lost) => return Err(ReservationError::Lost),
                     Err(error) => {
                         // The old term still holds, and leaves time for more than one other try.
-                        known.renew = now.saturating_add(known.length / 20);
+                        known.renew = now.saturating_plus(known.length / 20);
                         engine.authority.record_result(Some(error));
                     }
                 }
@@ -227,16 +228,16 @@ impl Keeper {
         let waits = [
             renew,
             // Leases of an earlier term may still be live: check again soon.
-            (!self.is_open()).then_some(now.saturating_add(nanos(RESIGNING))),
+            (!self.is_open()).then_some(now.saturating_plus(nanos(RESIGNING))),
             (self.is_open() && engine.authority.wants_block()).then_some(self.next_block),
         ];
         let next = waits.into_iter().flatten().min();
         let now = engine.time.precise_now();
-        Ok(next.map(|next| Duration::from_nanos(next.saturating_sub(now))))
+        Ok(next.map(|next| next.saturating_duration_since(now)))
     }
 
     /// Reserves another block, if one is wanted.
-    fn keep_supplied(&mut self, engine: &Engine, now: u64) -> Result<(), ReservationError> {
+    fn keep_supplied(&mut self, engine: &Engine, now: Timestamp) -> Result<(), ReservationError> {
         if !engine.authority.wants_block() || now < self.next_block {
             return Ok(());
         }
@@ -254,13 +255,13 @@ impl Keeper {
                 // them, or by hand.
                 engine.authority.record_result(None);
                 if !engine.authority().change_block(block) && !engine.authority.is_resigning() {
-                    self.next_block = now.saturating_add(nanos(RETRY));
+                    self.next_block = now.saturating_plus(nanos(RETRY));
                     return Err(no_table());
                 }
             }
             Err(ReservationError::Lost) => return Err(ReservationError::Lost),
             Err(error) => {
-                self.next_block = now.saturating_add(nanos(RETRY));
+                self.next_block = now.saturating_plus(nanos(RETRY));
                 engine.authority.record_result(Some(error));
             }
         }
@@ -272,7 +273,7 @@ impl Keeper {
         let mut block = self.backend.reserve(self.tokens)?;
         // The manager may have been restored from a checkpoint with tokens from another source.
         // Then the block has to reach above them.
-        if let Some(short) = engine.authority().floor().checked_sub(block.last().get()) {
+        if let Some(short) = engine.authority().floor().0.checked_sub(block.last().get()) {
             block = self.backend.reserve(self.tokens.saturating_add(short))?;
         }
         self.enter(engine, block, term)
@@ -285,7 +286,7 @@ impl Keeper {
         term: Option<Term>,
     ) -> Result<(), ReservationError> {
         self.state = KeeperState::With { term, open: false };
-        let limit = term.map_or(u64::MAX, |term| term.limit);
+        let limit = term.map_or(Timestamp::MAX, |term| term.limit);
         if !engine.authority().close_to_grants() || !engine.authority().open_to_grants(block, limit)
         {
             if engine.authority.is_resigning() {

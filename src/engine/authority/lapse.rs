@@ -27,18 +27,17 @@
 
 use super::AuthorityHandler;
 use crate::engine::observe::Scanned;
-use crate::engine::ticks::ENDLESS;
 use crate::queue::SessionCore;
 use crate::routing::Span;
 use crate::sync::Ordering;
 use crate::sync::wake::postpone;
 use crate::table::Layout;
-use crate::types::{Key, Loss};
+use crate::types::{Key, Loss, Tick, Token};
 
 impl<L: Layout> AuthorityHandler<'_, L> {
     /// The tick until which no other manager grants the key or range of that lock. The caller holds
     /// no lock of a space.
-    pub(crate) fn term_end(self, key: Key, token: u64) -> u64 {
+    pub(crate) fn term_end(self, key: Key, token: Token) -> Tick {
         let time = &self.engine.time;
         let spaces = self.engine.spaces();
         if !time.has_shard_terms() {
@@ -51,7 +50,7 @@ impl<L: Layout> AuthorityHandler<'_, L> {
     }
 
     /// The same for all leases of a session. Takes time in their number if shards have terms.
-    pub(crate) fn term_end_of(self, session: &SessionCore) -> u64 {
+    pub(crate) fn term_end_of(self, session: &SessionCore) -> Tick {
         let time = &self.engine.time;
         let keys = time.has_shard_terms().then(|| session.book.lock().keys());
         let is_here = |key: &Key| !self.engine.shards().is_exported(*key);
@@ -60,24 +59,29 @@ impl<L: Layout> AuthorityHandler<'_, L> {
             .flatten()
             .filter(is_here)
             .map(|key| self.engine.terms().shard_term(key));
-        terms.fold(time.safe_tick(), u64::min)
+        terms.fold(time.safe_tick(), Tick::min)
     }
 
     /// How much of a deadline the holder of that lock may count on. `None` if its term has lapsed.
-    pub(crate) fn confirm(self, (key, token): (Key, u64), deadline: u64) -> Option<u64> {
+    pub(crate) fn confirm(self, (key, token): (Key, Token), deadline: Tick) -> Option<Tick> {
         self.engine
             .terms()
             .confirm_within(self.term_end(key, token), deadline)
     }
 
     /// Makes sure that an alarm fires by that tick, at which a term ends.
-    pub(crate) fn watch_term(self, end: u64) {
+    pub(crate) fn watch_term(self, end: Tick) {
         let alarm = &self.engine.authority.alarm;
-        if end != ENDLESS && alarm.fetch_min(end, Ordering::SeqCst) > end {
+        if end != Tick::ENDLESS && Tick(alarm.fetch_min(end.0, Ordering::SeqCst)) > end {
             self.engine.expiry().alarm(end, move |engine| {
                 // If an earlier alarm was set after this one, it has set its own successor.
                 let alarm = &engine.authority.alarm;
-                let _ = alarm.compare_exchange(end, ENDLESS, Ordering::SeqCst, Ordering::SeqCst);
+                let _ = alarm.compare_exchange(
+                    end.0,
+                    Tick::ENDLESS.0,
+                    Ordering::SeqCst,
+                    Ordering::SeqCst,
+                );
                 engine.authority().check_terms();
             });
         }
@@ -91,13 +95,13 @@ impl<L: Layout> AuthorityHandler<'_, L> {
         let safe = time.safe_tick();
         let (has_lapsed, next) = match engine.host() {
             Some(host) if time.has_shard_terms() => host.stop_lapsed(engine, tick),
-            _ => (false, ENDLESS),
+            _ => (false, Tick::ENDLESS),
         };
         self.end_if_lost();
         if has_lapsed || safe <= tick {
             self.signal_lapse();
         }
-        self.watch_term(next.min(if safe > tick { safe } else { ENDLESS }));
+        self.watch_term(next.min(if safe > tick { safe } else { Tick::ENDLESS }));
     }
 
     /// Sets the signals of all leases and sessions without a term. Takes time in the number of
@@ -106,7 +110,7 @@ impl<L: Layout> AuthorityHandler<'_, L> {
         let engine = self.engine;
         // So that the coarse clock, which the checks below read, is not behind the wheel.
         let tick = engine.time.tick_of(engine.time.precise_now());
-        let is_over = |end: u64| end.min(engine.time.safe_tick()) <= tick;
+        let is_over = |end: Tick| end.min(engine.time.safe_tick()) <= tick;
         let by_shard = |key| {
             engine
                 .time
@@ -114,7 +118,7 @@ impl<L: Layout> AuthorityHandler<'_, L> {
                 .then(|| self.engine.terms().shard_term(key))
         };
         engine.queues().signal_all(
-            |key| is_over(by_shard(key).unwrap_or(ENDLESS)),
+            |key| is_over(by_shard(key).unwrap_or(Tick::ENDLESS)),
             Loss::Expired,
         );
         engine.spaces().signal_lapsed(is_over);
@@ -149,7 +153,7 @@ impl<L: Layout> AuthorityHandler<'_, L> {
 
     /// Lets the leases of these keys expire at that tick, and the locks of spaces in the span, or
     /// in all spaces.
-    pub(crate) fn expire(self, keys: &[Key], span: Option<&Span>, end: u64) {
+    pub(crate) fn expire(self, keys: &[Key], span: Option<&Span>, end: Tick) {
         let engine = self.engine;
         for &key in keys {
             let hash = engine.table.hash(key);

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use super::Authority;
-use crate::engine::ticks::{BadTtl, ENDLESS, Timeline};
+use crate::engine::ticks::{BadTtl, Timeline};
 use crate::error::AcquireError;
 use crate::routing::{Gate, NotServed};
 use crate::sync::Ordering;
 use crate::table::{Layout, Table};
-use crate::types::Key;
+use crate::types::{Key, Tick, Timestamp, Token};
 
 /// Reads the terms of an engine and of its shards. It takes no lock.
 #[derive(Clone, Copy)]
@@ -34,7 +34,7 @@ impl<'e, L: Layout> TermHandler<'e, L> {
 
     /// The deadline of a grant or renewal of that key, at the clock reading `now`.
     #[inline]
-    pub(crate) fn deadline(self, key: Key, now: u64, ttl: Duration) -> Result<u64, BadTtl> {
+    pub(crate) fn deadline(self, key: Key, now: Timestamp, ttl: Duration) -> Result<Tick, BadTtl> {
         if self.time.has_shard_terms() {
             return self.deadline_within(self.shard_term(key), now, ttl);
         }
@@ -43,7 +43,12 @@ impl<'e, L: Layout> TermHandler<'e, L> {
 
     /// The same in a shard whose own term ends at that tick.
     #[inline(never)]
-    pub(crate) fn deadline_within(self, end: u64, now: u64, ttl: Duration) -> Result<u64, BadTtl> {
+    pub(crate) fn deadline_within(
+        self,
+        end: Tick,
+        now: Timestamp,
+        ttl: Duration,
+    ) -> Result<Tick, BadTtl> {
         let time = self.time;
         let deadline = time.deadline_of(now, ttl)?;
         let stands = time.has_authority(now) && time.tick_of(now) < end;
@@ -53,16 +58,16 @@ impl<'e, L: Layout> TermHandler<'e, L> {
     /// The tick at which the own term of the key's shard ends. A shard that is not here has none:
     /// its gate refuses.
     #[inline(never)]
-    pub(super) fn shard_term(self, key: Key) -> u64 {
+    pub(super) fn shard_term(self, key: Key) -> Tick {
         let routes = self.table.router();
         routes
             .and_then(|routes| routes.term_of(key))
-            .unwrap_or(ENDLESS)
+            .unwrap_or(Tick::ENDLESS)
     }
 
-    pub(crate) fn confirm_within(self, term_end: u64, deadline: u64) -> Option<u64> {
+    pub(crate) fn confirm_within(self, term_end: Tick, deadline: Tick) -> Option<Tick> {
         let time = self.time;
-        let stands = term_end == ENDLESS || time.tick_of(time.now()) < term_end;
+        let stands = term_end == Tick::ENDLESS || time.tick_of(time.now()) < term_end;
         stands.then_some(deadline.min(term_end))
     }
 
@@ -70,37 +75,42 @@ impl<'e, L: Layout> TermHandler<'e, L> {
     pub(in crate::engine) fn has_lapsed(self, key: Key) -> bool {
         let time = self.time;
         let own = time.has_shard_terms().then(|| self.shard_term(key));
-        let end = time.safe_tick().min(own.unwrap_or(ENDLESS));
-        self.confirm_within(end, ENDLESS).is_none()
+        let end = time.safe_tick().min(own.unwrap_or(Tick::ENDLESS));
+        self.confirm_within(end, Tick::ENDLESS).is_none()
     }
 
     /// Fails unless this node knows the holders of a key: its shard is open, and has a term.
     pub(crate) fn check_known(self, key: Key) -> Result<(), NotServed> {
         let gate = self.table.router().map(|routes| routes.gate(key));
         let own = self.time.has_shard_terms().then(|| self.shard_term(key));
-        gate.map_or(Ok(()), |gate| self.check_read(gate, own.unwrap_or(ENDLESS)))
+        gate.map_or(Ok(()), |gate| {
+            self.check_read(gate, own.unwrap_or(Tick::ENDLESS))
+        })
     }
 
     /// The same for a shard with that gate, whose own term ends at that tick.
-    pub(in crate::engine) fn check_read(self, gate: Gate, end: u64) -> Result<(), NotServed> {
+    pub(in crate::engine) fn check_read(self, gate: Gate, end: Tick) -> Result<(), NotServed> {
         gate.check()?;
-        let confirmed = self.confirm_within(end.min(self.time.safe_tick()), ENDLESS);
+        let confirmed = self.confirm_within(end.min(self.time.safe_tick()), Tick::ENDLESS);
         confirmed.map(drop).ok_or(gate.refusal())
     }
 
     /// Why a table that is shut does not grant the token `wanted`.
-    pub(in crate::engine) fn shut_error(self, wanted: u64, now: u64) -> AcquireError {
+    pub(in crate::engine) fn shut_error(self, wanted: Token, now: Timestamp) -> AcquireError {
         if self.time.authority(now) == Some(Duration::ZERO) {
             return AcquireError::AuthorityLost;
         }
         // The block is being changed. This is read first: if the table is still shut after it, the
         // value is that of the previous block.
-        let before = self.authority.last_token.load(Ordering::Acquire);
+        let before = Token(self.authority.last_token.load(Ordering::Acquire));
         let (wanted, last) = match self.table.last_allowed() {
-            0 => (wanted.max(before + 1), before),
+            Token::NONE => (wanted.max(before + 1), before),
             last => (wanted, last),
         };
-        AcquireError::TokensNotReserved { wanted, last }
+        AcquireError::TokensNotReserved {
+            wanted: wanted.0,
+            last: last.0,
+        }
     }
 
     /// Whether the authority may come back, so that waiters keep their positions without it.

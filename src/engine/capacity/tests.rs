@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::*;
 use crate::error::AcquireError;
 use crate::reservation::{Block, Memory};
+use crate::types::Timestamp;
 use crate::{LockManager, ManualClock};
 
 fn poll<F: Future>(future: &mut Pin<Box<F>>) -> Poll<F::Output> {
@@ -50,7 +51,7 @@ fn the_capacity_queue_keeps_its_order_while_the_authority_is_lost() {
     assert!(poll(&mut late).is_pending());
     let block = Block::after(1_000, std::num::NonZeroU64::new(1_000).expect("some"));
     let block = block.expect("in range");
-    assert!(engine.authority().open_to_grants(block, u64::MAX));
+    assert!(engine.authority().open_to_grants(block, Timestamp::MAX));
     let new = locks.try_acquire(5_u64, 3, hour).map(drop);
     assert_eq!(new, Err(AcquireError::CapacityExceeded { capacity: 2 }));
     let granted = waiters.each_mut().map(poll);

@@ -11,7 +11,7 @@ use crate::events::EventKind;
 use crate::queue::{AutoRenewal, Entry, Holder};
 use crate::reservation::ReservationError;
 use crate::table::{Contents, Layout};
-use crate::types::Key;
+use crate::types::{Key, Nanos, Tick, Timestamp};
 
 /// Starts with the leases of a checkpoint. No other thread knows of the engine yet.
 pub(crate) fn restore<L: Layout>(
@@ -91,7 +91,7 @@ fn put_all<L: Layout>(restorer: Restorer<'_, L>, content: &Content) -> Result<()
 #[derive(Clone, Copy)]
 struct Restorer<'e, L: Layout> {
     engine: &'e Engine<L>,
-    now: u64,
+    now: Timestamp,
     grace: Duration,
     /// The holders are still there, so automatic renewals go on.
     is_import: bool,
@@ -99,7 +99,7 @@ struct Restorer<'e, L: Layout> {
 
 impl<L: Layout> Restorer<'_, L> {
     /// The tick at which a lease is over that had `left` nanoseconds left.
-    fn resumed(self, key: Key, left: u64) -> Result<u64, RestoreError> {
+    fn resumed(self, key: Key, left: Nanos) -> Result<Tick, RestoreError> {
         let time = &self.engine.time;
         let grace = self.grace;
         let resumed = time.resumed(self.now, left.saturating_add(nanos(grace)));
@@ -108,7 +108,7 @@ impl<L: Layout> Restorer<'_, L> {
 
     /// The tick that is `left` nanoseconds away, or the last one. After a restart a lock-delay is
     /// rather too long than too short.
-    fn after(self, left: u64) -> u64 {
+    fn after(self, left: Nanos) -> Tick {
         let time = &self.engine.time;
         time.resumed(self.now, left).unwrap_or(time.last_tick())
     }
@@ -145,7 +145,7 @@ impl<L: Layout> Restorer<'_, L> {
         self,
         key: Key,
         leases: &[Saved],
-        kept: Option<u64>,
+        kept: Option<Nanos>,
     ) -> Result<(), RestoreError> {
         let engine = self.engine;
         let hash = self.engine.table.hash(key);
@@ -187,8 +187,8 @@ impl<L: Layout> Restorer<'_, L> {
         let Some(terms) = &saved.terms else {
             return Ok(entry);
         };
-        entry.lock_delay = Duration::from_nanos(terms.lock_delay);
-        if terms.min_hold > 0 {
+        entry.lock_delay = terms.lock_delay.to_duration();
+        if terms.min_hold > Nanos::ZERO {
             entry.min_until = self.after(terms.min_hold);
         }
         if let Some(left) = terms.max_hold {
@@ -198,14 +198,14 @@ impl<L: Layout> Restorer<'_, L> {
                 .max(deadline);
         }
         if let Some(renewal) = terms.renewal.filter(|_| self.is_import) {
-            let ttl = Duration::from_nanos(renewal.ttl);
+            let ttl = renewal.ttl.to_duration();
             let next = self.after(renewal.due);
             entry.auto_renewal = Some(AutoRenewal { ttl, next });
             entry.renew_next(self.engine.time.tick_of(self.now), next);
             if renewal.due == Renewal::UNTAKEN {
                 entry.auto_renewal = Some(AutoRenewal {
                     ttl,
-                    next: u64::MAX,
+                    next: Tick::ENDLESS,
                 });
             }
         }

@@ -16,7 +16,7 @@ use crate::engine::observe::Scanned;
 use crate::engine::ticks::{Timeline, nanos};
 use crate::queue::{Entry, Holder, Numbering, delayed};
 use crate::table::Layout;
-use crate::types::Key;
+use crate::types::{Key, Nanos, Tick, Timestamp, Token};
 
 /// The content of a checkpoint of this moment; see the head of this file.
 pub(crate) fn save<L: Layout>(engine: &Engine<L>) -> Content {
@@ -35,7 +35,7 @@ pub(crate) fn save<L: Layout>(engine: &Engine<L>) -> Content {
 /// Collects the content of a checkpoint, or of an export.
 pub(crate) struct Saver<'e, L: Layout> {
     engine: &'e Engine<L>,
-    pub(crate) now: u64,
+    pub(crate) now: Timestamp,
     /// The holders are still there after a move. So their automatic renewals are saved too.
     is_export: bool,
     leases: Vec<Saved>,
@@ -43,9 +43,9 @@ pub(crate) struct Saver<'e, L: Layout> {
     /// Sorted.
     pub(crate) ranges: Vec<SavedRange>,
     /// The keys and tokens of the leases that were transferred. Only an export has them.
-    pub(crate) transferred: Vec<(Key, u64)>,
+    pub(crate) transferred: Vec<(Key, Token)>,
     /// Only an export has these, too.
-    pub(crate) numberings: Vec<((Key, u64), Numbering)>,
+    pub(crate) numberings: Vec<((Key, Token), Numbering)>,
 }
 
 impl<'e, L: Layout> Saver<'e, L> {
@@ -63,7 +63,7 @@ impl<'e, L: Layout> Saver<'e, L> {
     }
 
     /// Adds a part that was seen at the clock reading `seen`.
-    pub(crate) fn add(&mut self, part: &Scanned<'_>, seen: u64) {
+    pub(crate) fn add(&mut self, part: &Scanned<'_>, seen: Timestamp) {
         let time = &self.engine.time;
         let now = self.now;
         match *part {
@@ -96,7 +96,7 @@ impl<'e, L: Layout> Saver<'e, L> {
     }
 
     /// Adds the entries of a lease, unless the checkpoint leaves it out.
-    fn save_holder(&mut self, key: Key, holder: &Holder, tick: u64) {
+    fn save_holder(&mut self, key: Key, holder: &Holder, tick: Tick) {
         let engine = self.engine;
         let now = self.now;
         let is_export = self.is_export;
@@ -104,7 +104,7 @@ impl<'e, L: Layout> Saver<'e, L> {
         // Read once, because another thread may change it. Read even if the session is over: the
         // lease was live when the queue was read.
         let ends = holder.session.as_ref().map(|session| session.deadline());
-        let ends = ends.unwrap_or(u64::MAX);
+        let ends = ends.unwrap_or(Tick::ENDLESS);
         // The lease is one of an `acquire_all` that still waits for other keys. No caller knows of
         // the lease yet, and the acquisition ends with this process.
         if ends <= tick || holder.session.is_some() && ends >= time.last_tick() {
@@ -119,16 +119,16 @@ impl<'e, L: Layout> Saver<'e, L> {
         // lasts.
         let after = |tick, length| time.after(tick, length);
         let kept = |entry: &Entry| delayed(entry, entry.deadline, after).max(entry.min_until);
-        let mut kept = lapsed.map(kept).fold(holder.delayed_until, u64::max);
+        let mut kept = lapsed.map(kept).fold(holder.delayed_until, Tick::max);
         let save = |(number, entry): (u64, &Entry)| {
             let is_untaken = holder.is_offered(number)
                 || entry
                     .auto_renewal
-                    .is_some_and(|renewal| renewal.next == u64::MAX);
+                    .is_some_and(|renewal| renewal.next == Tick::ENDLESS);
             let terms = SavedOptions {
                 lock_delay: nanos(entry.lock_delay),
                 min_hold: left(entry.min_until.max(std::mem::take(&mut kept))),
-                max_hold: (entry.cap < u64::MAX).then(|| left(entry.cap)),
+                max_hold: (entry.cap < Tick::ENDLESS).then(|| left(entry.cap)),
                 renewal: entry
                     .auto_renewal
                     .filter(|_| is_export)
@@ -172,17 +172,20 @@ impl<'e, L: Layout> Saver<'e, L> {
 
 /// The time until a tick, in nanoseconds. Rounding, a grace period or a lock-delay can make it
 /// longer than any TTL. It is cut to the 146 years that can be read again.
-fn remaining(time: &Timeline, tick: u64, now: u64) -> u64 {
+fn remaining(time: &Timeline, tick: Tick, now: Timestamp) -> Nanos {
     time.nanos_until(tick, now).min(nanos(LONGEST_TTL))
 }
 
 /// An upper bound of all tokens that were granted before the call.
-fn newest_token<L: Layout>(engine: &Engine<L>) -> u64 {
+fn newest_token<L: Layout>(engine: &Engine<L>) -> Token {
     let bits = engine.scan().class_bits();
     let newest = |class| {
         engine.with(engine.time.now(), |thread| {
             engine.table.newest_token(thread, class, bits)
         })
     };
-    (0..1_usize << bits).map(newest).max().unwrap_or(0)
+    (0..1_usize << bits)
+        .map(newest)
+        .max()
+        .unwrap_or(Token::NONE)
 }

@@ -1,7 +1,5 @@
 //! The wait-for graph, for a detector that sees several managers.
 
-use std::time::Duration;
-
 use super::{Blocker, BlockerQuery, WaitHandler, cycle_of};
 use crate::collections::{CompactSort, SortedSet};
 use crate::queue::{HolderCache, Waiter};
@@ -9,7 +7,7 @@ use crate::snapshot::WaitEdge;
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
 use crate::table::Layout;
-use crate::types::{HolderId, Key, OwnerId};
+use crate::types::{HolderId, Key};
 
 impl<L: Layout> WaitHandler<'_, L> {
     /// The edges of all waiters, in the order of their arrival.
@@ -27,12 +25,12 @@ impl<L: Layout> WaitHandler<'_, L> {
             owners.sort_unstable();
             owners.dedup();
             edges.extend(owners.into_iter().map(|owner| WaitEdge {
-                waiter: OwnerId(waiter.request.plain.owner),
-                waits_for: OwnerId(owner),
+                waiter: waiter.request.plain.owner,
+                waits_for: owner,
                 key: waiter.key(),
                 mode: waiter.request.mode,
                 number: waiter.number(),
-                age: Duration::from_nanos(now.saturating_sub(waiter.since)),
+                age: now.saturating_duration_since(waiter.since),
             }));
         }
         edges

@@ -9,6 +9,7 @@ use crate::collections::CompactSort;
 use crate::queue::Waiter;
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
+use crate::types::OwnerId;
 
 /// With fewer owners than this, the waiters that have ended are not swept.
 const FEW: usize = 16;
@@ -17,11 +18,11 @@ const FEW: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct Owners {
     /// Those that have ended are dropped now and then.
-    waiters: HashMap<u64, Vec<Weak<Waiter>>, RandomState>,
+    waiters: HashMap<OwnerId, Vec<Weak<Waiter>>, RandomState>,
     /// The number of owners after the last sweep.
     cleared: usize,
     /// The owners that may have several waiters, of which one is outside of a transaction.
-    several: HashSet<u64, RandomState>,
+    several: HashSet<OwnerId, RandomState>,
 }
 
 impl Owners {
@@ -59,7 +60,7 @@ impl Owners {
     }
 
     /// Those that have no answer yet.
-    pub(super) fn of(&self, owner: u64) -> Vec<Arc<Waiter>> {
+    pub(super) fn of(&self, owner: OwnerId) -> Vec<Arc<Waiter>> {
         let waiters = self.waiters.get(&owner).into_iter().flatten();
         let waiters = waiters.filter_map(Weak::upgrade);
         waiters.filter(|waiter| !waiter.is_answered()).collect()

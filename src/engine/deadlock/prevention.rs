@@ -20,7 +20,7 @@ use crate::queue::{HolderCache, Phase, Rank, TransactionCore, Waiter};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
 use crate::table::Layout;
-use crate::types::{Key, OwnerId, Prevention};
+use crate::types::{Key, Prevention, Token};
 
 impl<L: Layout> WaitHandler<'_, L> {
     /// Checks the waits that begin with a new waiter. The caller has postponed wakers.
@@ -82,7 +82,7 @@ impl<L: Layout> WaitHandler<'_, L> {
         self,
         core: &Arc<TransactionCore>,
         rank: Rank,
-        lock: (Key, u64),
+        lock: (Key, Token),
     ) {
         let Some(rule) = self.engine.detector.policy.prevention else {
             return;
@@ -127,12 +127,12 @@ impl<L: Layout> WaitHandler<'_, L> {
         };
         match rule {
             Prevention::WaitDie if own > others => {
-                let older = OwnerId(other.owner);
+                let older = other.owner;
                 self.fail(waiter, AcquireError::TooYoung { older });
                 return false;
             }
             Prevention::WoundWait if own < others && !waiter.is_answered() => {
-                let by = OwnerId(waiter.request.plain.owner);
+                let by = waiter.request.plain.owner;
                 self.engine
                     .transactions
                     .hooks()

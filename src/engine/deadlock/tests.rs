@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::*;
 use crate::engine::thread_state;
 use crate::queue::PlainRequest;
+use crate::types::{OwnerId, Token};
 use crate::{Acquire, LockManager, ManualClock};
 
 /// I10: an operation of the search has a waker to call, which waits for a key, and so starts a
@@ -29,9 +30,9 @@ fn a_waker_may_wait_for_a_key_while_its_thread_looks_for_a_cycle() {
         let engine = locks.engine();
         let request = Request::plain(PlainRequest {
             key: locks.key("a"),
-            owner: 2,
+            owner: OwnerId(2),
             ttl: hour,
-            at_least: 0,
+            at_least: Token::NONE,
         });
         let Ok(Entered::Waiting(waiter)) = engine.requests().enter(&request, true) else {
             panic!("it is held");

@@ -17,6 +17,7 @@ use crate::engine::thread_state::ThreadState;
 use crate::engine::{Engine, after_op};
 use crate::sync::Ordering;
 use crate::table::{GROUPS_A_STEP, Layout, Visit};
+use crate::types::Tick;
 
 /// The number of cells that a turn visits between two readings of the clock. Each visit takes some
 /// hundred nanoseconds.
@@ -65,17 +66,17 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
 
     /// Turns the wheel to the thread's now.
     pub(in crate::engine) fn turn(self, thread: &mut ThreadState) {
-        let now = thread.now;
+        let current_tick = thread.tick;
         let turned = self.engine.table.turned_by(thread);
         let mut visits = VISITS_PER_READING;
         let advanced = self
             .engine
             .timers
             .wheel
-            .advance_to(&turned, now, |cell, tick| {
+            .advance_to(&turned, current_tick, |cell, tick| {
                 // Another thread has asked this turn to go on to a later tick, and left the rest to
                 // it.
-                thread.now = thread.now.max(tick);
+                thread.tick = thread.tick.max(tick);
                 visits -= 1;
                 if visits == 0 {
                     visits = VISITS_PER_READING;
@@ -97,13 +98,13 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
     #[inline(never)]
     fn read_clock(self, thread: &mut ThreadState) {
         let now = self.engine.time.precise_now();
-        thread.now = thread.now.max(self.engine.time.tick_of(now));
+        thread.tick = thread.tick.max(self.engine.time.tick_of(now));
     }
 
     /// The tick at which [`advance`](Self::advance) next has something to do.
-    pub(crate) fn next_due(self) -> Option<u64> {
+    pub(crate) fn next_due(self) -> Option<Tick> {
         if self.engine.table.wants_resize() {
-            return Some(0);
+            return Some(Tick::ZERO);
         }
         let trim = self.trim_due();
         let turn = self.engine.timers.wheel.next_due();
@@ -113,7 +114,7 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
     /// The same for a caller that is not woken when an earlier tick is registered. While another
     /// thread is turning the wheel, the answer is "now": the cells that it is visiting are in no
     /// list.
-    pub(crate) fn next_wakeup(self) -> Option<u64> {
+    pub(crate) fn next_wakeup(self) -> Option<Tick> {
         let due = self
             .engine
             .timers

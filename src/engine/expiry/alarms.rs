@@ -14,6 +14,7 @@ use crate::engine::thread_state::ThreadState;
 use crate::queue::Timer;
 use crate::sync::{Arc, Mutex};
 use crate::table::{Due, Layout};
+use crate::types::Tick;
 
 type Job<L> = Box<dyn FnOnce(&Engine<L>) + Send>;
 
@@ -22,7 +23,7 @@ pub(in crate::engine) struct Alarms<L: Layout>(Mutex<State<L>>);
 
 struct State<L: Layout> {
     /// By tick, and then in the order in which they were set.
-    jobs: SortedMap<(u64, u64), Job<L>>,
+    jobs: SortedMap<(Tick, u64), Job<L>>,
     count: u64,
     timer: Option<Timer>,
 }
@@ -65,7 +66,7 @@ impl<L: Layout> Wake for DueJob<L> {
 impl<L: Layout> ExpiryHandler<'_, L> {
     /// Runs the job when the wheel has come to that tick. Without a cell for the timer, it waits
     /// for the next alarm.
-    pub(crate) fn alarm(self, tick: u64, job: impl FnOnce(&Engine<L>) + Send + 'static) {
+    pub(crate) fn alarm(self, tick: Tick, job: impl FnOnce(&Engine<L>) + Send + 'static) {
         let engine = self.engine;
         if engine.is_closed() {
             return;
@@ -79,7 +80,7 @@ impl<L: Layout> ExpiryHandler<'_, L> {
     pub(crate) fn alarm_within(
         self,
         thread: &mut ThreadState,
-        tick: u64,
+        tick: Tick,
         job: impl FnOnce(&Engine<L>) + Send + 'static,
     ) {
         let mut state = self.engine.alarms.0.lock();
@@ -107,7 +108,7 @@ impl<L: Layout> ExpiryHandler<'_, L> {
 
     pub(in crate::engine) fn alarm_fired(self, thread: &mut ThreadState) {
         let mut state = self.engine.alarms.0.lock();
-        while let Some((_, job)) = state.jobs.pop_first_if(|&(due, _)| due <= thread.now) {
+        while let Some((_, job)) = state.jobs.pop_first_if(|&(due, _)| due <= thread.tick) {
             thread.wakes.push(self.waker_of(job));
         }
         if let Some(timer) = state.timer.take() {

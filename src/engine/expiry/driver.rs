@@ -19,6 +19,7 @@ use crate::sync::failpoint::failpoint;
 use crate::sync::process::Process;
 use crate::sync::wake::wake_before_blocking;
 use crate::sync::{Arc, MODELLED};
+use crate::types::Tick;
 use crate::wheel::Wheel;
 
 /// How long the driver waits after a panic, so that the cause can pass.
@@ -104,7 +105,7 @@ pub(super) fn turn(engine: &Engine, sleep: impl FnOnce(Option<Duration>)) {
     // Read before the check of the wheel, because the clock may be user code.
     let now = engine.time.precise_now();
     let next = engine.expiry().next_due();
-    if next == Some(0) {
+    if next == Some(Tick::ZERO) {
         // A resize is under way: go on with it.
         return;
     }

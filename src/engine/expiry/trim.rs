@@ -10,6 +10,7 @@
 
 use super::ExpiryHandler;
 use crate::table::{GROUPS_A_STEP, Layout};
+use crate::types::{Tick, Timestamp};
 
 impl<L: Layout> ExpiryHandler<'_, L> {
     /// Asks for a check of all keys, if most are not in use.
@@ -17,19 +18,19 @@ impl<L: Layout> ExpiryHandler<'_, L> {
         let leases = usize::try_from(self.engine.threads.totals().leases).unwrap_or(0);
         self.engine.table.begin_names_trim(leases);
         self.engine.table.begin_index_trim(leases);
-        if self.trim_due() == Some(0) {
+        if self.trim_due() == Some(Tick::ZERO) {
             self.engine.timers.wake_driver();
         }
     }
 
     /// The tick at which [`trim_some`](Self::trim_some) next has something to do.
-    pub(in crate::engine) fn trim_due(self) -> Option<u64> {
-        let now = self.engine.table.wants_index_trim().then_some(0);
-        now.or_else(|| self.engine.table.names_due())
+    pub(in crate::engine) fn trim_due(self) -> Option<Tick> {
+        let at_once = self.engine.table.wants_index_trim().then_some(Tick::ZERO);
+        at_once.or_else(|| self.engine.table.names_due())
     }
 
     /// Does a share of the work that is due at the clock reading `now`. False if there is none.
-    pub(in crate::engine) fn trim_some(self, now: u64) -> bool {
+    pub(in crate::engine) fn trim_some(self, now: Timestamp) -> bool {
         let engine = self.engine;
         let tick = self.engine.time.tick_of(now);
         if self.trim_due().is_none_or(|due| due > tick) {

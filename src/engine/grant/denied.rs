@@ -1,12 +1,10 @@
 //! Why a request was not granted, and the error that the caller gets for it.
 
-use std::time::Duration;
-
 use crate::engine::ticks::{BadTtl, Timeline};
 use crate::error::AcquireError;
 use crate::queue::PlainRequest;
 use crate::table::Contents;
-use crate::types::{FencingToken, OwnerId};
+use crate::types::{FencingToken, Nanos, OwnerId, Timestamp, Token};
 
 /// Why there is no lease.
 ///
@@ -15,14 +13,13 @@ use crate::types::{FencingToken, OwnerId};
 #[derive(Clone, Debug)]
 pub(crate) enum Denied {
     Held {
-        owner: u64,
-        token: u64,
-        /// In nanoseconds.
-        remaining: u64,
+        owner: OwnerId,
+        token: Token,
+        remaining: Nanos,
     },
     /// No lease holds the key, but it is under a lock-delay for this many nanoseconds.
     Delayed {
-        remaining: u64,
+        remaining: Nanos,
     },
     /// The blocking lease has just ended: ask again. Never leaves the engine.
     Again,
@@ -32,7 +29,7 @@ pub(crate) enum Denied {
 impl Denied {
     /// That lease is in the way, at the clock reading `now`.
     #[inline(always)]
-    pub(in crate::engine) fn held(time: &Timeline, lease: &Contents, now: u64) -> Self {
+    pub(in crate::engine) fn held(time: &Timeline, lease: &Contents, now: Timestamp) -> Self {
         Self::Held {
             owner: lease.owner,
             token: lease.token,
@@ -50,12 +47,12 @@ impl From<Denied> for AcquireError {
                 token,
                 remaining,
             } => Self::Held {
-                owner: OwnerId(owner),
+                owner,
                 token: FencingToken::granted(token),
-                remaining: Duration::from_nanos(remaining),
+                remaining: remaining.to_duration(),
             },
             Denied::Delayed { remaining } => Self::Delayed {
-                remaining: Duration::from_nanos(remaining),
+                remaining: remaining.to_duration(),
             },
             Denied::Again => Self::TimedOut,
             Denied::Other(error) => error,
@@ -72,7 +69,7 @@ impl PlainRequest {
             Some(BadTtl::TooLong { max }) => AcquireError::TtlTooLong { ttl, max },
             Some(BadTtl::NoAuthority) => AcquireError::AuthorityLost,
             None => AcquireError::TokensExhausted {
-                wanted: self.at_least,
+                wanted: self.at_least.0,
             },
         }
     }

@@ -6,7 +6,7 @@ use crate::engine::{Engine, after_op};
 use crate::error::AcquireError;
 use crate::queue::{Acquired, PlainRequest, Request};
 use crate::table::{Ask, Checks, Given, Granted, Layout, Refused};
-use crate::types::Mode;
+use crate::types::{Mode, Timestamp};
 
 /// Grants without the fast paths.
 #[derive(Clone, Copy)]
@@ -38,7 +38,7 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
     pub(super) fn grant_slow(
         self,
         state: Box<ThreadState>,
-        (now, hash): (u64, u64),
+        (now, hash): (Timestamp, u64),
         plain: &PlainRequest,
         mode: Mode,
     ) -> Result<Acquired, Denied> {
@@ -120,7 +120,7 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
         self,
         mut refused: Refused,
         ask: &Ask,
-        now: u64,
+        now: Timestamp,
     ) -> Result<Option<Granted>, Denied> {
         if matches!(refused, Refused::NoCell | Refused::ShardFull(_)) {
             self.engine.expiry().advance();
@@ -138,7 +138,7 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
     /// Grants within a limit on the number of leases. Counts the lease before it exists, so that
     /// there are never too many.
     #[cold]
-    fn grant_within_capacity(self, ask: &Ask, now: u64) -> Result<Option<Granted>, Denied> {
+    fn grant_within_capacity(self, ask: &Ask, now: Timestamp) -> Result<Option<Granted>, Denied> {
         let capacity = &self.engine.capacity;
         let mut swept = false;
         loop {

@@ -9,7 +9,7 @@ use crate::engine::MAX_AT_LEAST;
 use crate::error::{AcquireError, RenewError};
 use crate::queue::{Acquired, Request};
 use crate::table::{Ended, Handle, Layout, Name, RaiseFailure as Refused, RenewalFailure};
-use crate::types::{FencingToken, Mode};
+use crate::types::{FencingToken, Mode, Tick, Token};
 
 /// Why a counter was not raised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +78,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
     }
 
     /// Gives a live lease another deadline, and returns it. Its token stays.
-    pub(crate) fn set_deadline(self, name: &Name, deadline: u64) -> Result<u64, RenewalFailure> {
+    pub(crate) fn set_deadline(self, name: &Name, deadline: Tick) -> Result<Tick, RenewalFailure> {
         let engine = self.engine;
         let _intervention = self.intervene(name);
         engine.with(engine.time.now(), |thread| {
@@ -105,7 +105,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
     /// Gives all later grants of the key a higher token than `to`, if the lease is live. It may
     /// have ended by the time that this returns: only a renewal afterwards shows that it lasted so
     /// long.
-    pub(crate) fn raise(self, name: &Name, to: u64) -> Result<(), RaiseFailure> {
+    pub(crate) fn raise(self, name: &Name, to: Token) -> Result<(), RaiseFailure> {
         let now = self.engine.time.now();
         // A caller without a lease must not use up tokens.
         self.validate(name, now).map_err(RaiseFailure::Ended)?;

@@ -7,13 +7,13 @@ use crate::engine::Engine;
 use crate::engine::thread_state::{self, ThreadState};
 use crate::sync::hint::unlikely;
 use crate::table::{Cell, Contents, FEW, Given, Handle, Layout, Name, Table, Wanted};
-use crate::types::Key;
+use crate::types::{Key, Tick, Timestamp, Token};
 
 impl<L: Layout> Engine<L> {
     /// Whether the lease is still in the state in which the handle saw it, and lasts until that
     /// tick at least.
     #[inline(always)]
-    pub(crate) fn is_unchanged(&self, handle: Handle, key: Key, token: u64, until: u64) -> bool {
+    pub(crate) fn is_unchanged(&self, handle: Handle, key: Key, token: Token, until: Tick) -> bool {
         self.table.is_unchanged(handle, key, token, until)
     }
 
@@ -23,9 +23,9 @@ impl<L: Layout> Engine<L> {
         &self,
         handle: Handle,
         key: Key,
-        token: u64,
+        token: Token,
         wanted: &impl Wanted,
-    ) -> Option<(u64, Handle)> {
+    ) -> Option<(Tick, Handle)> {
         self.table.renew_unchanged(handle, key, token, wanted)
     }
 
@@ -37,14 +37,14 @@ impl<L: Layout> Engine<L> {
         handle: Handle,
         name: &Name,
         wanted: &impl Wanted,
-    ) -> Option<(u64, Handle)> {
+    ) -> Option<(Tick, Handle)> {
         self.table.renew_fast(handle, name, wanted)
     }
 
     /// Renews by token, if that is simple, and returns the new deadline. If this returns `None`,
     /// `renew_by_key` decides.
     #[inline(always)]
-    pub(crate) fn renew_by_key_fast(&self, name: &Name, wanted: &impl Wanted) -> Option<u64> {
+    pub(crate) fn renew_by_key_fast(&self, name: &Name, wanted: &impl Wanted) -> Option<Tick> {
         self.with_fast(
             #[inline(always)]
             |thread| self.table.renew_by_key_fast(thread, name, wanted),
@@ -60,7 +60,7 @@ impl<L: Layout> Engine<L> {
         name: &Name,
         bytes: Option<&[u8]>,
         ttl: Duration,
-    ) -> Option<u64> {
+    ) -> Option<Tick> {
         let routes = self.table.routes.as_ref()?;
         let time = &self.time;
         let now = time.now();
@@ -93,7 +93,7 @@ impl<L: Layout> Engine<L> {
     /// Releases by token, if that is simple. If this returns false, `release_by_key`
     /// decides.
     #[inline(always)]
-    pub(crate) fn release_by_key_fast(&self, name: &Name, now: u64) -> bool {
+    pub(crate) fn release_by_key_fast(&self, name: &Name, now: Timestamp) -> bool {
         let is_live = |deadline| self.time.is_before(now, deadline);
         let Some(mut state) = self.take_fast() else {
             return false;
@@ -106,7 +106,7 @@ impl<L: Layout> Engine<L> {
     /// The lease of the key that is live at the clock reading `now`, if it is found simply. If this
     /// returns `None`, `live` decides.
     #[inline(always)]
-    pub(crate) fn live_fast(&self, key: Key, hash: u64, now: u64) -> Option<Contents> {
+    pub(crate) fn live_fast(&self, key: Key, hash: u64, now: Timestamp) -> Option<Contents> {
         let is_live = |deadline| self.time.is_before(now, deadline);
         self.with_fast(
             #[inline(always)]
@@ -122,8 +122,8 @@ impl<L: Layout> Engine<L> {
     pub(crate) fn release_simple(
         &self,
         located: (Handle, Option<Cell<'_>>),
-        deadline: u64,
-        token: u64,
+        deadline: Tick,
+        token: Token,
     ) -> bool {
         let now = self.time.now_at_most();
         self.time.vouches_for_all(now) && self.release_by_word(now, located, deadline, token)
@@ -134,9 +134,9 @@ impl<L: Layout> Engine<L> {
     pub(crate) fn release_guarded(
         &self,
         handle: Handle,
-        deadline: u64,
+        deadline: Tick,
         key: Key,
-        token: u64,
+        token: Token,
     ) -> Result<(), ReleaseFailure> {
         let now = self.time.now_for(deadline);
         if !handle.is_in_session() && handle.queued_code().is_none() {
@@ -162,9 +162,9 @@ impl<L: Layout> Engine<L> {
     pub(crate) fn release(
         &self,
         located: (Handle, Option<Cell<'_>>),
-        deadline: u64,
+        deadline: Tick,
         key: Key,
-        token: u64,
+        token: Token,
     ) -> Result<(), ReleaseFailure> {
         if self.release_simple(located, deadline, token) {
             return Ok(());
@@ -177,9 +177,9 @@ impl<L: Layout> Engine<L> {
     pub(crate) fn release_dropped(
         &self,
         (handle, cell): (Handle, Option<Cell<'_>>),
-        deadline: u64,
+        deadline: Tick,
         key: Key,
-        token: u64,
+        token: Token,
     ) {
         let now = self.time.now_for(deadline);
         if !self.release_by_word(now, (handle, cell), deadline, token) {
@@ -193,10 +193,10 @@ impl<L: Layout> Engine<L> {
     #[inline(always)]
     pub(crate) fn release_fast(
         &self,
-        now: u64,
+        now: Timestamp,
         (handle, cell): (Handle, Option<Cell<'_>>),
-        deadline: u64,
-        (key, token): (Key, u64),
+        deadline: Tick,
+        (key, token): (Key, Token),
     ) -> bool {
         self.release_by_word(now, (handle, cell), deadline, token)
             || self.release_in_place_only(handle, key, token, now)
@@ -206,10 +206,10 @@ impl<L: Layout> Engine<L> {
     #[inline(always)]
     pub(crate) fn release_recorded(
         &self,
-        now: u64,
+        now: Timestamp,
         handle: Handle,
-        deadline: u64,
-        token: u64,
+        deadline: Tick,
+        token: Token,
     ) -> bool {
         self.release_by_word(now, (handle, None), deadline, token)
             || self.release_in_place(handle, token, now)
@@ -221,7 +221,7 @@ impl<L: Layout> Engine<L> {
     pub(crate) fn release_unchanged<T>(
         &self,
         leases: std::slice::Iter<'_, T>,
-        parts: impl Fn(&T) -> (Handle, &Key, u64),
+        parts: impl Fn(&T) -> (Handle, &Key, Token),
     ) -> usize {
         let Some(mut state) = self.take_fast() else {
             return 0;
@@ -230,7 +230,7 @@ impl<L: Layout> Engine<L> {
         if !state.is_limited {
             for (handle, key, token) in leases.map(parts) {
                 let cell = self.table.cell(handle.cell());
-                let is_released = token != 0
+                let is_released = token != Token::NONE
                     && (Table::<L>::release_by_grant_word(&mut state, handle, token, cell) || {
                         unlikely();
                         (self.queues()).release_in_lane(&mut state, handle, (*key, token), |_| true)
@@ -259,10 +259,10 @@ impl<L: Layout> Engine<L> {
     #[inline(always)]
     fn release_by_word(
         &self,
-        now: u64,
+        now: Timestamp,
         (handle, cell): (Handle, Option<Cell<'_>>),
-        deadline: u64,
-        token: u64,
+        deadline: Tick,
+        token: Token,
     ) -> bool {
         if self.time.is_before(now, deadline)
             && let Some(mut state) = self.take_fast()
@@ -307,7 +307,7 @@ impl<L: Layout> Engine<L> {
 
     /// All other drops. The caller makes one call: a second one after it would cost registers.
     #[inline(always)]
-    fn drop_changed(&self, handle: Handle, key: Key, token: u64, now: u64) {
+    fn drop_changed(&self, handle: Handle, key: Key, token: Token, now: Timestamp) {
         unlikely();
         if handle.is_in_session() || handle.queued_code().is_some() || self.observers.is_on() {
             return self.drop_slow(handle, key, token, now);
@@ -317,7 +317,7 @@ impl<L: Layout> Engine<L> {
 
     #[cold]
     #[inline(never)]
-    fn drop_in_place_or_slow(&self, handle: Handle, key: Key, token: u64, now: u64) {
+    fn drop_in_place_or_slow(&self, handle: Handle, key: Key, token: Token, now: Timestamp) {
         if !self.leases().may_be_taken_over(key) && self.release_in_place(handle, token, now) {
             self.leases().released_in_table(key, token);
         } else {
@@ -327,7 +327,7 @@ impl<L: Layout> Engine<L> {
 
     #[cold]
     #[inline(never)]
-    fn drop_slow(&self, handle: Handle, key: Key, token: u64, now: u64) {
+    fn drop_slow(&self, handle: Handle, key: Key, token: Token, now: Timestamp) {
         if let Some(coordinator) = self.coordinator()
             && coordinator.drop_guard(handle.entry())
         {
@@ -343,8 +343,8 @@ impl<L: Layout> Engine<L> {
         &self,
         handle: Handle,
         key: Key,
-        token: u64,
-        now: u64,
+        token: Token,
+        now: Timestamp,
     ) -> Result<(), ReleaseFailure> {
         self.release_any(handle, key, token, now, false)
     }
@@ -354,8 +354,8 @@ impl<L: Layout> Engine<L> {
         &self,
         handle: Handle,
         key: Key,
-        token: u64,
-        now: u64,
+        token: Token,
+        now: Timestamp,
         dropped: bool,
     ) -> Result<(), ReleaseFailure> {
         let leases = self.leases();
@@ -370,7 +370,13 @@ impl<L: Layout> Engine<L> {
 
     #[cold]
     #[inline(never)]
-    fn release_in_place_only(&self, handle: Handle, key: Key, token: u64, now: u64) -> bool {
+    fn release_in_place_only(
+        &self,
+        handle: Handle,
+        key: Key,
+        token: Token,
+        now: Timestamp,
+    ) -> bool {
         let leases = self.leases();
         leases.is_sure(key, now)
             && self.release_in_place(handle, token, now)
@@ -379,7 +385,7 @@ impl<L: Layout> Engine<L> {
 
     /// Releases a live lease whose cell is as the handle saw it, anywhere in its bucket.
     #[inline(always)]
-    pub(crate) fn release_in_place(&self, handle: Handle, token: u64, now: u64) -> bool {
+    pub(crate) fn release_in_place(&self, handle: Handle, token: Token, now: Timestamp) -> bool {
         let Some(mut state) = self.take_fast() else {
             return false;
         };
@@ -403,11 +409,11 @@ impl<L: Layout> Engine<L> {
     #[inline(always)]
     pub(crate) fn release_in_chunk(
         &self,
-        now: &mut u64,
+        now: &mut Timestamp,
         (handle, cell): (Handle, Option<Cell<'_>>),
-        deadline: u64,
+        deadline: Tick,
         key: Key,
-        token: u64,
+        token: Token,
     ) -> Result<(), ReleaseFailure> {
         if self.time.vouches_for_all(*now)
             && self.release_fast(*now, (handle, cell), deadline, (key, token))

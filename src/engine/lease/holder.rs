@@ -17,7 +17,7 @@
 use super::LeaseHandler;
 use crate::engine::seam::{Member, Op};
 use crate::table::{Ended, FIRST_ENTRY, Handle, Layout, Name};
-use crate::types::Key;
+use crate::types::{Key, Timestamp, Token};
 
 /// Why a holder's release has not found its lease in force.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub(crate) enum ReleaseFailure {
 impl<L: Layout> LeaseHandler<'_, L> {
     /// Whether the key's term is valid at that reading, and its shard is not exported.
     #[inline(always)]
-    pub(crate) fn is_sure(self, key: Key, now: u64) -> bool {
+    pub(crate) fn is_sure(self, key: Key, now: Timestamp) -> bool {
         let engine = self.engine;
         (engine.time.vouches_for_all(now) || !engine.terms().has_lapsed(key))
             && !engine.shards().is_exported(key)
@@ -54,7 +54,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
     /// Called after a holder has ended a lease in the table. An export may have read it just
     /// before. False if no courier takes the release there: then it counts as failed.
     #[inline(always)]
-    pub(in crate::engine) fn released_in_table(self, key: Key, token: u64) -> bool {
+    pub(in crate::engine) fn released_in_table(self, key: Key, token: Token) -> bool {
         if !self.engine.shards().is_exported(key) {
             return true;
         }
@@ -64,7 +64,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
 
     #[cold]
     #[inline(never)]
-    fn forward_release(self, lease: (Key, u64), entry: u64, unclean: bool) {
+    fn forward_release(self, lease: (Key, Token), entry: u64, unclean: bool) {
         let op = Op::Release { unclean };
         self.engine
             .forwarding()
@@ -105,7 +105,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
     pub(super) fn release_in_doubt(
         self,
         handle: Handle,
-        (key, token): (Key, u64),
+        (key, token): (Key, Token),
         dropped: bool,
     ) -> Result<(), ReleaseFailure> {
         let release = || self.release_slow(handle, key, token, self.engine.time.now(), dropped);
@@ -131,7 +131,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
     /// The token under which the table has such a lease. An entry may have one from before an
     /// upgrade.
     #[inline]
-    pub(crate) fn counted_token(self, key: Key, token: u64) -> Option<u64> {
+    pub(crate) fn counted_token(self, key: Key, token: Token) -> Option<Token> {
         self.engine
             .records()?
             .counted_token(self.engine, (key, token))

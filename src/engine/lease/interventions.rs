@@ -39,7 +39,7 @@ use foldhash::fast::RandomState;
 use super::LeaseHandler;
 use crate::sync::{Arc, AtomicU64, MODELLED, Mutex, Ordering};
 use crate::table::{Layout, Name};
-use crate::types::Key;
+use crate::types::{Key, OwnerId};
 
 const COUNTER_BITS: u32 = if MODELLED { 1 } else { 10 };
 /// One finished intervention. The bits below count those under way.
@@ -50,7 +50,7 @@ const FINISHED: u64 = 1 << 20;
 pub(crate) struct Interventions {
     slots: OnceLock<Box<[Slot; 1 << COUNTER_BITS]>>,
     /// By owner.
-    watches: Mutex<HashMap<u64, Vec<Arc<WatchedKeys>>, RandomState>>,
+    watches: Mutex<HashMap<OwnerId, Vec<Arc<WatchedKeys>>, RandomState>>,
 }
 
 /// Shared by some owners.
@@ -82,7 +82,7 @@ pub(crate) struct Intervention<'e> {
 /// Counts the interventions in some keys of one owner, until [`Interventions::unwatch`].
 #[derive(Debug)]
 pub(crate) struct KeyWatch {
-    owner: u64,
+    owner: OwnerId,
     watched: Arc<WatchedKeys>,
     /// The number of the transaction's first locks that it covers.
     pub(crate) covered: usize,
@@ -93,23 +93,23 @@ pub(crate) struct KeyWatch {
 impl Interventions {
     /// The counter of that owner. From now on, interventions are counted.
     #[inline]
-    pub(crate) fn counter(&self, owner: u64) -> &InterventionCounter {
+    pub(crate) fn counter(&self, owner: OwnerId) -> &InterventionCounter {
         &self.slot(owner).counter
     }
 
     pub(crate) fn begin_counting(&self) {
-        self.slot(0);
+        self.slot(OwnerId(0));
     }
 
     #[inline]
-    fn slot(&self, owner: u64) -> &Slot {
+    fn slot(&self, owner: OwnerId) -> &Slot {
         let new = || Box::new(std::array::from_fn(|_| Slot::default()));
-        let at = owner.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - COUNTER_BITS);
+        let at = owner.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - COUNTER_BITS);
         &self.slots.get_or_init(new)[at as usize]
     }
 
     /// Begins an intervention in a lease of that owner, which the caller has found.
-    pub(crate) fn begin(&self, owner: u64, key: Key) -> Option<Intervention<'_>> {
+    pub(crate) fn begin(&self, owner: OwnerId, key: Key) -> Option<Intervention<'_>> {
         self.slots.get()?;
         let slot = self.slot(owner);
         slot.counter.begin();
@@ -137,16 +137,16 @@ impl Interventions {
 
     /// Called before a transaction of that owner reads the locks that it resumes. Returns the count
     /// before.
-    pub(crate) fn count_resumption(&self, owner: u64) -> u64 {
+    pub(crate) fn count_resumption(&self, owner: OwnerId) -> u64 {
         self.slot(owner).resumptions.fetch_add(1, Ordering::SeqCst)
     }
 
     #[inline]
-    pub(crate) fn resumptions(&self, owner: u64) -> u64 {
+    pub(crate) fn resumptions(&self, owner: OwnerId) -> u64 {
         self.slot(owner).resumptions.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn watch(&self, owner: u64) -> KeyWatch {
+    pub(crate) fn watch(&self, owner: OwnerId) -> KeyWatch {
         let watched = Arc::new(WatchedKeys::default());
         self.watches
             .lock()

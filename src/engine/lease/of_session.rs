@@ -6,7 +6,7 @@ use crate::error::SessionError;
 use crate::queue::{Holder, SessionCore};
 use crate::sync::Arc;
 use crate::table::{Ended, Layout, RenewalFailure};
-use crate::types::Key;
+use crate::types::{Key, Token};
 
 impl<L: Layout> LeaseHandler<'_, L> {
     /// Renews, checks or ends the leases that have moved. The answers are for those that are on
@@ -51,7 +51,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
     }
 
     /// Whether that lease is here, with a deadline of its own.
-    pub(crate) fn is_imported(self, key: Key, token: u64) -> bool {
+    pub(crate) fn is_imported(self, key: Key, token: Token) -> bool {
         let engine = self.engine;
         let name = self.engine.name(key, token);
         let in_session = |holder: &Holder| holder.session.as_ref().map(drop);

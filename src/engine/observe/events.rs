@@ -11,7 +11,7 @@ use crate::events::{Event, EventKind};
 use crate::queue::Holder;
 use crate::sync::Arc;
 use crate::table::{Contents, Layout, LeaseEnd, Name, UNKNOWN_TIME};
-use crate::types::{FencingToken, Key, Loss, Mode, OwnerId, Timestamp};
+use crate::types::{FencingToken, Key, Loss, Mode, Tick, Timestamp};
 
 /// A change of a lease, as events report it.
 #[derive(Clone, Copy, Debug)]
@@ -20,7 +20,7 @@ pub(in crate::engine) struct Change {
     contents: Contents,
     mode: Mode,
     /// When the lease was granted, if that is known.
-    granted: Option<u64>,
+    granted: Option<Timestamp>,
 }
 
 impl Change {
@@ -38,7 +38,7 @@ impl Change {
     pub(in crate::engine) fn of_range(
         kind: EventKind,
         contents: Contents,
-        granted: Option<u64>,
+        granted: Option<Timestamp>,
     ) -> Self {
         Self {
             granted,
@@ -116,7 +116,7 @@ impl<'e, L: Layout> EventHandler<'e, L> {
             .granted
             .filter(|_| ends && self.shards.table.labels_all())
         {
-            let held = now.saturating_sub(granted);
+            let held = now.nanos_since(granted);
             self.metrics.held(thread, held);
         }
         let name = match &thread.named {
@@ -158,11 +158,11 @@ impl<'e, L: Layout> EventHandler<'e, L> {
         self,
         thread: &mut ThreadState,
         lease: &Contents,
-        (name, granted): (Option<Arc<str>>, Option<u64>),
+        (name, granted): (Option<Arc<str>>, Option<Timestamp>),
     ) {
         let now = self.time.now();
         if let Some(granted) = granted {
-            let held = now.saturating_sub(granted);
+            let held = now.nanos_since(granted);
             self.metrics.held(thread, held);
         }
         let kinds = &[EventKind::Released, EventKind::Reclaimed];
@@ -175,7 +175,7 @@ impl<'e, L: Layout> EventHandler<'e, L> {
         thread: &mut ThreadState,
         kinds: &[EventKind],
         (lease, name): (&Contents, Option<Arc<str>>),
-        now: u64,
+        now: Timestamp,
     ) {
         let event = |&kind| Event {
             name: name.clone(),
@@ -227,7 +227,7 @@ impl<'e, L: Layout> EventHandler<'e, L> {
         self,
         thread: &mut ThreadState,
         name: &Name,
-        deadline: u64,
+        deadline: Tick,
     ) {
         if !thread.observed {
             return;
@@ -242,13 +242,13 @@ impl<'e, L: Layout> EventHandler<'e, L> {
     }
 
     #[inline]
-    fn event(self, kind: EventKind, now: u64, lease: &Contents) -> Event {
+    fn event(self, kind: EventKind, now: Timestamp, lease: &Contents) -> Event {
         Event {
             kind,
-            at: Timestamp::from_nanos(now),
+            at: now,
             key: lease.key,
             name: None,
-            owner: OwnerId(lease.owner),
+            owner: lease.owner,
             token: FencingToken::granted(lease.token),
             mode: lease.mode.get(),
             deadline: self.time.start_of(lease.deadline),

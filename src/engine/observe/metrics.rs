@@ -5,7 +5,7 @@ use crate::engine::thread_state::ThreadState;
 use crate::error::Cycle;
 use crate::events::Event;
 use crate::sync::{AtomicU64, Ordering};
-use crate::types::Key;
+use crate::types::{Key, Nanos, Token};
 
 /// Whether there can be a recorder or a subscriber.
 pub(super) const HAS_REPORTERS: bool = cfg!(any(feature = "metrics", feature = "tracing"));
@@ -23,7 +23,7 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    pub(crate) fn waited(&self, thread: &mut ThreadState, nanos: u64) {
+    pub(crate) fn waited(&self, thread: &mut ThreadState, nanos: Nanos) {
         self.waited.fetch_add(1, Ordering::Relaxed);
         #[cfg(feature = "histograms")]
         self.waits.record(nanos);
@@ -42,12 +42,12 @@ impl Metrics {
         Report::Deadlock(Box::new(cycle.clone()))
     }
 
-    pub(crate) fn auto_renewal_ended(&self, thread: &mut ThreadState, key: Key, token: u64) {
+    pub(crate) fn auto_renewal_ended(&self, thread: &mut ThreadState, key: Key, token: Token) {
         later(thread, || Report::AutoRenewalEnded(key, token));
         let _ = self;
     }
 
-    pub(crate) fn held(&self, thread: &mut ThreadState, nanos: u64) {
+    pub(crate) fn held(&self, thread: &mut ThreadState, nanos: Nanos) {
         #[cfg(feature = "histograms")]
         self.held.record(nanos);
         later(thread, || Report::Held(nanos));
@@ -113,10 +113,10 @@ impl Default for Times {
 
 #[cfg(feature = "histograms")]
 impl Times {
-    fn record(&self, nanos: u64) {
+    fn record(&self, nanos: Nanos) {
         // The histogram grows with its values. If there is no memory for that, this value is not
         // counted.
-        let _ = self.0.lock().record(nanos);
+        let _ = self.0.lock().record(nanos.0);
     }
 
     fn get(&self) -> hdrhistogram::Histogram<u64> {

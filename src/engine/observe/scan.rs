@@ -21,7 +21,7 @@ use crate::engine::thread_state::ThreadState;
 use crate::engine::{Engine, Seen};
 use crate::queue::KeyQueue;
 use crate::table::{Collected, Contents, Layout};
-use crate::types::{Key, Mode};
+use crate::types::{Key, Mode, Timestamp};
 
 /// One item of a scan.
 pub(crate) enum Scanned<'q> {
@@ -49,7 +49,7 @@ impl<'e, L: Layout> Scan<'e, L> {
     }
 
     /// Calls `visit` for all keys, each with the clock reading at which it was seen.
-    pub(in crate::engine) fn all(self, mut visit: impl FnMut(Scanned<'_>, u64)) {
+    pub(in crate::engine) fn all(self, mut visit: impl FnMut(Scanned<'_>, Timestamp)) {
         let bits = self.class_bits();
         let mut collected = Collected::default();
         for class in 0..1 << bits {
@@ -62,7 +62,7 @@ impl<'e, L: Layout> Scan<'e, L> {
         self,
         (class, bits): (usize, u32),
         collected: &mut Collected,
-        mut visit: impl FnMut(Scanned<'_>, u64),
+        mut visit: impl FnMut(Scanned<'_>, Timestamp),
     ) {
         let engine = self.engine;
         let now = engine.time.now();
@@ -70,7 +70,7 @@ impl<'e, L: Layout> Scan<'e, L> {
             engine.table.collect(thread, class, bits, collected);
             thread.refresh_now(&engine.time);
             let Collected { leases, marked } = &mut *collected;
-            let over = leases.iter().filter(|lease| lease.deadline <= thread.now);
+            let over = leases.iter().filter(|lease| lease.deadline <= thread.tick);
             let over = over.filter(|lease| lease.mode != Mode::Exclusive.into());
             marked.extend(over.map(|lease| lease.key));
             marked.compact_sort();
@@ -93,7 +93,7 @@ impl<'e, L: Layout> Scan<'e, L> {
     /// The lease, if it is live. One that is over is ended: if a scan leaves out a lease, the
     /// caller must not see it renewed later by a thread that read the clock before (I4).
     fn seen_live(self, thread: &mut ThreadState, lease: &Contents) -> Option<Contents> {
-        if lease.deadline > thread.now {
+        if lease.deadline > thread.tick {
             return Some(*lease);
         }
         let name = self.engine.name(lease.key, lease.token);

@@ -1,7 +1,5 @@
 //! Snapshots of keys, with their holders and waiters.
 
-use std::time::Duration;
-
 use super::{Scan, Scanned};
 use crate::collections::map::Entry;
 use crate::collections::{CompactSort, SortedMap};
@@ -9,7 +7,7 @@ use crate::engine::lease_times;
 use crate::queue::KeyQueue;
 use crate::snapshot::{HolderSnapshot, KeySnapshot, WaiterSnapshot};
 use crate::table::{Contents, Layout};
-use crate::types::{FencingToken, Key, OwnerId};
+use crate::types::{FencingToken, Key, Timestamp};
 
 impl<L: Layout> Scan<'_, L> {
     /// Snapshots of all keys that are held, waited for or under a lock-delay, in their order.
@@ -38,23 +36,23 @@ impl<L: Layout> Scan<'_, L> {
         keys
     }
 
-    fn queue_snapshot(self, key: Key, queue: &KeyQueue, now: u64) -> KeySnapshot {
+    fn queue_snapshot(self, key: Key, queue: &KeyQueue, now: Timestamp) -> KeySnapshot {
         let tick = self.engine.time.tick_of(now);
-        let age = |since: u64| Duration::from_nanos(now.saturating_sub(since));
+        let age = |since: Timestamp| now.saturating_duration_since(since);
         let (over, lock_delay_end) = lease_times::over_and_delayed(&self.engine.time, queue, tick);
         let holders = queue.holders.iter();
         let holders = holders.filter(|holder| !over.contains_key(&holder.token));
         let holders = holders.map(|holder| HolderSnapshot {
-            owner: OwnerId(holder.owner),
+            owner: holder.owner,
             token: FencingToken::granted(holder.token),
             mode: holder.mode_at(tick),
             entries: holder.count(tick),
             age: holder.granted.map(age),
-            remaining: Duration::from_nanos(lease_times::remaining(&self.engine.time, holder, now)),
+            remaining: lease_times::remaining(&self.engine.time, holder, now).to_duration(),
             in_session: holder.session.is_some(),
         });
         let waiters = queue.waiters().map(|waiter| WaiterSnapshot {
-            owner: OwnerId(waiter.request.plain.owner),
+            owner: waiter.request.plain.owner,
             mode: waiter.request.mode,
             age: age(waiter.since),
             upgrades: waiter.request.upgrade.is_some(),
@@ -70,7 +68,7 @@ impl<L: Layout> Scan<'_, L> {
     }
 
     /// A snapshot of one lease in the table. The key may have others.
-    fn plain_snapshot(self, lease: &Contents, now: u64) -> KeySnapshot {
+    fn plain_snapshot(self, lease: &Contents, now: Timestamp) -> KeySnapshot {
         let Contents {
             key,
             token,
@@ -79,13 +77,13 @@ impl<L: Layout> Scan<'_, L> {
             mode,
         } = *lease;
         let granted = self.engine.table.granted_at(key, token);
-        let age = granted.map(|granted| Duration::from_nanos(now.saturating_sub(granted)));
+        let age = granted.map(|granted| now.saturating_duration_since(granted));
         KeySnapshot {
             key,
             name: self.engine.table.shown_name(key),
             range: None,
             holders: vec![HolderSnapshot {
-                owner: OwnerId(owner),
+                owner,
                 token: FencingToken::granted(token),
                 mode: mode.get(),
                 entries: 1,

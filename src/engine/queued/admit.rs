@@ -18,7 +18,7 @@ use crate::events::EventKind;
 use crate::queue::{Acquired, Holder, LeaseOptions, Request, Shortage};
 use crate::sync::failpoint::failpoint;
 use crate::table::{Ask, Contents, FIRST_ENTRY, Layout, Refused};
-use crate::types::Mode;
+use crate::types::{Mode, Tick, Timestamp, Token};
 
 /// Why an acquisition is not granted its key now.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ enum Rival<'l> {
 
 impl Rival<'_> {
     /// By the end, and then by the token.
-    fn rank(&self) -> (u64, u64) {
+    fn rank(&self) -> (Tick, Token) {
         match self {
             Self::Queued(holder) => (holder.until(), holder.token),
             Self::InTable(lease) => (lease.deadline, lease.token),
@@ -81,7 +81,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     pub(super) fn admit(
         &mut self,
         request: &Request,
-        now: u64,
+        now: Timestamp,
         arrival: Arrival,
     ) -> Result<Acquired, Obstacle> {
         let base = self.base;
@@ -163,7 +163,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             // Others may have been granted the key in the table since the clock was read. A lease
             // with a later token is granted later.
             self.refresh_now();
-            if !session.add_lease(self.thread.now, (self.key, token), self.hash, deadline) {
+            if !session.add_lease(self.thread.tick, (self.key, token), self.hash, deadline) {
                 base.table.uncount(|| self.key);
                 // The caller tidies up, which drops the empty queue with its mark.
                 return Err(Denied::Other(AcquireError::SessionOver).into());
@@ -180,7 +180,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// Finds a slot for a new lease within the limit on the number of leases (`capacity.rs`).
     /// Returns true if it is the slot of a lease of this very key that has just ended: so a key
     /// that passes on to its next waiter is never short of a slot.
-    fn find_slot(&mut self, ask: &Ask, arrival: Arrival, now: u64) -> Result<bool, Obstacle> {
+    fn find_slot(&mut self, ask: &Ask, arrival: Arrival, now: Timestamp) -> Result<bool, Obstacle> {
         let base = self.base;
         let thread = &mut *self.thread;
         let held = |lease: Contents| Obstacle::Denied(Denied::held(&base.time, &lease, now));
@@ -214,8 +214,8 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     /// Why the request is not admitted.
-    pub(super) fn busy(&mut self, request: &Request, now: u64) -> Obstacle {
-        if let Some(denied) = self.rival(request.mode, 0, now) {
+    pub(super) fn busy(&mut self, request: &Request, now: Timestamp) -> Obstacle {
+        if let Some(denied) = self.rival(request.mode, Token::NONE, now) {
             return denied.into();
         }
         // If the first waiter is tried again at a tick, this caller is not granted the key before
@@ -227,7 +227,7 @@ impl<L: Layout> LockedQueue<'_, L> {
                 // has to use that time.
                 let now = self.refresh_now();
                 let remaining = self.base.time.nanos_until(until, now);
-                let is_over = self.queue.delayed_until == reuses_slot && until <= self.thread.now;
+                let is_over = self.queue.delayed_until == reuses_slot && until <= self.thread.tick;
                 Obstacle::Denied(if is_over {
                     Denied::Again
                 } else {
@@ -247,7 +247,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// are taken, it is the one whose end frees a permit. If the caller is blocked only by waiters,
     /// it is the lease that lasts longest. So the answer depends only on which leases are held, and
     /// not on where they are stored: replicas have to give the same answers.
-    pub(super) fn rival(&mut self, mode: Mode, but: u64, now: u64) -> Option<Denied> {
+    pub(super) fn rival(&mut self, mode: Mode, but: Token, now: Timestamp) -> Option<Denied> {
         self.queue.holders.inflate();
         let time = &self.base.time;
         let queue = &*self.queue;
@@ -277,7 +277,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         }?;
         Some(match rival {
             // The lease's session has been closed since the queue was swept.
-            Rival::Queued(holder) if holder.until() <= self.thread.now => Denied::Again,
+            Rival::Queued(holder) if holder.until() <= self.thread.tick => Denied::Again,
             Rival::Queued(holder) => Denied::Held {
                 owner: holder.owner,
                 token: holder.token,

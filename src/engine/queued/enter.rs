@@ -20,7 +20,7 @@ use crate::queue::{Acquired, Entered, KeyQueue, Request, Shortage, WaitPolicy, W
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
 use crate::table::{Contents, Given, Layout, Marked};
-use crate::types::{MAX_PERMITS, Mode};
+use crate::types::{MAX_PERMITS, Mode, Tick, Timestamp};
 
 /// The resources that an acquisition may wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,7 +149,7 @@ impl<L: Layout> LockedKey<'_, L> {
             self.serve();
             let now = self.refresh_now();
             if let Some(session) = &request.session
-                && session.is_over(self.thread.now)
+                && session.is_over(self.thread.tick)
             {
                 return Err(Denied::Other(AcquireError::SessionOver));
             }
@@ -222,7 +222,7 @@ impl<L: Layout> LockedKey<'_, L> {
     }
 
     /// Asks the key's queue, or an empty one if the key has none.
-    fn ask_queue(&mut self, request: &Request, now: u64) -> Result<Acquired, Obstacle> {
+    fn ask_queue(&mut self, request: &Request, now: Timestamp) -> Result<Acquired, Obstacle> {
         let Some(mut queued) = self.light_queue() else {
             let mut crowded = || {
                 request.mode != Mode::Exclusive
@@ -284,7 +284,7 @@ impl<L: Layout> LockedKey<'_, L> {
             queue
         } else {
             if wants {
-                let ask = request.plain.ask(hash, 0, request.mode);
+                let ask = request.plain.ask(hash, Tick::ZERO, request.mode);
                 marked = base.table.put_lone_mark(self.thread, &ask);
             }
             // The key may be held all the same, whatever else the caller wants.

@@ -8,19 +8,19 @@ use crate::engine::seam::{Member, Op};
 use crate::error::AcquireError;
 use crate::queue::{Acquired, Holder, LeaveOutcome, Request};
 use crate::table::{BY_TOKEN, Handle, Layout, Name};
-use crate::types::{Key, Loss, Mode};
+use crate::types::{Key, Loss, Mode, Tick, Timestamp, Token};
 
 impl<L: Layout> RequestHandler<'_, L> {
     /// Notes that the entry has no guard any more. The entry stays, and can be left by token.
     #[inline]
-    pub(crate) fn unguard(self, handle: Handle, key: Key, token: u64) {
+    pub(crate) fn unguard(self, handle: Handle, key: Key, token: Token) {
         if !(handle.is_in_session() && self.engine.sessions().unguard(handle, key, token)) {
             self.unguard_slow(handle, key, token);
         }
     }
 
     #[inline(never)]
-    fn unguard_slow(self, handle: Handle, key: Key, token: u64) {
+    fn unguard_slow(self, handle: Handle, key: Key, token: Token) {
         if let Some(coordinator) = self.engine.coordinator()
             && coordinator.detach(handle.entry())
         {
@@ -47,7 +47,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             if self.engine.shards().is_exported(name.key) {
                 return false;
             }
-            let tick = queued.thread.now;
+            let tick = queued.thread.tick;
             let cancel = |holder: &mut Holder| holder.cancel(name.entry, tick);
             let token = queued.queue.holders.current(name.token);
             if queued.change_holder(token, false, cancel) == Some(LeaveOutcome::Last) {
@@ -62,7 +62,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(in crate::engine) fn fail_entry(self, name: &Name) {
         let after = |tick, length| self.engine.time.after(tick, length);
         self.change_lease(name, |queued| {
-            let tick = queued.thread.now;
+            let tick = queued.thread.tick;
             let fail = |holder: &mut Holder| holder.fail(name.entry, tick, after);
             queued.queue.holders.change(name.token, fail);
         });
@@ -77,16 +77,16 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// The deadline of that entry of a lease that a queue holds, whatever the other entries ask
     /// for.
-    pub(crate) fn entry_deadline(self, name: &Name) -> Option<u64> {
+    pub(crate) fn entry_deadline(self, name: &Name) -> Option<Tick> {
         self.read_holder(name, |holder| holder.entry_deadline(name.entry))
     }
 
     /// Makes the guard's entry ask for that mode, if the lease covers it now. Then the lease keeps
     /// it when the other entries are left. Returns the token under which the lease has that mode;
     /// `None` if it does not cover it.
-    pub(crate) fn keep_mode(self, name: &Name, mode: Mode) -> Option<u64> {
+    pub(crate) fn keep_mode(self, name: &Name, mode: Mode) -> Option<Token> {
         self.change_lease(name, |queued| {
-            let tick = queued.thread.now;
+            let tick = queued.thread.tick;
             queued.queue.holders.change(name.token, |holder| {
                 let kept = holder.mode.covers(mode)
                     && holder.set_mode(name.entry, tick, |own| own.join(mode));
@@ -101,11 +101,11 @@ impl<L: Layout> LockedQueue<'_, L> {
     pub(super) fn new_holder(
         &self,
         request: &Request,
-        token: u64,
-        now: u64,
-        deadline: u64,
+        token: Token,
+        now: Timestamp,
+        deadline: Tick,
     ) -> Holder {
-        let mut entry = lease_times::entry(&self.base.time, self.thread.now, request, deadline);
+        let mut entry = lease_times::entry(&self.base.time, self.thread.tick, request, deadline);
         // As if it came from the table, which does not track guards.
         entry.unguarded |= request.fits_table();
         let mut holder = Holder::new(token, request.plain.owner, Some(now), entry);
@@ -117,11 +117,11 @@ impl<L: Layout> LockedQueue<'_, L> {
     pub(super) fn enter_again(
         &mut self,
         request: &Request,
-        token: u64,
-        now: u64,
+        token: Token,
+        now: Timestamp,
     ) -> Result<Acquired, Denied> {
         let time = &self.base.time;
-        let tick = self.thread.now;
+        let tick = self.thread.tick;
         let plain = &request.plain;
         let deadline = self.base.terms().deadline(self.key, now, plain.ttl);
         let deadline = deadline.map_err(|bad| Denied::Other(plain.refused(Some(bad))))?;
@@ -153,7 +153,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// dropped, maybe by a panic.
     pub(super) fn leave_entry(&mut self, name: &Name, dropped: bool) -> LeaveOutcome {
         let time = &self.base.time;
-        let tick = self.thread.now;
+        let tick = self.thread.tick;
         // A former token may go with the entry.
         let token = self.queue.holders.current(name.token);
         let left = self.change_holder(token, false, |holder| {

@@ -26,12 +26,12 @@ use crate::routing::NotServed;
 use crate::sync::Arc;
 use crate::sync::wake::wake_all;
 use crate::table::Layout;
-use crate::types::{Key, Loss};
+use crate::types::{Key, Loss, Tick, Timestamp, Token};
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Visits the leases of a key for a cut, and makes sure that their releases are noted
     /// (`table/changes.rs`).
-    pub(crate) fn read_for_journal(self, key: Key, visit: &mut impl FnMut(Scanned<'_>, u64)) {
+    pub(crate) fn read_for_journal(self, key: Key, visit: &mut impl FnMut(Scanned<'_>, Timestamp)) {
         let engine = self.engine;
         let table = &self.engine.table;
         engine.with(engine.time.now(), |thread| {
@@ -85,7 +85,7 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Visits the leases of a key whose shard has just been marked as exported, and notifies their
     /// holders.
-    pub(crate) fn export(&mut self, mut visit: impl FnMut(&Scanned<'_>, u64)) {
+    pub(crate) fn export(&mut self, mut visit: impl FnMut(&Scanned<'_>, Timestamp)) {
         let base = self.base;
         let key = self.key;
         let mut signals = vec![];
@@ -116,7 +116,7 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Lets the key's leases expire at that tick, which has passed. Their lock-delays and minimum
     /// holds follow.
-    pub(in crate::engine) fn expire(&mut self, end: u64) {
+    pub(in crate::engine) fn expire(&mut self, end: Tick) {
         self.serve();
         self.take_over(|_| true);
         if let Some(queued) = self.queue() {
@@ -130,7 +130,7 @@ impl<L: Layout> LockedKey<'_, L> {
                 holders.change(token, |holder| holder.set_deadline(end, end));
             }
             // The coarse clock may be behind.
-            queued.thread.now = queued.thread.now.max(end);
+            queued.thread.tick = queued.thread.tick.max(end);
         }
         self.revoke_in_table();
         self.serve();
@@ -178,7 +178,7 @@ impl<L: Layout> LockedKey<'_, L> {
     }
 
     /// Marks an imported lease as transferred (`reassign.rs`). False if there is no memory for it.
-    pub(crate) fn mark_transferred(&mut self, token: u64) -> bool {
+    pub(crate) fn mark_transferred(&mut self, token: Token) -> bool {
         let is_taken = self.take_over(|lease| lease.token == token);
         if let Some(queued) = self.queue() {
             let holders = &mut queued.queue.holders;
@@ -189,12 +189,12 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Gives the entries of an imported lease the numbers and tokens that their guards know. False
     /// if there is no memory.
-    pub(crate) fn number_entries(&mut self, token: u64, numbering: &Numbering) -> bool {
+    pub(crate) fn number_entries(&mut self, token: Token, numbering: &Numbering) -> bool {
         let is_taken = self.take_over(|lease| lease.token == token);
         if let Some(queued) = self.queue()
             && let Some(mut holder) = queued.queue.holders.remove(token)
         {
-            holder.renumber(numbering, queued.thread.now);
+            holder.renumber(numbering, queued.thread.tick);
             queued.queue.holders.insert(holder);
         }
         is_taken
@@ -204,7 +204,7 @@ impl<L: Layout> LockedKey<'_, L> {
 impl<L: Layout> LockedQueue<'_, L> {
     /// Answers all waiters, upgrades included.
     #[cold]
-    pub(super) fn refuse_waiters(&mut self, refusal: NotServed, now: u64) {
+    pub(super) fn refuse_waiters(&mut self, refusal: NotServed, now: Timestamp) {
         let waiters: Vec<_> = self.queue.waiters().cloned().collect();
         for waiter in waiters {
             self.answer(&waiter, Err(refusal.into()), now);

@@ -24,7 +24,7 @@ use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
 use crate::table::{Contents, Due, Layout, LeaseEnd, Refused};
-use crate::types::Mode;
+use crate::types::{Mode, OwnerId, Tick, Timestamp};
 
 impl<L: Layout> LockedKey<'_, L> {
     /// Passes the key on after the end of a lease that the table held.
@@ -140,9 +140,10 @@ impl<L: Layout> LockedQueue<'_, L> {
             let request = &head.request;
             let owner = head.request.plain.owner;
             let session = request.session.as_ref();
-            let answer = if session.is_some_and(|session| session.is_over(self.thread.now)) {
+            let answer = if session.is_some_and(|session| session.is_over(self.thread.tick)) {
                 Err(AcquireError::SessionOver)
-            } else if !request.reentrant && self.queue.is_closed_to(request.mode, self.thread.now) {
+            } else if !request.reentrant && self.queue.is_closed_to(request.mode, self.thread.tick)
+            {
                 return None;
             } else {
                 match self.admit(request, now, Arrival::Next(head.number())) {
@@ -196,7 +197,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         &mut self,
         waiter: &Arc<Waiter>,
         answer: Result<Acquired, AcquireError>,
-        now: u64,
+        now: Timestamp,
     ) {
         if let Ok(acquired) = &answer
             && waiter.request.options != LeaseOptions::default()
@@ -215,7 +216,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         failpoint!("handover/popped");
         self.base
             .metrics
-            .waited(self.thread, now.saturating_sub(waiter.since));
+            .waited(self.thread, now.nanos_since(waiter.since));
     }
 
     /// Takes abandoned waiters out of the head of the queue. A caller that gives up takes its
@@ -234,13 +235,13 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// reentrant acquisitions of that owner enter its lease now. If its lease blocks such an
     /// acquisition, that would wait for ever, and fails with a deadlock.
     #[inline]
-    pub(super) fn admit_reentrants(&mut self, owner: u64, now: u64) {
+    pub(super) fn admit_reentrants(&mut self, owner: OwnerId, now: Timestamp) {
         if self.queue.has_reentrants() {
             self.admit_reentrants_slow(owner, now);
         }
     }
 
-    fn admit_reentrants_slow(&mut self, owner: u64, now: u64) {
+    fn admit_reentrants_slow(&mut self, owner: OwnerId, now: Timestamp) {
         for waiter in self.queue.reentrants(owner) {
             self.queue.holders.inflate();
             if !self.take_over(|lease: &Contents| lease.owner == owner) {
@@ -280,7 +281,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         let (cell, _) = timer.ok_or(Refused::NoCell)?;
         self.queue.timer = Some(Timer {
             cell,
-            set_to: u64::MAX,
+            set_to: Tick::ENDLESS,
         });
         Ok(())
     }
@@ -294,7 +295,7 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Makes sure that the timer fires by that tick.
     #[inline]
-    pub(super) fn set_timer_by(&mut self, due: u64) {
+    pub(super) fn set_timer_by(&mut self, due: Tick) {
         // A queue that has only waiters may have no timer yet. If there is no cell for one, it does
         // without: each operation on the key tries again.
         if self.need_timer().is_err() {
@@ -302,7 +303,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         }
         if let Some(timer) = &mut self.queue.timer
             // A timer that fires earlier than `due` is set again when it fires.
-            && !(self.thread.now + 1..=due).contains(&timer.set_to)
+            && !(self.thread.tick + 1..=due).contains(&timer.set_to)
         {
             timer.set_to = due;
             let word = self.base.table.set_timer(timer.cell, due);

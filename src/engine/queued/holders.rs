@@ -10,11 +10,11 @@ use crate::events::EventKind;
 use crate::queue::{AutoRenewal, Entry, Holder};
 use crate::sync::failpoint::failpoint;
 use crate::table::Layout;
-use crate::types::Loss;
+use crate::types::{Loss, Tick, Timestamp, Token};
 
 impl<L: Layout> LockedKey<'_, L> {
     /// Ends the lease with that token, whose session is over.
-    pub(in crate::engine) fn end_session_lease(&mut self, token: u64) {
+    pub(in crate::engine) fn end_session_lease(&mut self, token: Token) {
         self.take_over_session_lease();
         if let Some(mut queued) = self.queue() {
             // It may have been transferred since it was taken out of the session's book.
@@ -31,8 +31,8 @@ impl<L: Layout> LockedKey<'_, L> {
 impl<L: Layout> LockedQueue<'_, L> {
     /// Ends the queue's leases that are over, and renews those that the manager renews.
     #[inline]
-    pub(super) fn sweep(&mut self, now: u64) {
-        if self.queue.holders.lights().due() <= self.thread.now {
+    pub(super) fn sweep(&mut self, now: Timestamp) {
+        if self.queue.holders.lights().due() <= self.thread.tick {
             self.queue.holders.inflate();
         }
         if !self.queue.holders.are_light() || self.queue.delayed_until.is_some() {
@@ -41,18 +41,18 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     #[inline(never)]
-    fn sweep_slow(&mut self, now: u64) {
-        for (token, loss) in self.queue.holders.over(self.thread.now) {
+    fn sweep_slow(&mut self, now: Timestamp) {
+        for (token, loss) in self.queue.holders.over(self.thread.tick) {
             failpoint!("queue/sweeping");
             self.end_holder(token, loss);
         }
-        for token in self.queue.holders.to_maintain(self.thread.now) {
+        for token in self.queue.holders.to_maintain(self.thread.tick) {
             self.maintain_holder(token, now);
         }
         if self
             .queue
             .delayed_until
-            .is_some_and(|until| until <= self.thread.now)
+            .is_some_and(|until| until <= self.thread.tick)
         {
             self.end_lock_delay();
         }
@@ -60,17 +60,17 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Renews the entries that the manager renews, and updates the lease's mode and deadline after
     /// entries have lapsed.
-    fn maintain_holder(&mut self, token: u64, now: u64) {
+    fn maintain_holder(&mut self, token: Token, now: Timestamp) {
         let time = &self.base.time;
         let key = self.key;
-        let tick = self.thread.now;
+        let tick = self.thread.tick;
         let renew = |entry: &mut Entry| {
             let Some(AutoRenewal { ttl, .. }) = entry.auto_renewal else {
                 return;
             };
             // Also while the shard is frozen or the term has lapsed: no holder sees the new
             // deadline before the thaw or the next term.
-            let deadline = time.deadline_of(now, ttl).unwrap_or(u64::MAX);
+            let deadline = time.deadline_of(now, ttl).unwrap_or(Tick::ENDLESS);
             entry.extend(deadline.max(tick + MIN_RENEWED_TICKS).min(time.last_tick()));
             entry.renew_next(tick, time.part(tick, ttl, 3));
             if entry.deadline >= entry.cap {
@@ -96,12 +96,12 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// notified that it has lost the lease.
     pub(super) fn change_holder<R>(
         &mut self,
-        token: u64,
+        token: Token,
         always: bool,
         f: impl FnOnce(&mut Holder) -> R,
     ) -> Option<R> {
         let key = self.key;
-        let tick = self.thread.now;
+        let tick = self.thread.tick;
         let (result, renewed, lapsed) = self.queue.holders.change(token, |holder| {
             let before = (holder.mode, holder.deadline);
             let result = f(holder);
@@ -123,7 +123,7 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Ends a lease that the queue holds: counts it, sets the signals, and begins the lock-delay if
     /// the lease's options ask for one.
-    pub(super) fn end_holder(&mut self, token: u64, loss: Loss) {
+    pub(super) fn end_holder(&mut self, token: Token, loss: Loss) {
         let Some(holder) = self.queue.holders.remove(token) else {
             return;
         };
@@ -147,14 +147,14 @@ impl<L: Layout> LockedQueue<'_, L> {
             let seen = Seen::queued(key, &holder, holder.deadline());
             base.table.keep_expired(&seen.contents);
         }
-        let lag = thread.now - holder.deadline().min(thread.now);
+        let lag = thread.tick - holder.deadline().min(thread.tick);
         match loss {
             Loss::Expired | Loss::MaxHold => thread.counters.add_expired(lag),
             Loss::SessionOver if !clean => thread.counters.add_expired(lag),
             Loss::Revoked | Loss::Moved => thread.counters.add_revoked(),
             _ => {}
         }
-        if let Some(until) = lease_times::delayed_until(&base.time, &holder, loss, thread.now) {
+        if let Some(until) = lease_times::delayed_until(&base.time, &holder, loss, thread.tick) {
             self.delay_until(until);
         }
         self.thread.signal_loss(holder.watches(), loss);
@@ -172,14 +172,14 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     /// Extends the lock-delay to that tick. Meanwhile the key takes a slot.
-    pub(super) fn delay_until(&mut self, tick: u64) {
+    pub(super) fn delay_until(&mut self, tick: Tick) {
         if self.queue.delay_until(tick) {
             self.base.capacity.count_delayed(self.thread, 1);
         }
     }
 
     /// Returns the tick at which the lock-delay would have ended.
-    pub(super) fn end_lock_delay(&mut self) -> Option<u64> {
+    pub(super) fn end_lock_delay(&mut self) -> Option<Tick> {
         let until = self.queue.delayed_until.take()?;
         self.base.capacity.count_delayed(self.thread, -1);
         Some(until)

@@ -21,7 +21,7 @@ use crate::queue::{
 };
 use crate::routing::Routes;
 use crate::table::{Checks, FIRST_ENTRY, Handle, Layout, Table, UNKNOWN_TIME};
-use crate::types::{Key, Mode};
+use crate::types::{Key, Mode, Tick, Timestamp, Token};
 
 /// The answer of [`QueueHandler::join_fast`].
 pub(crate) enum Placed {
@@ -92,8 +92,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         thread: &mut ThreadState,
         (queue, tickets): (&mut KeyQueue, &mut Tickets),
         hash: u64,
-        token: u64,
-        now: u64,
+        token: Token,
+        now: Timestamp,
     ) -> Option<Waker> {
         let engine = self.engine;
         let next = tickets.first(&queue.line)?;
@@ -133,9 +133,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             thread.counters.add_end();
             thread.counters.add_grant();
             engine.queues.0.uncount();
-            engine
-                .metrics
-                .waited(thread, now.saturating_sub(next.since));
+            engine.metrics.waited(thread, now.nanos_since(next.since));
         }
         let acquired = Acquired {
             handle: Handle::queued(Mode::Exclusive.code(), FIRST_ENTRY),
@@ -146,9 +144,13 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 
     #[inline(always)]
-    pub(super) fn now<const TIMELESS: bool>(self) -> u64 {
+    pub(super) fn now<const TIMELESS: bool>(self) -> Timestamp {
         debug_assert!(!TIMELESS || self.engine.time.is_timeless());
-        if TIMELESS { 0 } else { self.engine.time.now() }
+        if TIMELESS {
+            Timestamp::ZERO
+        } else {
+            self.engine.time.now()
+        }
     }
 
     /// The deadline of the request at that reading, if it is valid and the manager may grant it.
@@ -157,8 +159,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         self,
         thread: &mut ThreadState,
         plain: &PlainRequest,
-        now: u64,
-    ) -> Option<u64> {
+        now: Timestamp,
+    ) -> Option<Tick> {
         if TIMELESS {
             return Some(self.engine.time.last_tick());
         }
@@ -170,7 +172,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     #[cold]
     #[inline(never)]
-    fn stamp_slow(self, thread: &mut ThreadState, ttl: Duration, now: u64) -> bool {
+    fn stamp_slow(self, thread: &mut ThreadState, ttl: Duration, now: Timestamp) -> bool {
         self.engine.stamp(thread, now, ttl)
     }
 
@@ -211,7 +213,7 @@ pub(super) fn add_reader<L: Layout>(
 
 /// In a timeless engine: releases a light reader that is not the last. That lets no waiter go on.
 #[inline(always)]
-pub(super) fn remove_reader(thread: &ThreadState, queue: &mut KeyQueue, token: u64) -> bool {
+pub(super) fn remove_reader(thread: &ThreadState, queue: &mut KeyQueue, token: Token) -> bool {
     let is_released = queue.holders.lights().len() > 1 && queue.holders.remove_light(token);
     if is_released {
         thread.counters.add_end();

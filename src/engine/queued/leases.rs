@@ -7,7 +7,7 @@ use crate::engine::Seen;
 use crate::engine::thread_state::ThreadState;
 use crate::queue::{Holder, LeaveOutcome, Request};
 use crate::table::{BY_TOKEN, Ended, Handle, Layout, Name, RenewalFailure};
-use crate::types::Loss;
+use crate::types::{Loss, Tick};
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Runs `f` on a live lease that the queue holds, and then serves the queue. `None` if the
@@ -103,10 +103,10 @@ impl<L: Layout> QueueHandler<'_, L> {
         self,
         thread: &mut ThreadState,
         name: &Name,
-        deadline: u64,
-    ) -> Result<(u64, Handle), RenewalFailure> {
+        deadline: Tick,
+    ) -> Result<(Tick, Handle), RenewalFailure> {
         let renewed = self.with_holder(thread, name, |queued| {
-            let tick = queued.thread.now;
+            let tick = queued.thread.tick;
             let holder = queued.queue.holders.get(name.token);
             if holder.is_some_and(|holder| holder.session.is_some()) {
                 return Err(RenewalFailure::InSession);
@@ -128,7 +128,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         let mut locked = self.lock(thread, name.key, name.hash);
         locked.serve();
         let holder = locked.stripe.get(name.key)?.holders.get(name.token)?;
-        if !holder.is_good(name.entry, locked.thread.now) {
+        if !holder.is_good(name.entry, locked.thread.tick) {
             return None;
         }
         let seen = Seen::reported(&self.engine.time, name.key, holder);
@@ -165,7 +165,7 @@ impl<L: Layout> LockedKey<'_, L> {
             let queue = self.stripe.get(key).map(|queue| &*queue);
             let (found, ..) = base.all_in_table(self.thread, (key, self.hash), queue);
             base.events().emit_ends(self.thread);
-            if queue.is_none_or(|queue| queue.holders.over(self.thread.now).is_empty()) {
+            if queue.is_none_or(|queue| queue.holders.over(self.thread.tick).is_empty()) {
                 break found;
             }
             self.serve();

@@ -76,7 +76,7 @@ impl<L: Layout> LockedKey<'_, L> {
             self.thread
                 .wakes
                 .extend(waiter.answer(Err(AcquireError::SessionOver)));
-            let nanos = base.time.now().saturating_sub(waiter.since);
+            let nanos = base.time.now().nanos_since(waiter.since);
             base.metrics.waited(self.thread, nanos);
             self.serve();
         }

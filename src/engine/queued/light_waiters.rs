@@ -17,7 +17,7 @@ use crate::queue::{
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
 use crate::table::{Layout, Marked};
-use crate::types::{Key, Mode};
+use crate::types::{Key, Mode, Tick, Timestamp};
 
 /// The answer to a light request.
 #[derive(Debug)]
@@ -152,7 +152,11 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     fn answered(self, light: &LightRequest, answer: Result<Acquired, AcquireError>) -> Arc<Waiter> {
         let hash = self.engine.table.hash(light.plain.key);
-        let waiter = Waiter::new(Request::in_mode(light.plain, light.mode), hash, 0);
+        let waiter = Waiter::new(
+            Request::in_mode(light.plain, light.mode),
+            hash,
+            Timestamp::ZERO,
+        );
         waiter.answer(answer);
         waiter
     }
@@ -208,7 +212,7 @@ impl<L: Layout> LockedKey<'_, L> {
     fn join_light(
         &mut self,
         request: &LightRequest,
-        now: u64,
+        now: Timestamp,
         waker: &mut Option<Waker>,
         ticket: &mut Option<Ticket>,
     ) -> Option<Joined> {
@@ -261,7 +265,7 @@ impl<L: Layout> LockedKey<'_, L> {
             return Some(Marked::Yes);
         }
         if request.mode != Mode::Exclusive {
-            let ask = request.plain.ask(self.hash, 0, request.mode);
+            let ask = request.plain.ask(self.hash, Tick::ZERO, request.mode);
             self.base.table.conflicting_lease(self.thread, &ask)?;
         }
         Some(self.mark()).filter(|marked| matches!(marked, Marked::Yes | Marked::Ended))

@@ -12,7 +12,7 @@ use crate::engine::{Base, MAX_AT_LEAST, after_op};
 use crate::events::EventKind;
 use crate::queue::{Acquired, PlainRequest, Stripe};
 use crate::table::{Checks, Given, Handle, Layout, Stamp};
-use crate::types::{Key, Mode};
+use crate::types::{Key, Mode, Tick, Timestamp, Token};
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Runs `f`, which may change a plain lease of the key. If the engine is observed, `f` runs
@@ -62,7 +62,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         thread: &mut ThreadState,
         (plain, mode, given): (&PlainRequest, Mode, Given<'_>),
         hash: u64,
-        (now, deadline): (u64, u64),
+        (now, deadline): (Timestamp, Tick),
     ) -> Option<Acquired> {
         let engine = self.engine;
         if engine.counts_leases() || engine.table.exact {
@@ -93,7 +93,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         self,
         thread: &mut ThreadState,
         handle: Handle,
-        (key, token): (Key, u64),
+        (key, token): (Key, Token),
     ) -> bool {
         let engine = self.engine;
         if engine.counts_leases() {
@@ -127,7 +127,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 impl<L: Layout> LockedKey<'_, L> {
     /// Calls `visit` for all leases of the key, with the clock reading at which they were seen.
     /// Serves no waiter.
-    pub(crate) fn scan(&mut self, visit: &mut impl FnMut(Scanned<'_>, u64)) {
+    pub(crate) fn scan(&mut self, visit: &mut impl FnMut(Scanned<'_>, Timestamp)) {
         let base = self.base;
         let key = self.key;
         let hash = self.hash;

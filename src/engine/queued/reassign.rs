@@ -16,18 +16,18 @@ use crate::engine::thread_state::ThreadState;
 use crate::error::AcquireError;
 use crate::queue::{Acquired, KeyQueue, Request, Shortage};
 use crate::table::{Contents, Ended, Layout, Name, RenewalFailure};
-use crate::types::{Key, Loss};
+use crate::types::{Key, Loss, OwnerId, Tick, Timestamp, Token};
 
 impl<L: Layout> RequestHandler<'_, L> {
     /// Gives a live lease another owner. Its token and its deadline stay.
-    pub(crate) fn transfer(self, name: &Name, owner: u64) -> Result<(), RenewalFailure> {
+    pub(crate) fn transfer(self, name: &Name, owner: OwnerId) -> Result<(), RenewalFailure> {
         let _intervention = self.engine.leases().intervene(name);
         self.engine.with(self.engine.time.now(), |thread| {
             self.queues().change_in_queue(thread, name, |queued| {
                 queued.change_owner(name, owner)?;
                 // Subscribers get the event of a renewal.
                 queued.change_holder(name.token, true, |_| ());
-                queued.admit_reentrants(owner, queued.thread.now);
+                queued.admit_reentrants(owner, Timestamp::from_nanos(queued.thread.tick.0));
                 Ok(())
             })
         })?;
@@ -64,7 +64,7 @@ impl<L: Layout> RequestHandler<'_, L> {
 
     /// Ends the lease with that token, and grants its key to the request with a new token, in one
     /// step. The lease has to cover the mode of the request.
-    pub(crate) fn succeed(self, token: u64, request: &Request) -> Result<Acquired, AcquireError> {
+    pub(crate) fn succeed(self, token: Token, request: &Request) -> Result<Acquired, AcquireError> {
         let engine = self.engine;
         let plain = &request.plain;
         let name = engine.name(plain.key, token);
@@ -94,11 +94,11 @@ impl<L: Layout> QueueHandler<'_, L> {
         self,
         thread: &mut ThreadState,
         name: &Name,
-        deadline: u64,
-    ) -> Result<u64, RenewalFailure> {
+        deadline: Tick,
+    ) -> Result<Tick, RenewalFailure> {
         self.change_in_queue(thread, name, |queued| {
             let holder = queued.queue.holders.get(name.token);
-            let tick = queued.thread.now;
+            let tick = queued.thread.tick;
             if holder.is_some_and(|holder| holder.session.is_some()) {
                 return Err(RenewalFailure::InSession);
             }
@@ -194,7 +194,7 @@ impl<L: Layout> LockedKey<'_, L> {
     }
 
     /// The owner of a new lease may wait for the key, and want to enter its own lease again.
-    fn admit_owner(&mut self, owner: u64) {
+    fn admit_owner(&mut self, owner: OwnerId) {
         let now = self.refresh_now();
         if let Some(mut queued) = self.queue() {
             queued.admit_reentrants(owner, now);
@@ -204,7 +204,7 @@ impl<L: Layout> LockedKey<'_, L> {
 }
 
 impl<L: Layout> LockedQueue<'_, L> {
-    fn succeed(&mut self, token: u64, request: &Request) -> Result<Acquired, AcquireError> {
+    fn succeed(&mut self, token: Token, request: &Request) -> Result<Acquired, AcquireError> {
         let holder = self.queue.holders.get(token);
         if !holder.is_some_and(|holder| holder.mode.covers(request.mode)) {
             return Err(lapsed(token));
@@ -227,7 +227,7 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Gives a lease of the queue another owner. It leaves its session, and keeps the deadline that
     /// it has there.
-    fn change_owner(&mut self, name: &Name, owner: u64) -> Result<(), RenewalFailure> {
+    fn change_owner(&mut self, name: &Name, owner: OwnerId) -> Result<(), RenewalFailure> {
         let time = &self.base.time;
         self.need_timer().map_err(|_| RenewalFailure::NoMemory)?;
         let holder = self
@@ -242,7 +242,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             self.thread
                 .signal_loss(&holder.transfer(owner), Loss::Revoked);
             if let Some(session) = holder.session.take() {
-                holder.set_deadline(deadline, self.thread.now);
+                holder.set_deadline(deadline, self.thread.tick);
                 let watches = session
                     .book
                     .lock()

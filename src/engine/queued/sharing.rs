@@ -14,7 +14,7 @@ use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::engine::thread_state::ThreadState;
 use crate::queue::{Acquired, Light, OpenLanes, PlainRequest, Seat, Sharing};
 use crate::table::{Checks, FIRST_ENTRY, Given, Handle, Layout, Marked};
-use crate::types::{Key, Mode};
+use crate::types::{Key, Mode, Tick, Token};
 
 /// Lanes stay open for so long at most.
 const OPEN_FOR: Duration = Duration::from_millis(250);
@@ -62,8 +62,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         self,
         thread: &mut ThreadState,
         handle: Handle,
-        lease: (Key, u64),
-        is_live: impl Fn(u64) -> bool,
+        lease: (Key, Token),
+        is_live: impl Fn(Tick) -> bool,
     ) -> bool {
         let lanes = &self.engine.queues.0.lanes;
         let is_released =
@@ -103,7 +103,7 @@ impl<L: Layout> LockedKey<'_, L> {
         Some(())
     }
 
-    fn open_lane(&mut self, mode: Mode, deadline: u64) -> Option<()> {
+    fn open_lane(&mut self, mode: Mode, deadline: Tick) -> Option<()> {
         let base = self.base;
         let key = self.key;
         let open = self
@@ -139,12 +139,12 @@ impl<L: Layout> LockedKey<'_, L> {
 
 impl<L: Layout> LockedQueue<'_, L> {
     /// Lets lanes grant that mode, if no waiter comes first and no lease is in the way.
-    fn open_lanes(&mut self, mode: Mode, deadline: u64, is_new: bool) -> Option<()> {
+    fn open_lanes(&mut self, mode: Mode, deadline: Tick, is_new: bool) -> Option<()> {
         let base = self.base;
-        let now = self.thread.now;
+        let tick = self.thread.tick;
         // Readers and writers often alternate on a key, so a few readers do not justify lanes.
         let is_worth_it = is_new || mode != Mode::Shared || self.queue.is_crowded();
-        if !is_worth_it || !self.queue.is_quiescent(now) {
+        if !is_worth_it || !self.queue.is_quiescent(tick) {
             return None;
         }
         let in_table = base.table.all_live(self.thread, self.key, self.hash).0;
@@ -161,7 +161,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         self.take_over_crowd();
         // The end of one of its leases may begin a lock-delay.
         let due = self.queue.next_due().unwrap_or(deadline).min(deadline);
-        let until = base.time.after(now, OPEN_FOR).min(due);
+        let until = base.time.after(tick, OPEN_FOR).min(due);
         let lanes = OpenLanes::new(&self.queues.0.lanes, Sharing { mode, until });
         self.queue.lanes = Some(lanes);
         self.set_timer();

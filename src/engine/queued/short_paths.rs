@@ -27,7 +27,7 @@ use crate::queue::{
 use crate::sync::failpoint::failpoint;
 use crate::sync::{Arc, MutexGuard, wake};
 use crate::table::{Ask, FIRST_ENTRY, Given, Handle, InSession, Layout, Refused};
-use crate::types::{Key, Mode};
+use crate::types::{Key, Mode, Tick, Timestamp, Token};
 
 /// Why a short path has granted nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(super) fn with_key_fast<R>(
         self,
         key: Key,
-        f: impl FnOnce(&mut LockedKey<'_, L>, u64) -> Option<R>,
+        f: impl FnOnce(&mut LockedKey<'_, L>, Timestamp) -> Option<R>,
     ) -> Option<R> {
         let engine = self.engine;
         let state = thread_state::take_or_switch(engine.observers.fast_id())?;
@@ -102,13 +102,13 @@ impl<L: Layout> QueueHandler<'_, L> {
         mut state: Box<ThreadState>,
         stripe: MutexGuard<'_, Stripe>,
         (key, hash): (Key, u64),
-        now: u64,
-        f: impl FnOnce(&mut LockedKey<'_, L>, u64) -> Option<R>,
+        now: Timestamp,
+        f: impl FnOnce(&mut LockedKey<'_, L>, Timestamp) -> Option<R>,
     ) -> Option<R> {
         let engine = self.engine;
         let mut locked = self.locked(stripe, &mut state, key, hash);
         let thread = &mut *locked.thread;
-        thread.now = engine.time.tick_of(now);
+        thread.tick = engine.time.tick_of(now);
         thread.reading = now;
         thread.observed = false;
         thread.vacated = 0;
@@ -131,7 +131,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     #[cold]
     #[inline(never)]
-    fn finish_slow(self, state: Box<ThreadState>, now: u64) {
+    fn finish_slow(self, state: Box<ThreadState>, now: Timestamp) {
         self.engine.with_state(state, now, |_| ());
     }
 
@@ -195,7 +195,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// Releases a light lease that is live at that reading. If this returns false, nothing has
     /// happened.
     #[inline(always)]
-    pub(crate) fn release_light(self, handle: Handle, lease: (Key, u64), now: u64) -> bool {
+    pub(crate) fn release_light(self, handle: Handle, lease: (Key, Token), now: Timestamp) -> bool {
         if handle.seat().is_some() {
             return self.release_seated(handle, lease, now);
         }
@@ -203,7 +203,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 
     #[inline(never)]
-    fn release_seated(self, handle: Handle, lease: (Key, u64), now: u64) -> bool {
+    fn release_seated(self, handle: Handle, lease: (Key, Token), now: Timestamp) -> bool {
         let is_live = |deadline| self.engine.time.is_before(now, deadline);
         if let Some(mut state) = self.engine.take_fast() {
             let is_released = self.release_in_lane(&mut state, handle, lease, is_live);
@@ -217,7 +217,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// The same for a lease that is in no lane.
     #[inline(never)]
-    pub(crate) fn release_in_queue<const TIMELESS: bool>(self, (key, token): (Key, u64)) -> bool {
+    pub(crate) fn release_in_queue<const TIMELESS: bool>(self, (key, token): (Key, Token)) -> bool {
         let engine = self.engine;
         let Some(mut state) = thread_state::take_or_switch(engine.observers.fast_id()) else {
             return false;
@@ -256,8 +256,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         state: Box<ThreadState>,
         stripe: MutexGuard<'_, Stripe>,
         key: (Key, u64),
-        token: u64,
-        now: u64,
+        token: Token,
+        now: Timestamp,
     ) -> bool {
         let released = self.with_locked(
             state,
@@ -271,7 +271,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 
     /// Releases the light lease of a set whose record is free.
-    pub(in crate::engine) fn release_set_lease(self, (key, token): (Key, u64)) {
+    pub(in crate::engine) fn release_set_lease(self, (key, token): (Key, Token)) {
         if !self.release_in_queue::<false>((key, token)) {
             // Taking the lock ends the lease.
             let engine = self.engine;
@@ -283,7 +283,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// The deadline of the lease, if it is light. It closes no lane.
     #[inline]
-    pub(crate) fn light_deadline(self, handle: Handle, (key, token): (Key, u64)) -> Option<u64> {
+    pub(crate) fn light_deadline(self, handle: Handle, (key, token): (Key, Token)) -> Option<Tick> {
         let queues = &self.engine.queues.0;
         let in_lane = handle
             .seat()
@@ -307,13 +307,13 @@ impl<L: Layout> LockedKey<'_, L> {
     }
 
     /// [`QueueHandler::release_light`] within another operation.
-    pub(super) fn release_light(&mut self, token: u64) -> bool {
+    pub(super) fn release_light(&mut self, token: Token) -> bool {
         let now = self.refresh_now();
         !self.thread.observed && self.check_served().is_ok() && self.end_light(token, now)
     }
 
     #[inline(always)]
-    fn end_light(&mut self, token: u64, now: u64) -> bool {
+    fn end_light(&mut self, token: Token, now: Timestamp) -> bool {
         let sessions = self.sessions;
         self.changing(
             #[inline(always)]
@@ -326,7 +326,7 @@ impl<L: Layout> LockedKey<'_, L> {
                 if queue.lanes.is_some() && queue.holders.lights().get(token).is_none() {
                     queue.close_lanes(queued.key);
                 }
-                if queue.holders.lights().due() <= queued.thread.now
+                if queue.holders.lights().due() <= queued.thread.tick
                     || !queue.holders.remove_light(token)
                 {
                     return false;
@@ -398,7 +398,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         if self.queue.has_upgraders() || self.queue.lanes.is_some() {
             return false;
         }
-        self.queue.holders.lights().blocks(first, self.thread.now)
+        self.queue.holders.lights().blocks(first, self.thread.tick)
             || self.is_closed_slow(plain, first)
     }
 
@@ -410,15 +410,15 @@ impl<L: Layout> LockedQueue<'_, L> {
         let holders = &self.queue.holders;
         if let Some(oldest) = holders.iter().next()
             && !first.is_compatible(oldest.mode)
-            && oldest.until() > self.thread.now
-            && holders.next_due().is_none_or(|due| due > self.thread.now)
+            && oldest.until() > self.thread.tick
+            && holders.next_due().is_none_or(|due| due > self.thread.tick)
         {
             return true;
         }
         // The leases that came before the first waiter are still in the table.
         let ask = Ask {
             admitted: true,
-            ..plain.ask(self.hash, 0, first)
+            ..plain.ask(self.hash, Tick::ZERO, first)
         };
         let held = self.base.table.conflicting_lease(self.thread, &ask);
         held.is_some()
@@ -426,8 +426,8 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Grants a new request beside the queue's leases, if that is simple. There is no waiter.
     #[inline(never)]
-    pub(super) fn share_light(&mut self, request: &LightRequest, now: u64) -> Option<Joined> {
-        if !self.queue.is_simple(self.thread.now) || self.queue.holders.is_empty() {
+    pub(super) fn share_light(&mut self, request: &LightRequest, now: Timestamp) -> Option<Joined> {
+        if !self.queue.is_simple(self.thread.tick) || self.queue.holders.is_empty() {
             return None;
         }
         let acquired = self.grant_light(&request.plain, request.mode, now);
@@ -440,7 +440,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         &mut self,
         plain: &PlainRequest,
         mode: Mode,
-        now: u64,
+        now: Timestamp,
     ) -> Result<Acquired, NoGrant> {
         let base = self.base;
         if mode == Mode::Shared
@@ -478,10 +478,10 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     #[cold]
     #[inline(never)]
-    fn issue_slow(&mut self, plain: &PlainRequest, mode: Mode) -> Result<u64, NoGrant> {
+    fn issue_slow(&mut self, plain: &PlainRequest, mode: Mode) -> Result<Token, NoGrant> {
         let ask = Ask {
             admitted: true,
-            ..plain.ask(self.hash, 0, mode)
+            ..plain.ask(self.hash, Tick::ZERO, mode)
         };
         match self.base.table.issue(self.thread, &ask, false) {
             Ok(token) => Ok(token),
@@ -492,7 +492,7 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Holds and counts the lease that the table has issued that token for.
     #[inline(always)]
-    pub(super) fn hold_light(&mut self, ask: &Ask, token: u64) -> Acquired {
+    pub(super) fn hold_light(&mut self, ask: &Ask, token: Token) -> Acquired {
         let light = Light::of(
             &ask.contents(token),
             self.base.table.time_of_grant(self.thread),
@@ -512,9 +512,9 @@ impl<L: Layout> LockedQueue<'_, L> {
         &mut self,
         tickets: &mut Tickets,
         sessions: &Sessions,
-        now: u64,
+        now: Timestamp,
     ) -> Result<(), NoGrant> {
-        if self.base.counts_leases() || !self.queue.is_simple(self.thread.now) {
+        if self.base.counts_leases() || !self.queue.is_simple(self.thread.tick) {
             return Err(NoGrant::NotSimple);
         }
         while self.queue.head().is_some() {
@@ -531,7 +531,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             let is_last = request.mode == Mode::Exclusive;
             if first.number.is_some() {
                 self.queues.0.uncount();
-                let waited = now.saturating_sub(first.since);
+                let waited = now.nanos_since(first.since);
                 self.base.metrics.waited(self.thread, waited);
             }
             let waker = tickets.pop(&mut self.queue.line, TicketState::Granted(acquired));
@@ -549,10 +549,10 @@ impl<L: Layout> LockedQueue<'_, L> {
         &mut self,
         plain: &PlainRequest,
         (sessions, set): (&Sessions, InSession),
-        now: u64,
+        now: Timestamp,
     ) -> Result<Acquired, NoGrant> {
         let key = self.key;
-        let tick = self.thread.now;
+        let tick = self.thread.tick;
         let grant = || self.grant_light(plain, Mode::Exclusive, now);
         let granted = sessions.grant_to_set(set, key, tick, grant);
         let acquired = granted.unwrap_or(Err(NoGrant::NotSimple))?;
@@ -562,7 +562,7 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Grants the key to the first waiter, which is not light, and returns its mode.
     #[inline(never)]
-    fn pass_to_head(&mut self, now: u64) -> Result<Mode, NoGrant> {
+    fn pass_to_head(&mut self, now: Timestamp) -> Result<Mode, NoGrant> {
         let head = self.queue.head().ok_or(NoGrant::NotSimple)?;
         let Request { plain, mode, .. } = head.request;
         let is_abandoned = Arc::strong_count(head) == 1;
@@ -572,7 +572,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         let acquired = self.grant_light(&plain, mode, now)?;
         failpoint!("handover/granted");
         let head = self.queue.head().ok_or(NoGrant::NotSimple)?;
-        let waited = now.saturating_sub(head.since);
+        let waited = now.nanos_since(head.since);
         if let Some(waker) = head.answer(Ok(acquired)) {
             self.thread.wakes.push(waker);
         }

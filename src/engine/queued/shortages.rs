@@ -16,6 +16,7 @@ use crate::engine::thread_state::ThreadState;
 use crate::error::AcquireError;
 use crate::queue::{KeyQueue, Request, Shortage};
 use crate::table::Layout;
+use crate::types::Token;
 
 impl Shortage {
     /// The shortage behind `error`, if it ends without any action of the caller.
@@ -25,9 +26,12 @@ impl Shortage {
             // The next block of tokens is on its way, unless the caller asked for more than is
             // reserved.
             AcquireError::TokensNotReserved { wanted, last }
-                if (1..=last).contains(&request.plain.at_least.max(1)) =>
+                if (Token(1)..=Token(last)).contains(&request.plain.at_least.max(Token(1))) =>
             {
-                Some(Self::Tokens { wanted, last })
+                Some(Self::Tokens {
+                    wanted: Token(wanted),
+                    last: Token(last),
+                })
             }
             AcquireError::CapacityExceeded { .. } => Some(Self::Memory),
             _ => None,
@@ -41,7 +45,10 @@ impl Shortage {
                 capacity: capacity.max(),
             },
             Self::Authority => AcquireError::AuthorityLost,
-            Self::Tokens { wanted, last } => AcquireError::TokensNotReserved { wanted, last },
+            Self::Tokens { wanted, last } => AcquireError::TokensNotReserved {
+                wanted: wanted.0,
+                last: last.0,
+            },
         }
     }
 }
@@ -128,7 +135,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// Notes the shortage of the first waiter, after the queue was served.
     pub(super) fn set_wants(&mut self, wants: Option<Shortage>) {
         let is_notified = matches!(wants, None | Some(Shortage::Capacity | Shortage::Authority));
-        self.queue.retry = (!is_notified).then_some(self.thread.now + 1);
+        self.queue.retry = (!is_notified).then_some(self.thread.tick + 1);
         self.queue.wants = wants;
         if self.base.capacity.is_limited() {
             self.update_slot_ticket();
@@ -143,7 +150,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             // If the table is open and lacks just this token, it may have lower ones for other
             // keys.
             Some(Shortage::Tokens { wanted, .. }) => {
-                !(1..wanted).contains(&self.base.table.last_allowed())
+                !(Token(1)..wanted).contains(&self.base.table.last_allowed())
             }
             Some(Shortage::Memory) | None => false,
         };

@@ -9,7 +9,7 @@ use crate::events::EventKind;
 use crate::queue::{Entry, Holder, KeyQueue, Light};
 use crate::sync::failpoint::failpoint;
 use crate::table::{Contents, FIRST_ENTRY, Layout, Marked, Refused, UNKNOWN_TIME};
-use crate::types::Loss;
+use crate::types::{Loss, Tick};
 
 impl<L: Layout> LockedKey<'_, L> {
     /// Moves the key's live leases that are `selected` from the table into its queue. Token, owner,
@@ -56,7 +56,7 @@ impl<L: Layout> LockedKey<'_, L> {
         let Some(lease) = base.table.session_lease(self.thread, key, self.hash) else {
             return false;
         };
-        let Some(contents) = (self.sessions).mark_set_lease(base, key, &lease, self.thread.now)
+        let Some(contents) = (self.sessions).mark_set_lease(base, key, &lease, self.thread.tick)
         else {
             return false;
         };
@@ -118,7 +118,7 @@ impl<L: Layout> LockedKey<'_, L> {
     pub(in crate::engine) fn restore(
         &mut self,
         holders: Vec<Holder>,
-        lock_delay_end: Option<u64>,
+        lock_delay_end: Option<Tick>,
         emits: bool,
     ) -> Result<(), Refused> {
         let base = self.base;
@@ -162,7 +162,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         };
         if let Some(light) = self.queue.holders.remove(token) {
             session.book.lock().queue_lease(slot, name, self.hash);
-            let entry = Entry::plain(u64::MAX);
+            let entry = Entry::plain(Tick::ENDLESS);
             let holder = Sessions::holder_in(self.base, session, token, light.deadline, entry);
             self.queue.holders.insert(holder);
         }

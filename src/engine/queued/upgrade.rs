@@ -16,7 +16,7 @@ use crate::events::EventKind;
 use crate::queue::{Acquired, Entered, Holder, Request, Shortage, Waiter};
 use crate::sync::Arc;
 use crate::table::{Ask, Ended, Handle, Layout, Name, Refused, RenewalFailure};
-use crate::types::{FencingToken, Loss, Mode};
+use crate::types::{FencingToken, Loss, Mode, OwnerId, Timestamp, Token};
 
 /// The result of serving the upgrades that wait for a key.
 pub(super) enum UpgradeOutcome {
@@ -27,7 +27,7 @@ pub(super) enum UpgradeOutcome {
     No,
 }
 
-pub(super) fn lapsed(token: u64) -> AcquireError {
+pub(super) fn lapsed(token: Token) -> AcquireError {
     AcquireError::Lapsed {
         token: FencingToken::granted(token),
     }
@@ -47,7 +47,7 @@ impl<L: Layout> RequestHandler<'_, L> {
         {
             Err(BadTtl::NoAuthority) if engine.authority.is_awaited_by(request) => {}
             Err(BadTtl::NoAuthority) if engine.shards().has_forgotten(plain.key) => {
-                return Err(lapsed(request.upgrade.unwrap_or(1)));
+                return Err(lapsed(request.upgrade.unwrap_or(Token(1))));
             }
             Err(bad) => return Err(engine.shards().refuse(plain, Some(bad))),
             Ok(_) => {}
@@ -79,7 +79,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     ) -> Result<Handle, RenewalFailure> {
         let weaker = |old: Mode| if old.covers(mode) { mode } else { old };
         let weakened = self.with_holder(thread, name, |queued| {
-            let tick = queued.thread.now;
+            let tick = queued.thread.tick;
             queued.change_holder(name.token, false, |holder| {
                 let good = holder.set_mode(name.entry, tick, weaker);
                 (good, Handle::queued(holder.mode.code(), name.entry))
@@ -96,7 +96,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(crate) fn upgrade_now(self, request: &Request) -> Result<Acquired, Denied> {
         let engine = self.engine;
         let key = request.plain.key;
-        let token = request.upgrade.unwrap_or(1);
+        let token = request.upgrade.unwrap_or(Token(1));
         self.with_key(key, engine.table.hash(key), |locked| {
             locked.take_over_token(token).map_err(Denied::Other)?;
             let now = locked.refresh_now();
@@ -109,7 +109,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             if let Some(denied) = queued.rival(request.mode, token, now) {
                 return Err(denied);
             }
-            let until = queued.queue.delayed_until.unwrap_or(queued.thread.now);
+            let until = queued.queue.delayed_until.unwrap_or(queued.thread.tick);
             Err(Denied::Delayed {
                 remaining: engine.time.nanos_until(until, now),
             })
@@ -119,7 +119,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 
 impl<L: Layout> LockedKey<'_, L> {
     /// Serves the queue, and has it take over the lease with that token.
-    fn take_over_token(&mut self, token: u64) -> Result<(), AcquireError> {
+    fn take_over_token(&mut self, token: Token) -> Result<(), AcquireError> {
         self.base.shards().refusal(self.key).map_or(Ok(()), Err)?;
         self.serve();
         if !self.take_over(|lease| lease.token == token) {
@@ -134,7 +134,7 @@ impl<L: Layout> LockedKey<'_, L> {
             return Err(AcquireError::Closed);
         }
         let base = self.base;
-        let token = request.upgrade.unwrap_or(1);
+        let token = request.upgrade.unwrap_or(Token(1));
         self.take_over_token(token)?;
         let now = base.time.now();
         // Checked first: a caller without a lease does not block another upgrade, so there is no
@@ -178,7 +178,7 @@ impl<L: Layout> LockedKey<'_, L> {
 impl<L: Layout> LockedQueue<'_, L> {
     /// The owner of another upgrade, if each of the two would wait for the other one to leave.
     /// `None` also if the detector's search will find that cycle, and choose its victim.
-    fn deadlocked_upgrader(&self, request: &Request) -> Option<u64> {
+    fn deadlocked_upgrader(&self, request: &Request) -> Option<OwnerId> {
         // The search follows no wait for a permit.
         let is_searched = |request: &Request| {
             let held = request
@@ -196,7 +196,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     fn try_upgrade(
         &mut self,
         request: &Request,
-        now: u64,
+        now: Timestamp,
     ) -> Option<Result<Acquired, AcquireError>> {
         let base = self.base;
         let plain = &request.plain;
@@ -210,7 +210,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         let Some(old) = self.queue.holders.get(token).filter(is_own) else {
             return lapsed;
         };
-        let tick = self.thread.now;
+        let tick = self.thread.tick;
         if !old.is_good(request.entry, tick) || !old.may_go_on(request.entry, tick) {
             return lapsed;
         }
@@ -238,7 +238,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         // The table's leases may have ended since the clock was read. It may be too late for this
         // one, too.
         self.refresh_now();
-        let tick = self.thread.now;
+        let tick = self.thread.tick;
         let is_in_force =
             |old: &Holder| old.over(tick).is_none() && old.is_good(request.entry, tick);
         if !self.queue.holders.get(token).is_some_and(is_in_force) {
@@ -270,14 +270,14 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     /// Answers the first of the waiting upgrades that can be answered now.
-    pub(super) fn serve_upgraders(&mut self, now: u64) -> UpgradeOutcome {
+    pub(super) fn serve_upgraders(&mut self, now: Timestamp) -> UpgradeOutcome {
         for waiter in self.queue.upgraders_to_try() {
             let Some(answer) = self.try_upgrade(&waiter.request, now) else {
                 // Other entries may keep the lease beyond this one's `max_hold`. Then nothing else
                 // is due at its end.
                 let lease = self.queue.upgraded_by(&waiter.request);
                 let cap =
-                    lease.and_then(|holder| holder.cap_of(waiter.request.entry, self.thread.now));
+                    lease.and_then(|holder| holder.cap_of(waiter.request.entry, self.thread.tick));
                 if let Some(cap) = cap.filter(|&cap| cap < self.base.time.last_tick()) {
                     self.set_timer_by(cap);
                 }

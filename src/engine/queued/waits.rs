@@ -8,7 +8,7 @@ use crate::error::{AcquireError, Cycle};
 use crate::queue::{KeyQueue, Rank, Request, Shortage, Waiter};
 use crate::sync::Arc;
 use crate::table::{Contents, Layout};
-use crate::types::{Key, Mode, OwnerId, Prevention};
+use crate::types::{Key, Mode, OwnerId, Prevention, Token};
 
 /// A search inflates the light leases of a key only if there are more than this.
 const FEW_LIGHTS: usize = 16;
@@ -103,7 +103,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// The same for the waiters that a lease excludes, or that are behind such a one.
     pub(in crate::engine) fn blocked_by(
         self,
-        (key, token): (Key, u64),
+        (key, token): (Key, Token),
         rule: Prevention,
         rank: Rank,
     ) -> Vec<Arc<Waiter>> {
@@ -168,8 +168,8 @@ impl<L: Layout> QueueHandler<'_, L> {
 
 impl<L: Layout> LockedQueue<'_, L> {
     /// The error for a deadlock of these owners on this key, which is known without a search.
-    pub(super) fn deadlock_of(&mut self, owners: &[u64]) -> AcquireError {
-        let waits = owners.iter().map(|&owner| (OwnerId(owner), self.key));
+    pub(super) fn deadlock_of(&mut self, owners: &[OwnerId]) -> AcquireError {
+        let waits = owners.iter().map(|&owner| (owner, self.key));
         let cycle = Box::new(Cycle {
             waits: waits.collect(),
         });
@@ -185,18 +185,18 @@ impl<L: Layout> LockedQueue<'_, L> {
         let lights = self.queue.holders.lights().iter();
         let leases = leases.chain(lights.map(|light| light.contents(self.key)));
         leases
-            .filter(|lease| lease.deadline > self.thread.now)
+            .filter(|lease| lease.deadline > self.thread.tick)
             .collect()
     }
 
     /// The kinds of the leases that block the request, as bits, and the token of the one that it
     /// upgrades, or 0. Other permits count only `with_permits`.
-    fn excluded_by(&self, request: &Request, with_permits: bool) -> (u64, u64) {
+    fn excluded_by(&self, request: &Request, with_permits: bool) -> (u64, Token) {
         let held = self.queue.upgraded_by(request);
         let mode = held.map_or(request.mode, |held| request.mode.join(held.mode));
         let has_rivals = with_permits && matches!(mode, Mode::Permit { .. });
         let kinds = mode.excluded_kinds() | u64::from(has_rivals) << mode.kind();
-        (kinds, held.map_or(0, |held| held.token))
+        (kinds, held.map_or(Token::NONE, |held| held.token))
     }
 
     fn blockers(
@@ -233,7 +233,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             let queued = queue
                 .holders
                 .of_kinds(kinds)
-                .filter(|holder| holder.until() > self.thread.now);
+                .filter(|holder| holder.until() > self.thread.tick);
             let others = in_table
                 .iter()
                 .filter(|lease| kinds >> lease.mode.kind() & 1 == 1);
@@ -246,7 +246,7 @@ impl<L: Layout> LockedQueue<'_, L> {
                 token,
                 behind: behind.cloned(),
             }));
-            named |= if own == 0 { kinds } else { 0 };
+            named |= if own == Token::NONE { kinds } else { 0 };
         }
         let waiters: Vec<_> = match (what, waiter.request.rank()) {
             (BlockerQuery::Edges, _) => queue.right_before(waiter).collect(),

@@ -5,11 +5,11 @@ use super::{LockedKey, QueueHandler};
 use crate::queue::{Holder, KeyQueue, Signal};
 use crate::sync::Arc;
 use crate::table::{Layout, Marked, Name, RenewalFailure};
-use crate::types::Loss;
+use crate::types::{Loss, Tick};
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Returns a signal that is set when the lease ends. It is set at once if the lease is over.
-    pub(crate) fn signal(self, name: &Name, deadline: u64) -> Arc<Signal> {
+    pub(crate) fn signal(self, name: &Name, deadline: Tick) -> Arc<Signal> {
         let signal = Signal::new();
         self.with_key(name.key, name.hash, |locked| {
             locked.watch(name, deadline, &signal);
@@ -41,13 +41,13 @@ impl<L: Layout> QueueHandler<'_, L> {
 }
 
 impl<L: Layout> LockedKey<'_, L> {
-    fn watch(&mut self, name: &Name, deadline: u64, signal: &Arc<Signal>) {
+    fn watch(&mut self, name: &Name, deadline: Tick, signal: &Arc<Signal>) {
         if self.stripe.is_closed() {
             signal.set(Loss::Closed);
             return;
         }
         self.serve();
-        let tick = self.thread.now;
+        let tick = self.thread.tick;
         let watch = |queue: &mut KeyQueue| {
             queue.holders.change(name.token, |holder| {
                 let good = holder.is_good(name.entry, tick);
@@ -78,7 +78,7 @@ impl<L: Layout> LockedKey<'_, L> {
         // Checked after the mark is there: a thread that ends the lease later sees the mark, and
         // sets the signal.
         if marked == Marked::Free || self.base.table.validate(self.thread, name).is_err() {
-            let expired = deadline <= self.thread.now;
+            let expired = deadline <= self.thread.tick;
             signal.set(if self.base.shards().is_exported(self.key) {
                 Loss::Moved
             } else if expired {

@@ -4,11 +4,10 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use crate::collections::SortedMap;
-use crate::engine::ticks::ENDLESS;
 use crate::queue::LockName;
 use crate::sync::wake::wake_one;
 use crate::sync::{Arc, Mutex};
-use crate::types::{HolderId, Mode, OwnerId};
+use crate::types::{HolderId, Mode, OwnerId, Tick};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Op {
@@ -68,19 +67,19 @@ pub(crate) enum Failure {
 #[derive(Clone, Debug)]
 pub(crate) struct Outcome {
     /// The first tick at which one of the locks that are in force may end.
-    pub(crate) until: u64,
+    pub(crate) until: Tick,
     pub(crate) failed: Vec<(LockName, Failure)>,
     /// A receiver has said [`Verdict::Later`]. So the calls get through, and the holder is to try
     /// again, not to go elsewhere.
     pub(crate) was_put_off: bool,
     /// The locks of checks, each with the tick until which it is safe. It has a stamp if all its
     /// pieces have the same.
-    pub(crate) checked: SortedMap<LockName, (u64, Option<Stamp>)>,
+    pub(crate) checked: SortedMap<LockName, (Tick, Option<Stamp>)>,
 }
 
 impl Outcome {
     /// The most significant failure, if there is one.
-    pub(crate) fn result(&self) -> Result<u64, (LockName, Failure)> {
+    pub(crate) fn result(&self) -> Result<Tick, (LockName, Failure)> {
         let weight = |(_, failure): &&(LockName, Failure)| match failure {
             Failure::Aborted(_) => 0,
             Failure::Over => 1,
@@ -108,7 +107,7 @@ struct State {
 impl Answers {
     pub(crate) fn new() -> Arc<Self> {
         let outcome = Outcome {
-            until: ENDLESS,
+            until: Tick::ENDLESS,
             failed: vec![],
             was_put_off: false,
             checked: SortedMap::new(),
@@ -125,7 +124,7 @@ impl Answers {
         self.0.lock().open += 1;
     }
 
-    pub(crate) fn note(&self, lock: LockName, result: Result<u64, Failure>) {
+    pub(crate) fn note(&self, lock: LockName, result: Result<Tick, Failure>) {
         let outcome = &mut self.0.lock().outcome;
         match result {
             Ok(until) => outcome.until = outcome.until.min(until),
@@ -137,7 +136,7 @@ impl Answers {
         self.0.lock().outcome.was_put_off = true;
     }
 
-    pub(crate) fn note_check(&self, lock: LockName, until: u64, stamp: Option<Stamp>) {
+    pub(crate) fn note_check(&self, lock: LockName, until: Tick, stamp: Option<Stamp>) {
         let checked = &mut self.0.lock().outcome.checked;
         let known = checked.entry(lock).or_insert((until, stamp));
         *known = (known.0.min(until), stamp.filter(|_| known.1 == stamp));

@@ -6,6 +6,7 @@ use std::task::{Context, Poll, Waker};
 use crate::queue::LockName;
 use crate::routing::NotServed;
 use crate::sync::Mutex;
+use crate::types::Timestamp;
 
 /// Why a wait has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,12 +26,12 @@ pub(crate) struct Commit(Mutex<Answer>);
 struct Answer {
     /// The number of journals that have yet to answer.
     missing: usize,
-    result: Result<u64, CommitFailure>,
+    result: Result<Timestamp, CommitFailure>,
     waker: Option<Waker>,
 }
 
 impl Commit {
-    pub(crate) fn new(missing: usize, result: Result<u64, CommitFailure>) -> Arc<Self> {
+    pub(crate) fn new(missing: usize, result: Result<Timestamp, CommitFailure>) -> Arc<Self> {
         Arc::new(Self(Mutex::new(Answer {
             missing,
             result,
@@ -43,7 +44,7 @@ impl Commit {
     }
 
     /// The caller wakes the result.
-    pub(crate) fn answer(&self, result: Result<u64, CommitFailure>) -> Option<Waker> {
+    pub(crate) fn answer(&self, result: Result<Timestamp, CommitFailure>) -> Option<Waker> {
         let answer = &mut *self.0.lock();
         if answer.missing == 0 {
             return None;
@@ -57,12 +58,12 @@ impl Commit {
         answer.waker.take_if(|_| answer.missing == 0)
     }
 
-    pub(crate) fn now(&self) -> Option<Result<u64, CommitFailure>> {
+    pub(crate) fn now(&self) -> Option<Result<Timestamp, CommitFailure>> {
         let answer = self.0.lock();
         (answer.missing == 0).then_some(answer.result)
     }
 
-    pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<Result<u64, CommitFailure>> {
+    pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<Result<Timestamp, CommitFailure>> {
         // Wakers are cloned and dropped outside of the lock.
         let mut waker = Some(context.waker().clone());
         let mut answer = self.0.lock();

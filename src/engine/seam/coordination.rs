@@ -12,7 +12,9 @@ use crate::error::{AcquireError, TransactionError};
 use crate::queue::{SessionCore, Signal};
 use crate::routing::Span;
 use crate::sync::Arc;
-use crate::types::{FencingToken, HolderId, Interval, Key, Mode, OwnerId, Timestamp};
+use crate::types::{
+    Epoch, FencingToken, HolderId, Interval, Key, Mode, OwnerId, Tick, Timestamp, Token,
+};
 
 /// A future that a guard can store.
 pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + Sync + 'a>>;
@@ -65,7 +67,7 @@ pub(crate) trait Coordination: Send + Sync {
         &self,
         session: &Arc<SessionCore>,
         ttl: Duration,
-        deadline: u64,
+        deadline: Tick,
     ) -> Answer<Result<Confirmed, TransactionError>>;
     /// Releases all leases of a session.
     fn end_session(&self, session: &SessionCore) -> Ending;
@@ -157,7 +159,7 @@ pub(crate) struct Bounds {
 /// The options of a lease that its shard has to know.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Conditions {
-    pub(crate) at_least: u64,
+    pub(crate) at_least: Token,
     pub(crate) lock_delay: Duration,
     pub(crate) min_hold: Duration,
 }
@@ -170,7 +172,7 @@ pub(crate) enum TokenOp {
     /// A repeat must not end a further entry (I1). A shard keeps a receipt, which moves with an
     /// export, but is not in a journal. So a shard with a journal first replies with its epoch, and
     /// carries out only a release that names that epoch.
-    Release(Option<u64>),
+    Release(Option<Epoch>),
 }
 
 /// The arguments of an acquisition.

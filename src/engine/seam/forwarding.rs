@@ -9,7 +9,7 @@ use crate::queue::{LockName, Steps};
 use crate::routing::{NotServed, ShardState, Span};
 use crate::sync::Arc;
 use crate::table::Layout;
-use crate::types::{FencingToken, Key};
+use crate::types::{FencingToken, Key, Tick};
 
 /// The position of a lock, and its span if it is a range that may lie in several shards.
 pub(crate) type Route = (Vec<u8>, Option<Span>);
@@ -105,7 +105,7 @@ impl<L: Layout> Forwarder<'_, L> {
 
     /// The result of the verdicts for a transaction: the first tick at which one of the locks may
     /// end.
-    pub(crate) fn judge(self, outcome: &Outcome) -> Result<u64, TransactionError> {
+    pub(crate) fn judge(self, outcome: &Outcome) -> Result<Tick, TransactionError> {
         outcome.result().map_err(|(lock, failure)| {
             let key = lock.0;
             let token = FencingToken::granted(lock.1);

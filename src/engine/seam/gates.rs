@@ -14,7 +14,7 @@ use crate::routing::{Gate, NotServed, Router, ShardState};
 use crate::sync::wake::postpone;
 use crate::sync::{AtomicBool, Ordering, facade};
 use crate::table::{Ask, Layout, Refused, Table};
-use crate::types::{Key, ToKey};
+use crate::types::{Epoch, Key, ToKey, Token};
 
 facade::thread_local! {
     /// The thread is in [`ShardHandler::calling`].
@@ -143,7 +143,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         self,
         named: &impl ToKey,
         key: Key,
-        token: u64,
+        token: Token,
     ) -> Result<(), NotServed> {
         let has_journal = self.table.has_journals() && key.space_of_lock().is_none();
         let Some(routes) = self.routes().filter(|_| has_journal) else {
@@ -153,7 +153,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         match self.lead_of(key).map(|lead| lead.epoch) {
             Some(epoch) if token > routes.last_token(epoch) => Err(NotServed {
                 state: ShardState::Closed,
-                epoch,
+                epoch: epoch.0,
             }),
             _ => Ok(()),
         }
@@ -163,7 +163,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     /// its shard. But that shard has the token's epoch or a later one, so it is elsewhere if no
     /// shard here has.
     #[cold]
-    pub(crate) fn check_token(self, token: u64) -> Result<(), NotServed> {
+    pub(crate) fn check_token(self, token: Token) -> Result<(), NotServed> {
         let Some(routes) = self.routes().filter(|routes| routes.has_ranges()) else {
             return Ok(());
         };
@@ -176,7 +176,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         let epoch = routes.map().iter().map(|record| record.gate.epoch()).max();
         Err(NotServed {
             state: ShardState::Closed,
-            epoch: epoch.unwrap_or(0),
+            epoch: epoch.unwrap_or(Epoch::NONE).0,
         })
     }
 
@@ -207,7 +207,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         let gate = || Some(self.routes()?.map().find(position)?.gate);
         let (state, epoch) = match gate() {
             Some(gate) if gate.is_open() => (ShardState::Frozen, 0),
-            Some(gate) => (gate.state(), gate.epoch()),
+            Some(gate) => (gate.state(), gate.epoch().0),
             None => (ShardState::Closed, 0),
         };
         NotServed { state, epoch }
@@ -353,10 +353,10 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     }
 
     /// On a node, a token that no lease is above.
-    pub(crate) fn highest_token(self) -> Option<u64> {
+    pub(crate) fn highest_token(self) -> Option<Token> {
         let routes = self.routes()?;
         let epoch = routes.map().iter().map(|record| record.gate.epoch()).max();
-        Some(epoch.map_or(0, |epoch| routes.last_token(epoch)))
+        Some(epoch.map_or(Token::NONE, |epoch| routes.last_token(epoch)))
     }
 }
 

@@ -11,7 +11,7 @@ use crate::engine::thread_state::{self, ThreadState};
 use crate::queue::{LockName, SessionCore, TransactionCore};
 use crate::routing::{Router, Span};
 use crate::table::{HeldName, Layout};
-use crate::types::Key;
+use crate::types::{Key, Timestamp};
 
 /// The journals of a node.
 pub(crate) trait Journaling<L: Layout> {
@@ -32,7 +32,7 @@ pub(crate) trait Journaling<L: Layout> {
         engine: &Engine<L>,
         locks: &[LockName],
         spans: &[Span],
-        until: u64,
+        until: Timestamp,
     ) -> Arc<Commit>;
     /// Waits for those of the locks that are in shards with a journal.
     fn wait_for_journaled(&self, engine: &Engine<L>, locks: &[LockName]) -> Arc<Commit>;

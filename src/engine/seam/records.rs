@@ -7,7 +7,7 @@ use crate::engine::Engine;
 use crate::queue::{LockName, Steps, TransactionCore};
 use crate::routing::{NotServed, Span};
 use crate::table::Layout;
-use crate::types::HolderId;
+use crate::types::{HolderId, OwnerId, Token};
 
 /// The calls of the engine into the records of its node.
 pub(crate) trait Records<L: Layout>: Send + Sync {
@@ -22,7 +22,7 @@ pub(crate) trait Records<L: Layout>: Send + Sync {
     fn holder_of(
         &self,
         engine: &Engine<L>,
-        owner: u64,
+        owner: OwnerId,
         lock: LockName,
     ) -> Option<Arc<TransactionCore>>;
     /// Takes a lock that a guard has resumed out of its records. False if they no longer had it.
@@ -30,7 +30,7 @@ pub(crate) trait Records<L: Layout>: Send + Sync {
     /// Ends one entry of a lease that a coordinator has entered again. False for any other lease.
     fn release_entry(&self, engine: &Engine<L>, lock: LockName) -> bool;
     /// The present token of such a lease, by any token that it has had.
-    fn counted_token(&self, engine: &Engine<L>, lock: LockName) -> Option<u64>;
+    fn counted_token(&self, engine: &Engine<L>, lock: LockName) -> Option<Token>;
 
     /// Gives a session a record in each shard here that overlaps the span. Returns these shards.
     fn add_session(&self, id: HolderId, span: &Span) -> Vec<Span>;

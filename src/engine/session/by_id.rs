@@ -18,7 +18,7 @@ use crate::sync::Arc;
 use crate::sync::shrink::shrink;
 use crate::sync::wake::wake_all;
 use crate::table::{BY_TOKEN, Layout};
-use crate::types::{HolderId, Key, Loss};
+use crate::types::{HolderId, Key, Loss, OwnerId, Tick, Token};
 
 impl SessionCore {
     pub(crate) fn member(&self) -> Member {
@@ -195,13 +195,13 @@ impl<L: Layout> SessionHandler<'_, L> {
     }
 
     /// An id is remembered for a TTL after the last deadline of its session, and after its close.
-    pub(crate) fn remembered_until(self, core: &SessionCore) -> u64 {
+    pub(crate) fn remembered_until(self, core: &SessionCore) -> Tick {
         let book = core.book.lock();
         let closed = book.closed_late;
         let ttl = book.asked_ttl;
         drop(book);
         let time = &self.engine.time;
-        let after_close = closed.map_or(0, |tick| time.after(tick, ttl.max(core.ttl)));
+        let after_close = closed.map_or(Tick::ZERO, |tick| time.after(tick, ttl.max(core.ttl)));
         time.after(core.deadline(), core.ttl).max(after_close)
     }
 
@@ -247,13 +247,13 @@ impl<L: Layout> SessionHandler<'_, L> {
     }
 
     /// Whether a session of that owner on this node has that lease, which has been exported.
-    pub(crate) fn has_moved(self, owner: u64, lease: LockName) -> bool {
+    pub(crate) fn has_moved(self, owner: OwnerId, lease: LockName) -> bool {
         let mut cores = self.engine.sessions.exported_of(owner).into_iter();
         cores.any(|core| core.book.lock().moved.contains(&lease))
     }
 
     /// Gives the session of a lease that has left and come back the token of its upgrade.
-    pub(crate) fn follow_upgrade(self, owner: u64, old: LockName, token: u64) {
+    pub(crate) fn follow_upgrade(self, owner: OwnerId, old: LockName, token: Token) {
         for core in self.engine.sessions.exported_of(owner) {
             let mut book = core.book.lock();
             let had_lease = book.moved.remove(&old) && book.moved.insert((old.0, token));

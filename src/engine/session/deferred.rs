@@ -51,7 +51,7 @@ use crate::engine::{Base, lease_times};
 use crate::queue::{Acquired, Holder, LeaseOptions, PlainRequest, SessionCore, Timer};
 use crate::sync::{Arc, MODELLED, Mutex, MutexGuard};
 use crate::table::{Due, Handle, InSession, Layout, Table};
-use crate::types::{FencingToken, Key, Mode};
+use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, Token};
 
 /// The number of lists. They take the lowest numbers of sessions.
 pub(super) const LISTS: usize = if MODELLED { 1 } else { 16 };
@@ -64,7 +64,7 @@ const MOST_RECORDS: usize = 1_024;
 const KEPT_KEYS: usize = 16;
 
 /// The tick of a record that is never due.
-const NEVER: u64 = u64::MAX;
+const NEVER: Tick = Tick::ENDLESS;
 
 /// All records.
 #[derive(Debug)]
@@ -82,8 +82,8 @@ struct List {
 struct Record {
     kind: Kind,
     /// The tick at which its queue or its session has something to do.
-    due: u64,
-    owner: u64,
+    due: Tick,
+    owner: OwnerId,
     /// Sorted by key.
     leases: Vec<RecordedLease>,
 }
@@ -95,11 +95,11 @@ enum Kind {
     Unfinished,
     WithOptions {
         ttl: Duration,
-        deadline: u64,
+        deadline: Tick,
         options: LeaseOptions,
         mode: Mode,
         /// In nanoseconds of the manager's clock.
-        granted: u64,
+        granted: Timestamp,
         /// The thread was already panicking when it made the request.
         unwinding: bool,
         /// A thread has read the record, and may turn its cell into a mark at any moment.
@@ -108,7 +108,7 @@ enum Kind {
     /// The keys of an `acquire_all`.
     Set {
         ttl: Duration,
-        deadline: u64,
+        deadline: Tick,
         /// The key that it waits for, if it still gathers.
         awaited: Option<Key>,
         session: Option<Arc<SessionCore>>,
@@ -119,7 +119,7 @@ enum Kind {
 struct RecordedLease {
     key: Key,
     /// 0 before the grant.
-    token: u64,
+    token: Token,
     handle: Handle,
 }
 
@@ -180,7 +180,7 @@ impl List {
             self.records.push(Record {
                 kind: Kind::Free,
                 due: NEVER,
-                owner: 0,
+                owner: OwnerId(0),
                 leases: vec![],
             });
             slot as u32
@@ -201,7 +201,7 @@ impl List {
 
     /// The record in that slot, if it has the lease, and the lease's index there.
     #[inline]
-    fn find(&mut self, slot: u32, (key, token): (Key, u64)) -> Option<(&mut Record, usize)> {
+    fn find(&mut self, slot: u32, (key, token): (Key, Token)) -> Option<(&mut Record, usize)> {
         let record = self.records.get_mut(slot as usize)?;
         let at = record
             .leases
@@ -214,7 +214,7 @@ impl List {
 impl Record {
     /// The deadline of its leases, unless a session has them.
     #[inline]
-    fn deadline(&self) -> Option<u64> {
+    fn deadline(&self) -> Option<Tick> {
         match &self.kind {
             Kind::WithOptions { deadline, .. }
             | Kind::Set {
@@ -276,7 +276,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
     pub(super) fn with_stamp<R>(
         self,
         plain: &PlainRequest,
-        grant: impl FnOnce(&mut ThreadState, u64) -> Option<R>,
+        grant: impl FnOnce(&mut ThreadState, Timestamp) -> Option<R>,
     ) -> Option<R> {
         let engine = self.engine;
         let now = self.engine.time.now();
@@ -306,8 +306,8 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         self,
         thread: &mut ThreadState,
         number: u64,
-        owner: u64,
-        due: u64,
+        owner: OwnerId,
+        due: Tick,
     ) -> Option<(MutexGuard<'e, List>, InSession)> {
         self.engine.sessions.note_use();
         let mut list = self.engine.sessions.deferred.lock(number);
@@ -344,7 +344,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
             };
             record.leases.push(RecordedLease {
                 key,
-                token: 0,
+                token: Token::NONE,
                 handle,
             });
             let lease = &mut record.leases[at];
@@ -390,7 +390,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         self,
         thread: &mut ThreadState,
         (list, number): (&mut List, u64),
-        due: u64,
+        due: Tick,
     ) -> Option<()> {
         let table = &self.engine.table;
         let (cell, word) = match list.timer {
@@ -409,8 +409,8 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         self,
         thread: &mut ThreadState,
         name: InSession,
-        (key, token): (Key, u64),
-        now: u64,
+        (key, token): (Key, Token),
+        now: Timestamp,
     ) -> bool {
         let mut list = self.engine.sessions.deferred.lock(name.session);
         let Some(Record {
@@ -440,7 +440,11 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
 
     /// The deadline of a lease with options. It counts only if the lease is still in its cell
     /// afterwards.
-    pub(super) fn deadline_with_options(self, name: InSession, lease: (Key, u64)) -> Option<u64> {
+    pub(super) fn deadline_with_options(
+        self,
+        name: InSession,
+        lease: (Key, Token),
+    ) -> Option<Tick> {
         let mut list = self.engine.sessions.deferred.lock(name.session);
         list.find(name.slot, lease)?.0.deadline()
     }
@@ -452,16 +456,16 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         let mut sets = vec![];
         let mut list = engine.sessions.deferred.lock(number);
         for (slot, record) in (0..).zip(&mut list.records) {
-            if record.due > thread.now {
+            if record.due > thread.tick {
                 continue;
             }
             match self.engine.sessions.session_of(self.engine, record) {
-                Some(session) if session.is_over(thread.now) => {
+                Some(session) if session.is_over(thread.tick) => {
                     record.due = NEVER;
                     sets.push(Due::Session(session.id));
                 }
                 Some(session) if session.gathers() => {
-                    record.due = self.next_poll(&session, thread.now);
+                    record.due = self.next_poll(&session, thread.tick);
                     sets.push(Due::Session(session.id));
                 }
                 Some(session) => record.due = session.deadline(),
@@ -489,7 +493,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         match list.records.iter().map(|record| record.due).min() {
             // A queue that has got no timer is served at each tick.
             Some(due) if due != NEVER => {
-                let due = due.max(thread.now + 1);
+                let due = due.max(thread.tick + 1);
                 self.set_list_timer(thread, (&mut list, number), due);
             }
             _ => {
@@ -507,7 +511,7 @@ impl Sessions {
         &self,
         base: &Base<L>,
         name: InSession,
-        (key, token): (Key, u64),
+        (key, token): (Key, Token),
     ) -> Option<Recorded> {
         let mut list = self.deferred.lock(name.session);
         let (record, at) = list.find(name.slot, (key, token))?;
@@ -534,7 +538,7 @@ impl Sessions {
     }
 
     /// Frees the record of a lease that a queue with a timer has taken over, or that has ended.
-    pub(in crate::engine) fn forget_options(&self, name: InSession, lease: (Key, u64)) {
+    pub(in crate::engine) fn forget_options(&self, name: InSession, lease: (Key, Token)) {
         let mut list = self.deferred.lock(name.session);
         let found = list.find(name.slot, lease);
         if found.is_some_and(|found| !matches!(found.0.kind, Kind::Set { .. })) {

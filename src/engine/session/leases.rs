@@ -46,7 +46,7 @@ use crate::queue::{
 };
 use crate::sync::Arc;
 use crate::table::{Contents, Handle, InSession, Layout, Name, SessionLease};
-use crate::types::{Key, Mode};
+use crate::types::{Key, Mode, Tick, Timestamp, Token};
 
 /// The session or the record that backs a lease while the table holds it.
 pub(in crate::engine) enum Backing {
@@ -105,7 +105,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         session: &SessionCore,
         plain: &PlainRequest,
         mode: Mode,
-        now: u64,
+        now: Timestamp,
     ) -> Option<Acquired> {
         let key = plain.key;
         let hash = self.engine.table.hash(plain.key);
@@ -140,7 +140,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// The deadline of a session that is live at a new reading of the clock. If it is not, it is
     /// over for good.
     #[inline(always)]
-    fn live_until(self, session: &SessionCore) -> Option<u64> {
+    fn live_until(self, session: &SessionCore) -> Option<Tick> {
         let time = &self.engine.time;
         let until = session.until();
         if time.is_before(time.now_for(until), until) {
@@ -152,7 +152,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// Decides between the end of the session and a keep-alive that is under way.
     #[cold]
     #[inline(never)]
-    fn live_until_slow(self, session: &SessionCore) -> Option<u64> {
+    fn live_until_slow(self, session: &SessionCore) -> Option<Tick> {
         let time = &self.engine.time;
         (!session.is_over(time.tick_of(time.now()))).then(|| session.deadline())
     }
@@ -160,7 +160,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// Ends a lease that no queue can take over, wherever its cell is by now.
     #[cold]
     #[inline(never)]
-    pub(super) fn take_out(self, thread: &mut ThreadState, (key, token): (Key, u64)) {
+    pub(super) fn take_out(self, thread: &mut ThreadState, (key, token): (Key, Token)) {
         let table = &self.engine.table;
         let hash = table.hash(key);
         while let Some(found) = table.session_lease(thread, key, hash)
@@ -175,8 +175,8 @@ impl<L: Layout> SessionHandler<'_, L> {
     pub(in crate::engine) fn release(
         self,
         handle: Handle,
-        (key, token): (Key, u64),
-        now: u64,
+        (key, token): (Key, Token),
+        now: Timestamp,
     ) -> bool {
         let Some(holder) = self.engine.table.session_of(handle, key, token) else {
             return false;
@@ -217,7 +217,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     ///
     /// A queue that takes the lease over reads the note as it moves the lease in the book, under
     /// the same lock.
-    pub(in crate::engine) fn unguard(self, handle: Handle, key: Key, token: u64) -> bool {
+    pub(in crate::engine) fn unguard(self, handle: Handle, key: Key, token: Token) -> bool {
         let Some(holder) = self.engine.table.session_of(handle, key, token) else {
             return false;
         };
@@ -234,14 +234,14 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// The deadline of a session's lease that is still in the table. `None` if it is not there, or
     /// is over.
     #[cold]
-    pub(in crate::engine) fn deadline_of(self, handle: Handle, name: &Name) -> Option<u64> {
+    pub(in crate::engine) fn deadline_of(self, handle: Handle, name: &Name) -> Option<Tick> {
         let holder = self.engine.table.session_of(handle, name.key, name.token)?;
         let until = if is_list(holder.session) {
             self.deadline_with_options(holder, (name.key, name.token))?
         } else {
             self.engine.sessions.get(holder.session)?.until()
         };
-        (until > 0 && self.engine.table.is_in_place(handle)).then_some(until)
+        (until > Tick::ZERO && self.engine.table.is_in_place(handle)).then_some(until)
     }
 
     /// Ends a lease together with its session, if the table still holds it. False if it does not,
@@ -251,7 +251,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         self,
         thread: &mut ThreadState,
         session: &Arc<SessionCore>,
-        (key, token): (Key, u64),
+        (key, token): (Key, Token),
         hash: u64,
     ) -> bool {
         if thread.observed {
@@ -276,7 +276,7 @@ impl<L: Layout> SessionHandler<'_, L> {
                         deadline: session.deadline(),
                         mode: lease.mode.into(),
                     });
-                    let lag = thread.now.saturating_sub(session.deadline());
+                    let lag = thread.tick.ticks_since(session.deadline());
                     thread.counters.add_expired(lag);
                 }
                 return true;
@@ -309,7 +309,7 @@ impl Sessions {
         let entry = Entry {
             mode: lease.mode,
             unguarded: false,
-            ..Entry::plain(u64::MAX)
+            ..Entry::plain(Tick::ENDLESS)
         };
         let backing = Backing::Session(Arc::clone(&session), slot);
         let holder = Self::holder_in(base, session, lease.token, lease.deadline, entry);
@@ -320,12 +320,12 @@ impl Sessions {
     pub(in crate::engine) fn holder_in<L: Layout>(
         base: &Base<L>,
         session: Arc<SessionCore>,
-        token: u64,
-        deadline: u64,
+        token: Token,
+        deadline: Tick,
         entry: Entry,
     ) -> Holder {
-        let granted = base.time.start_of(deadline).as_nanos();
-        let granted = granted.saturating_sub(nanos(session.ttl));
+        let granted = base.time.start_of(deadline);
+        let granted = granted.saturating_minus(nanos(session.ttl));
         let mut holder = Holder::new(token, session.owner, Some(granted), entry);
         holder.session = Some(session);
         holder
@@ -336,7 +336,7 @@ impl Sessions {
         &self,
         base: &Base<L>,
         set: InSession,
-        lease: (Key, u64),
+        lease: (Key, Token),
     ) -> Option<(Arc<SessionCore>, u32)> {
         match self.recorded(base, set, lease)? {
             Recorded::InSet(session, slot) => Some((session, slot)),

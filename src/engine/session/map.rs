@@ -13,7 +13,7 @@ use crate::collections::{CompactSort, in_key_order};
 use crate::queue::SessionCore;
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, MutexGuard, Ordering};
-use crate::types::{HolderId, Loss};
+use crate::types::{HolderId, Loss, OwnerId};
 
 impl Sessions {
     pub(in crate::engine) fn new() -> Self {
@@ -100,7 +100,7 @@ impl Sessions {
         }
     }
 
-    pub(super) fn exported_of(&self, owner: u64) -> Vec<Arc<SessionCore>> {
+    pub(super) fn exported_of(&self, owner: OwnerId) -> Vec<Arc<SessionCore>> {
         let exported = self.exported.lock();
         let ids: Vec<_> = exported
             .range((owner, 0)..=(owner, u64::MAX))

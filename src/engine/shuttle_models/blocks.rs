@@ -10,6 +10,7 @@ use std::sync::atomic::AtomicBool as PlainBool;
 use super::*;
 use crate::engine::authority::Keeper;
 use crate::reservation::{Block, Reservation, ReservationError};
+use crate::types::Timestamp;
 
 /// The record of the backend's calls. These are plain locks and atomics: shuttle does not switch
 /// threads at them.
@@ -175,7 +176,10 @@ fn shuttle_the_capacity_queue_outlives_a_loss_of_authority() {
             let block = block.expect("in range");
             let opened = if toss() {
                 world.engine.authority().close_to_grants();
-                world.engine.authority().open_to_grants(block, u64::MAX)
+                world
+                    .engine
+                    .authority()
+                    .open_to_grants(block, Timestamp::MAX)
             } else {
                 world.engine.authority().change_block(block)
             };

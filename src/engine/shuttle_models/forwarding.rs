@@ -4,6 +4,7 @@
 use super::*;
 use crate::TransactionError::{Aborted, Moved};
 use crate::node::outbox::{Courier, Parcel};
+use crate::types::Epoch;
 
 impl World {
     fn without_shards() -> Arc<Self> {
@@ -20,7 +21,7 @@ impl World {
     fn hand_over(&self, to: &Self, epoch: u64) {
         let (shards, span) = (self.shards(), [Span::from(0)]);
         assert_eq!(shards.freeze(&span), Ok(()));
-        let export = shards.export(&span[0], epoch).expect("frozen");
+        let export = shards.export(&span[0], Epoch(epoch)).expect("frozen");
         assert_eq!(to.shards().import(&export), Ok(()));
         assert_eq!(shards.close(&span), Ok(()));
     }

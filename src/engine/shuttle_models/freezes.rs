@@ -6,6 +6,7 @@ use crate::checkpoint::Saved;
 use crate::error::{ReleaseError, RenewError, SessionError};
 use crate::node::handler::NodeHandler;
 use crate::queue::PlainRequest;
+use crate::types::{Epoch, Nanos, OwnerId, Token};
 
 impl World {
     /// A node with one shard, which is open. Its clock stands at zero.
@@ -16,7 +17,7 @@ impl World {
     /// The same with that span, and that limit on its leases.
     pub(super) fn routed(routing: Routing, span: &Span, limit: Option<usize>) -> Arc<Self> {
         let world = Self::closed(Routes::new(routing, 20, limit), false);
-        assert_eq!(world.shards().open(span, 1), Ok(()));
+        assert_eq!(world.shards().open(span, Epoch(1)), Ok(()));
         world
     }
 
@@ -39,7 +40,10 @@ impl World {
     /// Freezes the shard, and returns the exported lease of the key.
     pub(super) fn export(&self) -> Option<Saved> {
         assert_eq!(self.shards().freeze(&[Span::from(0)]), Ok(()));
-        let export = self.shards().export(&Span::from(0), 2).expect("frozen");
+        let export = self
+            .shards()
+            .export(&Span::from(0), Epoch(2))
+            .expect("frozen");
         let mut leases = export.content.leases.into_iter();
         leases.find(|lease| lease.key == Key::from_raw(KEY.into()))
     }
@@ -51,9 +55,9 @@ impl World {
 }
 
 /// The token of a lease, which stays held. `None` if the shard is not served.
-pub(super) fn token_if_served(answer: Result<Lease<'_>, AcquireError>) -> Option<u64> {
+pub(super) fn token_if_served(answer: Result<Lease<'_>, AcquireError>) -> Option<Token> {
     match answer {
-        Ok(lease) => Some(lease.detach().get()),
+        Ok(lease) => Some(lease.detach().to_token()),
         Err(AcquireError::NotServed { .. }) => None,
         Err(other) => panic!("{other:?}"),
     }
@@ -99,7 +103,7 @@ fn shuttle_a_renewal_is_refused_or_exported() {
             }
         });
         let exported = world.export().map(|lease| lease.remaining);
-        let exported = exported.map(Duration::from_nanos);
+        let exported = exported.map(Nanos::to_duration);
         assert!(Some(join(renewer)) <= exported, "I5");
         world.close_shard();
     });
@@ -133,7 +137,7 @@ fn shuttle_a_waiter_is_refused_or_its_lease_exported() {
         let (lease, _above) = world.hold(LONG);
         let waiter = world.spawn(|world| token_if_served(world.locks.acquire(KEY, 2, LONG).wait()));
         let releaser = world.spawn(move |_| drop(lease));
-        let exported = world.export().filter(|lease| lease.owner == 2);
+        let exported = world.export().filter(|lease| lease.owner == OwnerId(2));
         join(releaser);
         world.close_shard();
         assert_eq!(join(waiter), exported.map(|lease| lease.token));
@@ -181,7 +185,10 @@ fn shuttle_an_imported_lease_is_never_named_before_its_shard_opens() {
         let source = World::node();
         let _held = source.lease(KEY, LONG);
         assert_eq!(source.shards().freeze(&[Span::from(0)]), Ok(()));
-        let export = source.shards().export(&Span::from(0), 2).expect("frozen");
+        let export = source
+            .shards()
+            .export(&Span::from(0), Epoch(2))
+            .expect("frozen");
         let world = World::closed(Routes::new(Routing::Hashed { slots: 1 }, 20, None), false);
         let importer = world.spawn(move |world| world.shards().import(&export));
         for _ in 0..8 {
@@ -205,8 +212,8 @@ fn shuttle_a_thaw_leaves_no_waiter_behind() {
         let (lease, _above) = world.hold(LONG);
         let waiter = world.spawn(|world| world.locks.acquire(KEY, 2, LONG).wait().map(drop));
         let releaser = world.spawn(move |_| drop(lease));
-        assert!(world.export().is_none_or(|lease| lease.owner <= 2));
-        assert_eq!(world.shards().thaw(&Span::from(0), 3), Ok(()));
+        assert!(world.export().is_none_or(|lease| lease.owner <= OwnerId(2)));
+        assert_eq!(world.shards().thaw(&Span::from(0), Epoch(3)), Ok(()));
         join(releaser);
         assert_matches!(join(waiter), Ok(()) | Err(AcquireError::NotServed { .. }));
     });
@@ -250,7 +257,7 @@ fn shuttle_a_keep_alive_is_refused_or_exported() {
         let keeper = thread::spawn(move || (session.keep_alive(), session));
         let exported = world.export().expect("it is held");
         match join(keeper) {
-            (Ok(_), _) => assert_eq!(Duration::from_nanos(exported.remaining), LONG, "I5"),
+            (Ok(_), _) => assert_eq!(exported.remaining.to_duration(), LONG, "I5"),
             (Err(SessionError::NotServed { .. }), _) => {}
             (Err(other), _) => panic!("{other:?}"),
         }
@@ -267,7 +274,7 @@ fn shuttle_a_lease_is_never_reported_as_over_while_its_shard_thaws() {
         let token = lease.detach();
         let renewer = world.spawn(move |world| world.locks.renew(KEY, token, LONG));
         assert!(world.export().is_some());
-        assert_eq!(world.shards().thaw(&Span::from(0), 3), Ok(()));
+        assert_eq!(world.shards().thaw(&Span::from(0), Epoch(3)), Ok(()));
         // I3.
         assert_matches!(join(renewer), Ok(_) | Err(RenewError::NotServed { .. }));
     });
@@ -284,10 +291,13 @@ fn shuttle_a_range_is_refused_or_exported() {
             (locked.ok(), scan)
         });
         assert_eq!(world.shards().freeze(&[Span::from(0)]), Ok(()));
-        let export = world.shards().export(&Span::from(0), 2).expect("frozen");
+        let export = world
+            .shards()
+            .export(&Span::from(0), Epoch(2))
+            .expect("frozen");
         let exported = export.content.ranges.first().map(|range| range.token);
         let (granted, mut scan) = join(scanner);
-        let is_exported = granted.is_none_or(|token| Some(token.get()) == exported);
+        let is_exported = granted.is_none_or(|token| Some(token.to_token()) == exported);
         assert!(is_exported, "I1: {granted:?} is left behind");
         assert!(granted.is_none() || scan.prepare().is_err());
         drop(scan);
@@ -307,7 +317,7 @@ fn shuttle_a_grant_in_a_range_is_refused_or_exported() {
             let all = all.clone();
             move |world| {
                 assert_eq!(world.shards().freeze(std::slice::from_ref(&all)), Ok(()));
-                let export = world.shards().export(&all, 2).expect("frozen");
+                let export = world.shards().export(&all, Epoch(2)).expect("frozen");
                 let tokens = export.content.leases.iter().map(|lease| lease.token);
                 tokens.collect::<Vec<_>>()
             }
@@ -316,9 +326,9 @@ fn shuttle_a_grant_in_a_range_is_refused_or_exported() {
             let (key, owner, ttl, at_least) = (Key::from_raw(key), 1, LONG, 0);
             let plain = PlainRequest {
                 key,
-                owner,
+                owner: OwnerId(owner),
                 ttl,
-                at_least,
+                at_least: Token(at_least),
             };
             match world
                 .engine
@@ -363,8 +373,8 @@ fn shuttle_a_shard_grants_exactly_up_to_its_limit() {
         });
         if reshapes {
             let (shards, parts) = (world.shards(), [&Span::from(0), &Span::from(1)]);
-            assert_eq!(shards.reshape([&whole], parts, &whole, 2), Ok(()));
-            assert_eq!(shards.reshape(parts, [&whole], &whole, 3), Ok(()));
+            assert_eq!(shards.reshape([&whole], parts, &whole, Epoch(2)), Ok(()));
+            assert_eq!(shards.reshape(parts, [&whole], &whole, Epoch(3)), Ok(()));
         }
         users.into_iter().for_each(join);
         let leases = [0, 1, 2, 3].map(|key| ask(&world, either(0, 1), key));

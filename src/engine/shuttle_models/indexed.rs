@@ -2,6 +2,7 @@
 //! spaces.
 
 use super::*;
+use crate::types::Epoch;
 
 /// A node with an index and one open shard.
 fn indexed(routing: Routing, span: &Span, max_leases: Option<usize>) -> Arc<World> {
@@ -11,7 +12,7 @@ fn indexed(routing: Routing, span: &Span, max_leases: Option<usize>) -> Arc<Worl
         routes,
         ..plain
     });
-    assert_eq!(world.shards().open(span, 1), Ok(()));
+    assert_eq!(world.shards().open(span, Epoch(1)), Ok(()));
     world
 }
 
@@ -24,7 +25,7 @@ fn indexed(routing: Routing, span: &Span, max_leases: Option<usize>) -> Arc<Worl
 fn shuttle_a_close_finds_a_waiter_for_a_free_key_in_the_index() {
     check(|| {
         let world = indexed(Routing::Caller { slots: 2 }, &Span::from(0), Some(1));
-        assert_eq!(world.shards().open(&Span::from(1), 1), Ok(()));
+        assert_eq!(world.shards().open(&Span::from(1), Epoch(1)), Ok(()));
         let [key, other] = [0, 1].map(|slot| Key::from_raw(1).in_slot(slot, &world.engine.seed));
         let _only_slot = world.locks.try_acquire(other, 1, LONG).expect("free");
         let waiter = world.spawn(move |world| world.locks.acquire(key, 2, LONG).wait().map(drop));

@@ -3,12 +3,13 @@
 
 use super::*;
 use crate::node::journal::{Delta, Log};
+use crate::types::{Epoch, Nanos, OwnerId, Timestamp, Token};
 
 /// A node whose only shard has a journal.
 pub(super) fn journaled() -> (Arc<World>, Arc<Log>) {
     let world = World::closed(Routes::new(Routing::Hashed { slots: 1 }, 20, None), false);
     let log = Log::new(LONG);
-    assert_eq!(world.shards().lead(&log, &Span::from(0), 1), Ok(()));
+    assert_eq!(world.shards().lead(&log, &Span::from(0), Epoch(1)), Ok(()));
     world.commit(&log);
     (world, log)
 }
@@ -18,7 +19,7 @@ impl World {
     pub(super) fn commit(&self, log: &Arc<Log>) {
         let journals = self.shards().journals();
         while let Some(delta) = journals.cut(log) {
-            assert_eq!(journals.apply(log, delta, 0), Ok(()));
+            assert_eq!(journals.apply(log, delta, Nanos::ZERO), Ok(()));
         }
     }
 
@@ -27,17 +28,19 @@ impl World {
     }
 
     /// The tokens and deadlines that the image has for the key.
-    pub(super) fn shipped(&self, log: &Log) -> Vec<(u64, u64)> {
+    pub(super) fn shipped(&self, log: &Log) -> Vec<(Token, Timestamp)> {
         let rows = self.image(log).sections.remove(0).rows.into_iter();
         let own = rows.filter(|(key, _)| *key == Key::from_raw(KEY.into()));
         let leases = own.flat_map(|(key, row)| row.to_full(key).leases);
-        leases.map(|lease| (lease.token, lease.remaining)).collect()
+        leases
+            .map(|lease| (lease.token, lease.remaining.after_origin()))
+            .collect()
     }
 
-    pub(super) fn held(&self) -> Vec<(u64, u64)> {
+    pub(super) fn held(&self) -> Vec<(Token, Timestamp)> {
         let holders = self.locks.holders(KEY).into_iter();
         holders
-            .map(|holder| (holder.token.get(), holder.deadline.as_nanos()))
+            .map(|holder| (holder.token.to_token(), holder.deadline))
             .collect()
     }
 }
@@ -130,7 +133,7 @@ fn shuttle_a_durable_lock_outlives_the_close_of_its_shard() {
         if let Some((durable, token)) = join(holder)
             && let Ok(until) = durable.now().expect("the close has answered it")
         {
-            assert_eq!(world.shipped(&log), [(token.get(), until.as_nanos())]);
+            assert_eq!(world.shipped(&log), [(token.to_token(), until)]);
         }
     });
 }
@@ -157,7 +160,7 @@ fn shuttle_no_cut_falls_between_a_range_and_its_upgrade() {
         let journals = world.shards().journals();
         for _ in 0..3 {
             if let Some(delta) = journals.cut(&log) {
-                assert_eq!(journals.apply(&log, delta, 0), Ok(()));
+                assert_eq!(journals.apply(&log, delta, Nanos::ZERO), Ok(()));
             }
             assert_eq!(world.image(&log).sections[0].ranges.len(), 1);
         }
@@ -190,13 +193,13 @@ impl World {
     pub(super) fn cut_and_check_listings(&self, log: &Arc<Log>, owner: u64) {
         let journals = self.shards().journals();
         for delta in (0..4).filter_map(|_| journals.cut(log)) {
-            assert_eq!(journals.apply(log, delta, 0), Ok(()));
+            assert_eq!(journals.apply(log, delta, Nanos::ZERO), Ok(()));
             let image = self.image(log).sections.remove(0);
             let rows = image.rows.iter();
             let leases = rows.flat_map(|(key, row)| row.to_full(*key).leases);
             let listed = image.holders.iter().flat_map(|holder| &holder.listed);
             assert_eq!(
-                leases.filter(|lease| lease.owner == owner).count(),
+                leases.filter(|lease| lease.owner == OwnerId(owner)).count(),
                 listed.count()
             );
         }
@@ -225,7 +228,7 @@ fn shuttle_no_delta_lists_a_resumed_lock_twice() {
         };
         let journals = world.shards().journals();
         while let Some(delta) = journals.cut(&log) {
-            assert_eq!(journals.apply(&log, delta, 0), Ok(()));
+            assert_eq!(journals.apply(&log, delta, Nanos::ZERO), Ok(()));
             assert!(listings() <= 1, "I1");
         }
         let _guard = join(resumer);
@@ -253,9 +256,9 @@ fn shuttle_a_guard_changes_no_lock_that_a_takeover_gives_back() {
             (true, false) => assert!(guard.unlock(KEY).is_err()),
             (true, true) => assert!(guard.try_lock(KEY, Mode::Exclusive).is_err()),
         });
-        assert_eq!(world.shards().lead(&log, &Span::from(0), 2), Ok(()));
+        assert_eq!(world.shards().lead(&log, &Span::from(0), Epoch(2)), Ok(()));
         join(user);
         let tokens: Vec<_> = world.held().iter().map(|(token, _)| *token).collect();
-        assert_eq!(tokens, [token.get()], "I1");
+        assert_eq!(tokens, [token.to_token()], "I1");
     });
 }

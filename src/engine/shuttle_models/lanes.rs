@@ -3,6 +3,7 @@
 use super::freezes::token_if_served;
 use super::*;
 use crate::error::ReleaseError;
+use crate::types::Epoch;
 
 impl World {
     fn intend(&self) -> Result<Lease<'static>, AcquireError> {
@@ -76,11 +77,11 @@ fn shuttle_a_grant_in_a_lane_is_refused_or_exported() {
         let first = world.in_lane();
         let exporter = world.spawn(move |world| {
             assert_eq!(world.shards().freeze(&[span.clone()]), Ok(()));
-            let export = world.shards().export(&span, 2).expect("frozen");
+            let export = world.shards().export(&span, Epoch(2)).expect("frozen");
             Vec::from_iter(export.content.leases.iter().map(|lease| lease.token))
         });
         let second = token_if_served(world.intend());
-        let (token, released) = (first.token().get(), first.release());
+        let (token, released) = (first.token().to_token(), first.release());
         let mut exported = join(exporter);
         match released {
             Ok(()) => assert!(!exported.contains(&token), "a released lease lives on"),

@@ -2,6 +2,7 @@
 //! there is no driver.
 
 use super::*;
+use crate::types::Timestamp;
 
 /// A clock that claims to run in real time, so that the manager lets a thread sleep by it.
 #[derive(Debug)]

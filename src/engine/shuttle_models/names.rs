@@ -1,6 +1,7 @@
 //! The names of keys (rule P), on a node that routes by ranges.
 
 use super::*;
+use crate::types::Epoch;
 
 /// A node with one bucket.
 fn ranged() -> Arc<World> {
@@ -10,7 +11,7 @@ fn ranged() -> Arc<World> {
         buckets: 1,
         ..plain
     });
-    assert_eq!(world.shards().open(&Span::keys("", ""), 1), Ok(()));
+    assert_eq!(world.shards().open(&Span::keys("", ""), Epoch(1)), Ok(()));
     world
 }
 

@@ -3,13 +3,14 @@
 use super::journals::journaled;
 use super::*;
 use crate::TransactionError::{Moved, Moving};
+use crate::types::Epoch;
 
 /// A node with these shards of two slots, and a key of each slot.
 fn with_two_slots(spans: &[Span]) -> (Arc<World>, [u64; 2]) {
     let routing = Routing::Hashed { slots: 2 };
     let world = World::closed(Routes::new(routing, 20, None), false);
     for span in spans {
-        assert_eq!(world.shards().open(span, 1), Ok(()));
+        assert_eq!(world.shards().open(span, Epoch(1)), Ok(()));
     }
     let key_in = |slot| {
         let is_there = |key: &u64| routing.slot(Key::from_raw((*key).into())) == slot;
@@ -39,7 +40,7 @@ fn shuttle_a_commit_is_in_an_export_or_says_that_the_lock_has_left() {
 
         let moved = either(0, 1);
         assert_eq!(a.shards().freeze(&spans[moved..=moved]), Ok(()));
-        let export = a.shards().export(&spans[moved], 2).expect("frozen");
+        let export = a.shards().export(&spans[moved], Epoch(2)).expect("frozen");
         assert_eq!(b.shards().import(&export), Ok(()));
         assert_eq!(a.shards().close(&spans[moved..=moved]), Ok(()));
 
@@ -74,8 +75,14 @@ fn shuttle_an_end_finds_its_locks_through_a_split_and_a_merge() {
             assert_eq!(end.now(), Some(Ok(())));
         });
         let halves = [&Span::from(0), &Span::from(1)];
-        assert_eq!(world.shards().reshape([&whole], halves, &whole, 2), Ok(()));
-        assert_eq!(world.shards().reshape(halves, [&whole], &whole, 3), Ok(()));
+        assert_eq!(
+            world.shards().reshape([&whole], halves, &whole, Epoch(2)),
+            Ok(())
+        );
+        assert_eq!(
+            world.shards().reshape(halves, [&whole], &whole, Epoch(3)),
+            Ok(())
+        );
         join(coordinator);
         assert!(world.locks.is_empty());
         assert!(world.by_id(1).try_lock(keys[0], Mode::Exclusive).is_err());
@@ -120,7 +127,7 @@ fn shuttle_no_takeover_undoes_a_durable_commit() {
         world.commit(&log);
         let coordinator = world.spawn(move |world| world.by_id(7).commit([(KEY, token)]).durable());
         assert_eq!(world.shards().journals().resign(&log), Ok(()));
-        assert_eq!(world.shards().lead(&log, &Span::from(0), 2), Ok(()));
+        assert_eq!(world.shards().lead(&log, &Span::from(0), Epoch(2)), Ok(()));
         let commit = join(coordinator);
         world.commit(&log);
         if commit.now().expect("all is applied").is_ok() {
@@ -141,7 +148,7 @@ fn shuttle_a_lock_by_id_is_refused_by_a_freeze_or_exported() {
         let coordinator =
             a.spawn(move |a| keys.map(|key| a.by_id(1).try_lock(key, Mode::Exclusive)));
         assert_eq!(a.shards().freeze(&spans), Ok(()));
-        let export = a.shards().export(&spans[0], 2).expect("frozen");
+        let export = a.shards().export(&spans[0], Epoch(2)).expect("frozen");
         assert_eq!(b.shards().import(&export), Ok(()));
         let granted = join(coordinator).iter().flatten().count();
         assert_eq!(b.locks.len(), granted, "I1");

@@ -1,6 +1,7 @@
 //! Queues in a table that changes its size.
 
 use super::*;
+use crate::types::Token;
 
 /// Enough to make a table of one bucket grow four times.
 const OTHERS: u64 = 12;
@@ -35,7 +36,10 @@ fn shuttle_a_queue_moves_with_its_bucket() {
         drop(above);
         world.settle();
         // Each resize raises the floor, even if the table has shrunk again since.
-        assert!(world.engine.authority().floor() > 0, "it has not moved");
+        assert!(
+            world.engine.authority().floor() > Token::NONE,
+            "it has not moved"
+        );
     });
 }
 

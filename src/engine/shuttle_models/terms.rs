@@ -1,20 +1,25 @@
 //! Terms that lapse and are renewed (`engine/authority/lapse.rs`, `node/terms/horizon.rs`).
 
 use super::*;
+use crate::types::{Epoch, Timestamp};
 
 impl World {
     /// A node with the shards 0 and 1, which have no terms yet.
     fn with_shard_terms() -> Arc<Self> {
         let world = Self::closed(Routes::new(Routing::Caller { slots: 2 }, 20, None), true);
         for slot in 0..2 {
-            assert_eq!(world.shards().open(&Span::from(slot), 1), Ok(()));
+            assert_eq!(world.shards().open(&Span::from(slot), Epoch(1)), Ok(()));
         }
         world
     }
 
     fn extend(&self, slot: u32, until: Duration) {
         let (span, until) = (Span::from(slot), at(until).as_nanos());
-        assert_eq!(self.shards().extend_term(&span, until), Ok(()));
+        assert_eq!(
+            self.shards()
+                .extend_term(&span, Timestamp::from_nanos(until)),
+            Ok(())
+        );
     }
 
     fn key_in(&self, slot: u32, key: u64) -> Key {

@@ -2,6 +2,7 @@
 //! expire, some callers wait and some give up, some share a key, and a session holds two keys.
 
 use super::*;
+use crate::types::{Timestamp, Token};
 
 const SHORT: Duration = Duration::from_millis(4);
 
@@ -139,7 +140,10 @@ fn shuttle_all_at_once() {
         join(crowd);
         join(time);
         world.settle();
-        assert!(world.engine.authority().floor() > 0, "it has not moved");
+        assert!(
+            world.engine.authority().floor() > Token::NONE,
+            "it has not moved"
+        );
     });
 }
 
@@ -193,6 +197,9 @@ fn shuttle_all_at_once_is_driven() {
         permits.into_iter().for_each(join);
         join(crowd);
         world.settle();
-        assert!(world.engine.authority().floor() > 0, "it has not moved");
+        assert!(
+            world.engine.authority().floor() > Token::NONE,
+            "it has not moved"
+        );
     });
 }

@@ -12,7 +12,7 @@ use crate::queue::{Acquired, Entered, LockName, RangeAsk, RangeLock, Request, Wa
 use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::table::{FIRST_ENTRY, Handle, Layout};
-use crate::types::{FencingToken, Key, Loss, Mode};
+use crate::types::{FencingToken, Key, Loss, Mode, Tick};
 
 /// After this many ticks, a waiter that lacked the authority or tokens is tried again. Usually the
 /// keeper does it first.
@@ -150,7 +150,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             Some((name, lock)) => Denied::held(time, &super::contents(name, lock), self.now),
             // An earlier waiter is next as soon as the manager can grant.
             None => Denied::Delayed {
-                remaining: time.nanos_until(self.state.retry.unwrap_or(0), self.now),
+                remaining: time.nanos_until(self.state.retry.unwrap_or(Tick::ZERO), self.now),
             },
         };
         denied.into()
@@ -159,7 +159,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     fn stall(&mut self) {
         self.state
             .retry
-            .get_or_insert(self.thread.now + RETRY_TICKS);
+            .get_or_insert(self.thread.tick + RETRY_TICKS);
     }
 
     /// Grants a request that no lock and no waiter blocks.
@@ -182,13 +182,13 @@ impl<L: Layout> LockedSpace<'_, L> {
         let hash = base.table.hash(Key::whole(self.space.number));
         let counter = base
             .table
-            .next_counter(self.thread, &plain.ask(hash, 0, Mode::Exclusive));
+            .next_counter(self.thread, &plain.ask(hash, Tick::ZERO, Mode::Exclusive));
         let counter = counter.map_err(|refused| base.denial(refused, 0, self.now))?;
         let token = match gate {
             None => counter,
             Some(gate) => gate.token(counter).ok_or_else(|| {
                 let epoch = gate.epoch();
-                AcquireError::EpochExhausted { epoch }
+                AcquireError::EpochExhausted { epoch: epoch.0 }
             })?,
         };
         let mut lock = RangeLock {
@@ -215,7 +215,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         })
     }
 
-    fn deadline(&self, ask: &RangeAsk, ttl: Duration) -> Result<u64, BadTtl> {
+    fn deadline(&self, ask: &RangeAsk, ttl: Duration) -> Result<Tick, BadTtl> {
         let term = self.term_over(std::slice::from_ref(&ask.interval));
         self.base.terms().deadline_within(term, self.now, ttl)
     }
@@ -242,7 +242,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         let was_granted = answer.is_ok();
         self.thread.wakes.extend(waiter.answer(answer));
         self.remove_waiter(waiter, was_granted);
-        let time = self.now.saturating_sub(waiter.since);
+        let time = self.now.nanos_since(waiter.since);
         self.base.metrics.waited(self.thread, time);
     }
 

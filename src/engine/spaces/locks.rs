@@ -9,7 +9,7 @@ use crate::queue::{LockName, RangeLock, Signal, add_watch};
 use crate::routing::NotServed;
 use crate::sync::Arc;
 use crate::table::{Ended, Layout};
-use crate::types::{Interval, Key, Loss, Mode};
+use crate::types::{Interval, Key, Loss, Mode, OwnerId, Tick};
 
 /// Why an operation has not found a lock, or has left it alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,8 +43,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
         self,
         space: &SpaceCore,
         name: LockName,
-        deadline: u64,
-    ) -> Result<u64, Gone> {
+        deadline: Tick,
+    ) -> Result<Tick, Gone> {
         self.with(space, |locked| {
             // Also in a frozen shard, which may thaw.
             let deadline = locked.prolong(name, deadline);
@@ -56,8 +56,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
         self,
         space: &SpaceCore,
         name: LockName,
-        deadline: u64,
-    ) -> Result<u64, Gone> {
+        deadline: Tick,
+    ) -> Result<Tick, Gone> {
         self.with_lock(space, name, |locked, seen| {
             let _intervention = self.engine.interventions.begin(seen.contents.owner, name.0);
             locked.set_deadline(name, deadline)
@@ -76,7 +76,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         self,
         space: &SpaceCore,
         name: LockName,
-        owner: u64,
+        owner: OwnerId,
     ) -> Result<bool, Gone> {
         self.with_lock(space, name, |locked, seen| {
             let is_position = locked
@@ -120,9 +120,9 @@ impl<L: Layout> SpaceHandler<'_, L> {
         let signal = Signal::new();
         self.with(space, |locked| {
             let terms = self.engine.terms();
-            let has_lapsed = |end: u64| {
+            let has_lapsed = |end: Tick| {
                 terms
-                    .confirm_within(end.min(self.engine.time.safe_tick()), 0)
+                    .confirm_within(end.min(self.engine.time.safe_tick()), Tick::ZERO)
                     .is_none()
             };
             let loss = match locked.state.table.get(name) {
@@ -187,7 +187,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         self,
         space: &SpaceCore,
         name: LockName,
-        owner: u64,
+        owner: OwnerId,
     ) -> Result<Seen, Gone> {
         self.with(space, |locked| {
             let seen = Seen::plain(contents(name, locked.owned(name, true)?));
@@ -223,8 +223,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
         self,
         space: &SpaceCore,
         (name, in_part): (LockName, bool),
-        deadline: u64,
-    ) -> Result<u64, Gone> {
+        deadline: Tick,
+    ) -> Result<Tick, Gone> {
         self.with(space, |locked| {
             if let Err(over @ Gone::Ended(_)) = locked.owned(name, true) {
                 return Err(over);
@@ -387,7 +387,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     }
 
     /// Makes a lock last until that tick at least, and returns its deadline.
-    fn prolong(&mut self, name: LockName, deadline: u64) -> u64 {
+    fn prolong(&mut self, name: LockName, deadline: Tick) -> Tick {
         let Some(lock) = self.state.table.get(name) else {
             return deadline;
         };
@@ -400,7 +400,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     }
 
     /// Sets the deadline, emits the event of a renewal, and returns the deadline.
-    fn set_deadline(&mut self, name: LockName, deadline: u64) -> u64 {
+    fn set_deadline(&mut self, name: LockName, deadline: Tick) -> Tick {
         self.state.table.set_deadline(name, deadline);
         self.note_present(name, || RangeChange::Changed);
         if self.thread.observed

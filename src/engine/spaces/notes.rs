@@ -41,7 +41,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
             let read = |(name, note)| {
                 let lock = locked.state.table.get(name).filter(|lock| !lock.has_left());
                 let save = |lock: &RangeLock| SavedRange {
-                    remaining: self.engine.time.nanos_until(lock.deadline, 0),
+                    remaining: self.engine.time.start_of(lock.deadline).since_origin(),
                     ..locked.save(name, lock, locked.now)
                 };
                 (name, note, lock.map(save))

@@ -15,13 +15,12 @@
 use super::locks::{Gone, OVER};
 use super::{LockedSpace, SpaceCore, SpaceHandler};
 use crate::collections::CompactSort;
-use crate::engine::ticks::ENDLESS;
 use crate::error::AcquireError;
 use crate::queue::{LockName, RangeLock, Waiter};
 use crate::routing::{Gate, NotServed, Record, Router, Routing, ShardState, Span};
 use crate::sync::Arc;
 use crate::table::Layout;
-use crate::types::{Interval, Key, Loss};
+use crate::types::{Epoch, Interval, Key, Loss, OwnerId, Tick};
 
 /// How often the node asks whether a lock that has left still has its transaction here.
 const ROUTE_CHECK: std::time::Duration = std::time::Duration::from_secs(60);
@@ -82,7 +81,9 @@ fn is_here(routes: Router<'_>, interval: &Interval) -> bool {
     let map = routes.map();
     let span = Span::of_positions(interval);
     let mut records = map.overlapping(&span);
-    records.any(|record| record.gate.state() != ShardState::Closed && record.exported_for == 0)
+    records.any(|record| {
+        record.gate.state() != ShardState::Closed && record.exported_for == Epoch::NONE
+    })
 }
 
 /// The gate of the shard in which the interval begins, and whether it ends there too.
@@ -205,7 +206,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// The tick at which the first own term of the lock's shards ends.
-    pub(in crate::engine) fn term_of(self, space: &SpaceCore, name: LockName) -> u64 {
+    pub(in crate::engine) fn term_of(self, space: &SpaceCore, name: LockName) -> Tick {
         self.with(space, |locked| {
             let lock = locked.state.table.get(name);
             locked.term_over(lock.map_or(&[], RangeLock::intervals))
@@ -239,7 +240,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
 
     /// Whether the lock is a range of that owner that has a piece here, and has lost another one in
     /// a shard of this node.
-    pub(crate) fn is_lost_in_part(self, name: LockName, owner: u64) -> bool {
+    pub(crate) fn is_lost_in_part(self, name: LockName, owner: OwnerId) -> bool {
         self.of(name.0).is_some_and(|space| {
             self.with(&space, |locked| {
                 locked.state.table.get(name).is_some_and(|lock| {
@@ -400,31 +401,32 @@ impl<L: Layout> LockedSpace<'_, L> {
         };
         let map = routes.map();
         let span = Span::of_positions(interval);
-        map.overlapping(&span).any(|record| record.exported_for > 0)
+        map.overlapping(&span)
+            .any(|record| record.exported_for > Epoch::NONE)
     }
 
     /// The tick at which the first own term of the shards with these intervals ends.
     #[inline]
-    pub(super) fn term_over(&self, intervals: &[Interval]) -> u64 {
+    pub(super) fn term_over(&self, intervals: &[Interval]) -> Tick {
         if self.base.time.has_shard_terms() {
             self.term_over_slow(intervals)
         } else {
-            ENDLESS
+            Tick::ENDLESS
         }
     }
 
-    fn term_over_slow(&self, intervals: &[Interval]) -> u64 {
+    fn term_over_slow(&self, intervals: &[Interval]) -> Tick {
         let Some(routes) = self.routes() else {
-            return ENDLESS;
+            return Tick::ENDLESS;
         };
         if routes.routing != Routing::Ranges {
-            return routes.term_of(self.space.name).unwrap_or(ENDLESS);
+            return routes.term_of(self.space.name).unwrap_or(Tick::ENDLESS);
         }
         let map = routes.map();
         let spans = intervals.iter().map(Span::of_positions).collect::<Vec<_>>();
         let records = spans.iter().flat_map(|span| map.overlapping(span));
         let here = records.filter(|record| record.gate.state() != ShardState::Closed);
-        here.map(Record::term).min().unwrap_or(ENDLESS)
+        here.map(Record::term).min().unwrap_or(Tick::ENDLESS)
     }
 
     /// Why a part of the lock is not on this node, if there is one. Fails if its shard is here:
@@ -448,8 +450,8 @@ impl<L: Layout> LockedSpace<'_, L> {
         let is_needed = |lock: &RangeLock| {
             self.is_exported(lock) && (self.has_transaction)(lock.owner, lock.transaction)
         };
-        let until = self.base.time.after(self.thread.now, ROUTE_CHECK);
-        if until <= self.thread.now || !self.state.table.get(name).is_some_and(is_needed) {
+        let until = self.base.time.after(self.thread.tick, ROUTE_CHECK);
+        if until <= self.thread.tick || !self.state.table.get(name).is_some_and(is_needed) {
             return false;
         }
         self.leave_route(name, Loss::Expired, until);
@@ -457,7 +459,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     }
 
     /// Ends the local pieces of a lock, and keeps its bounds until that tick.
-    pub(super) fn leave_route(&mut self, name: LockName, loss: Loss, until: u64) {
+    pub(super) fn leave_route(&mut self, name: LockName, loss: Loss, until: Tick) {
         let Some(mut lock) = self.state.table.remove(name) else {
             return;
         };

@@ -7,8 +7,6 @@
 //! *stray*. It moves into its space when that is first named. A range then covers the whole space,
 //! so that it excludes all that it did.
 
-use std::time::Duration;
-
 use super::shards::positions_of;
 use super::{LockedSpace, SpaceHandler, contents};
 use crate::checkpoint::{Bounds, SavedRange};
@@ -20,7 +18,7 @@ use crate::queue::{LockName, RangeLock};
 use crate::routing::Span;
 use crate::snapshot::{HolderSnapshot, KeySnapshot, SpaceRange, WaiterSnapshot};
 use crate::table::Layout;
-use crate::types::{FencingToken, Interval, Key, Loss, OwnerId};
+use crate::types::{FencingToken, Interval, Key, Loss, Tick, Timestamp};
 
 impl<L: Layout> SpaceHandler<'_, L> {
     /// All live locks. Each space is read at one moment.
@@ -43,7 +41,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// The locks for a checkpoint, sorted. Their times count from the clock reading `now`.
-    pub(in crate::engine) fn save(self, now: u64) -> Vec<SavedRange> {
+    pub(in crate::engine) fn save(self, now: Timestamp) -> Vec<SavedRange> {
         let mut saved = vec![];
         self.with_each(|locked| {
             let here = locked
@@ -58,7 +56,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// The same for the export of a frozen shard, with the part of each lock that is in the shard.
-    pub(crate) fn export(self, span: &Span, now: u64) -> Vec<SavedRange> {
+    pub(crate) fn export(self, span: &Span, now: Timestamp) -> Vec<SavedRange> {
         let mut saved = vec![];
         let positions = positions_of(span);
         self.in_span(span, |locked, names| {
@@ -97,7 +95,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
 
     /// Adds a saved lock with that deadline. If this node has another part of it, the two become
     /// one lock.
-    pub(in crate::engine) fn restore(self, saved: &SavedRange, deadline: u64) {
+    pub(in crate::engine) fn restore(self, saved: &SavedRange, deadline: Tick) {
         self.with(&self.open(saved.space), |locked| {
             let mut lock = RangeLock {
                 is_numeric: saved.is_numeric,
@@ -144,7 +142,12 @@ fn join(lock: &mut RangeLock, other: &RangeLock) {
 }
 
 impl<L: Layout> LockedSpace<'_, L> {
-    pub(super) fn save(&self, (key, token): LockName, lock: &RangeLock, now: u64) -> SavedRange {
+    pub(super) fn save(
+        &self,
+        (key, token): LockName,
+        lock: &RangeLock,
+        now: Timestamp,
+    ) -> SavedRange {
         let remaining = self.base.time.nanos_until(lock.deadline, now);
         SavedRange {
             space: self.space.name,
@@ -161,7 +164,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     }
 
     fn snapshot(&self, keys: &mut SortedMap<Key, KeySnapshot>) {
-        let age = |since: u64| Duration::from_nanos(self.now.saturating_sub(since));
+        let age = |since: Timestamp| self.now.saturating_duration_since(since);
         let new = |key, interval: &Interval, is_numeric| KeySnapshot {
             key,
             name: None,
@@ -174,7 +177,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             let found = keys.entry(key);
             let found = found.or_insert_with(|| new(key, &lock.whole, lock.is_numeric));
             found.holders.push(HolderSnapshot {
-                owner: OwnerId(lock.owner),
+                owner: lock.owner,
                 token: FencingToken::granted(token),
                 mode: lock.mode,
                 entries: 1,
@@ -189,7 +192,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             let found = keys.entry(waiter.key());
             let found = found.or_insert_with(|| new(waiter.key(), &ask.interval, ask.is_numeric));
             found.waiters.push(WaiterSnapshot {
-                owner: OwnerId(waiter.request.plain.owner),
+                owner: waiter.request.plain.owner,
                 mode: ask.mode,
                 age: age(waiter.since),
                 upgrades: waiter.request.upgrade.is_some(),
@@ -198,7 +201,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     }
 
     /// Moves the space's strays here; see the head of this file. The caller has postponed wakers.
-    pub(super) fn adopt_strays(&mut self, revoke: impl Fn(Key, u64) -> Vec<Seen>) {
+    pub(super) fn adopt_strays(&mut self, revoke: impl Fn(Key, Timestamp) -> Vec<Seen>) {
         for key in std::mem::take(&mut self.state.strays) {
             let leases = revoke(key, self.now);
             let interval = key

@@ -6,8 +6,11 @@ use std::thread;
 use std::time::Duration;
 
 use crate::queue::PlainRequest;
-use crate::{AcquireError, Builder, Clock, FencingToken, Lease, LockManager, ManualClock};
-use crate::{Mode, Session, Timestamp};
+use crate::types::{OwnerId, Tick, Token};
+use crate::{
+    AcquireError, Builder, Clock, FencingToken, Lease, LockManager, ManualClock, Mode, Session,
+    Timestamp,
+};
 
 const KEY: u64 = 1;
 const TTL: Duration = Duration::from_millis(10);
@@ -97,21 +100,24 @@ fn come_and_go(locks: &LockManager, now: Timestamp) -> FencingToken {
     let (engine, key, now) = (locks.engine(), locks.key(KEY), now.as_nanos());
     let plain = PlainRequest {
         key,
-        owner: 2,
+        owner: OwnerId(2),
         ttl: TTL,
-        at_least: 0,
+        at_least: Token::NONE,
     };
-    let deadline = engine.time.deadline(now, TTL).expect("in range");
+    let deadline = engine
+        .time
+        .deadline(Timestamp::from_nanos(now), TTL)
+        .expect("in range");
     let ask = plain.ask(engine.table.hash(key), deadline, Mode::Exclusive);
     let is_counted = engine.capacity.is_limited() && engine.capacity.reserve();
-    let granted = engine.with(now, |thread| {
+    let granted = engine.with(Timestamp::from_nanos(now), |thread| {
         thread.reserved += i64::from(is_counted);
         engine.grant_and_schedule(thread, &ask)
     });
     let token = granted.expect("free").token;
     let released = engine
         .leases()
-        .release_by_key(&engine.name(key, token), now);
+        .release_by_key(&engine.name(key, token), Timestamp::from_nanos(now));
     assert_eq!(released, Ok(()));
     FencingToken::granted(token)
 }
@@ -120,7 +126,7 @@ fn come_and_go(locks: &LockManager, now: Timestamp) -> FencingToken {
 fn is_published(locks: &LockManager) -> bool {
     let (engine, key) = (locks.engine(), locks.key(KEY));
     let (table, hash) = (&engine.table, engine.table.hash(key));
-    engine.with(0, |thread| {
+    engine.with(Timestamp::ZERO, |thread| {
         table.has_mark(thread, key, hash)
             || table.session_lease(thread, key, hash).is_some()
             || table.find(thread, key, hash).is_ok()
@@ -245,7 +251,9 @@ fn a_late_keep_alive_revives_no_lease_that_a_query_has_left_out() {
         let deadline = session.core().deadline();
         clock.time.advance(TTL);
         assert!(finds_nothing(&locks), "query {number}");
-        let late = session.core().keep_alive(deadline - 1, 2 * deadline);
+        let late = session
+            .core()
+            .keep_alive(deadline - 1, Tick(2 * deadline.0));
         assert_eq!(late, None, "query {number}");
         assert!(!lease.is_live());
     }

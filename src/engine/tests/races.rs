@@ -13,7 +13,7 @@ use crate::error::AcquireError;
 use crate::queue::{Entered, Holder, PlainRequest, Request, SessionCore};
 use crate::reservation::{Memory, Reservation};
 use crate::table::{Ended, Layout, Name, Narrow, RenewalFailure, Wide};
-use crate::types::Mode;
+use crate::types::{Mode, Nanos, OwnerId, Tick, Timestamp, Token};
 use crate::{Key, LockManager, ManualClock};
 
 const MS: Duration = Duration::from_millis(1);
@@ -23,7 +23,7 @@ fn engine_of<L: Layout>(
     max_leases: Option<usize>,
 ) -> (ManualClock, Arc<Engine<L>>) {
     let (clock, min_ttl) = (ManualClock::new(), Duration::from_nanos(1));
-    let time = Timeline::new(Arc::new(clock.clone()), 1_000_000, min_ttl, max_ttl);
+    let time = Timeline::new(Arc::new(clock.clone()), Nanos(1_000_000), min_ttl, max_ttl);
     let options = Options {
         max_leases,
         ..Options::plain(time, 64)
@@ -43,9 +43,9 @@ fn narrow(max_leases: Option<usize>) -> (ManualClock, Arc<Engine<Narrow>>) {
 fn request(key: u128, owner: u64, ttl: u32) -> Request {
     Request::plain(PlainRequest {
         key: Key::from_raw(key),
-        owner,
+        owner: OwnerId(owner),
         ttl: ttl * MS,
-        at_least: 0,
+        at_least: Token::NONE,
     })
 }
 
@@ -93,7 +93,7 @@ fn a_lease_that_is_renewed_after_the_wheels_visit_still_expires() {
             // The deferred work has not run yet. The other thread has read the clock before the
             // deadline.
             std::thread::scope(|scope| {
-                let renewal = scope.spawn(|| engine.leases().renew_by_key(&name, 20, before));
+                let renewal = scope.spawn(|| engine.leases().renew_by_key(&name, Tick(20), before));
                 let renewed = renewal.join().expect("no panic");
                 assert_eq!(renewed.is_ok(), observed, "else the wheel has ended it");
             });
@@ -184,9 +184,15 @@ fn a_full_table_refuses_a_request_that_needs_a_mark() {
     let full = |denied| matches!(denied, Denied::Other(AcquireError::CapacityExceeded { .. }));
     assert!(waits.is_err_and(full));
     request.reentrant = true;
-    request.plain.owner = 1;
+    request.plain.owner = OwnerId(1);
     let again = engine.requests().enter(&request, false);
-    assert!(again.is_err_and(|denied| matches!(denied, Denied::Held { owner: 1, .. })));
+    assert!(again.is_err_and(|denied| matches!(
+        denied,
+        Denied::Held {
+            owner: OwnerId(1),
+            ..
+        }
+    )));
 }
 
 /// A lease must not be granted if the wheel could not end it.
@@ -386,7 +392,7 @@ fn a_timer_of_a_session_that_was_closed_as_it_opened_is_given_back() {
     let timer = session.book.lock().timer.take();
     engine.sessions().close(&session);
     assert!(engine.sessions.is_empty());
-    let added = session.book.lock().add_lease(Key::from_raw(1), 1, 0);
+    let added = session.book.lock().add_lease(Key::from_raw(1), Token(1), 0);
     assert!(!added, "it is over");
     session.book.lock().timer = timer;
     engine.sessions().close(&session);
@@ -443,7 +449,7 @@ fn a_lease_that_a_view_of_all_keys_lacks_is_over() {
         let before = engine.time.now();
         clock.advance(10 * MS);
         assert!(is_empty(&engine), "{key}");
-        let renewed = engine.leases().renew_by_key(&name, 100, before);
+        let renewed = engine.leases().renew_by_key(&name, Tick(100), before);
         assert!(renewed.is_err(), "{key}");
     }
 }
@@ -459,7 +465,7 @@ fn a_lock_delay_begins_at_the_deadline_of_the_session() {
     clock.advance(49 * MS);
     assert!(session.is_over(session.deadline()));
     let next = grant(&engine, 1, 50);
-    assert!(matches!(next, Err(Denied::Delayed { remaining }) if remaining == 11_000_000));
+    assert!(matches!(next, Err(Denied::Delayed { remaining }) if remaining == Nanos(11_000_000)));
 }
 
 /// The manager may close for a moment, while a block of tokens that does not follow the last one
@@ -484,7 +490,12 @@ fn an_acquisition_that_comes_while_the_manager_is_closed_enters_its_owners_lease
         let mut context = Context::from_waker(Waker::noop());
         assert!(again.as_mut().poll(&mut context).is_pending());
         let block = tokens.reserve(NonZeroU64::new(100).unwrap()).unwrap();
-        assert!(locks.engine().authority().open_to_grants(block, u64::MAX));
+        assert!(
+            locks
+                .engine()
+                .authority()
+                .open_to_grants(block, Timestamp::MAX)
+        );
         locks.engine().authority().serve_waiters();
         let Poll::Ready(Ok(inner)) = again.as_mut().poll(&mut context) else {
             panic!("it waits for its own owner's lease: {detects}, {shared}");

@@ -12,6 +12,7 @@ use crate::engine::{Engine, Options};
 use crate::error::AcquireError;
 use crate::queue::{Acquired, Entered, PlainRequest, Request};
 use crate::table::{Name, Narrow};
+use crate::types::{Nanos, OwnerId, Tick, Token};
 use crate::{Key, ManualClock};
 
 const TICK: u64 = 1_000_000;
@@ -25,16 +26,16 @@ const ROUNDS: usize = if cfg!(debug_assertions) {
 
 fn engine(clock: &ManualClock) -> Arc<Engine<Narrow>> {
     let (shortest, longest) = (Duration::from_nanos(1), Duration::from_secs(10));
-    let time = Timeline::new(Arc::new(clock.clone()), TICK, shortest, longest);
+    let time = Timeline::new(Arc::new(clock.clone()), Nanos(TICK), shortest, longest);
     Engine::new(Options::plain(time, 2)).expect("memory")
 }
 
 fn plain(key: usize, ticks: u64) -> PlainRequest {
     PlainRequest {
         key: Key::from_raw(key as u128),
-        owner: 1,
+        owner: OwnerId(1),
         ttl: Duration::from_nanos(ticks * TICK),
-        at_least: 0,
+        at_least: Token::NONE,
     }
 }
 
@@ -91,7 +92,7 @@ impl World {
     }
 
     /// Counts a grant. Its token must be above the highest from `before` the request (I2).
-    fn record(&self, key: usize, token: u64, before: u64) {
+    fn record(&self, key: usize, Token(token): Token, before: u64) {
         self.granted.fetch_add(1, Ordering::Relaxed);
         assert!(token > before, "I2: {token} after {before}");
         self.highest[key].fetch_max(token, Ordering::SeqCst);
@@ -108,7 +109,7 @@ impl World {
             return;
         };
         self.record(key, granted.token, before);
-        let other = self.inside[key].swap(granted.token, Ordering::SeqCst);
+        let other = self.inside[key].swap(granted.token.0, Ordering::SeqCst);
         assert_eq!(other, 0, "I1: key {key} had a holder");
         let name = self.name(key, &granted);
         let (mut handle, mut until) = (granted.handle, granted.deadline);
@@ -129,7 +130,7 @@ impl World {
             (until, handle) = renewed.expect("I3: ended early");
         }
         let inside = self.inside[key].swap(0, Ordering::SeqCst);
-        assert_eq!(inside, granted.token, "I1: another holder came in");
+        assert_eq!(inside, granted.token.0, "I1: another holder came in");
         let released = if random.bool() {
             engine.release((handle, None), until, raw, token)
         } else {
@@ -236,7 +237,7 @@ fn nothing_is_lost_while_every_word_wraps_and_the_array_changes_size() {
     });
     world.clock.advance(Duration::from_nanos(500 * TICK));
     world.engine.expiry().advance();
-    while world.engine.expiry().next_due() == Some(0) {
+    while world.engine.expiry().next_due() == Some(Tick::ZERO) {
         world.engine.expiry().advance();
     }
     let (totals, memory) = (world.engine.threads.totals(), world.engine.memory());

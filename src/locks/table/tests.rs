@@ -3,6 +3,7 @@ use std::task::Waker;
 
 use super::*;
 use crate::Locks;
+use crate::types::{Timestamp, Token};
 
 /// I9: a queue or a lane that stayed would keep the cell of its mark.
 #[test]
@@ -27,7 +28,11 @@ fn the_last_lives_of_a_cell_change_the_deadline_of_later_locks() {
     let key = table.key::<u64>(&1_u64);
     let deadline = || {
         let held = table.try_lock(key, Access::Write).expect("it is free");
-        let seen = table.engine.leases().live(key, 0).expect("it is held");
+        let seen = table
+            .engine
+            .leases()
+            .live(key, Timestamp::ZERO)
+            .expect("it is held");
         table.unlock(key, held);
         seen.contents.deadline
     };
@@ -37,7 +42,7 @@ fn the_last_lives_of_a_cell_change_the_deadline_of_later_locks() {
         location: 1,
         state: u64::MAX,
     };
-    table.held_in_table(in_last_life, 1);
+    table.held_in_table(in_last_life, Token(1));
     assert!(deadline() > first);
 }
 

@@ -7,6 +7,7 @@ use super::{Lease, unreleased};
 use crate::engine::CHUNK;
 use crate::error::ReleaseError;
 use crate::manager::remote::{Wait, blocking};
+use crate::types::{Tick, Timestamp};
 
 impl<'m> Lease<'m> {
     /// Releases many leases. The answers are those of single calls of [`release`](Self::release),
@@ -185,13 +186,13 @@ impl<'m> Lease<'m> {
     /// Releases the lease like [`release`](Self::release), at the clock reading `now`. The guard
     /// that remains holds nothing.
     #[inline(always)]
-    fn release_in_chunk(&mut self, now: &mut u64) -> Result<(), ReleaseError> {
+    fn release_in_chunk(&mut self, now: &mut Timestamp) -> Result<(), ReleaseError> {
         if self.engine.is_closed() {
             return Err(ReleaseError::Closed);
         }
         let handle = self.handle();
         let token = mem::take(&mut self.token);
-        let deadline = *self.deadline.get_mut();
+        let deadline = Tick(*self.deadline.get_mut());
         let engine = self.engine.get();
         let released = engine.release_in_chunk(
             now,

@@ -14,7 +14,7 @@ use crate::manager::durable::{Durable, Losses};
 use crate::manager::remote::{self, Sent, Wait, blocking};
 use crate::queue::LockName;
 use crate::table::{FIRST_ENTRY, Handle, Wide};
-use crate::types::{FencingToken, Key, Mode, Timestamp};
+use crate::types::{FencingToken, Key, Mode, Tick, Timestamp, Token};
 
 impl Lease<'_> {
     /// Its entry, if a coordinator has the lease.
@@ -23,8 +23,8 @@ impl Lease<'_> {
         self.engine.get().coordinator()?.entry(self.entry())
     }
 
-    pub(super) fn tick_of(&self, time: Timestamp) -> u64 {
-        self.engine.get().time.tick_of(time.as_nanos())
+    pub(super) fn tick_of(&self, time: Timestamp) -> Tick {
+        self.engine.get().time.tick_of(time)
     }
 
     fn lock_name(&self) -> LockName {
@@ -37,7 +37,7 @@ impl Lease<'_> {
     }
 
     /// Asks the node that has the lease now. Returns the tick until which it is safe there.
-    async fn ask(&self, op: Op, member: Member, wait: Wait) -> Result<u64, RenewError> {
+    async fn ask(&self, op: Op, member: Member, wait: Wait) -> Result<Tick, RenewError> {
         let engine = self.engine.get();
         let sent = remote::send(engine, &[self.lock_name()], op, member);
         let outcome = sent.outcome(engine, wait).await;
@@ -59,8 +59,8 @@ impl Lease<'_> {
         &self,
         member: Member,
         wait: Wait,
-        here: impl Fn() -> Option<u64>,
-    ) -> Option<u64> {
+        here: impl Fn() -> Option<Tick>,
+    ) -> Option<Tick> {
         let engine = self.engine.get();
         if let Some(entry) = self.coordinated() {
             return coordinated::live_until(engine, entry.holder(), wait)
@@ -73,7 +73,7 @@ impl Lease<'_> {
     }
 
     #[cold]
-    pub(super) fn safe_deadline(&self) -> u64 {
+    pub(super) fn safe_deadline(&self) -> Tick {
         if self.coordinated().is_some() {
             return self.last_deadline();
         }
@@ -96,7 +96,7 @@ impl Lease<'_> {
 
     /// Renews the lease on this node. `None` if it is exported: then only its copy is prolonged,
     /// for the case of a thaw.
-    pub(crate) fn renew_here(&self, ttl: Duration) -> Option<Result<u64, RenewError>> {
+    pub(crate) fn renew_here(&self, ttl: Duration) -> Option<Result<Tick, RenewError>> {
         if self.coordinated().is_some() {
             return None;
         }
@@ -150,7 +150,7 @@ impl Lease<'_> {
         Ok(self.engine.get().time.start_of(until?))
     }
 
-    async fn renew_moved(&self, ttl: Duration, wait: Wait) -> Result<u64, RenewError> {
+    async fn renew_moved(&self, ttl: Duration, wait: Wait) -> Result<Tick, RenewError> {
         let engine = self.engine.get();
         let token = self.token();
         engine
@@ -165,7 +165,7 @@ impl Lease<'_> {
                 self.tick_of(coordinated::renew(engine, entry.holder(), token, ttl, wait).await?)
             );
         }
-        if engine.sessions().has_moved(self.owner.0, self.lock_name()) {
+        if engine.sessions().has_moved(self.owner, self.lock_name()) {
             return Err(RenewError::InSession { token });
         }
         self.ask(Op::Renew(ttl), self.member(), wait).await
@@ -302,7 +302,7 @@ impl Lease<'_> {
             let token = self.token();
             return Durable::of(engine, Err(DurableError::Lost { token }));
         }
-        let deadline = deadline.flatten().unwrap_or(u64::MAX);
+        let deadline = deadline.flatten().unwrap_or(Tick::ENDLESS);
         Durable::of_guard(
             engine,
             &[self.lock_name()],
@@ -362,9 +362,9 @@ impl Release {
 pub(super) fn release_slow(
     engine: &Engine,
     handle: Handle,
-    deadline: u64,
+    deadline: Tick,
     key: Key,
-    token: u64,
+    token: Token,
 ) -> Result<(), ReleaseError> {
     if engine.coordinator().is_some()
         && let Some(released) = release_coordinated(engine, handle, token)
@@ -398,7 +398,7 @@ pub(super) fn unreleased(
 fn release_coordinated(
     engine: &Engine,
     handle: Handle,
-    token: u64,
+    token: Token,
 ) -> Option<Result<(), ReleaseError>> {
     let entry = engine.coordinator()?.entry(handle.entry())?;
     let release = Release::Coordinated(entry.release(), FencingToken::granted(token));

@@ -9,16 +9,17 @@ use crate::manager::Lost;
 use crate::manager::remote::{Wait, blocking};
 use crate::sync::Ordering;
 use crate::table::Ended;
+use crate::types::{Tick, Token};
 
 impl Lease<'_> {
     /// The deadline in ticks, as this guard last saw it.
     #[inline]
-    pub(crate) fn known_deadline(&self) -> u64 {
-        self.deadline.load(Ordering::Relaxed)
+    pub(crate) fn known_deadline(&self) -> Tick {
+        Tick(self.deadline.load(Ordering::Relaxed))
     }
 
     /// A tick before which the lock does not expire. `None` if it is lost.
-    pub(crate) fn owned_until(&self) -> Option<u64> {
+    pub(crate) fn owned_until(&self) -> Option<Tick> {
         self.safe_until(Member::Owner, Wait::Block, || {
             self.engine.get().leases().owned_until(&self.name())
         })
@@ -44,7 +45,7 @@ impl Lease<'_> {
             return blocking(self.begin_release().result(self.engine.get(), Wait::Block));
         }
         let name = self.name();
-        if std::mem::take(&mut self.token) == 0 || self.engine.is_closed() {
+        if std::mem::take(&mut self.token) == Token::NONE || self.engine.is_closed() {
             return Err(ReleaseError::Closed);
         }
         let engine = self.engine.get();

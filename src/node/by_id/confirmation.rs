@@ -9,11 +9,10 @@ use std::time::{Duration, Instant};
 use crate::engine::Engine;
 use crate::engine::block_on::block_on;
 use crate::engine::seam::{self, Answers, Commit, CommitFailure};
-use crate::engine::ticks::ENDLESS;
 use crate::error::TransactionError;
 use crate::node::holders::{CLOSED, Outcome, Shard};
 use crate::sync::Arc;
-use crate::types::Timestamp;
+use crate::types::{Tick, Timestamp};
 
 type SafeUntil = Result<Option<Timestamp>, TransactionError>;
 
@@ -158,10 +157,10 @@ impl Confirmation {
     fn answer(
         &self,
         elsewhere: impl FnOnce(&Answers) -> Poll<seam::Outcome>,
-        logged: impl FnOnce(&Commit) -> Poll<Result<u64, CommitFailure>>,
+        logged: impl FnOnce(&Commit) -> Poll<Result<Timestamp, CommitFailure>>,
     ) -> Poll<SafeUntil> {
         let outcome = self.outcome.as_ref().map_err(|error| *error)?;
-        let mut tick = outcome.until.unwrap_or(ENDLESS);
+        let mut tick = outcome.until.unwrap_or(Tick::ENDLESS);
         if let Some(answers) = &outcome.answers {
             tick = tick.min(
                 self.engine
@@ -169,15 +168,13 @@ impl Confirmation {
                     .judge(&ready!(elsewhere(answers)))?,
             );
         }
-        let mut nanos = u64::MAX;
+        let mut durable_until = Timestamp::MAX;
         if let Some(commit) = &outcome.commit {
-            nanos = ready!(logged(commit)).map_err(CommitFailure::of_transaction)?;
+            durable_until = ready!(logged(commit)).map_err(CommitFailure::of_transaction)?;
         }
-        let has_locks = tick != ENDLESS && !self.is_end;
+        let has_locks = tick != Tick::ENDLESS && !self.is_end;
         let until = has_locks.then(|| self.engine.time.start_of(tick));
-        Poll::Ready(Ok(
-            until.map(|until| until.min(Timestamp::from_nanos(nanos)))
-        ))
+        Poll::Ready(Ok(until.map(|until| until.min(durable_until))))
     }
 }
 

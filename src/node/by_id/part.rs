@@ -275,7 +275,7 @@ impl<'n> TransactionPart<'n> {
         let mut keys = SmallVec::<[K; 16]>::new();
         let mut with_tokens = SmallVec::<[LockName; 16]>::new();
         for (key, token) in locks {
-            with_tokens.push((key_in(engine, self.slot, &key), token.get()));
+            with_tokens.push((key_in(engine, self.slot, &key), token.to_token()));
             keys.push(key);
         }
         let named = Named {

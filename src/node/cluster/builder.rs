@@ -17,6 +17,7 @@ use super::{Cluster, ClusterError, Handle, Hooks, Pending, Store};
 use crate::collections::CompactSort;
 use crate::manager::remote::never_wait_on_this_thread;
 use crate::node::{Journal, Node, NodeBuilder, Routing, Span};
+use crate::types::Epoch;
 
 const DEFAULT_SHARDS: u32 = 64;
 const SHORTEST_TERM: Duration = Duration::from_millis(10);
@@ -32,7 +33,7 @@ pub struct ClusterBuilder {
     term: Duration,
     margin: Option<Duration>,
     shards: Shards,
-    first_epoch: u64,
+    first_epoch: Epoch,
     join_timeout: Duration,
     only_routes: bool,
     has_journal: bool,
@@ -58,7 +59,7 @@ impl ClusterBuilder {
             term: Duration::from_secs(10),
             margin: None,
             shards: Shards::Default,
-            first_epoch: 1,
+            first_epoch: Epoch(1),
             join_timeout: Duration::from_secs(30),
             only_routes: false,
             has_journal: false,
@@ -108,7 +109,7 @@ impl ClusterBuilder {
     /// Tokens are then above those of all lower epochs. After the loss of a store, call
     /// [`recover`](Self::recover), which also waits for the locks that are still held.
     pub fn first_epoch(mut self, epoch: u64) -> Self {
-        self.first_epoch = epoch;
+        self.first_epoch = Epoch(epoch);
         self
     }
 
@@ -278,7 +279,7 @@ impl ClusterBuilder {
             spans,
             first_epoch: self.first_epoch,
             skipped_epochs,
-            max_epoch: node.max_epoch(),
+            max_epoch: node.last_epoch(),
             wait: longest_ttl.saturating_add(self.term + margin),
             timeout: self.join_timeout,
         };
@@ -365,12 +366,12 @@ impl ClusterBuilder {
 fn build(
     node: NodeBuilder,
     shards: Shards,
-    first_epoch: u64,
+    first_epoch: Epoch,
 ) -> Result<(Node, Vec<Span>), ClusterError> {
     let node = node.with_term().build();
     let node = node.map_err(|error| ClusterError::Build(Arc::new(error)))?;
     require(
-        (1..=node.max_epoch()).contains(&first_epoch),
+        (Epoch(1)..=node.last_epoch()).contains(&first_epoch),
         "the first epoch must be at least 1, and fit the node's `epoch_bits`",
     )?;
     let spans = shards.into_spans(node.routing())?;

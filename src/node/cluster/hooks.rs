@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use super::pending::{Reply, channel};
 use super::{ClusterError, Pending};
 use crate::node::Span;
+use crate::types::Epoch;
 
 /// The queue of one member's [`Hook`]s: the steps in which you move your own data with a shard.
 ///
@@ -68,7 +69,7 @@ struct Queue {
 pub struct Hook {
     pub(super) kind: HookKind,
     pub(super) span: Span,
-    pub(super) epoch: u64,
+    pub(super) epoch: Epoch,
     /// Dangling if the member no longer waits.
     pub(super) answer: Weak<OnceLock<Answer>>,
     pub(super) member: Weak<dyn WakeMember>,
@@ -190,7 +191,7 @@ impl Hook {
     /// The epoch at which this member has served the shard, or will serve it.
     #[must_use]
     pub fn epoch(&self) -> u64 {
-        self.epoch
+        self.epoch.0
     }
 
     /// Lets the member continue with the shard.

@@ -50,6 +50,7 @@ use self::record::{BlobRange, Phase, Record, bounds};
 use self::records::Records;
 use super::{ClusterError, SessionId};
 use crate::collections::SortedMap;
+use crate::types::Epoch;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Map {
@@ -191,7 +192,7 @@ impl Map {
 
     /// Whether the shard can never be served again: its owner is gone, and there is no epoch for
     /// the next one.
-    pub(crate) fn is_exhausted(&self, record: &Record, max_epoch: u64) -> bool {
+    pub(crate) fn is_exhausted(&self, record: &Record, max_epoch: Epoch) -> bool {
         record.epoch >= max_epoch && self.is_orphan(record)
     }
 
@@ -209,7 +210,7 @@ impl Map {
     }
 
     /// Whether no shard waits for a member to act.
-    pub(crate) fn is_quiet(&self, max_epoch: u64) -> bool {
+    pub(crate) fn is_quiet(&self, max_epoch: Epoch) -> bool {
         for record in self.shards.unsettled().chain(self.orphans()) {
             if !self.is_exhausted(record, max_epoch) {
                 return false;
@@ -228,8 +229,8 @@ impl Map {
         member.takes_shards().then_some(*session)
     }
 
-    pub(crate) fn highest_epoch(&self) -> u64 {
-        let mut highest = 0;
+    pub(crate) fn highest_epoch(&self) -> Epoch {
+        let mut highest = Epoch::NONE;
         for record in self.shards.iter() {
             highest = record.epoch.max(highest);
         }

@@ -22,6 +22,7 @@ use super::map::{Map, Settings};
 use super::pending::Reply;
 use super::{ClusterError, Store, StoreError};
 use crate::node::Span;
+use crate::types::Epoch;
 
 const POLL: Duration = Duration::from_millis(50);
 
@@ -31,9 +32,9 @@ pub(super) struct Recovery {
     pub(super) settings: Settings,
     /// For a store that is empty.
     pub(super) spans: Vec<Span>,
-    pub(super) first_epoch: u64,
+    pub(super) first_epoch: Epoch,
     pub(super) skipped_epochs: u64,
-    pub(super) max_epoch: u64,
+    pub(super) max_epoch: Epoch,
     /// The length of step 3.
     pub(super) wait: Duration,
     /// How long the store may be unavailable.
@@ -105,7 +106,7 @@ impl Recovery {
     }
 
     /// The cluster of step 4, with the shards and pins that the store has.
-    fn next_map(&self, found: &Log, highest_epoch: u64) -> Result<Map, ClusterError> {
+    fn next_map(&self, found: &Log, highest_epoch: Epoch) -> Result<Map, ClusterError> {
         let epoch = (highest_epoch.saturating_add(self.skipped_epochs)).saturating_add(1);
         let mut next = Map::default();
         if found.is_created() {
@@ -131,7 +132,7 @@ impl Recovery {
     }
 }
 
-fn vacant(span: &Span, epoch: u64, pin: Option<Arc<str>>) -> Record {
+fn vacant(span: &Span, epoch: Epoch, pin: Option<Arc<str>>) -> Record {
     Record {
         span: span.clone(),
         owner: NO_OWNER,

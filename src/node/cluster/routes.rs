@@ -133,7 +133,7 @@ impl Routes {
         let owner = self.address_of_owner(record.owner);
         Route {
             span: record.span.clone(),
-            epoch: record.epoch,
+            epoch: record.epoch.0,
             address: owner.map(str::to_owned),
             is_settled: owner.is_some() && record.phase == Phase::Served,
             pinned_to: record.pin.as_deref().map(str::to_owned),

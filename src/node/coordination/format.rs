@@ -31,7 +31,7 @@ use crate::node::coordinator::protocol::{
 use crate::node::message;
 use crate::routing::{Routing, ShardError, Span};
 use crate::sync::Arc;
-use crate::types::{FencingToken, Interval, OwnerId};
+use crate::types::{FencingToken, Interval, OwnerId, Token};
 
 const FRAME: Frame = Frame {
     magic: *b"tenureCO",
@@ -124,7 +124,7 @@ impl Writer {
                 self.put([0, ask.waits.into()]);
                 self.option(ask.age, Self::number);
                 self.option(ask.lease, |out, conditions| {
-                    out.number(conditions.at_least);
+                    out.token(conditions.at_least);
                     out.time(conditions.lock_delay);
                     out.time(conditions.min_hold);
                 });
@@ -145,7 +145,7 @@ impl Writer {
             Op::ByToken(TokenOp::Renew) => self.put([8]),
             Op::ByToken(TokenOp::Release(epoch)) => {
                 self.put([9]);
-                self.option(*epoch, Self::number);
+                self.option(*epoch, Self::epoch);
             }
         }
     }
@@ -177,7 +177,7 @@ impl Writer {
         }
         self.number(item.step);
         self.mode(item.mode, 0);
-        self.number(item.token);
+        self.token(item.token);
         self.put([item.needs_step.into()]);
     }
 
@@ -206,7 +206,7 @@ impl Writer {
                 self.numbers([4, owner.0]);
                 self.mode(*mode, 0);
             }
-            Ok(Found::Epoch(epoch)) => self.numbers([5, *epoch]),
+            Ok(Found::Epoch(epoch)) => self.numbers([5, epoch.0]),
             Err(error) => self.refusal(error),
         }
         self.time(done.lasts);
@@ -221,8 +221,8 @@ impl Writer {
                 owner,
                 token,
                 remaining,
-            } => self.numbers([16, owner.0, token.get(), nanos(remaining)]),
-            AcquireError::Delayed { remaining } => self.numbers([17, nanos(remaining)]),
+            } => self.numbers([16, owner.0, token.get(), nanos(remaining).0]),
+            AcquireError::Delayed { remaining } => self.numbers([17, nanos(remaining).0]),
             AcquireError::Lapsed { token } => self.numbers([18, token.get()]),
             AcquireError::Aborted { by } => {
                 self.put([19]);
@@ -239,8 +239,10 @@ impl Writer {
                     },
                 );
             }
-            AcquireError::TtlTooShort { ttl, min } => self.numbers([22, nanos(ttl), nanos(min)]),
-            AcquireError::TtlTooLong { ttl, max } => self.numbers([23, nanos(ttl), nanos(max)]),
+            AcquireError::TtlTooShort { ttl, min } => {
+                self.numbers([22, nanos(ttl).0, nanos(min).0])
+            }
+            AcquireError::TtlTooLong { ttl, max } => self.numbers([23, nanos(ttl).0, nanos(max).0]),
             AcquireError::CapacityExceeded { capacity } => self.numbers([24, capacity as u64]),
             AcquireError::QueueFull { limit } => self.numbers([25, limit as u64]),
             AcquireError::ShardFull { limit } => self.numbers([26, limit as u64]),
@@ -327,7 +329,7 @@ impl Reader<'_> {
     fn operation(&mut self) -> Option<Op> {
         let conditions = |reader: &mut Self| {
             Some(Conditions {
-                at_least: reader.number()?,
+                at_least: Token(reader.number()?),
                 lock_delay: reader.time()?,
                 min_hold: reader.time()?,
             })
@@ -346,7 +348,7 @@ impl Reader<'_> {
             [6] => Op::Probe(self.waits()?),
             [7] => Op::ByToken(TokenOp::Validate),
             [8] => Op::ByToken(TokenOp::Renew),
-            [9] => Op::ByToken(TokenOp::Release(self.option(Self::number)?)),
+            [9] => Op::ByToken(TokenOp::Release(self.option(Self::epoch)?)),
             _ => return None,
         })
     }
@@ -364,7 +366,8 @@ impl Reader<'_> {
             mode: self.mode()?,
             token: self
                 .number()
-                .filter(|&token| token <= FencingToken::MAX.get())?,
+                .filter(|&token| token <= FencingToken::MAX.get())
+                .map(Token)?,
             needs_step: self.option(|_| Some(()))?.is_some(),
         })
     }
@@ -408,7 +411,7 @@ impl Reader<'_> {
             [2] => Ok(Found::Border(self.whole_string()?.into())),
             [3] => Ok(Found::Waits(self.waits()?)),
             [4] => Ok(Found::Lease(OwnerId(self.number()?), self.mode()?)),
-            [5] => Ok(Found::Epoch(self.number()?)),
+            [5] => Ok(Found::Epoch(self.epoch()?)),
             [code] => Err(self.refusal(code)?),
         };
         Some(Verdict::Done(Done {

@@ -172,7 +172,7 @@ impl Server {
     }
 
     fn sweep(self: &Arc<Self>, engine: &Engine) {
-        let oldest = Timestamp::from_nanos(engine.time.now()).saturating_sub(IDLE);
+        let oldest = engine.time.now().saturating_sub(IDLE);
         let mut jobs = self.jobs.lock();
         let (kept, idle) = mem::take(&mut jobs.by_id)
             .into_iter()

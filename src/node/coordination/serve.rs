@@ -28,7 +28,7 @@ use crate::routing::{ShardState, Span};
 use crate::sync::Arc;
 use crate::table::BY_TOKEN;
 use crate::transaction::InSpace;
-use crate::types::{FencingToken, HolderId, Key, OwnerId, Timestamp};
+use crate::types::{Epoch, FencingToken, HolderId, Key, Timestamp, Token};
 
 /// A call for one part also visits the holder's other shards. So more parts get one call.
 const FEW_PARTS: usize = 16;
@@ -57,7 +57,7 @@ struct Part {
 
 impl Server {
     pub(super) async fn carry_out(self: &Arc<Self>, engine: &Engine, request: &Request) -> Reply {
-        let arrived = Timestamp::from_nanos(engine.time.precise_now());
+        let arrived = engine.time.precise_now();
         let pieces = Pieces::of(&self.holders, request);
         let serving = Serving {
             server: self,
@@ -140,7 +140,7 @@ fn done(result: Result<Found, AcquireError>) -> Verdict {
 }
 
 fn lapsed(item: &Item) -> Verdict {
-    let token = FencingToken::new(item.token).unwrap_or(FencingToken::MIN);
+    let token = FencingToken::new(item.token.0).unwrap_or(FencingToken::MIN);
     done(Err(AcquireError::Lapsed { token }))
 }
 
@@ -245,7 +245,7 @@ impl Serving<'_> {
     }
 
     /// The epoch of a shard that has a journal.
-    fn logged_epoch(&self, shard: &Shard) -> Option<u64> {
+    fn logged_epoch(&self, shard: &Shard) -> Option<Epoch> {
         shard.logged()?;
         Some(self.engine.node().routes.map().epoch_of(&shard.span))
     }
@@ -356,7 +356,7 @@ impl Serving<'_> {
             step: item.step,
             age: ask.age,
             max_hold: None,
-            upgrades: FencingToken::new(item.token).ok(),
+            upgrades: FencingToken::new(item.token.0).ok(),
             succeeds: None,
         }
     }
@@ -366,7 +366,7 @@ impl Serving<'_> {
         let asked = self.asked(item, ask);
         let conditions = ask
             .lease
-            .filter(|own| *own != Conditions::default() && item.token == 0);
+            .filter(|own| *own != Conditions::default() && item.token == Token::NONE);
         let key = asked.key;
         let lock = PartLock::new(address, asked);
         if ask.waits {
@@ -378,7 +378,7 @@ impl Serving<'_> {
             (None, false) => lock.try_now(),
         };
         match granted {
-            Ok(token) => self.granted(address.key_of(key, token.get()), token),
+            Ok(token) => self.granted(address.key_of(key, token.to_token()), token),
             Err(AcquireError::AcrossShards) if !shard.span.contains(&item.target.span) => {
                 done(Ok(Found::Border(shard.span.end().to_vec())))
             }
@@ -391,10 +391,10 @@ impl Serving<'_> {
             .engine
             .transactions()
             .in_part()
-            .owned_until(key, token.get())
+            .owned_until(key, token.to_token())
         {
             Ok(tick) => self.safe_until(
-                Found::Granted(key, token.get()),
+                Found::Granted(key, token.to_token()),
                 self.engine.time.start_of(tick),
             ),
             // The repeat finds out why.
@@ -416,7 +416,7 @@ impl Serving<'_> {
         let call = Call {
             origin: self.request.id.origin,
             number: item.id.number(),
-            lock: (item.target.key, item.token.max(1)),
+            lock: (item.target.key, item.token.max(Token(1))),
             position: item.target.span.start().to_vec(),
             op,
             member,
@@ -435,7 +435,7 @@ impl Serving<'_> {
                 ..
             } => Verdict::Done(Done {
                 result: Ok(Found::Nothing),
-                lasts: Duration::from_nanos(left),
+                lasts: left.to_duration(),
                 is_durable: false,
                 next,
             }),
@@ -470,7 +470,7 @@ impl Serving<'_> {
             Some(seen),
         ) = (&mut verdict, seen)
         {
-            *found = Found::Lease(OwnerId(seen.contents.owner), seen.mode);
+            *found = Found::Lease(seen.contents.owner, seen.mode);
         }
         verdict
     }
@@ -480,7 +480,7 @@ impl Serving<'_> {
         self.server.probes.lock().note(item.id, waits, self.arrived);
         self.server.sweep_later(self.engine);
         let Some(waiter) = core
-            .filter(|_| item.token == 0)
+            .filter(|_| item.token == Token::NONE)
             .and_then(|core| core.waiter())
         else {
             return done(Ok(Found::Nothing));
@@ -541,7 +541,7 @@ impl Serving<'_> {
             .indexes
             .iter()
             .map(|&at| &items[at])
-            .filter(|item| item.token != 0)
+            .filter(|item| item.token != Token::NONE)
             .collect();
         let locks: Vec<_> = held
             .iter()

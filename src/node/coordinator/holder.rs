@@ -18,7 +18,7 @@ use crate::error::{AcquireError, TransactionError};
 use crate::queue::{SessionCore, Signal};
 use crate::sync::wake::wake_all;
 use crate::sync::{Arc, Mutex};
-use crate::types::{FencingToken, HolderId, Interval, Key, Loss, Mode, OwnerId, Timestamp};
+use crate::types::{FencingToken, HolderId, Interval, Key, Loss, Mode, OwnerId, Timestamp, Token};
 
 /// An end or a rollback is repeated for so long at most.
 const LONGEST_ENDING: Duration = Duration::from_secs(300);
@@ -111,9 +111,9 @@ pub(super) struct Grant {
 #[derive(Clone)]
 pub(super) struct Piece {
     pub(super) target: Target,
-    pub(super) token: u64,
+    pub(super) token: Token,
     /// The same, or the token of an upgrade that was rolled back. A resource may have seen it.
-    pub(super) newest: u64,
+    pub(super) newest: Token,
     pub(super) until: Timestamp,
     /// Calls with a higher number have begun after `until` was set.
     pub(super) noted: u64,
@@ -189,7 +189,7 @@ impl State {
             target,
             step,
             mode: Mode::Exclusive,
-            token: 0,
+            token: Token::NONE,
             needs_step: false,
         }
     }
@@ -372,7 +372,7 @@ fn worst(items: &[Item], outcomes: &[Outcome]) -> Result<(), TransactionError> {
         .filter_map(|(item, error)| Some((item, error?)));
     let worst = failed.min_by_key(|(item, error)| match error {
         AcquireError::Aborted { .. } => 0,
-        AcquireError::Lapsed { token } if token.get() == item.token => 1,
+        AcquireError::Lapsed { token } if token.to_token() == item.token => 1,
         // The commit of its shard has found another lock lost.
         AcquireError::Lapsed { .. } => 2,
         _ => 3,

@@ -192,7 +192,7 @@ impl Coordinator {
             && holder.session().map(|own| own.id) == request.session.as_ref().map(|own| own.id)
             && holder
                 .token(key)
-                .is_some_and(|token| token.get() >= request.conditions.at_least);
+                .is_some_and(|token| token.to_token() >= request.conditions.at_least);
         let confirmation = async {
             if fits {
                 holder.announce_reentry().await?;
@@ -271,7 +271,7 @@ impl Coordinator {
             target,
             step: 0,
             mode: Mode::Exclusive,
-            token: token.get(),
+            token: token.to_token(),
             needs_step: false,
         };
         let ask = async |op| {
@@ -479,7 +479,7 @@ impl Entry {
             && let Some(grant) = state.take_key(key).into_values().last()
         {
             let step = state.next_step;
-            let token = grant.token().get();
+            let token = grant.token().to_token();
             state.next_step += 1;
             state.hold(step, Grant { mode, ..grant });
             weaker = Some(Item {

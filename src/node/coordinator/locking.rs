@@ -20,7 +20,7 @@ use crate::error::{AcquireError, TransactionError};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::sync::wake::wake_all;
-use crate::types::{FencingToken, Key, Loss, Mode, Timestamp};
+use crate::types::{FencingToken, Key, Loss, Mode, Timestamp, Token};
 
 /// After a wait, a request tries so many keys, and twice as many after each success. So it takes
 /// linear time, however many are held.
@@ -215,7 +215,7 @@ impl Holder {
             state.asked.insert(step, target.clone());
             // A range may be divided in another way this time. Its earlier step stays named.
             let held = state.grant_of(target.key).filter(|_| !target.is_range());
-            let token = held.map_or(0, |(_, grant)| grant.token().get());
+            let token = held.map_or(Token::NONE, |(_, grant)| grant.token().to_token());
             Item {
                 id: state.id,
                 ttl: self.ttl,

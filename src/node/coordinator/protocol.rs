@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::engine::seam::coordination::{Conditions, Detail, Target, TokenOp};
 use crate::error::AcquireError;
 use crate::routing::Span;
-use crate::types::{HolderId, Key, Mode, OwnerId};
+use crate::types::{Epoch, HolderId, Key, Mode, OwnerId, Token};
 
 /// The most items of a request, and the most spans of a reply.
 pub(crate) const MOST_ITEMS: usize = 2048;
@@ -26,7 +26,7 @@ pub(crate) struct Item {
     pub(crate) step: u64,
     pub(crate) mode: Mode,
     /// The token under which the holder has the lock, or 0.
-    pub(crate) token: u64,
+    pub(crate) token: Token,
     /// The holder counts on the grant of that step, which may not have been durable.
     pub(crate) needs_step: bool,
 }
@@ -137,12 +137,12 @@ pub(crate) struct Done {
 pub(crate) enum Found {
     Nothing,
     /// The key may differ from the item's, for a range.
-    Granted(Key, u64),
+    Granted(Key, Token),
     /// The range has to be asked for in two pieces, since a shard ends at this position.
     Border(Vec<u8>),
     /// The waits on which the blockers of a waiter depend.
     Waits(Vec<WaitId>),
     Lease(OwnerId, Mode),
     /// The release by token has to name it.
-    Epoch(u64),
+    Epoch(Epoch),
 }

@@ -13,7 +13,7 @@ use crate::engine::seam::coordination::{
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{SessionCore, Signal};
 use crate::sync::Arc;
-use crate::types::{FencingToken, HolderId, Interval, Key, Mode, OwnerId, Timestamp};
+use crate::types::{FencingToken, HolderId, Interval, Key, Mode, OwnerId, Tick, Timestamp};
 
 impl Coordination for Arc<Coordinator> {
     fn patience(&self) -> Duration {
@@ -99,7 +99,7 @@ impl Coordination for Arc<Coordinator> {
         &self,
         session: &Arc<SessionCore>,
         ttl: Duration,
-        deadline: u64,
+        deadline: Tick,
     ) -> Answer<Result<Confirmed, TransactionError>> {
         Coordinator::renew_session(self, session, ttl, deadline)
     }

@@ -13,7 +13,7 @@ use crate::engine::seam::coordination::{Answer, Confirmed, Ending};
 use crate::error::TransactionError;
 use crate::queue::SessionCore;
 use crate::sync::Arc;
-use crate::types::{HolderId, Loss, Timestamp};
+use crate::types::{HolderId, Loss, Tick, Timestamp, Token};
 
 /// By the ids of their cores.
 pub(super) type Sessions = SortedMap<u64, Members>;
@@ -90,6 +90,7 @@ impl Coordinator {
         Timestamp::from_nanos(
             session
                 .deadline()
+                .0
                 .saturating_mul(self.tick.as_nanos() as u64),
         )
     }
@@ -98,8 +99,8 @@ impl Coordinator {
         session.is_over(self.present_tick())
     }
 
-    fn present_tick(&self) -> u64 {
-        self.now().as_nanos() / self.tick.as_nanos() as u64
+    fn present_tick(&self) -> Tick {
+        Tick(self.now().as_nanos() / self.tick.as_nanos() as u64)
     }
 
     async fn expire(self: Arc<Self>, session: Arc<SessionCore>) {
@@ -128,7 +129,7 @@ impl Coordinator {
         self: &Arc<Self>,
         session: &Arc<SessionCore>,
     ) -> Answer<Result<Confirmed, TransactionError>> {
-        let check = Arc::clone(self).confirm_members(Arc::clone(session), None, 0);
+        let check = Arc::clone(self).confirm_members(Arc::clone(session), None, Tick::ZERO);
         self.spawn(Err(TransactionError::Closed), check)
     }
 
@@ -137,7 +138,7 @@ impl Coordinator {
         self: &Arc<Self>,
         session: &Arc<SessionCore>,
         ttl: Duration,
-        deadline: u64,
+        deadline: Tick,
     ) -> Answer<Result<Confirmed, TransactionError>> {
         if let Some(members) = self.sessions.lock().get_mut(&session.id) {
             members.heartbeats += 1;
@@ -150,7 +151,7 @@ impl Coordinator {
         self: Arc<Self>,
         session: Arc<SessionCore>,
         ttl: Option<Duration>,
-        deadline: u64,
+        deadline: Tick,
     ) -> Result<Confirmed, TransactionError> {
         let op = Op::Confirm(ttl);
         let mut items = vec![];
@@ -198,7 +199,7 @@ impl Coordinator {
             let (own, _) = holder.take_all(TransactionError::Ended, Loss::SessionOver);
             items.extend(
                 own.into_iter()
-                    .filter(|item| session.was_closed() || item.token == 0),
+                    .filter(|item| session.was_closed() || item.token == Token::NONE),
             );
         }
         self.give_up(Op::Abort, items, session.ttl)

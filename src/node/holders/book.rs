@@ -26,7 +26,7 @@ use crate::node::journal::Log;
 use crate::queue::{Acquired, Phase};
 use crate::routing::{KnownGate, ShardJournal, Span};
 use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, Ordering};
-use crate::types::{HolderId, Key, Mode};
+use crate::types::{HolderId, Key, Mode, Tick, Timestamp};
 
 /// The most notes of keys that a book keeps in a list.
 const RECENT: usize = 64;
@@ -91,7 +91,7 @@ pub(super) struct Notes {
     pub(super) recent: Vec<(Key, HolderId)>,
     /// Those whose record [is changed](Record::is_changed), and some that have ended.
     pub(super) changed: Vec<HolderId>,
-    pub(super) ends: Vec<(u64, Arc<End>)>,
+    pub(super) ends: Vec<(Timestamp, Arc<End>)>,
 }
 
 impl Notes {
@@ -357,7 +357,7 @@ impl Book {
         engine: &Engine,
         id: HolderId,
         lock: &Lock,
-        now: u64,
+        now: Timestamp,
     ) -> Result<(), TransactionError> {
         release(engine, self.notes.as_deref_mut(), id, lock, now)
     }
@@ -365,7 +365,7 @@ impl Book {
     /// Releases the locks of a record that were in force a moment ago, and drops it. The end of its
     /// commit has them among its released ones.
     #[inline(always)]
-    pub(super) fn release_committed(&mut self, engine: &Engine, id: HolderId, now: u64) {
+    pub(super) fn release_committed(&mut self, engine: &Engine, id: HolderId, now: Timestamp) {
         let mut notes = self.notes.as_deref_mut();
         self.records.remove_after(&id, |record| {
             for lock in record.locks() {
@@ -383,7 +383,7 @@ impl Book {
 
     /// Lists an end for which the index has counted this book.
     #[inline]
-    pub(super) fn add_end(&mut self, until: u64, end: &Arc<End>) {
+    pub(super) fn add_end(&mut self, until: Timestamp, end: &Arc<End>) {
         self.ends.push(until, Arc::clone(end));
         if let Some(notes) = &mut self.notes {
             notes.ends.push((until, Arc::clone(end)));
@@ -392,7 +392,13 @@ impl Book {
     }
 
     /// The same for an end that the index has yet to count.
-    pub(super) fn list_end(&mut self, ended: &Ended, until: u64, id: HolderId, ending: Ending) {
+    pub(super) fn list_end(
+        &mut self,
+        ended: &Ended,
+        until: Timestamp,
+        id: HolderId,
+        ending: Ending,
+    ) {
         let end = Arc::new(End::new(id, ending, Box::default()));
         self.add_end(until, &ended.list(&end, 1));
     }
@@ -408,7 +414,7 @@ impl Book {
     }
 
     /// Drops the ends whose time is up, and returns when the next ones are.
-    pub(super) fn sweep(&mut self, ended: &Ended, now: u64) -> Option<u64> {
+    pub(super) fn sweep(&mut self, ended: &Ended, now: Timestamp) -> Option<Timestamp> {
         for (_, end) in self.ends.take_due(now).iter() {
             ended.unlist(end);
         }
@@ -430,7 +436,11 @@ impl Book {
                 continue;
             }
             // Its heartbeat was for these locks only.
-            for lock in part.locks().iter().filter(|_| record.prolonged > 0) {
+            for lock in part
+                .locks()
+                .iter()
+                .filter(|_| record.prolonged > Tick::ZERO)
+            {
                 self.note(id, lock.key);
             }
             let waited_for = part.waiting().map(|waiting| (waiting.waiter.key(), id));
@@ -484,7 +494,7 @@ fn release(
     notes: Option<&mut Notes>,
     id: HolderId,
     lock: &Lock,
-    now: u64,
+    now: Timestamp,
 ) -> Result<(), TransactionError> {
     let release = || {
         let is_in_table = lock.handle.queued_code().is_none();

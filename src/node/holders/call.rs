@@ -19,7 +19,7 @@ use crate::routing::Span;
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, Ordering};
 use crate::transaction::handler::lost;
-use crate::types::{HolderId, Key, Mode, OwnerId};
+use crate::types::{HolderId, Key, Mode, OwnerId, Tick, Timestamp};
 
 /// A lock in a shard that is exported or has left.
 #[derive(Clone, Debug)]
@@ -62,7 +62,7 @@ pub(super) struct Call<'c> {
     pub(super) id: HolderId,
     pub(super) holder: &'c mut Holder,
     /// A reading of the clock.
-    pub(super) now: u64,
+    pub(super) now: Timestamp,
     /// The ends of the transaction that the node knows.
     pub(super) ends: Vec<Arc<End>>,
     pub(super) is_prepared: bool,
@@ -99,19 +99,19 @@ impl Holder {
     /// The tick until which it is kept after a call: a little more than a TTL, so that the fast
     /// paths need not renew that.
     #[inline]
-    pub(super) fn kept_after_call(&self, engine: &Engine, now: u64) -> u64 {
+    pub(super) fn kept_after_call(&self, engine: &Engine, now: Timestamp) -> Tick {
         let time = &engine.time;
         let ttl = nanos(self.core.ttl);
-        time.tick_of(now.saturating_add(ttl).saturating_add(ttl / 16))
+        time.tick_of(now.saturating_plus(ttl).saturating_plus(ttl / 16))
             .saturating_add(2)
             .min(time.last_tick())
     }
 
     /// The reading of the clock from which that tick is less than a TTL away.
     #[inline]
-    pub(super) fn needs_call_at(&self, engine: &Engine, kept_until: u64) -> u64 {
-        let end = engine.time.nanos_until(kept_until.saturating_sub(1), 0);
-        end.saturating_sub(nanos(self.core.ttl))
+    pub(super) fn needs_call_at(&self, engine: &Engine, kept_until: Tick) -> Timestamp {
+        let end = engine.time.start_of(kept_until.saturating_sub(1));
+        end.saturating_minus(nanos(self.core.ttl))
     }
 }
 
@@ -135,7 +135,7 @@ impl Holders {
         &self,
         engine: &Engine,
         id: HolderId,
-        new: impl FnOnce(u64) -> Arc<TransactionCore>,
+        new: impl FnOnce(Timestamp) -> Arc<TransactionCore>,
         kept_for: Option<Duration>,
         f: impl FnOnce(&mut Call<'_>) -> R,
     ) -> R {
@@ -185,7 +185,7 @@ impl<'c> Call<'c> {
             holders,
             id,
             holder,
-            now: 0,
+            now: Timestamp::ZERO,
             ends: vec![],
             is_prepared: false,
             away: vec![],
@@ -199,7 +199,7 @@ impl<'c> Call<'c> {
 
     /// Reads the state of the transaction, and returns the tick until which it is kept.
     #[inline]
-    fn begin(&mut self, now: u64, kept_for: Option<Duration>) -> u64 {
+    fn begin(&mut self, now: Timestamp, kept_for: Option<Duration>) -> Tick {
         self.now = now;
         let time = &self.engine.time;
         let core = &self.holder.core;
@@ -268,7 +268,7 @@ impl<'c> Call<'c> {
 
     /// What the fast paths may rely on, if the records are kept until that tick.
     #[inline]
-    fn find_plain(&self, generation: u64, kept_until: u64) -> Plain {
+    fn find_plain(&self, generation: u64, kept_until: Tick) -> Plain {
         let holder = &*self.holder;
         let state = holder.core.state.lock();
         let is_plain = !holder.is_published
@@ -280,7 +280,7 @@ impl<'c> Call<'c> {
             until: if is_plain && holder.generation == generation {
                 until
             } else {
-                0
+                Timestamp::ZERO
             },
             is_prepared: state.phase != Phase::Active,
             has_age: state.age.is_some(),
@@ -537,7 +537,7 @@ impl<'c> Call<'c> {
 
     /// The tick until which a lock of a serving book lasts.
     #[inline]
-    pub(super) fn check(&self, lock: &Lock) -> Result<u64, TransactionError> {
+    pub(super) fn check(&self, lock: &Lock) -> Result<Tick, TransactionError> {
         let engine = self.engine;
         if lock.is_in_place(engine, self.now) && engine.time.vouches_for_all(self.now) {
             return Ok(lock.deadline);
@@ -551,7 +551,7 @@ impl<'c> Call<'c> {
 
     /// Makes a lock last for `ttl` from now, and returns its deadline.
     #[inline]
-    pub(super) fn renew(&self, lock: &mut Lock, ttl: Duration) -> Result<u64, TransactionError> {
+    pub(super) fn renew(&self, lock: &mut Lock, ttl: Duration) -> Result<Tick, TransactionError> {
         let engine = self.engine;
         if lock.handle.queued_code().is_none()
             && !engine.observers.is_on()
@@ -704,7 +704,7 @@ impl<'c> Call<'c> {
     }
 
     /// The time until which an end is remembered.
-    pub(super) fn generation_of_end(&self) -> u64 {
+    pub(super) fn generation_of_end(&self) -> Timestamp {
         let until = Ends::generation(self.now, self.holder.core.ttl);
         self.holders.sweep_after(self.engine, until);
         until
@@ -737,7 +737,7 @@ impl<'c> Call<'c> {
             self.holders.ended.add_stray(self.id, &new.ending, until);
         }
         if by.is_none() {
-            self.holder.core.state.lock().renew_until = 0;
+            self.holder.core.state.lock().renew_until = Tick::ZERO;
         }
         self.ends = self.holders.ended.of(self.id);
         shards
@@ -758,7 +758,7 @@ impl<'c> Call<'c> {
     ///
     /// A transaction is kept for a TTL after its last call. With a lock, it is kept for a TTL after
     /// that lock's end, so that a late call finds the loss.
-    pub(super) fn forget_if_idle(&mut self, tick: u64) -> Option<u64> {
+    pub(super) fn forget_if_idle(&mut self, tick: Tick) -> Option<Tick> {
         let time = &self.engine.time;
         let core = Arc::clone(&self.holder.core);
         let state = core.state.lock();
@@ -776,7 +776,7 @@ impl<'c> Call<'c> {
             let record = &book.records[&call.id];
             for lock in record.locks() {
                 let deadline = call.engine.transactions().deadline(lock.key, lock.token);
-                kept = kept.max(deadline.map_or(0, |deadline| deadline + 1));
+                kept = kept.max(deadline.map_or(Tick::ZERO, |deadline| deadline + 1));
                 has_locks = true;
             }
             if has_locks || record.has_past() {

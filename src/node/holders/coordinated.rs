@@ -6,7 +6,7 @@ use crate::error::TransactionError;
 use crate::node::coordinator::protocol::Op;
 use crate::queue::TransactionCore;
 use crate::sync::Arc;
-use crate::types::{HolderId, Key};
+use crate::types::{HolderId, Key, Token};
 
 impl Address<'_> {
     fn core(self) -> Option<Arc<TransactionCore>> {
@@ -66,7 +66,7 @@ impl Address<'_> {
 
     /// The key under which a request for that key has got its token. A range gets a later one, if
     /// the transaction has other bounds under its own.
-    pub(in crate::node) fn key_of(self, asked: Key, token: u64) -> Key {
+    pub(in crate::node) fn key_of(self, asked: Key, token: Token) -> Key {
         let Some(core) = asked.space_of_lock().and_then(|_| self.core()) else {
             return asked;
         };

@@ -27,7 +27,7 @@ use crate::node::journal::{
 };
 use crate::queue::{LockName, Phase};
 use crate::sync::shrink::shrink;
-use crate::types::{HolderId, Key, Mode};
+use crate::types::{HolderId, Key, Mode, Tick};
 
 /// A transaction whose record has changed, with a key if that is the change.
 type Changed = Vec<(HolderId, Option<Key>)>;
@@ -264,10 +264,10 @@ impl Book {
                 Phase::Prepared => Phase::Prepared,
                 _ => Phase::Active,
             },
-            renewed_until: time.nanos_until(state.renew_until, 0),
+            renewed_until: time.start_of(state.renew_until),
             undone: cut.new_rollbacks(id, state.undone.to_vec()),
         };
-        let kept_until = time.nanos_until(state.kept_until, 0);
+        let kept_until = time.start_of(state.kept_until);
         drop(state);
         let holder = Holder {
             id,
@@ -277,7 +277,7 @@ impl Book {
         if !cut.is_unfinished {
             record.is_changed = false;
             let prolonged = std::mem::take(&mut record.prolonged);
-            change.prolonged = (prolonged > 0).then(|| time.nanos_until(prolonged, 0));
+            change.prolonged = (prolonged > Tick::ZERO).then(|| time.start_of(prolonged));
         }
         for key in keys {
             let token = record.get(key).map(|lock| lock.token);
@@ -367,11 +367,12 @@ impl Record {
     ) -> bool {
         let time = &engine.time;
         let state = self.core.state.lock();
-        let is_plain = self.is_plain() && state.undone.is_empty() && state.renew_until == 0;
+        let is_plain =
+            self.is_plain() && state.undone.is_empty() && state.renew_until == Tick::ZERO;
         let to = Grantee {
             id,
             ttl: nanos(self.core.ttl),
-            kept_until: time.nanos_until(state.kept_until, 0),
+            kept_until: time.start_of(state.kept_until),
             age: state.age,
             is_prepared: state.phase == Phase::Prepared,
         };
@@ -395,7 +396,7 @@ impl Record {
         lock.set_shipped_alone(engine, true);
         if is_new {
             self.is_changed = false;
-            self.prolonged = 0;
+            self.prolonged = Tick::ZERO;
         }
         true
     }
@@ -428,7 +429,7 @@ impl Lock {
 #[inline]
 fn is_lost(engine: &Engine, lock: &Lock) -> bool {
     let is_in_table = lock.handle.queued_code().is_none()
-        && engine.is_unchanged(lock.handle, lock.key, lock.token, 0);
+        && engine.is_unchanged(lock.handle, lock.key, lock.token, Tick::ZERO);
     !is_in_table
         && engine
             .transactions()

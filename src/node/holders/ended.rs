@@ -12,7 +12,7 @@ use super::{STRIPES, stripe_of};
 use crate::node::ends::{End, Ending, Ends};
 use crate::sync::shrink::shrinks;
 use crate::sync::{Arc, Mutex};
-use crate::types::HolderId;
+use crate::types::{HolderId, Timestamp};
 
 type Stripe = HashTable<Arc<End>>;
 
@@ -84,7 +84,7 @@ impl Ended {
     }
 
     /// Remembers that the coordinator has committed or aborted, until that time.
-    pub(super) fn add_stray(&self, id: HolderId, ending: &Ending, until: u64) {
+    pub(super) fn add_stray(&self, id: HolderId, ending: &Ending, until: Timestamp) {
         let ending = match ending {
             Ending::Committed | Ending::Lost(_) => Ending::Committed,
             Ending::Aborted(None) => Ending::Aborted(None),
@@ -99,7 +99,7 @@ impl Ended {
     }
 
     /// Drops the strays whose time is up, and returns when the next ones are.
-    pub(super) fn sweep_strays(&self, now: u64) -> Option<u64> {
+    pub(super) fn sweep_strays(&self, now: Timestamp) -> Option<Timestamp> {
         let mut strays = self.strays.lock();
         let due = strays.take_due(now);
         let next = strays.first_due();

@@ -10,7 +10,7 @@ use crate::error::TransactionError;
 use crate::node::coordinator::tally;
 use crate::queue::LockName;
 use crate::sync::{AtomicBool, Mutex, Ordering};
-use crate::types::{HolderId, Key};
+use crate::types::{HolderId, Key, Token};
 
 /// The holders of such leases, by key. Some may have ended. A holder is added and removed under the
 /// lock of its stripe, and no lock is taken inside this one.
@@ -51,7 +51,7 @@ impl Holders {
         engine: &Engine,
         lock: LockName,
         f: fn(&mut Call<'_>),
-    ) -> Option<u64> {
+    ) -> Option<Token> {
         if !self.entered.has_any.load(Ordering::SeqCst) {
             return None;
         }
@@ -66,7 +66,7 @@ impl Holders {
         engine: &Engine,
         lock: LockName,
         f: fn(&mut Call<'_>),
-    ) -> Option<u64> {
+    ) -> Option<Token> {
         self.entered.of_key(lock.0).into_iter().find_map(|id| {
             let mut token = None;
             self.call_if_known(engine, id, |call| {
@@ -95,7 +95,7 @@ impl Holders {
 impl Call<'_> {
     /// `None` unless the holder has a lease in force that has had this token. A holder without a
     /// lease on the key leaves the index.
-    fn present_token(&mut self, named: LockName) -> Option<u64> {
+    fn present_token(&mut self, named: LockName) -> Option<Token> {
         let mut has_lease = false;
         let mut token = None;
         self.each_record(None, |call, _, book| {

@@ -18,7 +18,7 @@ use crate::queue::{LockName, Phase};
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, Ordering};
 use crate::table::Wanted;
-use crate::types::{FencingToken, HolderId, Mode};
+use crate::types::{FencingToken, HolderId, Mode, Timestamp};
 
 /// The locks that a coordinator has named, and that no record has shown yet.
 struct Unmatched<'n> {
@@ -50,7 +50,7 @@ impl<'n> Unmatched<'n> {
 
 impl Address<'_> {
     #[inline(always)]
-    fn is_plain(&self, holder: &Holder, now: u64) -> bool {
+    fn is_plain(&self, holder: &Holder, now: Timestamp) -> bool {
         let is_current = holder.generation == self.holders.generation.load(Ordering::SeqCst);
         now < holder.plain.until && is_current && !self.engine.is_closed()
     }
@@ -61,7 +61,7 @@ impl Address<'_> {
         &self,
         stripe: &'s mut Stripe,
         age: Option<u64>,
-        now: u64,
+        now: Timestamp,
     ) -> Option<&'s mut Holder> {
         let engine = self.engine;
         let holders = self.holders;
@@ -91,7 +91,7 @@ impl Address<'_> {
     /// The indices of the holder's shards that the call is for, if each part of it has a record and
     /// all have one term and one journal.
     #[inline(always)]
-    fn plain_scope(&self, holder: &Holder, now: u64) -> Option<std::ops::Range<usize>> {
+    fn plain_scope(&self, holder: &Holder, now: Timestamp) -> Option<std::ops::Range<usize>> {
         let time = &self.engine.time;
         let shards = &holder.shards;
         if !time.vouches_for_all(now) || time.has_shard_terms() || self.engine.observers.is_on() {
@@ -227,7 +227,12 @@ impl Address<'_> {
 
     /// The end that a commit leaves, if all locks are in force and the named ones are among them.
     #[inline]
-    fn end_if_in_force(&self, shards: &[Arc<Shard>], named: &[LockName], now: u64) -> Option<End> {
+    fn end_if_in_force(
+        &self,
+        shards: &[Arc<Shard>],
+        named: &[LockName],
+        now: Timestamp,
+    ) -> Option<End> {
         let mut unmatched = Unmatched::new(named)?;
         let mut released = [0; End::FEW_LOCKS];
         let mut count = 0;
@@ -305,8 +310,8 @@ fn plain_record(book: &mut Book, id: HolderId) -> Option<&mut Record> {
 fn end_plain_record(
     engine: &Engine,
     shard: &Shard,
-    (until, end): (u64, &Arc<End>),
-    now: u64,
+    (until, end): (Timestamp, &Arc<End>),
+    now: Timestamp,
 ) -> bool {
     let mut book = shard.lock();
     if !book.is_serving() {

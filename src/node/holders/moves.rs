@@ -18,7 +18,7 @@ use crate::node::exported::SavedTransaction;
 use crate::queue::{LockName, Phase, Steps, TransactionCore};
 use crate::routing::Span;
 use crate::sync::Arc;
-use crate::types::{HolderId, Mode};
+use crate::types::{HolderId, Mode, OwnerId, Timestamp};
 
 impl Holders {
     /// Builds the book of a shard from its bytes.
@@ -41,8 +41,10 @@ impl Holders {
         book.sessions.extend(recorded);
         let mut aborted = vec![];
         for (left, end) in arrival.holders.ends.iter() {
-            book.ends
-                .push(now.saturating_add(left), self.ended.list(end, 1));
+            book.ends.push(
+                now.saturating_plus(left.since_origin()),
+                self.ended.list(end, 1),
+            );
             aborted.extend(matches!(end.ending, Ending::Aborted(_)).then_some(end.id));
         }
         drop(book);
@@ -123,7 +125,7 @@ impl Holders {
             }
         };
         if let Some(ending) = ending {
-            let until = engine.time.now().saturating_add(nanos(saved.kept_for));
+            let until = engine.time.now().saturating_plus(nanos(saved.kept_for));
             let end = Arc::new(End::new(id, ending, released().collect()));
             shard.lock().ends.push(until, self.ended.list(&end, 1));
             locks.retain(|(lock, _)| is_live(lock));
@@ -243,7 +245,7 @@ impl Holders {
         }
         // No caller reads the export of a deposed leader.
         for (until, end) in book.ends.iter().filter(|_| departure == Departure::Planned) {
-            let left = Duration::from_nanos(until.saturating_sub(now));
+            let left = until.saturating_duration_since(now);
             if !left.is_zero() {
                 let new = || SavedTransaction::new(end.id, left, left);
                 saved.entry(end.id).or_insert_with(new).add_end(end, left);
@@ -348,7 +350,7 @@ impl Holders {
     pub(super) fn find_holder(
         &self,
         engine: &Engine,
-        owner: u64,
+        owner: OwnerId,
         lock: LockName,
     ) -> Option<Arc<TransactionCore>> {
         let mut found = None;
@@ -370,7 +372,7 @@ impl Holders {
     }
 }
 
-fn save(engine: &Engine, id: HolderId, record: &Record, now: u64) -> SavedTransaction {
+fn save(engine: &Engine, id: HolderId, record: &Record, now: Timestamp) -> SavedTransaction {
     let mut locks: Vec<_> = record.locks().iter().collect();
     locks.compact_sort_by_key(|lock| lock.key);
     let upgraded = locks.iter().filter(|lock| !lock.earlier().is_empty());

@@ -23,7 +23,6 @@ use super::record::Lock;
 use crate::collections::CompactSort;
 use crate::engine::Engine;
 use crate::engine::seam::{Answers, Commit, Op};
-use crate::engine::ticks::ENDLESS;
 use crate::error::TransactionError;
 use crate::node::coordinator::tally;
 use crate::node::ends::{End, Ending, fingerprint};
@@ -32,7 +31,7 @@ use crate::routing::{NotServed, Routing, ShardState, Span};
 use crate::sync::Arc;
 use crate::table::Wanted;
 use crate::transaction::handler::{lost, moved};
-use crate::types::{FencingToken, HolderId};
+use crate::types::{Epoch, FencingToken, HolderId, Tick};
 
 type Names = SmallVec<[LockName; 16]>;
 
@@ -55,7 +54,7 @@ pub(in crate::node) struct Named<'n> {
 #[derive(Debug, Default)]
 pub(in crate::node) struct Outcome {
     /// The first tick at which one of the locks here may end, if the call says that.
-    pub(in crate::node) until: Option<u64>,
+    pub(in crate::node) until: Option<Tick>,
     /// For the locks that have left.
     pub(in crate::node) answers: Option<Arc<Answers>>,
     /// Set if some of these are not in the `shards`.
@@ -245,7 +244,7 @@ impl Call<'_> {
 
     /// Renews the locks in the scope. Returns their first deadline.
     #[inline]
-    fn renew_all(&mut self, scope: Scope<'_>, op: Op, survey: &mut Survey) -> Option<u64> {
+    fn renew_all(&mut self, scope: Scope<'_>, op: Op, survey: &mut Survey) -> Option<Tick> {
         let mut first = None;
         self.read_records(scope, |call, shard, book| {
             if !book.is_serving() {
@@ -275,12 +274,12 @@ impl Call<'_> {
         shard: &Arc<Shard>,
         book: &mut Book,
         survey: &mut Survey,
-    ) -> Result<Option<u64>, TransactionError> {
+    ) -> Result<Option<Tick>, TransactionError> {
         let Some(record) = book.records.get_mut(&self.id) else {
             return Ok(None);
         };
         let ttl = record.core.ttl;
-        let mut first = ENDLESS;
+        let mut first = Tick::ENDLESS;
         let mut kept = Ok(());
         for lock in record.locks_mut() {
             survey.locks.extend(lock.names());
@@ -509,7 +508,7 @@ impl Call<'_> {
         node.is_some_and(|node| {
             let map = node.routes.map();
             map.find(position)
-                .is_some_and(|shard| shard.exported_for > 0)
+                .is_some_and(|shard| shard.exported_for > Epoch::NONE)
         })
     }
 
@@ -663,7 +662,11 @@ impl Call<'_> {
         }
         if let Some(any) = record.locks().first()
             && !self.engine.time.vouches_for_all(self.now)
-            && self.engine.authority().confirm(any.id(), 0).is_none()
+            && self
+                .engine
+                .authority()
+                .confirm(any.id(), Tick::ZERO)
+                .is_none()
         {
             survey.error = Some(TransactionError::AuthorityLost);
         }

@@ -10,16 +10,15 @@ use super::orders::{Named, Scope};
 use super::record::Lock;
 use crate::engine::Engine;
 use crate::engine::seam::{Member, Op};
-use crate::engine::ticks::ENDLESS;
 use crate::error::TransactionError;
 use crate::node::call::Call as Forwarded;
 use crate::node::ends::{End, Ending, fingerprint};
 use crate::queue::{LockName, Steps};
 use crate::sync::Arc;
 use crate::transaction::handler::{lost, moved};
-use crate::types::{HolderId, Mode};
+use crate::types::{HolderId, Mode, Tick};
 
-type Until = Result<u64, TransactionError>;
+type Until = Result<Tick, TransactionError>;
 
 impl Holders {
     /// Returns the tick until which the lock is safe.
@@ -93,14 +92,14 @@ impl Call<'_> {
             Op::Abort(None) if was_running => {
                 self.abort_records(None, scope.shards);
                 self.forward(op);
-                Ok(ENDLESS)
+                Ok(Tick::ENDLESS)
             }
             Op::Abort(by) => {
                 if was_running && self.engine.transactions().abort(&self.holder.core, by) {
                     self.record_in_all(scope.shards);
                     self.take_abort(by);
                 }
-                Ok(ENDLESS)
+                Ok(Tick::ENDLESS)
             }
             Op::Commit => {
                 let named = Named {
@@ -117,7 +116,7 @@ impl Call<'_> {
                 let is_pending = outcome.as_ref().is_ok_and(|own| own.answers.is_some());
                 outcome.and(
                     (!is_pending)
-                        .then_some(ENDLESS)
+                        .then_some(Tick::ENDLESS)
                         .ok_or(moved(lock.0, lock.1)),
                 )
             }
@@ -125,7 +124,7 @@ impl Call<'_> {
                 self.keeps_tokens = forwarded.steps.is_empty();
                 self.record_in_all(scope.shards);
                 self.undo(&(first..end));
-                Ok(ENDLESS)
+                Ok(Tick::ENDLESS)
             }
             _ => {
                 let prepared = (op == Op::Prepare && self.check_not_aborted().is_ok())
@@ -200,7 +199,7 @@ impl Call<'_> {
                 }
             });
         }
-        core.state.lock().renew_at = 0;
+        core.state.lock().renew_at = Tick::ZERO;
     }
 
     /// Lists the live locks that a coordinator names before the `detach` of their guard has
@@ -250,7 +249,7 @@ impl Call<'_> {
                     let time = &self.engine.time;
                     Ok(time.after(time.tick_of(self.now), ttl))
                 }
-                _ if is_released || self.ends.iter().any(has_released) => Ok(ENDLESS),
+                _ if is_released || self.ends.iter().any(has_released) => Ok(Tick::ENDLESS),
                 // The guard has shared the key anew while this release was on its way.
                 Op::Release { .. } if record.is_some_and(|record| record.get(key).is_some()) => {
                     transactions.apply_to_lock(named, op, None)
@@ -266,7 +265,7 @@ impl Call<'_> {
         match op {
             Op::Renew(ttl) => return transactions.renew(own, ttl, self.now),
             // A guard's change means that token alone.
-            Op::Release { .. } | Op::Weaken(_) if own != named => return Ok(ENDLESS),
+            Op::Release { .. } | Op::Weaken(_) if own != named => return Ok(Tick::ENDLESS),
             Op::Release { .. } if needed.is_none() => {
                 // A lost lock stays, so that a repeat and the guard's commit find the loss.
                 if let Err(lost @ TransactionError::Lost { .. }) = self.check(lock) {
@@ -276,12 +275,12 @@ impl Call<'_> {
                     }
                     return Err(lost);
                 }
-                return self.give_up(shard, book, key).map(|()| ENDLESS);
+                return self.give_up(shard, book, key).map(|()| Tick::ENDLESS);
             }
             Op::Weaken(mode) => weaken(needed.map_or(mode, |needed| needed.join(mode)))?,
             Op::Detach => {
                 self.take_steps(shard, book, forwarded);
-                return Ok(ENDLESS);
+                return Ok(Tick::ENDLESS);
             }
             _ => {}
         }

@@ -12,7 +12,7 @@ use crate::queue::{Acquired, LockName, Steps, TransactionCore, Undone, Waiter};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::table::{FIRST_ENTRY, Handle, HeldName};
-use crate::types::{Key, Mode};
+use crate::types::{Key, Mode, Tick, Timestamp, Token};
 
 /// A record with more locks has an index.
 const FEW: usize = 16;
@@ -21,11 +21,11 @@ const FEW: usize = 16;
 #[derive(Clone, Debug)]
 pub(super) struct Lock {
     pub(super) key: Key,
-    pub(super) token: u64,
+    pub(super) token: Token,
     /// Where the lease was last seen.
     pub(super) handle: Handle,
     /// It lasts until that tick, unless its cell has changed.
-    pub(super) deadline: u64,
+    pub(super) deadline: Tick,
     /// The identities of the requests that it has answered, in the order of their steps. A lock of
     /// a guard has none.
     pub(super) steps: Steps,
@@ -45,7 +45,7 @@ pub(super) struct Lock {
 #[derive(Clone, Debug, Default)]
 pub(super) struct RareLock {
     /// Its tokens from before upgrades, in their order.
-    pub(super) earlier: Vec<u64>,
+    pub(super) earlier: Vec<Token>,
     /// For a lock in a space: the span of the shards that may have a piece of it.
     pub(super) extent: Option<Span>,
     /// For one that was lost before it arrived: the smallest span that had it.
@@ -75,7 +75,7 @@ impl Lock {
         let granted = Acquired {
             handle: Handle::queued(Mode::Exclusive.code(), FIRST_ENTRY),
             token,
-            deadline: 0,
+            deadline: Tick::ZERO,
         };
         let mut lock = Self::new(key, &granted, steps);
         if engine.spaces().of(key).is_some() {
@@ -96,7 +96,7 @@ impl Lock {
     }
 
     #[inline]
-    pub(super) fn earlier(&self) -> &[u64] {
+    pub(super) fn earlier(&self) -> &[Token] {
         self.rare.as_ref().map_or(&[], |rare| &rare.earlier)
     }
 
@@ -107,7 +107,7 @@ impl Lock {
 
     /// Whether it is in force, and unchanged in its cell. If not, it may be in force all the same.
     #[inline]
-    pub(super) fn is_in_place(&self, engine: &Engine, now: u64) -> bool {
+    pub(super) fn is_in_place(&self, engine: &Engine, now: Timestamp) -> bool {
         self.handle.queued_code().is_none()
             && engine.time.is_before(now, self.deadline)
             && engine.is_unchanged(self.handle, self.key, self.token, self.deadline)
@@ -146,7 +146,7 @@ impl Lock {
         match self.extent().or_else(|| self.rare.as_ref()?.home.as_ref()) {
             Some(extent) if extent.is_empty() => Some(routes.routing.span_at(extent.start())),
             Some(extent) => Some(extent.clone()),
-            None if self.key.space_of_lock().is_some() && self.deadline == 0 => None,
+            None if self.key.space_of_lock().is_some() && self.deadline == Tick::ZERO => None,
             None => routes.at(self.key, self.name.as_deref(), |at| {
                 routes.routing.span_at(at)
             }),
@@ -171,7 +171,7 @@ pub(super) struct Record {
     pub(super) core: Arc<TransactionCore>,
     locks: Locks,
     /// The journal has yet to get a heartbeat that has made all locks last until this tick, or 0.
-    pub(super) prolonged: u64,
+    pub(super) prolonged: Tick,
     /// The journal has yet to get that, or a change of the core.
     pub(super) is_changed: bool,
     rare: Option<Box<Rare>>,
@@ -270,7 +270,7 @@ impl Record {
         Self {
             core,
             locks: Locks::Many(vec![]),
-            prolonged: 0,
+            prolonged: Tick::ZERO,
             is_changed: false,
             rare: None,
         }
@@ -282,7 +282,7 @@ impl Record {
         Self {
             core,
             locks: Locks::One(lock),
-            prolonged: 0,
+            prolonged: Tick::ZERO,
             is_changed: false,
             rare: None,
         }

@@ -31,7 +31,7 @@ use crate::sync::Arc;
 use crate::sync::wake::wake_all;
 use crate::table::{FIRST_ENTRY, Given, table_can_hold};
 use crate::transaction::{InSpace, enter_request};
-use crate::types::{FencingToken, Key, Mode};
+use crate::types::{FencingToken, Key, Mode, Tick, Timestamp, Token};
 
 /// A request in a space gets the names of so many locks of its transaction. With more, the space
 /// searches for them.
@@ -108,7 +108,7 @@ impl Asked {
             key: self.key,
             owner: core.owner,
             ttl: core.ttl,
-            at_least: 0,
+            at_least: Token::NONE,
         }
     }
 
@@ -119,7 +119,7 @@ impl Asked {
         engine: &Engine,
         core: &TransactionCore,
         gate: &KnownGate,
-        now: u64,
+        now: Timestamp,
     ) -> Option<Acquired> {
         let given = match self.name() {
             _ if self.mode != Mode::Exclusive => return None,
@@ -196,9 +196,9 @@ impl Address<'_> {
     fn plain(self, key: Key) -> PlainRequest {
         PlainRequest {
             key,
-            owner: self.id.owner().0,
+            owner: self.id.owner(),
             ttl: self.ttl,
-            at_least: 0,
+            at_least: Token::NONE,
         }
     }
 
@@ -277,7 +277,7 @@ impl Call<'_> {
                     continue;
                 }
                 None => match self.ask_queue((&shard, &mut book), further, asked, may_wait) {
-                    Ok(Progress::Granted(token)) => token.get(),
+                    Ok(Progress::Granted(token)) => token.to_token(),
                     other => {
                         drop(book);
                         return other.map_err(|error| self.explain_refusal(error, asked.step));
@@ -293,7 +293,7 @@ impl Call<'_> {
     fn take_options(&mut self, asked: &Asked) {
         let core = Arc::clone(&self.holder.core);
         let mut state = core.state.lock();
-        let max_hold = asked.max_hold.filter(|_| state.renew_until == 0);
+        let max_hold = asked.max_hold.filter(|_| state.renew_until == Tick::ZERO);
         if max_hold.is_none() && (asked.age.is_none() || state.age.is_some()) {
             return;
         }
@@ -342,7 +342,7 @@ impl Call<'_> {
 
     /// Grants a new lock on a key, if the table can by itself.
     #[inline]
-    fn ask_table(&mut self, shard: &Arc<Shard>, book: &mut Book, asked: &Asked) -> Option<u64> {
+    fn ask_table(&mut self, shard: &Arc<Shard>, book: &mut Book, asked: &Asked) -> Option<Token> {
         let engine = self.engine;
         let key = asked.key;
         let mode = asked.mode;
@@ -425,7 +425,7 @@ impl Call<'_> {
         let record = self.record_in(shard, book);
         if let Some(token) = asked
             .upgrades
-            .map(FencingToken::get)
+            .map(FencingToken::to_token)
             .filter(|&token| record.find((key, token)).is_none())
         {
             return Err(self.missing((key, token)).into());
@@ -521,7 +521,7 @@ impl Call<'_> {
             key,
             owner: self.holder.core.owner,
             ttl: self.holder.core.ttl,
-            at_least: 0,
+            at_least: Token::NONE,
         }
     }
 
@@ -588,7 +588,7 @@ impl Call<'_> {
         }
         if let Some(token) = asked.succeeds {
             return Ok(Entered::Granted(
-                self.engine.requests().succeed(token.get(), &request)?,
+                self.engine.requests().succeed(token.to_token(), &request)?,
             ));
         }
         request.work = Some(Work {
@@ -614,7 +614,7 @@ impl Call<'_> {
 
     /// Applies wait-die or wound-wait to the waiters of a new lock, which may wound this one.
     #[inline]
-    fn answer(&mut self, key: Key, token: u64, step: u64) -> Attempt {
+    fn answer(&mut self, key: Key, token: Token, step: u64) -> Attempt {
         if self.holder.is_published {
             let core = &self.holder.core;
             if let Some(rank) = core.rank() {

@@ -9,7 +9,7 @@ use crate::queue::{LockName, Steps, TransactionCore};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::table::Wide;
-use crate::types::HolderId;
+use crate::types::{HolderId, OwnerId, Token};
 
 impl Records<Wide> for Holders {
     fn follow(&self, engine: &Engine, core: &TransactionCore, op: Op) {
@@ -39,7 +39,7 @@ impl Records<Wide> for Holders {
     fn holder_of(
         &self,
         engine: &Engine,
-        owner: u64,
+        owner: OwnerId,
         lock: LockName,
     ) -> Option<Arc<TransactionCore>> {
         self.find_holder(engine, owner, lock)
@@ -60,7 +60,7 @@ impl Records<Wide> for Holders {
             .is_some()
     }
 
-    fn counted_token(&self, engine: &Engine, lock: LockName) -> Option<u64> {
+    fn counted_token(&self, engine: &Engine, lock: LockName) -> Option<Token> {
         self.with_entered(engine, lock, |_| ())
     }
 

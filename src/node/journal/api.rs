@@ -15,7 +15,7 @@ use crate::manager::{Durable, Flush};
 use crate::node::{Node, NotServed, ShardError, ShardState, Span};
 use crate::routing::ShardJournal;
 use crate::sync::Mutex;
-use crate::types::{FencingToken, ToKey};
+use crate::types::{Epoch, FencingToken, Nanos, Tick, ToKey};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -178,12 +178,12 @@ impl Journal {
     ///   or [install](Self::install) a snapshot. Until then, the journal leads no shard that the
     ///   delta may have changed.
     pub fn apply(&self, bytes: &[u8]) -> Result<(), ShardError> {
-        self.apply_aged(bytes, 0)
+        self.apply_aged(bytes, Nanos::ZERO)
     }
 
     /// The same for bytes that were made at least `age` nanoseconds ago. That time is taken off
     /// their locks.
-    pub(in crate::node) fn apply_aged(&self, bytes: &[u8], age: u64) -> Result<(), ShardError> {
+    pub(in crate::node) fn apply_aged(&self, bytes: &[u8], age: Nanos) -> Result<(), ShardError> {
         let delta = self.read(bytes).inspect_err(|error| {
             if *error != ShardError::NotADelta {
                 let edges = Edges::new(bytes, format::HEAD);
@@ -196,7 +196,7 @@ impl Journal {
     }
 
     /// Stops the time of the locks in a span until it is led again, as of `age` nanoseconds ago.
-    pub(in crate::node) fn pause(&self, span: &Span, age: u64) {
+    pub(in crate::node) fn pause(&self, span: &Span, age: Nanos) {
         self.handler().pause(&self.0.log, span, age);
     }
 
@@ -239,7 +239,7 @@ impl Journal {
     pub fn lead(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
         let span = &span.into();
         let changer = self.0.node.changer(std::slice::from_ref(span))?;
-        changer.lead(&self.0.log, span, epoch)
+        changer.lead(&self.0.log, span, Epoch(epoch))
     }
 
     /// Closes all shards that the journal leads. Call it when the node is no longer the leader of
@@ -335,7 +335,7 @@ impl Journal {
         summaries
             .map(|summary| JournalShard {
                 span: summary.span,
-                epoch: summary.version.epoch,
+                epoch: summary.version.epoch.0,
                 number: summary.version.number,
                 locks: summary.locks,
                 is_led: summary.is_led,
@@ -431,12 +431,12 @@ impl Node {
         {
             return Durable::of(engine, Err(DurableError::NotServed { state, epoch }));
         }
-        let deadline = engine.transactions().deadline(raw, token.get());
+        let deadline = engine.transactions().deadline(raw, token.to_token());
         Durable::new(
             engine,
-            &[(raw, token.get())],
+            &[(raw, token.to_token())],
             &[],
-            deadline.unwrap_or(u64::MAX),
+            deadline.unwrap_or(Tick::ENDLESS),
         )
     }
 

@@ -30,7 +30,7 @@ use crate::routing::{Span, SpanMap};
 use crate::sync::Ordering;
 use crate::sync::shrink::shrink;
 use crate::sync::wake::postpone;
-use crate::types::Key;
+use crate::types::{Key, Timestamp, Token};
 
 /// About the bytes of a lock in a space without its bounds, and of a holder.
 const RANGE_SIZE: usize = 120;
@@ -293,9 +293,12 @@ impl JournalHandler<'_> {
         };
         // Filled in its place, since it is large.
         let at = output.sections.len();
-        output
-            .sections
-            .push(Section::new(span, version, 0, Start::Previous));
+        output.sections.push(Section::new(
+            span,
+            version,
+            Timestamp::ZERO,
+            Start::Previous,
+        ));
         let section = &mut output.sections[at];
         std::mem::swap(&mut section.grants, &mut reading.grants);
         std::mem::swap(&mut section.ends, &mut reading.ends);
@@ -424,7 +427,7 @@ impl JournalHandler<'_> {
     }
 
     /// All that a key has at one moment, and the sessions of its leases by token.
-    fn read_row(self, key: Key, name: Option<Arc<[u8]>>) -> (Row, Vec<(u64, Arc<SessionCore>)>) {
+    fn read_row(self, key: Key, name: Option<Arc<[u8]>>) -> (Row, Vec<(Token, Arc<SessionCore>)>) {
         let engine = self.engine;
         let mut saver = Saver::new(engine, true);
         let mut sessions = vec![];
@@ -446,7 +449,10 @@ impl JournalHandler<'_> {
         let content = saver.finish();
         let mut row = FullRow {
             leases: content.leases,
-            kept: content.kept.first().map(|kept| kept.remaining),
+            kept: content
+                .kept
+                .first()
+                .map(|kept| kept.remaining.after_origin()),
             name: name.or_else(|| Some(engine.table.shown_name(key)?.as_bytes().into())),
             transferred: transferred.into_iter().map(|(_, token)| token).collect(),
             numberings: numberings
@@ -456,7 +462,8 @@ impl JournalHandler<'_> {
         row.transferred.sort_unstable();
         row.numberings.sort_unstable_by_key(|(token, _)| *token);
         let mut row = Row::from(row);
-        row.convert_times(|left| now.saturating_add(left));
+        // So far, its times count from `now`.
+        row.convert_times(|time| now.saturating_plus(time.since_origin()));
         (row, sessions)
     }
 
@@ -525,7 +532,7 @@ impl JournalHandler<'_> {
         for (lock, range) in reading.ranges {
             let mut old = image.ranges.get(&lock).cloned();
             if let Some((old, &until)) = old.as_mut().zip(prolonged.get(&lock)) {
-                old.remaining = old.remaining.max(until);
+                old.remaining = old.remaining.max(until.since_origin());
             }
             if range != old {
                 section.ranges.push((lock, range));

@@ -15,7 +15,7 @@ use crate::collections::CompactSort;
 use crate::node::ends::End;
 use crate::queue::{LockName, Phase, Steps};
 use crate::routing::{Routing, Span};
-use crate::types::{HolderId, Key};
+use crate::types::{Epoch, HolderId, Key, Nanos, Timestamp, Token};
 
 /// The newest format. It is the first one that has ends.
 pub(crate) const FORMAT: u32 = 2;
@@ -40,7 +40,7 @@ impl Delta {
 /// The position of a delta in the history of a shard. Later ones are greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Version {
-    pub(crate) epoch: u64,
+    pub(crate) epoch: Epoch,
     /// From 1 in each epoch.
     pub(crate) number: u64,
 }
@@ -51,7 +51,7 @@ pub(crate) struct Section {
     pub(crate) span: Span,
     pub(crate) version: Version,
     /// When it was cut.
-    pub(crate) time: u64,
+    pub(crate) time: Timestamp,
     pub(crate) start: Start,
     pub(crate) rows: Vec<(Key, Row)>,
     /// `None` for a lock that is over.
@@ -63,7 +63,7 @@ pub(crate) struct Section {
     /// Each with the time until which it is remembered. They are applied last. Each frees the
     /// keys that have nothing but one of its released locks, and takes the locks that are over out
     /// of its record.
-    pub(crate) ends: Vec<(u64, Arc<End>)>,
+    pub(crate) ends: Vec<(Timestamp, Arc<End>)>,
 }
 
 /// The most common change in short: a transaction by id has a new exclusive lock on a key. It
@@ -71,7 +71,7 @@ pub(crate) struct Section {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Grant {
     pub(crate) lock: LockName,
-    pub(crate) deadline: u64,
+    pub(crate) deadline: Timestamp,
     pub(crate) step: u64,
     /// As in a row.
     pub(crate) name: Option<Arc<[u8]>>,
@@ -82,9 +82,8 @@ pub(crate) struct Grant {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Grantee {
     pub(crate) id: HolderId,
-    /// In nanoseconds.
-    pub(crate) ttl: u64,
-    pub(crate) kept_until: u64,
+    pub(crate) ttl: Nanos,
+    pub(crate) kept_until: Timestamp,
     pub(crate) age: Option<u64>,
     pub(crate) is_prepared: bool,
 }
@@ -125,7 +124,7 @@ pub(crate) enum Header {
         age: Option<u64>,
         phase: Phase,
         /// Until when the manager renews its locks.
-        renewed_until: u64,
+        renewed_until: Timestamp,
         undone: Vec<Range<u64>>,
     },
     Session {
@@ -139,7 +138,7 @@ pub(crate) enum Header {
 pub(crate) enum SessionState {
     Expired,
     /// With its deadline.
-    Live(u64),
+    Live(Timestamp),
     Closed,
 }
 
@@ -150,7 +149,7 @@ pub(crate) struct Listing {
     pub(crate) kept_steps: usize,
     pub(crate) steps: Steps,
     /// Its tokens from before upgrades, in their order.
-    pub(crate) earlier: Vec<u64>,
+    pub(crate) earlier: Vec<Token>,
     /// Its key may not say where it is, and a split has to give its loss to the right half. A delta
     /// has this only for a lock that is lost. An image takes it from the row or range otherwise.
     pub(crate) home: Option<Home>,
@@ -183,7 +182,7 @@ pub(crate) struct HolderChange {
     pub(crate) holder: Holder,
     pub(crate) ttl: Duration,
     /// Without a lock, it is remembered until then.
-    pub(crate) kept_until: u64,
+    pub(crate) kept_until: Timestamp,
     pub(crate) header: Header,
     pub(crate) unlisted: Vec<LockName>,
     /// A listed lock that the image lacks is lost.
@@ -191,12 +190,17 @@ pub(crate) struct HolderChange {
     /// See [`SavedTransaction::released`](crate::node::exported::SavedTransaction).
     pub(crate) released: Vec<(u64, Vec<Bounds>)>,
     /// A heartbeat: all its locks last until then, or longer.
-    pub(crate) prolonged: Option<u64>,
+    pub(crate) prolonged: Option<Timestamp>,
 }
 
 impl HolderChange {
     /// One that changes no lock.
-    pub(crate) fn new(holder: Holder, ttl: Duration, kept_until: u64, header: Header) -> Self {
+    pub(crate) fn new(
+        holder: Holder,
+        ttl: Duration,
+        kept_until: Timestamp,
+        header: Header,
+    ) -> Self {
         Self {
             holder,
             ttl,
@@ -210,7 +214,7 @@ impl HolderChange {
     }
 
     /// An end, in format 1. That needs a TTL, which matters only for a record with live locks.
-    pub(super) fn of_end(end: &End, until: u64, ttl: Duration) -> Self {
+    pub(super) fn of_end(end: &End, until: Timestamp, ttl: Duration) -> Self {
         let holder = Holder {
             id: end.id,
             is_session: false,
@@ -218,7 +222,7 @@ impl HolderChange {
         let header = Header::Transaction {
             age: None,
             phase: end.phase(),
-            renewed_until: 0,
+            renewed_until: Timestamp::ZERO,
             undone: vec![],
         };
         let lost = end.lost().map(|lock| (lock, Listing::default()));
@@ -231,7 +235,7 @@ impl HolderChange {
 }
 
 impl Section {
-    pub(crate) fn new(span: Span, version: Version, time: u64, start: Start) -> Self {
+    pub(crate) fn new(span: Span, version: Version, time: Timestamp, start: Start) -> Self {
         Self {
             span,
             version,
@@ -269,13 +273,18 @@ fn add_undone(undone: &mut Vec<Range<u64>>, others: Vec<Range<u64>>) {
     });
 }
 
+/// The latest time that can come. [`Timestamp::MAX`] never does.
+pub(super) const LAST_TIME: Timestamp = Timestamp::MAX.minus(Nanos(1));
+
 /// A time on another clock. Zero stays zero: it stands for "never" in some fields.
-pub(super) fn shifted(time: u64, shift: i128) -> u64 {
-    if time == 0 {
-        return 0;
+pub(super) fn shifted(time: Timestamp, shift: i128) -> Timestamp {
+    if time == Timestamp::ZERO {
+        return Timestamp::ZERO;
     }
-    let shifted = i128::from(time).saturating_add(shift).max(1);
-    u64::try_from(shifted).unwrap_or(u64::MAX).min(u64::MAX - 1)
+    let shifted = time.signed().saturating_add(shift).max(1);
+    Timestamp::from_signed(shifted)
+        .unwrap_or(Timestamp::MAX)
+        .min(LAST_TIME)
 }
 
 impl Header {

@@ -55,7 +55,7 @@ use crate::node::ShardError;
 use crate::node::bytes::{Frame, Reader, Writer};
 use crate::node::ends::{End, Ending};
 use crate::queue::LockName;
-use crate::types::{FencingToken, HolderId, Key};
+use crate::types::{FencingToken, HolderId, Key, Timestamp, Token};
 
 const FRAME: Frame = Frame {
     magic: *b"tenureJD",
@@ -139,14 +139,14 @@ fn has_damaged_magic(fingerprint: u128, bytes: &[u8]) -> bool {
 
 impl Writer {
     fn version(&mut self, version: Version) {
-        self.number(version.epoch);
+        self.epoch(version.epoch);
         self.number(version.number);
     }
 
     fn section<'d>(&mut self, section: &'d Section, written: &mut Written<'d>) {
         self.span(&section.span);
         self.version(section.version);
-        self.number(section.time);
+        self.timestamp(section.time);
         match &section.start {
             Start::Previous => self.put([0]),
             Start::Bases(bases) => {
@@ -172,7 +172,7 @@ impl Writer {
                 self.grant(grant, written);
             }
             self.list(&section.ends, |out, (until, end)| {
-                out.number(*until);
+                out.timestamp(*until);
                 out.end(end, written);
             });
         }
@@ -199,8 +199,8 @@ impl Writer {
         let mut fixed = [0; 32];
         let to = &grant.to;
         fixed[..16].copy_from_slice(&grant.lock.0.as_raw().to_le_bytes());
-        fixed[16..24].copy_from_slice(&grant.lock.1.to_le_bytes());
-        fixed[24..].copy_from_slice(&grant.deadline.to_le_bytes());
+        fixed[16..24].copy_from_slice(&grant.lock.1.0.to_le_bytes());
+        fixed[24..].copy_from_slice(&grant.deadline.as_nanos().to_le_bytes());
         self.put(fixed);
         self.number(grant.step);
         self.option(grant.name.as_deref(), Self::whole_string);
@@ -211,8 +211,8 @@ impl Writer {
         written.grantees.insert(to.id, (written.grantee_count, to));
         self.put([0]);
         self.id(to.id);
-        self.number(to.ttl);
-        self.number(to.kept_until);
+        self.nanos(to.ttl);
+        self.timestamp(to.kept_until);
         self.option(to.age, Self::number);
         self.put([u8::from(to.is_prepared)]);
     }
@@ -257,10 +257,10 @@ impl Writer {
         self.list(&row.leases, |out, entry| {
             out.entry(entry, row.transferred.binary_search(&entry.token).is_ok());
         });
-        self.option(row.kept, Self::number);
+        self.option(row.kept, Self::timestamp);
         self.option(row.name.as_deref(), Self::string);
         self.list(&row.numberings, |out, (token, numbering)| {
-            out.number(*token);
+            out.token(*token);
             out.numbering(numbering);
         });
     }
@@ -280,10 +280,10 @@ impl Writer {
         }
         self.id(change.holder.id);
         self.time(change.ttl);
-        self.number(change.kept_until);
+        self.timestamp(change.kept_until);
         self.header(&change.header);
         if self.is_compact {
-            self.option(change.prolonged, Self::number);
+            self.option(change.prolonged, Self::timestamp);
         }
     }
 
@@ -302,7 +302,7 @@ impl Writer {
                 out.number(listing.kept_steps as u64);
             }
             out.steps(&listing.steps);
-            out.list(&listing.earlier, |out, token| out.number(*token));
+            out.list(&listing.earlier, |out, token| out.token(*token));
             if out.is_compact {
                 out.option(listing.home.as_ref(), |out, home| out.span(&home.to_span()));
             }
@@ -312,7 +312,7 @@ impl Writer {
             out.list(rest, Self::bounds);
         });
         if !self.is_compact {
-            self.option(change.prolonged, Self::number);
+            self.option(change.prolonged, Self::timestamp);
         }
     }
 
@@ -338,7 +338,7 @@ impl Writer {
                 self.put([0]);
                 self.option(age, Self::number);
                 self.phase(phase);
-                self.number(renewed_until);
+                self.timestamp(renewed_until);
                 self.list(undone, |out, steps| {
                     out.number(steps.start);
                     out.number(steps.end);
@@ -350,7 +350,7 @@ impl Writer {
                     SessionState::Expired => self.put([0]),
                     SessionState::Live(deadline) => {
                         self.put([1]);
-                        self.number(deadline);
+                        self.timestamp(deadline);
                     }
                     SessionState::Closed => self.put([2]),
                 }
@@ -371,7 +371,7 @@ impl Reader<'_> {
     }
 
     fn version(&mut self) -> Option<Version> {
-        let epoch = self.number()?;
+        let epoch = self.epoch()?;
         let number = self.number()?;
         // The next one has to fit.
         (number < u64::MAX).then_some(Version { epoch, number })
@@ -393,7 +393,7 @@ impl Reader<'_> {
         let mut section = Section {
             span: self.span()?,
             version: self.version()?,
-            time: self.number()?,
+            time: self.timestamp()?,
             start: match self.take()? {
                 [0] => Start::Previous,
                 [1] => Start::Bases(self.list(Self::base)?),
@@ -410,7 +410,7 @@ impl Reader<'_> {
         section.holders = self.list(|reader| reader.holder(&section.rows, known))?;
         if self.is_compact {
             section.grants = self.list(|reader| reader.grant(known))?;
-            section.ends = self.list(|reader| Some((reader.number()?, reader.end(known)?)))?;
+            section.ends = self.list(|reader| Some((reader.timestamp()?, reader.end(known)?)))?;
         }
         Some(section)
     }
@@ -429,9 +429,10 @@ impl Reader<'_> {
             lock: (
                 self.key()?,
                 self.hash()
-                    .filter(|&token| FencingToken::new(token).is_ok())?,
+                    .filter(|&token| FencingToken::new(token).is_ok())
+                    .map(Token)?,
             ),
-            deadline: self.hash()?,
+            deadline: Timestamp::from_nanos(self.hash()?),
             step: self.number()?,
             name: self.option(Self::whole_string)?.map(Into::into),
             to: self.grantee(known)?,
@@ -444,8 +445,8 @@ impl Reader<'_> {
         }
         let grantee = Grantee {
             id: self.id()?,
-            ttl: self.number()?,
-            kept_until: self.number()?,
+            ttl: self.nanos()?,
+            kept_until: self.timestamp()?,
             age: self.option(Self::number)?,
             is_prepared: self.option(|_| Some(()))?.is_some(),
         };
@@ -491,9 +492,9 @@ impl Reader<'_> {
         let mut row = FullRow {
             transferred: transferred.map(|(entry, _)| entry.token).collect(),
             leases: entries.iter().map(|(entry, _)| *entry).collect(),
-            kept: self.option(Self::number)?,
+            kept: self.option(Self::timestamp)?,
             name: self.option(Self::string)?.map(Into::into),
-            numberings: self.list(|reader| Some((reader.number()?, reader.numbering()?)))?,
+            numberings: self.list(|reader| Some((Token(reader.number()?), reader.numbering()?)))?,
         };
         row.transferred.dedup();
         let is_valid = row.leases.is_sorted_by_key(|entry| entry.token)
@@ -508,12 +509,12 @@ impl Reader<'_> {
         }
         let id = self.id()?;
         let ttl = self.time()?;
-        let kept_until = self.number()?;
+        let kept_until = self.timestamp()?;
         let header = self.header()?;
         let is_session = matches!(header, Header::Session { .. });
         let mut head = HolderChange::new(Holder { id, is_session }, ttl, kept_until, header);
         if self.is_compact {
-            head.prolonged = self.option(Self::number)?;
+            head.prolonged = self.option(Self::timestamp)?;
             if !head.header.has_undone() {
                 known.heads.push(head.clone());
             }
@@ -529,7 +530,7 @@ impl Reader<'_> {
         }
         change.released = self.list(|reader| Some((reader.hash()?, reader.list(Self::bounds)?)))?;
         if !self.is_compact {
-            change.prolonged = self.option(Self::number)?;
+            change.prolonged = self.option(Self::timestamp)?;
         }
         Some(change)
     }
@@ -550,7 +551,7 @@ impl Reader<'_> {
                 0
             },
             steps: self.steps()?,
-            earlier: self.list(Self::number)?,
+            earlier: self.list(|reader| reader.number().map(Token))?,
             home: if self.is_compact {
                 self.option(Self::span)?.map(Home::span)
             } else {
@@ -564,14 +565,14 @@ impl Reader<'_> {
             [0] => Some(Header::Transaction {
                 age: self.option(Self::number)?,
                 phase: self.phase()?,
-                renewed_until: self.number()?,
+                renewed_until: self.timestamp()?,
                 undone: self.list(|reader| Some(reader.number()?..reader.number()?))?,
             }),
             [kind @ (1 | 2)] => Some(Header::Session {
                 has_id: kind == 2,
                 state: match self.take()? {
                     [0] => SessionState::Expired,
-                    [1] => SessionState::Live(self.number()?),
+                    [1] => SessionState::Live(self.timestamp()?),
                     [2] => SessionState::Closed,
                     _ => return None,
                 },

@@ -25,7 +25,7 @@ use crate::engine::seam::Core;
 use crate::engine::ticks::nanos;
 use crate::queue::{LockName, Phase, SessionCore, TransactionCore};
 use crate::routing::Span;
-use crate::types::HolderId;
+use crate::types::{HolderId, Tick, Timestamp, Token};
 
 /// A holder as it is now, as far as the cut has read its keys.
 struct Present {
@@ -87,7 +87,10 @@ impl JournalHandler<'_> {
         let mut read = vec![];
         let mut has_lost = false;
         for &key in &touched.keys {
-            let own = present.locks.range((key, 0)..=(key, u64::MAX)).copied();
+            let own = present
+                .locks
+                .range((key, Token::NONE)..=(key, Token::ABOVE_ALL))
+                .copied();
             let own: Vec<_> = own.filter(|&lock| reading.is_live(lock, image)).collect();
             for (&lock, _) in listed.of_key(key) {
                 let is_live = reading.is_live(lock, image);
@@ -114,7 +117,7 @@ impl JournalHandler<'_> {
             return None;
         }
         if count > 0 {
-            let soon = self.engine.time.now().saturating_add(nanos(change.ttl));
+            let soon = self.engine.time.now().saturating_plus(nanos(change.ttl));
             change.kept_until = change.kept_until.max(soon);
         }
         change.prolonged = match change.header {
@@ -133,7 +136,7 @@ impl JournalHandler<'_> {
 
     /// Whether another transaction of the same owner lists the lock.
     fn has_passed_on(self, Holder { id, .. }: Holder, lock: LockName) -> bool {
-        let other = self.engine.transactions().publisher(id.owner().0, lock);
+        let other = self.engine.transactions().publisher(id.owner(), lock);
         other.is_some_and(|other| {
             let state = other.state.lock();
             state.number != id.number() && state.lists(lock)
@@ -153,14 +156,14 @@ impl JournalHandler<'_> {
         let header = Header::Transaction {
             age: state.age,
             phase: state.phase,
-            renewed_until: time.nanos_until(state.renew_until, 0),
+            renewed_until: time.start_of(state.renew_until),
             undone: vec![],
         };
         // The guard of an ended transaction releases its locks without updating this state.
         let keys = touched.keys.iter().filter(|_| state.phase != Phase::Ended);
         let locks = keys.filter_map(|key| Some((*key, *state.locks.get(key)?)));
         Some(Present {
-            change: HolderChange::new(holder, core.ttl, 0, header),
+            change: HolderChange::new(holder, core.ttl, Timestamp::ZERO, header),
             locks: locks.collect(),
         })
     }
@@ -177,22 +180,26 @@ impl JournalHandler<'_> {
         if !touched.leases.is_empty() {
             book.spans.insert(span.clone());
         }
-        let imported = touched
-            .keys
-            .iter()
-            .flat_map(|&key| book.moved.range((key, 0)..=(key, u64::MAX)));
+        let imported = touched.keys.iter().flat_map(|&key| {
+            book.moved
+                .range((key, Token::NONE)..=(key, Token::ABOVE_ALL))
+        });
         let locks = imported.chain(&touched.leases).copied().collect();
         let has_id = book.number.is_some();
         let is_closed = book.closed_late.is_some();
         drop(book);
         let time = &self.engine.time;
         let state = match core.until() {
-            0 if is_closed || core.was_closed() => SessionState::Closed,
-            0 => SessionState::Expired,
-            until => SessionState::Live(time.nanos_until(until, 0)),
+            Tick::ZERO if is_closed || core.was_closed() => SessionState::Closed,
+            Tick::ZERO => SessionState::Expired,
+            until => SessionState::Live(time.start_of(until)),
         };
         let last = self.engine.sessions().remembered_until(core);
-        let kept_until = if has_id { time.nanos_until(last, 0) } else { 0 };
+        let kept_until = if has_id {
+            time.start_of(last)
+        } else {
+            Timestamp::ZERO
+        };
         let header = Header::Session { has_id, state };
         Present {
             change: HolderChange::new(holder, core.ttl, kept_until, header),
@@ -202,7 +209,7 @@ impl JournalHandler<'_> {
 }
 
 /// The deadline of a session, if the image has an earlier one.
-fn heartbeat_of_session(state: SessionState, old: Option<&Record>) -> Option<u64> {
+fn heartbeat_of_session(state: SessionState, old: Option<&Record>) -> Option<Timestamp> {
     let is_known =
         |old: &Record| matches!(old.header, Header::Session { state: known, .. } if known >= state);
     match state {
@@ -213,8 +220,9 @@ fn heartbeat_of_session(state: SessionState, old: Option<&Record>) -> Option<u64
 
 /// The first deadline of all locks of a transaction, if the cut has read each, and several were
 /// renewed to that one or beyond.
-fn heartbeat_of(locks: &[LockName], image: &Image, reading: &Reading) -> Option<u64> {
-    let deadlines: Option<Vec<u64>> = locks.iter().map(|&lock| reading.deadline(lock)?).collect();
+fn heartbeat_of(locks: &[LockName], image: &Image, reading: &Reading) -> Option<Timestamp> {
+    let deadlines: Option<Vec<Timestamp>> =
+        locks.iter().map(|&lock| reading.deadline(lock)?).collect();
     let first = deadlines?.into_iter().min()?;
     let was_renewed = |lock: &&LockName| image.deadline(**lock).is_some_and(|old| old < first);
     (locks.iter().filter(was_renewed).count() > 1).then_some(first)

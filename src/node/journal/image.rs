@@ -10,8 +10,8 @@ use std::time::Duration;
 use foldhash::fast::RandomState;
 
 use super::delta::{
-    Grant, Header, Holder, HolderChange, Home, Listing, Section, SessionState, Start, Version,
-    shifted,
+    Grant, Header, Holder, HolderChange, Home, LAST_TIME, Listing, Section, SessionState, Start,
+    Version, shifted,
 };
 use super::listed::{Listed, Listings};
 use super::row::Row;
@@ -22,10 +22,10 @@ use crate::node::ends::{End, Ends};
 use crate::queue::LockName;
 use crate::routing::{Router, Routing, Span};
 use crate::sync::shrink::shrink;
-use crate::types::Key;
+use crate::types::{Key, Nanos, Timestamp, Token};
 
 /// The least time between two checks of the records, in nanoseconds for each of them.
-const PURGE_PAUSE: u64 = 20_000;
+const PURGE_PAUSE: Nanos = Nanos(20_000);
 
 /// See the head of this file.
 #[derive(Clone, Debug, Default)]
@@ -35,7 +35,7 @@ pub(super) struct Image {
     pub(super) offset: i128,
     /// Its time stands still at this one until the next epoch: the shard is on its way, and no
     /// heartbeat reaches it.
-    pub(super) paused_at: Option<u64>,
+    pub(super) paused_at: Option<Timestamp>,
     /// None of them is free.
     rows: HashMap<Key, Row, RandomState>,
     pub(super) ranges: SortedMap<LockName, SavedRange>,
@@ -46,14 +46,14 @@ pub(super) struct Image {
     /// The locks that the records list.
     listed: Listed,
     /// When the records are next checked for those to forget, if there are any.
-    purge_at: Option<u64>,
+    purge_at: Option<Timestamp>,
 }
 
 /// A holder; see [`HolderChange`].
 #[derive(Clone, Debug)]
 pub(super) struct Record {
     pub(super) ttl: Duration,
-    pub(super) kept_until: u64,
+    pub(super) kept_until: Timestamp,
     pub(super) header: Header,
     pub(super) locks: Listings,
     released: Option<Box<Released>>,
@@ -66,7 +66,7 @@ impl Record {
     fn empty() -> Self {
         Self {
             ttl: Duration::ZERO,
-            kept_until: 0,
+            kept_until: Timestamp::ZERO,
             header: Header::Session {
                 has_id: false,
                 state: SessionState::Expired,
@@ -78,7 +78,7 @@ impl Record {
 
     /// Until when it is kept without a live lock. No change of the record comes with the expiry of
     /// a lock by id, and a late call has to find that loss for a TTL.
-    pub(super) fn remembered_until(&self) -> u64 {
+    pub(super) fn remembered_until(&self) -> Timestamp {
         if self
             .locks
             .iter()
@@ -86,7 +86,7 @@ impl Record {
         {
             return self.kept_until;
         }
-        self.kept_until.saturating_add(nanos(self.ttl))
+        self.kept_until.saturating_plus(nanos(self.ttl))
     }
 
     pub(super) fn released(&self) -> Vec<(u64, Vec<Bounds>)> {
@@ -110,7 +110,7 @@ pub(super) fn of_key<T>(
     locks: &SortedMap<LockName, T>,
     key: Key,
 ) -> impl Iterator<Item = (&LockName, &T)> {
-    let later = locks.range((key, 0)..);
+    let later = locks.range((key, Token::NONE)..);
     later.take_while(move |((own, _), _)| *own == key)
 }
 
@@ -165,8 +165,9 @@ fn join_range(range: &mut SavedRange, other: &SavedRange) {
 
 impl Image {
     /// Its time at that reading of this node's clock.
-    pub(super) fn time_at(&self, now: u64) -> u64 {
-        self.paused_at.unwrap_or(shifted(now.max(1), -self.offset))
+    pub(super) fn time_at(&self, now: Timestamp) -> Timestamp {
+        self.paused_at
+            .unwrap_or(shifted(now.max(Timestamp::from_nanos(1)), -self.offset))
     }
 
     pub(super) fn row(&self, key: Key) -> &Row {
@@ -197,17 +198,17 @@ impl Image {
     }
 
     /// The deadline of a lease, or of a lock in a space.
-    pub(super) fn deadline(&self, lock @ (key, token): LockName) -> Option<u64> {
+    pub(super) fn deadline(&self, lock @ (key, token): LockName) -> Option<Timestamp> {
         let of_lease = match self.recent_on(key) {
             Some(grant) => (grant.lock.1 == token).then_some(grant.deadline),
             None => self.rows.get(&key).and_then(|row| row.deadline(token)),
         };
-        of_lease.or_else(|| Some(self.ranges.get(&lock)?.remaining))
+        of_lease.or_else(|| Some(self.ranges.get(&lock)?.remaining.after_origin()))
     }
 
     /// The deadline of the upgrade that has replaced a lock of a transaction by id.
     #[cold]
-    pub(super) fn deadline_of_upgrade(&self, (key, token): LockName) -> Option<u64> {
+    pub(super) fn deadline_of_upgrade(&self, (key, token): LockName) -> Option<Timestamp> {
         let records = self
             .holders_of(key)
             .filter_map(|holder| self.records.get(&holder));
@@ -326,7 +327,7 @@ impl Image {
                 row.prolong(token, until);
             }
             if let Some(range) = self.ranges.get_mut(lock) {
-                range.remaining = range.remaining.max(until);
+                range.remaining = range.remaining.max(until.since_origin());
             }
         }
     }
@@ -369,12 +370,12 @@ impl Image {
         }
     }
 
-    fn purge_by(&mut self, time: u64) {
+    fn purge_by(&mut self, time: Timestamp) {
         self.purge_at = Some(self.purge_at.map_or(time, |due| due.min(time)));
     }
 
     /// When [`purge`](Self::purge) has work.
-    pub(super) fn next_purge(&self) -> Option<u64> {
+    pub(super) fn next_purge(&self) -> Option<Timestamp> {
         self.purge_at.into_iter().chain(self.ends.first_due()).min()
     }
 
@@ -382,15 +383,12 @@ impl Image {
     ///
     /// Each replica does this by its own clock. A holder with a lock always stays, also if that
     /// lock looks expired here: a heartbeat may be on its way.
-    pub(super) fn purge(&mut self, now: u64) {
+    pub(super) fn purge(&mut self, now: Timestamp) {
         if self.ends.first_due().is_some_and(|due| due <= now) {
             self.ends.take_due(now);
             self.recent.shrink_to_fit();
         }
-        if self
-            .purge_at
-            .is_some_and(|due| due <= now.min(u64::MAX - 1))
-        {
+        if self.purge_at.is_some_and(|due| due <= now.min(LAST_TIME)) {
             self.purge_records(now);
         }
         shrink(&mut self.rows);
@@ -400,7 +398,7 @@ impl Image {
         }
     }
 
-    fn purge_records(&mut self, now: u64) {
+    fn purge_records(&mut self, now: Timestamp) {
         self.file_recent();
         let mut records = std::mem::take(&mut self.records);
         records.retain(|&holder, record| {
@@ -409,7 +407,9 @@ impl Image {
             }
             let deadlines = record.locks.keys().filter_map(|&lock| self.deadline(lock));
             if let Some(last) = deadlines.max() {
-                record.kept_until = last.max(now).saturating_add(nanos(record.ttl).max(1));
+                record.kept_until = last
+                    .max(now)
+                    .saturating_plus(nanos(record.ttl).max(Nanos(1)));
                 return true;
             }
             if record.remembered_until() > now {
@@ -420,7 +420,7 @@ impl Image {
             }
             false
         });
-        let earliest = now.saturating_add(PURGE_PAUSE * records.len() as u64);
+        let earliest = now.saturating_plus(PURGE_PAUSE * records.len() as u64);
         let next_check = |record: &Record| match record.kept_until {
             later if later > now => later,
             _ => record.remembered_until(),
@@ -515,7 +515,7 @@ impl Image {
         self.rows.extend(other.rows);
         self.ends.absorb(&other.ends, convert);
         for (lock, mut range) in other.ranges {
-            range.remaining = convert(range.remaining);
+            range.remaining = convert(range.remaining.after_origin()).since_origin();
             match self.ranges.entry(lock) {
                 map::Entry::Vacant(vacant) => _ = vacant.insert(range),
                 map::Entry::Occupied(known) => join_range(known, &range),
@@ -529,7 +529,7 @@ impl Image {
     }
 
     /// The whole image, at that reading of this node's clock.
-    pub(super) fn snapshot(&self, span: Span, now: u64) -> Section {
+    pub(super) fn snapshot(&self, span: Span, now: Timestamp) -> Section {
         let time = self.time_at(now);
         let listed = |(&lock, listing): (&LockName, &Listing)| {
             let mut listing = listing.clone();

@@ -8,7 +8,7 @@ use super::delta::{Holder, Listing};
 use crate::collections::{SortedMap, SortedSet};
 use crate::queue::LockName;
 use crate::sync::shrink::shrink;
-use crate::types::{HolderId, Key};
+use crate::types::{HolderId, Key, Token};
 
 /// A sorted map. Most have one entry, which takes no allocation.
 #[derive(Clone, Debug, Default)]
@@ -42,7 +42,7 @@ impl Listings {
 
     #[inline]
     pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = (&LockName, &Listing)> {
-        self.from((Key::from_raw(0), 0))
+        self.from((Key::from_raw(0), Token::NONE))
     }
 
     #[inline]
@@ -52,7 +52,7 @@ impl Listings {
 
     #[inline]
     pub(super) fn of_key(&self, key: Key) -> impl Iterator<Item = (&LockName, &Listing)> {
-        self.from((key, 0))
+        self.from((key, Token::NONE))
             .take_while(move |(lock, _)| lock.0 == key)
     }
 

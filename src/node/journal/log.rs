@@ -24,7 +24,7 @@ use super::{JournalHandler, Led, Log, State};
 use crate::routing::{Record, Router, ShardError, ShardJournal, Span, SpanMap};
 use crate::sync::wake::postpone;
 use crate::sync::{AtomicBool, Mutex, Ordering};
-use crate::types::Key;
+use crate::types::{Epoch, Key, Nanos, Timestamp};
 
 /// The holders without locks are forgotten no more often than this, unless deltas come.
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,7 +41,7 @@ pub(crate) struct Summary {
 /// A span that a journal has, or has forgotten.
 #[derive(Debug)]
 pub(crate) struct KnownSpan {
-    pub(crate) epoch: u64,
+    pub(crate) epoch: Epoch,
     pub(crate) has_left: bool,
 }
 
@@ -111,7 +111,7 @@ impl Log {
     /// at most. An image of an earlier epoch may have the times of another clock.
     pub(crate) fn limit_offsets<'s>(
         &self,
-        shards: impl Iterator<Item = &'s (Span, u64)>,
+        shards: impl Iterator<Item = &'s (Span, Epoch)>,
         offset: i128,
     ) {
         let mut state = self.state.lock();
@@ -237,7 +237,7 @@ impl State {
 
     /// The span has no image. Its parts that are forgotten already keep their epochs, if those are
     /// higher.
-    fn forget(&mut self, span: &Span, epoch: u64) {
+    fn forget(&mut self, span: &Span, epoch: Epoch) {
         let known = self.forgotten.take(span, |epoch, _| *epoch);
         for rest in span.without_all(known.iter().map(|(own, _)| own)) {
             self.forgotten.insert(rest, epoch);
@@ -248,16 +248,19 @@ impl State {
     }
 
     /// Whether all of the span has left this log, with that epoch.
-    fn has_left(&self, span: &Span, epoch: u64) -> bool {
+    fn has_left(&self, span: &Span, epoch: Epoch) -> bool {
         let forgotten = self.forgotten.overlapping(span);
         let left = forgotten.filter(|(_, last)| *last >= epoch);
         span.without_all(left.map(|(own, _)| own)).is_empty()
     }
 
     /// The highest epoch that a part of the span had when it left this log.
-    pub(super) fn forgotten_epoch(&self, span: &Span) -> u64 {
+    pub(super) fn forgotten_epoch(&self, span: &Span) -> Epoch {
         let forgotten = self.forgotten.overlapping(span);
-        forgotten.map(|(_, last)| *last).max().unwrap_or(0)
+        forgotten
+            .map(|(_, last)| *last)
+            .max()
+            .unwrap_or(Epoch::NONE)
     }
 
     /// See the table in the head of this file. `offset` turns the times of the section into those
@@ -328,7 +331,7 @@ impl State {
         routes: Router<'_>,
     ) -> Outcome {
         // A part may have left this log since the cut.
-        let has_left = |(span, last): &&(Span, u64)| {
+        let has_left = |(span, last): &&(Span, Epoch)| {
             let is_continued =
                 |base: &Base| base.span.overlaps(span) && base.version.epoch <= *last;
             *last >= section.version.epoch || bases.iter().any(is_continued)
@@ -479,7 +482,7 @@ fn gap_at(span: &Span, Version { epoch, number }: Version) -> ShardError {
     let span = span.clone();
     ShardError::Gap {
         span,
-        epoch,
+        epoch: epoch.0,
         number,
     }
 }
@@ -491,7 +494,7 @@ impl JournalHandler<'_> {
         self,
         log: &Arc<Log>,
         mut delta: Delta,
-        age: u64,
+        age: Nanos,
     ) -> Result<(), ShardError> {
         let _postponed = postpone();
         let mut state = log.state.lock();
@@ -509,7 +512,7 @@ impl JournalHandler<'_> {
         state.format = state.format.max(delta.format);
         log.note_format(&state);
         // A reading that lags would take time off the locks.
-        let made = i128::from(self.engine.time.precise_now()) - i128::from(age);
+        let made = self.engine.time.precise_now().signed() - i128::from(age.0);
         let is_own = delta.source.0 == log.origin;
         let is_awaited = is_own && delta.source.1 == state.cuts && state.in_flight.is_some();
         let is_undisturbed = is_awaited
@@ -517,7 +520,7 @@ impl JournalHandler<'_> {
         let mut result = Ok(());
         let mut deposed = vec![];
         for section in &mut delta.sections {
-            let since_cut = made - i128::from(section.time);
+            let since_cut = made - section.time.signed();
             let outcome = state.apply(
                 section,
                 if is_own { 0 } else { since_cut },
@@ -636,7 +639,7 @@ impl JournalHandler<'_> {
         let images = images.map(|(own, image)| image.snapshot(own.clone(), now));
         let forgotten = state.forgotten.iter().map(|&(ref own, epoch)| {
             let version = Version { epoch, number: 0 };
-            Section::new(own.clone(), version, 0, Start::Forgotten)
+            Section::new(own.clone(), version, Timestamp::ZERO, Start::Forgotten)
         });
         Ok(Delta {
             format: state.format(),
@@ -695,9 +698,9 @@ impl JournalHandler<'_> {
         state.sequence.advance(snapshot.index);
         state.format = snapshot.format;
         log.note_format(&state);
-        let now = i128::from(self.engine.time.precise_now());
+        let now = self.engine.time.precise_now().signed();
         for mut section in snapshot.sections {
-            let offset = now - i128::from(section.time);
+            let offset = now - section.time.signed();
             state.apply(&mut section, offset, self.node.routes);
         }
         self.purge_later(log, &mut state, None);
@@ -713,7 +716,7 @@ impl JournalHandler<'_> {
     }
 
     /// Called when these shards have replaced those in `whole`.
-    pub(crate) fn reshaped(self, log: &Log, whole: &Span, spans: &[&Span], epoch: u64) {
+    pub(crate) fn reshaped(self, log: &Log, whole: &Span, spans: &[&Span], epoch: Epoch) {
         let mut state = log.state.lock();
         // Under the lock, so that a cut finds the records by the spans that it leads.
         self.node.reshape_records(whole, spans);

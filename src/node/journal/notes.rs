@@ -32,7 +32,7 @@ use crate::queue::{LockName, Phase, SessionCore};
 use crate::routing::{Router, Span};
 use crate::sync::shrink::shrink;
 use crate::sync::wake::{postpone, wake_all};
-use crate::types::Key;
+use crate::types::{Key, Tick};
 
 /// The notes of the threads are taken after this time, unless a cut comes first.
 const DELAY: Duration = Duration::from_millis(1);
@@ -61,11 +61,11 @@ pub(super) struct Inbox {
     pub(super) waits: VecDeque<Wait>,
     pub(super) timeout: Duration,
     /// The tick at which its last delta was applied.
-    pub(super) committed_at: u64,
+    pub(super) committed_at: Tick,
     /// A wait has timed out, and nothing has committed since.
     pub(super) is_stalled: bool,
     /// The tick of the alarm for the oldest wait.
-    pub(super) alarm: Option<u64>,
+    pub(super) alarm: Option<Tick>,
     /// The tasks that wait for a delta, by a number of their own.
     cutters: SortedMap<u64, Waker>,
     next_cutter: u64,
@@ -94,7 +94,7 @@ impl Core {
                 let state = core.state.lock();
                 state.phase != Phase::Ended && state.locks.contains_key(&key)
             }
-            Self::Session(core) => core.until() > 0,
+            Self::Session(core) => core.until() > Tick::ZERO,
         }
     }
 
@@ -266,7 +266,7 @@ impl JournalHandler<'_> {
             engine.expiry().run_after(thread, collect);
         }
         if !engine.table.watch_changes(true) {
-            let tick = engine.time.after(thread.now + 1, DELAY);
+            let tick = engine.time.after(thread.tick + 1, DELAY);
             engine.expiry().alarm_within(thread, tick, move |engine| {
                 engine.table.watch_changes(false);
                 collect(engine);

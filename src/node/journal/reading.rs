@@ -11,7 +11,7 @@ use crate::engine::seam::Core;
 use crate::node::ends::End;
 use crate::queue::LockName;
 use crate::sync::MODELLED;
-use crate::types::Key;
+use crate::types::{Key, Timestamp};
 
 /// A cut reads no further shard, key or space once its sections take about this many bytes.
 pub(super) const SIZE: usize = if MODELLED { 1 } else { 400 << 10 };
@@ -31,7 +31,7 @@ pub(super) struct Reading {
     /// Those of the records.
     pub(super) changes: Vec<HolderChange>,
     pub(super) grants: Vec<Grant>,
-    pub(super) ends: Vec<(u64, Arc<End>)>,
+    pub(super) ends: Vec<(Timestamp, Arc<End>)>,
 }
 
 #[derive(Debug, Default)]
@@ -72,9 +72,9 @@ impl Reading {
 
     /// The deadline that the cut has read for a lock. The inner `None` says that it is over.
     #[expect(clippy::option_option, reason = "three outcomes")]
-    pub(super) fn deadline(&self, lock @ (key, token): LockName) -> Option<Option<u64>> {
+    pub(super) fn deadline(&self, lock @ (key, token): LockName) -> Option<Option<Timestamp>> {
         if let Some(range) = self.ranges.get(&lock) {
-            return Some(range.as_ref().map(|range| range.remaining));
+            return Some(range.as_ref().map(|range| range.remaining.after_origin()));
         }
         Some(self.row(key)?.deadline(token))
     }

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::delta::{Grant, Grantee, Header, Holder, HolderChange};
 use super::image::{Image, Record, of_key};
@@ -13,7 +12,7 @@ use crate::node::ends::End;
 use crate::queue::LockName;
 use crate::routing::Span;
 use crate::table::Handle;
-use crate::types::{HolderId, Key, Mode};
+use crate::types::{HolderId, Key, Mode, OwnerId, Timestamp, Token};
 
 /// About the bytes of a change or an end, without its locks.
 const CHANGE_SIZE: usize = 150;
@@ -38,7 +37,7 @@ pub(crate) struct ShardCut<'c> {
 /// A lease that is likely to be the only one of its key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Likely<'l> {
-    pub(crate) token: u64,
+    pub(crate) token: Token,
     pub(crate) handle: Handle,
     pub(crate) name: Option<&'l Arc<[u8]>>,
 }
@@ -86,7 +85,7 @@ impl ShardCut<'_> {
     }
 
     /// The owners and tokens of the locks that were read last on that key.
-    pub(crate) fn locks_on(&self, key: Key) -> Vec<(u64, u64)> {
+    pub(crate) fn locks_on(&self, key: Key) -> Vec<(OwnerId, Token)> {
         let last = self.reading.rows.last().filter(|(own, _)| *own == key);
         let row = last.map(|(_, row)| row).or_else(|| self.reading.row(key));
         let leases = row.into_iter().flat_map(|row| row.to_full(key).leases);
@@ -99,11 +98,11 @@ impl ShardCut<'_> {
 
     /// The owner and the deadline of the lease, if it is all that the row of its key has.
     #[inline]
-    fn alone(&self, key: Key, likely: Likely<'_>) -> Option<(u64, u64)> {
+    fn alone(&self, key: Key, likely: Likely<'_>) -> Option<(OwnerId, Timestamp)> {
         let engine = self.journals.engine;
         let lease = (engine.table).unchanged_lease(likely.handle, key, likely.token)?;
         let is_named = likely.name.is_some() || self.journals.needs_no_name(key);
-        let deadline = engine.time.nanos_until(lease.deadline, 0);
+        let deadline = engine.time.start_of(lease.deadline);
         (is_named && lease.mode.get() == Mode::Exclusive).then_some((lease.owner, deadline))
     }
 
@@ -204,7 +203,7 @@ impl ShardCut<'_> {
         &self,
         id: HolderId,
         key: Key,
-    ) -> impl Iterator<Item = (LockName, &[u64])> {
+    ) -> impl Iterator<Item = (LockName, &[Token])> {
         let record = self.record(id).into_iter();
         let locks = record.flat_map(move |record| record.locks.of_key(key));
         locks.map(|(&lock, listing)| (lock, &listing.earlier[..]))
@@ -283,7 +282,10 @@ impl ShardCut<'_> {
     }
 
     /// Adds ends, each with the time until which it is remembered. Returns those that do not fit.
-    pub(crate) fn add_ends(&mut self, mut ends: Vec<(u64, Arc<End>)>) -> Vec<(u64, Arc<End>)> {
+    pub(crate) fn add_ends(
+        &mut self,
+        mut ends: Vec<(Timestamp, Arc<End>)>,
+    ) -> Vec<(Timestamp, Arc<End>)> {
         let mut count = 0;
         while count < ends.len() && (count == 0 || !self.is_overfull()) {
             *self.size += CHANGE_SIZE + 16 * ends[count].1.released.len();
@@ -299,9 +301,9 @@ impl ShardCut<'_> {
             return rest;
         }
         for (until, end) in ends {
-            let left = until.saturating_sub(self.journals.engine.time.now());
+            let left = until.nanos_since(self.journals.engine.time.now());
             let ttl = self.record(end.id).map(|record| record.ttl);
-            let ttl = ttl.unwrap_or(Duration::from_nanos(left));
+            let ttl = ttl.unwrap_or(left.to_duration());
             (self.reading.changes).push(HolderChange::of_end(&end, until, ttl));
         }
         rest

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::checkpoint::{Renewal, Saved};
 use crate::queue::Numbering;
-use crate::types::{Key, Mode};
+use crate::types::{Key, Mode, Nanos, OwnerId, Timestamp, Token};
 
 /// A key's leases in their shortest form. So equal rows compare equal, and most need no memory
 /// except for their names.
@@ -19,9 +19,9 @@ pub(crate) enum Row {
 /// One lease without options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PlainRow {
-    owner: u64,
-    token: u64,
-    deadline: u64,
+    owner: OwnerId,
+    token: Token,
+    deadline: Timestamp,
     mode: Mode,
     name: Option<Arc<[u8]>>,
 }
@@ -32,12 +32,12 @@ pub(crate) struct FullRow {
     /// The entries of its leases, sorted by token.
     pub(crate) leases: Vec<Saved>,
     /// The end of its lock-delay.
-    pub(crate) kept: Option<u64>,
+    pub(crate) kept: Option<Timestamp>,
     /// Its bytes, if routing or introspection needs them.
     pub(crate) name: Option<Arc<[u8]>>,
     /// The tokens of the leases that were transferred.
-    pub(crate) transferred: Vec<u64>,
-    pub(crate) numberings: Vec<(u64, Numbering)>,
+    pub(crate) transferred: Vec<Token>,
+    pub(crate) numberings: Vec<(Token, Numbering)>,
 }
 
 impl PlainRow {
@@ -48,7 +48,7 @@ impl PlainRow {
             token: self.token,
             mode: self.mode,
             entries: 1,
-            remaining: self.deadline,
+            remaining: self.deadline.since_origin(),
             terms: None,
         }
     }
@@ -78,7 +78,7 @@ impl Row {
         Self::Plain(PlainRow {
             owner: entry.owner,
             token: entry.token,
-            deadline: entry.remaining,
+            deadline: entry.remaining.after_origin(),
             mode: entry.mode,
             name,
         })
@@ -87,9 +87,9 @@ impl Row {
     /// The row of a key with nothing but an exclusive lease without options.
     #[inline]
     pub(super) fn exclusive(
-        owner: u64,
-        token: u64,
-        deadline: u64,
+        owner: OwnerId,
+        token: Token,
+        deadline: Timestamp,
         name: Option<Arc<[u8]>>,
     ) -> Self {
         Self::Plain(PlainRow {
@@ -114,7 +114,7 @@ impl Row {
     }
 
     /// The token of its lease, if it has nothing but one without options.
-    pub(crate) fn only_token(&self) -> Option<u64> {
+    pub(crate) fn only_token(&self) -> Option<Token> {
         match self {
             Self::Plain(row) => Some(row.token),
             Self::Free | Self::Full(_) => None,
@@ -138,16 +138,16 @@ impl Row {
     }
 
     /// The latest deadline of its leases, or 0.
-    pub(super) fn last_deadline(&self) -> u64 {
+    pub(super) fn last_deadline(&self) -> Timestamp {
         match self {
-            Self::Free => 0,
+            Self::Free => Timestamp::ZERO,
             Self::Plain(row) => row.deadline,
             Self::Full(row) => row
                 .leases
                 .iter()
-                .map(|entry| entry.remaining)
+                .map(|entry| entry.remaining.after_origin())
                 .max()
-                .unwrap_or(0),
+                .unwrap_or(Timestamp::ZERO),
         }
     }
 
@@ -161,19 +161,22 @@ impl Row {
     }
 
     /// The deadline of the lease with that token.
-    pub(super) fn deadline(&self, token: u64) -> Option<u64> {
+    pub(super) fn deadline(&self, token: Token) -> Option<Timestamp> {
         match self {
             Self::Free => None,
             Self::Plain(row) => (row.token == token).then_some(row.deadline),
             Self::Full(row) => {
                 let entries = &row.leases[row.entries_of(token)];
-                entries.iter().map(|entry| entry.remaining).max()
+                entries
+                    .iter()
+                    .map(|entry| entry.remaining.after_origin())
+                    .max()
             }
         }
     }
 
     /// Makes the lease with that token last until then, as far as its maximum hold allows.
-    pub(super) fn prolong(&mut self, token: u64, until: u64) {
+    pub(super) fn prolong(&mut self, token: Token, until: Timestamp) {
         match self {
             Self::Plain(row) if row.token == token => row.deadline = row.deadline.max(until),
             Self::Free | Self::Plain(_) => {}
@@ -181,19 +184,21 @@ impl Row {
                 let own = row.entries_of(token);
                 for entry in &mut row.leases[own] {
                     let most = entry.terms.and_then(|terms| terms.max_hold);
-                    entry.remaining = entry.remaining.max(until.min(most.unwrap_or(u64::MAX)));
+                    entry.remaining = entry
+                        .remaining
+                        .max(until.since_origin().min(most.unwrap_or(Nanos::MAX)));
                 }
             }
         }
     }
 
-    pub(super) fn convert_times(&mut self, convert: impl Fn(u64) -> u64) {
+    pub(super) fn convert_times(&mut self, convert: impl Fn(Timestamp) -> Timestamp) {
         match self {
             Self::Free => {}
             Self::Plain(row) => row.deadline = convert(row.deadline),
             Self::Full(row) => {
                 for entry in &mut row.leases {
-                    convert_times(entry, &convert);
+                    convert_times(entry, |time| convert(time.after_origin()).since_origin());
                 }
                 row.kept = row.kept.map(convert);
             }
@@ -212,17 +217,17 @@ impl Row {
 
 impl FullRow {
     /// The indices of the entries with that token.
-    fn entries_of(&self, token: u64) -> std::ops::Range<usize> {
+    fn entries_of(&self, token: Token) -> std::ops::Range<usize> {
         let first = self.leases.partition_point(|entry| entry.token < token);
         first..self.leases.partition_point(|entry| entry.token <= token)
     }
 }
 
 /// Changes each time of an entry.
-pub(super) fn convert_times(entry: &mut Saved, convert: impl Fn(u64) -> u64) {
+pub(super) fn convert_times(entry: &mut Saved, convert: impl Fn(Nanos) -> Nanos) {
     entry.remaining = convert(entry.remaining);
     if let Some(terms) = &mut entry.terms {
-        if terms.min_hold > 0 {
+        if terms.min_hold > Nanos::ZERO {
             terms.min_hold = convert(terms.min_hold);
         }
         terms.max_hold = terms.max_hold.map(&convert);

@@ -15,17 +15,16 @@ use crate::checkpoint::{Content, Saved, SavedDelay, SavedOptions, SavedRange};
 use crate::clock::limits::LONGEST_TTL;
 use crate::engine::seam::RangeChange;
 use crate::engine::ticks::nanos;
-use crate::node::exported::EXPIRED;
-use crate::node::exported::{Exported, SavedHolders, SavedSession, SavedTransaction};
+use crate::node::exported::{EXPIRED, Exported, SavedHolders, SavedSession, SavedTransaction};
 use crate::queue::LockName;
 use crate::routing::{Router, ShardError, Span};
-use crate::types::{HolderId, Key};
+use crate::types::{Epoch, HolderId, Key, Nanos, Timestamp};
 
 /// An export that is being built.
 #[derive(Default)]
 struct Parts {
     /// In the times of the image.
-    now: u64,
+    now: Timestamp,
     leases: Vec<Saved>,
     kept: Vec<SavedDelay>,
     ranges: Vec<SavedRange>,
@@ -51,10 +50,10 @@ impl Log {
 impl JournalHandler<'_> {
     /// Stops the time of the images in a span as of `age` nanoseconds ago. It goes on at their
     /// takeover.
-    pub(crate) fn pause(self, log: &Log, span: &Span, age: u64) {
+    pub(crate) fn pause(self, log: &Log, span: &Span, age: Nanos) {
         let now = self.engine.time.now();
         log.state.lock().images.change_in(span, |image| {
-            let time = image.time_at(now).saturating_sub(age);
+            let time = image.time_at(now).saturating_minus(age);
             image.paused_at.get_or_insert(time);
         });
     }
@@ -73,7 +72,7 @@ impl JournalHandler<'_> {
             let now = image.time_at(engine.time.now());
             for (key, row) in image.rows().filter(|(key, _)| routes.needs_name(*key)) {
                 let _pin = engine.table.pin(key, row.name());
-                let lasting = Duration::from_nanos(row.last_deadline().saturating_sub(now));
+                let lasting = row.last_deadline().saturating_duration_since(now);
                 engine.keep_name(key, lasting);
                 kept.push((key, lasting));
             }
@@ -86,7 +85,7 @@ impl JournalHandler<'_> {
         self,
         log: &Arc<Log>,
         span: &Span,
-        epoch: u64,
+        epoch: Epoch,
     ) -> Result<(), ShardError> {
         let engine = self.engine;
         let routes = self.node.routes;
@@ -102,11 +101,11 @@ impl JournalHandler<'_> {
         state.images.change_in(span, |image| {
             image.file_recent();
             if let Some(time) = image.paused_at {
-                image.offset = i128::from(now) - i128::from(time);
+                image.offset = now.signed() - time.signed();
             }
         });
         // The image of just that span is read in place, by its own times.
-        let own_now = |image: &Image| u64::try_from(i128::from(now) - image.offset).ok();
+        let own_now = |image: &Image| Timestamp::from_signed(now.signed() - image.offset);
         let whole = state
             .images
             .get(span)
@@ -120,7 +119,7 @@ impl JournalHandler<'_> {
             }
             (
                 &joined,
-                u64::try_from(i128::from(now) + ahead).unwrap_or(u64::MAX),
+                Timestamp::from_signed(now.signed() + ahead).unwrap_or(Timestamp::MAX),
             )
         });
         let mut pins = Pins::default();
@@ -180,22 +179,25 @@ impl JournalHandler<'_> {
 
 impl Parts {
     /// The nanoseconds until a time, if it has not come yet.
-    fn left(&self, time: u64) -> Option<u64> {
-        let left = time.saturating_sub(self.now).min(nanos(LONGEST_TTL));
-        (left > 0).then_some(left)
+    fn left(&self, time: Timestamp) -> Option<Nanos> {
+        let left = time.nanos_since(self.now).min(nanos(LONGEST_TTL));
+        (left > Nanos::ZERO).then_some(left)
     }
 
-    fn until(&self, time: u64) -> Duration {
-        Duration::from_nanos(self.left(time).unwrap_or(0))
+    fn until(&self, time: Timestamp) -> Duration {
+        self.left(time).unwrap_or(Nanos::ZERO).to_duration()
     }
 
     fn add_row(&mut self, key: Key, row: FullRow, needs_name: bool) {
-        let mut kept = row.kept.unwrap_or(0);
+        let mut kept = row.kept.unwrap_or(Timestamp::ZERO);
         let before = self.leases.len();
         let mut has_changed = row.kept.is_some();
         for entries in row.leases.chunk_by(Saved::is_of) {
             let token = entries[0].token;
-            if entries.iter().any(|entry| entry.remaining > self.now) {
+            if entries
+                .iter()
+                .any(|entry| entry.remaining.after_origin() > self.now)
+            {
                 let resumed: Vec<_> = entries.iter().map(|entry| self.resume(*entry)).collect();
                 self.leases.extend(resumed);
                 self.transferred.extend(
@@ -218,8 +220,13 @@ impl Parts {
             for entry in entries {
                 let terms = entry.terms.unwrap_or_default();
                 kept = kept
-                    .max(entry.remaining.saturating_add(terms.lock_delay))
-                    .max(terms.min_hold);
+                    .max(
+                        entry
+                            .remaining
+                            .after_origin()
+                            .saturating_plus(terms.lock_delay),
+                    )
+                    .max(terms.min_hold.after_origin());
             }
         }
         let kept = self
@@ -243,8 +250,10 @@ impl Parts {
     /// An entry of a lease that lasts. One that has lapsed beside others gets the shortest time, so
     /// that they keep their numbers.
     fn resume(&self, mut entry: Saved) -> Saved {
-        convert_times(&mut entry, |time| self.left(time).unwrap_or(0));
-        entry.remaining = entry.remaining.max(1);
+        convert_times(&mut entry, |time| {
+            self.left(time.after_origin()).unwrap_or(Nanos::ZERO)
+        });
+        entry.remaining = entry.remaining.max(Nanos(1));
         if let Some(terms) = &mut entry.terms {
             terms.max_hold = terms.max_hold.map(|most| most.max(entry.remaining));
         }
@@ -256,7 +265,7 @@ impl Parts {
 
     fn add_ranges_and_holders(&mut self, image: &Image, routes: Router<'_>) {
         for (&lock, range) in &image.ranges {
-            match self.left(range.remaining) {
+            match self.left(range.remaining.after_origin()) {
                 Some(remaining) => self.ranges.push(SavedRange {
                     remaining,
                     ..range.clone()
@@ -266,7 +275,7 @@ impl Parts {
         }
         for (until, end) in image.ends.iter() {
             if let Some(left) = self.left(until) {
-                self.holders.ends.push(left, Arc::clone(end));
+                self.holders.ends.push(left.after_origin(), Arc::clone(end));
             }
         }
         for (holder, record) in image.sorted_records() {
@@ -274,7 +283,7 @@ impl Parts {
             // A lock that has expired is remembered as lost for a TTL.
             let last = deadlines
                 .max()
-                .map(|last| last.saturating_add(nanos(record.ttl)));
+                .map(|last| last.saturating_plus(nanos(record.ttl)));
             let last = last.unwrap_or_else(|| record.remembered_until());
             let kept_for = self.until(record.kept_until.max(last));
             let now = self.now;
@@ -349,7 +358,7 @@ impl Parts {
         }
     }
 
-    fn finish(self, span: &Span, epoch: u64) -> Result<Exported, ShardError> {
+    fn finish(self, span: &Span, epoch: Epoch) -> Result<Exported, ShardError> {
         let content = Content::of_leases(self.leases, self.kept, self.ranges);
         content.check().map_err(ShardError::malformed)?;
         Ok(Exported {

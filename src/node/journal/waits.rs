@@ -27,7 +27,7 @@ use crate::engine::seam::{Commit, CommitFailure, Op};
 use crate::queue::{LockName, Phase, TransactionCore};
 use crate::routing::{NotServed, Record, ShardMap, ShardState, Span};
 use crate::sync::wake::{discard, postpone, wake_all};
-use crate::types::{HolderId, Key};
+use crate::types::{Epoch, HolderId, Key, Tick, Timestamp};
 
 /// The target of a wait. In a [`Wait`], it lies in one shard.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ enum Wanted {
 pub(super) struct Wait {
     round: u64,
     /// The tick at which it began.
-    since: u64,
+    since: Tick,
     wanted: Vec<Wanted>,
     /// Its caller may have dropped it.
     commit: Weak<Commit>,
@@ -93,7 +93,7 @@ impl Wanted {
 
 impl Wait {
     /// The caller wakes the result.
-    fn answer(&self, result: Result<u64, CommitFailure>) -> Option<Waker> {
+    fn answer(&self, result: Result<Timestamp, CommitFailure>) -> Option<Waker> {
         let commit = self.commit.upgrade()?;
         let waker = commit.answer(result);
         // The last reference drops a waker, which must not happen under a lock.
@@ -144,7 +144,7 @@ impl JournalHandler<'_> {
         self,
         locks: &[LockName],
         spans: &[Span],
-        until: u64,
+        until: Timestamp,
     ) -> Arc<Commit> {
         let unlocated = |lock: LockName| match self.engine.shards().check_token(lock.1) {
             Err(refusal) if lock.0.space_of_lock().is_some() => {
@@ -172,7 +172,7 @@ impl JournalHandler<'_> {
     /// Waits for those of the locks that are in shards with a journal.
     pub(crate) fn wait_for_journaled(self, locks: &[LockName]) -> Arc<Commit> {
         let wanted = locks.iter().filter_map(|&lock| self.locate(lock));
-        self.wait(vec![], wanted.collect(), u64::MAX)
+        self.wait(vec![], wanted.collect(), Timestamp::MAX)
     }
 
     /// `None` if the lock's position is forgotten.
@@ -196,7 +196,7 @@ impl JournalHandler<'_> {
             // It has given the lock up, unless the shard has closed since the call was carried out.
             return !self.engine.shards().is_closed_at(position);
         };
-        let deadline = self.engine.time.nanos_until(deadline, 0);
+        let deadline = self.engine.time.start_of(deadline);
         let holder = Holder {
             id,
             is_session: false,
@@ -225,10 +225,10 @@ impl JournalHandler<'_> {
         self,
         log: &Log,
         lease: LockName,
-        until: u64,
+        until: Tick,
         position: &[u8],
     ) -> bool {
-        let until = self.engine.time.nanos_until(until, 0);
+        let until = self.engine.time.start_of(until);
         let is_durable = (log.state.lock().confirmed_image(position))
             .is_some_and(|image| lasts(image, lease, until));
         if !is_durable {
@@ -256,14 +256,14 @@ impl JournalHandler<'_> {
                 None => Wanted::In(span.clone(), None),
             });
         }
-        let (commit, logs) = self.enter(by_log, u64::MAX, false);
+        let (commit, logs) = self.enter(by_log, Timestamp::MAX, false);
         self.follow_waits(logs);
         commit
     }
 
     /// Waits for all changes in a span.
     pub(crate) fn flush(self, span: Span) -> Arc<Commit> {
-        self.wait(vec![Wanted::In(span, None)], vec![], u64::MAX)
+        self.wait(vec![Wanted::In(span, None)], vec![], Timestamp::MAX)
     }
 
     /// Passes each part of the target to `add`, with its journal. If it `is_strict`, all parts need
@@ -311,7 +311,7 @@ impl JournalHandler<'_> {
     }
 
     /// The `optional` targets count only as far as they are in shards with a journal.
-    fn wait(self, required: Vec<Wanted>, optional: Vec<Wanted>, until: u64) -> Arc<Commit> {
+    fn wait(self, required: Vec<Wanted>, optional: Vec<Wanted>, until: Timestamp) -> Arc<Commit> {
         let _postponed = postpone();
         let map = self.node.routes.map();
         let mut by_log = ByLog::default();
@@ -335,7 +335,7 @@ impl JournalHandler<'_> {
     }
 
     /// Puts the parts of a wait into their inboxes.
-    fn enter(self, by_log: ByLog, until: u64, is_flush: bool) -> (Arc<Commit>, Entered) {
+    fn enter(self, by_log: ByLog, until: Timestamp, is_flush: bool) -> (Arc<Commit>, Entered) {
         let commit = Commit::new(by_log.0.len(), Ok(until));
         let since = self.engine.time.tick_of(self.engine.time.now());
         let mut logs = Entered::new();
@@ -432,7 +432,7 @@ impl JournalHandler<'_> {
         let now = self.engine.time.now();
         let answer = |wait: Wait| {
             let mut wanted = wait.wanted.iter();
-            let result = wanted.try_fold(u64::MAX, |until, wanted| {
+            let result = wanted.try_fold(Timestamp::MAX, |until, wanted| {
                 Ok(until.min(durable_until(state, wanted, now)?))
             });
             wait.answer(result)
@@ -441,24 +441,34 @@ impl JournalHandler<'_> {
     }
 }
 
-fn lasts(image: &Image, lock: LockName, until: u64) -> bool {
+fn lasts(image: &Image, lock: LockName, until: Timestamp) -> bool {
     let deadline = image.deadline(lock);
     deadline.is_some_and(|deadline| shifted(deadline, image.offset) >= until)
 }
 
-fn closed(epoch: u64, lock: Option<LockName>) -> CommitFailure {
+fn closed(epoch: Epoch, lock: Option<LockName>) -> CommitFailure {
     let state = ShardState::Closed;
-    CommitFailure::NotServed(NotServed { state, epoch }, lock)
+    CommitFailure::NotServed(
+        NotServed {
+            state,
+            epoch: epoch.0,
+        },
+        lock,
+    )
 }
 
 /// Until when the images have a lock.
 #[inline]
-fn durable_until(state: &State, wanted: &Wanted, now: u64) -> Result<u64, CommitFailure> {
+fn durable_until(
+    state: &State,
+    wanted: &Wanted,
+    now: Timestamp,
+) -> Result<Timestamp, CommitFailure> {
     let image = match wanted {
         Wanted::At(position, _) => {
             let image = state.images.find(position).map(|(_, image)| image);
             if state.led.find(position).is_none() {
-                let epoch = image.map_or(0, |image| image.version.epoch);
+                let epoch = image.map_or(Epoch::NONE, |image| image.version.epoch);
                 return Err(closed(epoch, wanted.lock()));
             }
             image
@@ -469,7 +479,7 @@ fn durable_until(state: &State, wanted: &Wanted, now: u64) -> Result<u64, Commit
         },
     };
     let Some(lock) = wanted.lock() else {
-        return Ok(u64::MAX);
+        return Ok(Timestamp::MAX);
     };
     let deadline = image.and_then(|image| deadline_in(image, lock));
     deadline
@@ -487,7 +497,7 @@ fn deciding_image<'s>(
     let images = state.images.overlapping(span).map(|(_, image)| image);
     if !state.led.covers(span) {
         let epoch = images.map(|image| image.version.epoch).max();
-        return Err(closed(epoch.unwrap_or(0), wanted.lock()));
+        return Err(closed(epoch.unwrap_or(Epoch::NONE), wanted.lock()));
     }
     let deadline = |image: &&Image| deadline_in(image, wanted.lock()?);
     let is_in_all = matches!(wanted, Wanted::In(..));
@@ -498,7 +508,7 @@ fn deciding_image<'s>(
 
 /// On this node's clock.
 #[inline]
-fn deadline_in(image: &Image, lock: LockName) -> Option<u64> {
+fn deadline_in(image: &Image, lock: LockName) -> Option<Timestamp> {
     // A late copy of a request may have upgraded it, and no caller has got the new token.
     let deadline = image
         .deadline(lock)

@@ -12,6 +12,7 @@ use crate::collections::CompactSort;
 use crate::node::journal::FORMAT;
 use crate::node::{Journal, Node};
 use crate::routing::{ShardError, ShardState, Span};
+use crate::types::Epoch;
 
 /// The options of a [`LogReplica`], made by [`LogReplica::builder`].
 #[must_use = "a builder does nothing until `build`"]
@@ -22,7 +23,7 @@ pub struct LogBuilder {
     spans: Vec<Span>,
     patience: Duration,
     after_index: u64,
-    above_epoch: Option<u64>,
+    above_epoch: Option<Epoch>,
     delta_format: u32,
     pub(super) token_reserve: u64,
 }
@@ -84,7 +85,7 @@ impl LogBuilder {
     /// A log with the deltas of a [`Journal`] needs it, since a leader may have granted tokens
     /// without a commit.
     pub fn above_epoch(mut self, epoch: u64) -> Self {
-        self.above_epoch = Some(epoch);
+        self.above_epoch = Some(Epoch(epoch));
         self
     }
 
@@ -107,7 +108,10 @@ impl LogBuilder {
     ///   the node is that of a cluster.
     pub fn build(mut self) -> Result<LogReplica, LogError> {
         let node = self.node.changer(&[])?;
-        node.check_epoch(self.above_epoch.unwrap_or(0).saturating_add(1), 0)?;
+        node.check_epoch(
+            self.above_epoch.unwrap_or(Epoch::NONE).saturating_add(1),
+            Epoch::NONE,
+        )?;
         for span in &self.spans {
             self.node.routing.check(span)?;
         }

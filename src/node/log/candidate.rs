@@ -14,7 +14,7 @@ use super::setup::Setup;
 use super::state::State;
 use crate::collections::CompactSort;
 use crate::routing::Span;
-use crate::types::Timestamp;
+use crate::types::{Epoch, Timestamp};
 
 /// The wait for the answer to a probe doubles so many times at most.
 const MOST_DOUBLINGS: u64 = 6;
@@ -138,8 +138,8 @@ impl Candidate {
 /// The shards that a claim adds to the log, and the epoch above which they begin.
 ///
 /// Before the first claim, the log may have the deltas of a `Journal`. Their shards come first.
-fn new_shards(setup: &Setup, state: &State) -> Result<(Vec<Span>, u64), LogError> {
-    let mut above = setup.above_epoch.unwrap_or(0);
+fn new_shards(setup: &Setup, state: &State) -> Result<(Vec<Span>, Epoch), LogError> {
+    let mut above = setup.above_epoch.unwrap_or(Epoch::NONE);
     let mut spans: Vec<_> = setup
         .spans
         .iter()

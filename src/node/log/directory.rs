@@ -8,6 +8,7 @@ use super::state::State;
 use crate::collections::SortedMap;
 use crate::routing::{Span, SpanMap};
 use crate::sync::Mutex;
+use crate::types::Epoch;
 
 /// No other lock is taken under this one.
 #[derive(Debug, Default)]
@@ -26,7 +27,7 @@ struct Logs {
 struct Owner {
     log: u64,
     /// The span has had this one there.
-    epoch: u64,
+    epoch: Epoch,
 }
 
 impl Directory {

@@ -1,6 +1,7 @@
 //! The entries of a log. `format.rs` has their bytes.
 
 use crate::routing::Span;
+use crate::types::{Epoch, Timestamp};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Entry<'b> {
@@ -42,7 +43,7 @@ pub(super) struct Claim {
     /// Shards to add, as far as the log has never had them.
     pub(super) spans: Vec<Span>,
     /// They begin above this epoch.
-    pub(super) above: u64,
+    pub(super) above: Epoch,
 }
 
 /// An entry of the leader. It has an effect only right after its `tip`.
@@ -50,7 +51,7 @@ pub(super) struct Claim {
 pub(super) struct Step<'b> {
     pub(super) tip: Tip,
     /// A reading of the leader's clock.
-    pub(super) time: u64,
+    pub(super) time: Timestamp,
     pub(super) action: Action<'b>,
 }
 
@@ -64,7 +65,7 @@ pub(super) enum Action<'b> {
     /// Gives the shards in the span higher epochs, and thaws them.
     Raise {
         span: Span,
-        above: u64,
+        above: Epoch,
     },
     /// All shards are frozen and committed. Any elected replica may claim the log at once.
     Yield,
@@ -107,7 +108,7 @@ pub(super) struct Piece<'b> {
     pub(super) offset: u64,
     pub(super) bytes: &'b [u8],
     /// In the last piece: the span, and its last epoch.
-    pub(super) shard: Option<(Span, u64)>,
+    pub(super) shard: Option<(Span, Epoch)>,
 }
 
 #[derive(Debug, PartialEq, Eq)]

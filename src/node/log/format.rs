@@ -25,6 +25,7 @@ use super::transit::{Arrival, Departure};
 use crate::node::Node;
 use crate::node::bytes::{Frame, Reader, Writer};
 use crate::routing::{FIRST_LOG_FORMAT, Routing, ShardError, Span, SpanMap};
+use crate::types::{Epoch, Timestamp};
 
 const FRAME: Frame = Frame {
     magic: *b"tenureJD",
@@ -79,7 +80,7 @@ pub(super) fn write_entry(node: &Node, entry: &Entry<'_>) -> Vec<u8> {
             out.number(claim.nonce);
             out.number(claim.name);
             out.list(&claim.spans, Writer::span);
-            out.number(claim.above);
+            out.epoch(claim.above);
         }
         Body::Probe(tip) => {
             out.put([1]);
@@ -88,7 +89,7 @@ pub(super) fn write_entry(node: &Node, entry: &Entry<'_>) -> Vec<u8> {
         Body::Step(step) => {
             out.put([2]);
             write_tip(&mut out, step.tip);
-            out.number(step.time);
+            out.timestamp(step.time);
             write_action(&mut out, &step.action);
         }
         Body::Message(from, message) => {
@@ -137,7 +138,7 @@ fn write_action(out: &mut Writer, action: &Action<'_>) {
         Action::Raise { span, above } => {
             out.put([4]);
             out.span(span);
-            out.number(*above);
+            out.epoch(*above);
         }
         Action::Yield => out.put([5]),
         Action::Leave { span, to } => {
@@ -166,7 +167,7 @@ fn write_message(out: &mut Writer, message: &Message<'_>) {
             out.whole_string(piece.bytes);
             out.option(piece.shard.as_ref(), |out, (span, epoch)| {
                 out.span(span);
-                out.number(*epoch);
+                out.epoch(*epoch);
             });
         }
         Message::Receipt(receipt) => {
@@ -192,7 +193,7 @@ pub(super) fn write_snapshot(node: &Node, log: u64, state: &State, locks: &[u8])
         &state.shards.iter().collect::<Vec<_>>(),
         |out, (span, epoch)| {
             out.span(span);
-            out.number(*epoch);
+            out.epoch(*epoch);
         },
     );
     out.list(
@@ -200,7 +201,7 @@ pub(super) fn write_snapshot(node: &Node, log: u64, state: &State, locks: &[u8])
         |out, (span, left)| {
             out.span(span);
             out.option(left.to, Writer::number);
-            out.number(left.epoch);
+            out.epoch(left.epoch);
         },
     );
     out.list(
@@ -209,7 +210,7 @@ pub(super) fn write_snapshot(node: &Node, log: u64, state: &State, locks: &[u8])
             write_peer(out, **to);
             out.number(departure.number);
             out.span(&departure.span);
-            out.number(departure.epoch);
+            out.epoch(departure.epoch);
             out.whole_string(&departure.locks);
         },
     );
@@ -273,6 +274,10 @@ impl<'b> Parser<'b> {
         read.ok_or_else(|| ShardError::malformed("no replica writes such fields"))
     }
 
+    fn epoch(&mut self) -> Option<Epoch> {
+        self.number().map(Epoch)
+    }
+
     fn number(&mut self) -> Option<u64> {
         self.reader.number()
     }
@@ -326,12 +331,12 @@ impl<'b> Parser<'b> {
                 nonce: self.number()?,
                 name: self.number()?,
                 spans: self.by_span(|_| Some(()))?.spans_in(&self.routing.whole()),
-                above: self.number()?,
+                above: self.epoch()?,
             }),
             1 => Body::Probe(self.tip()?),
             2 => Body::Step(Step {
                 tip: self.tip()?,
-                time: self.number()?,
+                time: Timestamp::from_nanos(self.number()?),
                 action: self.action()?,
             }),
             3 => Body::Message(self.peer()?, self.message()?),
@@ -347,7 +352,7 @@ impl<'b> Parser<'b> {
             [3] => Action::Merge(self.span()?, self.span()?),
             [4] => Action::Raise {
                 span: self.span()?,
-                above: self.number()?,
+                above: self.epoch()?,
             },
             [5] => Action::Yield,
             [6] => Action::Leave {
@@ -372,7 +377,7 @@ impl<'b> Parser<'b> {
                 offset: self.number()?,
                 bytes: self.reader.whole_string()?,
                 shard: if self.flag()? {
-                    Some((self.span()?, self.number()?))
+                    Some((self.span()?, self.epoch()?))
                 } else {
                     None
                 },
@@ -389,7 +394,7 @@ impl<'b> Parser<'b> {
     fn left(&mut self) -> Option<Left> {
         Some(Left {
             to: self.reader.option(Reader::number)?,
-            epoch: self.number()?,
+            epoch: self.epoch()?,
         })
     }
 
@@ -397,7 +402,7 @@ impl<'b> Parser<'b> {
         Some(Departure {
             number: self.number()?,
             span: self.span()?,
-            epoch: self.number()?,
+            epoch: self.epoch()?,
             locks: self.reader.whole_string()?.to_vec(),
         })
     }
@@ -421,7 +426,7 @@ impl<'b> Parser<'b> {
             leader: self.reader.option(Reader::number)?,
             silent_leads: self.number()?,
             has_yielded: self.flag()?,
-            shards: self.by_span(Self::number)?,
+            shards: self.by_span(Self::epoch)?,
             left: self.by_span(Self::left)?,
             departures: self.list(|parser| Some((parser.peer()?, parser.departure()?)))?,
             arrivals: self.list(|parser| Some((parser.number()?, parser.arrival()?)))?,

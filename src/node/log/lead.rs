@@ -93,7 +93,7 @@ impl Lead {
         timer: &mut Timer,
     ) -> Option<Proposal> {
         let step = |action: Action<'_>| {
-            let time = setup.node.now().as_nanos();
+            let time = setup.node.now();
             setup.proposal(Body::Step(Step {
                 tip: state.tip,
                 time,

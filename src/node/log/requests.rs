@@ -16,7 +16,7 @@ use super::shipments::Shipments;
 use super::state::State;
 use crate::manager::Flush;
 use crate::routing::Span;
-use crate::types::Timestamp;
+use crate::types::{Epoch, Timestamp};
 
 /// A hand-over is taken back after so many times the patience without a claim.
 const HAND_OVER: u32 = 3;
@@ -352,7 +352,10 @@ impl Requests {
     fn thaw(&mut self, span: Span, result: Result<(), LogError>) -> Next {
         self.queue[0].1.send(result);
         self.stage = Stage::Ending;
-        Next::Step(Action::Raise { span, above: 0 })
+        Next::Step(Action::Raise {
+            span,
+            above: Epoch::NONE,
+        })
     }
 }
 
@@ -366,7 +369,7 @@ fn unanswered(log: u64) -> LogError {
 /// Fails unless the shards in the span could still thaw, and then be claimed.
 fn check_epochs(setup: &Setup, state: &State, span: &Span) -> Result<(), LogError> {
     let needed = state.epoch_of(span).saturating_add(3);
-    Ok(setup.node.handler().check_epoch(needed, 0)?)
+    Ok(setup.node.handler().check_epoch(needed, Epoch::NONE)?)
 }
 
 fn shard_around<'s>(state: &'s State, span: &Span) -> Result<&'s Span, LogError> {

@@ -12,7 +12,7 @@ use super::setup::Setup;
 use super::state::State;
 use crate::collections::SortedSet;
 use crate::routing::{ShardError, ShardState, Span};
-use crate::types::Timestamp;
+use crate::types::{Epoch, Timestamp};
 
 pub(super) struct Serving {
     /// The log's shards that are neither open nor frozen.
@@ -20,7 +20,7 @@ pub(super) struct Serving {
     /// Why one of them did not open at the last attempt.
     obstacle: Option<ShardError>,
     /// Those for which the node has known a higher epoch than the log's, with that epoch.
-    stale: Vec<(Span, u64)>,
+    stale: Vec<(Span, Epoch)>,
     last_attempt: Timestamp,
     last_count_of_tokens: Timestamp,
 }
@@ -50,7 +50,7 @@ impl Serving {
                 continue;
             };
             if let ShardError::StaleEpoch { known, .. } = error {
-                self.stale.push((span.clone(), known));
+                self.stale.push((span.clone(), Epoch(known)));
             }
             self.closed.insert(span.clone());
             self.obstacle = Some(error);
@@ -90,8 +90,11 @@ impl Serving {
             shard.state == ShardState::Open && shard.tokens_left < setup.token_reserve
         });
         let span = setup.whole();
-        let has_epochs = state.epoch_of(&span).saturating_add(2) < node.max_epoch();
-        (is_low && has_epochs).then_some(Action::Raise { span, above: 0 })
+        let has_epochs = state.epoch_of(&span).saturating_add(2) < node.last_epoch();
+        (is_low && has_epochs).then_some(Action::Raise {
+            span,
+            above: Epoch::NONE,
+        })
     }
 
     /// Carries out a step that the state has just taken.

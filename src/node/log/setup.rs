@@ -8,6 +8,7 @@ use super::proposal::Proposal;
 use super::state::State;
 use crate::node::{Journal, Node};
 use crate::routing::Span;
+use crate::types::Epoch;
 
 pub(super) struct Setup {
     pub(super) node: Node,
@@ -17,7 +18,7 @@ pub(super) struct Setup {
     pub(super) spans: Vec<Span>,
     /// No proposal has this index, or a lower one.
     pub(super) after_index: u64,
-    pub(super) above_epoch: Option<u64>,
+    pub(super) above_epoch: Option<Epoch>,
     pub(super) patience: Duration,
     /// A shard with fewer tokens left gets a higher epoch.
     pub(super) token_reserve: u64,

@@ -103,7 +103,7 @@ impl Shared {
     /// Runs the job after that time, and wakes the callers that wait for a proposal.
     fn alarm(self: &Arc<Self>, due: Timestamp, job: fn(&Arc<Self>)) {
         let engine = self.setup.node.locks.engine();
-        let tick = engine.time.tick_of(due.as_nanos()).saturating_add(1);
+        let tick = engine.time.tick_of(due).saturating_add(1);
         let shared = Arc::downgrade(self);
         engine.expiry().alarm(tick, move |engine| {
             let Some(shared) = shared.upgrade() else {

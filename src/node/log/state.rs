@@ -6,6 +6,7 @@ use super::entry::{Action, Claim, Peer, Tip};
 use super::transit::{Arrival, Departure};
 use crate::collections::SortedMap;
 use crate::routing::{Span, SpanMap};
+use crate::types::Epoch;
 
 #[derive(Debug, Default)]
 pub(super) struct State {
@@ -22,7 +23,7 @@ pub(super) struct State {
     pub(super) silent_leads: u64,
     pub(super) has_yielded: bool,
     /// With their epochs.
-    pub(super) shards: SpanMap<u64>,
+    pub(super) shards: SpanMap<Epoch>,
     /// The spans that have left, and have not come back.
     pub(super) left: SpanMap<Left>,
     /// By the target.
@@ -36,7 +37,7 @@ pub(super) struct Left {
     /// The id of the target, unless a `Journal` has forgotten the span.
     pub(super) to: Option<u64>,
     /// Its last one here.
-    pub(super) epoch: u64,
+    pub(super) epoch: Epoch,
 }
 
 impl State {
@@ -96,9 +97,9 @@ impl State {
     }
 
     /// The highest epoch in the span.
-    pub(super) fn epoch_of(&self, span: &Span) -> u64 {
+    pub(super) fn epoch_of(&self, span: &Span) -> Epoch {
         let epochs = self.shards.overlapping(span).map(|(_, epoch)| *epoch);
-        epochs.max().unwrap_or(0)
+        epochs.max().unwrap_or(Epoch::NONE)
     }
 
     /// Replaces the shards in `whole` by these, at the next epoch.
@@ -111,7 +112,7 @@ impl State {
     }
 
     /// It skips an epoch: a frozen shard counts as exported for the next one.
-    pub(super) fn raise(&mut self, span: &Span, above: u64) {
+    pub(super) fn raise(&mut self, span: &Span, above: Epoch) {
         self.has_yielded = false;
         self.shards.change_in(span, |epoch| {
             *epoch = epoch.saturating_add(1).max(above).saturating_add(1);
@@ -138,7 +139,7 @@ impl State {
     }
 
     /// Adds a shard that had that epoch in its former log.
-    pub(super) fn arrive(&mut self, span: &Span, epoch: u64) {
+    pub(super) fn arrive(&mut self, span: &Span, epoch: Epoch) {
         self.left.take(span, |left, _| *left);
         self.shards.insert(span.clone(), epoch.saturating_add(1));
     }

@@ -18,6 +18,7 @@
 
 use super::entry::{Attempt, Peer, Piece};
 use crate::routing::{ShardError, Span};
+use crate::types::Epoch;
 
 /// The most bytes of locks in one piece.
 const PIECE: usize = 500 << 10;
@@ -27,7 +28,7 @@ const PIECE: usize = 500 << 10;
 pub(super) struct Departure {
     pub(super) number: u64,
     pub(super) span: Span,
-    pub(super) epoch: u64,
+    pub(super) epoch: Epoch,
     /// The journal's snapshot of the span.
     pub(super) locks: Vec<u8>,
 }

@@ -3,6 +3,7 @@
 use std::slice::from_ref;
 
 use crate::node::{Export, Node, ShardError, Span};
+use crate::types::Epoch;
 
 /// # Changing shards
 ///
@@ -36,7 +37,7 @@ impl Node {
     /// [`StaleEpoch`](ShardError::StaleEpoch) if a part of the span has had that epoch here, or a
     /// higher one. [`Overlaps`](ShardError::Overlaps) if a part of it is open or frozen.
     pub fn open(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
-        self.opener()?.open(&span.into(), epoch)
+        self.opener()?.open(&span.into(), Epoch(epoch))
     }
 
     /// Closes a shard that is open or frozen. Its waiters fail with `NotServed`. Its leases end,
@@ -77,7 +78,7 @@ impl Node {
     pub fn raise_epoch(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
         let span = &span.into();
         self.changer(from_ref(span))?
-            .reshape([span], [span], span, epoch)
+            .reshape([span], [span], span, Epoch(epoch))
     }
 
     /// Splits an open shard into these two parts, at a higher epoch. Its leases, guards and waiters
@@ -112,7 +113,7 @@ impl Node {
         let right = &right.into();
         let whole = &left.join_or_fail(right)?;
         self.changer(from_ref(whole))?
-            .reshape([whole], [left, right], whole, epoch)
+            .reshape([whole], [left, right], whole, Epoch(epoch))
     }
 
     /// Merges two adjacent open shards, at a higher epoch. Otherwise like [`split`](Self::split).
@@ -133,7 +134,7 @@ impl Node {
         let right = &right.into();
         let whole = &left.join_or_fail(right)?;
         self.changer(from_ref(whole))?
-            .reshape([left, right], [whole], whole, epoch)
+            .reshape([left, right], [whole], whole, Epoch(epoch))
     }
 
     /// Freezes an open shard: the first step of a move.
@@ -179,7 +180,9 @@ impl Node {
     /// [`StaleEpoch`](ShardError::StaleEpoch) if `next_epoch` is not above the shard's.
     pub fn export(&self, span: impl Into<Span>, next_epoch: u64) -> Result<Export, ShardError> {
         let span = &span.into();
-        let shard = self.changer(from_ref(span))?.export(span, next_epoch)?;
+        let shard = self
+            .changer(from_ref(span))?
+            .export(span, Epoch(next_epoch))?;
         Ok(Export::new(self.fingerprint, shard))
     }
 
@@ -196,7 +199,7 @@ impl Node {
     /// [`StaleEpoch`](ShardError::StaleEpoch).
     pub fn thaw(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
         let span = &span.into();
-        self.changer(from_ref(span))?.thaw(span, epoch)
+        self.changer(from_ref(span))?.thaw(span, Epoch(epoch))
     }
 
     /// Opens the shard of an export at `epoch`, with its leases. Takes time in their number.

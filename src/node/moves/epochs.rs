@@ -8,9 +8,10 @@ use crate::node::handler::NodeHandler;
 use crate::node::holders::Arrival;
 use crate::node::journal::Log;
 use crate::routing::{Gate, Record, ShardError, ShardMap, ShardState, Span};
+use crate::types::{Epoch, Tick};
 
 impl NodeHandler<'_> {
-    pub(crate) fn open(self, span: &Span, epoch: u64) -> Result<(), ShardError> {
+    pub(crate) fn open(self, span: &Span, epoch: Epoch) -> Result<(), ShardError> {
         self.routes.routing.check(span)?;
         self.change(|_| {
             self.check_opening(span, epoch)?;
@@ -19,13 +20,13 @@ impl NodeHandler<'_> {
         })
     }
 
-    pub(super) fn check_opening(self, span: &Span, epoch: u64) -> Result<(), ShardError> {
+    pub(super) fn check_opening(self, span: &Span, epoch: Epoch) -> Result<(), ShardError> {
         let map = self.routes.map();
         self.check_epoch(epoch, map.epoch_of(span))?;
         map.check_closed(span)
     }
 
-    pub(super) fn open_empty(self, span: &Span, epoch: u64, journal: Option<&Arc<Log>>) {
+    pub(super) fn open_empty(self, span: &Span, epoch: Epoch, journal: Option<&Arc<Log>>) {
         let arrival = Arrival {
             span,
             journal,
@@ -33,7 +34,7 @@ impl NodeHandler<'_> {
             holders: &SavedHolders::default(),
         };
         self.open_records(arrival, &|| {
-            self.put(span, [span], (self.open_gate(epoch), 0), journal);
+            self.put(span, [span], (self.open_gate(epoch), Epoch::NONE), journal);
         });
         self.engine.outbox().retry_now(span);
         self.wake_awaiting(Some(span));
@@ -45,7 +46,7 @@ impl NodeHandler<'_> {
         old: [&Span; OLD],
         new: [&Span; NEW],
         whole: &Span,
-        epoch: u64,
+        epoch: Epoch,
     ) -> Result<(), ShardError> {
         self.routes.routing.check(whole)?;
         self.change(|_| {
@@ -69,7 +70,7 @@ impl NodeHandler<'_> {
         self,
         whole: &Span,
         spans: [&Span; N],
-        epoch: u64,
+        epoch: Epoch,
         journal: Option<&Arc<Log>>,
     ) {
         // First, so that no delta of the old epoch has a token of the new one.
@@ -77,7 +78,7 @@ impl NodeHandler<'_> {
             Some(log) => self.journals().reshaped(log, whole, &spans, epoch),
             None => self.reshape_records(whole, &spans),
         }
-        self.put(whole, spans, (self.open_gate(epoch), 0), journal);
+        self.put(whole, spans, (self.open_gate(epoch), Epoch::NONE), journal);
     }
 
     pub(crate) fn reshape_records(self, whole: &Span, spans: &[&Span]) {
@@ -93,7 +94,7 @@ impl NodeHandler<'_> {
         self,
         whole: &Span,
         spans: [&Span; N],
-        (gate, exported_for): (Gate, u64),
+        (gate, exported_for): (Gate, Epoch),
         journal: Option<&Arc<Log>>,
     ) {
         self.routes.change(whole, |map: &mut ShardMap| {
@@ -106,7 +107,7 @@ impl NodeHandler<'_> {
             let is_stopped = term.is_none() || here().any(|record| record.is_stopped);
             for span in spans {
                 let mut record = Record::new(span.clone(), gate);
-                record.extend_term(term.unwrap_or(0));
+                record.extend_term(term.unwrap_or(Tick::ZERO));
                 record.is_stopped = is_stopped && self.engine.time.has_shard_terms();
                 record.exported_for = exported_for;
                 record.journal = journal.map(|log| Arc::clone(log) as _);
@@ -116,19 +117,25 @@ impl NodeHandler<'_> {
         });
     }
 
-    pub(super) fn open_gate(self, epoch: u64) -> Gate {
+    pub(super) fn open_gate(self, epoch: Epoch) -> Gate {
         let lowest = self.engine.table.lowest_counter();
         Gate::open(epoch, lowest, self.routes.counter_bits)
     }
 
     /// Fails unless a shard can have that epoch after the `known` one.
-    pub(crate) fn check_epoch(self, epoch: u64, known: u64) -> Result<(), ShardError> {
+    pub(crate) fn check_epoch(self, epoch: Epoch, known: Epoch) -> Result<(), ShardError> {
         let max = self.routes.max_epoch();
-        if !(1..=max).contains(&epoch) {
-            return Err(ShardError::BadEpoch { epoch, max });
+        if !(Epoch(1)..=max).contains(&epoch) {
+            return Err(ShardError::BadEpoch {
+                epoch: epoch.0,
+                max: max.0,
+            });
         }
         if epoch <= known {
-            return Err(ShardError::StaleEpoch { epoch, known });
+            return Err(ShardError::StaleEpoch {
+                epoch: epoch.0,
+                known: known.0,
+            });
         }
         Ok(())
     }

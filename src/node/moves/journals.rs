@@ -6,6 +6,7 @@ use crate::node::exported::Exported;
 use crate::node::handler::NodeHandler;
 use crate::node::journal::{JournalHandler, Log};
 use crate::routing::{Record, ShardError, ShardState, Span};
+use crate::types::Epoch;
 
 impl<'e> NodeHandler<'e> {
     pub(crate) fn journals(self) -> JournalHandler<'e> {
@@ -13,7 +14,7 @@ impl<'e> NodeHandler<'e> {
     }
 
     /// Opens a closed span with the locks that the journal has there.
-    pub(crate) fn lead(self, log: &Arc<Log>, span: &Span, epoch: u64) -> Result<(), ShardError> {
+    pub(crate) fn lead(self, log: &Arc<Log>, span: &Span, epoch: Epoch) -> Result<(), ShardError> {
         self.routes.routing.check(span)?;
         self.change(|_| {
             self.check_opening(span, epoch)?;

@@ -10,6 +10,7 @@ use crate::engine::transactions::Transactions;
 use crate::queue::{LockName, TransactionCore};
 use crate::sync::{Arc, Mutex};
 use crate::table::Wide;
+use crate::types::OwnerId;
 
 /// An owner with fewer transactions gets no index. Each export asks all of them.
 const MANY: usize = 16;
@@ -20,14 +21,14 @@ const MANY: usize = 16;
 /// It is only a hint: an export that does not find all of an owner's leases by it asks all
 /// transactions of that owner. Its mutex is taken only during a change of shards.
 #[derive(Debug, Default)]
-pub(crate) struct Publishers(Mutex<SortedMap<u64, HashMap<LockName, u64, RandomState>>>);
+pub(crate) struct Publishers(Mutex<SortedMap<OwnerId, HashMap<LockName, u64, RandomState>>>);
 
 impl Transactions<Wide> {
     /// The transactions of that owner that may have published one of these locks. One may come
     /// several times.
     pub(super) fn publishers(
         &self,
-        owner: u64,
+        owner: OwnerId,
         locks: &[LockName],
         hints: Option<&Publishers>,
     ) -> Vec<Arc<TransactionCore>> {

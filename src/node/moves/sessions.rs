@@ -12,7 +12,7 @@ use crate::queue::{LockName, SessionCore};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::table::Wide;
-use crate::types::HolderId;
+use crate::types::{HolderId, Tick};
 
 impl SessionCore {
     /// Its leases in an export, sorted. Takes time in the number of those that have moved or of the
@@ -41,7 +41,7 @@ impl SessionHandler<'_, Wide> {
         sessions
             .with_id(id)
             .or_else(unnamed)
-            .filter(|core| core.owner == id.owner().0)
+            .filter(|core| core.owner == id.owner())
     }
 
     /// Lets this node's part of a session follow a call that another node has forwarded for one of
@@ -53,7 +53,7 @@ impl SessionHandler<'_, Wide> {
             (Some(core), Op::Renew(ttl)) => {
                 core.keep_alive(
                     time.tick_of(now),
-                    time.resumed(now, nanos(ttl)).unwrap_or(0),
+                    time.resumed(now, nanos(ttl)).unwrap_or(Tick::ZERO),
                 );
                 self.note(&core);
             }

@@ -12,7 +12,7 @@ use crate::node::exported::{Exported, SavedTransaction};
 use crate::queue::{LockName, Phase, Published, Steps, TransactionCore};
 use crate::sync::Arc;
 use crate::transaction::handler::TransactionHandler;
-use crate::types::HolderId;
+use crate::types::{HolderId, OwnerId, Timestamp};
 
 impl TransactionHandler<'_> {
     /// The transactions whose guards have a lock in the content.
@@ -21,7 +21,7 @@ impl TransactionHandler<'_> {
         content: &Content,
         hints: Option<&Publishers>,
     ) -> Vec<SavedTransaction> {
-        let mut by_owner = SortedMap::<u64, Vec<LockName>>::new();
+        let mut by_owner = SortedMap::<OwnerId, Vec<LockName>>::new();
         for lease in content.by_lease().map(|entries| &entries[0]) {
             by_owner.entry(lease.owner).or_default().push(lease.name());
         }
@@ -49,7 +49,7 @@ impl TransactionHandler<'_> {
         self,
         core: &TransactionCore,
         in_shard: &[LockName],
-        now: u64,
+        now: Timestamp,
     ) -> Option<SavedTransaction> {
         let state = core.state.lock();
         let mut locks: Vec<LockName> = if state.locks.len() < in_shard.len() {
@@ -137,12 +137,12 @@ impl TransactionHandler<'_> {
     }
 
     /// The locks in the records of that owner, but for ranges that have a piece here.
-    fn recorded(self, export: &Exported, owner: u64) -> Recorded {
+    fn recorded(self, export: &Exported, owner: OwnerId) -> Recorded {
         let records = &export.holders.transactions;
         let first = records.partition_point(|saved| saved.id < HolderId::new(owner, 0));
         let own = records[first..].iter();
         let mut recorded = Recorded::default();
-        for saved in own.take_while(|saved| saved.id.owner().0 == owner) {
+        for saved in own.take_while(|saved| saved.id.owner() == owner) {
             for &(lock @ (key, token), _) in &saved.locks {
                 if key.space_of_lock().is_none() || self.find(key, token).is_none() {
                     recorded.insert(lock, saved.id.number());
@@ -158,7 +158,7 @@ impl TransactionHandler<'_> {
         let all = &self.engine.transactions;
         let interventions = &self.engine.interventions;
         let records = export.holders.transactions.iter();
-        let mut owners: Vec<_> = records.map(|saved| saved.id.owner().0).collect();
+        let mut owners: Vec<_> = records.map(|saved| saved.id.owner()).collect();
         owners.dedup();
         owners.retain(|&owner| interventions.resumptions(owner) > 0);
         for &owner in &owners {

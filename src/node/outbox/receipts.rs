@@ -8,9 +8,9 @@ use std::time::Duration;
 use super::{OutboxHandler, PATIENCE};
 use crate::collections::{SortedMap, SortedSet};
 use crate::engine::seam::{Failure, Member, Op};
-use crate::engine::ticks::ENDLESS;
 use crate::node::call::{Call, Receipt};
 use crate::routing::Span;
+use crate::types::Tick;
 
 const LIFE: Duration = PATIENCE.saturating_mul(2);
 
@@ -19,13 +19,13 @@ const LIFE: Duration = PATIENCE.saturating_mul(2);
 #[derive(Default)]
 pub(super) struct Receipts {
     /// With the ticks at which they are dropped.
-    all: SortedMap<Receipt, u64>,
-    by_tick: SortedSet<(u64, Receipt)>,
+    all: SortedMap<Receipt, Tick>,
+    by_tick: SortedSet<(Tick, Receipt)>,
 }
 
 impl OutboxHandler<'_> {
     /// [`apply`](Self::apply), unless the call has a receipt.
-    pub(super) fn apply_once(self, call: &Call) -> Option<Result<u64, Failure>> {
+    pub(super) fn apply_once(self, call: &Call) -> Option<Result<Tick, Failure>> {
         match (call.op, call.member) {
             // The record of a transaction with an id remembers its commit.
             (Op::Release { .. }, _)
@@ -40,7 +40,7 @@ impl OutboxHandler<'_> {
         };
         let mut receipts = self.outbox.receipts.lock();
         if receipts.all.contains_key(&receipt) {
-            return Some(Ok(ENDLESS));
+            return Some(Ok(Tick::ENDLESS));
         }
         let verdict = self.apply(call)?;
         if verdict.is_ok() {
@@ -61,7 +61,7 @@ impl OutboxHandler<'_> {
         }
     }
 
-    fn drop_receipts_at(self, tick: u64) {
+    fn drop_receipts_at(self, tick: Tick) {
         self.engine.expiry().alarm(tick, move |engine| {
             let receipts = &mut *engine.node_state().outbox.receipts.lock();
             while let Some((until, receipt)) = receipts.by_tick.first() {

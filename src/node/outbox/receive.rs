@@ -8,13 +8,14 @@
 use super::OutboxHandler;
 use crate::engine::Seen;
 use crate::engine::seam::{Failure, Member, Op, Stamp};
-use crate::engine::ticks::{ENDLESS, nanos};
+use crate::engine::ticks::nanos;
 use crate::error::TransactionError;
 use crate::node::call::{Call, Verdict};
 use crate::node::journal::Log;
 use crate::queue::LockName;
 use crate::routing::{Routing, ShardState};
 use crate::table::{BY_TOKEN, Name, RenewalFailure};
+use crate::types::{Epoch, Tick, Token};
 
 impl OutboxHandler<'_> {
     pub(crate) fn receive(self, call: &Call) -> Verdict {
@@ -40,7 +41,11 @@ impl OutboxHandler<'_> {
         let (key, token) = call.lock;
         let core = transactions.find_by_id(id, key);
         let newest = core.and_then(|core| core.token_of(key));
-        let _ = transactions.apply_to_lock((key, newest.unwrap_or(0).max(token)), call.op, None);
+        let _ = transactions.apply_to_lock(
+            (key, newest.unwrap_or(Token::NONE).max(token)),
+            call.op,
+            None,
+        );
     }
 
     /// `None` unless the call's shard is open here, or is frozen and not exported.
@@ -49,20 +54,21 @@ impl OutboxHandler<'_> {
         let time = &self.engine.time;
         let routes = engine.node().routes;
         let mut journal = None;
-        let mut lasts_until = 0;
+        let mut lasts_until = Tick::ZERO;
         let verdict = engine.shards().calling(|| {
             let map = routes.map();
             let is_here = |state| matches!(state, ShardState::Open | ShardState::Frozen);
             let record = map.find(&call.position);
-            let record =
-                record.filter(|record| is_here(record.gate.state()) && record.exported_for == 0)?;
+            let record = record.filter(|record| {
+                is_here(record.gate.state()) && record.exported_for == Epoch::NONE
+            })?;
             // With a token of a later epoch, this node has been deposed, and does not know it yet.
             if record.journal.is_some() && call.lock.1 > routes.last_token(record.gate.epoch()) {
                 return None;
             }
             journal = Log::of(record).filter(|_| matches!(call.op, Op::Prepare | Op::Durable));
             let own = time.has_shard_terms().then(|| record.term());
-            let term = time.safe_tick().min(own.unwrap_or(ENDLESS));
+            let term = time.safe_tick().min(own.unwrap_or(Tick::ENDLESS));
             let next = (routes.routing == Routing::Ranges && !record.span.end().is_empty())
                 .then(|| record.span.end().to_vec());
             drop(map);
@@ -76,21 +82,23 @@ impl OutboxHandler<'_> {
             }
             let safe = match (call.op, &journal) {
                 (Op::Durable, Some(_)) => time.last_tick(),
-                (Op::Durable, None) => 0,
+                (Op::Durable, None) => Tick::ZERO,
                 _ => term.min(time.last_tick()),
             };
-            let left = |until: u64| time.nanos_until(until.min(safe), now);
+            let left = |until: Tick| time.nanos_until(until.min(safe), now);
             let stamp = self.stamp(call);
-            let done = |until: Result<u64, Failure>| Verdict::Done {
+            let done = |until: Result<Tick, Failure>| Verdict::Done {
                 left: until.map(left),
                 next,
                 stamp,
             };
             let applied = self.apply_once(call);
-            lasts_until = applied.and_then(Result::ok).unwrap_or(0);
+            lasts_until = applied.and_then(Result::ok).unwrap_or(Tick::ZERO);
             Some(applied.map_or(Verdict::Later, done))
         })?;
-        let Some((log, journals)) = journal.zip(engine.journals()).filter(|_| lasts_until > 0)
+        let Some((log, journals)) = journal
+            .zip(engine.journals())
+            .filter(|_| lasts_until > Tick::ZERO)
         else {
             return Some(verdict);
         };
@@ -110,13 +118,13 @@ impl OutboxHandler<'_> {
         let (Op::Check, Member::Transaction { id, .. }) = (call.op, call.member) else {
             return None;
         };
-        let counter = self.engine.interventions.counter(id.owner().0);
+        let counter = self.engine.interventions.counter(id.owner());
         let version = counter.version();
         (counter.is_still(version)).then_some((self.engine.origin, version))
     }
 
     /// The tick until which the lock lasts, or why it does not. `None` if that can't be said now.
-    pub(super) fn apply(self, call: &Call) -> Option<Result<u64, Failure>> {
+    pub(super) fn apply(self, call: &Call) -> Option<Result<Tick, Failure>> {
         let engine = self.engine;
         let lock = call.lock;
         let op = call.op;
@@ -152,7 +160,7 @@ impl OutboxHandler<'_> {
         (key, token): LockName,
         entry: u64,
         op: Op,
-    ) -> Option<Result<u64, Failure>> {
+    ) -> Option<Result<Tick, Failure>> {
         let engine = self.engine;
         let leases = self.engine.leases();
         let name = Name {
@@ -190,11 +198,15 @@ impl OutboxHandler<'_> {
                 }
                 deadline()
             }
-            Op::Release { .. } if entry == BY_TOKEN && leases.release_counted(&name) => Ok(ENDLESS),
-            Op::Release { unclean } => leases.release_remote(&name, unclean).map(|()| ENDLESS),
+            Op::Release { .. } if entry == BY_TOKEN && leases.release_counted(&name) => {
+                Ok(Tick::ENDLESS)
+            }
+            Op::Release { unclean } => leases
+                .release_remote(&name, unclean)
+                .map(|()| Tick::ENDLESS),
             Op::Close { unclean } => leases
                 .release_session_entries(&name, unclean)
-                .map(|()| ENDLESS),
+                .map(|()| Tick::ENDLESS),
             Op::Detach => {
                 engine.queues().unguard_entry(&name);
                 deadline()

@@ -1,13 +1,12 @@
 //! Carries out a forwarded call for the lock of a transaction.
 
 use crate::engine::seam::Op;
-use crate::engine::ticks::ENDLESS;
 use crate::error::TransactionError;
 use crate::node::call::Call;
 use crate::queue::{Phase, TransactionCore};
 use crate::sync::Arc;
 use crate::transaction::handler::TransactionHandler;
-use crate::types::{HolderId, Key};
+use crate::types::{HolderId, Key, Tick};
 
 impl TransactionHandler<'_> {
     /// The handler for a forwarded call.
@@ -31,14 +30,14 @@ impl TransactionHandler<'_> {
             let state = core.state.lock();
             state.number == id.number() && state.locks.contains_key(&key)
         };
-        let all = || self.engine.transactions.of_owner(id.owner().0);
+        let all = || self.engine.transactions.of_owner(id.owner());
         self.with_guard(id)
             .or_else(|| all().into_iter().find(is_wanted))
     }
 
     /// Carries out a call that another node has forwarded for one lock of a transaction. Returns
     /// the tick until which the lock is safe.
-    pub(crate) fn receive(self, id: HolderId, call: &Call) -> Result<u64, TransactionError> {
+    pub(crate) fn receive(self, id: HolderId, call: &Call) -> Result<Tick, TransactionError> {
         let Some(core) = self.with_guard(id) else {
             return self
                 .engine
@@ -50,7 +49,7 @@ impl TransactionHandler<'_> {
             self.abort(&core, by);
             // A wound spares a transaction that is prepared.
             if core.state.lock().phase == Phase::Prepared {
-                return Ok(ENDLESS);
+                return Ok(Tick::ENDLESS);
             }
         }
         let applied = self.apply_to_lock(call.lock, call.op, Some(&core));
@@ -62,7 +61,7 @@ impl TransactionHandler<'_> {
                 _,
                 Err(TransactionError::Moved { .. }),
             ) => applied,
-            (Op::Abort(_), ..) => Ok(ENDLESS),
+            (Op::Abort(_), ..) => Ok(Tick::ENDLESS),
             (_, Phase::Aborted(by), _) => Err(TransactionError::Aborted { by }),
             _ => applied,
         }

@@ -17,13 +17,13 @@
 //! is an intervention for all owners, *before* the gate opens. A transaction that gets a lock
 //! through that gate finds it after the grant.
 
-use crate::engine::ticks::ENDLESS;
 use crate::node::handler::NodeHandler;
 use crate::routing::{ShardError, ShardState, Span};
+use crate::types::{Epoch, Tick, Timestamp};
 
 impl NodeHandler<'_> {
     /// Lets a shard grant until that reading. An earlier one than its present term changes nothing.
-    pub(crate) fn extend_term(self, span: &Span, until: u64) -> Result<(), ShardError> {
+    pub(crate) fn extend_term(self, span: &Span, until: Timestamp) -> Result<(), ShardError> {
         self.routes.routing.check(span)?;
         let engine = self.engine;
         let time = &self.engine.time;
@@ -52,9 +52,9 @@ impl NodeHandler<'_> {
     }
 
     /// Called under the write lock of the map, before a gate opens whose term ends at that tick.
-    fn lower_horizon(self, end: u64) {
+    fn lower_horizon(self, end: Tick) {
         let time = &self.engine.time;
-        let end = time.start_of(end).as_nanos();
+        let end = time.start_of(end);
         if time.set_horizon(|old| old.min(end)) {
             self.engine.interventions.count_for_all();
         }
@@ -62,25 +62,25 @@ impl NodeHandler<'_> {
 
     /// Stops the gates of the shards whose terms are over at that tick. Returns whether there were
     /// any, and the next end.
-    pub(crate) fn stop_lapsed(self, tick: u64) -> (bool, u64) {
+    pub(crate) fn stop_lapsed(self, tick: Tick) -> (bool, Tick) {
         let time = &self.engine.time;
         self.routes.stop_lapsed(tick, |next| {
-            let reading = next.map_or(ENDLESS, |next| time.start_of(next).as_nanos());
+            let reading = next.map_or(Timestamp::MAX, |next| time.start_of(next));
             time.set_horizon(|_| reading);
         })
     }
 
     /// Ends the leases of a shard that gets this epoch during a lapse, unless it is the very next
     /// one. Another node may have had an epoch in between.
-    pub(crate) fn end_if_superseded(self, span: &Span, epoch: u64) -> Result<(), ShardError> {
+    pub(crate) fn end_if_superseded(self, span: &Span, epoch: Epoch) -> Result<(), ShardError> {
         let map = self.routes.map();
         let record = map.get(span, &[ShardState::Open])?;
         let time = &self.engine.time;
         let own = time.has_shard_terms().then(|| record.term());
-        let end = time.safe_tick().min(own.unwrap_or(ENDLESS));
+        let end = time.safe_tick().min(own.unwrap_or(Tick::ENDLESS));
         // A shard that has had no term yet has only imported leases.
         let is_superseded =
-            (1..=time.tick_of(time.now())).contains(&end) && epoch > record.gate.epoch() + 1;
+            (Tick(1)..=time.tick_of(time.now())).contains(&end) && epoch > record.gate.epoch() + 1;
         let has_journal = record.journal.is_some();
         drop(map);
         if is_superseded && has_journal {

@@ -4,7 +4,7 @@
 use super::Holder;
 use crate::queue::entries::{Entries, Entry};
 use crate::table::{FIRST_ENTRY, MAX_ENTRIES};
-use crate::types::Mode;
+use crate::types::{Epoch, Mode, Tick, Token};
 
 /// Each epoch has so many numbers of its own. With the highest epoch, they end below
 /// [`MAX_ENTRIES`].
@@ -16,16 +16,16 @@ const END_IN_FORMAT_1: u64 = 1 << 36;
 /// The node that leads the shard of a lease for a journal.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Lead {
-    pub(crate) epoch: u64,
+    pub(crate) epoch: Epoch,
     pub(crate) writes_format_1: bool,
 }
 
 /// The first number of an epoch as release 0.2.0 chooses it. Epochs share 4,093 windows there.
-fn first_in_format_1(next: u64, epoch: u64) -> u64 {
+fn first_in_format_1(next: u64, epoch: Epoch) -> u64 {
     const WINDOW: u64 = 1 << 16;
     const WINDOWS: u64 = 4093;
     let first = next / WINDOW + 2;
-    let window = first + (epoch % WINDOWS + WINDOWS - first % WINDOWS) % WINDOWS;
+    let window = first + (epoch.0 % WINDOWS + WINDOWS - first % WINDOWS) % WINDOWS;
     window * WINDOW
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Numbering {
 pub(crate) struct Numbered {
     pub(crate) number: u64,
     /// The token of its guard.
-    pub(crate) token: u64,
+    pub(crate) token: Token,
     pub(crate) is_guarded: bool,
     /// The mode of an entry that has lapsed, and whose guard is still good.
     pub(crate) lapsed: Option<Mode>,
@@ -50,13 +50,14 @@ pub(crate) struct Numbered {
 
 impl Numbering {
     /// Whether it is valid for a lease with that token and this many entries that last.
-    pub(crate) fn fits(&self, token: u64, lasting: usize) -> bool {
+    pub(crate) fn fits(&self, token: Token, lasting: usize) -> bool {
         let entries = || self.entries.iter();
         self.next < MAX_ENTRIES
             && self
                 .entries
                 .is_sorted_by(|one, next| one.number < next.number)
-            && entries().all(|entry| entry.number < self.next && (1..=token).contains(&entry.token))
+            && entries()
+                .all(|entry| entry.number < self.next && (Token(1)..=token).contains(&entry.token))
             && lasting > 0
             && entries().filter(|entry| entry.lapsed.is_none()).count() == lasting
     }
@@ -64,10 +65,10 @@ impl Numbering {
 
 impl Holder {
     /// `None` if the lease was entered only once.
-    pub(crate) fn numbering(&self, now: u64) -> Option<Numbering> {
+    pub(crate) fn numbering(&self, tick: Tick) -> Option<Numbering> {
         let describe = |(number, entry): (u64, &Entry)| {
-            let lapsed = (entry.deadline <= now).then_some(entry.mode);
-            let may_return = entry.cap > now && self.is_good(number, now);
+            let lapsed = (entry.deadline <= tick).then_some(entry.mode);
+            let may_return = entry.cap > tick && self.is_good(number, tick);
             (lapsed.is_none() || may_return).then(|| Numbered {
                 number,
                 token: *self.former.get(&number).unwrap_or(&self.token),
@@ -101,21 +102,21 @@ impl Holder {
                 END_IN_FORMAT_1
             }
             Some(lead) => {
-                self.next_number = self.next_number.max(lead.epoch * PER_EPOCH);
-                (lead.epoch + 1) * PER_EPOCH
+                self.next_number = self.next_number.max(lead.epoch.0 * PER_EPOCH);
+                (lead.epoch.0 + 1) * PER_EPOCH
             }
         };
     }
 
     /// Restores the numbering of a lease that has just been imported with the entries that last.
-    pub(crate) fn renumber(&mut self, numbering: &Numbering, now: u64) {
+    pub(crate) fn renumber(&mut self, numbering: &Numbering, tick: Tick) {
         let lasting: Vec<Entry> = self.entries().copied().collect();
         let mut lasting = lasting.into_iter();
         let mut entries = None::<Entries>;
         for numbered in &numbering.entries {
             let lapsed = numbered.lapsed.map(|mode| Entry {
                 mode,
-                ..Entry::plain(now)
+                ..Entry::plain(tick)
             });
             let Some(mut entry) = lapsed.or_else(|| lasting.next()) else {
                 continue;
@@ -133,6 +134,6 @@ impl Holder {
             self.entries = entries;
             self.next_number = numbering.next;
         }
-        self.update(now);
+        self.update(tick);
     }
 }

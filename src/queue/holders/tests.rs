@@ -1,12 +1,13 @@
 use super::*;
 use crate::queue::PlainRequest;
+use crate::types::{OwnerId, Tick, Token};
 
 fn request(owner: u64, mode: Mode) -> Request {
     let mut request = Request::plain(PlainRequest {
         key: crate::types::Key::from_raw(1),
-        owner,
+        owner: OwnerId(owner),
         ttl: Duration::from_secs(1),
-        at_least: 0,
+        at_least: Token::NONE,
     });
     request.mode = mode;
     request
@@ -18,18 +19,23 @@ fn many_holders_are_found_as_few_are() {
     let mut random = fastrand::Rng::with_seed(5);
     let (mut holders, mut indexed) = (Holders::default(), [false; 2]);
     for token in 1..2_000_u64 {
-        let mut entry = Entry::plain(random.u64(1..50));
+        let mut entry = Entry::plain(Tick(random.u64(1..50)));
         entry.mode = Mode::Permit { of: 1 << 20 };
         if random.bool() {
             entry.mode = Mode::Shared;
         }
-        holders.insert(Holder::new(token, random.u64(0..9), None, entry));
+        holders.insert(Holder::new(
+            Token(token),
+            OwnerId(random.u64(0..9)),
+            None,
+            entry,
+        ));
         // Around the threshold of the index.
         let most = if token < 1_000 { 20 } else { 200 };
         while holders.len() > random.usize(4..most) {
             let at = random.usize(0..holders.len());
             let gone = holders.iter().nth(at).expect("it is there").token;
-            holders.change(gone, |holder| holder.renew(BY_TOKEN, 60, 0));
+            holders.change(gone, |holder| holder.renew(BY_TOKEN, Tick(60), Tick::ZERO));
             holders.remove(gone);
         }
         indexed[usize::from(holders.index.is_some())] = true;
@@ -41,9 +47,9 @@ fn many_holders_are_found_as_few_are() {
             first.map(|holder| holder.token)
         );
         let but = random.u64(token.saturating_sub(30)..=token);
-        let others = holders.iter().filter(|holder| holder.token != but);
+        let others = holders.iter().filter(|holder| holder.token != Token(but));
         let last = others.max_by_key(|holder| (holder.deadline, holder.token));
-        let found = holders.last_of(u64::MAX, but);
+        let found = holders.last_of(u64::MAX, Token(but));
         let found = found.map(|holder| holder.token);
         assert_eq!(found, last.map(|holder| holder.token));
     }

@@ -1,4 +1,5 @@
 use super::*;
+use crate::types::Token;
 
 /// Against a plain list: slots are used again, and none is given twice.
 #[test]
@@ -14,23 +15,23 @@ fn a_slot_belongs_to_one_lease_until_that_is_removed() {
         if plain.is_empty() || (random >> 33) % 3 < 1 + u64::from(grows) {
             let at = slots.next();
             assert!(plain.iter().all(|&(other, _)| other != at));
-            slots.add(key, token, token + 1);
+            slots.add(key, Token(token), token + 1);
             plain.push((at, token));
         } else {
             let (at, token) = plain.swap_remove((random >> 40) as usize % plain.len());
-            assert!(!slots.remove(at, token + 1), "another lease");
-            assert!(slots.remove(at, token));
-            assert!(!slots.remove(at, token), "it is gone");
+            assert!(!slots.remove(at, Token(token + 1)), "another lease");
+            assert!(slots.remove(at, Token(token)));
+            assert!(!slots.remove(at, Token(token)), "it is gone");
         }
         assert_eq!(slots.len(), plain.len());
     }
-    let mut left: Vec<u64> = slots.iter().map(|((_, token), _)| token).collect();
-    let mut expected: Vec<u64> = plain.iter().map(|lease| lease.1).collect();
+    let mut left: Vec<Token> = slots.iter().map(|((_, token), _)| token).collect();
+    let mut expected: Vec<Token> = plain.iter().map(|lease| Token(lease.1)).collect();
     left.sort_unstable();
     expected.sort_unstable();
     assert_eq!(left, expected);
     for (at, token) in plain {
-        assert!(slots.remove(at, token));
+        assert!(slots.remove(at, Token(token)));
     }
     assert_eq!((slots.len(), slots.all.capacity()), (0, 0));
 }

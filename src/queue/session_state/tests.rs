@@ -1,14 +1,15 @@
 use super::*;
 use crate::queue::{PlainRequest, Request};
+use crate::types::{OwnerId, Timestamp, Token};
 
 fn waiter() -> Arc<Waiter> {
     let plain = PlainRequest {
         key: Key::from_raw(1),
-        owner: 1,
+        owner: OwnerId(1),
         ttl: Duration::from_secs(1),
-        at_least: 0,
+        at_least: Token::NONE,
     };
-    Waiter::new(Request::plain(plain), 1, 0)
+    Waiter::new(Request::plain(plain), 1, Timestamp::ZERO)
 }
 
 /// A lease, a waiter or a signal alone makes the book non-empty.
@@ -16,7 +17,7 @@ fn waiter() -> Arc<Waiter> {
 fn a_book_with_a_lease_a_waiter_or_a_signal_is_not_empty() {
     assert!(Book::default().is_empty());
     let mut with_lease = Book::default();
-    assert!(with_lease.add_lease(Key::from_raw(1), 1, 1));
+    assert!(with_lease.add_lease(Key::from_raw(1), Token(1), 1));
     assert!(!with_lease.is_empty());
     let (waiter, signal) = (waiter(), Signal::new());
     let mut with_waiter = Book::default();

@@ -1,6 +1,7 @@
 use std::collections::HashSet;
 
 use super::*;
+use crate::types::OwnerId;
 
 #[test]
 fn words_are_mixed_as_by_splitmix64() {

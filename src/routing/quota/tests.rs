@@ -3,6 +3,7 @@ use std::sync::Arc;
 
 use super::*;
 use crate::routing::{Gate, KeyNames};
+use crate::types::{Epoch, Token};
 
 #[derive(Debug)]
 struct NoNames;
@@ -24,7 +25,10 @@ fn a_lock_at_a_position_stays_counted_through_a_split() {
             routes.change(&whole, |map| {
                 let old = map.take(&whole);
                 for span in spans {
-                    map.insert(Record::new(span.clone(), Gate::open(1, 0, 43)));
+                    map.insert(Record::new(
+                        span.clone(),
+                        Gate::open(Epoch(1), Token::NONE, 43),
+                    ));
                 }
                 Router::new(&routes, &NoNames).recount(map, &whole, &old);
             });

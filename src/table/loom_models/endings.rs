@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::table::cell::{KILLED_EXPIRED, KILLED_REVOKED};
+use crate::types::Tick;
 
 /// A renewal against a grant that expires the lease. By the clock of the renewal the lease is still
 /// live; by that of the grant it is over. If the renewal succeeds, the grant is refused (I4, I5).
@@ -11,9 +12,9 @@ use crate::table::cell::{KILLED_EXPIRED, KILLED_REVOKED};
 #[test]
 fn a_renewal_and_a_grant_of_the_key_never_both_succeed() {
     model(5, [9, 10], |[mut a, b]| {
-        let held = a.lease(1, 10);
-        let other = spawn(b, |b| b.grant(1, 20));
-        let renewed = a.renew(&held, 30);
+        let held = a.lease(1, Tick(10));
+        let other = spawn(b, |b| b.grant(1, Tick(20)));
+        let renewed = a.renew(&held, Tick(30));
         let (stolen, mut b) = other.join().unwrap();
         assert_ne!(renewed.is_ok(), stolen.is_ok(), "{renewed:?} {stolen:?}");
         let stolen = u64::from(stolen.is_ok());
@@ -31,10 +32,13 @@ fn a_guard_renews_nothing_once_its_lease_was_released_by_token_and_granted_again
         let table = table(1);
         let mut a = Worker::new(&table, Path::ByKey, 0);
         let mut guard = Worker::new(&table, Path::Fast, 0);
-        let held = guard.lease(1, 10);
+        let held = guard.lease(1, Tick(10));
         let other = spawn(guard, move |guard| {
-            let granted = guard.grant(1, 20).is_ok();
-            assert!(!(granted && guard.renew(&held, 30).is_ok()), "two holders");
+            let granted = guard.grant(1, Tick(20)).is_ok();
+            assert!(
+                !(granted && guard.renew(&held, Tick(30)).is_ok()),
+                "two holders"
+            );
             granted
         });
         assert_eq!(a.release(&held), Ok(()));
@@ -53,11 +57,13 @@ fn a_renewal_into_the_next_era_succeeds_beside_a_grant() {
     model(2, [0, 0], |[mut a, b]| {
         let era = 1 << Wide::ERA_SHIFT;
         let [own, neighbour] = keys_of(&a.table, 0);
-        let held = a.lease(own, 10);
-        let held = a.renew(&held, 2 * era - 1).expect("within its era");
-        let other = spawn(b, move |b| b.lease(neighbour, 10));
-        let renewed = a.renew(&held, 2 * era + 1).map(|lease| lease.deadline);
-        assert_eq!(renewed, Ok(2 * era + 1));
+        let held = a.lease(own, Tick(10));
+        let held = a.renew(&held, Tick(2 * era - 1)).expect("within its era");
+        let other = spawn(b, move |b| b.lease(neighbour, Tick(10)));
+        let renewed = a
+            .renew(&held, Tick(2 * era + 1))
+            .map(|lease| lease.deadline);
+        assert_eq!(renewed, Ok(Tick(2 * era + 1)));
         let (_, mut b) = other.join().unwrap();
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(2, 0, 0));
     });
@@ -70,9 +76,11 @@ fn a_renewal_into_the_next_era_succeeds_beside_a_grant() {
 #[test]
 fn no_renewal_succeeds_after_another_found_the_lease_over() {
     model(5, [9, 10], |[mut a, b]| {
-        let held = a.lease(1, 10);
-        let other = spawn(b, move |b| b.renew(&held, 20).map(|lease| lease.deadline));
-        let early = a.renew(&held, 30).map(|lease| lease.deadline);
+        let held = a.lease(1, Tick(10));
+        let other = spawn(b, move |b| {
+            b.renew(&held, Tick(20)).map(|lease| lease.deadline)
+        });
+        let early = a.renew(&held, Tick(30)).map(|lease| lease.deadline);
         let (late, mut b) = other.join().unwrap();
         assert_eq!(late.is_ok(), early.is_ok(), "{early:?} {late:?}");
         let over = u64::from(late.is_err());
@@ -88,11 +96,11 @@ fn no_renewal_succeeds_after_another_found_the_lease_over() {
 #[test]
 fn of_a_release_and_an_expiry_exactly_one_reports() {
     model(6, [9, 10], |[mut a, b]| {
-        let held = a.lease(1, 10);
+        let held = a.lease(1, Tick(10));
         let other = spawn(b, move |b| {
             let visited = b.visit(&held);
             // Unlinked by the releaser, and not `DEAD` yet: the wheel comes back.
-            let is_expected = matches!(visited, Visit::Nothing | Visit::At(11));
+            let is_expected = matches!(visited, Visit::Nothing | Visit::At(Tick(11)));
             assert!(is_expected, "{visited:?}");
         });
         let released = a.release(&held);
@@ -113,12 +121,12 @@ fn of_a_release_and_an_expiry_exactly_one_reports() {
 #[test]
 fn the_lease_behind_a_release_and_an_expiry_stays() {
     model(4, [9, 10], |[mut a, b]| {
-        let behind = a.lease(2, 20);
-        let held = a.lease(1, 10);
+        let behind = a.lease(2, Tick(20));
+        let held = a.lease(1, Tick(10));
         let other = spawn(b, move |b| b.visit(&held));
         let _ = a.release(&held);
         let (_, mut b) = other.join().unwrap();
-        assert_eq!(b.validate(&behind), Ok(20));
+        assert_eq!(b.validate(&behind), Ok(Tick(20)));
         assert_eq!(settle(&mut [&mut a, &mut b]).leases, 1);
     });
 }
@@ -130,7 +138,7 @@ fn the_lease_behind_a_release_and_an_expiry_stays() {
 #[test]
 fn no_release_succeeds_after_the_lease_was_seen_to_be_gone() {
     model(4, [1, 1], |[mut a, b]| {
-        let held = a.lease(1, 10);
+        let held = a.lease(1, Tick(10));
         let other = spawn(b, move |b| {
             let gone = b.validate(&held).is_err();
             (gone, b.release(&held))
@@ -152,11 +160,11 @@ fn no_release_succeeds_after_the_lease_was_seen_to_be_gone() {
 #[test]
 fn a_release_races_a_push_on_top() {
     model(6, [1, 1], |[mut a, b]| {
-        let held = a.lease(1, 10);
-        let other = spawn(b, |b| b.lease(2, 10));
+        let held = a.lease(1, Tick(10));
+        let other = spawn(b, |b| b.lease(2, Tick(10)));
         assert_eq!(a.release(&held), Ok(()));
         let (pushed, mut b) = other.join().unwrap();
-        assert_eq!(a.validate(&pushed), Ok(10));
+        assert_eq!(a.validate(&pushed), Ok(Tick(10)));
         assert_eq!(a.validate(&held), Err(Ended::Expired));
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });
@@ -169,7 +177,7 @@ fn a_release_races_a_push_on_top() {
 #[test]
 fn two_releases_end_a_lease_once() {
     model(6, [1, 1], |[mut a, b]| {
-        let held = a.lease(1, 10);
+        let held = a.lease(1, Tick(10));
         let other = spawn(b, move |b| {
             let name = b.name(&held);
             b.table.release_by_key(&mut b.local, &name)
@@ -189,8 +197,8 @@ fn two_releases_end_a_lease_once() {
 #[test]
 fn a_skipped_kill_is_reported_once() {
     model(5, [10, 10], |[mut a, b]| {
-        let deep = a.lease(1, 11);
-        let top = a.lease(2, 20);
+        let deep = a.lease(1, Tick(11));
+        let top = a.lease(2, Tick(20));
         let hash = a.name(&deep).hash;
         let found = a.table.find(&mut a.local, Key::from_raw(1), hash).unwrap();
         let other = spawn(b, move |b| {
@@ -213,10 +221,10 @@ fn a_skipped_kill_is_reported_once() {
 #[test]
 fn an_expiry_races_a_grant_that_skips_the_cell() {
     model(5, [10, 9], |[mut a, b]| {
-        let deep = a.lease(1, 10);
-        let top = a.lease(2, 20);
+        let deep = a.lease(1, Tick(10));
+        let top = a.lease(2, Tick(20));
         a.release(&top).expect("held");
-        let other = spawn(b, |b| b.lease(3, 20));
+        let other = spawn(b, |b| b.lease(3, Tick(20)));
         assert_eq!(a.visit(&deep), Visit::Nothing);
         let (pushed, mut b) = other.join().unwrap();
         assert_eq!(b.release(&pushed), Ok(()));
@@ -234,8 +242,8 @@ fn an_expiry_races_a_grant_that_skips_the_cell() {
 #[test]
 fn an_expiry_of_a_deep_cell_races_the_release_that_finds_it_first() {
     model(3, [9, 10, 9], |[mut a, b, mut c]| {
-        let deep = a.lease(1, 10);
-        let top = c.lease(2, 20);
+        let deep = a.lease(1, Tick(10));
+        let top = c.lease(2, Tick(20));
         let wheel = spawn(b, move |b| b.visit(&deep));
         let holder = spawn(a, move |a| a.release(&deep));
         assert_eq!(c.release(&top), Ok(()));
@@ -254,8 +262,8 @@ fn an_expiry_of_a_deep_cell_races_the_release_that_finds_it_first() {
 #[test]
 fn an_expiry_of_a_deep_cell_races_the_releases_of_both() {
     model(4, [9, 10], |[mut a, b]| {
-        let deep = a.lease(1, 10);
-        let top = a.lease(2, 20);
+        let deep = a.lease(1, Tick(10));
+        let top = a.lease(2, Tick(20));
         let wheel = spawn(b, move |b| b.visit(&deep));
         assert_eq!(a.release(&top), Ok(()));
         let released = a.release(&deep);
@@ -272,13 +280,13 @@ fn an_expiry_of_a_deep_cell_races_the_releases_of_both() {
 #[test]
 fn a_release_races_the_end_of_the_lease_behind_it() {
     model(4, [1, 1], |[mut a, b]| {
-        let behind = a.lease(1, 10);
-        let held = a.lease(2, 10);
-        let other = spawn(b, |b| (b.revoke(1).is_ok(), b.lease(1, 20)));
+        let behind = a.lease(1, Tick(10));
+        let held = a.lease(2, Tick(10));
+        let other = spawn(b, |b| (b.revoke(1).is_ok(), b.lease(1, Tick(20))));
         assert_eq!(a.release(&held), Ok(()));
         let ((revoked, again), mut b) = other.join().unwrap();
         assert!(revoked && again.token > behind.token);
-        assert_eq!(a.validate(&again), Ok(20));
+        assert_eq!(a.validate(&again), Ok(Tick(20)));
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 1));
     });
 }
@@ -289,17 +297,17 @@ fn a_release_races_the_end_of_the_lease_behind_it() {
 #[test]
 fn two_releases_in_one_bucket_and_two_grants() {
     model(3, [1, 1], |[mut a, b]| {
-        let behind = a.lease(1, 10);
-        let held = a.lease(2, 10);
+        let behind = a.lease(1, Tick(10));
+        let held = a.lease(2, Tick(10));
         let other = spawn(b, move |b| {
             assert_eq!(b.release(&behind), Ok(()));
-            b.lease(1, 20)
+            b.lease(1, Tick(20))
         });
         assert_eq!(a.release(&held), Ok(()));
-        let again = a.lease(2, 30);
+        let again = a.lease(2, Tick(30));
         let (low, mut b) = other.join().unwrap();
-        assert_eq!(a.validate(&low), Ok(20));
-        assert_eq!(b.validate(&again), Ok(30));
+        assert_eq!(a.validate(&low), Ok(Tick(20)));
+        assert_eq!(b.validate(&again), Ok(Tick(30)));
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(2, 0, 0));
     });
 }

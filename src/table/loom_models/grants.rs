@@ -1,6 +1,7 @@
 //! Rule 1: grants against each other, and refusals.
 
 use super::*;
+use crate::types::{OwnerId, Tick};
 
 /// Grant against grant of one key: one succeeds, and the other gets the holder in its refusal (I1).
 ///
@@ -8,8 +9,8 @@ use super::*;
 #[test]
 fn of_two_grants_of_one_key_one_is_refused() {
     model(6, [1, 1], |[mut a, b]| {
-        let other = spawn(b, |b| b.grant(1, 10));
-        let first = a.grant(1, 10);
+        let other = spawn(b, |b| b.grant(1, Tick(10)));
+        let first = a.grant(1, Tick(10));
         let (second, mut b) = other.join().unwrap();
         let (won, lost) = match (first, second) {
             (Ok(won), Err(lost)) | (Err(lost), Ok(won)) => (won, lost),
@@ -27,12 +28,12 @@ fn of_two_grants_of_one_key_one_is_refused() {
 #[test]
 fn two_keys_of_one_bucket_are_both_granted() {
     model(6, [1, 1], |[mut a, b]| {
-        let other = spawn(b, |b| b.lease(2, 10));
-        let first = a.lease(1, 10);
+        let other = spawn(b, |b| b.lease(2, Tick(10)));
+        let first = a.lease(1, Tick(10));
         let (second, mut b) = other.join().unwrap();
         assert_ne!(first.token, second.token);
-        assert_eq!(a.validate(&first), Ok(10));
-        assert_eq!(a.validate(&second), Ok(10));
+        assert_eq!(a.validate(&first), Ok(Tick(10)));
+        assert_eq!(a.validate(&second), Ok(Tick(10)));
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(2, 0, 0));
     });
 }
@@ -44,10 +45,10 @@ fn two_keys_of_one_bucket_are_both_granted() {
 #[test]
 fn a_refusal_reports_one_grant() {
     model(3, [1, 1], |[mut a, b]| {
-        let held = a.lease(1, 10);
-        let other = spawn(b, |b| b.grant(1, 30));
+        let held = a.lease(1, Tick(10));
+        let other = spawn(b, |b| b.grant(1, Tick(30)));
         a.release(&held).expect("held");
-        let next = a.lease(2, 20);
+        let next = a.lease(2, Tick(20));
         let (asked, mut b) = other.join().unwrap();
         // A release by key kills the cell first, so a grant that gets the key may be the one that
         // frees it.
@@ -68,17 +69,17 @@ fn a_refusal_reports_one_grant() {
 #[test]
 fn a_look_up_returns_one_grant() {
     model(3, [1, 1], |[mut a, b]| {
-        let held = a.lease(1, 10);
+        let held = a.lease(1, Tick(10));
         let other = spawn(b, |b| {
             let (key, hash) = b.hashed(1);
             let found = b.table.find(&mut b.local, key, hash).ok()?.contents;
             Some((found.key, found.owner, found.token, found.deadline))
         });
         a.release(&held).expect("held");
-        let next = a.lease(2, 20);
+        let next = a.lease(2, Tick(20));
         next.assert_reuses_cell_of(&held);
         let (found, mut b) = other.join().unwrap();
-        let stood = (Key::from_raw(1), 1, held.token, 10);
+        let stood = (Key::from_raw(1), OwnerId(1), held.token, Tick(10));
         assert!(found.is_none_or(|found| found == stood), "{found:?}");
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });
@@ -90,9 +91,9 @@ fn a_look_up_returns_one_grant() {
 #[test]
 fn tokens_of_a_key_rise_from_holder_to_holder() {
     model(4, [1, 1], |[mut a, b]| {
-        let held = a.lease(1, 10);
-        let other = spawn(b, |b| b.grant(1, 10));
-        let pushed = a.lease(2, 10);
+        let held = a.lease(1, Tick(10));
+        let other = spawn(b, |b| b.grant(1, Tick(10)));
+        let pushed = a.lease(2, Tick(10));
         a.release(&held).expect("held");
         let (next, mut b) = other.join().unwrap();
         assert!(pushed.token > held.token);

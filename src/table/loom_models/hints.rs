@@ -1,6 +1,7 @@
 //! Rule M: grants and ends that rely on a hint, and read no other cell.
 
 use super::*;
+use crate::types::Tick;
 
 fn head(table: &Small) -> Head {
     table.newest().at(0).load::<Wide>().head()
@@ -22,9 +23,9 @@ fn stranger(table: &Small) -> u128 {
 #[test]
 fn a_cell_that_dies_behind_a_hint_is_freed() {
     model(4, [1, 1], |[mut a, b]| {
-        a.lease(1, 10);
+        a.lease(1, Tick(10));
         let other = spawn(b, |b| b.revoke(1).is_ok());
-        let front = a.lease(stranger(&a.table), 10);
+        let front = a.lease(stranger(&a.table), Tick(10));
         let (revoked, mut b) = other.join().unwrap();
         assert!(revoked);
         assert_eq!(a.release(&front), Ok(()));
@@ -39,12 +40,12 @@ fn a_cell_that_dies_behind_a_hint_is_freed() {
 #[test]
 fn grants_that_read_no_cell_exclude_each_other() {
     model(4, [1, 1], |[mut a, b]| {
-        a.lease(1, 10);
+        a.lease(1, Tick(10));
         let key = stranger(&a.table);
         let other = spawn(b, move |b| {
-            (b.grant(key, 10).is_ok(), b.grant(1, 10).is_ok())
+            (b.grant(key, Tick(10)).is_ok(), b.grant(1, Tick(10)).is_ok())
         });
-        let mine = a.grant(key, 10).is_ok();
+        let mine = a.grant(key, Tick(10)).is_ok();
         let ((theirs, behind), mut b) = other.join().unwrap();
         assert!(mine != theirs && !behind);
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(2, 0, 0));
@@ -58,7 +59,7 @@ fn grants_that_read_no_cell_exclude_each_other() {
 #[test]
 fn a_copy_in_front_of_its_mark_has_no_hint() {
     model(3, [1, 1], |[mut a, b]| {
-        let held = a.lease(1, 10);
+        let held = a.lease(1, Tick(10));
         assert_eq!(a.mark(1), Marked::Yes);
         let other = spawn(b, move |b| b.release(&held));
         a.rebuild(1);

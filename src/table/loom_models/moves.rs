@@ -1,6 +1,7 @@
 //! Rules 9 to 11: freeze, copy and publish, in growth and in shrinking.
 
 use super::*;
+use crate::types::Tick;
 
 /// Grows the table. Two helpers move it while a third thread, the client, does its work.
 fn during_a_move<R>(
@@ -18,7 +19,7 @@ fn during_a_move<R>(
 /// Takes a lease in each half of the hashes, and starts a move to an array of `buckets`.
 fn move_a_lease_in_each_half(worker: &mut Worker, buckets: usize) -> [Lease; 2] {
     let keys = [0, 1].map(|index| keys_of(&worker.table, index));
-    let leases = keys.map(|[key]| worker.lease(key, 10));
+    let leases = keys.map(|[key]| worker.lease(key, Tick(10)));
     start_resize(&worker.table, buckets);
     leases
 }
@@ -31,9 +32,9 @@ fn moved_by_use(preemptions: usize, buckets: usize) {
         a.local.see(a.table.newest());
         b.local.see(b.table.newest());
         let other = spawn(b, move |b| b.validate(&left));
-        assert_eq!(a.validate(&right), Ok(10));
+        assert_eq!(a.validate(&right), Ok(Tick(10)));
         let (found, mut b) = other.join().unwrap();
-        assert_eq!(found, Ok(10));
+        assert_eq!(found, Ok(Tick(10)));
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(2, 0, 0));
     });
 }
@@ -46,11 +47,11 @@ fn moved_by_use(preemptions: usize, buckets: usize) {
 #[test]
 fn a_renewal_survives_a_move_by_two_helpers() {
     model(2, [1; 3], |[mut a, b, c]| {
-        let held = a.lease(1, 10);
+        let held = a.lease(1, Tick(10));
         let (renewed, [mut a, mut b, mut c]) =
-            during_a_move([a, b, c], |a| a.renew(&held, 30).expect("held"));
-        assert_eq!(renewed.deadline, 30);
-        assert_eq!(a.validate(&held), Ok(30));
+            during_a_move([a, b, c], |a| a.renew(&held, Tick(30)).expect("held"));
+        assert_eq!(renewed.deadline, Tick(30));
+        assert_eq!(a.validate(&held), Ok(Tick(30)));
         assert_eq!(a.release(&renewed), Ok(()));
         assert_eq!(settle(&mut [&mut a, &mut b, &mut c]), totals(0, 0, 0));
     });
@@ -63,7 +64,7 @@ fn a_renewal_survives_a_move_by_two_helpers() {
 #[test]
 fn a_release_survives_a_move_by_two_helpers() {
     model(2, [1; 3], |[mut a, b, c]| {
-        let held = a.lease(1, 10);
+        let held = a.lease(1, Tick(10));
         let (released, [mut a, mut b, mut c]) = during_a_move([a, b, c], |a| a.release(&held));
         assert_eq!(released, Ok(()));
         assert_eq!(a.validate(&held), Err(Ended::Expired));
@@ -79,15 +80,15 @@ fn a_release_survives_a_move_by_two_helpers() {
 fn a_grant_survives_a_move_by_two_helpers() {
     model(2, [1; 3], |[mut a, b, c]| {
         let [held, free] = keys_of(&a.table, 0);
-        let held = a.lease(held, 10);
+        let held = a.lease(held, Tick(10));
         let (granted, [mut a, mut b, mut c]) = during_a_move([a, b, c], |a| {
-            let refused = a.grant(held.raw, 20);
+            let refused = a.grant(held.raw, Tick(20));
             assert!(matches!(refused, Err(Refused::Held(found)) if found.token == held.token));
-            a.lease(free, 20)
+            a.lease(free, Tick(20))
         });
         assert!(granted.token > held.token);
-        assert_eq!(b.validate(&held), Ok(10));
-        assert_eq!(b.validate(&granted), Ok(20));
+        assert_eq!(b.validate(&held), Ok(Tick(10)));
+        assert_eq!(b.validate(&granted), Ok(Tick(20)));
         assert_eq!(settle(&mut [&mut a, &mut b, &mut c]), totals(2, 0, 0));
     });
 }
@@ -99,15 +100,15 @@ fn a_grant_survives_a_move_by_two_helpers() {
 fn both_children_of_a_bucket_get_their_leases() {
     model(4, [1, 1], |[mut a, b]| {
         let [left, right] = move_a_lease_in_each_half(&mut a, 2);
-        let other = spawn(b, move |b| b.renew(&left, 20).expect("held").deadline);
-        assert_eq!(a.renew(&right, 20).expect("held").deadline, 20);
+        let other = spawn(b, move |b| b.renew(&left, Tick(20)).expect("held").deadline);
+        assert_eq!(a.renew(&right, Tick(20)).expect("held").deadline, Tick(20));
         let (renewed, mut b) = other.join().unwrap();
-        assert_eq!(renewed, 20);
+        assert_eq!(renewed, Tick(20));
         // Through the new array, which moves what has not moved.
         a.local.see(a.table.newest());
         b.local.see(a.table.newest());
-        assert_eq!(a.validate(&left), Ok(20));
-        assert_eq!(b.validate(&right), Ok(20));
+        assert_eq!(a.validate(&left), Ok(Tick(20)));
+        assert_eq!(b.validate(&right), Ok(Tick(20)));
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(2, 0, 0));
     });
 }
@@ -127,14 +128,14 @@ fn two_movers_of_one_group_agree() {
 #[test]
 fn a_stale_helper_does_not_freeze_the_next_life() {
     model(2, [1, 1], |[mut a, b]| {
-        let held = a.lease(1, 10);
+        let held = a.lease(1, Tick(10));
         start_resize(&a.table, 2);
         let other = spawn(b, Worker::help);
         a.help();
-        let next = a.lease(2, 20);
+        let next = a.lease(2, Tick(20));
         let ((), mut b) = other.join().unwrap();
-        assert_eq!(a.validate(&held), Ok(10));
-        assert_eq!(a.validate(&next), Ok(20));
+        assert_eq!(a.validate(&held), Ok(Tick(10)));
+        assert_eq!(a.validate(&next), Ok(Tick(20)));
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(2, 0, 0));
     });
 }
@@ -149,24 +150,24 @@ fn a_grant_survives_a_shrinking_move() {
         on_each_path(3, move |path| {
             let [mut a, b] = workers(&table(2), path, [1, 1]);
             let [[busy, free], [quiet, _]] = order.map(|index| keys_of(&a.table, index));
-            let quiet = a.lease(quiet, 10);
+            let quiet = a.lease(quiet, Tick(10));
             for _ in 0..3 {
-                let lease = a.lease(busy, 10);
+                let lease = a.lease(busy, Tick(10));
                 a.release(&lease).expect("held");
             }
-            let busy = a.lease(busy, 10);
+            let busy = a.lease(busy, Tick(10));
             start_resize(&a.table, 1);
             let other = spawn(b, Worker::help);
-            let refused = a.grant(busy.raw, 20);
+            let refused = a.grant(busy.raw, Tick(20));
             assert!(matches!(refused, Err(Refused::Held(found)) if found.token == busy.token));
-            let granted = a.lease(free, 20);
+            let granted = a.lease(free, Tick(20));
             let ((), mut b) = other.join().unwrap();
             assert!(granted.token > busy.token);
-            assert_eq!(b.validate(&busy), Ok(10));
-            assert_eq!(b.validate(&quiet), Ok(10));
-            assert_eq!(b.validate(&granted), Ok(20));
+            assert_eq!(b.validate(&busy), Ok(Tick(10)));
+            assert_eq!(b.validate(&quiet), Ok(Tick(10)));
+            assert_eq!(b.validate(&granted), Ok(Tick(20)));
             assert_eq!(b.release(&busy), Ok(()));
-            assert!(b.lease(busy.raw, 20).token > granted.token);
+            assert!(b.lease(busy.raw, Tick(20)).token > granted.token);
             assert_eq!(settle(&mut [&mut a, &mut b]), totals(3, 0, 0));
         });
     }
@@ -196,8 +197,8 @@ fn releases_survive_a_shrinking_move() {
 #[test]
 fn an_expiry_survives_a_move() {
     model(2, [10, 9], |[mut a, b]| {
-        let held = a.lease(1, 10);
-        let stays = a.lease(2, 20);
+        let held = a.lease(1, Tick(10));
+        let stays = a.lease(2, Tick(20));
         start_resize(&a.table, 2);
         let other = spawn(b, Worker::help);
         a.visit(&held);
@@ -208,7 +209,7 @@ fn an_expiry_survives_a_move() {
         for copy in moved.into_iter().flatten() {
             a.table.visit(&mut a.local, copy.cell);
         }
-        assert_eq!(a.validate(&stays), Ok(20));
+        assert_eq!(a.validate(&stays), Ok(Tick(20)));
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 1, 0));
     });
 }
@@ -228,8 +229,8 @@ fn the_parent_is_kept_until_every_group_has_moved() {
 #[test]
 fn the_lease_behind_a_release_survives_a_move() {
     model(3, [1, 1], |[mut a, b]| {
-        let behind = a.lease(1, 10);
-        let held = a.lease(2, 10);
+        let behind = a.lease(1, Tick(10));
+        let held = a.lease(2, Tick(10));
         start_resize(&a.table, 2);
         let other = spawn(b, move |b| {
             b.help();
@@ -237,7 +238,7 @@ fn the_lease_behind_a_release_survives_a_move() {
         });
         assert_eq!(a.release(&held), Ok(()));
         let (found, mut b) = other.join().unwrap();
-        assert_eq!(found, Ok(10));
+        assert_eq!(found, Ok(Tick(10)));
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });
 }

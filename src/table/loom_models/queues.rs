@@ -2,6 +2,7 @@
 //! not modelled: one thread at a time has to do with the mark.
 
 use super::*;
+use crate::types::Tick;
 
 /// The end of a lease and the mark: the later one sees the earlier. A lease never ends without the
 /// queue's moving on, however it ends, and no wake-up is lost (I7).
@@ -19,9 +20,9 @@ fn notices_beside(
 ) {
     model(4, [10, 9], move |[mut a, b]| {
         let mut before = Worker::empty(&a.table, a.path, 1);
-        let held = before.lease(1, 10);
+        let held = before.lease(1, Tick(10));
         for _ in 0..neighbours {
-            before.lease(2, 50);
+            before.lease(2, Tick(50));
         }
         let other = spawn(b, |b| (b.mark(1), b.noted()));
         end(&mut a, &held);
@@ -34,8 +35,8 @@ fn notices_beside(
             Marked::Full => panic!("there are cells"),
         }
         if marked != Marked::Free {
-            assert_eq!(b.grant(1, 30).err(), Some(Refused::Marked));
-            b.grant_head(1, 30).expect("the key is free");
+            assert_eq!(b.grant(1, Tick(30)).err(), Some(Refused::Marked));
+            b.grant_head(1, Tick(30)).expect("the key is free");
             b.unmark(1);
         }
         let leases = neighbours + i64::from(marked != Marked::Free);
@@ -48,7 +49,7 @@ fn notices_beside(
 #[test]
 fn a_release_and_a_mark_see_each_other() {
     one_side_notices(|a, held| {
-        a.local.now = 1;
+        a.local.tick = Tick(1);
         assert_eq!(a.release(held), Ok(()));
     });
 }
@@ -62,7 +63,7 @@ fn an_expiry_and_a_mark_see_each_other() {
 #[test]
 fn a_revocation_and_a_mark_see_each_other() {
     one_side_notices(|a, _| {
-        a.local.now = 1;
+        a.local.tick = Tick(1);
         assert!(a.revoke(1).is_ok());
     });
 }
@@ -73,12 +74,14 @@ fn a_revocation_and_a_mark_see_each_other() {
 #[test]
 fn no_grant_passes_a_mark() {
     model(3, [1; 3], |[mut a, b, mut c]| {
-        let held = a.lease(1, 10);
+        let held = a.lease(1, Tick(10));
         assert_eq!(c.mark(1), Marked::Yes);
-        let other = spawn(b, |b| (b.grant(1, 10).err(), b.grant(2, 10).is_ok()));
+        let other = spawn(b, |b| {
+            (b.grant(1, Tick(10)).err(), b.grant(2, Tick(10)).is_ok())
+        });
         assert_eq!(a.release(&held), Ok(()));
         assert!(a.noted());
-        let head = a.grant_head(1, 20).expect("the key is kept for it");
+        let head = a.grant_head(1, Tick(20)).expect("the key is kept for it");
         let ((barger, neighbour), mut b) = other.join().unwrap();
         match barger {
             Some(Refused::Marked) => {}
@@ -98,17 +101,17 @@ fn no_grant_passes_a_mark() {
 #[test]
 fn a_mark_survives_a_move() {
     model(2, [1; 3], |[mut a, mut b, c]| {
-        let held = a.lease(1, 10);
+        let held = a.lease(1, Tick(10));
         assert_eq!(b.mark(1), Marked::Yes);
         start_resize(&a.table, 2);
         let helper = spawn(c, Worker::help);
         assert_eq!(a.release(&held), Ok(()));
         assert!(a.noted(), "the queue does not move on");
         let ((), mut c) = helper.join().unwrap();
-        assert_eq!(c.grant(1, 10).err(), Some(Refused::Marked));
-        c.grant_head(1, 20).expect("the key is kept for it");
+        assert_eq!(c.grant(1, Tick(10)).err(), Some(Refused::Marked));
+        c.grant_head(1, Tick(20)).expect("the key is kept for it");
         b.unmark(1);
-        assert!(c.grant(1, 10).is_err());
+        assert!(c.grant(1, Tick(10)).is_err());
         assert_eq!(settle(&mut [&mut a, &mut b, &mut c]), totals(1, 0, 0));
     });
 }
@@ -119,7 +122,7 @@ fn a_mark_survives_a_move() {
 #[test]
 fn a_mark_is_taken_away_during_a_move() {
     model(3, [1, 1], |[mut a, b]| {
-        let held = a.lease(1, 10);
+        let held = a.lease(1, Tick(10));
         assert_eq!(a.mark(1), Marked::Yes);
         start_resize(&a.table, 2);
         let helper = spawn(b, Worker::help);
@@ -127,7 +130,7 @@ fn a_mark_is_taken_away_during_a_move() {
         let ((), mut b) = helper.join().unwrap();
         assert_eq!(a.release(&held), Ok(()));
         assert!(!a.noted(), "there is no waiter");
-        assert!(b.grant(1, 10).is_ok());
+        assert!(b.grant(1, Tick(10)).is_ok());
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });
 }
@@ -141,7 +144,7 @@ fn a_mark_is_taken_away_during_a_move() {
 fn a_queue_and_a_plain_lease_exclude_each_other() {
     model(3, [1, 1], |[mut a, b]| {
         let other = spawn(b, |b| {
-            let lease = b.grant(1, 10).ok();
+            let lease = b.grant(1, Tick(10)).ok();
             if let Some(lease) = &lease {
                 assert_eq!(b.release(lease), Ok(()));
             }
@@ -151,14 +154,14 @@ fn a_queue_and_a_plain_lease_exclude_each_other() {
         let beside = shared.and_then(|_| a.issue(1, false).ok());
         if shared.is_some() {
             // While the queue holds the key, the table grants it to no other request.
-            assert_eq!(a.grant(1, 10).err(), Some(Refused::Marked));
+            assert_eq!(a.grant(1, Tick(10)).err(), Some(Refused::Marked));
             a.unmark(1);
         }
         let (plain, mut b) = other.join().unwrap();
         assert!(shared.is_some() || plain.is_some());
         assert_eq!(shared.is_some(), beside.is_some(), "it holds the key");
         assert!(beside.is_none_or(|beside| Some(beside) > shared), "I2");
-        let last = a.grant(1, 20).expect("the key is free").token;
+        let last = a.grant(1, Tick(20)).expect("the key is free").token;
         assert!(plain.max(beside) < Some(last), "I2");
         assert!(
             plain != shared && plain != beside,
@@ -177,28 +180,32 @@ fn a_queue_and_a_plain_lease_exclude_each_other() {
 fn a_lease_is_taken_over_as_it_is() {
     for releases in [false, true] {
         model(3, [1, 1], move |[mut a, b]| {
-            let held = a.lease(1, 10);
+            let held = a.lease(1, Tick(10));
             let token = held.token;
             let other = spawn(b, |b| {
                 let marked = b.mark(1);
                 (marked, b.take_over(1), b.noted())
             });
             let outcome = match releases {
-                true => a.release(&held).ok().map(|()| 0),
-                false => a.renew(&held, 20).ok().map(|renewed| renewed.deadline),
+                true => a.release(&held).ok().map(|()| Tick::ZERO),
+                false => a
+                    .renew(&held, Tick(20))
+                    .ok()
+                    .map(|renewed| renewed.deadline),
             };
             let ((marked, taken, _), mut b) = other.join().unwrap();
             match (releases, outcome, taken) {
                 // Which of them came first.
-                (true, Some(_), None) | (true, None, Some((_, 10))) => {}
-                (false, Some(20), Some((_, 20))) | (false, None, Some((_, 10))) => {}
+                (true, Some(_), None) | (true, None, Some((_, Tick(10)))) => {}
+                (false, Some(Tick(20)), Some((_, Tick(20))))
+                | (false, None, Some((_, Tick(10)))) => {}
                 other => panic!("{other:?}"),
             }
             assert!(taken.is_none_or(|taken| taken.0 == token));
             if marked != Marked::Free {
                 b.unmark(1);
             }
-            assert!(b.grant(1, 30).expect("free in the table").token > token);
+            assert!(b.grant(1, Tick(30)).expect("free in the table").token > token);
             assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
         });
     }
@@ -211,18 +218,18 @@ fn a_lease_is_taken_over_as_it_is() {
 #[test]
 fn a_lease_before_its_mark_is_released_or_taken_over() {
     model(3, [1, 1], |[mut a, b]| {
-        let first = a.lease(1, 10);
+        let first = a.lease(1, Tick(10));
         assert_eq!(a.mark(1), Marked::Yes);
         assert_eq!(a.release(&first), Ok(()));
-        let head = a.grant_head(1, 20).expect("the key is kept for it");
-        let held = Lease::new(1, head, 20);
+        let head = a.grant_head(1, Tick(20)).expect("the key is kept for it");
+        let held = Lease::new(1, head, Tick(20));
         let _ = a.noted();
         let other = spawn(b, |b| b.take_over(1));
         let released = a.release(&held);
         let (taken, mut b) = other.join().unwrap();
         match (released, taken) {
             (Ok(()), None) => assert!(a.noted(), "the queue does not move on"),
-            (Err(Ended::Queued), Some((token, 20))) => assert_eq!(token, held.token),
+            (Err(Ended::Queued), Some((token, Tick(20)))) => assert_eq!(token, held.token),
             other => panic!("{other:?}"),
         }
         b.unmark(1);

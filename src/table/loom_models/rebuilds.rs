@@ -1,6 +1,7 @@
 //! Rule 12: a bucket rebuilt in place.
 
 use super::*;
+use crate::types::Tick;
 
 /// Rebuild in place against a revocation: exactly one end, and nothing is brought back (I4).
 ///
@@ -9,13 +10,13 @@ use super::*;
 #[test]
 fn a_revocation_survives_a_rebuild() {
     model(5, [1, 1], |[mut a, b]| {
-        let gone = a.lease(1, 10);
-        let stays = a.lease(2, 10);
+        let gone = a.lease(1, Tick(10));
+        let stays = a.lease(2, Tick(10));
         let other = spawn(b, |b| b.rebuild(1));
         assert!(a.revoke(1).is_ok());
         let ((), mut b) = other.join().unwrap();
         assert_eq!(a.validate(&gone), Err(Ended::Expired));
-        assert_eq!(b.validate(&stays), Ok(10));
+        assert_eq!(b.validate(&stays), Ok(Tick(10)));
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 1));
     });
 }
@@ -27,13 +28,13 @@ fn a_revocation_survives_a_rebuild() {
 #[test]
 fn a_grant_survives_a_rebuild() {
     model(5, [1, 1], |[mut a, b]| {
-        let held = a.lease(1, 10);
+        let held = a.lease(1, Tick(10));
         let other = spawn(b, |b| b.rebuild(1));
-        let granted = a.lease(2, 20);
+        let granted = a.lease(2, Tick(20));
         let ((), mut b) = other.join().unwrap();
         assert!(granted.token > held.token);
-        assert_eq!(b.validate(&held), Ok(10));
-        assert_eq!(b.validate(&granted), Ok(20));
+        assert_eq!(b.validate(&held), Ok(Tick(10)));
+        assert_eq!(b.validate(&granted), Ok(Tick(20)));
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(2, 0, 0));
     });
 }
@@ -44,14 +45,14 @@ fn a_grant_survives_a_rebuild() {
 #[test]
 fn a_growth_takes_over_a_rebuild() {
     model(4, [1, 1], |[mut a, b]| {
-        let held = a.lease(1, 10);
+        let held = a.lease(1, Tick(10));
         start_resize(&a.table, 2);
         let other = spawn(b, |b| b.rebuild(1));
         a.help();
-        let renewed = a.renew(&held, 30).expect("held").deadline;
+        let renewed = a.renew(&held, Tick(30)).expect("held").deadline;
         let ((), mut b) = other.join().unwrap();
-        assert_eq!(renewed, 30);
-        assert_eq!(a.validate(&held), Ok(30));
+        assert_eq!(renewed, Tick(30));
+        assert_eq!(a.validate(&held), Ok(Tick(30)));
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });
 }
@@ -62,10 +63,10 @@ fn a_growth_takes_over_a_rebuild() {
 #[test]
 fn a_release_survives_a_rebuild() {
     model(5, [1, 1], |[mut a, b]| {
-        let held = a.lease(2, 10);
+        let held = a.lease(2, Tick(10));
         let other = spawn(b, |b| {
             b.rebuild(2);
-            b.grant(2, 20).is_ok()
+            b.grant(2, Tick(20)).is_ok()
         });
         assert_eq!(a.release(&held), Ok(()));
         let (again, mut b) = other.join().unwrap();
@@ -80,12 +81,12 @@ fn a_release_survives_a_rebuild() {
 #[test]
 fn the_lease_behind_a_release_survives_a_rebuild() {
     model(4, [1, 1], |[mut a, b]| {
-        let behind = a.lease(1, 10);
-        let held = a.lease(2, 10);
+        let behind = a.lease(1, Tick(10));
+        let held = a.lease(2, Tick(10));
         let other = spawn(b, |b| b.rebuild(1));
         assert_eq!(a.release(&held), Ok(()));
         let ((), mut b) = other.join().unwrap();
-        assert_eq!(b.validate(&behind), Ok(10));
+        assert_eq!(b.validate(&behind), Ok(Tick(10)));
         assert_eq!(b.validate(&held), Err(Ended::Expired));
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });

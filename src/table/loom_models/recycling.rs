@@ -2,9 +2,10 @@
 //! registrations, which outlast a life.
 
 use super::*;
+use crate::types::Tick;
 
 /// A deadline one era later than those of the other grants.
-const NEXT_ERA: u64 = (1 << Wide::ERA_SHIFT) + 20;
+const NEXT_ERA: Tick = Tick((1 << Wide::ERA_SHIFT) + 20);
 
 /// Recycling against a paused thread with an old handle: the cell is released and granted again to
 /// the same key while another thread renews by the old handle and token (I6).
@@ -13,15 +14,21 @@ const NEXT_ERA: u64 = (1 << Wide::ERA_SHIFT) + 20;
 #[test]
 fn a_renewal_by_an_old_handle_does_not_touch_the_next_life() {
     model(3, [1, 1], |[mut a, b]| {
-        let held = a.lease(1, 10);
-        let other = spawn(b, move |b| b.renew(&held, 30).map(|lease| lease.deadline));
+        let held = a.lease(1, Tick(10));
+        let other = spawn(b, move |b| {
+            b.renew(&held, Tick(30)).map(|lease| lease.deadline)
+        });
         a.release(&held).expect("held");
-        let again = a.lease(1, 20);
+        let again = a.lease(1, Tick(20));
         again.assert_reuses_cell_of(&held);
         let (renewed, mut b) = other.join().unwrap();
         let over = Err(RenewalFailure::Ended(Ended::Expired));
-        assert!(renewed == Ok(30) || renewed == over, "{renewed:?}");
-        assert_eq!(a.validate(&again), Ok(20), "it reached the next lease");
+        assert!(renewed == Ok(Tick(30)) || renewed == over, "{renewed:?}");
+        assert_eq!(
+            a.validate(&again),
+            Ok(Tick(20)),
+            "it reached the next lease"
+        );
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });
 }
@@ -33,12 +40,16 @@ fn a_renewal_by_an_old_handle_does_not_touch_the_next_life() {
 #[test]
 fn a_release_by_an_old_handle_does_not_touch_the_next_life() {
     model(3, [1, 1], |[mut a, b]| {
-        let held = a.lease(1, 10);
+        let held = a.lease(1, Tick(10));
         let other = spawn(b, move |b| b.release(&held));
         let _ = a.release(&held);
-        let again = a.lease(1, 20);
+        let again = a.lease(1, Tick(20));
         let (_, mut b) = other.join().unwrap();
-        assert_eq!(a.validate(&again), Ok(20), "it reached the next lease");
+        assert_eq!(
+            a.validate(&again),
+            Ok(Tick(20)),
+            "it reached the next lease"
+        );
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });
 }
@@ -51,10 +62,10 @@ fn a_release_by_an_old_handle_does_not_touch_the_next_life() {
 #[test]
 fn a_renewal_does_not_mix_two_lives() {
     model(2, [1, 1], |[mut a, b]| {
-        let held = a.lease(1, 10);
+        let held = a.lease(1, Tick(10));
         let other = spawn(b, move |b| {
             let validated = b.table.deadline_by_handle(held.handle, &b.name(&held));
-            let renewed = b.renew(&held, 30).map(|lease| lease.deadline);
+            let renewed = b.renew(&held, Tick(30)).map(|lease| lease.deadline);
             (validated, renewed)
         });
         a.release(&held).expect("held");
@@ -62,9 +73,9 @@ fn a_renewal_does_not_mix_two_lives() {
         again.assert_reuses_cell_of(&held);
         let ((validated, renewed), mut b) = other.join().unwrap();
         let deadline = validated.map(|(deadline, _)| deadline);
-        assert!(matches!(deadline, Some(10) | None), "{validated:?}");
+        assert!(matches!(deadline, Some(Tick(10)) | None), "{validated:?}");
         let over = Err(RenewalFailure::Ended(Ended::Expired));
-        assert!(renewed == Ok(30) || renewed == over, "{renewed:?}");
+        assert!(renewed == Ok(Tick(30)) || renewed == over, "{renewed:?}");
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });
 }
@@ -75,7 +86,7 @@ fn a_renewal_does_not_mix_two_lives() {
 #[test]
 fn a_look_up_by_key_does_not_mix_two_lives() {
     model(2, [1, 1], |[mut a, b]| {
-        let held = a.lease(1, 10);
+        let held = a.lease(1, Tick(10));
         let other = spawn(b, move |b| {
             let name = b.name(&held);
             let key = (name.key, name.hash);
@@ -85,7 +96,7 @@ fn a_look_up_by_key_does_not_mix_two_lives() {
         let again = a.lease(1, NEXT_ERA);
         let (found, mut b) = other.join().unwrap();
         let found = found.map(|found| (found.token, found.deadline));
-        let either = [(held.token, 10), (again.token, NEXT_ERA)];
+        let either = [(held.token, Tick(10)), (again.token, NEXT_ERA)];
         assert!(
             found.is_none_or(|found| either.contains(&found)),
             "{found:?}"
@@ -105,16 +116,16 @@ fn a_stale_walk_still_finds_a_held_lease() {
         let [mut a, b] = workers(&table(2), path, [1, 1]);
         let [stays, goes] = keys_of(&a.table, 0);
         let [elsewhere] = keys_of(&a.table, 1);
-        let stays = a.lease(stays, 10);
-        let goes = a.lease(goes, 10);
+        let stays = a.lease(stays, Tick(10));
+        let goes = a.lease(goes, Tick(10));
         let other = spawn(b, move |b| {
-            (b.validate(&stays), b.grant(stays.raw, 20).is_err())
+            (b.validate(&stays), b.grant(stays.raw, Tick(20)).is_err())
         });
         a.release(&goes).expect("held");
-        let next = a.lease(elsewhere, 10);
+        let next = a.lease(elsewhere, Tick(10));
         next.assert_reuses_cell_of(&goes);
         let ((found, refused), mut b) = other.join().unwrap();
-        assert_eq!(found, Ok(10));
+        assert_eq!(found, Ok(Tick(10)));
         assert!(refused);
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(2, 0, 0));
     });
@@ -128,18 +139,18 @@ fn a_stale_walk_still_finds_a_held_lease() {
 fn a_release_knows_its_bucket_by_the_version() {
     model(4, [9, 10], |[mut a, mut b]| {
         b.keep_one_cell(&mut a);
-        let held = a.lease(1, 10);
+        let held = a.lease(1, Tick(10));
         let other = spawn(b, move |b| {
-            let stolen = b.grant(1, 20).ok()?;
-            let next = b.lease(2, 20);
+            let stolen = b.grant(1, Tick(20)).ok()?;
+            let next = b.lease(2, Tick(20));
             Some((stolen, next))
         });
         let _ = a.release(&held);
         let (granted, mut b) = other.join().unwrap();
         let mut leases = 0;
         if let Some((stolen, next)) = granted {
-            assert_eq!(a.validate(&stolen), Ok(20));
-            assert_eq!(a.validate(&next), Ok(20));
+            assert_eq!(a.validate(&stolen), Ok(Tick(20)));
+            assert_eq!(a.validate(&next), Ok(Tick(20)));
             leases = 2;
         }
         assert_eq!(settle(&mut [&mut a, &mut b]).leases, leases);
@@ -153,10 +164,10 @@ fn a_release_knows_its_bucket_by_the_version() {
 #[test]
 fn the_wheel_leaves_a_private_cell_alone() {
     model(6, [9, 10], |[mut a, b]| {
-        let registered = a.lease(1, 10);
+        let registered = a.lease(1, Tick(10));
         a.release(&registered).expect("held");
         let other = spawn(b, move |b| b.visit(&registered));
-        let again = a.lease(1, 10);
+        let again = a.lease(1, Tick(10));
         again.assert_reuses_cell_of(&registered);
         let (_, mut b) = other.join().unwrap();
         assert_eq!(b.visit(&again), Visit::Nothing);
@@ -172,13 +183,13 @@ fn the_wheel_leaves_a_private_cell_alone() {
 #[test]
 fn the_wheel_does_not_mix_two_lives() {
     model(3, [25, 25], |[mut a, b]| {
-        let registered = a.lease(1, 30);
+        let registered = a.lease(1, Tick(30));
         let other = spawn(b, move |b| b.visit(&registered));
         a.release(&registered).expect("held");
         let next = a.lease(2, NEXT_ERA);
         next.assert_reuses_cell_of(&registered);
         let (visited, mut b) = other.join().unwrap();
-        let stood = [Visit::Nothing, Visit::At(30), Visit::At(NEXT_ERA)];
+        let stood = [Visit::Nothing, Visit::At(Tick(30)), Visit::At(NEXT_ERA)];
         assert!(stood.contains(&visited), "{visited:?}");
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });
@@ -191,13 +202,15 @@ fn the_wheel_does_not_mix_two_lives() {
 fn a_renewal_by_key_does_not_take_the_era_of_the_next_life() {
     explore(3, "Slow", || {
         let [mut a, b] = workers(&table(1), Path::Slow, [1, 1]);
-        let held = a.lease(1, 10);
-        let other = spawn(b, move |b| b.renew(&held, 30).map(|lease| lease.deadline));
+        let held = a.lease(1, Tick(10));
+        let other = spawn(b, move |b| {
+            b.renew(&held, Tick(30)).map(|lease| lease.deadline)
+        });
         a.release(&held).expect("held");
         a.lease(2, NEXT_ERA);
         let (renewed, mut b) = other.join().unwrap();
         let over = Err(RenewalFailure::Ended(Ended::Expired));
-        assert!(renewed == Ok(30) || renewed == over, "{renewed:?}");
+        assert!(renewed == Ok(Tick(30)) || renewed == over, "{renewed:?}");
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });
 }

@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::table::InSession;
+use crate::types::Tick;
 
 const HOLDER: InSession = InSession {
     session: 5,
@@ -12,11 +13,11 @@ const HOLDER: InSession = InSession {
 impl Worker {
     /// `None` if the key is not free, or the case is not simple.
     fn grant_to_session(&mut self, raw: u128) -> Option<Lease> {
-        let ask = self.ask(raw, 10, false);
-        let stamp = Stamp::new::<Wide>(10);
+        let ask = self.ask(raw, Tick(10), false);
+        let stamp = Stamp::new::<Wide>(Tick(10));
         let Self { table, local, .. } = self;
         let granted = table.grant_in_session(local, &ask, HOLDER, &stamp)?;
-        Some(Lease::new(raw, granted, 10))
+        Some(Lease::new(raw, granted, Tick(10)))
     }
 
     /// Ends the lease as its guard does, or else as the end of the session does. False if the table
@@ -66,17 +67,17 @@ fn a_lease_in_a_session_ends_or_goes_to_its_queue() {
         model(3, [1, 1], move |[mut a, b]| {
             let held = a.grant_to_session(1).expect("the key is free");
             for _ in 0..neighbours {
-                a.lease(2, 50);
+                a.lease(2, Tick(50));
             }
             let other = spawn(b, |b| b.queue_session_lease(1));
             let ended = a.end_in_session(&held);
             let (queued, mut b) = other.join().unwrap();
             assert_ne!(ended, queued);
             if queued {
-                assert_eq!(a.grant(1, 30).err(), Some(Refused::Marked));
+                assert_eq!(a.grant(1, Tick(30)).err(), Some(Refused::Marked));
                 b.unmark(1);
             }
-            let next = a.lease(1, 30);
+            let next = a.lease(1, Tick(30));
             assert!(next.token > held.token, "I2");
             assert_eq!(settle(&mut [&mut a, &mut b]).leases, neighbours + 1);
         });
@@ -100,7 +101,7 @@ fn a_lease_in_a_session_moves_with_its_bucket() {
                 assert!(a.end_in_session(&held));
             }
             let ((), mut b) = helper.join().unwrap();
-            a.lease(1, 30);
+            a.lease(1, Tick(30));
             assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
         });
     }
@@ -112,7 +113,7 @@ fn a_lease_in_a_session_moves_with_its_bucket() {
 #[test]
 fn a_session_and_another_caller_exclude_each_other() {
     model(3, [1, 1], |[mut a, b]| {
-        let other = spawn(b, |b| b.grant(1, 30));
+        let other = spawn(b, |b| b.grant(1, Tick(30)));
         let held = a.grant_to_session(1);
         let (other, mut b) = other.join().unwrap();
         match (&held, &other) {

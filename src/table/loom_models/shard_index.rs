@@ -3,6 +3,7 @@
 use super::sweeps::{a_grant_is_refused_or_found, node_workers, set_gate, table_of};
 use super::*;
 use crate::routing::{Routing, ShardState, Span};
+use crate::types::Epoch;
 
 fn indexed_table() -> Arc<Small> {
     let routes = Routes::new(Routing::Hashed { slots: 1 }, 20, None);
@@ -17,7 +18,7 @@ impl Worker {
 
     /// Closes the gate, and says whether the index has a key.
     fn freeze_by_index(&mut self) -> bool {
-        set_gate(&self.table, 1, ShardState::Frozen);
+        set_gate(&self.table, Epoch(1), ShardState::Frozen);
         let keys = self.indexed_keys();
         for &key in &keys {
             let swept = self.table.sweep_key(&mut self.local, key);

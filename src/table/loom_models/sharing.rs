@@ -3,16 +3,17 @@
 use loom::sync::Mutex;
 
 use super::*;
+use crate::types::Tick;
 
 impl Worker {
-    fn share(&mut self, raw: u128, mode: Mode, deadline: u64) -> Result<Lease, Refused> {
+    fn share(&mut self, raw: u128, mode: Mode, deadline: Tick) -> Result<Lease, Refused> {
         let mut ask = self.ask(raw, deadline, false);
         ask.mode = mode;
         let Self { table, local, path } = self;
         let lease = |granted| Lease::new(raw, granted, deadline);
         if *path == Path::Fast {
             let stamp = Stamp::new::<Wide>(deadline).of_mode(mode);
-            let now = local.now;
+            let now = local.tick;
             let asked = (&ask, Checks::All(Given::Pinned));
             let is_live = |deadline| deadline > now;
             if let Some(granted) = table.grant_beside(local, asked, &stamp, is_live, || true) {
@@ -24,7 +25,7 @@ impl Worker {
 
     /// An exclusive lease as a replacement of a shared one.
     fn upgrade(&mut self, held: &Lease) -> Option<Lease> {
-        let (name, now) = (self.name(held), self.local.now);
+        let (name, now) = (self.name(held), self.local.tick);
         let terms = (Mode::Exclusive, held.deadline);
         let upgraded = self.table.upgrade(&mut self.local, &name, terms, || now);
         upgraded.map(|(lease, handle)| Lease {
@@ -42,10 +43,10 @@ impl Worker {
 #[test]
 fn no_lease_is_exclusive_beside_a_shared_one() {
     model(4, [1, 1], |[mut a, b]| {
-        let held = a.share(1, Mode::Shared, 10).expect("the key is free");
-        let other = spawn(b, |b| b.share(1, Mode::Shared, 10).is_ok());
+        let held = a.share(1, Mode::Shared, Tick(10)).expect("the key is free");
+        let other = spawn(b, |b| b.share(1, Mode::Shared, Tick(10)).is_ok());
         assert_eq!(a.release(&held), Ok(()));
-        let alone = a.grant(1, 10).is_ok();
+        let alone = a.grant(1, Tick(10)).is_ok();
         let (shared, mut b) = other.join().unwrap();
         assert!(alone != shared, "one of them, and only one");
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
@@ -59,9 +60,9 @@ fn no_lease_is_exclusive_beside_a_shared_one() {
 fn the_last_permit_is_granted_once() {
     model(4, [1, 1], |[mut a, b]| {
         let two = Mode::Permit { of: 2 };
-        a.share(1, two, 10).expect("the key is free");
-        let other = spawn(b, move |b| b.share(1, two, 10).is_ok());
-        let mine = a.share(1, two, 10).is_ok();
+        a.share(1, two, Tick(10)).expect("the key is free");
+        let other = spawn(b, move |b| b.share(1, two, Tick(10)).is_ok());
+        let mine = a.share(1, two, Tick(10)).is_ok();
         let (theirs, mut b) = other.join().unwrap();
         assert!(mine != theirs);
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(2, 0, 0));
@@ -76,9 +77,9 @@ fn the_last_permit_is_granted_once() {
 #[test]
 fn an_upgrade_replaces_the_shared_lease() {
     model(4, [1, 1], |[mut a, b]| {
-        let held = a.share(1, Mode::Shared, 10).expect("the key is free");
+        let held = a.share(1, Mode::Shared, Tick(10)).expect("the key is free");
         let other = spawn(b, |b| {
-            let shares = b.share(1, Mode::Shared, 10).is_ok();
+            let shares = b.share(1, Mode::Shared, Tick(10)).is_ok();
             let key = Key::from_raw(1);
             let (seen, _) = b.table.all_live(&mut b.local, key, b.table.hash(key));
             let modes: Vec<Mode> = seen.iter().map(|lease| lease.contents.mode.get()).collect();
@@ -102,14 +103,14 @@ fn an_upgrade_replaces_the_shared_lease() {
 fn an_upgrade_knows_of_what_comes_before_it() {
     for ends in [false, true] {
         model(4, [1, 1], move |[mut a, b]| {
-            let held = a.share(1, Mode::Shared, 10).expect("the key is free");
+            let held = a.share(1, Mode::Shared, Tick(10)).expect("the key is free");
             let name = a.name(&held);
             let other = spawn(b, move |b| {
                 if ends {
                     let key = (name.key, name.hash);
                     b.table.revoke(&mut b.local, key, name.token).is_ok()
                 } else {
-                    b.table.renew_by_key(&mut b.local, &name, 20).is_ok()
+                    b.table.renew_by_key(&mut b.local, &name, Tick(20)).is_ok()
                 }
             });
             let upgraded = a.upgrade(&held);
@@ -120,7 +121,7 @@ fn an_upgrade_knows_of_what_comes_before_it() {
                 (true, true) => None,
                 _ => Some(10),
             };
-            assert_eq!(until, expected);
+            assert_eq!(until, expected.map(Tick));
             let ended = settle(&mut [&mut a, &mut b]);
             assert_eq!(ended.leases, i64::from(until.is_some()));
         });
@@ -135,7 +136,7 @@ fn an_upgrade_knows_of_what_comes_before_it() {
 #[test]
 fn a_weaker_mode_and_a_mark_see_each_other() {
     model(4, [1, 1], |[mut a, b]| {
-        let held = a.lease(1, 10);
+        let held = a.lease(1, Tick(10));
         let other = spawn(b, |b| b.mark(1));
         let name = a.name(&held);
         let weaker = a.table.weaken(&mut a.local, &name, Mode::Shared);
@@ -157,13 +158,13 @@ fn a_weaker_mode_and_a_mark_see_each_other() {
 #[test]
 fn the_last_of_those_that_share_moves_the_queue_on() {
     model(2, [1; 3], |[mut a, b, mut c]| {
-        let first = a.share(1, Mode::Shared, 10).expect("the key is free");
-        let second = a.share(1, Mode::Shared, 10).expect("it is shared");
+        let first = a.share(1, Mode::Shared, Tick(10)).expect("the key is free");
+        let second = a.share(1, Mode::Shared, Tick(10)).expect("it is shared");
         let served = Arc::new(Mutex::new(false));
         let serve = |worker: &mut Worker, served: &Mutex<bool>| {
             let mut served = served.lock().unwrap();
             if !*served {
-                *served = worker.grant_head(1, 20).is_ok();
+                *served = worker.grant_head(1, Tick(20)).is_ok();
             }
         };
         let theirs = Arc::clone(&served);
@@ -178,7 +179,7 @@ fn the_last_of_those_that_share_moves_the_queue_on() {
             let mut lock = theirs.lock().unwrap();
             let marked = c.mark(1);
             if marked == Marked::Ended {
-                *lock = c.grant_head(1, 20).is_ok();
+                *lock = c.grant_head(1, Tick(20)).is_ok();
             }
             drop(lock);
             (marked, c)

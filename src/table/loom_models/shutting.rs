@@ -1,9 +1,10 @@
 //! Shutting and opening a table (`token_limit.rs`).
 
 use super::*;
+use crate::types::{Tick, Token};
 
 /// The key's lease, as a thread finds it.
-fn found(worker: &mut Worker, raw: u128) -> Option<u64> {
+fn found(worker: &mut Worker, raw: u128) -> Option<Token> {
     let (key, hash) = worker.hashed(raw);
     let found = worker.table.live(&mut worker.local, key, hash);
     found.ok().map(|found| found.contents.token)
@@ -15,7 +16,7 @@ fn shut(worker: &mut Worker) {
     assert_eq!(shut.flatten().next(), Some(true));
 }
 
-fn open(worker: &mut Worker, first: u64, last: u64) {
+fn open(worker: &mut Worker, first: Token, last: Token) {
     let (mut steps, tokens) = (Steps::default(), (first, last));
     let Worker { table, local, .. } = worker;
     let open = || table.open(local, &mut steps, tokens, last);
@@ -28,7 +29,7 @@ fn open(worker: &mut Worker, first: u64, last: u64) {
 #[test]
 fn no_lease_appears_in_a_table_that_is_shut() {
     model(3, [1, 1], |[mut a, b]| {
-        let other = spawn(b, |b| b.grant(1, 10));
+        let other = spawn(b, |b| b.grant(1, Tick(10)));
         shut(&mut a);
         let seen = found(&mut a, 1);
         let (granted, _b) = other.join().unwrap();
@@ -67,20 +68,23 @@ fn no_token_is_issued_in_a_table_that_is_shut() {
 fn a_token_is_of_the_block_before_or_of_the_one_after() {
     model(2, [1, 1], |[mut a, b]| {
         shut(&mut a);
-        open(&mut a, 1, 2);
+        open(&mut a, Token(1), Token(2));
         let other = spawn(b, |b: &mut Worker| {
-            let first = b.grant(1, 10);
-            let second = b.grant(3, 10);
-            [first, second].map(|granted| granted.map(|lease| lease.token).unwrap_or(0))
+            let first = b.grant(1, Tick(10));
+            let second = b.grant(3, Tick(10));
+            [first, second].map(|granted| granted.map(|lease| lease.token).unwrap_or(Token::NONE))
         });
         shut(&mut a);
         let seen = [found(&mut a, 1), found(&mut a, 3)];
-        open(&mut a, 100, 200);
+        open(&mut a, Token(100), Token(200));
         let (granted, _b) = other.join().unwrap();
         for (seen, token) in seen.into_iter().zip(granted) {
             match seen {
                 Some(seen) => assert_eq!(token, seen),
-                None => assert!(token == 0 || (100..=200).contains(&token), "{token}"),
+                None => assert!(
+                    token == Token::NONE || (Token(100)..=Token(200)).contains(&token),
+                    "{token}"
+                ),
             }
         }
     });

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::routing::{Gate, Record, Routing, ShardState, Span};
+use crate::types::{Epoch, Tick, Token};
 
 /// With one shard, which is open.
 fn node_table() -> Arc<Small> {
@@ -11,13 +12,13 @@ fn node_table() -> Arc<Small> {
 pub(super) fn table_of(routes: Option<Routes>) -> Arc<Small> {
     let table = Table::new(1, BucketHasher::new(&HashSeed::new(7)));
     let table = table.expect("memory").with_routes(routes);
-    set_gate(&table, 1, ShardState::Open);
+    set_gate(&table, Epoch(1), ShardState::Open);
     Arc::new(table)
 }
 
-pub(super) fn set_gate(table: &Small, epoch: u64, state: ShardState) {
+pub(super) fn set_gate(table: &Small, epoch: Epoch, state: ShardState) {
     let (routes, span) = (table.routes.as_ref().expect("a node"), Span::from(0));
-    let gate = Gate::open(epoch, 0, routes.counter_bits).with_state(state);
+    let gate = Gate::open(epoch, Token::NONE, routes.counter_bits).with_state(state);
     routes.change(&span, |map| {
         map.take(&span);
         map.insert(Record::new(span.clone(), gate));
@@ -27,7 +28,7 @@ pub(super) fn set_gate(table: &Small, epoch: u64, state: ShardState) {
 impl Worker {
     /// The lease, if the key is granted.
     pub(super) fn grant_on_node(&mut self, raw: u128) -> Option<Lease> {
-        let (ask, stamp) = (self.ask(raw, 10, false), Stamp::new::<Wide>(10));
+        let (ask, stamp) = (self.ask(raw, Tick(10), false), Stamp::new::<Wide>(Tick(10)));
         let Self { table, local, path } = self;
         let short = match path {
             Path::Fast => {
@@ -38,12 +39,12 @@ impl Worker {
             Path::Slow => ChainGrant::Neither,
         };
         let granted = short.granted().or_else(|| table.grant(local, &ask).ok())?;
-        Some(Lease::new(raw, granted, 10))
+        Some(Lease::new(raw, granted, Tick(10)))
     }
 
     /// Closes the gate, and says whether the scan has found the key 1.
     fn freeze(&mut self) -> bool {
-        set_gate(&self.table, 1, ShardState::Frozen);
+        set_gate(&self.table, Epoch(1), ShardState::Frozen);
         let sweep = || self.table.sweep(&mut self.local, 0..1, 0);
         let keys = self.table.scan_keys(sweep, |key, _| key.as_raw() == 1);
         !keys.expect("versions are left").is_empty()
@@ -108,7 +109,7 @@ fn no_token_of_an_old_epoch_follows_one_of_the_new() {
     on_each_path(5, |path| {
         let [mut a, b] = workers(&node_table(), path, [1, 1]);
         let granter = spawn(b, |b| b.grant_on_node(1));
-        set_gate(&a.table, 2, ShardState::Open);
+        set_gate(&a.table, Epoch(2), ShardState::Open);
         let first = a.grant_on_node(1);
         if let Some(lease) = &first {
             assert_eq!(a.release(lease), Ok(()));

@@ -14,6 +14,7 @@ use crate::sync::{AtomicU64, Ordering};
 use crate::table::cell::CELL_WORDS;
 use crate::table::layout::Layout;
 use crate::table::slab::Slab;
+use crate::types::Timestamp;
 
 const LINES: usize = 4;
 const WORD: usize = size_of::<u64>();
@@ -114,13 +115,13 @@ impl<L: Layout> Labels<L> {
     /// Labels a private cell. Of a name that does not fit, it keeps the length. False if there is
     /// no memory for it.
     #[inline(always)]
-    pub(super) fn write(&self, cell: u32, name: Option<&[u8]>, time: u64) -> bool {
+    pub(super) fn write(&self, cell: u32, name: Option<&[u8]>, time: Timestamp) -> bool {
         let Some(first) = self.line_or_new(0, cell) else {
             return false;
         };
         let length = name.map_or(0, |name| name.len() as u64 + 1);
         first[LENGTH].store(length, Ordering::Release);
-        first[TIME].store(time, Ordering::Release);
+        first[TIME].store(time.as_nanos(), Ordering::Release);
         match name {
             Some(name) if name.len() <= FIRST => store(&first[NAME..], name),
             Some(name) if Self::fits(name) => return self.write_long(cell, first, name),
@@ -164,16 +165,16 @@ impl<L: Layout> Labels<L> {
         }
     }
 
-    pub(super) fn time(&self, cell: u32) -> u64 {
+    pub(super) fn time(&self, cell: u32) -> Timestamp {
         let first = self.line(0, cell);
         first.map_or(super::UNKNOWN_TIME, |line| {
-            line[TIME].load(Ordering::Acquire)
+            Timestamp::from_nanos(line[TIME].load(Ordering::Acquire))
         })
     }
 
-    pub(super) fn set_time(&self, cell: u32, time: u64) {
+    pub(super) fn set_time(&self, cell: u32, time: Timestamp) {
         if let Some(first) = self.line(0, cell) {
-            first[TIME].store(time, Ordering::Release);
+            first[TIME].store(time.as_nanos(), Ordering::Release);
         }
     }
 

@@ -7,7 +7,7 @@ use crate::table::bucket::{DONE, FROZEN};
 use crate::table::cell::{DEAD, KILLED_EXPIRED};
 use crate::table::grant::{Opening, Walk};
 use crate::table::local::KEPT;
-use crate::types::Loss;
+use crate::types::{Loss, Tick, Token};
 
 /// Repeats the round so often that a cell lost in each would show. Returns how many cells were in
 /// use before and after.
@@ -51,7 +51,7 @@ fn the_end_of_the_first_cell_frees_the_dead_ones_behind_it() {
     });
     assert_none_lost(|bench| {
         let top = one_on_two_dead(bench);
-        bench.local.now += 10;
+        bench.local.tick += 10;
         assert_eq!(bench.visit(top), Visit::Nothing);
     });
 }
@@ -69,7 +69,7 @@ fn a_grant_to_a_queue_frees_the_dead_cells_before_the_first_live_one() {
         let cell = bench.table.cell(next.handle.cell());
         cell.set_state(cell.state::<Narrow>().with_tag(DEAD));
         bench.local.counters.add_end();
-        let ask = bench.ask_as_head(2, 0);
+        let ask = bench.ask_as_head(2, Token::NONE);
         let issued = bench.table.issue(&mut bench.local, &ask, false);
         assert!(issued.is_ok_and(|token| token > next.token));
         assert_eq!(bench.release(1, below), Ok(()));
@@ -92,14 +92,14 @@ fn taking_a_mark_away_frees_the_dead_cells_behind_it() {
 fn a_timer_that_is_stopped_is_no_timer_and_gives_its_cell_back() {
     assert_none_lost(|bench| {
         let due = Due::Session(1);
-        let timer = bench.table.timer(&mut bench.local, due, 10);
+        let timer = bench.table.timer(&mut bench.local, due, Tick(10));
         let (at, _) = timer.expect("a cell");
         bench.table.stop_timer(&mut bench.local, at);
-        bench.local.now = 20;
+        bench.local.tick = Tick(20);
         let visited = bench.table.visit(&mut bench.local, at);
         assert_eq!(visited, Visit::Nothing);
         assert!(bench.local.due.is_empty());
-        bench.local.now = 0;
+        bench.local.tick = Tick::ZERO;
     });
 }
 
@@ -122,12 +122,12 @@ fn a_cell_that_was_filled_in_for_nothing_is_free_and_dead() {
     bench.grant(1, 10);
     let next = bench.local.free.peek().expect("a cell");
     let cell = bench.table.cell(next);
-    cell.prepare::<Narrow>(&contents(7, 9, 5), Head::EMPTY);
+    cell.prepare::<Narrow>(&contents(7, Token(9), Tick(5)), Head::EMPTY);
     bench.table.reset_next(&bench.local);
     assert_eq!(bench.table.cell(next).state::<Narrow>().tag(), DEAD);
     let taken = bench.local.free.pop().expect("a cell");
     let cell = bench.table.cell(taken);
-    cell.prepare::<Narrow>(&contents(7, 9, 5), Head::EMPTY);
+    cell.prepare::<Narrow>(&contents(7, Token(9), Tick(5)), Head::EMPTY);
     bench.table.return_unused(&mut bench.local, taken);
     assert_eq!(bench.local.free.peek(), Some(taken), "it is given back");
     let visited = bench.table.visit(&mut bench.local, taken);
@@ -191,7 +191,7 @@ fn a_bucket_is_crowded_by_more_dead_cells_than_live_ones_and_four() {
                 assert_eq!(bench.mark(key), Marked::Yes);
             }
             bench.release_all(over);
-            let (ask, word) = (bench.ask(1_000, 10, 0), bench.word());
+            let (ask, word) = (bench.ask(1_000, 10, Token::NONE), bench.word());
             match bench.table.walk_for_grant(&bench.local, word, &ask) {
                 Walk::Free(Opening { crowded, .. }) => {
                     assert_eq!(crowded, dead > live + marks + 4, "{dead} on {live}");
@@ -215,7 +215,7 @@ fn the_end_of_a_lease_on_top_of_its_mark_is_noted() {
         let first = bench.grant(1, 10);
         assert_eq!(bench.mark(1), Marked::Yes);
         assert_eq!(bench.release(1, first), Ok(()));
-        let ask = bench.ask_as_head(1, 0);
+        let ask = bench.ask_as_head(1, Token::NONE);
         let granted = bench.table.grant(&mut bench.local, &ask).expect("admitted");
         bench.local.lease_ends.clear();
         end(&mut bench, granted);
@@ -225,12 +225,14 @@ fn the_end_of_a_lease_on_top_of_its_mark_is_noted() {
     };
     let by_handle = |bench: &mut Bench, granted| assert_eq!(bench.release(1, granted), Ok(()));
     let by_force = |bench: &mut Bench, _| {
-        let Name { key, hash, .. } = bench.name(1, 0);
-        let revoked = bench.table.revoke(&mut bench.local, (key, hash), 0);
+        let Name { key, hash, .. } = bench.name(1, Token::NONE);
+        let revoked = bench
+            .table
+            .revoke(&mut bench.local, (key, hash), Token::NONE);
         assert!(revoked.is_ok());
     };
     let by_time = |bench: &mut Bench, granted: Granted| {
-        bench.local.now += 10;
+        bench.local.tick += 10;
         assert_eq!(bench.visit(granted), Visit::Nothing);
     };
     ends(by_handle, Loss::Released);
@@ -245,9 +247,9 @@ fn the_wheel_leaves_the_leases_of_an_observed_manager_to_their_queues() {
     bench.local.observed = true;
     let granted = bench.grant(1, 10);
     let Name { key, hash, .. } = bench.name(1, granted.token);
-    bench.local.now = 10;
+    bench.local.tick = Tick(10);
     let visited = bench.visit(granted);
-    assert_eq!(visited, Visit::At(11), "it may be renewed until then");
+    assert_eq!(visited, Visit::At(Tick(11)), "it may be renewed until then");
     assert_eq!(bench.local.due, [Due::KeyQueue { key, hash }]);
     assert_eq!(bench.leases(), 1);
 }
@@ -280,7 +282,7 @@ fn a_kill_in_a_bucket_that_is_done_leaves_the_cell_to_the_thread_that_frees_the_
     let moved = word.with_head(Head::EMPTY);
     assert!(bench.table.newest().at(0).change(BucketWord::UNINIT, moved));
     assert!(old.at(0).change(word, word.with_flag(DONE)));
-    let (at, hash) = (held.handle.cell(), bench.name(1, 0).hash);
+    let (at, hash) = (held.handle.cell(), bench.name(1, Token::NONE).hash);
     let state = bench.table.cell(at).state::<Narrow>();
     let local = &mut bench.local;
     assert!(bench.table.kill(local, hash, at, state, KILLED_EXPIRED));
@@ -302,7 +304,7 @@ fn as_many_cells_as_may_be_out_are_and_no_more() {
 fn a_lease_that_is_over_is_ended_and_not_marked() {
     let mut bench = Bench::new(1);
     bench.grant(1, 10);
-    bench.local.now = 10;
+    bench.local.tick = Tick(10);
     assert_eq!((bench.mark(1), bench.leases()), (Marked::Free, 0));
 }
 
@@ -315,7 +317,7 @@ fn marks_that_are_taken_away_under_others_do_not_pile_up() {
             assert_eq!(bench.mark(key), Marked::Yes);
             bench.unmark(1 - key);
         }
-        let Name { key, hash, .. } = bench.name(1, 0);
+        let Name { key, hash, .. } = bench.name(1, Token::NONE);
         assert!(bench.table.find(&mut bench.local, key, hash).is_ok());
         bench.unmark(1);
     });

@@ -1,10 +1,11 @@
 //! Rule M: the hints in the word of a bucket.
 
 use super::*;
+use crate::types::Token;
 
 /// As the engine does it: the fast path first.
 fn grant(bench: &mut Bench, key: u128) -> Option<Granted> {
-    let ask = bench.ask(key, 10, 0);
+    let ask = bench.ask(key, 10, Token::NONE);
     match bench.grant_chain(&ask, |_| true) {
         ChainGrant::Neither => bench.table.grant(&mut bench.local, &ask).ok(),
         answer => answer.granted(),
@@ -24,7 +25,7 @@ fn a_lease_has_its_hint_again_when_the_one_in_front_has_ended() {
     bench.grant(0, 10);
     let alone = bench.word().head();
     assert!(alone.is_alone());
-    assert!((1..100).any(|key| alone.suggests(bench.name(key, 0).hash)));
+    assert!((1..100).any(|key| alone.suggests(bench.name(key, Token::NONE).hash)));
     for key in 1..100 {
         let granted = grant(&mut bench, key).expect("free");
         assert!(bench.word().head().is_clear());
@@ -65,7 +66,7 @@ fn hints_stay_true_and_hide_no_mark() {
         for _ in 0..100 {
             let key = random.u128(0..3);
             let (held, marked) = &mut keys[key as usize];
-            let mut ask = bench.ask(key, 10, 0);
+            let mut ask = bench.ask(key, 10, Token::NONE);
             let Bench { table, local } = &mut bench;
             match (random.u8(0..5), *held) {
                 (0, _) => assert!(table.rebuild_bucket(local, ask.hash)),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::*;
 use crate::sync::Ordering;
 use crate::table::local::{BATCH, FreeCells, KEPT};
-use crate::types::Loss;
+use crate::types::{Loss, Tick, Timestamp, Token};
 
 fn local() -> Local {
     Bench::new(1).local
@@ -59,14 +59,20 @@ fn a_thread_counts_what_it_has_granted_and_ended() {
 #[test]
 fn a_deadline_is_remembered_for_one_tick_and_one_ttl() {
     let ttl = Duration::new(3, 5);
-    let last = LastStamp::new(70, ttl, Stamp::default(), 0);
+    let last = LastStamp::new(Timestamp::from_nanos(70), ttl, Stamp::default(), 0);
     assert_eq!(last.ttl(), ttl);
-    assert!(!last.is_of(70, ttl + Duration::from_secs(1 << 34)));
-    assert!(!LastStamp::default().is_of(0, Duration::MAX));
-    assert!(last.is_of(70, ttl));
-    assert!(!last.is_of(71, ttl) && !last.is_of(70, Duration::new(4, 5)));
-    assert!(!last.is_of(70, Duration::new(3, 6)));
-    assert!(!LastStamp::default().is_of(0, Duration::ZERO));
+    assert!(!last.is_of(
+        Timestamp::from_nanos(70),
+        ttl + Duration::from_secs(1 << 34)
+    ));
+    assert!(!LastStamp::default().is_of(Timestamp::ZERO, Duration::MAX));
+    assert!(last.is_of(Timestamp::from_nanos(70), ttl));
+    assert!(
+        !last.is_of(Timestamp::from_nanos(71), ttl)
+            && !last.is_of(Timestamp::from_nanos(70), Duration::new(4, 5))
+    );
+    assert!(!last.is_of(Timestamp::from_nanos(70), Duration::new(3, 6)));
+    assert!(!LastStamp::default().is_of(Timestamp::ZERO, Duration::ZERO));
 }
 
 #[test]
@@ -78,11 +84,11 @@ fn unfinished_work_of_an_operation_is_deferred() {
         |local| {
             local.moved.push(Moved {
                 cell: 1,
-                deadline: 1,
+                deadline: Tick(1),
             });
         },
         |local| {
-            let end = LeaseEnd::new(&contents(1, 1, 1), 1, Loss::Expired);
+            let end = LeaseEnd::new(&contents(1, Token(1), Tick(1)), 1, Loss::Expired);
             local.lease_ends.push(end);
         },
         |local| local.add_due(Due::Session(1)),
@@ -138,7 +144,12 @@ fn a_token_up_to_the_last_of_its_bucket_is_over_and_a_later_one_was_never_grante
 fn each_class_of_hashes_has_its_leases_and_its_last_token() {
     let mut bench = Bench::new(256);
     let held: Vec<_> = (0..16)
-        .map(|key| (bench.name(key, 0).hash, bench.grant(key, 10).token))
+        .map(|key| {
+            (
+                bench.name(key, Token::NONE).hash,
+                bench.grant(key, 10).token,
+            )
+        })
         .collect();
     let (table, local) = (&bench.table, &mut bench.local);
     for buckets in [256, 16, 1] {
@@ -156,7 +167,7 @@ fn each_class_of_hashes_has_its_leases_and_its_last_token() {
                 assert_eq!(leases.len(), its.len(), "class {class} of {bits} bits");
                 assert!(leases.iter().all(|lease| is_its(table.hash(lease.key))));
                 seen += leases.len();
-                let last = its.iter().map(|lease| lease.1).max().unwrap_or(0);
+                let last = its.iter().map(|lease| lease.1).max().unwrap_or(Token::NONE);
                 let newest = table.newest_token(local, class, bits);
                 // Others of the same buckets count, and each move adds a little.
                 let is_exact = buckets == 256 && bits <= 8;

@@ -4,6 +4,7 @@ use super::token_limit::{open, shut};
 use super::*;
 use crate::sync::Ordering;
 use crate::table::bucket::REBUILD;
+use crate::types::Token;
 
 /// A table of so many buckets, which may be fewer, and cells that threads have.
 fn sized(buckets: usize, cells_out: usize) -> Bench {
@@ -61,7 +62,7 @@ fn a_resize_that_can_not_be_had_is_not_wanted() {
     assert!(!bench.table.wants_resize() && !bench.local.resized);
     assert_eq!(bench.table.size(), (64, false));
     // The next operation that comes by tries again.
-    let tokens = (1_000, MAX_TOKEN);
+    let tokens = (Token(1_000), MAX_TOKEN);
     open(&mut bench, tokens, MAX_TOKEN);
     bench.table.keep_sized(&mut bench.local);
     assert_eq!(bench.table.size(), (32, true));
@@ -130,7 +131,7 @@ fn a_bucket_that_has_moved_goes_on_above_its_last_token() {
         assert!(bench.table.resize(&bench.table.newest(), buckets));
         while bench.table.help_resize(&mut bench.local, 64) {}
         for (key, token) in (0..).zip(tokens) {
-            let (class, bits) = (bench.name(key, 0).hash as usize, buckets.ilog2());
+            let (class, bits) = (bench.name(key, Token::NONE).hash as usize, buckets.ilog2());
             let class = class & (buckets - 1);
             let newest = bench.table.newest_token(&mut bench.local, class, bits);
             assert!(newest > token, "{newest} after {token}");

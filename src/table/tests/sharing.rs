@@ -1,16 +1,17 @@
 //! Leases that can share a key.
 
 use super::*;
+use crate::types::{OwnerId, Tick, Token};
 
 const KEY: u128 = 1;
 
 impl Bench {
     fn share(&mut self, mode: Mode, ttl: u64) -> Result<Granted, Refused> {
-        let mut ask = self.ask(KEY, ttl, 0);
+        let mut ask = self.ask(KEY, ttl, Token::NONE);
         ask.mode = mode;
         // The fast path and the long one agree.
         let stamp = Stamp::new::<Narrow>(ask.deadline).of_mode(mode);
-        let now = self.local.now;
+        let now = self.local.tick;
         let short = self.table.grant_beside(
             &mut self.local,
             (&ask, Checks::All(Given::Pinned)),
@@ -21,8 +22,8 @@ impl Bench {
         short.map_or_else(|| self.table.grant(&mut self.local, &ask), Ok)
     }
 
-    fn held(&mut self) -> Vec<(u64, Mode)> {
-        let name = self.name(KEY, 0);
+    fn held(&mut self) -> Vec<(Token, Mode)> {
+        let name = self.name(KEY, Token::NONE);
         let (found, _) = self.table.all_live(&mut self.local, name.key, name.hash);
         let found = found.iter().map(|lease| &lease.contents);
         found.map(|lease| (lease.token, lease.mode.get())).collect()
@@ -35,7 +36,7 @@ fn shared_leases_coexist_and_conflict_with_others() {
     let [short, long] = [10, 100].map(|ttl| bench.share(Mode::Shared, ttl).expect("free"));
     assert!(long.token > short.token);
     for _ in 0..2 {
-        let refused = bench.grant_at_least(KEY, 10, 0);
+        let refused = bench.grant_at_least(KEY, 10, Token::NONE);
         assert!(
             matches!(refused, Err(Refused::Held(held)) if held.token == long.token),
             "the one that lasts longest is reported: {refused:?}"
@@ -44,11 +45,11 @@ fn shared_leases_coexist_and_conflict_with_others() {
         assert!(matches!(permit, Err(Refused::Held(_))));
     }
     // One expires, deep in the chain; the other stays.
-    bench.local.now = 10;
+    bench.local.tick = Tick(10);
     assert_eq!(bench.visit(short), Visit::Nothing);
     assert_eq!(bench.leases(), 1);
     assert_eq!(bench.release(KEY, short), Err(Ended::Expired));
-    assert!(bench.grant_at_least(KEY, 10, 0).is_err());
+    assert!(bench.grant_at_least(KEY, 10, Token::NONE).is_err());
     assert_eq!(bench.release(KEY, long), Ok(()));
     let alone = bench.grant(KEY, 10);
     assert!(bench.share(Mode::Shared, 10).is_err());
@@ -92,7 +93,7 @@ fn permits_are_counted_and_those_that_are_over_are_not() {
     assert!(matches!(refused, Err(Refused::Held(held)) if held.token == first.token));
     let more = bench.share(Mode::Permit { of: 4 }, 5);
     assert!(more.is_ok(), "as it sees it");
-    bench.local.now = 20;
+    bench.local.tick = Tick(20);
     let last = bench.share(three, 50).expect("two are over");
     assert_eq!(last.handle.mode::<Narrow>(), three);
     assert!(matches!(bench.share(three, 50), Err(Refused::Held(_))));
@@ -112,10 +113,10 @@ fn copies_have_the_modes_of_their_leases() {
         let (gone, mode) = held.remove(round % held.len());
         assert_eq!(bench.release(KEY, gone), Ok(()));
         held.push((bench.share(mode, 400).expect("shared"), mode));
-        let expected: Vec<(u64, Mode)> =
+        let expected: Vec<(Token, Mode)> =
             held.iter().map(|lease| (lease.0.token, lease.1)).collect();
         assert_eq!(bench.held(), expected);
-        assert!(bench.grant_at_least(KEY, 10, 0).is_err());
+        assert!(bench.grant_at_least(KEY, 10, Token::NONE).is_err());
     }
     assert_eq!(bench.leases(), 4);
 }
@@ -145,7 +146,7 @@ fn the_queue_holds_the_leases_of_a_crowd() {
 #[test]
 fn an_upgrade_replaces_a_lease_that_is_alone() {
     let mut bench = Bench::new(1);
-    let start = bench.local.now;
+    let start = bench.local.tick;
     let upgrade = |bench: &mut Bench, token, mode, tick| {
         let name = bench.name(KEY, token);
         let Bench { table, local } = bench;
@@ -164,7 +165,7 @@ fn an_upgrade_replaces_a_lease_that_is_alone() {
     let alone = upgrade(&mut bench, first.token, Mode::IntentionExclusive, 119);
     let alone = alone.expect("it is the only one");
     assert!(alone.token > second.token);
-    assert_eq!((alone.deadline, alone.owner), (start + 120, 1));
+    assert_eq!((alone.deadline, alone.owner), (start + 120, OwnerId(1)));
     let both = Mode::SharedIntentionExclusive;
     assert_eq!(bench.held(), [(alone.token, both)]);
     assert_eq!(upgrade(&mut bench, first.token, Mode::Exclusive, 1), None);
@@ -181,7 +182,7 @@ fn an_upgrade_behind_another_lease_is_never_released_by_the_word_of_its_grant() 
     let name = bench.name(KEY, held.token);
     // The copy turns the chain round.
     let Bench { table, local } = &mut bench;
-    let upgraded = table.upgrade(local, &name, (Mode::Exclusive, 100), || 0);
+    let upgraded = table.upgrade(local, &name, (Mode::Exclusive, Tick(100)), || Tick::ZERO);
     (
         Contents {
             token: held.token,

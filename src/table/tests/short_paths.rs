@@ -3,6 +3,7 @@
 use super::*;
 use crate::table::grant::FEW;
 use crate::table::renew::Wanted;
+use crate::types::{Tick, Token};
 
 /// Rule 1, without a walk.
 #[test]
@@ -11,20 +12,23 @@ fn an_empty_bucket_is_granted_on_the_fast_path_up_to_its_last_version() {
     let first = bench.grant(1, 10);
     assert_eq!(bench.release(1, first), Ok(()));
     let limit = bench.local.array.version_limit;
-    let stamp = Stamp::new::<Narrow>(10);
+    let stamp = Stamp::new::<Narrow>(Tick(10));
     let grant = |bench: &mut Bench, at_least| {
         let ask = bench.ask(1, 10, at_least);
         let Bench { table, local } = bench;
         table.grant_if_empty(local, (&ask, Checks::Unnoted), &stamp)
     };
     for token in 2..=limit {
-        assert!(grant(&mut bench, token + 1).is_none());
-        let granted = grant(&mut bench, token).expect("an empty bucket");
-        assert_eq!(granted.token, token);
-        assert!(grant(&mut bench, token).is_none(), "it is not empty");
+        assert!(grant(&mut bench, Token(token + 1)).is_none());
+        let granted = grant(&mut bench, Token(token)).expect("an empty bucket");
+        assert_eq!(granted.token, Token(token));
+        assert!(grant(&mut bench, Token(token)).is_none(), "it is not empty");
         assert_eq!(bench.release(1, granted), Ok(()));
     }
-    assert!(grant(&mut bench, 0).is_none(), "no version is left");
+    assert!(
+        grant(&mut bench, Token::NONE).is_none(),
+        "no version is left"
+    );
 }
 
 #[test]
@@ -35,9 +39,9 @@ fn a_bucket_with_a_few_leases_is_looked_through_on_the_fast_path() {
             bench.grant(key, 10);
         }
         bench.grant(100, 10);
-        let live = |deadline| deadline > 0;
+        let live = |deadline| deadline > Tick::ZERO;
         for key in 0..few {
-            let ask = bench.ask(key, 10, 0);
+            let ask = bench.ask(key, 10, Token::NONE);
             let is_seen = few - key < FEW as u128;
             match bench.grant_chain(&ask, live) {
                 ChainGrant::Held(held) => assert!(is_seen && held.key == ask.key),
@@ -48,14 +52,14 @@ fn a_bucket_with_a_few_leases_is_looked_through_on_the_fast_path() {
             let over = bench.grant_chain(&ask, |_| false);
             assert!(matches!(over, ChainGrant::Neither));
         }
-        let ask = bench.ask(1_000, 10, 0);
+        let ask = bench.ask(1_000, 10, Token::NONE);
         // The last cell is not read if its fingerprint is another (rule M).
-        let oldest = Head::over(Head::EMPTY, 1, bench.name(0, 0).hash);
+        let oldest = Head::over(Head::EMPTY, 1, bench.name(0, Token::NONE).hash);
         let most = FEW as u128 + u128::from(oldest.rules_out(ask.hash));
         let last = bench.word().version();
         match bench.grant_chain(&ask, live) {
             ChainGrant::Granted(granted, _) => {
-                assert!(few < most && granted.token == last + 1);
+                assert!(few < most && granted.token == Token(last + 1));
             }
             other => assert!(few >= most, "{other:?} beside {few}"),
         }
@@ -69,8 +73,8 @@ fn a_lease_is_released_by_key_on_the_fast_path_if_it_is_live_and_the_one_that_is
     let name = bench.name(1, granted.token);
     let wrong = bench.name(1, granted.token + 1);
     let other = bench.name(2, granted.token);
-    let live = |deadline| deadline == 10;
-    let mut release = |name, is_live: fn(u64) -> bool| {
+    let live = |deadline| deadline == Tick(10);
+    let mut release = |name, is_live: fn(Tick) -> bool| {
         bench
             .table
             .release_by_key_fast(&mut bench.local, name, is_live)
@@ -118,10 +122,10 @@ fn a_handle_validates_its_lease_without_a_look_up() {
     let name = bench.name(1, granted.token);
     let by_handle =
         |bench: &Bench, name: &Name| bench.table.deadline_by_handle(granted.handle, name);
-    assert_eq!(by_handle(&bench, &name), Some((10, granted.handle)));
+    assert_eq!(by_handle(&bench, &name), Some((Tick(10), granted.handle)));
     let mut renewed = granted;
-    assert_eq!(bench.renew(1, &mut renewed, 20), Ok(20));
-    assert_eq!(by_handle(&bench, &name), Some((20, renewed.handle)));
+    assert_eq!(bench.renew(1, &mut renewed, 20), Ok(Tick(20)));
+    assert_eq!(by_handle(&bench, &name), Some((Tick(20), renewed.handle)));
     assert_eq!(by_handle(&bench, &bench.name(1, granted.token + 1)), None);
     assert_eq!(by_handle(&bench, &bench.name(2, granted.token)), None);
     assert_eq!(bench.release(1, renewed), Ok(()));
@@ -135,7 +139,7 @@ fn a_handle_validates_its_lease_without_a_look_up() {
 /// Rule 3.
 #[test]
 fn a_renewal_is_wanted_of_a_live_lease_that_ends_before() {
-    let wanted = (5, 10);
+    let wanted = (Tick(5), Tick(10));
     for (deadline, met, later) in [
         (4, false, None),
         (5, false, None),
@@ -144,11 +148,15 @@ fn a_renewal_is_wanted_of_a_live_lease_that_ends_before() {
         (10, true, None),
         (11, true, None),
     ] {
-        assert_eq!(wanted.is_met_by(deadline), met, "{deadline}");
-        assert_eq!(wanted.later_than(deadline), later, "{deadline}");
+        assert_eq!(wanted.is_met_by(Tick(deadline)), met, "{deadline}");
+        assert_eq!(
+            wanted.later_than(Tick(deadline)),
+            later.map(Tick),
+            "{deadline}"
+        );
     }
-    let over = (10, 10);
-    assert!(!over.is_met_by(10) && over.later_than(10).is_none());
+    let over = (Tick(10), Tick(10));
+    assert!(!over.is_met_by(Tick(10)) && over.later_than(Tick(10)).is_none());
     assert_eq!(wanted.ticks(), wanted);
 }
 
@@ -157,48 +165,72 @@ fn a_handle_renews_its_lease_where_it_stands() {
     let mut bench = Bench::new(1);
     let granted = bench.grant(1, 100);
     let name = bench.name(1, granted.token);
-    let renew = |bench: &Bench, handle, name: &Name, wanted: (u64, u64)| {
+    let renew = |bench: &Bench, handle, name: &Name, wanted: (Tick, Tick)| {
         bench.table.renew_fast(handle, name, &wanted)
     };
-    let (deadline, handle) = renew(&bench, granted.handle, &name, (0, 200)).expect("live");
-    assert_eq!(deadline, 200);
+    let (deadline, handle) =
+        renew(&bench, granted.handle, &name, (Tick::ZERO, Tick(200))).expect("live");
+    assert_eq!(deadline, Tick(200));
     // Never back, and not a word is written.
-    assert_eq!(renew(&bench, handle, &name, (0, 50)), Some((200, handle)));
+    assert_eq!(
+        renew(&bench, handle, &name, (Tick::ZERO, Tick(50))),
+        Some((Tick(200), handle))
+    );
     let old = granted.handle;
-    assert_eq!(renew(&bench, old, &name, (0, 150)), Some((200, handle)));
+    assert_eq!(
+        renew(&bench, old, &name, (Tick::ZERO, Tick(150))),
+        Some((Tick(200), handle))
+    );
     assert!(
-        renew(&bench, old, &name, (200, 300)).is_none(),
+        renew(&bench, old, &name, (Tick(200), Tick(300))).is_none(),
         "it is over"
     );
     let far = 2 << Narrow::ERA_SHIFT;
-    assert!(renew(&bench, old, &name, (0, far)).is_none(), "another era");
+    assert!(
+        renew(&bench, old, &name, (Tick::ZERO, Tick(far))).is_none(),
+        "another era"
+    );
     let (wrong, other) = (bench.name(1, name.token + 1), bench.name(2, name.token));
-    assert!(renew(&bench, old, &wrong, (0, 300)).is_none());
-    assert!(renew(&bench, old, &other, (0, 300)).is_none());
-    assert_eq!(bench.validate(1, name.token), Ok(200));
+    assert!(renew(&bench, old, &wrong, (Tick::ZERO, Tick(300))).is_none());
+    assert!(renew(&bench, old, &other, (Tick::ZERO, Tick(300))).is_none());
+    assert_eq!(bench.validate(1, name.token), Ok(Tick(200)));
 }
 
 #[test]
 fn a_handle_that_saw_the_last_state_renews_by_one_change() {
     let mut bench = Bench::new(1);
     let granted = bench.grant(1, 100);
-    let (key, token) = (bench.name(1, 0).key, granted.token);
+    let (key, token) = (bench.name(1, Token::NONE).key, granted.token);
     let table = &bench.table;
-    assert!(table.is_unchanged(granted.handle, key, token, 100));
-    assert!(!table.is_unchanged(granted.handle, key, token, 101));
-    assert!(!table.is_unchanged(granted.handle, key, token + 1, 0));
-    assert!(!table.is_unchanged(granted.handle, bench.name(2, 0).key, token, 0));
-    let renew = |handle, wanted: (u64, u64)| table.renew_unchanged(handle, key, token, &wanted);
-    assert_eq!(renew(granted.handle, (0, 100)), None, "not later");
-    assert_eq!(renew(granted.handle, (100, 200)), None, "over");
-    let (deadline, handle) = renew(granted.handle, (0, 200)).expect("as it was seen");
-    assert_eq!(deadline, 200);
-    assert!(table.is_unchanged(handle, key, token, 200));
-    assert!(!table.is_unchanged(granted.handle, key, token, 0));
-    assert_eq!(renew(granted.handle, (0, 300)), None, "an older state");
+    assert!(table.is_unchanged(granted.handle, key, token, Tick(100)));
+    assert!(!table.is_unchanged(granted.handle, key, token, Tick(101)));
+    assert!(!table.is_unchanged(granted.handle, key, token + 1, Tick::ZERO));
+    assert!(!table.is_unchanged(
+        granted.handle,
+        bench.name(2, Token::NONE).key,
+        token,
+        Tick::ZERO
+    ));
+    let renew = |handle, wanted: (Tick, Tick)| table.renew_unchanged(handle, key, token, &wanted);
     assert_eq!(
-        renew(handle, (0, 300)).map(|(deadline, _)| deadline),
-        Some(300)
+        renew(granted.handle, (Tick::ZERO, Tick(100))),
+        None,
+        "not later"
+    );
+    assert_eq!(renew(granted.handle, (Tick(100), Tick(200))), None, "over");
+    let (deadline, handle) =
+        renew(granted.handle, (Tick::ZERO, Tick(200))).expect("as it was seen");
+    assert_eq!(deadline, Tick(200));
+    assert!(table.is_unchanged(handle, key, token, Tick(200)));
+    assert!(!table.is_unchanged(granted.handle, key, token, Tick::ZERO));
+    assert_eq!(
+        renew(granted.handle, (Tick::ZERO, Tick(300))),
+        None,
+        "an older state"
+    );
+    assert_eq!(
+        renew(handle, (Tick::ZERO, Tick(300))).map(|(deadline, _)| deadline),
+        Some(Tick(300))
     );
 }
 
@@ -209,28 +241,34 @@ fn a_lease_among_the_first_of_its_bucket_is_found_and_renewed_by_key() {
     for (key, granted) in (0..).zip(&held) {
         let name = bench.name(key, granted.token);
         let is_seen = held.len() - key as usize <= FEW;
-        let live = |bench: &Bench, is_live: fn(u64) -> bool| {
+        let live = |bench: &Bench, is_live: fn(Tick) -> bool| {
             let of = (name.key, name.hash);
             bench.table.live_fast(&bench.local, of, FEW, is_live)
         };
-        let found = live(&bench, |deadline| deadline == 100);
+        let found = live(&bench, |deadline| deadline == Tick(100));
         assert_eq!(
             found.map(|found| found.token),
             is_seen.then_some(name.token)
         );
         assert!(live(&bench, |_| false).is_none());
-        let renew = |name: &Name, wanted: (u64, u64)| {
+        let renew = |name: &Name, wanted: (Tick, Tick)| {
             bench.table.renew_by_key_fast(&bench.local, name, &wanted)
         };
         let wrong = bench.name(key, granted.token + 1);
-        assert_eq!(renew(&wrong, (0, 200)), None);
-        assert_eq!(renew(&name, (100, 200)), None, "over");
-        assert_eq!(renew(&name, (0, 50)), is_seen.then_some(100));
-        assert_eq!(renew(&name, (0, 200)), is_seen.then_some(200));
+        assert_eq!(renew(&wrong, (Tick::ZERO, Tick(200))), None);
+        assert_eq!(renew(&name, (Tick(100), Tick(200))), None, "over");
+        assert_eq!(
+            renew(&name, (Tick::ZERO, Tick(50))),
+            is_seen.then_some(Tick(100))
+        );
+        assert_eq!(
+            renew(&name, (Tick::ZERO, Tick(200))),
+            is_seen.then_some(Tick(200))
+        );
         let next_era = 2 << Narrow::ERA_SHIFT;
-        assert_eq!(renew(&name, (0, next_era)), None);
+        assert_eq!(renew(&name, (Tick::ZERO, Tick(next_era))), None);
         let deadline = if is_seen { 200 } else { 100 };
-        assert_eq!(bench.validate(key, name.token), Ok(deadline));
+        assert_eq!(bench.validate(key, name.token), Ok(Tick(deadline)));
     }
 }
 
@@ -238,7 +276,7 @@ fn a_lease_among_the_first_of_its_bucket_is_found_and_renewed_by_key() {
 fn a_renewal_never_shortens() {
     let mut bench = Bench::new(4);
     let mut held = bench.grant(1, 100);
-    assert_eq!(bench.renew(1, &mut held, 1), Ok(100));
+    assert_eq!(bench.renew(1, &mut held, 1), Ok(Tick(100)));
 }
 
 #[test]
@@ -248,11 +286,17 @@ fn a_renewal_by_key_returns_the_current_cell_and_state() {
     let name = bench.name(1, granted.token);
     let later = (2 << Narrow::ERA_SHIFT) + 10;
     for (now, wanted) in [(0, 200), (150, 600), (590, later)] {
-        bench.local.now = now;
-        let renewed = bench.table.renew_by_key(&mut bench.local, &name, wanted);
+        bench.local.tick = Tick(now);
+        let renewed = bench
+            .table
+            .renew_by_key(&mut bench.local, &name, Tick(wanted));
         let (deadline, handle) = renewed.expect("live");
-        assert_eq!(deadline, wanted);
-        assert!(bench.table.is_unchanged(handle, name.key, name.token, 0));
+        assert_eq!(deadline, Tick(wanted));
+        assert!(
+            bench
+                .table
+                .is_unchanged(handle, name.key, name.token, Tick::ZERO)
+        );
     }
 }
 
@@ -264,8 +308,11 @@ fn a_deadline_out_of_all_bounds_is_refused() {
     let name = bench.name(1, granted.token);
     let mut renew = |deadline| bench.table.renew_by_key(&mut bench.local, &name, deadline);
     let far = 3 << Narrow::ERA_SHIFT;
-    assert_eq!(renew(far).err(), Some(RenewalFailure::NoMemory));
-    assert_eq!(renew(200).map(|(deadline, _)| deadline), Ok(200));
+    assert_eq!(renew(Tick(far)).err(), Some(RenewalFailure::NoMemory));
+    assert_eq!(
+        renew(Tick(200)).map(|(deadline, _)| deadline),
+        Ok(Tick(200))
+    );
 }
 
 /// A lease from a short walk is valid only while its bucket is unchanged.

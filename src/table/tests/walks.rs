@@ -7,6 +7,7 @@ use super::*;
 use crate::sync::{AtomicBool, Ordering};
 use crate::table::bucket::{NORMAL, REBUILD};
 use crate::table::cell::DEAD;
+use crate::types::{OwnerId, Tick, Token};
 
 const KEY: u128 = 1;
 const FIRST: u128 = 2;
@@ -18,7 +19,7 @@ fn led_in_circles<R: Send>(
     walk: impl FnOnce(&Small, &mut Local, Name, BucketWord<Narrow>) -> R + Send,
 ) -> R {
     let mut bench = Bench::new(1);
-    let name = bench.name(KEY, 1);
+    let name = bench.name(KEY, Token(1));
     let first = bench.grant(FIRST, 10);
     let mut dead = || bench.local.free.pop().expect("a cell");
     let (one, other) = (dead(), dead());
@@ -28,8 +29,13 @@ fn led_in_circles<R: Send>(
             cell.state::<Narrow>().tag() == DEAD,
             at != first.handle.cell()
         );
-        let key = bench.name(FIRST, 0).key;
-        cell.fill(key, 1, &Stamp::new::<Narrow>(10), Head::plain(next));
+        let key = bench.name(FIRST, Token::NONE).key;
+        cell.fill(
+            key,
+            OwnerId(1),
+            &Stamp::new::<Narrow>(Tick(10)),
+            Head::plain(next),
+        );
     }
     let array = bench.table.newest();
     let bucket = array.bucket(name.hash);
@@ -90,9 +96,9 @@ fn a_look_up_that_is_led_in_circles_begins_anew() {
 
 #[test]
 fn a_grant_and_a_mark_that_are_led_in_circles_come_to_an_end() {
-    let ask = Bench::new(1).ask(KEY, 10, 0);
+    let ask = Bench::new(1).ask(KEY, 10, Token::NONE);
     let granted = led_in_circles(NORMAL, |table, local, _, _| table.grant(local, &ask));
-    assert!(granted.is_ok_and(|granted| granted.token > 1));
+    assert!(granted.is_ok_and(|granted| granted.token > Token(1)));
     led_in_circles(NORMAL, |table, local, name, _| {
         let first = crate::Key::from_raw(FIRST);
         // The lease is found before the cycle, but the count of dead cells runs into it.
@@ -139,7 +145,7 @@ fn a_long_chain_is_walked_to_its_end() {
     assert_eq!(found.leases.len(), 100);
     assert_eq!(bench.mark(0), Marked::Yes);
     held.extend(grant_deep(&mut bench, 100..150));
-    bench.local.now = 1;
+    bench.local.tick = Tick(1);
     assert_eq!(bench.release(0, held.remove(0).1), Ok(()));
     assert_eq!(bench.local.lease_ends.len(), 1, "the mark is found");
     bench.unmark(0);

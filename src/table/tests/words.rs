@@ -3,6 +3,7 @@
 use super::*;
 use crate::table::bucket::{DONE, FROZEN, NORMAL, REBUILD, UNINIT};
 use crate::table::cell::{CELL_WORDS, DEAD, FROZEN_MARK, HELD, KILLED_TAKEN, MARK, TIMER};
+use crate::types::{OwnerId, Tick, Token};
 
 fn the_words_of_a_bucket<L: Layout>() {
     let flags = [UNINIT, NORMAL, REBUILD, FROZEN, DONE];
@@ -53,14 +54,14 @@ fn the_words_of_a_cell<L: Layout>() {
             for tag in tags {
                 let state = State::<L>::new(life, offset, tag);
                 assert_eq!((state.life(), state.tag()), (life, tag));
-                assert_eq!(state.deadline(0), offset);
-                assert_eq!(state.deadline(5), (5 << L::ERA_SHIFT) + offset);
+                assert_eq!(state.deadline(0), Tick(offset));
+                assert_eq!(state.deadline(5), Tick((5 << L::ERA_SHIFT) + offset));
                 assert_eq!(state.with_tag(HELD), State::new(life, offset, HELD));
                 // Whatever it was before, the next life is a lease's.
                 let deadline = (3 << L::ERA_SHIFT) + 17;
-                let next = state.next_life(&Stamp::new::<L>(deadline));
+                let next = state.next_life(&Stamp::new::<L>(Tick(deadline)));
                 assert_eq!(next, State::new((life + 1) % lives, 17, HELD));
-                assert_eq!(next.deadline(3), deadline);
+                assert_eq!(next.deadline(3), Tick(deadline));
             }
         }
     }
@@ -96,9 +97,9 @@ fn a_deadline_of_the_next_era_fits_and_one_after_that_does_not() {
     let era = 4;
     let state = State::<Narrow>::new(1, 0, HELD);
     let end = (era + 2) << Narrow::ERA_SHIFT;
-    let last = state.with_deadline(era, end - 1).expect("it fits");
-    assert_eq!((last.deadline(era), last.life()), (end - 1, 1));
-    assert_eq!(state.with_deadline(era, end), None);
+    let last = state.with_deadline(era, Tick(end - 1)).expect("it fits");
+    assert_eq!((last.deadline(era), last.life()), (Tick(end - 1), 1));
+    assert_eq!(state.with_deadline(era, Tick(end)), None);
 }
 
 #[test]
@@ -109,9 +110,9 @@ fn a_cell_says_what_it_was_filled_with() {
     let contents = Contents {
         mode: Mode::Exclusive.into(),
         key: crate::Key::from_raw(0x0123_4567_89ab_cdef_0011_2233_4455_6677),
-        token: 71,
-        owner: u64::MAX,
-        deadline: (9 << Narrow::ERA_SHIFT) + 3,
+        token: Token(71),
+        owner: OwnerId(u64::MAX),
+        deadline: Tick((9 << Narrow::ERA_SHIFT) + 3),
     };
     let before = cell.state::<Narrow>().life();
     let state = cell.prepare::<Narrow>(&contents, Head::plain(0xffff));
@@ -125,7 +126,7 @@ fn a_cell_says_what_it_was_filled_with() {
         let mark = cell.state::<Narrow>();
         assert!(mark.is_mark() && !mark.is_lease());
         assert_eq!((cell.key(), cell.next()), (contents.key, 7));
-        assert_eq!(mark.deadline(cell.era()), version);
+        assert_eq!(mark.deadline(cell.era()), Tick(version));
     }
 }
 
@@ -134,18 +135,24 @@ fn a_timer_is_due_at_its_very_tick() {
     let mut bench = Bench::new(1);
     for (id, deadline) in [(1, 600), (2, 601), (3, 1_023)] {
         let due = Due::Session(id);
-        let timer = bench.table.timer(&mut bench.local, due, deadline);
+        let timer = bench.table.timer(&mut bench.local, due, Tick(deadline));
         let (at, _) = timer.expect("a cell");
-        assert_eq!(bench.table.visit(&mut bench.local, at), Visit::At(deadline));
+        assert_eq!(
+            bench.table.visit(&mut bench.local, at),
+            Visit::At(Tick(deadline))
+        );
         for later in [deadline + 1, deadline + 511, deadline + 5_000] {
-            bench.table.set_timer(at, later);
-            assert_eq!(bench.table.visit(&mut bench.local, at), Visit::At(later));
+            bench.table.set_timer(at, Tick(later));
+            assert_eq!(
+                bench.table.visit(&mut bench.local, at),
+                Visit::At(Tick(later))
+            );
         }
         assert!(bench.local.due.is_empty());
-        bench.local.now = deadline + 5_000;
+        bench.local.tick = Tick(deadline + 5_000);
         assert_eq!(bench.table.visit(&mut bench.local, at), Visit::Nothing);
         assert_eq!(std::mem::take(&mut bench.local.due), [due]);
-        bench.local.now = 0;
+        bench.local.tick = Tick::ZERO;
         bench.table.stop_timer(&mut bench.local, at);
     }
 }

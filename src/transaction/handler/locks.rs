@@ -9,13 +9,12 @@ use std::time::Duration;
 use super::TransactionHandler;
 use crate::engine::seam::Op;
 use crate::engine::spaces::{Gone, SpaceCore};
-use crate::engine::ticks::ENDLESS;
 use crate::engine::{ReleaseFailure, Seen};
 use crate::error::TransactionError;
 use crate::queue::{LockName, TransactionCore};
 use crate::routing::{NotServed, ShardState};
 use crate::table::{Ended, FIRST_ENTRY, Handle, Name, RenewalFailure, Wanted};
-use crate::types::{FencingToken, Key, Mode};
+use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, Token};
 
 /// Where a lock is, on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,17 +25,17 @@ pub(crate) enum Location {
     Left,
 }
 
-pub(crate) fn lost(key: Key, token: u64) -> TransactionError {
+pub(crate) fn lost(key: Key, token: Token) -> TransactionError {
     let token = FencingToken::granted(token);
     TransactionError::Lost { key, token }
 }
 
-pub(crate) fn moved(key: Key, token: u64) -> TransactionError {
+pub(crate) fn moved(key: Key, token: Token) -> TransactionError {
     let token = FencingToken::granted(token);
     TransactionError::Moved { key, token }
 }
 
-fn gone(key: Key, token: u64) -> impl Fn(Gone) -> TransactionError {
+fn gone(key: Key, token: Token) -> impl Fn(Gone) -> TransactionError {
     move |gone| match gone {
         Gone::Ended(_) => lost(key, token),
         Gone::NotServed(_) => moved(key, token),
@@ -45,7 +44,7 @@ fn gone(key: Key, token: u64) -> impl Fn(Gone) -> TransactionError {
 
 impl TransactionHandler<'_> {
     /// Other entries of the lease are not the transaction's.
-    pub(crate) fn name(self, key: Key, token: u64) -> Name {
+    pub(crate) fn name(self, key: Key, token: Token) -> Name {
         Name {
             entry: FIRST_ENTRY,
             ..self.engine.name(key, token)
@@ -65,7 +64,7 @@ impl TransactionHandler<'_> {
     }
 
     /// The error for a key that is in no space here, and that routes to an exported shard.
-    fn left(self, key: Key, token: u64) -> TransactionError {
+    fn left(self, key: Key, token: Token) -> TransactionError {
         if self.in_space {
             lost(key, token)
         } else {
@@ -73,18 +72,18 @@ impl TransactionHandler<'_> {
         }
     }
 
-    fn confirm(self, lock: LockName, deadline: u64) -> Result<u64, TransactionError> {
+    fn confirm(self, lock: LockName, deadline: Tick) -> Result<Tick, TransactionError> {
         let until = self.engine.authority().confirm(lock, deadline);
         until.ok_or(TransactionError::AuthorityLost)
     }
 
     /// A tick before which the lock is safe.
-    pub(crate) fn owned_until(self, key: Key, token: u64) -> Result<u64, TransactionError> {
+    pub(crate) fn owned_until(self, key: Key, token: Token) -> Result<Tick, TransactionError> {
         self.confirm((key, token), self.lasts_until(key, token)?)
     }
 
     /// The same whatever its term is.
-    fn lasts_until(self, key: Key, token: u64) -> Result<u64, TransactionError> {
+    fn lasts_until(self, key: Key, token: Token) -> Result<Tick, TransactionError> {
         let engine = self.engine;
         if let Some(space) = engine.spaces().of(key) {
             let owned = engine.spaces().owned(&space, (key, token), self.in_part);
@@ -100,8 +99,8 @@ impl TransactionHandler<'_> {
     pub(crate) fn find_own(
         self,
         key: Key,
-        token: u64,
-        owner: u64,
+        token: Token,
+        owner: OwnerId,
     ) -> Result<Seen, TransactionError> {
         let engine = self.engine;
         let shards = self.engine.shards();
@@ -129,7 +128,7 @@ impl TransactionHandler<'_> {
 
     /// Finds out where a lock is. If a range has left in part, the transaction of that owner goes
     /// on with the rest.
-    pub(crate) fn take_moved(self, key: Key, token: u64, owner: u64) -> Location {
+    pub(crate) fn take_moved(self, key: Key, token: Token, owner: OwnerId) -> Location {
         let spaces = self.engine.spaces();
         let name = (key, token);
         let has_left = |refusal: NotServed| refusal.state != ShardState::Frozen;
@@ -159,7 +158,7 @@ impl TransactionHandler<'_> {
     }
 
     /// The lock, if it is still there, over or not.
-    pub(crate) fn find(self, key: Key, token: u64) -> Option<Seen> {
+    pub(crate) fn find(self, key: Key, token: Token) -> Option<Seen> {
         let engine = self.engine;
         match engine.spaces().of(key) {
             Some(space) => engine.spaces().owned(&space, (key, token), true).ok(),
@@ -169,11 +168,11 @@ impl TransactionHandler<'_> {
         }
     }
 
-    pub(crate) fn deadline(self, key: Key, token: u64) -> Option<u64> {
+    pub(crate) fn deadline(self, key: Key, token: Token) -> Option<Tick> {
         Some(self.find(key, token)?.contents.deadline)
     }
 
-    pub(crate) fn mode_of(self, key: Key, token: u64) -> Option<Mode> {
+    pub(crate) fn mode_of(self, key: Key, token: Token) -> Option<Mode> {
         Some(self.find(key, token)?.mode)
     }
 
@@ -185,7 +184,7 @@ impl TransactionHandler<'_> {
         locks: impl IntoIterator<Item = LockName>,
         ttl: Duration,
         is_selected: impl Fn(LockName, &TransactionError) -> bool,
-    ) -> (Result<Option<u64>, TransactionError>, Vec<LockName>) {
+    ) -> (Result<Option<Tick>, TransactionError>, Vec<LockName>) {
         let mut first = None;
         let mut kept = Ok(());
         let mut away = vec![];
@@ -213,8 +212,8 @@ impl TransactionHandler<'_> {
         self,
         (key, token): LockName,
         ttl: Duration,
-        now: u64,
-    ) -> Result<u64, TransactionError> {
+        now: Timestamp,
+    ) -> Result<Tick, TransactionError> {
         let engine = self.engine;
         let name = self.name(key, token);
         let Ok(wanted) = engine.time.renewal(now, ttl) else {
@@ -248,7 +247,12 @@ impl TransactionHandler<'_> {
             .ok_or(TransactionError::AuthorityLost)
     }
 
-    fn renew_slow(self, name: &Name, deadline: u64, now: u64) -> Result<u64, TransactionError> {
+    fn renew_slow(
+        self,
+        name: &Name,
+        deadline: Tick,
+        now: Timestamp,
+    ) -> Result<Tick, TransactionError> {
         let leases = self.engine.leases();
         let lost = lost(name.key, name.token);
         leases.owned_until(name).ok_or(lost)?;
@@ -263,7 +267,7 @@ impl TransactionHandler<'_> {
     pub(crate) fn weaken(
         self,
         key: Key,
-        token: u64,
+        token: Token,
         mode: Mode,
     ) -> Result<Handle, TransactionError> {
         let engine = self.engine;
@@ -285,7 +289,7 @@ impl TransactionHandler<'_> {
 
     /// Releases a lock that no fast path has released. Fails unless it was in force until now.
     #[inline(never)]
-    pub(crate) fn release(self, key: Key, token: u64) -> Result<(), TransactionError> {
+    pub(crate) fn release(self, key: Key, token: Token) -> Result<(), TransactionError> {
         match self.engine.spaces().of(key) {
             Some(space) => self.release_in(&space, (key, token)),
             None => self.release_lease(key, token),
@@ -294,7 +298,7 @@ impl TransactionHandler<'_> {
 
     #[inline(always)]
     fn release_in(self, space: &SpaceCore, lock: LockName) -> Result<(), TransactionError> {
-        let confirmed = self.confirm(lock, ENDLESS).map(drop);
+        let confirmed = self.confirm(lock, Tick::ENDLESS).map(drop);
         let released = (self.engine.spaces()).release_owned(space, (lock, self.in_part));
         released.map_err(gone(lock.0, lock.1)).and(confirmed)
     }
@@ -309,7 +313,7 @@ impl TransactionHandler<'_> {
                 .is_some_and(|space| spaces.has_left(&space, lock))
     }
 
-    fn release_lease(self, key: Key, token: u64) -> Result<(), TransactionError> {
+    fn release_lease(self, key: Key, token: Token) -> Result<(), TransactionError> {
         let engine = self.engine;
         let release = || {
             let is_released = engine
@@ -332,7 +336,7 @@ impl TransactionHandler<'_> {
         (key, token): LockName,
         op: Op,
         core: Option<&TransactionCore>,
-    ) -> Result<u64, TransactionError> {
+    ) -> Result<Tick, TransactionError> {
         match op {
             Op::Renew(ttl) => return self.renew((key, token), ttl, self.engine.time.now()),
             Op::Weaken(_) | Op::Release { .. } | Op::Commit | Op::Abort(_)
@@ -342,7 +346,7 @@ impl TransactionHandler<'_> {
             }
             Op::Weaken(mode) => _ = self.weaken(key, token, mode)?,
             Op::Release { .. } | Op::Commit | Op::Abort(_) => {
-                return self.release(key, token).map(|()| ENDLESS);
+                return self.release(key, token).map(|()| Tick::ENDLESS);
             }
             _ => {}
         }

@@ -20,6 +20,7 @@ use crate::queue::{LockName, Phase, Published, TransactionCore, Waiter};
 use crate::routing::ShardState;
 use crate::sync::{Arc, Ordering};
 use crate::table::Due;
+use crate::types::{OwnerId, Tick, Timestamp};
 
 /// See the head of this file.
 struct Renewal {
@@ -76,7 +77,7 @@ impl TransactionHandler<'_> {
         core: &TransactionCore,
         ttl: Duration,
         forwards: bool,
-    ) -> Result<(Option<u64>, Arc<Answers>), TransactionError> {
+    ) -> Result<(Option<Tick>, Arc<Answers>), TransactionError> {
         if self.engine.is_closed() {
             return Err(TransactionError::Closed);
         }
@@ -126,7 +127,7 @@ impl TransactionHandler<'_> {
 
     /// Renews the locks now. Some have just arrived, whose renewal may have been due.
     pub(crate) fn renew_now(self, core: &TransactionCore) {
-        core.state.lock().renew_at = 0;
+        core.state.lock().renew_at = Tick::ZERO;
         self.maintain(core);
     }
 
@@ -139,7 +140,7 @@ impl TransactionHandler<'_> {
         let ttl = self.renewal_ttl(core, &state, waits, self.engine.time.now());
         let is_timed = state.timer.is_some();
         if ttl.is_none() && !locks.is_empty() && state.is_by_id {
-            state.renew_at = 0;
+            state.renew_at = Tick::ZERO;
         }
         state.was_cut_short |= ttl.is_some_and(|ttl| ttl < core.ttl);
         // A wait may have begun since `waiter` was read, and have set its timer too late for them.
@@ -159,7 +160,7 @@ impl TransactionHandler<'_> {
         core: &TransactionCore,
         state: &Published,
         waits: bool,
-        now: u64,
+        now: Timestamp,
     ) -> Option<Duration> {
         let time = &self.engine.time;
         match state.phase {
@@ -180,14 +181,14 @@ impl TransactionHandler<'_> {
         // Its parts on other nodes stay as they have ended.
         let origin = self.engine.origin;
         state.number = (state.number ^ origin).wrapping_add(1 << ID_BITS) ^ origin;
-        let needs_timer = state.timer.is_none() && state.renew_until > 0;
+        let needs_timer = state.timer.is_none() && state.renew_until > Tick::ZERO;
         drop(state);
         if needs_timer {
             self.maintain(core);
         }
     }
 
-    pub(crate) fn timer_fired(self, thread: &mut ThreadState, owner: u64, id: u64) {
+    pub(crate) fn timer_fired(self, thread: &mut ThreadState, owner: OwnerId, id: u64) {
         let found = self.engine.transactions.get(owner, id);
         thread.wakes.extend(found.map(|core| {
             let engine = self.engine.weak_share();
@@ -230,9 +231,9 @@ impl TransactionHandler<'_> {
         }
         let renewed = self.keep_alive(core, ttl, forwards);
         let known = renewed.and_then(|(_, answers)| {
-            answers
-                .outcome()
-                .map_or(Ok(0), |outcome| self.engine.forwarding().judge(&outcome))
+            answers.outcome().map_or(Ok(Tick::ZERO), |outcome| {
+                self.engine.forwarding().judge(&outcome)
+            })
         });
         let has_left = |key| {
             self.engine

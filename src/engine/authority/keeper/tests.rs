@@ -3,6 +3,7 @@ use std::task::{Context, Wake, Waker};
 use super::*;
 use crate::queue::{Entered, PlainRequest, Request, WaitPolicy};
 use crate::sync::{AtomicBool, Ordering};
+use crate::types::{OwnerId, Token};
 use crate::{LockManager, ManualClock};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -64,7 +65,7 @@ fn a_delayed_thread_does_not_renew_a_lease_of_an_earlier_term() {
     let engine = locks.engine();
     clock.advance(SECOND);
     let token = locks.try_acquire("a", 1, 7 * SECOND).expect("free");
-    let name = engine.name(locks.key("a"), token.detach().get());
+    let name = engine.name(locks.key("a"), token.detach().to_token());
     clock.advance(6 * SECOND);
 
     let now = engine.time.now();
@@ -103,9 +104,9 @@ fn a_waker_that_parks_does_not_keep_the_next_block_away() {
     let locks = builder.build().expect("it stands by");
     let mut request = Request::plain(PlainRequest {
         key: locks.key("a"),
-        owner: 1,
+        owner: OwnerId(1),
         ttl: SECOND,
-        at_least: 0,
+        at_least: Token::NONE,
     });
     request.waits = WaitPolicy::Always;
     let Ok(Entered::Waiting(waiter)) = locks.engine().requests().enter(&request, true) else {

@@ -2,16 +2,16 @@ use std::time::Duration;
 
 use super::*;
 use crate::queue::{PlainRequest, Request};
-use crate::types::Key;
+use crate::types::{Key, OwnerId, Timestamp, Token};
 
 fn waiter(owner: u64) -> Arc<Waiter> {
     let plain = PlainRequest {
         key: Key::from_raw(1),
-        owner,
+        owner: OwnerId(owner),
         ttl: Duration::from_secs(1),
-        at_least: 0,
+        at_least: Token::NONE,
     };
-    Waiter::new(Request::plain(plain), 1, 0)
+    Waiter::new(Request::plain(plain), 1, Timestamp::ZERO)
 }
 
 /// I9: waiters that have ended are dropped now and then, and only those.
@@ -28,7 +28,7 @@ fn waits_that_have_ended_take_no_memory_for_long() {
         assert!(owners.waiters.len() <= 2 * stay.len() + FEW);
         // The same for waiters of one owner.
         owners.add(&waiter(0));
-        assert!(owners.waiters[&0].len() <= 2);
+        assert!(owners.waiters[&OwnerId(0)].len() <= 2);
     }
     for waiter in &stay {
         let of_owner = owners.of(waiter.request.plain.owner);

@@ -32,7 +32,7 @@ use crate::engine::thread_state::{self, ThreadState};
 use crate::queue::{Acquired, PlainRequest, SessionCore};
 use crate::sync::Arc;
 use crate::table::{Contents, FIRST_ENTRY, Handle, InSession, Layout, SessionLease};
-use crate::types::{FencingToken, Key, Mode};
+use crate::types::{FencingToken, Key, Mode, Tick, Timestamp, Token};
 
 /// A set has this many keys at most, since its list is locked while they are granted.
 const MOST_KEYS: usize = 256;
@@ -75,7 +75,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     }
 
     /// A journal has to leave out the keys of an unfinished set, which takes a session.
-    fn may_gather(self, now: u64) -> bool {
+    fn may_gather(self, now: Timestamp) -> bool {
         let engine = self.engine;
         engine.queues().has_light_waiters()
             && !engine.is_closed()
@@ -122,9 +122,9 @@ impl<L: Layout> SessionHandler<'_, L> {
         *deadline = thread.last.stamp.deadline;
         let mut due = *deadline;
         if next.is_some() {
-            let now = self.engine.time.tick_of(thread.last.now);
-            *deadline = (*deadline).max(now + MIN_POLL_TICKS);
-            due = now + (*deadline - now) / MIN_POLL_TICKS;
+            let tick = self.engine.time.tick_of(thread.last.now);
+            *deadline = (*deadline).max(tick + MIN_POLL_TICKS);
+            due = tick + (*deadline - tick) / MIN_POLL_TICKS;
         }
         record.due = due;
         if list.timer.is_some_and(|timer| timer.set_to > due) {
@@ -169,7 +169,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         let record = &mut list.records[set.slot as usize];
         let is_live = |deadline| engine.time.is_before(now, deadline);
         let releases = record.deadline().is_some_and(is_live) && engine.time.vouches_for_all(now);
-        let mut queued = SmallVec::<[(Key, u64); 4]>::new();
+        let mut queued = SmallVec::<[(Key, Token); 4]>::new();
         if releases {
             // The last key first: a waiter for an earlier one then finds the later ones free.
             for lease in record.leases.iter().rev() {
@@ -197,7 +197,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     }
 
     /// The deadline of a set that has no session.
-    pub(crate) fn deadline_of_set(self, set: InSession) -> Option<u64> {
+    pub(crate) fn deadline_of_set(self, set: InSession) -> Option<Tick> {
         let list = self.engine.sessions.deferred.lock(set.session);
         list.records[set.slot as usize].deadline()
     }
@@ -225,12 +225,12 @@ impl<L: Layout> SessionHandler<'_, L> {
 
 impl Sessions {
     /// Adds the light lease that `grant` makes to a gathering set, which then lasts as long. `None`
-    /// if the set has a session, or is over at the tick `now`.
+    /// if the set has a session, or is over at `tick`.
     pub(in crate::engine) fn grant_to_set<E>(
         &self,
         set: InSession,
         key: Key,
-        now: u64,
+        tick: Tick,
         grant: impl FnOnce() -> Result<Acquired, E>,
     ) -> Option<Result<Acquired, E>> {
         let mut list = self.deferred.lock(set.session);
@@ -240,7 +240,7 @@ impl Sessions {
                 deadline,
                 session: None,
                 ..
-            } if *deadline > now => Some(grant().inspect(|acquired| {
+            } if *deadline > tick => Some(grant().inspect(|acquired| {
                 *deadline = acquired.deadline.max(*deadline);
                 let Acquired { token, handle, .. } = *acquired;
                 leases.push(RecordedLease { key, token, handle });
@@ -250,20 +250,20 @@ impl Sessions {
     }
 
     /// Turns the cell of a set's lease into the mark of its key, and returns the lease for the
-    /// queue. `None` unless it belongs to a set without a session that is live at the tick `now`.
+    /// queue. `None` unless it belongs to a set without a session that is live at `tick`.
     pub(in crate::engine) fn mark_set_lease<L: Layout>(
         &self,
         base: &Base<L>,
         key: Key,
         lease: &SessionLease<L>,
-        now: u64,
+        tick: Tick,
     ) -> Option<Contents> {
         if !super::is_list(lease.holder.session) {
             return None;
         }
         let mut list = self.deferred.lock(lease.holder.session);
         let (record, at) = list.find(lease.holder.slot, (key, lease.token))?;
-        let deadline = record.deadline().filter(|&deadline| deadline > now)?;
+        let deadline = record.deadline().filter(|&deadline| deadline > tick)?;
         if !matches!(record.kind, Kind::Set { .. }) || !base.table.mark_session_lease(lease) {
             return None;
         }

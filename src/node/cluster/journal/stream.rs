@@ -27,6 +27,7 @@ use crate::node::cluster::map::format::{Reader, decode_span, encode_span, flag, 
 use crate::node::cluster::map::log::checksum;
 use crate::node::cluster::{MAX_VALUE, SessionId, Store, StoreError};
 use crate::node::{Journal, Node, ShardError, Span};
+use crate::types::{Nanos, Timestamp};
 
 const FORMAT: u8 = 1;
 const BEGINS: u8 = 1;
@@ -159,7 +160,7 @@ impl Stream {
             }
             let flags =
                 flag(BEGINS, self.last == first) | flag(ENDS, ends) | flag(BASE, change.is_base);
-            let mut record = [&[FORMAT, flags][..], &time.to_le_bytes(), piece].concat();
+            let mut record = [&[FORMAT, flags][..], &time.as_nanos().to_le_bytes(), piece].concat();
             record.extend_from_slice(&checksum(self.last, &record).to_le_bytes());
             debug_assert!(record.len() <= MAX_VALUE, "the record is too long");
             debug_assert!(self.keep_from <= first, "a change removes its own pieces");
@@ -218,12 +219,12 @@ pub(crate) fn replay(
     session: SessionId,
 ) -> Result<Journal, StoreError> {
     let changes = read_from_last_base(store, session)?;
-    let Some(end) = changes.last().map(|change| change.time_nanos) else {
+    let Some(end) = changes.last().map(|change| change.time) else {
         return Err(damaged(session, &"records are missing"));
     };
     let journal = Journal::in_format_1(node);
     for change in changes {
-        let age = end.saturating_sub(change.time_nanos);
+        let age = end.nanos_since(change.time);
         execute(&journal, &change.steps, age).map_err(|error| damaged(session, &error))?;
     }
     Ok(journal)
@@ -238,7 +239,7 @@ fn damaged(session: SessionId, cause: &dyn std::fmt::Display) -> StoreError {
 /// A change whose pieces were all read.
 struct StoredChange {
     /// The writer's clock after the change was made.
-    time_nanos: u64,
+    time: Timestamp,
     steps: Vec<u8>,
 }
 
@@ -276,7 +277,7 @@ fn read_from_last_base(
                 && let Some(steps) = unfinished.take()
             {
                 let change = StoredChange {
-                    time_nanos: piece.time_nanos,
+                    time: piece.time,
                     steps,
                 };
                 if piece.flags & BASE != 0 {
@@ -295,7 +296,7 @@ fn read_from_last_base(
 }
 
 /// Applies the steps of a change that was made `age` nanoseconds before the end of its stream.
-fn execute(journal: &Journal, change: &[u8], age: u64) -> Result<(), ShardError> {
+fn execute(journal: &Journal, change: &[u8], age: Nanos) -> Result<(), ShardError> {
     let mut rest = Reader(change);
     while let Some(kind) = rest.0.split_off_first() {
         match (*kind, rest.bytes()) {
@@ -315,7 +316,7 @@ fn parse_span(bytes: &[u8]) -> Result<Span, ShardError> {
 /// The content of one record: a change, or a part of one.
 struct Piece<'r> {
     flags: u8,
-    time_nanos: u64,
+    time: Timestamp,
     bytes: &'r [u8],
 }
 
@@ -328,7 +329,7 @@ fn parse(number: u64, record: &[u8]) -> Option<Piece<'_>> {
     let is_whole = u64::from_le_bytes(*sum) == checksum(number, summed);
     (is_known && is_whole).then_some(Piece {
         flags,
-        time_nanos: u64::from_le_bytes(*time),
+        time: Timestamp::from_nanos(u64::from_le_bytes(*time)),
         bytes: piece,
     })
 }

@@ -47,6 +47,7 @@ use super::{Link, Map, Membership, Settings};
 use crate::collections::SortedMap;
 use crate::node::Span;
 use crate::node::cluster::SessionId;
+use crate::types::Epoch;
 
 const UNEVEN: u8 = 1;
 const MEMBERS: u8 = 2;
@@ -278,7 +279,7 @@ fn put_record(out: &mut Vec<u8>, record: &Record, before: Option<&Record>) {
         put_number(out, record.owner.get());
     }
     if flags & EPOCH != 0 {
-        put_number(out, record.epoch);
+        put_number(out, record.epoch.0);
     }
     if flags & PHASE != 0 {
         let numbers: &[u64] = match record.phase {
@@ -398,7 +399,7 @@ impl<'a> Reader<'a> {
             // No node has an epoch this high, so sums of epochs can't overflow.
             epoch: match flags & EPOCH {
                 0 => before?.epoch,
-                _ => self.number().filter(|epoch| epoch >> 63 == 0)?,
+                _ => self.number().filter(|epoch| epoch >> 63 == 0).map(Epoch)?,
             },
             phase: match flags & PHASE {
                 0 => before?.phase,

@@ -32,6 +32,7 @@ use siphasher::sip::SipHasher24;
 use super::Map;
 use super::format::{decode, encode, flag, format_of};
 use crate::node::cluster::{Changes, ClusterError, MAX_VALUE, Store, StoreError};
+use crate::types::Epoch;
 
 const MAGIC: &[u8; 8] = b"tenureCL";
 const FORMATS: RangeInclusive<u8> = 1..=2;
@@ -60,7 +61,7 @@ pub(crate) struct Log {
     pub(crate) last: u64,
     checksum: u64,
     /// The highest epoch in the marks that were read before the cluster was created, or 0.
-    marked_epoch: u64,
+    marked_epoch: Epoch,
     /// The pieces of a change that has not ended yet.
     unfinished: Option<Vec<u8>>,
     snapshot_bytes: usize,
@@ -78,7 +79,7 @@ struct Entry<'a> {
 /// An entry that says that the store has lost data.
 #[derive(Clone, Copy)]
 pub(crate) struct Mark {
-    pub(crate) highest_epoch: u64,
+    pub(crate) highest_epoch: Epoch,
     /// Lets a recovery find its own mark. It is 0 in that of a member.
     pub(crate) author: u64,
 }
@@ -97,14 +98,14 @@ impl Mark {
             return None;
         };
         Some(Self {
-            highest_epoch: u64::from_le_bytes(epoch),
+            highest_epoch: Epoch(u64::from_le_bytes(epoch)),
             author: u64::from_le_bytes(author),
         })
     }
 
     pub(crate) fn append(self, store: &dyn Store, last: u64) -> Result<(), StoreError> {
         let index = last.saturating_add(1);
-        let piece = [self.highest_epoch, self.author];
+        let piece = [self.highest_epoch.0, self.author];
         let piece = piece.map(u64::to_le_bytes);
         let (entry, _) = write_entry(index, 1, MARK, 0, piece.as_flattened());
         store.append(index, &entry, 0)
@@ -149,7 +150,7 @@ impl Log {
     }
 
     /// Fails if the cluster has yet to be created, and a mark shows that it has had that epoch.
-    pub(crate) fn check_first_epoch(&self, epoch: u64) -> Result<(), ClusterError> {
+    pub(crate) fn check_first_epoch(&self, epoch: Epoch) -> Result<(), ClusterError> {
         if self.is_created() || epoch > self.marked_epoch {
             Ok(())
         } else {
@@ -242,7 +243,7 @@ impl Log {
 
     pub(crate) fn rolled_back(&self) -> ClusterError {
         ClusterError::RolledBack {
-            highest_epoch: self.map.highest_epoch().max(self.marked_epoch),
+            highest_epoch: self.map.highest_epoch().max(self.marked_epoch).0,
         }
     }
 

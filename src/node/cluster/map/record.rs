@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::node::Span;
 use crate::node::cluster::SessionId;
+use crate::types::Epoch;
 
 /// The owner of vacant shards. A member draws this number no more often than that of another
 /// member.
@@ -14,7 +15,7 @@ pub(crate) struct Record {
     pub(crate) span: Span,
     /// No longer a member, if the shard waits to be taken over.
     pub(crate) owner: SessionId,
-    pub(crate) epoch: u64,
+    pub(crate) epoch: Epoch,
     pub(crate) phase: Phase,
     /// The address of the member that is to have it.
     pub(crate) pin: Option<Arc<str>>,
@@ -79,7 +80,7 @@ pub(crate) fn are_in_order<'a>(spans: impl IntoIterator<Item = &'a Span>) -> boo
 
 impl Record {
     /// A move needs two epochs, in case it is cancelled.
-    pub(crate) fn can_move(&self, max_epoch: u64) -> bool {
+    pub(crate) fn can_move(&self, max_epoch: Epoch) -> bool {
         self.epoch + 2 <= max_epoch
     }
 

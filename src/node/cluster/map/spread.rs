@@ -7,6 +7,7 @@ use super::record::{Phase, Record};
 use super::restarts::{Suspects, Suspicion};
 use crate::collections::{CompactSort, SortedMap};
 use crate::node::cluster::SessionId;
+use crate::types::Epoch;
 
 /// The number of shards that each active member has once all moves have ended.
 fn loads(map: &Map) -> SortedMap<SessionId, usize> {
@@ -53,7 +54,7 @@ pub(crate) fn take_over(
     map: &mut Map,
     author: SessionId,
     suspects: &Suspects,
-    max_epoch: u64,
+    max_epoch: Epoch,
     must_wait: &dyn Fn(&Record) -> bool,
 ) {
     let mut loads = loads(map);
@@ -122,13 +123,17 @@ pub(crate) fn accept_offers(map: &mut Map, session: SessionId) {
     map.shards.extend(departing);
 }
 
-fn is_movable(map: &Map, record: &Record, max_epoch: u64) -> bool {
+fn is_movable(map: &Map, record: &Record, max_epoch: Epoch) -> bool {
     map.is_served(record) && record.can_move(max_epoch)
 }
 
 /// Offers each pinned shard to its member, unless that is suspect. Returns how many are pinned to
 /// each.
-fn offer_pinned(map: &mut Map, suspects: &Suspects, max_epoch: u64) -> SortedMap<SessionId, usize> {
+fn offer_pinned(
+    map: &mut Map,
+    suspects: &Suspects,
+    max_epoch: Epoch,
+) -> SortedMap<SessionId, usize> {
     let mut counts = SortedMap::new();
     let mut offers = Vec::new();
     for record in map.shards.pinned() {
@@ -157,7 +162,7 @@ struct Candidate {
 ///
 /// Suspect members keep their shards, and get no more. Only a served shard can move. So it may take
 /// several calls, and the last one clears `is_uneven`.
-pub(crate) fn rebalance(map: &mut Map, suspects: &Suspects, max_epoch: u64) {
+pub(crate) fn rebalance(map: &mut Map, suspects: &Suspects, max_epoch: Epoch) {
     let pinned = offer_pinned(map, suspects, max_epoch);
     let mut candidates = Vec::new();
     let mut kept_by_suspects = 0;

@@ -61,6 +61,7 @@ use crate::node::cluster::map::Map;
 use crate::node::cluster::map::record::{BlobRange, Phase, Record};
 use crate::node::cluster::{SessionId, Store, StoreError};
 use crate::node::{Journal, ShardError, Span};
+use crate::types::Epoch;
 use crate::{DurableError, Flush};
 
 pub(super) struct Journaled {
@@ -69,13 +70,13 @@ pub(super) struct Journaled {
     adopted: SortedMap<Span, Adoption>,
     /// The shards that were handed over, each with the epoch of its next owner. The journal still
     /// has them.
-    departed: SortedMap<Span, u64>,
+    departed: SortedMap<Span, Epoch>,
     flushes: SortedMap<Span, LastFlush>,
 }
 
 /// The last changes of a shard that is departing at that epoch.
 struct LastFlush {
-    epoch: u64,
+    epoch: Epoch,
     flush: Flush,
 }
 
@@ -88,7 +89,7 @@ struct Source {
 }
 
 struct Adoption {
-    epoch: u64,
+    epoch: Epoch,
     is_stored: Arc<AtomicBool>,
 }
 
@@ -126,7 +127,7 @@ impl Journaled {
     }
 
     /// Records that the node has closed a shard that it had at that epoch.
-    pub(super) fn depart(&mut self, span: Span, epoch: u64) {
+    pub(super) fn depart(&mut self, span: Span, epoch: Epoch) {
         self.flushes.remove(&span);
         self.writer.submit(vec![Command::Pause(span.clone())]);
         self.departed.insert(span, epoch + 1);
@@ -228,8 +229,8 @@ impl Journaled {
             .is_some_and(|adoption| adoption.is_stored.load(Ordering::SeqCst))
     }
 
-    pub(super) fn lead(&mut self, span: &Span, epoch: u64) -> Result<(), ShardError> {
-        self.writer.journal.lead(span, epoch)?;
+    pub(super) fn lead(&mut self, span: &Span, epoch: Epoch) -> Result<(), ShardError> {
+        self.writer.journal.lead(span, epoch.0)?;
         self.adopted.remove(span);
         Ok(())
     }

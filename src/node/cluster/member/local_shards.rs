@@ -36,6 +36,7 @@ use crate::node::cluster::map::Map;
 use crate::node::cluster::map::record::{BlobRange, Phase, Record, bounds};
 use crate::node::cluster::{ClusterError, SessionId, Store};
 use crate::node::{Export, Node, ShardError, Span};
+use crate::types::Epoch;
 use crate::{DurableError, Flush, Timestamp};
 
 /// After so many failures in a row to store exports, their moves are cancelled.
@@ -56,7 +57,7 @@ pub(super) struct LocalShards {
     /// The last renewal of the node's term, if that term is lost.
     lost: Option<Timestamp>,
     /// The epoch of each shard that is open or frozen on the node.
-    held: SortedMap<Span, u64>,
+    held: SortedMap<Span, Epoch>,
     frozen: SortedMap<Span, Stage>,
     pacing: Pacing,
     /// The blob ranges that were read, with the exports that have yet to be imported. A shard
@@ -252,7 +253,7 @@ impl LocalShards {
     }
 
     /// Records that the node serves the shard at that epoch.
-    fn hold(&mut self, span: &Span, epoch: u64) {
+    fn hold(&mut self, span: &Span, epoch: Epoch) {
         debug_assert!(!self.is_withheld, "a shard opens under a withheld term");
         self.held.insert(span.clone(), epoch);
         self.frozen.remove(span);
@@ -306,7 +307,7 @@ impl LocalShards {
             return false;
         };
         let can_reclaim = self.former.contains(&record.owner)
-            && reclaimed(record, self.session).epoch <= self.shared.node.max_epoch();
+            && reclaimed(record, self.session).epoch <= self.shared.node.last_epoch();
         if record.owner != self.session && !can_reclaim {
             return false;
         }
@@ -337,10 +338,10 @@ impl LocalShards {
     }
 
     /// Opens a shard that the map has as `Opening`, or whose export is lost.
-    fn open(&mut self, span: &Span, epoch: u64) -> Result<(), ShardError> {
+    fn open(&mut self, span: &Span, epoch: Epoch) -> Result<(), ShardError> {
         match &mut self.journaled {
             Some(journaled) => journaled.lead(span, epoch),
-            None => self.shared.node.open(span, epoch),
+            None => self.shared.node.open(span, epoch.0),
         }
     }
 
@@ -366,9 +367,9 @@ impl LocalShards {
             if record.phase == Phase::Opening {
                 self.open(span, epoch)?;
             } else if self.frozen.contains_key(span) {
-                node.thaw(span, epoch)?;
+                node.thaw(span, epoch.0)?;
             } else if self.held.contains_key(span) {
-                node.raise_epoch(span, epoch)?;
+                node.raise_epoch(span, epoch.0)?;
             } else {
                 self.reshape(map, record)?;
             }
@@ -386,7 +387,7 @@ impl LocalShards {
             && let Some(whole) = span.join(right)
             && self.held.contains_key(&whole)
         {
-            self.shared.node.split(span, right, epoch)?;
+            self.shared.node.split(span, right, epoch.0)?;
             self.held.remove(&whole);
             self.hold(right, epoch);
             return Ok(());
@@ -406,9 +407,9 @@ impl LocalShards {
         // Only a foreign entry can ask for another change. The node refuses it, and the member
         // stops.
         let [left, right] = &halves[..] else {
-            return self.shared.node.raise_epoch(span, epoch);
+            return self.shared.node.raise_epoch(span, epoch.0);
         };
-        self.shared.node.merge(left, right, epoch)?;
+        self.shared.node.merge(left, right, epoch.0)?;
         self.held.remove(left);
         self.held.remove(right);
         Ok(())
@@ -480,7 +481,7 @@ impl LocalShards {
                 if let Some(exports) = self.received.get_mut(&blob_range)
                     && let Some(export) = exports.remove(span)
                 {
-                    match node.import(&export, epoch) {
+                    match node.import(&export, epoch.0) {
                         Ok(()) => {
                             self.hold(span, epoch);
                             continue;
@@ -494,7 +495,7 @@ impl LocalShards {
                     }
                 }
                 if have_leases_ended(blob_range) && self.shared.has_term_for(Duration::ZERO) {
-                    node.open(span, epoch)?;
+                    node.open(span, epoch.0)?;
                     self.hold(span, epoch);
                 }
             }
@@ -568,7 +569,7 @@ impl LocalShards {
             } else {
                 let mut exports = Vec::new();
                 for record in records {
-                    exports.push(self.shared.node.export(&record.span, record.epoch + 1)?);
+                    exports.push(self.shared.node.export(&record.span, record.epoch.0 + 1)?);
                 }
                 blobs.send_exports(store, &exports)
             };

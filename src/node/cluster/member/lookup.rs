@@ -41,7 +41,7 @@ impl Lookup {
             None => Err(ClusterError::NoSuchShard {
                 span: self.span.clone(),
             }),
-            Some(record) if map.is_exhausted(record, node.max_epoch()) => {
+            Some(record) if map.is_exhausted(record, node.last_epoch()) => {
                 Err(ClusterError::OutOfEpochs {
                     span: record.span.clone(),
                 })

@@ -15,6 +15,7 @@ use crate::node::cluster::SessionId;
 use crate::node::cluster::map::Map;
 use crate::node::cluster::map::record::{Phase, Record};
 use crate::node::{Node, Span};
+use crate::types::Epoch;
 
 /// A batch may have the node's locks divided by this.
 const BATCHES_PER_NODE: usize = 30;
@@ -34,7 +35,7 @@ pub(super) struct Pacing {
 /// A shard that was frozen here, and that its target does not serve yet.
 struct Transit {
     span: Span,
-    epoch: u64,
+    epoch: Epoch,
     locks: usize,
     /// From then on it holds up no other shard. A hook may take any time.
     overdue: Timestamp,

@@ -11,6 +11,7 @@ use crate::node::cluster::SessionId;
 use crate::node::cluster::hooks::{Answer, Hook, HookKind};
 use crate::node::cluster::map::Map;
 use crate::node::cluster::map::record::{Phase, Record};
+use crate::types::Epoch;
 
 /// The pause before a hook is asked for again. It doubles with each try.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
@@ -98,7 +99,7 @@ impl PendingHooks {
 }
 
 struct PendingHook {
-    epoch: u64,
+    epoch: Epoch,
     is_hand_over: bool,
     answer: Arc<OnceLock<Answer>>,
     tries: u32,
@@ -107,7 +108,7 @@ struct PendingHook {
 }
 
 impl PendingHook {
-    fn new(epoch: u64, is_hand_over: bool, due: Instant) -> Self {
+    fn new(epoch: Epoch, is_hand_over: bool, due: Instant) -> Self {
         Self {
             epoch,
             is_hand_over,

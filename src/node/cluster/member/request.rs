@@ -11,6 +11,7 @@ use crate::node::cluster::map::Map;
 use crate::node::cluster::map::record::{Phase, Record, are_in_order};
 use crate::node::cluster::pending::Reply;
 use crate::node::cluster::{ClusterError, SessionId};
+use crate::types::Epoch;
 
 pub(crate) struct Request {
     goal: Goal,
@@ -53,7 +54,7 @@ enum Progress {
 }
 
 /// Writes the next step of each request into the draft, if its shards are ready for it.
-pub(super) fn draft(requests: &mut [Request], map: &mut Map, max_epoch: u64) {
+pub(super) fn draft(requests: &mut [Request], map: &mut Map, max_epoch: Epoch) {
     for request in requests {
         debug_assert!(
             request.progress != Progress::Drafted,
@@ -70,7 +71,12 @@ fn pin_of<'m>(map: &'m Map, span: &Span) -> Option<&'m str> {
 }
 
 /// Fails unless the shard exists, and its epoch can rise by so many.
-fn require_epochs(map: &Map, span: &Span, epochs: u64, max_epoch: u64) -> Result<(), ClusterError> {
+fn require_epochs(
+    map: &Map,
+    span: &Span,
+    epochs: u64,
+    max_epoch: Epoch,
+) -> Result<(), ClusterError> {
     match map.shards.get(span) {
         None => Err(ClusterError::NoSuchShard { span: span.clone() }),
         Some(record) if record.epoch + epochs > max_epoch => {
@@ -92,7 +98,7 @@ fn has_settled(map: &Map, span: &Span) -> bool {
 }
 
 /// The shard's record, if a request may change it now.
-fn changeable<'m>(map: &'m Map, span: &Span, max_epoch: u64) -> Option<&'m Record> {
+fn changeable<'m>(map: &'m Map, span: &Span, max_epoch: Epoch) -> Option<&'m Record> {
     if map.is_uneven {
         return None;
     }
@@ -101,7 +107,7 @@ fn changeable<'m>(map: &'m Map, span: &Span, max_epoch: u64) -> Option<&'m Recor
 }
 
 /// The record of a shard that a split or a merge makes of `from`.
-fn reshaped(span: &Span, from: &Record, epoch: u64) -> Record {
+fn reshaped(span: &Span, from: &Record, epoch: Epoch) -> Record {
     Record {
         span: span.clone(),
         owner: from.owner,
@@ -117,7 +123,7 @@ impl Move {
         &self,
         progress: &mut Progress,
         map: &Map,
-        max_epoch: u64,
+        max_epoch: Epoch,
     ) -> Result<bool, ClusterError> {
         let span = &self.span;
         let record = map.shards.get(span);
@@ -192,7 +198,7 @@ impl Request {
     }
 
     /// Answers the caller if the request has ended. Returns whether it keeps waiting.
-    pub(super) fn keeps_waiting(&mut self, map: &Map, max_epoch: u64) -> bool {
+    pub(super) fn keeps_waiting(&mut self, map: &Map, max_epoch: Epoch) -> bool {
         let answer = match self.is_reached(map, max_epoch) {
             Ok(false) => return true,
             Ok(true) => Ok(()),
@@ -202,7 +208,7 @@ impl Request {
         false
     }
 
-    fn is_reached(&mut self, map: &Map, max_epoch: u64) -> Result<bool, ClusterError> {
+    fn is_reached(&mut self, map: &Map, max_epoch: Epoch) -> Result<bool, ClusterError> {
         let is_asked = self.progress == Progress::Asked;
         match &self.goal {
             Goal::Rebalanced if !is_asked => Ok(false),
@@ -260,7 +266,7 @@ impl Request {
     }
 
     /// `Some` if it has written the deciding step.
-    fn step(&self, map: &mut Map, max_epoch: u64) -> Option<()> {
+    fn step(&self, map: &mut Map, max_epoch: Epoch) -> Option<()> {
         match &self.goal {
             Goal::Served => return None,
             Goal::Rebalanced => map.is_uneven = true,

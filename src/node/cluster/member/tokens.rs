@@ -11,6 +11,7 @@ use crate::node::ShardInfo;
 use crate::node::cluster::map::Map;
 use crate::node::cluster::map::record::Phase;
 use crate::routing::Gate;
+use crate::types::Epoch;
 
 #[derive(Default)]
 pub(super) struct TokenWatch {
@@ -47,7 +48,7 @@ impl TokenWatch {
 pub(super) fn raise_epochs(draft: &mut Map, low: &[ShardInfo]) {
     for shard in low {
         if let Some(record) = draft.shards.get(&shard.span)
-            && record.epoch == shard.epoch
+            && record.epoch == Epoch(shard.epoch)
             && record.phase == Phase::Served
         {
             draft

@@ -68,6 +68,7 @@ use crate::node::cluster::map::restarts::{Restarts, Suspects};
 use crate::node::cluster::map::{Map, Membership, spread};
 use crate::node::cluster::pending::Reply;
 use crate::node::cluster::{Cluster, ClusterError, Routes, SessionId, Store, StoreError};
+use crate::types::Epoch;
 
 /// The pause between rounds while shards are changing.
 const BUSY_POLL: Duration = Duration::from_millis(20);
@@ -85,7 +86,7 @@ pub(crate) struct Joining {
     pub(crate) deadline: Option<Instant>,
     /// For a cluster that does not exist yet.
     pub(crate) spans: Vec<Span>,
-    pub(crate) first_epoch: u64,
+    pub(crate) first_epoch: Epoch,
 }
 
 pub(crate) struct Worker {
@@ -552,7 +553,7 @@ impl Worker {
     /// Whether a shard waits for a step, and there is a member that can take it.
     fn are_shards_changing(&self) -> bool {
         let map = &self.log.map;
-        map.has_active_member() && (map.is_uneven || !map.is_quiet(self.shared.node.max_epoch()))
+        map.has_active_member() && (map.is_uneven || !map.is_quiet(self.shared.node.last_epoch()))
     }
 
     /// Tells the requests whether the draft with their steps is known to be in the log.
@@ -571,7 +572,7 @@ impl Worker {
 
     fn answer_calls(&mut self, session: SessionId, sessions: &[SessionId]) {
         let map = &self.log.map;
-        let max_epoch = self.shared.node.max_epoch();
+        let max_epoch = self.shared.node.last_epoch();
         let is_complete = map.members.keys().all(|member| sessions.contains(member));
         if map.members.contains_key(&session) && is_complete {
             if let Some(Joining { cluster, reply, .. }) = self.joining.take() {
@@ -587,7 +588,7 @@ impl Worker {
 
     /// The map with the next steps of this member, and of its callers.
     fn draft(&mut self, session: &Session, sessions: &[SessionId]) -> Map {
-        let max_epoch = self.shared.node.max_epoch();
+        let max_epoch = self.shared.node.last_epoch();
         let mut draft = match &self.joining {
             Some(joining) if !self.log.is_created() => joining.first_map(&self.shared, session.id),
             _ => Map::clone(&self.log.map),
@@ -634,7 +635,7 @@ impl Worker {
         );
         let now = self.shared.node.precise_now();
         self.update_grace_periods(draft);
-        let max_epoch = self.shared.node.max_epoch();
+        let max_epoch = self.shared.node.last_epoch();
         spread::take_over(draft, session, suspects, max_epoch, &|orphan| {
             self.delays_takeover(orphan, session, now)
         });
@@ -711,7 +712,7 @@ impl Worker {
                     return Err(ClusterError::Stopped);
                 }
             }
-            Role::Member if is_handing_over(session, map, self.shared.node.max_epoch()) => {}
+            Role::Member if is_handing_over(session, map, self.shared.node.last_epoch()) => {}
             Role::Member => {
                 let below = self.shared.outbox.next_number();
                 self.role = Role::Flushing {
@@ -792,7 +793,7 @@ impl Worker {
 }
 
 /// Whether a shard of this session can still go to another member, or is in transit there.
-fn is_handing_over(session: &Session, map: &Map, max_epoch: u64) -> bool {
+fn is_handing_over(session: &Session, map: &Map, max_epoch: Epoch) -> bool {
     for record in map.shards.unsettled() {
         if record.owner == session.id || record.stream() == session.id {
             return true;

@@ -31,6 +31,7 @@ use crate::node::ShardError;
 use crate::node::cluster::journal::commands::{Command, Writer};
 use crate::node::cluster::journal::stream::{self, Change, Stream};
 use crate::node::cluster::{ClusterError, SessionId, Store, StoreError};
+use crate::types::Nanos;
 
 /// The pause before an append is repeated. It doubles up to the worker's pause at rest.
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
@@ -179,7 +180,7 @@ impl Writer {
                 Command::Forget(span) => self.journal.forget(span)?,
                 Command::Pause(span) => {
                     change.depart(&span);
-                    self.journal.pause(&span, 0);
+                    self.journal.pause(&span, Nanos::ZERO);
                 }
                 Command::Adopt {
                     span,
@@ -189,7 +190,7 @@ impl Writer {
                     change.adopt(&span, &snapshot);
                     self.journal.forget(&span)?;
                     self.journal.apply(&snapshot)?;
-                    self.journal.pause(&span, 0);
+                    self.journal.pause(&span, Nanos::ZERO);
                     flags.push(is_stored);
                 }
             }

@@ -63,7 +63,7 @@ impl Call<'_> {
         let attempt = self.ask_queue((first, &mut book), &mut further, asked, may_wait);
         drop((book, further));
         Some(match attempt {
-            Ok(Progress::Granted(token)) => self.answer(asked.key, token.get(), asked.step),
+            Ok(Progress::Granted(token)) => self.answer(asked.key, token.to_token(), asked.step),
             other => other.map_err(|error| self.explain_refusal(error, asked.step)),
         })
     }

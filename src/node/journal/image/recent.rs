@@ -7,15 +7,13 @@
 //! No two recent grants have one key, and none has the key of a row. No cut has read such a key, so
 //! the journal has no pin of its name.
 
-use std::time::Duration;
-
 use smallvec::SmallVec;
 
 use super::{Image, Record};
 use crate::node::ends::End;
 use crate::node::journal::{Grant, Header, Holder, Home, Listing, Row};
 use crate::queue::Phase;
-use crate::types::{Key, Mode};
+use crate::types::{Key, Mode, Timestamp};
 
 /// More grants are filed, since each search of the list reads all.
 const FEW: usize = 64;
@@ -91,7 +89,7 @@ impl Image {
         let home = name.clone().map(Home::Name);
         self.rows.insert(
             lock.0,
-            Row::exclusive(to.id.owner().0, lock.1, deadline, name),
+            Row::exclusive(to.id.owner(), lock.1, deadline, name),
         );
         self.purge_by(to.kept_until);
         let holder = Holder {
@@ -99,7 +97,7 @@ impl Image {
             is_session: false,
         };
         let record = self.records.entry(holder).or_insert_with(Record::empty);
-        record.ttl = Duration::from_nanos(to.ttl);
+        record.ttl = to.ttl.to_duration();
         record.kept_until = to.kept_until;
         record.header = Header::Transaction {
             age: to.age,
@@ -108,7 +106,7 @@ impl Image {
             } else {
                 Phase::Active
             },
-            renewed_until: 0,
+            renewed_until: Timestamp::ZERO,
             undone: vec![],
         };
         let steps = SmallVec::from_buf([(step, Mode::Exclusive)]);

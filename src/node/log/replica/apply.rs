@@ -187,7 +187,7 @@ impl Replica {
         }
         // A reading that lags would take time off the locks.
         let now = setup.node.precise_now();
-        self.clock_offset = Some(i128::from(now.as_nanos()) - i128::from(step.time));
+        self.clock_offset = Some(now.signed() - step.time.signed());
         match &step.action {
             Action::Stay => {}
             Action::Delta(delta) => setup.journal.apply(delta)?,

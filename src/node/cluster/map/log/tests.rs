@@ -8,6 +8,7 @@ use crate::node::Span;
 use crate::node::cluster::map::record::{BlobRange, Phase, Record};
 use crate::node::cluster::map::{Link, Membership, Settings};
 use crate::node::cluster::{Memory, SessionId};
+use crate::types::Epoch;
 
 fn session(number: u64) -> SessionId {
     SessionId::new(number).unwrap()
@@ -30,7 +31,7 @@ fn map_of(spans: impl IntoIterator<Item = Span>) -> Map {
     let record = |(span, phase)| Record {
         span,
         owner: session(7),
-        epoch: 200,
+        epoch: Epoch(200),
         phase,
         pin: None,
     };

@@ -1,4 +1,5 @@
 use super::*;
+use crate::types::Epoch;
 
 const SLOTS: u32 = 6_000;
 
@@ -6,7 +7,7 @@ fn record(random: &mut fastrand::Rng, slots: Range<u32>) -> Record {
     Record {
         span: slots.into(),
         owner: SessionId::new(random.u64(1..4)).unwrap(),
-        epoch: random.u64(1..3),
+        epoch: Epoch(random.u64(1..3)),
         pin: None,
         phase: if random.u8(..50) == 0 {
             Phase::Opening

@@ -1,6 +1,7 @@
 use super::*;
 use crate::node::cluster::map::Membership;
 use crate::node::cluster::map::restarts::Suspicion;
+use crate::types::Epoch;
 
 /// The owners after member 1 has written a takeover of three shards in that phase. The members 2
 /// and 3 may be dead.
@@ -15,7 +16,7 @@ fn successors(phase: Phase, suspects: &[(u64, Suspicion)]) -> Vec<u64> {
     let orphan = |slot: u32| Record {
         span: slot.into(),
         owner: session(9),
-        epoch: 1,
+        epoch: Epoch(1),
         phase,
         pin: None,
     };
@@ -27,7 +28,13 @@ fn successors(phase: Phase, suspects: &[(u64, Suspicion)]) -> Vec<u64> {
     let suspects = suspects
         .iter()
         .map(|&(at, suspicion)| (session(at), suspicion));
-    take_over(&mut map, session(1), &suspects.collect(), 100, &|_| false);
+    take_over(
+        &mut map,
+        session(1),
+        &suspects.collect(),
+        Epoch(100),
+        &|_| false,
+    );
     map.shards.iter().map(|record| record.owner.get()).collect()
 }
 
@@ -50,7 +57,7 @@ fn any_number_of_offers_is_accepted_in_16_groups() {
     let offer = |slot: u32| Record {
         span: slot.into(),
         owner,
-        epoch: 1,
+        epoch: Epoch(1),
         phase: Phase::Offered(target),
         pin: None,
     };

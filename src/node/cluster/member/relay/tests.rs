@@ -6,6 +6,7 @@ use super::*;
 use crate::node::cluster::Memory;
 use crate::node::cluster::map::Membership;
 use crate::node::cluster::map::record::Record;
+use crate::types::Epoch;
 
 const HOUR: Duration = Duration::from_secs(3600);
 const A: usize = 0;
@@ -64,7 +65,7 @@ impl World {
         self.map.shards.put(Record {
             span: Span::slots(0..8),
             owner: id(owner),
-            epoch: self.version,
+            epoch: Epoch(self.version),
             phase,
             pin: None,
         });
