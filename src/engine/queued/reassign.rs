@@ -16,7 +16,7 @@ use crate::engine::thread_state::ThreadState;
 use crate::error::AcquireError;
 use crate::queue::{Acquired, KeyQueue, Request, Shortage};
 use crate::table::{Contents, Ended, Layout, Name, RenewalFailure};
-use crate::types::{Key, Loss, OwnerId, Tick, Timestamp, Token};
+use crate::types::{Key, Loss, OwnerId, Tick, Token};
 
 impl<L: Layout> RequestHandler<'_, L> {
     /// Gives a live lease another owner. Its token and its deadline stay.
@@ -27,7 +27,7 @@ impl<L: Layout> RequestHandler<'_, L> {
                 queued.change_owner(name, owner)?;
                 // Subscribers get the event of a renewal.
                 queued.change_holder(name.token, true, |_| ());
-                queued.admit_reentrants(owner, Timestamp::from_nanos(queued.thread.tick.0));
+                queued.admit_reentrants(owner, queued.thread.reading);
                 Ok(())
             })
         })?;

@@ -418,3 +418,16 @@ fn a_lock_that_is_transferred_and_given_back_stays_lost() {
         assert!(manager.validate("a", token).is_ok());
     }
 }
+
+#[test]
+fn a_waiter_that_enters_a_transferred_lease_gets_its_whole_ttl() {
+    let (manager, clock) = manual();
+    clock.advance(HOUR);
+    let token = hold(&manager, "a", 1, ms(10));
+    let mut waits = Task::pending(manager.acquire("a", 2, ms(100)).reentrant());
+    manager.transfer("a", token, 2).expect("in force");
+    let holder = manager.validate("a", token).expect("in force");
+    assert_eq!(holder.remaining, ms(100), "I3");
+    let lease = waits.poll().expect("answered").expect("entered");
+    assert_eq!(lease.token(), token);
+}
