@@ -131,7 +131,7 @@ impl State {
         let Some(coordinator) = engine.coordinator() else {
             return self.rare().age.number = Some(engine.queues().take_number());
         };
-        self.rare().coordinated = Some(coordinator.begin(self.owner.into(), self.ttl));
+        self.rare().coordinated = Some(coordinator.begin(self.owner, self.ttl));
         self.is_plain = false;
     }
 

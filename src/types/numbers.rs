@@ -8,8 +8,6 @@ use std::fmt;
 use std::ops::{Add, AddAssign, Div, Mul, Sub};
 use std::time::Duration;
 
-use super::Timestamp;
-
 /// Orders a wrapper of a `u64` by that number.
 ///
 /// Derived comparisons go through `partial_cmp`. That takes several calls in a debug build, and the
@@ -216,12 +214,6 @@ impl Nanos {
     #[inline]
     pub(crate) const fn to_duration(self) -> Duration {
         Duration::from_nanos(self.0)
-    }
-
-    /// The reading that comes this long after a clock's origin.
-    #[inline]
-    pub(crate) const fn after_origin(self) -> Timestamp {
-        Timestamp::from_nanos(self.0)
     }
 
     #[inline]

@@ -230,6 +230,14 @@ impl Timestamp {
     }
 }
 
+impl Nanos {
+    /// The reading that comes this long after a clock's origin.
+    #[inline]
+    pub(crate) const fn after_origin(self) -> Timestamp {
+        Timestamp::from_nanos(self.0)
+    }
+}
+
 /// The whole duration in nanoseconds, if 64 bits hold it.
 const fn checked_nanos(duration: Duration) -> Option<u64> {
     match duration.as_secs().checked_mul(1_000_000_000) {

@@ -240,7 +240,7 @@ impl Writer {
                 );
             }
             AcquireError::TtlTooShort { ttl, min } => {
-                self.numbers([22, nanos(ttl).0, nanos(min).0])
+                self.numbers([22, nanos(ttl).0, nanos(min).0]);
             }
             AcquireError::TtlTooLong { ttl, max } => self.numbers([23, nanos(ttl).0, nanos(max).0]),
             AcquireError::CapacityExceeded { capacity } => self.numbers([24, capacity as u64]),
