@@ -130,7 +130,7 @@ impl<L: Layout> fmt::Debug for Engine<L> {
 impl<L: Layout> Deref for Engine<L> {
     type Target = Base<L>;
 
-    #[inline(always)]
+    #[inline]
     fn deref(&self) -> &Base<L> {
         &self.base
     }
@@ -229,7 +229,7 @@ impl<L: Layout> Engine<L> {
         }))
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn grants(&self) -> GrantHandler<'_, L> {
         GrantHandler::new(self)
     }
@@ -239,42 +239,42 @@ impl<L: Layout> Engine<L> {
         RequestHandler::new(self)
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn leases(&self) -> LeaseHandler<'_, L> {
         LeaseHandler::new(self)
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn queues(&self) -> QueueHandler<'_, L> {
         QueueHandler::new(self)
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn sessions(&self) -> SessionHandler<'_, L> {
         SessionHandler::new(self)
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn spaces(&self) -> SpaceHandler<'_, L> {
         SpaceHandler::new(self)
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn waits(&self) -> WaitHandler<'_, L> {
         WaitHandler::new(self)
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn scan(&self) -> Scan<'_, L> {
         Scan::new(self)
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn authority(&self) -> AuthorityHandler<'_, L> {
         AuthorityHandler::new(self)
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn expiry(&self) -> ExpiryHandler<'_, L> {
         ExpiryHandler::new(self)
     }
@@ -290,14 +290,14 @@ impl<L: Layout> Engine<L> {
     }
 
     /// Takes this thread's state, if that is in the slot and the engine has fast paths.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn take_fast(&self) -> Option<Box<ThreadState>> {
         thread_state::take_if(|state| state.is_of(self.observers.fast_id()))
     }
 
     /// Runs `f` on this thread's state, if that is in the slot and the engine has fast paths. `f`
     /// must leave nothing to do after the operation.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn with_fast<R>(&self, f: impl FnOnce(&mut ThreadState) -> Option<R>) -> Option<R> {
         let mut state = self.take_fast()?;
         let result = f(&mut state);
@@ -338,7 +338,7 @@ impl<L: Layout> Engine<L> {
 
     /// Puts back a state from [`take_fast`](Self::take_fast), after a short path that may have left
     /// deferred work.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn finish(&self, state: Box<ThreadState>, now: Timestamp) {
         if state.may_be_unfinished() {
             self.finish_slow(state, now);

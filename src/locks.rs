@@ -94,7 +94,7 @@ impl<K: ?Sized> Locks<K> {
         self.len() == 0
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn lock<Q: Hash + ?Sized>(&self, key: &Q, access: Access) -> Lock<'_> {
         let key = self.shared.table.key::<K>(key);
         Lock::new(TableRef::Borrowed(&self.shared), key, access)
@@ -107,7 +107,7 @@ impl<K: ?Sized> Locks<K> {
     /// # Cancel safety
     ///
     /// The future may be dropped at any time; see [`Lock`].
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn write<Q: Hash + ?Sized>(&self, key: &Q) -> Lock<'_>
     where
         K: Borrow<Q>,
@@ -122,7 +122,7 @@ impl<K: ?Sized> Locks<K> {
     /// # Cancel safety
     ///
     /// The future may be dropped at any time; see [`Lock`].
-    #[inline(always)]
+    #[inline]
     pub fn read<Q: Hash + ?Sized>(&self, key: &Q) -> Lock<'_>
     where
         K: Borrow<Q>,
@@ -141,7 +141,7 @@ impl<K: ?Sized> Locks<K> {
     /// let _next = locks.write(&7).await;
     /// # }
     /// ```
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn write_owned<Q: Hash + ?Sized>(&self, key: &Q) -> Lock<'static>
     where
         K: Borrow<Q>,
@@ -150,7 +150,7 @@ impl<K: ?Sized> Locks<K> {
     }
 
     /// Like [`read`](Self::read), with an [owned](Self::write_owned) guard.
-    #[inline(always)]
+    #[inline]
     pub fn read_owned<Q: Hash + ?Sized>(&self, key: &Q) -> Lock<'static>
     where
         K: Borrow<Q>,
@@ -159,7 +159,7 @@ impl<K: ?Sized> Locks<K> {
     }
 
     /// Locks `key` for writing, unless that would have to wait.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     #[must_use = "dropping the guard releases the lock"]
     pub fn try_write<Q: Hash + ?Sized>(&self, key: &Q) -> Option<Guard<'_>>
     where
@@ -169,7 +169,7 @@ impl<K: ?Sized> Locks<K> {
     }
 
     /// Locks `key` for reading, unless a writer holds it or waits for it.
-    #[inline(always)]
+    #[inline]
     #[must_use = "dropping the guard releases the lock"]
     pub fn try_read<Q: Hash + ?Sized>(&self, key: &Q) -> Option<Guard<'_>>
     where
@@ -199,7 +199,7 @@ impl<K: ?Sized> Locks<K> {
     }
 
     /// Like [`write`](Self::write), but blocks the thread; see [`Lock::wait`].
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn blocking_write<Q: Hash + ?Sized>(&self, key: &Q) -> Guard<'_>
     where
         K: Borrow<Q>,
@@ -208,7 +208,7 @@ impl<K: ?Sized> Locks<K> {
     }
 
     /// Like [`read`](Self::read), but blocks the thread; see [`Lock::wait`].
-    #[inline(always)]
+    #[inline]
     pub fn blocking_read<Q: Hash + ?Sized>(&self, key: &Q) -> Guard<'_>
     where
         K: Borrow<Q>,
@@ -233,7 +233,7 @@ impl<K: ?Sized> Locks<K> {
     /// assert!(locks.write_all(["to", "other"]).try_now().is_none());
     /// # }
     /// ```
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn write_all<'q, Q: Hash + ?Sized + 'q>(
         &self,
         keys: impl IntoIterator<Item = &'q Q>,
@@ -245,7 +245,7 @@ impl<K: ?Sized> Locks<K> {
     }
 
     /// Like [`write_all`](Self::write_all), for reading.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn read_all<'q, Q: Hash + ?Sized + 'q>(
         &self,
         keys: impl IntoIterator<Item = &'q Q>,
@@ -266,7 +266,7 @@ impl<K: ?Sized> Locks<K> {
     /// let copying = locks.lock_all([("source", Read), ("target", Write)]).wait();
     /// assert!(locks.try_read("source").is_some() && locks.try_read("target").is_none());
     /// ```
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn lock_all<'q, Q: Hash + ?Sized + 'q>(
         &self,
         keys: impl IntoIterator<Item = (&'q Q, Access)>,

@@ -216,7 +216,7 @@ impl LockManager {
         Builder::default()
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn engine(&self) -> &Engine {
         &self.engine
     }
@@ -273,7 +273,7 @@ impl LockManager {
     /// assert!(second > first);
     /// # Ok::<(), tenure::AcquireError>(())
     /// ```
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn try_acquire(
         &self,
         key: impl ToKey,
@@ -301,7 +301,7 @@ impl LockManager {
     /// As [`try_acquire`](Self::try_acquire), and [`AcquireError::TokensExhausted`] if `at_least`
     /// is above 2^63 - 2^56. A jump raises the tokens of all keys, so the last tokens are kept for
     /// later grants.
-    #[inline(always)]
+    #[inline]
     pub fn try_acquire_at_least(
         &self,
         key: impl ToKey,
@@ -320,7 +320,7 @@ impl LockManager {
 
     /// A caller that knows the manager to be a node's passes the `gate` of the key, for a shorter
     /// path.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn acquire_now(
         &self,
         (key, named): (Key, impl ToKey),
@@ -575,7 +575,7 @@ impl LockManager {
         self.release_by_name(&name)
     }
 
-    #[inline(always)]
+    #[inline]
     fn release_by_name(&self, name: &Name) -> Result<(), ReleaseError> {
         let engine = &*self.engine;
         let token = FencingToken::granted(name.token);
@@ -853,7 +853,7 @@ impl LockManager {
     ///
     /// Long names and tuples are hashed. In a manager with another
     /// [`hash_seed`](Builder::hash_seed), the result names another lock: pass the name there.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     #[must_use]
     pub fn key(&self, key: impl ToKey) -> Key {
         key.to_key(&self.engine.seed)
@@ -867,7 +867,7 @@ impl LockManager {
     ///
     /// The thread may have slept since the earlier reading. Meanwhile another thread that has also
     /// slept may have granted this lease, with a deadline that had already passed.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn still_live(&self, seen: &Seen) -> Option<Holder> {
         let now = self.engine.time.now();
         let live = self.engine.time.is_before(now, seen.contents.deadline);

@@ -155,7 +155,7 @@ impl Node {
         NodeBuilder::new(cluster, routing)
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn handler(&self) -> NodeHandler<'_> {
         self.locks.engine().node()
     }
@@ -227,7 +227,7 @@ impl Node {
     ///
     /// Costs nothing, and looks nothing up: each call on the handle finds out whether its key is
     /// served. So a handle stays good while shards open, split and merge.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn shard(&self, span: impl Into<Span>) -> Shard<'_> {
         Shard::new(self, span.into())
     }
@@ -300,7 +300,7 @@ impl Node {
     ///
     /// Those of that method, [`NotServed`](AcquireError::NotServed),
     /// [`ShardFull`](AcquireError::ShardFull) and [`EpochExhausted`](AcquireError::EpochExhausted).
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn try_acquire(
         &self,
         key: impl ToKey,
@@ -312,7 +312,7 @@ impl Node {
         self.acquire_through(gate, (raw, key), owner.into(), ttl)
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn acquire_through(
         &self,
         gate: SlotGate<'_>,
@@ -384,7 +384,7 @@ impl Node {
 impl Deref for Node {
     type Target = LockManager;
 
-    #[inline(always)]
+    #[inline]
     fn deref(&self) -> &LockManager {
         &self.locks
     }

@@ -254,7 +254,7 @@ impl KeyQueue {
     }
 
     /// Closes the key's lanes, if it has any, and takes over their leases.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn close_lanes(&mut self, key: Key) {
         if self.lanes.is_some() {
             self.close_lanes_slow(key);
@@ -392,7 +392,7 @@ impl KeyQueue {
     }
 
     /// The mode of the first waiter, light or not, that is no upgrader.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn first_mode(&self, tickets: &Tickets) -> Option<Mode> {
         match self.head() {
             Some(head) => Some(head.request.mode),
@@ -401,7 +401,7 @@ impl KeyQueue {
     }
 
     /// Whether the queue has nothing to do at that tick but to grant its key in order.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn is_simple(&self, tick: Tick) -> bool {
         self.holders.are_light()
             && self.holders.lights().due() > tick
@@ -792,7 +792,7 @@ impl Queues {
     }
 
     /// Takes out the first waiter, which has its answer and is not reentrant.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn remove_head(&self, queue: &mut KeyQueue) {
         queue.waiters.remove_first();
         self.uncount();

@@ -98,7 +98,7 @@ impl Routing {
     }
 
     /// The slot of the key. It is out of range if the key has none.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn slot(self, key: Key) -> u32 {
         match self {
             Self::Caller { .. } => key.slot(),
@@ -206,14 +206,14 @@ impl Routes {
     }
 
     /// The gate of that slot, if callers route the keys.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn caller_gate(&self, slot: u32) -> Option<SlotGate<'_>> {
         self.caller_gates.get(slot as usize).map(SlotGate)
     }
 
     /// The gate for the fast path of a grant. If the key has no slot, it is a closed one, and a
     /// slower path decides.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn fast_gate(&self, key: Key) -> SlotGate<'_> {
         if let Some(gate) = self.caller_gate(key.slot()) {
             return gate;
@@ -240,7 +240,7 @@ impl Routes {
         map.find(position).map_or(Gate::UNKNOWN, Record::grant_gate)
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn has_ranges(&self) -> bool {
         matches!(self.routing, Routing::Ranges)
     }
@@ -258,7 +258,7 @@ impl Routes {
     }
 
     /// Whether the key can be routed only by its name.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn needs_name(&self, key: Key) -> bool {
         self.has_ranges() && key != Key::UNROUTED && key.exact_bytes(&mut [0; 16]).is_none()
     }

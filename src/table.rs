@@ -207,7 +207,7 @@ impl Handle {
 
     /// The same for a lease in that mode. The number of permits replaces bits of the hash that
     /// choose no bucket, since no array has as many as 2^26.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn of_mode(mut self, mode: Mode) -> Self {
         if let Mode::Permit { .. } = mode {
             self.location = self.location & ((1 << cell::PERMITS_SHIFT) - 1) | cell::permits(mode);
@@ -240,14 +240,14 @@ impl Handle {
 
     /// The same for a lease that is no permit, in that seat of a lane (`queue/lanes.rs`). No seat
     /// is 0.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn with_seat(mut self, seat: u32) -> Self {
         self.location |= u64::from(seat) << SEAT_SHIFT;
         self
     }
 
     /// That seat, if a queue holds the lease.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn seat(self) -> Option<u32> {
         let is_permit = matches!(Mode::from_code(self.queued_code()?), Mode::Permit { .. });
         Some((self.location >> SEAT_SHIFT) as u32).filter(|&seat| seat != 0 && !is_permit)
@@ -281,7 +281,7 @@ impl Handle {
     }
 
     /// Of a lease in the table: whether it is in one of the last lives before their count wraps.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn ends_round<L: Layout>(self) -> bool {
         /// More than one, since marks and copies take lives too.
         const LAST_LIVES: u64 = 256;
@@ -417,7 +417,7 @@ impl<L: Layout> Table<L> {
         self.hasher.hash(key)
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn cell(&self, index: u32) -> Cell<'_> {
         self.slab.cell(index)
     }

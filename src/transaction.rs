@@ -88,7 +88,7 @@ impl LockManager {
     /// assert!(locks.is_empty());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn transaction(&self, owner: impl Into<OwnerId>, ttl: Duration) -> Transaction<'_> {
         Transaction {
             engine: EngineRef::Borrowed(&self.engine, None),
@@ -163,7 +163,7 @@ pub(crate) fn key_in(engine: &Engine, slot: Option<u32>, named: &impl ToKey) -> 
 }
 
 impl Transaction<'_> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn in_slot(mut self, slot: Option<u32>) -> Self {
         self.state.slot = slot;
         self
@@ -520,7 +520,7 @@ impl Transaction<'_> {
     /// answered, or [`TransactionError::Moving`] during that move. The error names only one such
     /// lock: without forwarding, copy [`tokens`](Self::tokens) before the call.
     /// [`TransactionError::Closed`] if every handle of the manager was dropped.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn commit(mut self) -> Result<(), TransactionError> {
         self.state.end(self.engine.get(), Wait::Block)
     }
@@ -550,7 +550,7 @@ impl Transaction<'_> {
 }
 
 impl Drop for Transaction<'_> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn drop(&mut self) {
         if !self.state.has_ended() {
             // The caller does not ask whether the locks were in force.

@@ -201,20 +201,20 @@ impl Wheel {
 
     /// Whether the cell is linked at that tick or before: the cheap half of
     /// [`covers`](Self::covers), and true of most cells.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn is_linked_by(&self, word: u64, tick: Tick) -> bool {
         Self::is_within(word, self.bound(tick))
     }
 
     /// The first half of [`is_linked_by`](Self::is_linked_by), for a caller that asks about one
     /// tick many times.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn bound(&self, tick: Tick) -> u64 {
         Word::bound(tick.0.wrapping_sub(self.start.0))
     }
 
     /// The second half.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn is_within(word: u64, bound: u64) -> bool {
         Word(word).is_linked_by(bound)
     }

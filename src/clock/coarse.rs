@@ -335,13 +335,13 @@ impl CoarseClock {
 
     /// Returns the reading in nanoseconds if the ticker is running, and else a number above all
     /// readings.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn at_most(&self) -> u64 {
         self.shared.word.at_most()
     }
 
     /// Returns the reading in nanoseconds, if the ticker is running.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn ticked(&self) -> Option<u64> {
         self.shared.word.trusted()
     }

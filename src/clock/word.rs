@@ -65,7 +65,7 @@ impl TickWord {
     }
 
     /// Returns the trusted time, or else a number above all times: the flags are the highest bits.
-    #[inline(always)]
+    #[inline]
     pub(super) fn at_most(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }

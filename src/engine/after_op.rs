@@ -136,7 +136,7 @@ pub(super) fn between_keys<L: Layout>(engine: &Engine<L>, thread: &mut ThreadSta
 }
 
 /// Puts the thread's state back at the end of an operation.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(super) fn put(state: Box<ThreadState>) {
     if state.has_notifications() {
         notify(state);

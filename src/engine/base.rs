@@ -51,7 +51,7 @@ pub(crate) struct Base<L: Layout> {
 }
 
 impl<L: Layout> Base<L> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn terms(&self) -> TermHandler<'_, L> {
         TermHandler::new(&self.authority, &self.table, &self.time)
     }
@@ -67,12 +67,12 @@ impl<L: Layout> Base<L> {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn events(&self) -> EventHandler<'_, L> {
         EventHandler::new(&self.observers, &self.metrics, self.shards(), &self.time)
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn shards(&self) -> ShardHandler<'_, L> {
         ShardHandler::new(&self.shards, &self.table)
     }
@@ -80,7 +80,7 @@ impl<L: Layout> Base<L> {
     /// Makes sure that the wheel visits a published cell by its deadline. `word` is the cell's
     /// wheel word, loaded after the cell was published: loaded before, it could show a registration
     /// that the wheel has used up.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn schedule(&self, cell: u32, word: u64, deadline: Tick) {
         if !self.timers.wheel().is_linked_by(word, deadline) {
             self.schedule_slow(cell, word, deadline);

@@ -229,7 +229,7 @@ pub(crate) struct WaitHandler<'e, L: Layout> {
 }
 
 impl<'e, L: Layout> WaitHandler<'e, L> {
-    #[inline(always)]
+    #[inline]
     pub(super) fn new(engine: &'e Engine<L>) -> Self {
         Self { engine }
     }

@@ -59,7 +59,7 @@ impl Timers {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn wheel(&self) -> &Wheel {
         &self.wheel
     }
@@ -117,29 +117,29 @@ impl Timers {
 }
 
 impl<L: Layout> Cells for Table<L> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn wheel(&self, cell: u32) -> &AtomicU64 {
         self.cell(cell).wheel()
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn wheel_next(&self, cell: u32) -> &AtomicU64 {
         self.cell(cell).wheel_next()
     }
 }
 
 impl<L: Layout> Cells for Turned<'_, L> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn wheel(&self, cell: u32) -> &AtomicU64 {
         self.table.wheel(cell)
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn wheel_next(&self, cell: u32) -> &AtomicU64 {
         self.table.wheel_next(cell)
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn words(&self, cell: u32) -> (&AtomicU64, &AtomicU64) {
         let cell = self.table.cell(cell);
         (cell.wheel(), cell.wheel_next())

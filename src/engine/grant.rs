@@ -57,7 +57,7 @@ struct Unstamped {
 }
 
 impl Unstamped {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn with(&self, last: &LastStamp) -> PlainRequest {
         PlainRequest {
             key: self.key,
@@ -71,7 +71,7 @@ impl Unstamped {
 impl<L: Layout> Engine<L> {
     /// Grants a lease in any mode that the table can hold, or says why not. Never waits. `None` if
     /// there is no fast path for it: then the caller goes on with [`GrantHandler::grant`].
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_fast(
         &self,
         plain: PlainRequest,
@@ -85,7 +85,7 @@ impl<L: Layout> Engine<L> {
     }
 
     /// The same with those checks.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn grant_by(
         &self,
         plain: PlainRequest,
@@ -101,7 +101,7 @@ impl<L: Layout> Engine<L> {
     }
 
     /// The same with a fallback. The caller holds the pin of the key's name, if it needs one.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_in_mode(
         &self,
         plain: PlainRequest,
@@ -125,14 +125,14 @@ impl<L: Layout> Engine<L> {
         self.take_stamped(self.time.now(), ttl)
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn locate(&self, acquired: Acquired) -> Located<'_> {
         let cell = self.table.cell(acquired.handle.cell());
         (acquired, cell)
     }
 
     /// Takes the thread's state, with a stamp for that TTL. `None` if there is no fast path for it.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn take_stamped(&self, now: Timestamp, ttl: Duration) -> Option<Box<ThreadState>> {
         let mut state = self.take_fast()?;
         if state.last.is_of(now, ttl) || self.stamp(&mut state, now, ttl) {
@@ -159,7 +159,7 @@ impl<L: Layout> Engine<L> {
     }
 
     /// Grants or refuses a request that the thread has the stamp for.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn grant_stamped(
         &self,
         mut state: Box<ThreadState>,
@@ -195,7 +195,7 @@ impl<L: Layout> Engine<L> {
     /// Ends an operation that a short path of the table has answered by the thread's stamp. If it
     /// has not, the state comes back. If the attempt `is_second`, the first may have left a slot. A
     /// grant has used that one.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn conclude<'e>(
         &self,
         state: Box<ThreadState>,
@@ -227,7 +227,7 @@ impl<L: Layout> Engine<L> {
     }
 
     /// Asks the table for an exclusive lease with the thread's stamp, by a short walk.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn ask_chain(
         &self,
         thread: &mut ThreadState,
@@ -289,7 +289,7 @@ impl<L: Layout> Engine<L> {
 
     /// Grants such a lease with the thread's stamp, by a short walk. It joins other leases of its
     /// key only if it `may_join`.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn try_beside(
         &self,
         thread: &mut Local,
@@ -311,7 +311,7 @@ impl<L: Layout> Engine<L> {
 
     /// Takes the thread's state with a stamp for a valid request. `None` if there is no short path
     /// for it.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn take_for(&self, plain: &PlainRequest, id: u64) -> Option<Box<ThreadState>> {
         if plain.at_least > MAX_AT_LEAST {
             return None;
@@ -326,7 +326,7 @@ impl<L: Layout> Engine<L> {
     /// Grants an exclusive lease with that name by a short walk, or says why not. `None` if the
     /// case is not that simple: then the caller pins the name, and goes on with
     /// [`GrantHandler::grant`].
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_named(
         &self,
         plain: &PlainRequest,
@@ -340,7 +340,7 @@ impl<L: Layout> Engine<L> {
 
     /// The same for a lock by id, at that reading of the clock, and without the refusal. The caller
     /// notes the key in its records.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_recorded(
         &self,
         now: Timestamp,
@@ -365,7 +365,7 @@ impl<L: Layout> Engine<L> {
     }
 
     /// Puts back the state after a short grant has failed.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn give_up(&self, state: Box<ThreadState>) {
         let now = state.last.now;
         self.finish(state, now);
@@ -373,7 +373,7 @@ impl<L: Layout> Engine<L> {
 
     /// Grants the lease if the word of its bucket rules out the key: the first attempt of an
     /// acquisition that would wait.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_if_idle(&self, plain: PlainRequest, mode: Mode) -> Option<Located<'_>> {
         let mut state = self.take_for(&plain, self.observers.unlabelled_id())?;
         let ask = plain.ask(self.table.hash(plain.key), state.last.stamp.deadline, mode);
@@ -392,7 +392,7 @@ impl<L: Layout> Engine<L> {
     }
 
     /// The same if the key has no name, and is open in the thread's lane.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_if_open(&self, plain: &PlainRequest, mode: Mode) -> Option<Acquired> {
         let mut state = self.take_for(plain, self.observers.fast_id())?;
         let asked = (plain, self.table.hash(plain.key));
@@ -525,7 +525,7 @@ pub(crate) enum Conflict {
 }
 
 impl PlainRequest {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn ask(&self, hash: u64, deadline: Tick, mode: Mode) -> Ask {
         Ask {
             key: self.key,
@@ -541,7 +541,7 @@ impl PlainRequest {
 }
 
 impl Acquired {
-    #[inline(always)]
+    #[inline]
     pub(super) fn new(granted: &Granted, deadline: Tick) -> Self {
         Self {
             handle: granted.handle,

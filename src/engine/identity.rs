@@ -40,7 +40,7 @@ impl Drop for Identity {
 }
 
 /// The number in an id. Of two ids with the same number, the lower one is that of a dropped engine.
-#[inline(always)]
+#[inline]
 pub(super) fn number(id: u64) -> usize {
     id as u32 as usize
 }

@@ -28,7 +28,7 @@ pub(crate) struct LeaseHandler<'e, L: Layout> {
 }
 
 impl<'e, L: Layout> LeaseHandler<'e, L> {
-    #[inline(always)]
+    #[inline]
     pub(super) fn new(engine: &'e Engine<L>) -> Self {
         Self { engine }
     }
@@ -61,7 +61,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
 
     /// Releases a lease that has expired, is held by a session or a queue, or whose bucket has
     /// changed.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn release_slow(
         self,
         handle: Handle,

@@ -70,23 +70,23 @@ impl Observers {
     }
 
     /// Whether the engine is observed.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn is_on(&self) -> bool {
         self.on.load(Ordering::Relaxed)
     }
 
     /// The engine's id while it may take fast paths. Otherwise an id that no engine has.
-    #[inline(always)]
+    #[inline]
     pub(super) fn fast_id(&self) -> u64 {
         self.fast_id.load(Ordering::Relaxed)
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn unlabelled_id(&self) -> u64 {
         self.unlabelled_id.load(Ordering::Relaxed)
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn ungated_id(&self) -> u64 {
         self.ungated_id.load(Ordering::Relaxed)
     }

@@ -141,13 +141,13 @@ pub(crate) struct QueueHandler<'e, L: Layout> {
 }
 
 impl<'e, L: Layout> QueueHandler<'e, L> {
-    #[inline(always)]
+    #[inline]
     pub(super) fn new(engine: &'e Engine<L>) -> Self {
         Self { engine }
     }
 
     /// Locks the key's queue, within an operation. `hash` is the table's hash of the key.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn lock<'a>(
         self,
         thread: &'a mut ThreadState,
@@ -163,7 +163,7 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
     }
 
     /// The same for a caller that goes on with [`LockedKey::serve_any`].
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn lock_to_serve<'a>(
         self,
         thread: &'a mut ThreadState,
@@ -189,7 +189,7 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
     }
 
     /// The same without a note for the key's journal. It [inflates](LockedKey::inflate) nothing.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn lock_unnoted<'a>(self, thread: &'a mut ThreadState, key: Key, hash: u64) -> LockedKey<'a, L>
     where
         'e: 'a,
@@ -198,7 +198,7 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
     }
 
     /// The same for a caller that has locked the key's stripe.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn locked<'a>(
         self,
         stripe: MutexGuard<'a, Stripe>,
@@ -282,7 +282,7 @@ impl<L: Layout> LockedKey<'_, L> {
     }
 
     /// The key's queue as it is, for a caller that handles lanes and light waiters too.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn queue_and_tickets(&mut self) -> Option<(LockedQueue<'_, L>, &mut Tickets)> {
         let stripe = &mut *self.stripe;
         let queued = LockedQueue {
@@ -336,7 +336,7 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Runs a change of the queue. If a panic cuts it off, the key is noted as due, so that the
     /// thread serves the queue while it unwinds.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn changing<R>(&mut self, change: impl FnOnce(&mut Self) -> R) -> R {
         let outer = std::mem::replace(&mut self.is_changing, true);
         let result = change(self);
@@ -352,7 +352,7 @@ impl<L: Layout> LockedKey<'_, L> {
 }
 
 impl<L: Layout> Drop for LockedKey<'_, L> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn drop(&mut self) {
         // Still set only if a panic has interrupted the change.
         if self.is_changing {

@@ -88,7 +88,7 @@ impl<L: Layout> Engine<L> {
     }
 
     /// The coordinator, if the guards take their locks by it.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn coordinator(&self) -> Option<&dyn Coordination> {
         if !self.coordinates {
             return None;

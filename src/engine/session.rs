@@ -55,7 +55,7 @@ pub(crate) struct SessionHandler<'e, L: Layout> {
 }
 
 impl<'e, L: Layout> SessionHandler<'e, L> {
-    #[inline(always)]
+    #[inline]
     pub(super) fn new(engine: &'e Engine<L>) -> Self {
         Self { engine }
     }

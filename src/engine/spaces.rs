@@ -151,7 +151,7 @@ pub(crate) struct SpaceHandler<'e, L: Layout> {
 }
 
 impl<'e, L: Layout> SpaceHandler<'e, L> {
-    #[inline(always)]
+    #[inline]
     pub(super) fn new(engine: &'e Engine<L>) -> Self {
         Self { engine }
     }

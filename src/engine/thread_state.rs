@@ -83,7 +83,7 @@ pub(crate) struct ThreadState {
 
 impl ThreadState {
     /// Whether this is the state of the engine with that id.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn is_of(&self, id: u64) -> bool {
         self.id == id
     }
@@ -119,14 +119,14 @@ impl ThreadState {
 impl Deref for ThreadState {
     type Target = Local;
 
-    #[inline(always)]
+    #[inline]
     fn deref(&self) -> &Local {
         &self.local
     }
 }
 
 impl DerefMut for ThreadState {
-    #[inline(always)]
+    #[inline]
     fn deref_mut(&mut self) -> &mut Local {
         &mut self.local
     }
@@ -159,7 +159,7 @@ struct List {
 }
 
 impl List {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn remove(&mut self, id: u64) -> Option<Box<ThreadState>> {
         let take = |entry: &mut Entry| entry.take_if(|state| state.id == id);
         with_near(number(id), take).unwrap_or_else(|| take(self.entries.get_mut(number(id))?))
@@ -236,7 +236,7 @@ struct Slots {
 }
 
 /// Runs `f` on this thread's slot.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 fn with_last<R>(f: impl FnOnce(&Slot) -> R) -> R {
     with_slots(
         #[inline(always)]
@@ -255,7 +255,7 @@ fn with_near<R>(at: usize, f: impl FnOnce(&mut Entry) -> R) -> Option<R> {
     })
 }
 
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 fn with_slots<R>(f: impl FnOnce(&Slots) -> R) -> R {
     // Shuttle drops a thread's variables in the order of their first use, also those without a
     // destructor: the list must be the first.
@@ -269,7 +269,7 @@ fn with_slots<R>(f: impl FnOnce(&Slots) -> R) -> R {
 }
 
 /// Runs `f` on this thread's list. `None` if the thread is ending, and the list is gone.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 fn with_list<R>(f: impl FnOnce(&mut List) -> R) -> Option<R> {
     OTHERS.try_with(|others| f(&mut others.0.borrow_mut())).ok()
 }
@@ -278,7 +278,7 @@ fn with_list<R>(f: impl FnOnce(&mut List) -> R) -> Option<R> {
 ///
 /// Only for operations that call no user code. If such code called the manager, the inner call
 /// would put a state of its own into the slot. [`put`] copes with that, and [`put_back`] does not.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(crate) fn take_if(is_right: impl FnOnce(&ThreadState) -> bool) -> Option<Box<ThreadState>> {
     let state = ManuallyDrop::into_inner(with_last(Cell::take)?);
     if is_right(&state) {
@@ -292,7 +292,7 @@ pub(crate) fn take_if(is_right: impl FnOnce(&ThreadState) -> bool) -> Option<Box
 ///
 /// For grants, with which a thread usually turns to another engine. The call in here makes the
 /// compiler spill registers in other fast paths, so these leave the list to [`take`].
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(crate) fn take_or_switch(id: u64) -> Option<Box<ThreadState>> {
     let state = ManuallyDrop::into_inner(with_last(Cell::take)?);
     if state.id == id {
@@ -356,7 +356,7 @@ fn switch_slow(last: Box<ThreadState>, id: u64) -> Option<Box<ThreadState>> {
 }
 
 /// Puts a state back into the empty slot.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(crate) fn put_back(state: Box<ThreadState>) {
     with_last(|last| last.set(Some(ManuallyDrop::new(state))));
 }

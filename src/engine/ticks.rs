@@ -185,7 +185,7 @@ impl Timeline {
 
     /// Whether the engine is that of a [`Locks`](crate::Locks). Its clock stands still for ever,
     /// and only guards end its leases.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn is_timeless(&self) -> bool {
         self.is_timeless
     }
@@ -206,7 +206,7 @@ impl Timeline {
     }
 
     /// The clock's reading, never less than an earlier one.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn now(&self) -> Timestamp {
         match self.ticking.ticked() {
             Some(nanos) => Timestamp::from_nanos(nanos),
@@ -217,14 +217,14 @@ impl Timeline {
     /// The same if one load is enough. If not, a number that is not below [`now`](Self::now), and
     /// equals no reading that a deadline was made of. So a fast path compares it without another
     /// test, and falls back if that fails.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn now_at_most(&self) -> Timestamp {
         Timestamp::from_nanos(self.ticking.at_most())
     }
 
     /// A number that is before that tick if and only if the clock's reading is. It is that reading,
     /// unless the clock is coarse and the tick is over a century ahead.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn now_for(&self, tick: Tick) -> Timestamp {
         let at_most = self.now_at_most();
         if self.is_before(at_most, tick) {
@@ -304,7 +304,7 @@ impl Timeline {
     /// The tick at which a lease of `ttl` is over that is granted at the reading `now`. If shards
     /// have terms, a slow path asks
     /// [`TermHandler::deadline`](super::authority::TermHandler::deadline) instead.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn deadline(&self, now: Timestamp, ttl: Duration) -> Result<Tick, BadTtl> {
         let deadline = self.deadline_of(now, ttl)?;
         self.grants_all(now)
@@ -313,7 +313,7 @@ impl Timeline {
     }
 
     /// The same whatever the term is.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn deadline_of(&self, now: Timestamp, ttl: Duration) -> Result<Tick, BadTtl> {
         Ok(self.tick_of(self.renewal(now, ttl)?.end))
     }
@@ -327,7 +327,7 @@ impl Timeline {
     }
 
     /// The deadline of a renewal whatever the term is, with the division left for later.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn renewal(&self, now: Timestamp, ttl: Duration) -> Result<Renewal<'_>, BadTtl> {
         match now.checked_plus(self.length(ttl)?) {
             Some(end) if end <= self.last_end => Ok(Renewal {
@@ -340,7 +340,7 @@ impl Timeline {
     }
 
     /// The same if the TTL is in range, and the engine has neither a term nor shards.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn plain_renewal(&self, now: Timestamp, ttl: Duration) -> Option<Renewal<'_>> {
         let end = now.checked_plus(self.length(ttl).ok()?)?;
         let time = self;

@@ -17,7 +17,7 @@ pub(crate) struct Timeless<'a, L: Layout> {
 
 impl<L: Layout> Engine<L> {
     /// Runs `f`, which calls no user code. `None` if the thread has no state yet.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn timeless<R>(&self, f: impl FnOnce(Timeless<'_, L>) -> Option<R>) -> Option<R> {
         debug_assert!(self.time.is_timeless());
         let mut state = thread_state::take_or_switch(self.id)?;
@@ -37,13 +37,13 @@ impl<L: Layout> Engine<L> {
 
 impl<L: Layout> Timeless<'_, L> {
     /// The same if the thread has the stamp for that TTL, which any slower grant makes.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn stamped(self, ttl: Duration) -> Option<Self> {
         self.thread.last.is_of(Timestamp::ZERO, ttl).then_some(self)
     }
 
     /// Grants a lease with that stamp, if the word of its bucket rules out the key.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant(&mut self, key: Key, mode: Mode) -> Option<Granted> {
         let table = &self.engine.table;
         let plain = PlainRequest::timeless(key);
@@ -52,7 +52,7 @@ impl<L: Layout> Timeless<'_, L> {
     }
 
     /// Releases a lease whose bucket is as its grant left it.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn release(&mut self, handle: Handle, token: Token) -> bool {
         self.engine.table.release_fast(self.thread, handle, token)
     }

@@ -119,7 +119,7 @@ pub struct LockAll<'t, K: ?Sized> {
 }
 
 impl<'t, K: ?Sized> LockAll<'t, K> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn new(table: TableRef<'t>, keys: impl Iterator<Item = (Key, Access)>) -> Self {
         let mut members = SPARE.take_list();
         let lock = Held::NONE;
@@ -170,7 +170,7 @@ impl<'t, K: ?Sized> LockAll<'t, K> {
             .map(|()| self.guard())
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn guard(&mut self) -> MultiGuard<'t, K> {
         MultiGuard {
             set: mem::take(&mut self.set),

@@ -28,7 +28,7 @@ pub struct Lock<'t> {
 }
 
 impl<'t> Lock<'t> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn new(table: TableRef<'t>, key: Key, access: Access) -> Self {
         Self {
             table: Some(table),
@@ -39,7 +39,7 @@ impl<'t> Lock<'t> {
     }
 
     /// Returns the same future without the borrow of the table. It keeps its place in the queue.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn into_owned(mut self) -> Lock<'static> {
         Lock {
             table: self.table.take().map(TableRef::into_owned),
@@ -50,7 +50,7 @@ impl<'t> Lock<'t> {
     }
 
     /// Returns the guard if that needs no wait.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     #[must_use = "dropping the guard releases the lock"]
     pub fn try_now(mut self) -> Option<Guard<'t>> {
         if self.place.is_queued() {
@@ -64,7 +64,7 @@ impl<'t> Lock<'t> {
     ///
     /// In a task, `.await` the lock instead. A blocked worker thread may be the one that the
     /// holder's task needs.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn wait(mut self) -> Guard<'t> {
         loop {
             if let Some(guard) = self.wait_for(Duration::MAX) {
@@ -79,7 +79,7 @@ impl<'t> Lock<'t> {
         self.wait_for(timeout)
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn wait_for(&mut self, timeout: Duration) -> Option<Guard<'t>> {
         // The waker of a thread takes an allocation.
         let held = match self.poll_key(&Context::from_waker(Waker::noop())) {
@@ -89,7 +89,7 @@ impl<'t> Lock<'t> {
         Some(self.guard(held))
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn poll_key(&mut self, context: &Context<'_>) -> Poll<Held> {
         match &self.table {
             Some(table) => table
@@ -99,7 +99,7 @@ impl<'t> Lock<'t> {
         }
     }
 
-    #[inline(always)]
+    #[inline]
     fn guard(&mut self, held: Held) -> Guard<'t> {
         Guard {
             table: self.table.take(),
@@ -112,7 +112,7 @@ impl<'t> Lock<'t> {
 impl<'t> Future for Lock<'t> {
     type Output = Guard<'t>;
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Guard<'t>> {
         let held = ready!(cooperate(
             context,
@@ -124,7 +124,7 @@ impl<'t> Future for Lock<'t> {
 }
 
 impl Drop for Lock<'_> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn drop(&mut self) {
         if let Some(table) = &self.table
             && self.place.is_queued()
@@ -193,7 +193,7 @@ impl Guard<'_> {
 }
 
 impl Drop for Guard<'_> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn drop(&mut self) {
         if let Some(table) = &self.table {
             table.get().unlock(self.key, self.held);

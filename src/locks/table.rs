@@ -67,7 +67,7 @@ pub(super) enum TableRef<'t> {
 }
 
 impl TableRef<'_> {
-    #[inline(always)]
+    #[inline]
     pub(super) fn get(&self) -> &Table {
         match self {
             Self::Borrowed(shared) => &shared.table,
@@ -75,7 +75,7 @@ impl TableRef<'_> {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn into_owned(self) -> TableRef<'static> {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         thread_local!(static OWN: usize = NEXT.fetch_add(1, Ordering::Relaxed));
@@ -96,7 +96,7 @@ pub enum Access {
 }
 
 impl Access {
-    #[inline(always)]
+    #[inline]
     fn mode(self) -> Mode {
         match self {
             Self::Read => Mode::Shared,
@@ -139,7 +139,7 @@ pub(super) struct Place {
 }
 
 impl Place {
-    #[inline(always)]
+    #[inline]
     pub(super) fn is_queued(&self) -> bool {
         self.ticket.is_some() || self.waiter.is_some()
     }
@@ -162,17 +162,17 @@ impl Table {
         usize::try_from(self.engine.threads.totals().leases).unwrap_or(0)
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn key<K: ?Sized>(&self, key: &(impl Hash + ?Sized)) -> Key {
         Key::of_hash::<K>(key, &self.engine.seed)
     }
 
-    #[inline(always)]
+    #[inline]
     fn ttl(&self) -> Duration {
         Duration::from_secs(1 + self.rounds.load(Ordering::Relaxed) % TTLS)
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn request(&self, key: Key, access: Access) -> LightRequest {
         let plain = PlainRequest {
             ttl: self.ttl(),
@@ -186,7 +186,7 @@ impl Table {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn held(&self, Acquired { handle, token, .. }: Acquired) -> Held {
         if handle.queued_code().is_some() {
             return Held { handle, token };
@@ -194,7 +194,7 @@ impl Table {
         self.held_in_table(handle, token)
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn held_in_table(&self, handle: Handle, token: Token) -> Held {
         if handle.ends_round::<Wide>() {
             unlikely();
@@ -204,7 +204,7 @@ impl Table {
     }
 
     /// Locks a key that is not in use.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn lock_fast(&self, key: Key, access: Access) -> Option<Held> {
         let granted = self.engine.timeless(
             #[inline(always)]
@@ -214,7 +214,7 @@ impl Table {
     }
 
     /// The same for the first of these keys, up to one that is in use. Returns their number.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn lock_many_fast(&self, members: &mut [Member]) -> usize {
         let locked = self.engine.timeless(
             #[inline(always)]
@@ -233,7 +233,7 @@ impl Table {
     }
 
     /// Asks the table, unless the key has a queue.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn ask_table(&self, request: &LightRequest) -> Result<Acquired, Conflict> {
         let queues = self.engine.queues();
         if queues.seems_queued(request.plain.key) {
@@ -242,7 +242,7 @@ impl Table {
         queues.grant_plain(&request.plain, request.mode, Given::Pinned)
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn try_lock(&self, key: Key, access: Access) -> Option<Held> {
         self.lock_fast(key, access)
             .or_else(|| self.try_slow(key, access))
@@ -269,7 +269,7 @@ impl Table {
     }
 
     /// Locks the key, or waits for it at that place.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn poll(
         &self,
         key: Key,
@@ -403,7 +403,7 @@ impl Table {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn unlock(&self, key: Key, Held { handle, token }: Held) {
         let is_released = if handle.queued_code().is_some() {
             self.engine.queues().release_in_queue::<true>((key, token))
@@ -420,7 +420,7 @@ impl Table {
     }
 
     /// Unlocks the last key first: a waiter for an earlier one then finds the later ones free.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn unlock_many(&self, mut members: &[Member]) {
         self.engine.timeless(
             #[inline(always)]
@@ -490,7 +490,7 @@ pub(super) fn block<T>(
 
 /// Runs a poll within the budget of the Tokio task, so that a loop of free locks lets other tasks
 /// run.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(super) fn cooperate<T>(
     context: &mut Context<'_>,
     poll: impl FnOnce(&Context<'_>) -> Poll<T>,

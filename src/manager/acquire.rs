@@ -109,7 +109,7 @@ impl LockManager {
     /// });
     /// # Ok::<(), tenure::AcquireError>(())
     /// ```
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn acquire(
         &self,
         key: impl ToKey,
@@ -120,7 +120,7 @@ impl LockManager {
     }
 
     /// The same for a caller that has made the key of the name.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn acquire_key(
         &self,
         (key, named): (Key, impl ToKey),
@@ -283,14 +283,14 @@ pub(super) enum State {
 }
 
 impl State {
-    #[inline(always)]
+    #[inline]
     fn waits(&self) -> bool {
         matches!(self, Self::Light(_) | Self::Waiting(_))
     }
 }
 
 impl<'m> Acquire<'m> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn new(engine: EngineRef<'m>, plain: PlainRequest, extras: Option<Box<Extras>>) -> Self {
         Self {
             engine,
@@ -307,7 +307,7 @@ impl<'m> Acquire<'m> {
     }
 
     /// Returns the acquisition of a key that may have a name.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn of_key<'e>(
         engine: &'e Engine,
         hold: impl FnOnce(&'e Engine) -> EngineRef<'m>,
@@ -351,7 +351,7 @@ impl<'m> Acquire<'m> {
     }
 
     /// Makes the lease one of that session, which has that lock-delay.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn in_session(mut self, session: &Arc<SessionCore>, lock_delay: Duration) -> Self {
         *self.session = Some(Arc::clone(session));
         if !lock_delay.is_zero() {
@@ -361,7 +361,7 @@ impl<'m> Acquire<'m> {
     }
 
     /// Moves everything but the reference to the engine into a new acquisition.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn take<'n>(&mut self, engine: EngineRef<'n>) -> Acquire<'n> {
         Acquire {
             engine,
@@ -377,20 +377,20 @@ impl<'m> Acquire<'m> {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn options(&mut self) -> &mut LeaseOptions {
         self.options.get_or_insert_default()
     }
 
     /// Returns `true` if the acquisition has not begun, and has nothing to drop but its reference
     /// to the engine.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn is_bare(&self) -> bool {
         self.extras.is_none() && self.session.is_none() && matches!(*self.state, State::New)
     }
 
     /// Grants the lease if its key is not in use.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn grant_fast<'e>(&self, engine: &'e Engine) -> Option<Located<'e>> {
         let plain = self.plain;
         let mode = self.mode;
@@ -409,7 +409,7 @@ impl<'m> Acquire<'m> {
     ///
     /// `slow` gets a copy of the acquisition, and returns no guard. A value whose address is passed
     /// on would be in memory on the fast path too.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn grant_or(self, slow: impl FnOnce(Self) -> Answer) -> Result<Lease<'m>, AcquireError> {
         let PlainRequest { key, owner, .. } = self.plain;
         let EngineRef::Borrowed(engine, _) = self.engine else {
@@ -425,7 +425,7 @@ impl<'m> Acquire<'m> {
     }
 
     /// Grants the lease, or joins the queue if the caller `may_wait`.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn enter(&mut self, may_wait: bool) -> Result<Entered, Denied> {
         let engine = self.engine.get();
         let mode = self.mode;
@@ -499,7 +499,7 @@ impl<'m> Acquire<'m> {
     /// assert!(locks.try_acquire("a", 3, ttl).is_err());
     /// # Ok::<(), AcquireError>(())
     /// ```
-    #[inline(always)]
+    #[inline]
     pub fn shared(self) -> Self {
         self.mode(Mode::Shared)
     }
@@ -527,7 +527,7 @@ impl<'m> Acquire<'m> {
     /// assert!(matches!(table(3, Mode::Shared), Err(AcquireError::Held { .. })));
     /// # Ok::<(), AcquireError>(())
     /// ```
-    #[inline(always)]
+    #[inline]
     pub fn mode(mut self, mode: Mode) -> Self {
         self.mode = mode;
         self
@@ -555,7 +555,7 @@ impl<'m> Acquire<'m> {
     /// assert!(matches!(download(3), Err(AcquireError::Held { .. })));
     /// # Ok::<(), AcquireError>(())
     /// ```
-    #[inline(always)]
+    #[inline]
     pub fn permit(self, of: u32) -> Self {
         self.mode(Mode::Permit { of })
     }
@@ -597,7 +597,7 @@ impl<'m> Acquire<'m> {
     /// assert!(outer.is_live());
     /// # Ok::<(), AcquireError>(())
     /// ```
-    #[inline(always)]
+    #[inline]
     pub fn reentrant(mut self) -> Self {
         self.reentrant = true;
         self
@@ -605,7 +605,7 @@ impl<'m> Acquire<'m> {
 
     /// Requires a fencing token of at least `token`; see
     /// [`try_acquire_at_least`](crate::LockManager::try_acquire_at_least).
-    #[inline(always)]
+    #[inline]
     pub fn at_least(mut self, token: FencingToken) -> Self {
         self.plain.at_least = token.to_token();
         self
@@ -620,7 +620,7 @@ impl<'m> Acquire<'m> {
     ///
     /// [`LockManager::lift_delay`](crate::LockManager::lift_delay) ends the delay. This is the
     /// lock-delay of Chubby and Consul.
-    #[inline(always)]
+    #[inline]
     pub fn lock_delay(mut self, delay: Duration) -> Self {
         self.options().lock_delay = delay;
         self
@@ -631,7 +631,7 @@ impl<'m> Acquire<'m> {
     /// For jobs that must not run twice on machines with different clocks. The owner itself is
     /// refused too. [`LockManager::lift_delay`](crate::LockManager::lift_delay) ends the minimum
     /// hold. This is the `lockAtLeastFor` of ShedLock.
-    #[inline(always)]
+    #[inline]
     pub fn min_hold(mut self, length: Duration) -> Self {
         self.options().min_hold = length;
         self
@@ -646,7 +646,7 @@ impl<'m> Acquire<'m> {
     /// such leases; no thread is added. If it is delayed for longer than the TTL, the lease expires
     /// like any other. Such a lease lasts for at least three ticks. In a session, which has to be
     /// kept alive anyway, only the limit `max_hold` applies.
-    #[inline(always)]
+    #[inline]
     pub fn auto_renew(mut self, max_hold: Duration) -> Self {
         self.options().max_hold = Some(max_hold);
         self
@@ -661,7 +661,7 @@ impl<'m> Acquire<'m> {
     ///
     /// Those of [`LockManager::try_acquire`](crate::LockManager::try_acquire).
     /// [`AcquireError::TimedOut`] if the acquisition was polled before: it then leaves the queue.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn try_now(self) -> Result<Lease<'m>, AcquireError> {
         if let EngineRef::Borrowed(engine, _) = self.engine
             && self.is_bare()
@@ -736,7 +736,7 @@ impl<'m> Acquire<'m> {
     /// # Errors
     ///
     /// See [`LockManager::acquire`](crate::LockManager::acquire).
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn wait(self) -> Result<Lease<'m>, AcquireError> {
         self.grant_or(|this| this.block(None))
     }
@@ -749,7 +749,7 @@ impl<'m> Acquire<'m> {
     /// # Errors
     ///
     /// Those of [`wait`](Self::wait), and [`AcquireError::TimedOut`].
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn wait_timeout(self, timeout: Duration) -> Result<Lease<'m>, AcquireError> {
         // `None` if the sum overflows: then there is no limit.
         self.grant_or(|this| this.block(Instant::now().checked_add(timeout)))
@@ -762,7 +762,7 @@ impl<'m> Acquire<'m> {
     /// # Errors
     ///
     /// Those of [`wait`](Self::wait), and [`AcquireError::TimedOut`].
-    #[inline(always)]
+    #[inline]
     pub fn wait_until(self, deadline: Instant) -> Result<Lease<'m>, AcquireError> {
         self.grant_or(|this| this.block(Some(deadline)))
     }
@@ -865,7 +865,7 @@ impl<'m> Acquire<'m> {
     }
 
     /// Grants the lease or joins the queue. A light waiter has `waker` from the start.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn begin(&mut self, waker: &Waker) -> Poll<Answer> {
         if self.engine.is_closed() {
             *self.state = State::Done;
@@ -886,7 +886,7 @@ impl<'m> Acquire<'m> {
     }
 
     /// Leaves a state that has nothing to drop.
-    #[inline(always)]
+    #[inline]
     fn step(&mut self, next: State) {
         debug_assert!(!matches!(*self.state, State::Waiting(_)));
         self.state = ManuallyDrop::new(next);
@@ -905,7 +905,7 @@ impl<'m> Acquire<'m> {
     }
 
     /// `None` if the request is not plain, apart from its `extras`.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn light_request(&self) -> Option<LightRequest> {
         let is_plain = !self.reentrant
             && self.session.is_none()
@@ -920,7 +920,7 @@ impl<'m> Acquire<'m> {
     }
 
     /// `None` if the request is not plain, or its case is not simple.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn begin_light(&mut self, waker: &Waker) -> Option<Joined> {
         let request = self.light_request()?;
         let engine = self.engine.get();
@@ -1015,7 +1015,7 @@ impl<'m> Acquire<'m> {
     }
 
     /// The first poll, and those of a light waiter. Falls back on `poll_slow`.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn poll_light(&mut self, context: &Context<'_>) -> Poll<Answer> {
         match *self.state {
             State::New if self.is_coordinated() => return self.poll_coordinated(context),
@@ -1098,7 +1098,7 @@ impl<'m> Acquire<'m> {
 
 /// On a coordinating node.
 impl Acquire<'_> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn is_coordinated(&self) -> bool {
         self.engine.get().coordinator().is_some() && !self.is_for_this_node()
     }
@@ -1163,7 +1163,7 @@ impl<'m> Future for Acquire<'m> {
     type Output = Result<Lease<'m>, AcquireError>;
 
     /// Polls the acquisition. Does not panic: after it has resolved, it stays pending.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let PlainRequest { key, owner, .. } = self.plain;
         let EngineRef::Borrowed(engine, _) = self.engine else {
@@ -1182,7 +1182,7 @@ impl<'m> Future for Acquire<'m> {
 }
 
 impl Drop for Acquire<'_> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn drop(&mut self) {
         let waits = self.state.waits();
         if waits || self.session.is_some() || self.extras.is_some() {

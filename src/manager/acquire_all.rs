@@ -93,7 +93,7 @@ impl LockManager {
     /// both.release()?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn acquire_all<K: ToKey>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -193,7 +193,7 @@ impl<'m> AcquireAll<'m> {
     /// # Errors
     ///
     /// See [`LockManager::acquire_all`](crate::LockManager::acquire_all).
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn wait(mut self) -> Result<MultiLease<'m>, AcquireError> {
         self.block(None)
     }
@@ -255,7 +255,7 @@ impl<'m> AcquireAll<'m> {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn block(&mut self, timeout: Option<Duration>) -> Result<MultiLease<'m>, AcquireError> {
         match self.grant_fast() {
             Some(set) => Ok(self.guard_of(set)),
@@ -303,7 +303,7 @@ impl<'m> AcquireAll<'m> {
         None
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn deferred(&self, set: InSession) -> DeferredSet<'m> {
         DeferredSet {
             engine: self.engine.clone(),
@@ -312,7 +312,7 @@ impl<'m> AcquireAll<'m> {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn guard_of(&mut self, set: InSession) -> MultiLease<'m> {
         MultiLease {
             backing: Backing::Deferred(self.deferred(set)),

@@ -23,7 +23,7 @@ impl EngineRef<'_> {
         }
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn cell(&self) -> Option<Cell<'_>> {
         match self {
             Self::Borrowed(_, cell) => *cell,

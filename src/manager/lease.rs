@@ -94,7 +94,7 @@ pub struct Lease<'m> {
 const _: () = assert!(size_of::<Lease<'_>>() == 72);
 
 impl<'m> Lease<'m> {
-    #[inline(always)]
+    #[inline]
     pub(crate) fn new(
         engine: &'m Engine,
         key: Key,
@@ -109,7 +109,7 @@ impl<'m> Lease<'m> {
         )
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn with_engine(
         engine: EngineRef<'m>,
         key: Key,
@@ -140,7 +140,7 @@ impl<'m> Lease<'m> {
 
     /// Returns the key, as the manager stores it.
     #[must_use]
-    #[inline(always)]
+    #[inline]
     pub fn key(&self) -> Key {
         Key::from_raw(u128::from(self.key[0]) | u128::from(self.key[1]) << 64)
     }
@@ -314,7 +314,7 @@ impl<'m> Lease<'m> {
     /// - [`RenewError::InSession`] if the lease lasts as long as its session.
     /// - [`RenewError::AuthorityLost`] if the manager may not renew leases at the moment.
     /// - [`RenewError::Closed`] if every handle of the manager was dropped.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn renew(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
         let engine = self.engine.get();
         if self.engine.is_closed() {
@@ -336,7 +336,7 @@ impl<'m> Lease<'m> {
     }
 
     /// Renews the lease to a later deadline than the known one.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn renew_fast(&self, wanted: &Renewal<'_>, now: Timestamp) -> Result<Timestamp, RenewError> {
         let engine = self.engine.get();
         if engine.observers.is_on() {
@@ -387,7 +387,7 @@ impl<'m> Lease<'m> {
     /// deadline, so check what was done since then. The same goes for
     /// [`ReleaseError::AuthorityLost`]. [`ReleaseError::Closed`] if every handle of the manager was
     /// dropped.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn release(self) -> Result<(), ReleaseError> {
         let mut this = ManuallyDrop::new(self);
         let released = if this.engine.is_closed() {
@@ -400,7 +400,7 @@ impl<'m> Lease<'m> {
     }
 
     /// Ends the lease. The manager must still exist.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn end(&mut self) -> Result<(), ReleaseError> {
         let handle = Handle {
             location: *self.location.get_mut(),
@@ -418,7 +418,7 @@ impl<'m> Lease<'m> {
     }
 
     /// Drops the guard without releasing the lease.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn discard(mut this: ManuallyDrop<Self>) {
         // A guard that borrows has nothing to drop.
         if let EngineRef::Owned(_) = this.engine {
@@ -591,7 +591,7 @@ impl<'m> Lease<'m> {
 }
 
 impl Drop for Lease<'_> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn drop(&mut self) {
         if self.token != Token::NONE && !self.engine.is_closed() {
             let handle = self.handle();

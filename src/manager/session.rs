@@ -161,7 +161,7 @@ impl<'m> Session<'m> {
     }
 
     /// The coordinator, if it has the session's leases.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn coordinator(&self) -> Option<&dyn Coordination> {
         self.engine.get().coordinator().filter(|_| !self.is_by_id)
     }
@@ -441,7 +441,7 @@ impl<'m> Session<'m> {
     }
 
     /// The tick to which a heartbeat at that reading prolongs the session.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn wanted(&self, now: Timestamp, ttl: Duration) -> Result<Result<Tick, SessionError>, BadTtl> {
         let engine = self.engine.get();
         let time = &self.engine.get().time;
@@ -458,7 +458,7 @@ impl<'m> Session<'m> {
     }
 
     /// Prolongs the session on this node, and returns its deadline.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn prolong_here(&self, now: Timestamp, wanted: Tick) -> Result<Tick, SessionError> {
         let engine = self.engine.get();
         // Also without a record: its next request may come to this node.
@@ -470,7 +470,7 @@ impl<'m> Session<'m> {
     }
 
     /// The time until which all its leases are safe, by their deadlines here and elsewhere.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn safe_until(&self, deadline: Tick, elsewhere: Tick) -> Result<Timestamp, SessionError> {
         let has_all_left = elsewhere != Tick::ENDLESS && self.is_empty();
         let here = if has_all_left {
@@ -560,7 +560,7 @@ impl<'m> Session<'m> {
         self.acquire(key).try_now()
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn plain(&self, key: &impl ToKey) -> PlainRequest {
         let named = key;
         let key = Key::of_name(key, self.slot, &self.engine.get().seed);
@@ -582,7 +582,7 @@ impl<'m> Session<'m> {
     /// Returns an [`Acquire`], which takes options and can be awaited or blocked on; see
     /// [`LockManager::acquire`](crate::LockManager::acquire). If the session ends first, the
     /// acquisition fails with [`SessionOver`](AcquireError::SessionOver).
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn acquire(&self, key: impl ToKey) -> Acquire<'m> {
         let engine = self.engine.get();
         let hold = |_| self.engine.clone();

@@ -111,7 +111,7 @@ impl Ends {
         self.0.is_empty()
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn push(&mut self, until: Timestamp, end: Arc<End>) {
         match self.0.last_mut() {
             Some((last, ends)) if *last == until && ends.len() < ends.capacity() => ends.push(end),

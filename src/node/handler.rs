@@ -14,7 +14,7 @@ impl Engine {
     /// # Panics
     ///
     /// On a plain manager, which no code of a node gets.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn node(&self) -> NodeHandler<'_> {
         let routes = self.table.router().expect("a node's engine has routes");
         NodeHandler {

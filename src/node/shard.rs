@@ -47,7 +47,7 @@ struct InShard<'s, K> {
 }
 
 impl<K: ToKey> ToKey for InShard<'_, K> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn to_key(&self, seed: &HashSeed) -> Key {
         let node = self.shard.node;
         let key = self.named.to_key(seed);
@@ -72,17 +72,17 @@ impl<K: ToKey> ToKey for InShard<'_, K> {
         self.named.name()
     }
 
-    #[inline(always)]
+    #[inline]
     fn key_bytes(&self) -> Option<&[u8]> {
         self.named.key_bytes()
     }
 
-    #[inline(always)]
+    #[inline]
     fn is_own_name(&self) -> bool {
         self.named.is_own_name()
     }
 
-    #[inline(always)]
+    #[inline]
     fn is_key_identity(&self) -> bool {
         self.named.is_key_identity()
     }
@@ -94,18 +94,18 @@ fn key_in(node: &Node, span: Span, named: &impl ToKey) -> Key {
 }
 
 impl<'n> Shard<'n> {
-    #[inline(always)]
+    #[inline]
     pub(super) fn new(node: &'n Node, span: Span) -> Self {
         Self { node, span }
     }
 
-    #[inline(always)]
+    #[inline]
     fn inside<K: ToKey>(&self, named: K) -> InShard<'_, K> {
         InShard { shard: self, named }
     }
 
     /// The slot that names are put in, if the caller routes them and the span is one slot.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn slot(&self) -> Option<u32> {
         let slots = self.span.as_slots()?;
         let is_one = slots.start < MAX_SLOTS && slots.end == slots.start + 1;
@@ -173,7 +173,7 @@ impl<'n> Shard<'n> {
 
     /// Waits for several keys of the span, like
     /// [`LockManager::acquire_all`](crate::LockManager::acquire_all).
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn acquire_all<K: ToKey>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -187,7 +187,7 @@ impl<'n> Shard<'n> {
     /// Begins a transaction, like [`LockManager::transaction`](crate::LockManager::transaction). It
     /// may lock keys of all shards of the node. Under [`Routing::Caller`], its names are those of
     /// this slot.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn transaction(&self, owner: impl Into<OwnerId>, ttl: Duration) -> Transaction<'n> {
         self.node.transaction(owner, ttl).in_slot(self.slot())
     }
@@ -231,7 +231,7 @@ impl<'n> Shard<'n> {
     /// # Errors
     ///
     /// Those of that method.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn try_acquire(
         &self,
         key: impl ToKey,
@@ -245,7 +245,7 @@ impl<'n> Shard<'n> {
 
     /// Waits for a lease, in any mode and with any option, like
     /// [`LockManager::acquire`](crate::LockManager::acquire).
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn acquire(
         &self,
         key: impl ToKey,
@@ -257,7 +257,7 @@ impl<'n> Shard<'n> {
     }
 
     /// Returns the key of a name in this shard, and its gate. For the calls that are inlined.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn route(&self, key: &impl ToKey) -> (Key, SlotGate<'n>) {
         let node = self.node;
         let slots = self.span.as_slots();

@@ -654,7 +654,7 @@ impl Holders {
         &self.lights
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn insert_light(&mut self, new: Light) {
         if self.lights.len() == light::MOST {
             self.inflate_slow();
@@ -664,14 +664,14 @@ impl Holders {
     }
 
     /// Puts one exclusive light lease in the place of another.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn replace_exclusive(&mut self, new: Light) {
         debug_assert!(new.is_exclusive() && self.lights.iter().all(Light::is_exclusive));
         self.lights.replace_only(new);
     }
 
     /// False if there is no such light lease.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn remove_light(&mut self, token: Token) -> bool {
         let old = self.lights.remove(token);
         old.map(|old| self.kinds[old.mode.kind() as usize] -= 1)

@@ -94,7 +94,7 @@ pub(crate) struct Sharing {
 }
 
 impl Sharing {
-    #[inline(always)]
+    #[inline]
     pub(crate) fn allows(self, mode: Mode, deadline: Tick) -> bool {
         let kind = mode.kind();
         (kind == self.mode.kind() || kind == Mode::IntentionShared.kind()) && deadline >= self.until
@@ -128,13 +128,13 @@ impl Lanes {
         (self.threads.fetch_add(1, Ordering::Relaxed) % LANES) as u32
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn lock(&self, lane: u32) -> MutexGuard<'_, Lane> {
         self.lanes[lane as usize % LANES].lock()
     }
 
     /// Takes out the lease with that token, if it is in that seat and its deadline `is_live`.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn release(
         &self,
         (key, token): (Key, Token),
@@ -167,7 +167,7 @@ impl Lanes {
 
 impl Lane {
     /// The key, if it is open here for such a lease.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn open_for(
         &mut self,
         key: Key,
@@ -182,7 +182,7 @@ impl Lane {
 
 impl OpenKey {
     /// Holds a lease in the lane of that number.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn hold(&mut self, lane: u32, lease: Light) -> Seat {
         let index = self.free;
         if let Some(seat) = self.seats.get_mut(index as usize) {

@@ -26,7 +26,7 @@ pub(crate) struct Light {
 }
 
 impl Light {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn of(lease: &Contents, granted: Timestamp) -> Self {
         Self {
             granted,
@@ -37,7 +37,7 @@ impl Light {
         }
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn is_exclusive(&self) -> bool {
         self.mode.kind() == Mode::Exclusive.kind()
     }
@@ -91,12 +91,12 @@ impl Lights {
         self.by_token.iter()
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn oldest(&self) -> Option<&Light> {
         self.by_token.front()
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn replace_only(&mut self, new: Light) {
         debug_assert_eq!(self.len(), 1);
         self.due = new.deadline;
@@ -118,7 +118,7 @@ impl Lights {
         index.ok()
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn get(&self, token: Token) -> Option<&Light> {
         match self.by_token.front()? {
             oldest if oldest.token == token => Some(oldest),
@@ -126,7 +126,7 @@ impl Lights {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn insert(&mut self, new: Light) {
         self.due = self.due.min(new.deadline);
         if self
@@ -148,7 +148,7 @@ impl Lights {
         self.by_token.insert(index, new);
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn remove(&mut self, token: Token) -> Option<Light> {
         let old = if self.by_token.front()?.token == token {
             self.by_token.pop_front()

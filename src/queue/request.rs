@@ -17,7 +17,7 @@ pub(crate) struct PlainRequest {
 
 impl PlainRequest {
     /// A request without an owner, for a grant that does not read the TTL.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn timeless(key: Key) -> Self {
         Self {
             key,

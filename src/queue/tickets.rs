@@ -133,18 +133,18 @@ impl Tickets {
         self.used == 0
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn get(&mut self, slot: u32) -> &mut LightWaiter {
         &mut self.slots[slot as usize]
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn first(&self, line: &Line) -> Option<&LightWaiter> {
         self.slots.get(line.first as usize)
     }
 
     /// Adds a waiter at the end of the line, and returns its slot.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn push(
         &mut self,
         line: &mut Line,
@@ -195,7 +195,7 @@ impl Tickets {
     }
 
     /// Takes the first waiter out of the line, gives it that state, and returns its waker.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn pop(&mut self, line: &mut Line, state: TicketState) -> Waker {
         let slot = line.first;
         let before = mem::replace(&mut self.get(slot).state, state);
@@ -207,7 +207,7 @@ impl Tickets {
     }
 
     /// Takes a waiter out of the line. Returns whether it was the first.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn unlink(&mut self, line: &mut Line, slot: u32) -> bool {
         let LightWaiter { before, after, .. } = *self.get(slot);
         match self.slots.get_mut(before as usize) {
@@ -223,7 +223,7 @@ impl Tickets {
     }
 
     /// Frees a slot that is in no line. The caller drops the result when it holds no lock.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn free(&mut self, slot: u32) -> TicketState {
         let waiter = &mut self.slots[slot as usize];
         waiter.after = mem::replace(&mut self.first_free, slot);

@@ -40,7 +40,7 @@ pub(crate) struct Waiter {
 }
 
 impl Waiter {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn new(request: Request, hash: u64, since: Timestamp) -> Arc<Self> {
         Arc::new(Self {
             request,
@@ -69,14 +69,14 @@ impl Waiter {
     }
 
     /// Takes the answer. If there is none yet, the context's task is woken when it comes.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<Result<Acquired, AcquireError>> {
         std::task::ready!(self.poll_answered(context));
         self.take().map_or(Poll::Pending, Poll::Ready)
     }
 
     /// The same, but leaves the answer where it is.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn poll_answered(&self, context: &Context<'_>) -> Poll<()> {
         if !self.is_answered.load(Ordering::Relaxed) {
             // Cloning and dropping a waker runs user code, which must not happen under the lock.

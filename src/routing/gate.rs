@@ -65,7 +65,7 @@ pub(crate) struct SlotGate<'r>(pub(super) &'r AtomicU64);
 
 impl SlotGate<'_> {
     /// Partner: the store in [`Routes::change`](super::Routes::change).
-    #[inline(always)]
+    #[inline]
     pub(crate) fn load(self) -> Gate {
         Gate(self.0.load(Ordering::SeqCst))
     }
@@ -115,13 +115,13 @@ impl Gate {
         }
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn is_journaled(self) -> bool {
         self.0 & (NOT_OPEN | NOT_STOPPED | FROZEN) == NOT_OPEN | FROZEN
     }
 
     /// The gate for a grant that notes its key.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn noting(self) -> Self {
         if self.is_journaled() {
             Self(self.0 & !(NOT_OPEN | FROZEN) | NOT_STOPPED)
@@ -163,7 +163,7 @@ impl Gate {
         Epoch((self.0 & END).wrapping_add(self.0 << OFFSET_SHIFT) >> counter_bits)
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn is_open(self) -> bool {
         self.0.cast_signed() > 0
     }
@@ -184,7 +184,7 @@ impl Gate {
     }
 
     /// The token for that counter, if the gate is open and its epoch has one.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn token(self, counter: Token) -> Option<Token> {
         (counter.0.cast_signed() < self.0.cast_signed())
             .then_some(Token(counter.0.wrapping_add(self.0 << OFFSET_SHIFT)))

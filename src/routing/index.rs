@@ -67,13 +67,13 @@ impl Default for KnownGate {
 
 impl KnownGate {
     /// The gate, unless it may have changed.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn get(&self, routes: &Routes) -> Option<Gate> {
         (self.generation == routes.generation()).then_some(self.gate)
     }
 
     /// Makes it the present gate of that shard.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn refresh(&mut self, routes: &Routes, span: &Span) {
         if self.get(routes).is_none() {
             self.refresh_slow(routes, span);
@@ -117,7 +117,7 @@ impl SharedIndex {
 impl Routes {
     /// The gate of an integer key, if the thread has the present index and one search of it finds
     /// the gate.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn indexed_gate_fast(&self, last: &LastIndex, key: Key) -> Option<Gate> {
         let number = u64::try_from(key.as_raw()).ok()?;
         let last = last.0.try_borrow().ok()?;
@@ -130,7 +130,7 @@ impl Routes {
 
     /// The gate for a grant at that position among ranges, by the thread's index if that is the
     /// present one.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn gate_at(&self, last: &LastIndex, position: &[u8]) -> Gate {
         if let Some(index) = &*last.0.borrow()
             && index.generation == self.generation()

@@ -39,7 +39,7 @@ const LEASES: u64 = u32::MAX as u64;
 struct Slot<'r>(&'r AtomicU64);
 
 impl Slot<'_> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn change(self, new: impl FnMut(u64) -> Option<u64>) -> bool {
         let changed = self
             .0
@@ -47,12 +47,12 @@ impl Slot<'_> {
         changed.is_ok()
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn count_fast(self) -> bool {
         self.change(|word| (word & LEASES < word >> u32::BITS).then(|| word + 1))
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn uncount_fast(self) -> bool {
         self.change(|word| (word > LEASES && word & LEASES > 0).then(|| word - 1))
     }
@@ -92,20 +92,20 @@ fn move_count<R>(map: &ShardMap, at: &[u8], count: usize, note: impl FnOnce(&mut
 
 impl Routes {
     /// `None` if the node has no such slot, or no limit.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn slot_count(&self, slot: u32) -> Option<Slot<'_>> {
         self.slot_counts.get(slot as usize).map(Slot)
     }
 
     /// Counts one more lease of the key, if its slot has an allowance for it.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn count_fast(&self, key: Key) -> bool {
         let slot = self.slot_count(self.routing.slot(key));
         slot.is_some_and(Slot::count_fast)
     }
 
     /// Takes a lease of the key off the count, if its slot has an allowance.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn uncount_fast(&self, key: Key) -> bool {
         let slot = self.slot_count(self.routing.slot(key));
         slot.is_some_and(Slot::uncount_fast)

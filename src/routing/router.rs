@@ -28,14 +28,14 @@ pub(crate) struct Router<'t> {
 impl Deref for Router<'_> {
     type Target = Routes;
 
-    #[inline(always)]
+    #[inline]
     fn deref(&self) -> &Routes {
         self.routes
     }
 }
 
 impl<'t> Router<'t> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn new(routes: &'t Routes, names: &'t dyn KeyNames) -> Self {
         Self { routes, names }
     }
@@ -111,7 +111,7 @@ impl<'t> Router<'t> {
     }
 
     /// The entry of a map that has the key's position. `bytes` are as for [`at`](Self::at).
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn find_in<'m, T>(
         self,
         map: &'m SpanMap<T>,

@@ -213,7 +213,7 @@ impl Span {
 /// Small enough to be inlined even where a panic unwinds. So the span of a shard's handle needs no
 /// address, and stays in registers.
 impl Drop for Span {
-    #[inline(always)]
+    #[inline]
     fn drop(&mut self) {
         #[inline(never)]
         fn drop_keys(keys: Arc<[Box<[u8]>; 2]>) {

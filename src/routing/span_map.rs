@@ -31,7 +31,7 @@ struct Index {
     has_slots: bool,
 }
 
-#[inline(always)]
+#[inline]
 fn bucket(identity: u64, buckets: usize) -> usize {
     let hash = identity.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let hash = (hash ^ hash >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -56,7 +56,7 @@ impl Index {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn rank_of_clone(&self, span: &Span) -> Option<u32> {
         let mut at = bucket(span.identity(), self.by_identity.len());
         loop {
@@ -107,7 +107,7 @@ impl<T> SpanMap<T> {
             .partition_point(|entry| is_before(entry.0.end()))
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn rank_at(&self, position: &[u8]) -> Option<usize> {
         match self.index.get() {
             Some(index) => Some(index.rank_at(position)? as usize),
@@ -126,7 +126,7 @@ impl<T> SpanMap<T> {
     }
 
     /// The number of spans before exactly that one. It is quickest for a clone of the map's own.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn rank_of(&self, span: &Span) -> Option<usize> {
         let index = self.index.get();
         match index.and_then(|index| index.rank_of_clone(span)) {

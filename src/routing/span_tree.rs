@@ -21,7 +21,7 @@ pub(super) struct SpanTree<T> {
 
 /// The eight bytes of that number, filled up with zeros. If the words of two positions differ first
 /// here, they are in the order of these words.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 fn word(bytes: &[u8], number: usize) -> u64 {
     let rest = bytes.get(number * WORD..).unwrap_or_default();
     if let Some(whole) = rest.first_chunk() {
@@ -79,7 +79,7 @@ impl<T: Copy> SpanTree<T> {
         !self.common.is_empty()
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn get(&self, position: &[u8]) -> T {
         let (words, _) = position.as_chunks();
         let mut pairs = self.common.iter().zip(words);
@@ -91,7 +91,7 @@ impl<T: Copy> SpanTree<T> {
     }
 
     /// The value at positions with that word after the common ones, unless a bound has that word.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn get_fast(&self, word: u64) -> Option<T> {
         let mut node = 1;
         while let Some(&bound) = self.tree.get(node) {

@@ -23,12 +23,12 @@ pub(crate) trait SpareList<T> {
 }
 
 impl<T: Copy> SpareList<T> for LocalKey<Spare<T>> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn take_list(&'static self) -> Vec<T> {
         self.try_with(|spare| spare.0.take()).unwrap_or_default()
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn keep(&'static self, mut list: Vec<T>) {
         if list.capacity() <= LONGEST {
             list.clear();

@@ -41,7 +41,7 @@ enum Delay {
 
 impl Delay {
     /// False if it had begun before.
-    #[inline(always)]
+    #[inline]
     fn begin(delay: &Cell<Self>) -> bool {
         let is_first = delay.get() == Self::Off;
         if is_first {
@@ -163,7 +163,7 @@ pub(crate) fn wake_all(wakes: Vec<Waker>) {
 }
 
 /// The same for one waker, without a list.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(crate) fn wake_one(waker: Waker) {
     if postpones() || WAKING.try_with(Delay::begin) != Ok(true) {
         return wake_later(waker);
@@ -179,7 +179,7 @@ fn wake_later(waker: Waker) {
     wake_all(vec![waker]);
 }
 
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 fn wake(waker: Waker) {
     catch_panic(|| waker.wake());
 }

@@ -26,7 +26,7 @@ impl<L: Layout> Table<L> {
 
     /// Whether the key's gate is open. Each fast refusal asks this *after* it has read the lease in
     /// its way, which may be a copy of one that is leaving or has yet to arrive (rule N).
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn is_served(&self, local: &Local, key: Key, checks: Checks<'_>) -> bool {
         let gate = match (checks, &self.routes) {
             (Checks::Ungated, _) | (_, None) => return true,
@@ -39,7 +39,7 @@ impl<L: Layout> Table<L> {
 
     /// The token for a grant that raises its bucket to that version and counter, if it may be
     /// granted.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn admit(
         &self,
         local: &Local,
@@ -76,7 +76,7 @@ impl<L: Layout> Table<L> {
 
     /// The token by the gate of the key's slot, or else by that of its range. A journal gives one
     /// only if the grant `notes` its key.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn pass(
         &self,
         local: &Local,
@@ -102,7 +102,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Rule O: the token by the gate of a journal, if the key could be noted.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn pass_journal(
         &self,
         local: &Local,
@@ -114,7 +114,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Checks a version beyond the thread's bound, and counts the lease if there is a limit.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn is_within_limits(
         &self,
         local: &Local,
@@ -148,7 +148,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// The token of a grant of `key` with that counter, unless its gate refuses.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn gated(&self, local: &Local, key: Key, counter: Token) -> Option<Token> {
         match &self.routes {
             None => Some(counter),
@@ -161,7 +161,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// The gate for a grant of `key` with that counter.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn gate_for(
         &self,
         routes: &Routes,
@@ -178,7 +178,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// The gate for a grant on a node without fast gates.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn gate_by_name(
         &self,
         routes: &Routes,
@@ -214,7 +214,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Counts the end of a lease of that key, if the shards' leases are counted.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn uncount(&self, key: impl FnOnce() -> Key) {
         if self.counts_leases {
             unlikely();
@@ -239,7 +239,7 @@ impl<L: Layout> Table<L> {
     /// Uncounts the lease that rule G has just released from that cell, as far as that needs no
     /// lock. After an error the thread has to [settle](Self::settle). The error has the key if its
     /// shard still counts the lease.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn uncount_fast(&self, local: &Local, cell: Cell<'_>) -> Result<(), Option<Key>> {
         // The cell is the thread's now.
         match &self.routes {

@@ -84,7 +84,7 @@ impl Array {
     /// The last version that a grant may make without reading the token limit.
     ///
     /// Relaxed: a stale limit is only lower, or the table is being shut, and its buckets move away.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn grant_limit(&self) -> u64 {
         self.grant_limit.load(Ordering::Relaxed)
     }
@@ -116,7 +116,7 @@ impl Array {
         self.at(hash as usize)
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn at(&self, index: usize) -> Bucket<'_> {
         // Not by `[]`, which keeps the length in a register for its message.
         Bucket(

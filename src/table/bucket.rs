@@ -67,55 +67,55 @@ impl Head {
     pub(crate) const EMPTY: Self = Self::plain(0);
 
     /// Without a hint, which is always right.
-    #[inline(always)]
+    #[inline]
     pub(crate) const fn plain(cell: u32) -> Self {
         Self(NORMAL | cell)
     }
 
     /// A cell for a key with that hash, in front of the chain `behind`. That chain has no mark of
     /// the key.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn over(behind: Self, cell: u32, hash: u64) -> Self {
         debug_assert!(cell != 0 && cell <= CELL);
         let hint = std::hint::select_unpredictable(behind == Self::EMPTY, ALONE, CLEAR);
         Self((hash as u32 & FINGERPRINT) + hint + cell)
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn cell(self) -> u32 {
         self.0 & CELL
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn is_alone(self) -> bool {
         self.0 & FLAG == ALONE
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn is_clear(self) -> bool {
         self.0 & FLAG == CLEAR
     }
 
     /// Whether it is `CLEAR` or `ALONE`.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn has_hint(self) -> bool {
         self.0 & FLAG > NORMAL
     }
 
     /// The same `NORMAL` head, but not `CLEAR`.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn without_clear(self) -> Self {
         Self(self.0 & !(CLEAR ^ NORMAL))
     }
 
     /// Whether it is `NORMAL`, and the first cell is likely to be of the key with that hash.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn suggests(self, hash: u64) -> bool {
         (self.0 ^ (hash as u32 | NORMAL)) & (FINGERPRINT | NORMAL) == 0
     }
 
     /// Whether the chain is one cell, and certainly not of the key with that hash.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn rules_out(self, hash: u64) -> bool {
         // With the flag on top, and the fingerprint at the bottom: the flags are equal, and the
         // fingerprints differ.
@@ -125,7 +125,7 @@ impl Head {
     }
 
     /// The same, or the chain is empty. Branch-free.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn lacks(self, hash: u64) -> bool {
         // An empty chain counts as one cell with the opposite fingerprint.
         let opposite = Self(!(hash as u32) & FINGERPRINT | ALONE);

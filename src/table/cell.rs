@@ -245,7 +245,7 @@ pub(super) const PERMITS_SHIFT: u32 = u64::BITS - PERMIT_BITS;
 const MOST_PERMITS: u32 = (1 << PERMIT_BITS) - 1;
 
 /// Whether the table can hold a lease in that mode.
-#[inline(always)]
+#[inline]
 pub(crate) fn table_can_hold(mode: Mode) -> bool {
     match mode {
         Mode::Permit { of } => (1..=MOST_PERMITS).contains(&of),
@@ -254,7 +254,7 @@ pub(crate) fn table_can_hold(mode: Mode) -> bool {
 }
 
 /// The number of permits, in the uppermost bits of a word.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(super) fn permits(mode: Mode) -> u64 {
     match mode {
         Mode::Permit { of } => u64::from(of) << PERMITS_SHIFT,
@@ -315,14 +315,14 @@ impl Stamp {
 
     /// The same for a lease that lasts as long as its session. The deadline only records when it
     /// was granted.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn in_session(mut self) -> Self {
         self.state_and_carry += SESSION - HELD;
         self
     }
 
     /// The same for a lease in that mode.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn of_mode(mut self, mode: Mode) -> Self {
         // Not `table_can_hold`: a slow thread may copy a cell that has been freed, and read 0
         // permits.
@@ -393,7 +393,7 @@ impl<'a> Cell<'a> {
             .is_ok()
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn key(self) -> Key {
         let low = self.0[KEY_LOW].load(Ordering::Acquire);
         let high = self.0[KEY_HIGH].load(Ordering::Acquire);
@@ -431,7 +431,7 @@ impl<'a> Cell<'a> {
     }
 
     /// Fills a private cell with a lease, starts its next life, and returns the state.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn prepare<L: Layout>(self, contents: &Contents, behind: Head) -> State<L> {
         let stamp = Stamp::new::<L>(contents.deadline).of_mode(contents.mode.get());
         self.fill(contents.key, contents.owner, &stamp, behind);
@@ -472,7 +472,7 @@ impl<'a> Cell<'a> {
     }
 
     /// The first half of [`prepare`](Self::prepare): all words that don't depend on the bucket.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn fill(self, key: Key, owner: OwnerId, stamp: &Stamp, behind: Head) {
         let raw = key.as_raw();
         self.0[KEY_LOW].store(raw as u64, Ordering::Release);
@@ -487,7 +487,7 @@ impl<'a> Cell<'a> {
     /// lease.
     ///
     /// The stamp is read after the state, so that its words need no registers.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn start<L: Layout>(self, token: Token, stamp: impl FnOnce() -> Stamp) -> State<L> {
         self.0[TOKEN].store(token.0, Ordering::Release);
         let state = self.state::<L>().next_life(&stamp());
@@ -506,13 +506,13 @@ impl<'a> Cell<'a> {
 
     /// The words of the cell. They are valid only once the caller's check has passed; see the head
     /// of this file.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn contents<L: Layout>(self, state: State<L>) -> Contents {
         self.contents_of(self.key(), state)
     }
 
     /// The same for a caller that has read the key.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn contents_of<L: Layout>(self, key: Key, state: State<L>) -> Contents {
         let link = self.link();
         Contents {

@@ -30,7 +30,7 @@ impl<L: Layout> Table<L> {
     /// The chain that stays when the first cell of `word` is unlinked, with the dead cells behind
     /// it. It begins with a lease or a mark, or is empty; a hint is trusted for that. `None` if the
     /// bucket has changed meanwhile.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn first_kept(
         &self,
         bucket: super::array::Bucket<'_>,
@@ -95,7 +95,7 @@ impl<L: Layout> Table<L> {
 
     /// Whether that cell is the second and last of the chain of `word`, behind a lease. Then the
     /// bucket has no mark.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn is_tail(
         &self,
         bucket: super::array::Bucket<'_>,

@@ -57,7 +57,7 @@ pub(super) struct Changes {
 
 impl<L: Layout> Table<L> {
     /// Whether a shard of the node has or had a journal.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn has_journals(&self) -> bool {
         // Relaxed: the gate of that shard publishes it.
         self.changes.is_on.load(Ordering::Relaxed)
@@ -70,7 +70,7 @@ impl<L: Layout> Table<L> {
     /// Notes the key of a fast grant, after it has loaded the bucket and before its CAS. If this
     /// returns false, the grant has to take the slow path, which empties the ring and sets the
     /// alarm.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn note_grant(&self, local: &Local, ask: &Ask) -> bool {
         let Some(notes) = local.notes.as_deref() else {
             return false;
@@ -89,7 +89,7 @@ impl<L: Layout> Table<L> {
 
     /// Notes a key whose leases have changed, or that the thread has locked, unless its shard has
     /// no journal. May leave deferred work.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn note_change(&self, local: &mut Local, key: Key) {
         if self.has_journals() {
             self.note_change_slow(local, key);

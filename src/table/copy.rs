@@ -24,7 +24,7 @@ use crate::sync::failpoint::failpoint;
 
 impl<L: Layout> Table<L> {
     /// Rule 9: no grant, renewal or end succeeds in this bucket after this returns.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn freeze(&self, bucket: Bucket<'_>) -> BucketWord<L> {
         let frozen = loop {
             let word = bucket.load::<L>();
@@ -48,7 +48,7 @@ impl<L: Layout> Table<L> {
 
     /// `HELD -> FROZEN`, `MARK -> FROZEN_MARK` and `SESSION -> FROZEN_SESSION` along the chain of
     /// `word`, for as long as the bucket has that word.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn freeze_states(&self, bucket: Bucket<'_>, word: BucketWord<L>) {
         let mut at = word.cell();
         while at != 0 {
@@ -77,7 +77,7 @@ impl<L: Layout> Table<L> {
 
     /// Copies, in private, the frozen leases and marks of a chain. Those whose hash has the bit
     /// `split` go to the second chain of copies. `change` may modify the copy of a lease.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn copy_chain(
         &self,
         (local, copies): &mut Copying<'_>,
@@ -141,7 +141,7 @@ impl<L: Layout> Table<L> {
 
     /// Begins to make copies. Dropping the result discards those that are not published, because
     /// another thread was faster or after a panic.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn copying<'l>(
         &self,
         local: &'l mut Local,
@@ -194,7 +194,7 @@ impl<L: Layout> Table<L> {
     ///
     /// The cells keep their lives. `DEAD` here does not mean that the lease of a handle is over: it
     /// may have been copied, so it is looked up by key (rule D).
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn free_chain(&self, local: &mut Local, first: u32) {
         let mut at = first;
         while at != 0 {
@@ -285,7 +285,7 @@ impl Copies {
 
     /// Publishes one of the chains by one CAS from `from`. False if another thread has published
     /// its own.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn publish<L: Layout>(
         &mut self,
         chain: usize,

@@ -49,7 +49,7 @@ impl<L: Layout> Table<L> {
     /// The wheel keeps a cell registered across its lives. So the cell may be private, free, or
     /// hold another lease than the one that was registered. It is killed only once it has been
     /// found in its key's bucket.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn visit(&self, local: &mut Local, at: u32) -> Visit {
         let cell = self.cell(at);
         // The usual result of the second visit to a cell.

@@ -62,7 +62,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// The first two cells of those chains that are wanted. At most a [`CHUNK`].
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn fetch_chains(&self, chains: impl Iterator<Item = (Head, bool)>) {
         // Picked without a branch, which the processor would mispredict.
         let mut first = [0; CHUNK];

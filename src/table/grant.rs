@@ -56,7 +56,7 @@ pub(crate) struct Granted {
 
 impl Granted {
     /// To be called after the CAS that publishes the grant: `wheel_word` relies on it.
-    #[inline(always)]
+    #[inline]
     pub(super) fn new(cell: Cell<'_>, handle: Handle, token: Token) -> Self {
         Self {
             handle,
@@ -97,7 +97,7 @@ pub(crate) enum ChainGrant<'t> {
 }
 
 impl ChainGrant<'_> {
-    #[inline(always)]
+    #[inline]
     pub(super) fn granted(self) -> Option<Granted> {
         match self {
             Self::Granted(granted, _) => Some(granted),
@@ -142,7 +142,7 @@ impl<L: Layout> Table<L> {
     ///
     /// `stamp` and `is_live` get the `Local`, so that the values that they read there take no
     /// register before it is needed.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_fast(
         &self,
         local: &mut Local,
@@ -190,7 +190,7 @@ impl<L: Layout> Table<L> {
 
     /// The same in an empty bucket, and without the refusal. `None` if a slower path has to decide;
     /// then nothing has happened.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_if_empty(
         &self,
         local: &mut Local,
@@ -208,7 +208,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// The same with the thread's stamp in a table without gates, if the word rules out the key.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_if_absent(&self, local: &mut Local, ask: &Ask) -> Option<Granted> {
         self.grant_with(
             local,
@@ -230,7 +230,7 @@ impl<L: Layout> Table<L> {
 
     /// All fast grants: loads the bucket, lets `walk` decide, and links the thread's next free
     /// cell.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn grant_with(
         &self,
         local: &mut Local,
@@ -294,7 +294,7 @@ impl<L: Layout> Table<L> {
     /// Grants an exclusive lease, where the bucket holds a few leases and no mark of the key.
     /// Refuses if one of them is the key's and its deadline `is_live`; grants in front of them if
     /// none is the key's.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_chain(
         &self,
         local: &mut Local,
@@ -323,7 +323,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// The same without the refusal.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_if_free(
         &self,
         local: &mut Local,
@@ -346,7 +346,7 @@ impl<L: Layout> Table<L> {
     /// `BESIDE` is for keys with several leases. These end in any order and leave dead cells, so
     /// that walk goes further, and drops the dead cells in front: its caller has to free them
     /// (rule 6).
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn walk_short<const BESIDE: bool>(
         &self,
         word: BucketWord<L>,
@@ -456,7 +456,7 @@ impl<L: Layout> Table<L> {
     /// A `NORMAL` word of the key's bucket, under which no lease conflicts with `ask`. Ends the
     /// key's leases that are over, and helps a bucket that is being copied. The result is valid
     /// only if a CAS on that word succeeds.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn find_opening(
         &self,
         local: &mut Local,
@@ -484,7 +484,7 @@ impl<L: Layout> Table<L> {
 
     /// The version for a change of `word` that gives `ask` a token (rule K). `None`: the limit has
     /// risen, perhaps in another array, so the caller has to load the bucket again.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn version_with_token(
         &self,
         local: &mut Local,
@@ -525,7 +525,7 @@ impl<L: Layout> Table<L> {
 
     /// The duties of the thread whose CAS has replaced `word`, and kept only `opening.keep` of its
     /// chain: rule 6, then rule 12.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn clean_up(
         &self,
         local: &mut Local,
@@ -544,7 +544,7 @@ impl<L: Layout> Table<L> {
     /// Until the caller has checked the cell's wheel word, the cell may be unregistered. After a
     /// panic in between, the guard adds the cell to `moved`, whose cells are registered when the
     /// operation is over.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn registration_guard<'l>(
         local: &'l mut Local,
         cell: u32,

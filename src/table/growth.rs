@@ -250,7 +250,7 @@ impl<L: Layout> Table<L> {
 
     /// Rule 10: the four steps, from those old buckets to those new ones. Counts the buckets that
     /// it turns `DONE`.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn move_group<const OLD: usize, const NEW: usize>(
         &self,
         local: &mut Local,

@@ -98,7 +98,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// The same, if the caller has read the contents of the lease.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn kill_seen(
         &self,
         local: &mut Local,
@@ -157,7 +157,7 @@ impl<L: Layout> Table<L> {
     ///
     /// False if this call has done both, and knows that the key has no mark, and no queue to
     /// notify.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn finish_kill(
         &self,
         local: &mut Local,
@@ -214,7 +214,7 @@ impl<L: Layout> Table<L> {
 
     /// Unlinks the first cell of `word`, which this thread has killed, and those before `keep`.
     /// Then reports the end and frees them. False if the bucket has changed.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn unlink_killed(
         &self,
         local: &mut Local,
@@ -246,7 +246,7 @@ impl<L: Layout> Table<L> {
         true
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn free_killed(
         &self,
         local: &mut Local,
@@ -264,7 +264,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Rule 6: `KILLED_* -> DEAD`, and the winner reports.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn report_once(&self, local: &mut Local, cell: Cell<'_>, killed: State<L>) {
         // These are read before the CAS: afterwards the cell may be in another life.
         let deadline = killed.deadline(cell.era());
@@ -277,7 +277,7 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn count(
         &self,
         local: &mut Local,

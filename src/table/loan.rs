@@ -45,7 +45,7 @@ impl Loan {
     }
 
     /// Only a recall makes the CAS fail, so it is not repeated.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn change(&self, new: impl FnOnce(u64) -> Option<u64>) -> bool {
         let word = self.0.load(Ordering::Relaxed);
         new(word).is_some_and(|new| {

@@ -70,7 +70,7 @@ impl FreeCells {
     }
 
     /// The cell that [`pop`](Self::pop) would take.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn peek(&self) -> Option<u32> {
         let cell = self.top();
         (cell != NO_CELL).then_some(cell)
@@ -78,13 +78,13 @@ impl FreeCells {
 
     /// The same, or an index that the slab does not have: its check of the bounds then serves for
     /// both.
-    #[inline(always)]
+    #[inline]
     pub(super) fn top(&self) -> u32 {
         self.cells[usize::from(self.top)]
     }
 
     /// Takes the cell that was peeked.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn drop_peeked(&mut self) {
         debug_assert_ne!(self.top, 0);
         self.top = self.top.wrapping_sub(1);
@@ -97,7 +97,7 @@ impl FreeCells {
     }
 
     /// The element for one more cell, unless the stack is full.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn vacancy(&mut self) -> Option<Vacancy<'_>> {
         let slot = self.cells[1..=KEPT].get_mut(usize::from(self.top))?;
         Some(Vacancy {
@@ -131,7 +131,7 @@ pub(super) struct Vacancy<'f> {
 }
 
 impl Vacancy<'_> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn fill(self, cell: u32) {
         debug_assert_ne!(cell, 0);
         *self.slot = cell;
@@ -206,7 +206,7 @@ pub(crate) struct LastStamp {
 const NANOS_BITS: u32 = 30;
 
 /// A TTL in one word. Two TTLs have the same word only beyond 544 years, which no manager accepts.
-#[inline(always)]
+#[inline]
 fn packed(ttl: Duration) -> u64 {
     ttl.as_secs().min(u64::MAX >> NANOS_BITS) << NANOS_BITS | u64::from(ttl.subsec_nanos())
 }
@@ -234,12 +234,12 @@ impl LastStamp {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn is_of(&self, now: Timestamp, ttl: Duration) -> bool {
         self.now == now && self.ttl == packed(ttl)
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn ttl(&self) -> Duration {
         Duration::new(
             self.ttl >> NANOS_BITS,
@@ -294,7 +294,7 @@ impl LeaseEnd {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn granted_at(self, granted: Option<Timestamp>) -> Self {
         let granted = granted.unwrap_or(UNKNOWN_TIME);
         Self { granted, ..self }
@@ -371,7 +371,7 @@ impl Local {
     }
 
     /// The reading of the clock for the grant under way, on a fast path or any other.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn latest_reading(&self) -> Timestamp {
         self.reading.max(self.last.now)
     }
@@ -388,7 +388,7 @@ impl Local {
     }
 
     /// Whether a fast path may have left something to do: deferred work, or slots to settle.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn may_be_unfinished(&self) -> bool {
         self.has_deferred_work() | self.is_limited
     }
@@ -435,7 +435,7 @@ impl Local {
 
 impl Local {
     /// Takes a slot from the loan, for a lease that is about to be granted.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn take_slot(&self) -> bool {
         let accounted = self.accounted.get();
         // An attempt that has failed may have left one.
@@ -450,7 +450,7 @@ impl Local {
     }
 
     /// Returns the thread's unused slots to the loan. False if the loan does not take them.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn return_slots(&self) -> bool {
         let leases = self.counters.leases();
         let Ok(spare) = u64::try_from(self.accounted.get() - leases) else {

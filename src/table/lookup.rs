@@ -96,13 +96,13 @@ pub(crate) struct Candidate<'t, 'a, L: Layout> {
 
 impl<L: Layout> Candidate<'_, '_, L> {
     /// Whether the bucket is still as it was before the walk.
-    #[inline(always)]
+    #[inline]
     pub(super) fn is_current(&self) -> bool {
         self.bucket.load_in_order::<L>() == self.word
     }
 
     /// The lease, if it is the only one of its key and the bucket is unchanged.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn only_lease(&self, key: Key) -> Option<Contents> {
         // Behind a lease that may be shared there could be others of the key.
         if !self.state.is_exclusive() && self.cell.next() != 0 {
@@ -140,7 +140,7 @@ impl<L: Layout> Table<L> {
 
     /// The newest lease of the key, if it is one of the first `few` cells of its bucket, and all
     /// before it are leases. `None` says nothing: ask [`find`](Self::find).
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn find_fast<'t, 'a>(
         &'t self,
         array: &'a Array,
@@ -156,7 +156,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// The same in the chain of a `NORMAL` word.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn find_fast_in<'t, 'a>(
         &'t self,
         bucket: Bucket<'a>,
@@ -187,7 +187,7 @@ impl<L: Layout> Table<L> {
 
     /// The only lease of the key, if [`find_fast`](Self::find_fast) finds it and its deadline
     /// `is_live`.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn live_fast(
         &self,
         local: &Local,

@@ -232,7 +232,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Whether [`note_end`](Self::note_end) has to be called also for a key without a mark.
-    #[inline(always)]
+    #[inline]
     pub(super) fn notes_all_ends(&self, local: &Local) -> bool {
         local.observed || self.has_journals()
     }
@@ -256,7 +256,7 @@ impl<L: Layout> Table<L> {
 
     /// The word of the key's bucket and the cell behind the first, if the first is the key's mark.
     /// The answer is only a hint, unless a CAS on that word succeeds.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn mark_in_front(
         &self,
         local: &Local,
@@ -272,7 +272,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// The same word if the chain is the key's mark and a few dead cells.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn only_mark(&self, local: &Local, key: Key, hash: u64) -> Option<BucketWord<L>> {
         // The lease that the first waiter has found is usually one of these.
         let (word, mut at) = self.mark_in_front(local, key, hash)?;
@@ -287,7 +287,7 @@ impl<L: Layout> Table<L> {
 
     /// [`issue`](Self::issue) without a walk past leases, for a key that has a mark. `None` if a
     /// slower path has to decide.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn issue_fast(&self, local: &mut Local, ask: &Ask) -> Option<Token> {
         let word = self.only_mark(local, ask.key, ask.hash)?;
         let version = self.version_with_token(local, word, ask).ok()??;
@@ -300,7 +300,7 @@ impl<L: Layout> Table<L> {
 
     /// A token for a lease of the key's queue or of a lane, which knows that no lease conflicts.
     /// `None` if the case is not that simple. The table has no limit on leases.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn issue_unopposed(
         &self,
         local: &Local,

@@ -80,24 +80,24 @@ impl<L: Layout> Table<L> {
     }
 
     /// The routes of a node, for keys of any kind.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn router(&self) -> Option<Router<'_>> {
         Some(Router::new(self.routes.as_ref()?, self))
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn has_names(&self) -> bool {
         self.names.is_some()
     }
 
     /// Whether each cell has a label.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn labels_all(&self) -> bool {
         self.names.as_ref().is_some_and(|names| names.is_for_all)
     }
 
     /// Whether the key can be routed only by its name.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn needs_name(&self, key: Key) -> bool {
         self.routes
             .as_ref()
@@ -105,14 +105,14 @@ impl<L: Layout> Table<L> {
     }
 
     /// The names, if the cells of that key have labels.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn names_of(&self, key: Key) -> Option<&Names<L>> {
         let names = self.names.as_deref()?;
         (names.is_for_all || self.needs_name(key)).then_some(names)
     }
 
     /// The time for a lease that the thread grants now, if the table keeps such times.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn time_of_grant(&self, local: &Local) -> Timestamp {
         if self.labels_all() {
             local.latest_reading()
@@ -123,14 +123,14 @@ impl<L: Layout> Table<L> {
 
     /// When the lease in that cell was granted, if that is known. It is valid only if the lease is
     /// unchanged afterwards.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn granted_in(&self, cell: u32) -> Option<Timestamp> {
         let names = self.names.as_deref().filter(|names| names.is_for_all)?;
         Some(names.labels.time(cell)).filter(|&time| time != UNKNOWN_TIME)
     }
 
     /// The same for the report of its end, in a build that makes such reports.
-    #[inline(always)]
+    #[inline]
     pub(super) fn granted_for_report(&self, cell: u32) -> Option<Timestamp> {
         REPORTS_ENDS.then(|| self.granted_in(cell))?
     }
@@ -143,7 +143,7 @@ impl<L: Layout> Table<L> {
 
     /// Labels a private cell of the key. False if the key needs a name and has none, or the name
     /// can't be stored.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn label(&self, local: &Local, at: u32, key: Key, given: Given<'_>) -> bool {
         let Some(names) = self.names_of(key) else {
             return true;
@@ -184,14 +184,14 @@ impl<L: Layout> Table<L> {
 
     /// Gives a private cell the label of another cell of the key. False if there is no memory for
     /// it.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn copy_label(&self, key: Key, from: u32, to: u32) -> bool {
         self.names_of(key)
             .is_none_or(|names| names.labels.copy(from, to))
     }
 
     /// Whether a grant has the same name as the lease in that cell, and so may share its key.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn has_same_name(&self, at: u32, key: Key, checks: Checks<'_>) -> bool {
         let (Some(names), Checks::All(given)) = (self.names_of(key), checks) else {
             return true;
@@ -346,7 +346,7 @@ impl<L: Layout> Table<L> {
 
     /// Lets the key be routed for a while without a lease. Called before a lease ends without its
     /// holder's call.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn keep_name_of_lost(&self, key: Key) {
         if let Some(names) = &self.names {
             self.keep_name_of_lost_slow(names, key);

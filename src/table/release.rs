@@ -50,7 +50,7 @@ impl<L: Layout> Table<L> {
     ///
     /// The head of a handle always has a hint. So if the CAS succeeds, no mark of the key is behind
     /// the cell (rule M).
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn release_fast(&self, local: &mut Local, handle: Handle, token: Token) -> bool {
         let cell = self.cell(handle.cell());
         Self::release_by_grant_word(local, handle, token, cell)
@@ -61,7 +61,7 @@ impl<L: Layout> Table<L> {
     ///
     /// This is a kill (rule 4), not rule G. The lease's guard may still exist, and renews by the
     /// state alone: the state has to change before the key is free.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn release_by_key_fast(
         &self,
         local: &mut Local,
@@ -87,7 +87,7 @@ impl<L: Layout> Table<L> {
     ///
     /// `cell` is the handle's, or the one that the lease was granted in. If these differ, the lease
     /// has moved: the word of its grant is gone, and the CAS fails.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn release_by_grant_word(
         local: &mut Local,
         handle: Handle,
@@ -133,7 +133,7 @@ impl<L: Layout> Table<L> {
     /// Rule 2 for a lease whose cell is as the handle saw it, wherever that is in its chain, if its
     /// deadline `is_live`. If this returns false, [`release`](Self::release) decides. May leave
     /// deferred work.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn release_in_place(
         &self,
         local: &mut Local,
@@ -193,7 +193,7 @@ impl<L: Layout> Table<L> {
 
     /// Ends a lease that was held, in that state, after its bucket had the `NORMAL` word. `None` if
     /// either has changed; then nothing has happened.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn release_seen(
         &self,
         local: &mut Local,

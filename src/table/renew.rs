@@ -133,7 +133,7 @@ impl<L: Layout> Table<L> {
 
     /// Renews by key and token, if the lease is live and among the first of its bucket. Returns the
     /// resulting deadline. `None` if a slower path has to decide; then nothing has happened.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn renew_by_key_fast(
         &self,
         local: &Local,
@@ -227,14 +227,14 @@ impl<L: Layout> Table<L> {
     /// Whether the lease is in exactly the state that the handle saw it in, and lasts until that
     /// tick at least. Token and key are compared too, so a later lease in the same state is not
     /// mistaken for it.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn is_unchanged(&self, handle: Handle, key: Key, token: Token, until: Tick) -> bool {
         self.unchanged(handle, key, token)
             .is_some_and(|cell| handle.state::<L>().deadline(cell.era()) >= until)
     }
 
     /// The lease, if it is in exactly the state that the handle saw it in.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn unchanged_lease(
         &self,
         handle: Handle,
@@ -246,7 +246,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// The cell of that lease.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn unchanged(&self, handle: Handle, key: Key, token: Token) -> Option<Cell<'_>> {
         let cell = self.cell(handle.cell());
         let same =
@@ -256,7 +256,7 @@ impl<L: Layout> Table<L> {
 
     /// Renews a lease to a later deadline, if it is live and in exactly the state that the handle
     /// saw it in. `None` if a slower path has to decide; then nothing has happened.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn renew_unchanged(
         &self,
         handle: Handle,

@@ -86,7 +86,7 @@ impl Handle {
 
     /// Whether the table may hold the lease for a session. (A guard stores its two words one after
     /// the other, so this is a hint too.)
-    #[inline(always)]
+    #[inline]
     pub(crate) fn is_in_session(self) -> bool {
         self.state & GUARDED_SESSION == GUARDED_SESSION && self.cell() != 0
     }
@@ -100,7 +100,7 @@ impl<L: Layout> Table<L> {
     /// Grants a lease to a session, if the key has no other lease and no mark. `stamp` is that of a
     /// lease with the TTL of the session. `None` if a slower path has to decide; then nothing has
     /// happened.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_in_session(
         &self,
         local: &mut Local,
@@ -156,7 +156,7 @@ impl<L: Layout> Table<L> {
 
     /// Ends a lease that [`session_of`](Self::session_of) has found by its handle. False if it is
     /// not there any more.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn end_by_handle(
         &self,
         local: &mut Local,
@@ -235,7 +235,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Ends a lease that is linked in the thread's bucket, which had that word a moment ago.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn end_at(
         &self,
         local: &mut Local,

@@ -112,13 +112,13 @@ fn bounds_of(span: &Span) -> (Sorted, Sorted) {
 }
 
 impl<L: Layout> Table<L> {
-    #[inline(always)]
+    #[inline]
     fn indexed(&self) -> Option<(&ShardIndex, Router<'_>)> {
         self.shard_index.as_deref().zip(self.router())
     }
 
     /// Notes a key that is about to get a cell, by a CAS that gives its bucket that counter.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn note_key(&self, local: &Local, key: Key, counter: Token) {
         if self.shard_index.is_some() {
             self.note_key_slow(local, Note { key, counter });

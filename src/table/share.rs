@@ -24,7 +24,7 @@ impl<L: Layout> Table<L> {
     /// Grants a lease if the key has no mark, and all its leases are live and compatible with the
     /// new one. `None` if a slower path has to decide; then nothing has happened. The same holds if
     /// the key has leases, and `may_join` returns false.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_beside(
         &self,
         local: &mut Local,

@@ -88,7 +88,7 @@ impl Chunk {
         Some(Self { words, origin })
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn cell(&self, index: u32) -> Option<Cell<'_>> {
         // In 32 bits, so that the end of the range can't overflow: one comparison checks the
         // bounds.
@@ -105,7 +105,7 @@ impl Chunk {
 /// The exponent of a float gives that bit. `ilog2` is `bsr` on x86-64, which waits for the old
 /// value of its result's register. If that came from the bucket, the next operation can't begin its
 /// cache miss during this one's, and grants in a large table take twice as long.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 fn chunk_of(index: u32) -> usize {
     (f64::from(index).to_bits() >> (f64::MANTISSA_DIGITS - 1)) as usize % MAX_CHUNKS
 }
@@ -128,14 +128,14 @@ impl<L: Layout> Slab<L> {
         })
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn cell(&self, index: u32) -> Cell<'_> {
         self.get(index)
             .expect("a cell's index is handed out after its chunk is in place")
     }
 
     /// `None` if no chunk has that index.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn get(&self, index: u32) -> Option<Cell<'_>> {
         if let Some(line) = self.first.get(index as usize) {
             return Some(Cell(&line.0));
@@ -191,7 +191,7 @@ impl<L: Layout> Slab<L> {
     }
 
     /// Calls `visit` on all cells that were ever used, with their indices, in memory order.
-    #[inline(always)]
+    #[inline]
     pub(super) fn for_each(&self, mut visit: impl FnMut(u32, Cell<'_>)) {
         let used = self.used() as usize;
         for (at, line) in (0..).zip(&*self.first).take(used).skip(1) {

@@ -67,7 +67,7 @@ impl CopiedKeys {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn add(&self, key: Key) {
         // Relaxed: the sweep publishes it by the word of the bucket.
         if self.is_wanted.load(Ordering::Relaxed) {
@@ -150,7 +150,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// False if the bucket is being copied, has no version left, or has just changed.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn sweep_bucket(array: &Array, index: usize) -> bool {
         let bucket = array.at(index);
         let word = bucket.load::<L>();

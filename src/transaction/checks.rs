@@ -29,7 +29,7 @@ struct Group {
 }
 
 impl RemoteLocks {
-    #[inline(always)]
+    #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.ungrouped.is_empty() && self.groups.is_empty()
     }

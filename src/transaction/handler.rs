@@ -113,7 +113,7 @@ impl TransactionHandler<'_> {
         stripe.cores.insert((core.owner, core.id), Arc::clone(core));
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn new_core(
         self,
         stripe: &mut Stripe,

@@ -16,7 +16,7 @@ use crate::manager::remote::{Wait, blocking};
 use crate::types::{FencingToken, Key, Mode, ToKey};
 
 impl<'m> Transaction<'m> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn ask(&mut self, named: &impl ToKey, mode: Mode) -> LockRequest<'_> {
         let engine = self.engine.get();
         let key = Key::of_name(named, self.state.slot, &engine.seed);
@@ -37,7 +37,7 @@ impl<'m> Transaction<'m> {
     /// [`Lapsed`](AcquireError::Lapsed) if the transaction has lost any of its locks, and
     /// [`Aborted`](AcquireError::Aborted): then [`restart`](Self::restart) it. Otherwise its other
     /// locks stay.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn try_lock(&mut self, key: impl ToKey, mode: Mode) -> Result<FencingToken, AcquireError> {
         self.ask(&key, mode).answer_now()
     }
@@ -60,7 +60,7 @@ impl<'m> Transaction<'m> {
     /// others can continue. A transaction that has a lock does not wait for capacity under
     /// [`max_keys`](crate::Builder::max_keys): it fails with
     /// [`CapacityExceeded`](AcquireError::CapacityExceeded).
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn lock(&mut self, key: impl ToKey, mode: Mode) -> TransactionLock<'_, 'm> {
         TransactionLock(self.ask(&key, mode), PhantomData)
     }
@@ -145,7 +145,7 @@ impl TransactionLock<'_, '_> {
     /// # Errors
     ///
     /// See [`Transaction::lock`].
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn wait(self) -> Result<FencingToken, AcquireError> {
         self.0.wait(None)
     }
@@ -157,7 +157,7 @@ impl TransactionLock<'_, '_> {
     /// # Errors
     ///
     /// See [`Transaction::lock`], and [`AcquireError::TimedOut`].
-    #[inline(always)]
+    #[inline]
     pub fn wait_timeout(self, timeout: Duration) -> Result<FencingToken, AcquireError> {
         self.0.wait(Some(timeout))
     }
@@ -178,7 +178,7 @@ impl TransactionLock<'_, '_> {
 }
 
 impl LockRequest<'_> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn wait(self, timeout: Option<Duration>) -> Answer {
         self.answer_or(|this| this.block(timeout))
     }
@@ -215,7 +215,7 @@ impl Future for TransactionLock<'_, '_> {
     type Output = Result<FencingToken, AcquireError>;
 
     /// Polls the lock. Does not panic: after it has resolved, it stays pending.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match self.0.answer_fast() {
             Some(answer) => Poll::Ready(answer),

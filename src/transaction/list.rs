@@ -35,7 +35,7 @@ pub(super) struct Lock {
 }
 
 impl Lock {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn new(key: Key, mode: Mode, acquired: &Acquired) -> Self {
         Self {
             key,
@@ -86,7 +86,7 @@ impl Lock {
 struct KeyFilter([u64; 8]);
 
 impl KeyFilter {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn bit_of(key: Key) -> (usize, u64) {
         let raw = key.as_raw();
         let mixed = (raw as u64 ^ (raw >> 64) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 55;
@@ -116,7 +116,7 @@ impl LockList {
     }
 
     /// With the holes.
-    #[inline(always)]
+    #[inline]
     pub(super) fn with_holes(&self) -> &[Lock] {
         &self.locks
     }
@@ -155,7 +155,7 @@ impl LockList {
     }
 
     /// Adds a lock. Its key is new, or the earlier lock on it is lost.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn push(&mut self, lock: Lock) {
         if self.locks.len() == self.locks.capacity() {
             self.grow();
@@ -222,7 +222,7 @@ impl LockList {
     }
 
     /// Takes out all locks of a transaction that has ended.
-    #[inline(always)]
+    #[inline]
     pub(super) fn clear(&mut self) {
         self.locks.clear();
         self.known = 0;
@@ -233,7 +233,7 @@ impl LockList {
     }
 
     /// Makes a small list that was cleared a new one. It has no index.
-    #[inline(always)]
+    #[inline]
     pub(super) fn reset(&mut self) {
         (self.seen, self.holes) = Default::default();
     }

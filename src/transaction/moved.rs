@@ -38,7 +38,7 @@ impl State {
     }
 
     /// Whether a lock was on another node at the last check.
-    #[inline(always)]
+    #[inline]
     pub(super) fn has_remote(&self) -> bool {
         self.rare
             .as_ref()
@@ -64,7 +64,7 @@ impl State {
     }
 
     /// Asks the nodes of the locks that are remote. `None` if there are none.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn ask_remote(&mut self, engine: &Engine, op: Op) -> Option<Asked> {
         self.has_remote()
             .then(|| self.ask_remote_slow(engine, op))?

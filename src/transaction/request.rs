@@ -108,7 +108,7 @@ impl InSpace {
 
 /// Takes a transaction's request to the queue of its key, or to its `place` in a space. A space
 /// searches for the transaction's `own` locks if they are not given.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(crate) fn enter_request(
     engine: &Engine,
     request: Request,
@@ -173,7 +173,7 @@ pub(super) struct LockRequest<'t> {
 }
 
 impl State {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn plain(&self, key: Key) -> PlainRequest {
         PlainRequest {
             key,
@@ -204,7 +204,7 @@ impl State {
     /// Locks a key if the word of its bucket shows that it is free. Then the transaction has no
     /// lock on it, or has lost that lock, which the check detects. Only the locks of spaces are in
     /// no bucket.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn lock_fast(&mut self, engine: &Engine, key: Key, mode: Mode) -> Option<Answer> {
         if !self.is_plain() || key.space_of_lock().is_some() || !table_can_hold(mode) {
             return None;
@@ -237,7 +237,7 @@ impl State {
     }
 
     /// Makes the grant of a short path a lock of a plain transaction.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn take_short(
         &mut self,
         engine: &Engine,
@@ -304,7 +304,7 @@ impl State {
         Some(settled.map(|()| FencingToken::granted(acquired.token)))
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn take_new(&mut self, engine: &Engine, lock: Lock, deadline: Tick) -> Answer {
         if !(self.push_and_check(engine, lock, deadline) && self.is_plain()) {
             self.add_slow(engine)?;
@@ -314,7 +314,7 @@ impl State {
 }
 
 impl<'t> LockRequest<'t> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn new(
         (engine, state): (&'t Engine, &'t mut State),
         key: Key,
@@ -332,7 +332,7 @@ impl<'t> LockRequest<'t> {
     }
 
     /// The answer, if the lock needs nothing but an empty bucket.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn answer_fast(&mut self) -> Option<Answer> {
         let answer = match (&*self.step, &*self.target, self.mode) {
             (Step::New, None, mode) => self.state.lock_fast(self.engine, self.key, mode)?,
@@ -347,7 +347,7 @@ impl<'t> LockRequest<'t> {
     }
 
     /// The same, or else the answer of `slow`.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn answer_or(self, slow: impl FnOnce(&mut LockRequest<'_>) -> Answer) -> Answer {
         // Only a copy is passed on and dropped, so that this one stays in registers.
         let mut this = ManuallyDrop::new(self);
@@ -368,7 +368,7 @@ impl<'t> LockRequest<'t> {
     }
 
     /// The answer without a wait.
-    #[inline(always)]
+    #[inline]
     #[expect(
         clippy::redundant_closure_for_method_calls,
         reason = "the method is for one lifetime only"
@@ -419,7 +419,7 @@ impl<'t> LockRequest<'t> {
 
     /// The length of the list before the request, and the answer that holds if other nodes confirm
     /// the earlier locks.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn try_here(&mut self) -> Result<(usize, Answer), AcquireError> {
         let old_len = self.state.locks.with_holes().len();
         let answer = self
@@ -803,7 +803,7 @@ impl<'t> LockRequest<'t> {
 }
 
 impl Drop for LockRequest<'_> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn drop(&mut self) {
         if !matches!((&*self.step, &*self.target), (Step::New | Step::Done, None)) {
             self.clear();

@@ -135,7 +135,7 @@ impl Lock {
 
 impl State {
     /// The shared part, if it has resumed locks.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn resumer(&self) -> Option<&TransactionCore> {
         let has_resumed = self.rare.as_ref().is_some_and(|rare| rare.has_resumed);
         self.core.as_deref().filter(|_| has_resumed)
@@ -143,13 +143,13 @@ impl State {
 
     /// Until the result is dropped, no import brings a lock that it is not known to have forfeited
     /// (`transaction/handler/resumed.rs`).
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn hold_imports<'e>(&self, engine: &'e Engine) -> Option<impl Sized + use<'e>> {
         self.resumer()?;
         engine.shards().begin_call()
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn has_forfeited(&self, lock: &Lock) -> bool {
         let is_noted = |core: &TransactionCore| core.state.lock().forfeited.contains(&lock.name());
         lock.is_resumed() && self.resumer().is_some_and(is_noted)

@@ -17,7 +17,7 @@ thread_local! {
 /// A state whose memory goes to the thread that drops it, unless a panic has cut its end short.
 pub(super) type Recycled = ScopeGuard<Box<State>, fn(Box<State>)>;
 
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(super) fn begin(engine: &Engine, owner: OwnerId, ttl: Duration) -> Recycled {
     let spare = SPARE.try_with(Cell::take).ok().flatten();
     let mut state = spare.unwrap_or_default();

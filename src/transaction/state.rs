@@ -92,7 +92,7 @@ pub(super) struct Rare {
 
 impl State {
     /// Begins a transaction in a state that is new, or whose transaction has ended.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn begin(&mut self, engine: &Engine, owner: OwnerId, ttl: Duration) {
         // The end has left neither a shared part nor a rare one.
         let Self {
@@ -135,7 +135,7 @@ impl State {
         self.is_plain = false;
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn coordinated(&self) -> Option<&Arc<dyn CoordinatedHolder>> {
         self.rare.as_ref()?.coordinated.as_ref()
     }
@@ -144,7 +144,7 @@ impl State {
         self.rare.get_or_insert_default()
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn is_plain(&self) -> bool {
         self.is_plain
     }
@@ -192,7 +192,7 @@ impl State {
     }
 
     /// The same, with a step before journals learn of them.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn publish_and(
         &mut self,
         engine: &Engine,
@@ -234,7 +234,7 @@ impl State {
     }
 
     /// Whether all locks are known to be in force.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn is_valid(&self, engine: &Engine) -> bool {
         engine
             .interventions
@@ -329,13 +329,13 @@ impl State {
 
     /// Adds a lock that was just granted. If this returns false, or the transaction is not plain,
     /// [`add_slow`](Self::add_slow) has to follow.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn push_and_check(&mut self, engine: &Engine, lock: Lock, deadline: Tick) -> bool {
         self.push(lock, deadline);
         self.is_valid(engine)
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn push(&mut self, lock: Lock, deadline: Tick) {
         self.locks.push(lock);
         self.valid_until = self.valid_until.min(deadline);
@@ -425,13 +425,13 @@ impl State {
 
     /// Whether another transaction may have resumed one of its locks
     /// (`engine/lease/interventions.rs`).
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn may_be_resumed(&self, engine: &Engine) -> bool {
         engine.interventions.resumptions(self.owner) != self.resumptions
     }
 
     /// Releases a lock at the clock reading `now`. Fails unless it was in force.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn release(
         &self,
         engine: &Engine,
@@ -610,7 +610,7 @@ impl State {
     }
 
     /// Returns the first error, and the locks that have left.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn release_locks(
         &self,
         engine: &Engine,
@@ -629,7 +629,7 @@ impl State {
 
     /// Releases the locks from that index on that need only one step each. Returns the index of the
     /// next one.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn release_unchanged(&self, engine: &Engine, first: usize, now: Timestamp) -> usize {
         let locks = self.locks.with_holes()[first..].iter();
         if engine.time.is_before(now, self.valid_until) && !self.may_be_resumed(engine) {
@@ -670,7 +670,7 @@ impl State {
     }
 
     /// Whether [`end`](Self::end) has nothing to do.
-    #[inline(always)]
+    #[inline]
     pub(super) fn has_ended(&self) -> bool {
         self.locks.with_holes().is_empty() && self.core.is_none() && self.rare.is_none()
     }
@@ -720,7 +720,7 @@ impl State {
     }
 
     /// The same with a function that takes the calls to other nodes, if there are any.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn end_with(
         &mut self,
         engine: &Engine,

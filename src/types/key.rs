@@ -117,7 +117,7 @@ impl Key {
     }
 
     /// A key of several parts.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn parts(parts: &[Self], seed: &HashSeed) -> Self {
         let mut bytes = [0; 3 * size_of::<Self>()];
         for (chunk, part) in bytes.chunks_exact_mut(size_of::<Self>()).zip(parts) {

@@ -91,14 +91,14 @@ const fn row(kind: u64, others: &[u64]) -> u64 {
 
 /// Whether different owners may hold a key in these kinds at the same time. The number of permits
 /// is ignored.
-#[inline(always)]
+#[inline]
 pub(crate) const fn are_compatible(kind: u64, other: u64) -> bool {
     COMPATIBLE >> (kind * 8 + other) & 1 == 1
 }
 
 impl Mode {
     /// Its number, without the number of permits: below [`KINDS`].
-    #[inline(always)]
+    #[inline]
     pub(crate) const fn kind(self) -> u64 {
         match self {
             Self::Exclusive => EXCLUSIVE,
@@ -124,7 +124,7 @@ impl Mode {
     }
 
     /// Whether it is one of the two modes that exclude no other intention.
-    #[inline(always)]
+    #[inline]
     pub(crate) const fn is_intention(self) -> bool {
         matches!(self, Self::IntentionShared | Self::IntentionExclusive)
     }
@@ -191,7 +191,7 @@ impl Mode {
 pub(crate) struct ModeBits(u64);
 
 impl ModeBits {
-    #[inline(always)]
+    #[inline]
     pub(crate) const fn new(kind: u64, of: u64) -> Self {
         Self(of << 3 | kind)
     }
@@ -201,14 +201,14 @@ impl ModeBits {
         Mode::of_kind(self.kind(), (self.0 >> 3) as u32)
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn kind(self) -> u64 {
         self.0 & 7
     }
 }
 
 impl From<Mode> for ModeBits {
-    #[inline(always)]
+    #[inline]
     fn from(mode: Mode) -> Self {
         let of = match mode {
             Mode::Permit { of } => of,

@@ -107,7 +107,7 @@ pub(super) fn horizon(position: u64) -> u64 {
 ///
 /// Cells beyond the horizon are spread over the far half of it by their number: visited all
 /// together, they would come back all together for ever, and delay what is due in that tick.
-#[inline(always)]
+#[inline]
 pub(super) fn clamp(tick: u64, position: u64, cell: u32) -> u64 {
     let horizon = horizon(position);
     if tick <= horizon {
@@ -119,7 +119,7 @@ pub(super) fn clamp(tick: u64, position: u64, cell: u32) -> u64 {
 }
 
 /// The lowest level that reaches as far as `tick`.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(super) fn locate(tick: u64, position: u64) -> Destination {
     debug_assert!(
         tick <= horizon(position),
@@ -167,7 +167,7 @@ impl Link {
     ///
     /// Lists are only pushed to, and taken whole. So a head that is seen twice is as good as one
     /// that has never changed: there is no ABA problem.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn push(self, head: &AtomicU32, cells: &impl Cells, cell: u32) {
         debug_assert!(cell < u32::MAX, "cell numbers end before u32::MAX");
         let next = cells.wheel_next(cell);
@@ -228,7 +228,7 @@ impl Shard {
 
     /// Pushes a cell that the caller has just registered at `tick` on its slot. Returns the tick at
     /// which an advance has to come for it.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn link(&self, cells: &impl Cells, cell: u32, tick: u64) -> u64 {
         let destination = locate(tick, self.position.load(Ordering::Acquire));
         // The cell's word says that it is linked, so no other thread will link it. If a panic comes
@@ -301,7 +301,7 @@ impl Shard {
     }
 
     /// Pushes a cell on its list of a slot. The cell's link belongs to the caller.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn push(&self, slot: usize, cells: &impl Cells, cell: u32) {
         let head = &self.slots[slot].0[self.list_index(cell)];
         Link::Slot.push(head, cells, cell);

@@ -229,7 +229,7 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
 
     /// Pushes a cell on the slot of `tick`. Its link belongs to this thread, which alone moves the
     /// position: so the slot can't be passed meanwhile.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn put(&mut self, cell: u32, tick: u64) {
         let destination = locate(tick, self.now);
         self.shard.push(destination.slot, self.cells, cell);
@@ -240,7 +240,7 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
     }
 
     /// Visits a cell when the tick of its slot has come. `next` comes after it in its list.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn fire(&mut self, cell: u32, word: &AtomicU64, (list_index, next): (usize, u32)) {
         let wanted = self.visit_cell(cell);
         failpoint!("wheel/looked");
@@ -339,7 +339,7 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
         self.revisit(cell);
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn visit_cell(&mut self, cell: u32) -> Option<u64> {
         self.tally.visits += 1;
         // A tick in the past would keep this advance busy for ever. The next advance is soon
@@ -349,7 +349,7 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
 
     /// Visits a cell once more after its registration has become later or been dropped, which was a
     /// read-modify-write.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn revisit(&mut self, cell: u32) {
         // Partner: the fence in `table::Cell::wheel_word`, between the publication of a deadline
         // and the load of this word. If ours comes first, the grant or renewal sees our word, and

@@ -46,13 +46,13 @@ impl Word {
     }
 
     /// That tick, in the form that [`is_linked_by`](Self::is_linked_by) takes.
-    #[inline(always)]
+    #[inline]
     pub(super) fn bound(tick: u64) -> u64 {
         Self::linked_at(tick.min(LAST_TICK)).0
     }
 
     /// Whether the cell is linked at the tick of that bound or before it.
-    #[inline(always)]
+    #[inline]
     pub(super) fn is_linked_by(self, bound: u64) -> bool {
         // An unlinked word wraps, and is below no bound.
         self.0.wrapping_sub(1 << TICK_SHIFT) < bound

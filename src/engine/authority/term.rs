@@ -19,7 +19,7 @@ pub(crate) struct TermHandler<'e, L: Layout> {
 }
 
 impl<'e, L: Layout> TermHandler<'e, L> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::engine) fn new(
         authority: &'e Authority,
         table: &'e Table<L>,

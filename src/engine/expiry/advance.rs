@@ -30,7 +30,7 @@ pub(crate) struct ExpiryHandler<'e, L: Layout> {
 }
 
 impl<'e, L: Layout> ExpiryHandler<'e, L> {
-    #[inline(always)]
+    #[inline]
     pub(in crate::engine) fn new(engine: &'e Engine<L>) -> Self {
         Self { engine }
     }

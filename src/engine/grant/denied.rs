@@ -28,7 +28,7 @@ pub(crate) enum Denied {
 
 impl Denied {
     /// That lease is in the way, at the clock reading `now`.
-    #[inline(always)]
+    #[inline]
     pub(in crate::engine) fn held(time: &Timeline, lease: &Contents, now: Timestamp) -> Self {
         Self::Held {
             owner: lease.owner,
@@ -39,7 +39,7 @@ impl Denied {
 }
 
 impl From<Denied> for AcquireError {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn from(denied: Denied) -> Self {
         match denied {
             Denied::Held {

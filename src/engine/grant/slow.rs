@@ -15,7 +15,7 @@ pub(crate) struct GrantHandler<'e, L: Layout> {
 }
 
 impl<'e, L: Layout> GrantHandler<'e, L> {
-    #[inline(always)]
+    #[inline]
     pub(in crate::engine) fn new(engine: &'e Engine<L>) -> Self {
         Self { engine }
     }

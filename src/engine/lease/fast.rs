@@ -12,13 +12,13 @@ use crate::types::{Key, Tick, Timestamp, Token};
 impl<L: Layout> Engine<L> {
     /// Whether the lease is still in the state in which the handle saw it, and lasts until that
     /// tick at least.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn is_unchanged(&self, handle: Handle, key: Key, token: Token, until: Tick) -> bool {
         self.table.is_unchanged(handle, key, token, until)
     }
 
     /// Renews a lease that is still in that state, to a later deadline.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn renew_unchanged(
         &self,
         handle: Handle,
@@ -43,7 +43,7 @@ impl<L: Layout> Engine<L> {
 
     /// Renews by token, if that is simple, and returns the new deadline. If this returns `None`,
     /// `renew_by_key` decides.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn renew_by_key_fast(&self, name: &Name, wanted: &impl Wanted) -> Option<Tick> {
         self.with_fast(
             #[inline(always)]
@@ -54,7 +54,7 @@ impl<L: Layout> Engine<L> {
     /// The same on a node, if the key's shard is open throughout, and has neither a journal nor a
     /// term of its own. `bytes` are those of the key's name. Returns the tick until which the lease
     /// is safe.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn renew_on_node_fast(
         &self,
         name: &Name,
@@ -92,7 +92,7 @@ impl<L: Layout> Engine<L> {
 
     /// Releases by token, if that is simple. If this returns false, `release_by_key`
     /// decides.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn release_by_key_fast(&self, name: &Name, now: Timestamp) -> bool {
         let is_live = |deadline| self.time.is_before(now, deadline);
         let Some(mut state) = self.take_fast() else {
@@ -105,7 +105,7 @@ impl<L: Layout> Engine<L> {
 
     /// The lease of the key that is live at the clock reading `now`, if it is found simply. If this
     /// returns `None`, `live` decides.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn live_fast(&self, key: Key, hash: u64, now: Timestamp) -> Option<Contents> {
         let is_live = |deadline| self.time.is_before(now, deadline);
         self.with_fast(
@@ -118,7 +118,7 @@ impl<L: Layout> Engine<L> {
     /// unless it was ended. It may know the cell that the lease was granted in. If this returns
     /// false, [`release_guarded`](Self::release_guarded) decides. It reads no clock but a coarse
     /// one.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn release_simple(
         &self,
         located: (Handle, Option<Cell<'_>>),
@@ -130,7 +130,7 @@ impl<L: Layout> Engine<L> {
     }
 
     /// All other releases of a guard that is not dropped. The caller is not inlined.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn release_guarded(
         &self,
         handle: Handle,
@@ -173,7 +173,7 @@ impl<L: Layout> Engine<L> {
     }
 
     /// Releases for a guard that is dropped. If a panic drops it, its entry has ended uncleanly.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn release_dropped(
         &self,
         (handle, cell): (Handle, Option<Cell<'_>>),
@@ -190,7 +190,7 @@ impl<L: Layout> Engine<L> {
     /// Releases if that is simple, at a time that is not after `now`. If this returns false, the
     /// lease is as it was, or is exported. Like any release, it may serve the queue of the key, and
     /// so run wakers. The term of the lease lasts until `deadline`, too.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn release_fast(
         &self,
         now: Timestamp,
@@ -203,7 +203,7 @@ impl<L: Layout> Engine<L> {
     }
 
     /// The same for a caller that knows that the shard is not exported.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn release_recorded(
         &self,
         now: Timestamp,
@@ -217,7 +217,7 @@ impl<L: Layout> Engine<L> {
 
     /// Releases the first of these live leases, as long as each is in its lane, or its bucket is as
     /// its grant left it, and no token is 0. Returns their number.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn release_unchanged<T>(
         &self,
         leases: std::slice::Iter<'_, T>,
@@ -246,7 +246,7 @@ impl<L: Layout> Engine<L> {
     }
 
     /// Puts back the state after releases that have read no clock, or only a bound of it.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::engine) fn finish_release(&self, state: Box<ThreadState>) {
         if state.may_be_unfinished() {
             self.finish_slow(state, self.time.now());
@@ -256,7 +256,7 @@ impl<L: Layout> Engine<L> {
     }
 
     /// The part of a release that is inlined: its bucket is as its grant left it.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn release_by_word(
         &self,
         now: Timestamp,
@@ -306,7 +306,7 @@ impl<L: Layout> Engine<L> {
     }
 
     /// All other drops. The caller makes one call: a second one after it would cost registers.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn drop_changed(&self, handle: Handle, key: Key, token: Token, now: Timestamp) {
         unlikely();
         if handle.is_in_session() || handle.queued_code().is_some() || self.observers.is_on() {
@@ -349,7 +349,7 @@ impl<L: Layout> Engine<L> {
         self.release_any(handle, key, token, now, false)
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn release_any(
         &self,
         handle: Handle,
@@ -384,7 +384,7 @@ impl<L: Layout> Engine<L> {
     }
 
     /// Releases a live lease whose cell is as the handle saw it, anywhere in its bucket.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn release_in_place(&self, handle: Handle, token: Token, now: Timestamp) -> bool {
         let Some(mut state) = self.take_fast() else {
             return false;
@@ -406,7 +406,7 @@ impl<L: Layout> Engine<L> {
     }
 
     /// Releases like a guard, but one reading of the clock serves all releases that are simple.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn release_in_chunk(
         &self,
         now: &mut Timestamp,

@@ -31,7 +31,7 @@ pub(crate) enum ReleaseFailure {
 
 impl<L: Layout> LeaseHandler<'_, L> {
     /// Whether the key's term is valid at that reading, and its shard is not exported.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn is_sure(self, key: Key, now: Timestamp) -> bool {
         let engine = self.engine;
         (engine.time.vouches_for_all(now) || !engine.terms().has_lapsed(key))
@@ -40,7 +40,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
 
     /// Whether another node may have the key's leases from a journal by now. Then a drop has to be
     /// forwarded too.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn may_be_taken_over(self, key: Key) -> bool {
         self.engine.table.has_journals() && self.has_lapsed(key)
     }
@@ -53,7 +53,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
 
     /// Called after a holder has ended a lease in the table. An export may have read it just
     /// before. False if no courier takes the release there: then it counts as failed.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::engine) fn released_in_table(self, key: Key, token: Token) -> bool {
         if !self.engine.shards().is_exported(key) {
             return true;

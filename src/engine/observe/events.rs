@@ -76,7 +76,7 @@ pub(crate) struct EventHandler<'e, L: Layout> {
 }
 
 impl<'e, L: Layout> EventHandler<'e, L> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::engine) fn new(
         observers: &'e Observers,
         metrics: &'e Metrics,

@@ -32,7 +32,7 @@ pub(crate) enum Placed {
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Adds a light waiter behind a light lease.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn join_fast<const TIMELESS: bool>(
         self,
         request: &LightRequest,
@@ -86,7 +86,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// Releases the exclusive light lease with that token, grants the same to the first waiter, and
     /// returns its waker. The clock was read under the lock.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn hand_over_fast<const TIMELESS: bool>(
         self,
         thread: &mut ThreadState,
@@ -143,7 +143,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         Some(tickets.pop(&mut queue.line, TicketState::Granted(acquired)))
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn now<const TIMELESS: bool>(self) -> Timestamp {
         debug_assert!(!TIMELESS || self.engine.time.is_timeless());
         if TIMELESS {
@@ -154,7 +154,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 
     /// The deadline of the request at that reading, if it is valid and the manager may grant it.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn deadline_fast<const TIMELESS: bool>(
         self,
         thread: &mut ThreadState,
@@ -177,7 +177,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 
     /// Whether the key has no shard, or an open one with a fast gate and no journal.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn is_open(self, key: Key) -> bool {
         let is_open = |routes: &Routes| routes.fast_gate(key).load().is_open();
         self.engine.table.routes.as_ref().is_none_or(is_open)
@@ -185,7 +185,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 }
 
 /// In a timeless engine: grants one more reader a key that has light readers.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(super) fn add_reader<L: Layout>(
     table: &Table<L>,
     thread: &ThreadState,
@@ -212,7 +212,7 @@ pub(super) fn add_reader<L: Layout>(
 }
 
 /// In a timeless engine: releases a light reader that is not the last. That lets no waiter go on.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(super) fn remove_reader(thread: &ThreadState, queue: &mut KeyQueue, token: Token) -> bool {
     let is_released = queue.holders.lights().len() > 1 && queue.holders.remove_light(token);
     if is_released {

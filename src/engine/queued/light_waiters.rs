@@ -38,13 +38,13 @@ pub(crate) enum Turn {
 }
 
 impl<L: Layout> QueueHandler<'_, L> {
-    #[inline(always)]
+    #[inline]
     pub(crate) fn has_light_waiters(self) -> bool {
         !self.engine.counts_leases() && !self.engine.detector.is_on()
     }
 
     /// Whether the key seems to have a queue, so that the table would refuse it.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn seems_queued(self, key: Key) -> bool {
         let table = &self.engine.table;
         let hash = table.hash(key);
@@ -87,7 +87,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 
     /// Takes the lease of a ticket, if it has one. The engine is timeless, so that is in force.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn take_granted(self, ticket: Ticket) -> Option<Acquired> {
         let tickets = &mut self.engine.queues.0.lock_for(ticket).tickets;
         let TicketState::Granted(acquired) = tickets.get(ticket.slot).state else {
@@ -99,7 +99,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 
     /// Takes the answer to a ticket. If there is none yet, `waker` is woken when it comes.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn poll_ticket(self, ticket: Ticket, waker: &Waker) -> Turn {
         let time = &self.engine.time;
         let now = time.now();
@@ -208,7 +208,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 }
 
 impl<L: Layout> LockedKey<'_, L> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn join_light(
         &mut self,
         request: &LightRequest,
@@ -273,7 +273,7 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Prepares the key's queue for code that knows neither light waiters nor the light leases of
     /// sets.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn inflate(&mut self) {
         if !self.stripe.tickets.is_empty() || self.sessions.is_used() {
             self.inflate_slow();

@@ -56,7 +56,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// Grants a lease, and emits its event. `None` if the case is not that simple; then nothing has
     /// happened.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::engine) fn grant_observed(
         self,
         thread: &mut ThreadState,
@@ -150,7 +150,7 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Emits the ends of leases so far, and `Reclaimed` if the key is no longer in use. This runs
     /// before the key's lock is free: afterwards the events of another thread could come first.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn finish_events(&mut self) {
         if self.thread.observed {
             finish_events(

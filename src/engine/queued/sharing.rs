@@ -21,7 +21,7 @@ const OPEN_FOR: Duration = Duration::from_millis(250);
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Grants a lease with the thread's stamp, if the key is open for it in the thread's lane.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::engine) fn grant_in_lane(
         self,
         thread: &mut ThreadState,

@@ -41,7 +41,7 @@ enum NoGrant {
 impl<L: Layout> RequestHandler<'_, L> {
     /// [`enter`](Self::enter) for a plain lease and a caller that may wait. The whole `request` is
     /// built only if it is needed.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn enter_plain(
         self,
         plain: &PlainRequest,
@@ -57,7 +57,7 @@ impl<L: Layout> RequestHandler<'_, L> {
     }
 
     /// The rest of that, after [`grant_plain`](Self::grant_plain) has found that conflict.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn join_plain(
         self,
         plain: &PlainRequest,
@@ -81,7 +81,7 @@ impl<L: Layout> RequestHandler<'_, L> {
 impl<L: Layout> QueueHandler<'_, L> {
     /// Like [`with_key`](Self::with_key), if the engine has fast paths. `f` also gets a reading of
     /// the clock, which was taken under the lock. Nothing is [inflated](LockedKey::inflate).
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn with_key_fast<R>(
         self,
         key: Key,
@@ -96,7 +96,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 
     /// The rest of that, once the lock is held and the clock is read.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn with_locked<R>(
         self,
         mut state: Box<ThreadState>,
@@ -150,7 +150,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// Grants a plain lease in a mode that the table can hold, if that needs no wait. It does not
     /// find out which lease is in the way.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_plain(
         self,
         plain: &PlainRequest,
@@ -164,7 +164,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 
     /// The same for a lease that is not exclusive.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn share(
         self,
         plain: &PlainRequest,
@@ -194,7 +194,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// Releases a light lease that is live at that reading. If this returns false, nothing has
     /// happened.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn release_light(self, handle: Handle, lease: (Key, Token), now: Timestamp) -> bool {
         if handle.seat().is_some() {
             return self.release_seated(handle, lease, now);
@@ -297,7 +297,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 
 impl<L: Layout> LockedKey<'_, L> {
     /// Whether a new request has to wait, even if the queue is served.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn blocks(&mut self, plain: &PlainRequest, mode: Mode, conflict: Conflict) -> bool {
         let Some(mut queued) = self.light_queue() else {
             return conflict == Conflict::Held && !self.stripe.is_closed();
@@ -312,7 +312,7 @@ impl<L: Layout> LockedKey<'_, L> {
         !self.thread.observed && self.check_served().is_ok() && self.end_light(token, now)
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn end_light(&mut self, token: Token, now: Timestamp) -> bool {
         let sessions = self.sessions;
         self.changing(
@@ -392,7 +392,7 @@ impl<L: Layout> LockedKey<'_, L> {
 impl<L: Layout> LockedQueue<'_, L> {
     /// Whether a live lease blocks the mode of the `first` waiter, so that a new request has to
     /// wait even if the queue is served.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn is_closed_to(&mut self, plain: &PlainRequest, first: Mode) -> bool {
         // The leases in lanes end without serving the queue.
         if self.queue.has_upgraders() || self.queue.lanes.is_some() {
@@ -435,7 +435,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     /// Grants a light lease, if the key's leases admit it. The queue is simple.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn grant_light(
         &mut self,
         plain: &PlainRequest,
@@ -491,7 +491,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     /// Holds and counts the lease that the table has issued that token for.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn hold_light(&mut self, ask: &Ask, token: Token) -> Acquired {
         let light = Light::of(
             &ask.contents(token),
@@ -507,7 +507,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     /// Grants the key to the next waiters, as far as that is simple.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn pass_on(
         &mut self,
         tickets: &mut Tickets,

@@ -45,13 +45,13 @@ pub(crate) struct ShardHandler<'e, L: Layout> {
 }
 
 impl<'e, L: Layout> ShardHandler<'e, L> {
-    #[inline(always)]
+    #[inline]
     pub(crate) fn new(shards: &'e Shards, table: &'e Table<L>) -> Self {
         Self { shards, table }
     }
 
     /// `None` on a plain manager.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn routes(self) -> Option<Router<'e>> {
         self.table.router()
     }
@@ -67,7 +67,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         })?
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn is_node(self) -> bool {
         self.table.routes.is_some()
     }
@@ -182,12 +182,12 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
 
     /// Whether the key's leases here are only copies of exported ones, or have left
     /// (`lease/holder.rs`).
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn is_exported(self, key: Key) -> bool {
         self.has_exported() && self.routes().is_some_and(|routes| routes.is_exported(key))
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn has_exported(self) -> bool {
         self.shards.has_exported.load(Ordering::SeqCst)
     }
@@ -255,7 +255,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     }
 
     /// The same until the result is dropped.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn begin_call(self) -> Option<impl Sized + use<'e, L>> {
         let outermost = self.routes().filter(|_| !IS_CALLING.with(Cell::get))?;
         let postponed = postpone();
@@ -307,7 +307,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     }
 
     /// Runs a grant, if the key's shard has capacity for one more lease.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn within_limit<T>(
         self,
         thread: &mut ThreadState,

@@ -68,7 +68,7 @@ pub(crate) struct RangeNoted<'a> {
 
 impl<L: Layout> Engine<L> {
     /// `None` unless a shard of the engine has or had a journal.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn journaling(&self) -> Option<&dyn Journaling<L>> {
         if !self.table.has_journals() {
             return None;
@@ -96,7 +96,7 @@ impl<L: Layout> Engine<L> {
     }
 
     /// Notes a key whose lease a fast path has renewed.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn note_renewal(&self, key: Key) {
         if self.table.has_journals() {
             self.note_renewal_slow(key);

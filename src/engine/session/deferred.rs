@@ -272,7 +272,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
     }
 
     /// Runs a short grant with the thread's stamp for the request, and the reading of the clock.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn with_stamp<R>(
         self,
         plain: &PlainRequest,
@@ -301,7 +301,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
     }
 
     /// Locks the list of that number, and adds an unfinished record.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn open_record(
         self,
         thread: &mut ThreadState,
@@ -325,7 +325,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
 
     /// Grants the keys under that record, up to the first that is in use. Fills in their tokens,
     /// and returns their number.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn grant_recorded(
         self,
         thread: &mut ThreadState,
@@ -369,7 +369,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
     }
 
     /// Ends a lease that no queue can take over. So the word of its grant is enough (rule G).
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn end_unread(self, thread: &mut ThreadState, lease: &RecordedLease) {
         let cell = self.engine.table.cell(lease.handle.cell());
         let state = cell.state::<L>().0;

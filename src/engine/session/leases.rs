@@ -98,7 +98,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         })
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn grant_on(
         self,
         thread: &mut ThreadState,
@@ -139,7 +139,7 @@ impl<L: Layout> SessionHandler<'_, L> {
 
     /// The deadline of a session that is live at a new reading of the clock. If it is not, it is
     /// over for good.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn live_until(self, session: &SessionCore) -> Option<Tick> {
         let time = &self.engine.time;
         let until = session.until();
@@ -171,7 +171,7 @@ impl<L: Layout> SessionHandler<'_, L> {
 
     /// Releases a session's lease that is still in the table. False if the lease is not there, or
     /// is over.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::engine) fn release(
         self,
         handle: Handle,
@@ -205,7 +205,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     }
 
     /// Makes that session the last one of the thread.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn remember(self, thread: &mut ThreadState, id: u64) {
         if thread.session.as_ref().is_none_or(|last| last.id != id) {
             thread.session = self.engine.sessions.get(id);

@@ -53,7 +53,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
 
 impl<L: Layout> LockedSpace<'_, L> {
     /// Notes a change of a lock that is not in the table at the moment.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn note(
         &mut self,
         name: LockName,
@@ -66,7 +66,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     }
 
     /// The same for one that is, if there is one.
-    #[inline(always)]
+    #[inline]
     pub(super) fn note_present(&mut self, name: LockName, change: impl FnOnce() -> RangeChange) {
         if self.base.table.has_journals() {
             self.note_slow(name, None, &change());

@@ -25,7 +25,7 @@ impl AtomicReading {
         Self(AtomicU64::new(reading.as_nanos()))
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn load(&self) -> Timestamp {
         Timestamp::from_nanos(self.0.load(Ordering::Acquire))
     }
@@ -176,12 +176,12 @@ impl Timeline {
 
     /// Whether a lease that is in the table may still not be in force: there is a term, or there
     /// are shards.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn is_confined(&self) -> bool {
         self.unconfined_end() == Timestamp::ZERO
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn unconfined_end(&self) -> Timestamp {
         self.term.unconfined.load()
     }
@@ -194,14 +194,14 @@ impl Timeline {
     }
 
     /// Whether each key that its gate lets through may be granted at that reading.
-    #[inline(always)]
+    #[inline]
     pub(in crate::engine) fn grants_all(&self, now: Timestamp) -> bool {
         now < self.term.grants.load()
     }
 
     /// A tick before which the term of no lease ends that is granted from now on, unless the
     /// horizon falls.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn horizon_tick(&self) -> Tick {
         match self.term.grants.load() {
             ENDLESS => self.last_tick,
@@ -211,7 +211,7 @@ impl Timeline {
 
     /// Whether the term of each lease is valid at that reading. If not, the term of its key has to
     /// be checked.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn vouches_for_all(&self, now: Timestamp) -> bool {
         now < self.term.releases.load()
     }

@@ -185,7 +185,7 @@ impl<'m> Lease<'m> {
 
     /// Releases the lease like [`release`](Self::release), at the clock reading `now`. The guard
     /// that remains holds nothing.
-    #[inline(always)]
+    #[inline]
     fn release_in_chunk(&mut self, now: &mut Timestamp) -> Result<(), ReleaseError> {
         if self.engine.is_closed() {
             return Err(ReleaseError::Closed);

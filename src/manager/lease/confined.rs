@@ -18,7 +18,7 @@ use crate::types::{FencingToken, Key, Mode, Tick, Timestamp, Token};
 
 impl Lease<'_> {
     /// Its entry, if a coordinator has the lease.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::manager) fn coordinated(&self) -> Option<Box<dyn CoordinatedLease>> {
         self.engine.get().coordinator()?.entry(self.entry())
     }
@@ -31,7 +31,7 @@ impl Lease<'_> {
         (self.key(), self.token)
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn member(&self) -> Member {
         Member::Guard(self.entry())
     }

@@ -32,7 +32,7 @@ impl<'n> TransactionPart<'n> {
     ///
     /// Those of that method. [`Aborted`](AcquireError::Aborted) also if the transaction has ended,
     /// or the step was rolled back.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn lock(&self, key: impl ToKey, mode: Mode) -> PartLock<'n> {
         let engine = self.address.engine;
         let raw = Key::of_name(&key, self.slot, &engine.seed);
@@ -87,7 +87,7 @@ impl<'n> TransactionPart<'n> {
         lock.try_now()
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn ask(&self, key: Key, target: Target, mode: Mode) -> PartLock<'n> {
         let asked = Asked {
             key,
@@ -151,7 +151,7 @@ pub struct PartLock<'n> {
 }
 
 impl<'n> PartLock<'n> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::node) fn new(address: Address<'n>, asked: Asked) -> Self {
         Self {
             address,
@@ -175,7 +175,7 @@ impl<'n> PartLock<'n> {
     /// # Errors
     ///
     /// See [`TransactionPart::lock`].
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn wait(mut self) -> Result<FencingToken, AcquireError> {
         self.ask_fast().map_or_else(|| self.block(None), Ok)
     }
@@ -193,7 +193,7 @@ impl<'n> PartLock<'n> {
     }
 
     /// The token, if the request is new and the table grants it at once.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn ask_fast(&mut self) -> Option<FencingToken> {
         matches!(self.stage, Stage::New).then_some(())?;
         let token = self.address.ask_fast(&self.asked)?;
@@ -231,7 +231,7 @@ impl<'n> PartLock<'n> {
     /// # Errors
     ///
     /// See [`TransactionPart::try_lock`].
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn try_now(mut self) -> Result<FencingToken, AcquireError> {
         self.ask_fast().map_or_else(|| self.try_slow(None), Ok)
     }

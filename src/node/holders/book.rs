@@ -95,7 +95,7 @@ pub(super) struct Notes {
 }
 
 impl Notes {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn add(&mut self, id: HolderId, key: Key) {
         if self.recent.len() == RECENT {
             self.file_recent();
@@ -251,7 +251,7 @@ impl Book {
     }
 
     /// Notes that the transaction's lock on that key has begun, changed or ended.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn note(&mut self, id: HolderId, key: Key) {
         if let Some(notes) = &mut self.notes {
             notes.add(id, key);
@@ -364,7 +364,7 @@ impl Book {
 
     /// Releases the locks of a record that were in force a moment ago, and drops it. The end of its
     /// commit has them among its released ones.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn release_committed(&mut self, engine: &Engine, id: HolderId, now: Timestamp) {
         let mut notes = self.notes.as_deref_mut();
         self.records.remove_after(&id, |record| {

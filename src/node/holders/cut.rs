@@ -357,7 +357,7 @@ fn add_filed_grants(
 
 impl Record {
     /// Adds its new lock on that key to the cut as a grant, if it is that simple.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn add_grant(
         &mut self,
         engine: &Engine,

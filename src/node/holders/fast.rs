@@ -49,7 +49,7 @@ impl<'n> Unmatched<'n> {
 }
 
 impl Address<'_> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn is_plain(&self, holder: &Holder, now: Timestamp) -> bool {
         let is_current = holder.generation == self.holders.generation.load(Ordering::SeqCst);
         now < holder.plain.until && is_current && !self.engine.is_closed()
@@ -90,7 +90,7 @@ impl Address<'_> {
 
     /// The indices of the holder's shards that the call is for, if each part of it has a record and
     /// all have one term and one journal.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn plain_scope(&self, holder: &Holder, now: Timestamp) -> Option<std::ops::Range<usize>> {
         let time = &self.engine.time;
         let shards = &holder.shards;
@@ -298,7 +298,7 @@ impl Address<'_> {
 }
 
 /// The transaction's record, if it has a lock and its shard is served.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 fn plain_record(book: &mut Book, id: HolderId) -> Option<&mut Record> {
     let is_serving = book.is_serving();
     let record = book.records.get_mut(&id)?;

@@ -205,7 +205,7 @@ impl Locks {
         lock
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn push(&mut self, lock: Lock) {
         match self {
             Self::Many(all) if all.is_empty() => *self = Self::One(lock),
@@ -222,7 +222,7 @@ impl Locks {
 impl std::ops::Deref for Locks {
     type Target = [Lock];
 
-    #[inline(always)]
+    #[inline]
     fn deref(&self) -> &[Lock] {
         match self {
             Self::One(only) => std::slice::from_ref(only),
@@ -232,7 +232,7 @@ impl std::ops::Deref for Locks {
 }
 
 impl std::ops::DerefMut for Locks {
-    #[inline(always)]
+    #[inline]
     fn deref_mut(&mut self) -> &mut [Lock] {
         match self {
             Self::One(only) => std::slice::from_mut(only),
@@ -277,7 +277,7 @@ impl Record {
     }
 
     /// One with its first lock.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn of(core: Arc<TransactionCore>, lock: Lock) -> Self {
         Self {
             core,
@@ -330,7 +330,7 @@ impl Record {
     }
 
     /// Adds a lock on a key that has none.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn insert(&mut self, lock: Lock) -> &mut Lock {
         debug_assert!(self.get(lock.key).is_none(), "one lock for each key");
         let at = self.locks.len();

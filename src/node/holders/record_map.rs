@@ -12,7 +12,7 @@ const LOW_BITS: u64 = 0x0101_0101_0101_0101;
 const HIGH_BITS: u64 = LOW_BITS << 7;
 
 /// Seven bits of a hash, and the high bit. Ids with equal tags only take a little longer.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 fn tag_of(id: &HolderId) -> u64 {
     (id.owner().0.rotate_left(32) ^ id.number()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 57 | 0x80
 }
@@ -38,7 +38,7 @@ impl RecordMap {
         few.chain(self.others.values_mut())
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn get(&self, id: &HolderId) -> Option<&Record> {
         match self.position(id) {
             Some(at) => Some(&self.few[at].as_ref()?.1),
@@ -46,7 +46,7 @@ impl RecordMap {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn get_mut(&mut self, id: &HolderId) -> Option<&mut Record> {
         match self.position(id) {
             Some(at) => Some(&mut self.few[at].as_mut()?.1),
@@ -60,7 +60,7 @@ impl RecordMap {
     }
 
     /// Adds the record of a transaction that has none. `new` lets it be built in its place.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn insert_with(
         &mut self,
         id: HolderId,
@@ -98,7 +98,7 @@ impl RecordMap {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn position(&self, id: &HolderId) -> Option<usize> {
         // Sets the high bit of each byte that has the tag, and of a few others.
         let differences = self.tags ^ (tag_of(id) * LOW_BITS);
@@ -114,7 +114,7 @@ impl RecordMap {
     }
 
     /// The place of a record, which the caller empties.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn untag(&mut self, at: usize) -> &mut Option<(HolderId, Record)> {
         self.tags &= !(0xff << (8 * at));
         &mut self.few[at]
@@ -128,7 +128,7 @@ impl RecordMap {
     }
 
     /// Runs `f` on a record, and drops it in its place.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn remove_after(&mut self, id: &HolderId, f: impl FnOnce(&Record)) {
         let at = self.position(id);
         let own = at.and_then(|at| Some(&self.few[at].as_ref()?.1));

@@ -102,7 +102,7 @@ impl Asked {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn plain(&self, core: &TransactionCore) -> PlainRequest {
         PlainRequest {
             key: self.key,
@@ -113,7 +113,7 @@ impl Asked {
     }
 
     /// Like [`grant`](Self::grant), for an exclusive lock that a short walk can grant.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn grant_fast(
         &self,
         engine: &Engine,

@@ -59,7 +59,7 @@ struct ByLog(SmallVec<[(Arc<Log>, Vec<Wanted>); 1]>);
 type Entered = SmallVec<[(Arc<Log>, bool); 1]>;
 
 impl ByLog {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn of(&mut self, log: &Arc<Log>) -> &mut Vec<Wanted> {
         let is_first = self.0.first().is_some_and(|(own, _)| Arc::ptr_eq(own, log));
         let at = if is_first { 0 } else { self.index_slow(log) };

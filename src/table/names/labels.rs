@@ -48,7 +48,7 @@ type Line = [AtomicU64; CELL_WORDS];
 pub(super) struct Labels<L: Layout>([OnceLock<Slab<L>>; LINES]);
 
 /// Stores the bytes in as many words as they need.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 fn store(words: &[AtomicU64], bytes: &[u8]) {
     let (whole, rest) = bytes.as_chunks();
     for (word, bytes) in words.iter().zip(whole) {
@@ -84,19 +84,19 @@ impl<L: Layout> Labels<L> {
     }
 
     /// Whether a label holds that name itself.
-    #[inline(always)]
+    #[inline]
     pub(super) fn fits(name: &[u8]) -> bool {
         name.len() <= LONGEST
     }
 
     /// `None` if no label has needed that line's chunk so far.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn line(&self, line: usize, cell: u32) -> Option<&Line> {
         Some(self.0[line].get()?.get(cell)?.0)
     }
 
     /// `None` if the allocation fails.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn line_or_new(&self, line: usize, cell: u32) -> Option<&Line> {
         self.line(line, cell).or_else(|| self.new_line(line, cell))
     }
@@ -114,7 +114,7 @@ impl<L: Layout> Labels<L> {
 
     /// Labels a private cell. Of a name that does not fit, it keeps the length. False if there is
     /// no memory for it.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn write(&self, cell: u32, name: Option<&[u8]>, time: Timestamp) -> bool {
         let Some(first) = self.line_or_new(0, cell) else {
             return false;

@@ -296,7 +296,7 @@ impl TransactionHandler<'_> {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn release_in(self, space: &SpaceCore, lock: LockName) -> Result<(), TransactionError> {
         let confirmed = self.confirm(lock, Tick::ENDLESS).map(drop);
         let released = (self.engine.spaces()).release_owned(space, (lock, self.in_part));

@@ -23,7 +23,7 @@ const DIGEST: usize = size_of::<u128>();
 
 impl Key {
     /// The key of a borrowed form of `K`. Equal values have equal keys, within one process.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn of_hash<K: ?Sized>(value: &(impl Hash + ?Sized), seed: &HashSeed) -> Self {
         let mut hasher = KeyHasher {
             seed,
@@ -37,7 +37,7 @@ impl Key {
 }
 
 /// Compares names, because a `TypeId` would need `K: 'static`. It is decided at compile time.
-#[inline(always)]
+#[inline]
 fn is_path<K: ?Sized>() -> bool {
     let name = type_name::<K>();
     name == type_name::<Path>()
@@ -60,7 +60,7 @@ struct KeyHasher<'h> {
 }
 
 impl KeyHasher<'_> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn append(&mut self, bytes: &[u8]) {
         if let Some(space) = self.bytes[self.length..].get_mut(..bytes.len()) {
             space.copy_from_slice(bytes);
@@ -102,7 +102,7 @@ macro_rules! write_integers {
 }
 
 impl Hasher for KeyHasher<'_> {
-    #[inline(always)]
+    #[inline]
     fn write(&mut self, bytes: &[u8]) {
         self.append(bytes);
         if self.is_path {

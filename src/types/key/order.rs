@@ -3,7 +3,7 @@
 use super::Key;
 
 /// Sorts the items by their keys. Returns `true` if no key occurs twice.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(crate) fn sort_by_key<T: Copy>(items: &mut [T], key: impl Fn(&T) -> Key) -> bool {
     match items.len() {
         2 => sort_few::<T, 2>(items, &key),
@@ -18,7 +18,7 @@ pub(crate) fn sort_by_key<T: Copy>(items: &mut [T], key: impl Fn(&T) -> Key) -> 
 
 /// Counts the items that come before each one. That takes no branch: the order of keys is random,
 /// so an insertion sort would mispredict one for most items.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 fn sort_few<T: Copy, const N: usize>(items: &mut [T], key: impl Fn(&T) -> Key) -> bool {
     let unsorted: [T; N] = std::array::from_fn(|at| items[at]);
     let mut ranks = [0; N];

@@ -101,13 +101,13 @@ impl HashSeed {
     }
 
     /// `SipHash-1-3` with this secret as its key, whatever the hash of names is.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn sip(&self, bytes: &[u8]) -> Hash128 {
         sip::hash(self.secret, bytes)
     }
 
     /// The hash of a name. A length that is known at compile time chooses the code.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn hash(&self, bytes: &[u8]) -> u128 {
         match self.hash {
             KeyHash::SipHash => self.sip(bytes).into(),
@@ -117,7 +117,7 @@ impl HashSeed {
 
     /// The same by one call, so that the path of short strings beside it stays small enough to be
     /// inlined.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn hash_long(&self, bytes: &[u8]) -> u128 {
         match self.hash {
             KeyHash::SipHash => self.sip_long(bytes),
@@ -150,7 +150,7 @@ impl HashSeed {
     /// The identity is often a hash already, so XXH3 does not run again. The bits that have to go
     /// are spread over the others by multiply-shift (Dietzfelbinger and others, 1997). Two
     /// identities that differ in the low bits alone never collide.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn shorten(&self, identity: u128, bits: u32) -> u128 {
         /// The golden ratio, so that a secret such as 0 is a good factor too.
         const SPREAD: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c834;

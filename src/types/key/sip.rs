@@ -9,7 +9,7 @@
 pub(super) struct Hash128(pub(super) u64, pub(super) u64);
 
 impl From<Hash128> for u128 {
-    #[inline(always)]
+    #[inline]
     fn from(hash: Hash128) -> Self {
         Self::from(hash.0) | Self::from(hash.1) << 64
     }
@@ -19,7 +19,7 @@ impl From<Hash128> for u128 {
 ///
 /// An identity has 16 bytes, and a pair of them 32. These are passed in registers, to functions
 /// without a loop.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(super) fn hash(secret: u128, bytes: &[u8]) -> Hash128 {
     match bytes.as_chunks() {
         (&[only], []) => hash_16(secret, u128::from_le_bytes(only)),
@@ -67,7 +67,7 @@ fn hash_any(secret: u128, bytes: &[u8]) -> Hash128 {
 struct State([u64; 4]);
 
 impl State {
-    #[inline(always)]
+    #[inline]
     fn new(secret: u128) -> Self {
         let k0 = secret as u64;
         let k1 = (secret >> 64) as u64;
@@ -79,7 +79,7 @@ impl State {
         ])
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn round(self) -> Self {
         let [mut v0, mut v1, mut v2, mut v3] = self.0;
         v0 = v0.wrapping_add(v1);
@@ -93,24 +93,24 @@ impl State {
         Self([v0, v1, v2.rotate_left(32), v3])
     }
 
-    #[inline(always)]
+    #[inline]
     fn xor(mut self, index: usize, value: u64) -> Self {
         self.0[index] ^= value;
         self
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn absorb(self, word: u64) -> Self {
         self.xor(3, word).round().xor(0, word)
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn absorb_both(self, words: u128) -> Self {
         self.absorb(words as u64).absorb((words >> 64) as u64)
     }
 
     /// `rest` has the bytes after the last whole word.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn finish(self, length: usize, rest: u64) -> Hash128 {
         let state = self.absorb((length as u64) << 56 | rest);
         let first = state.xor(2, 0xee).round().round().round();

@@ -20,7 +20,7 @@ impl Key {
     pub(crate) const UNROUTED: Self = Self(0x07 << TAG_SHIFT);
 
     /// This key within a slot below [`MAX_SLOTS`].
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn in_slot(self, slot: u32, seed: &HashSeed) -> Self {
         let kind = self.0 >> TAG_SHIFT;
         let rest = if kind < 0x80 && self.0 << 8 >> (8 + KIND_SHIFT) == 0 {
@@ -34,20 +34,20 @@ impl Key {
     }
 
     /// The slot that the key was put in. At least [`MAX_SLOTS`] if it is in none.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn slot(self) -> u32 {
         (self.0 >> SLOT_SHIFT) as u32 ^ TAG_IN_SLOT << 24
     }
 
     /// Whether this key, which was made from `named`, is in a slot already. A raw identity may only
     /// look so.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn is_in_slot(self, named: &impl ToKey) -> bool {
         named.is_key_identity() && (self.slot() < MAX_SLOTS || self == Self::UNROUTED)
     }
 
     /// The key of a name in a transaction or session that has a slot of its own, if it has one.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn of_name(named: &impl ToKey, slot: Option<u32>, seed: &HashSeed) -> Self {
         match (named.to_key(seed), slot) {
             (key, Some(slot)) if !key.is_in_slot(named) => key.in_slot(slot, seed),
@@ -62,7 +62,7 @@ impl Key {
     }
 
     /// One of `slots` slots, by a hash: the product of both halves, folded.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn hashed_slot(self, slots: u32) -> u32 {
         let low = self.0 as u64 ^ 0x243f_6a88_85a3_08d3;
         let high = (self.0 >> 64) as u64 ^ 0x9e37_79b9_7f4a_7c15;
@@ -72,7 +72,7 @@ impl Key {
     }
 
     /// The bytes by which the key is ordered, if it is an unsigned integer or a short string.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn exact_bytes(self, buffer: &mut [u8; 16]) -> Option<&[u8]> {
         if self.0 >> TAG_SHIFT >= 0x80 {
             return None;

@@ -112,7 +112,7 @@ impl ToKey for Key {
 }
 
 impl<T: ToKey + ?Sized> ToKey for &T {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn to_key(&self, seed: &HashSeed) -> Key {
         (**self).to_key(seed)
     }

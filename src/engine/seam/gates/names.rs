@@ -8,25 +8,25 @@ use crate::types::{Key, ToKey};
 
 impl<L: Layout> ShardHandler<'_, L> {
     /// Whether the table keeps the names of any keys.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn wants_names(self) -> bool {
         self.table.has_names()
     }
 
     /// Whether it keeps the name of that key.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn wants_name_of(self, key: Key) -> bool {
         self.table.labels_all() || self.table.needs_name(key)
     }
 
     /// Whether the table may want the bytes of that name. For an integer the check is free.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn may_pin(self, named: &impl ToKey) -> bool {
         (named.key_bytes().is_some() || named.is_key_identity()) && self.wants_names()
     }
 
     /// Runs `f` on the name that the table wants of this key. It never gets [`Given::Pinned`].
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn with_name<R>(
         self,
         key: Key,
@@ -45,7 +45,7 @@ impl<L: Layout> ShardHandler<'_, L> {
     }
 
     /// The pin that a request for this key has to carry, if any.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn name_of(self, key: Key, named: &impl ToKey) -> Option<Pin> {
         self.wants_names().then(|| self.name_of_slow(key, named))?
     }
@@ -65,7 +65,7 @@ impl<L: Layout> ShardHandler<'_, L> {
     }
 
     /// Lets the key be routed as long as the result lives.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn pin(self, key: Key, named: &impl ToKey) -> Option<Pin> {
         self.may_pin(named)
             .then(|| self.pin_slow(key, named.key_bytes()))?
@@ -79,7 +79,7 @@ impl<L: Layout> ShardHandler<'_, L> {
 
     /// The same for a call by token. Without its name, this node can't tell whether another one has
     /// the key's lease.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn pin_or_refuse(
         self,
         key: Key,

@@ -43,7 +43,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     ///
     /// The key of `plain` has no meaning. The caller ends the set by
     /// [`release_set`](Self::release_set) or [`forget_set`](Self::forget_set).
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_set(
         self,
         plain: &PlainRequest,
