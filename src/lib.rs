@@ -76,6 +76,8 @@
 
 // Marks each item with the features that it needs.
 #![cfg_attr(docsrs, feature(doc_cfg))]
+// `--cfg tenure_without_node` compiles the core alone. Some of its functions serve only a node.
+#![cfg_attr(tenure_without_node, allow(dead_code, unused_imports))]
 
 mod checkpoint;
 mod clock;
@@ -86,6 +88,7 @@ mod events;
 mod fence;
 pub mod locks;
 mod manager;
+#[cfg(not(tenure_without_node))]
 pub mod node;
 mod queue;
 pub mod recipes;
@@ -122,7 +125,9 @@ pub use self::manager::{
     Acquire, AcquireAll, Builder, Durable, Events, Flush, Lease, LockManager, Lost, MultiLease,
     Session, Stats, Upgrade,
 };
+#[cfg(not(tenure_without_node))]
 pub use self::node::{Node, Shard, ShardState};
+#[cfg(not(tenure_without_node))]
 pub use self::node::{confirmation::Confirmation, lock::PartLock, part::TransactionPart};
 pub use self::snapshot::{
     Holder, HolderSnapshot, KeySnapshot, SpaceRange, WaitEdge, WaiterSnapshot,

@@ -4,14 +4,15 @@
 //! unless it is the only one. A lookup is two binary searches. An insertion or a removal also
 //! shifts the rest of one run.
 //!
-//! Splitting or joining runs shifts the list of runs. To keep that short, runs get longer in a large
-//! map: they have up to 32 entries in a map of thousands, and up to 2,048 in one of 2²⁴, which is
-//! the limit on leases.
+//! Splitting or joining runs shifts the list of runs. To keep that short, runs get longer in a
+//! large map: they have up to 32 entries in a map of thousands, and up to 2,048 in one of 2²⁴,
+//! which is the limit on leases.
 
 mod entry;
 mod iter;
 
 use std::borrow::Borrow;
+use std::cmp::Ordering;
 use std::fmt;
 use std::ops::{Bound, Index, RangeBounds};
 
@@ -108,6 +109,11 @@ impl<K, V> SortedMap<K, V> {
 
     /// Visits the entries in order.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
+        self.retain_dyn(&mut keep);
+    }
+
+    #[inline(never)]
+    fn retain_dyn(&mut self, keep: &mut dyn FnMut(&K, &mut V) -> bool) {
         let len = &mut self.len;
         self.runs.retain_mut(|run| {
             run.retain_mut(|(key, value)| {
@@ -182,6 +188,22 @@ impl<K, V> SortedMap<K, V> {
     }
 }
 
+/// A binary search. That of `std` avoids branches, which takes twice the instructions for a key of
+/// several words.
+fn bisect<T>(items: &[T], compare: impl Fn(&T) -> Ordering) -> Result<usize, usize> {
+    let mut low = 0;
+    let mut high = items.len();
+    while low < high {
+        let middle = low + (high - low) / 2;
+        match compare(&items[middle]) {
+            Ordering::Less => low = middle + 1,
+            Ordering::Equal => return Ok(middle),
+            Ordering::Greater => high = middle,
+        }
+    }
+    Err(low)
+}
+
 /// Frees the memory of a vector that is nearly empty.
 #[inline(never)]
 fn trim<T>(items: &mut Vec<T>) {
@@ -197,12 +219,25 @@ impl<K: Ord, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let Some((last, earlier)) = self.runs.split_last() else {
-            return Err(Place::default());
+        // Most keys are numbers, tokens or deadlines that rise. So the end is tried first.
+        let end = self.end();
+        let Some((last, _)) = self.last_key_value() else {
+            return Err(end);
         };
-        let run = earlier.partition_point(|run| run[run.len() - 1].0.borrow() < key);
-        let entries = earlier.get(run).unwrap_or(last);
-        match entries.binary_search_by(|(other, _)| other.borrow().cmp(key)) {
+        match last.borrow().cmp(key) {
+            Ordering::Less => return Err(end),
+            Ordering::Equal => {
+                return Ok(Place {
+                    index: end.index - 1,
+                    ..end
+                });
+            }
+            Ordering::Greater => {}
+        }
+        let (Ok(run) | Err(run)) = bisect(&self.runs[..end.run], |run| {
+            run[run.len() - 1].0.borrow().cmp(key)
+        });
+        match bisect(&self.runs[run], |(other, _)| other.borrow().cmp(key)) {
             Ok(index) => Ok(Place { run, index }),
             Err(index) => Err(Place { run, index }),
         }

@@ -111,9 +111,9 @@ impl Node {
         summary.add(databases);
         for keyspace in access.inspect() {
             let (held, blocked) = keyspace.table().held_and_blocked();
-            summary.shards = summary.shards + 1;
-            summary.held = summary.held + held;
-            summary.blocked = summary.blocked + blocked;
+            summary.shards += 1;
+            summary.held += held;
+            summary.blocked += blocked;
             summary.add(keyspace.table().databases());
             summary.is_durable |= keyspace.is_durable();
             summary.is_recovering |= !keyspace.recovery_wait().is_zero();

@@ -239,7 +239,7 @@ fn inline_word(line: &[u8], mut put: impl FnMut(u8)) -> Result<usize, Malformed>
         let (byte, length) = match (quote, &line[at..]) {
             (None, rest) if is_end(rest) => return Ok(at),
             (None, [open @ (b'"' | b'\''), ..]) => {
-                at = at + 1;
+                at += 1;
                 quote = Some(*open);
                 continue;
             }

@@ -16,6 +16,13 @@ impl<'a, K, V> Iter<'a, K, V> {
         debug_assert!(front <= back);
         Self { map, front, back }
     }
+
+    #[inline(never)]
+    fn take_front(&mut self) -> &'a (K, V) {
+        let entry = &self.map.runs[self.front.run][self.front.index];
+        self.front = self.map.after(self.front);
+        entry
+    }
 }
 
 impl<K, V> SortedMap<K, V> {
@@ -43,8 +50,7 @@ impl<'a, K, V> Iterator for Iter<'a, K, V> {
         if self.front == self.back {
             return None;
         }
-        let (key, value) = &self.map.runs[self.front.run][self.front.index];
-        self.front = self.map.after(self.front);
+        let (key, value) = self.take_front();
         Some((key, value))
     }
 }

@@ -122,7 +122,7 @@ impl Timer {
         let vote = group.log.state().vote.map(candidacy);
         if std::mem::replace(&mut self.vote, vote) != vote {
             self.voted = Some(now);
-            self.elections = self.elections + 1;
+            self.elections += 1;
         } else if group.store.is_saving_vote() {
             self.voted = Some(now);
         }

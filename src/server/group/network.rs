@@ -75,8 +75,8 @@ impl Peer {
             .get(count)
             .filter(|_| sum < self.append_size)
         {
-            count = count + 1;
-            sum = sum + size(entry);
+            count += 1;
+            sum += size(entry);
         }
         request.entries.truncate(count);
         sum

@@ -234,7 +234,7 @@ async fn identify(
             voters: vec![[node].into()],
             addresses: [(node, address.clone())].into(),
         };
-        position.index = position.index + 1;
+        position.index += 1;
         founder = Some(node);
         log.write(Write::Append(vec![Entry {
             position: *position,

@@ -86,7 +86,7 @@ impl Journal {
     /// The open batch, for a change that replies have to wait for.
     pub(super) fn change(&mut self) -> &mut BatchWriter {
         self.changed = self.open;
-        self.changes = self.changes + 1;
+        self.changes += 1;
         self.write_soon();
         &mut self.batch
     }

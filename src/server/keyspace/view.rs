@@ -291,8 +291,8 @@ impl<'s> View<'s> {
             if self.is_blocked(name) {
                 return Err(LockError::Recovering);
             } else if !self.is_only_holder(name, value) {
-                size = size + name.len() + value.len();
-                count = count + 1;
+                size += name.len() + value.len();
+                count += 1;
             }
         }
         if count > 0 {

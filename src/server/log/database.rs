@@ -327,7 +327,7 @@ impl Database {
                         for entry in entries {
                             insert.execute((signed(entry.position.index), entry.to_bytes()))?;
                             last = Some(entry.position);
-                            size = size + entry.size();
+                            size += entry.size();
                             if let Some(Ok((header, _))) = entry.batch().map(Header::read) {
                                 mark.time = header.time;
                                 mark.last_token = header.last_token;
@@ -343,7 +343,7 @@ impl Database {
                         transaction
                             .execute("DELETE FROM entries WHERE position >= ?1", [signed(from)])?;
                         last = *position;
-                        state.version = state.version + 1;
+                        state.version += 1;
                     }
                     Write::Runs(runs) => {
                         transaction.execute_batch(RUNS_TABLE)?;

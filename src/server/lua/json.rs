@@ -175,7 +175,7 @@ fn array_length(call: &Call<'_>, table: &Table) -> Result<usize> {
             return Ok(0);
         };
         length = length.max(index);
-        count = count + 1;
+        count += 1;
         if count.is_multiple_of(256) {
             call.check()?;
         }

@@ -192,7 +192,7 @@ fn substitute(call: &Call<'_>, look_up: &Value) -> Result<(Value, i64)> {
                     output.push(&text[found.clone()])?;
                 }
             }
-            count = count + 1;
+            count += 1;
             copied = found.end;
             from = found.end.max(found.start + 1);
         }
