@@ -1,6 +1,7 @@
 //! The workloads: the mix of operations of each, and how much of what must have happened in it.
 
 use tenure::Mode;
+use tenure_test_support::effort::sample;
 
 use crate::check::Spec;
 use crate::process::Choice::{
@@ -464,7 +465,11 @@ fn everywhere(workload: &Workload, kinds: &[As]) -> Vec<Workload> {
 
 fn check(workload: &Workload, kinds: &[As]) {
     // For each clock and each kind of process. Unoptimised, the checker takes ten times as long.
-    let histories = if cfg!(debug_assertions) { 10 } else { 20 };
+    let histories = if cfg!(debug_assertions) {
+        sample(10)
+    } else {
+        20
+    };
     for (seed, workload) in (0..).zip(everywhere(workload, kinds)) {
         workload.check(histories * scale(), seed);
     }

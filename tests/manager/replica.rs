@@ -15,6 +15,7 @@ use proptest::prelude::*;
 use proptest::test_runner::Config;
 use tenure::replica::{Command, Outcome, Replica, ReplicaOptions};
 use tenure::{Checkpoint, FencingToken, HashSeed, Key, Mode, OwnerId, Timestamp};
+use tenure_test_support::effort::sample;
 
 const SEED: HashSeed = HashSeed::new(0x5eed);
 const TICK: u64 = 1_000_000;
@@ -296,7 +297,7 @@ fn steps() -> impl Strategy<Value = (usize, Vec<Step>)> {
 proptest! {
     #![proptest_config(Config {
         failure_persistence: None,
-        ..Config::with_cases(if cfg!(debug_assertions) { 30 } else { 1500 })
+        ..Config::with_cases(if cfg!(debug_assertions) { sample(30) } else { 1500 })
     })]
 
     #[test]

@@ -16,6 +16,7 @@ use std::thread;
 use std::time::Duration;
 
 use tenure::{FencingToken, Lease, LockManager, ReleaseError, RenewError};
+use tenure_test_support::effort::sample;
 use tenure_test_support::setup::{HOUR, manual};
 use tenure_test_support::threads::{on_threads, spin, while_repeating};
 
@@ -23,7 +24,7 @@ const THREADS: u64 = 4;
 
 fn scaled(optimised: u64) -> u64 {
     if cfg!(debug_assertions) {
-        optimised / 10
+        sample(optimised / 10)
     } else {
         optimised
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use tenure::{Clock, FencingToken, LockManager, Mode, Timestamp};
+use tenure_test_support::effort::sample;
 use tenure_test_support::ledger::down;
 use tenure_test_support::ledger::{Ledger, TERM};
 
@@ -219,7 +220,11 @@ impl World {
 
 #[test]
 fn a_shard_that_changes_hands_never_has_two_holders_and_its_tokens_rise() {
-    let cases = if cfg!(debug_assertions) { 100 } else { 3_000 };
+    let cases = if cfg!(debug_assertions) {
+        sample(100)
+    } else {
+        3_000
+    };
     let config = ProptestConfig {
         cases,
         ..ProptestConfig::default()

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use tenure::reservation::{Authority, Block, Memory, Reservation, ReservationError};
 use tenure::{AcquireError, BuildError, FencingToken, LockManager, ManualClock};
+use tenure_test_support::effort::sample;
 use tenure_test_support::ledger::{Ledger, TERM, TTL};
 use tenure_test_support::setup::{SECOND, two_keys};
 use tenure_test_support::task::Task;
@@ -286,7 +287,11 @@ fn resigning_does_not_wait_for_an_acquire_all_that_is_not_polled() {
 
 #[test]
 fn a_lease_that_becomes_shared_while_its_manager_resigns_keeps_the_authority() {
-    let runs = if cfg!(debug_assertions) { 300 } else { 2_000 };
+    let runs = if cfg!(debug_assertions) {
+        sample(300)
+    } else {
+        2_000
+    };
     for _ in 0..runs {
         let backend = Scripted::default();
         let builder = LockManager::builder().driver(false);

@@ -7,6 +7,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 use siphasher::sip::SipHasher24;
 use tenure::{Checkpoint, FencingToken, LockManager, ManualClock, RestoreError};
+use tenure_test_support::effort::sample;
 use tenure_test_support::setup::{hold, ms};
 
 use crate::checkpoints::{manual, stored};
@@ -353,7 +354,7 @@ fn every_error_says_what_to_do_next() {
 proptest! {
     #![proptest_config(ProptestConfig {
         failure_persistence: None,
-        ..ProptestConfig::with_cases(if cfg!(debug_assertions) { 500 } else { 20_000 })
+        ..ProptestConfig::with_cases(if cfg!(debug_assertions) { sample(500) } else { 20_000 })
     })]
 
     /// Rot that the checksum was made of: whatever is read can be restored, or says why not.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tenure::{Checkpoint, Lease, LockManager};
+use tenure_test_support::effort::sample;
 use tenure_test_support::setup::{ms, share};
 use tenure_test_support::threads::{spin, while_repeating};
 
@@ -154,7 +155,11 @@ fn a_manager_at_work_is_stored_whole() {
         ("shared", shared.token()),
         ("session", in_session.token()),
     ];
-    let checkpoints = if cfg!(debug_assertions) { 50 } else { 1000 };
+    let checkpoints = if cfg!(debug_assertions) {
+        sample(50)
+    } else {
+        1000
+    };
     let (mut held, mut taken) = (0, 0);
     std::thread::scope(|scope| {
         for number in 0..FLAPPING {

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tenure::{Clock, Key, LockManager, ManualClock, Timestamp};
+use tenure_test_support::effort::sample;
 use tenure_test_support::setup::{hold, just_under, manual, ms};
 
 /// TTLs at every power of two of ticks, and at multiples of it, one tick less and one more:
@@ -73,7 +74,11 @@ fn each_ttl_around_a_revolution_ends_at_its_deadline_and_not_before() {
 /// With clock jumps of every size, from a part of a tick to many revolutions.
 #[test]
 fn random_clock_jumps_end_nothing_early_and_nothing_late() {
-    for seed in 1..=if cfg!(debug_assertions) { 12 } else { 100 } {
+    for seed in 1..=if cfg!(debug_assertions) {
+        sample(12)
+    } else {
+        100
+    } {
         let (manager, clock) = manual();
         let mut jumps = fastrand::Rng::with_seed(seed);
         clock.advance(Duration::from_nanos(

@@ -2,6 +2,7 @@
 
 use super::*;
 use std::sync::atomic::AtomicBool;
+use tenure_test_support::effort::sample;
 
 #[test]
 fn a_grant_that_comes_as_its_waiter_leaves_passes_on() {
@@ -74,7 +75,11 @@ fn waits_that_are_given_up_leave_nothing() {
     let wait = |key: u64| Task::pending(locks.acquire(key, 2, HOUR));
     let mut tasks: Vec<_> = keys.clone().map(wait).collect();
     let before = locks.stats().memory_bytes;
-    for _ in 0..if cfg!(debug_assertions) { 100 } else { 1_000 } {
+    for _ in 0..if cfg!(debug_assertions) {
+        sample(100)
+    } else {
+        1_000
+    } {
         for key in keys.clone() {
             // Given up first, and begun anew.
             tasks[key as usize] = Task::new(locks.acquire(key, 3, HOUR));

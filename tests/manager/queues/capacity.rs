@@ -3,6 +3,7 @@
 
 use std::sync::atomic::AtomicI64;
 
+use tenure_test_support::effort::sample;
 use tenure_test_support::patience::PATIENCE;
 use tenure_test_support::setup::limited;
 use tenure_test_support::threads::while_repeating;
@@ -228,7 +229,7 @@ fn no_slot_is_lost_among_threads() {
     let locks = LockManager::builder().max_keys(MAX).build();
     let locks = locks.expect("these options are in order");
     let rounds = if cfg!(debug_assertions) {
-        3_000
+        sample(3_000)
     } else {
         30_000
     };
@@ -361,7 +362,7 @@ fn a_lease_passes_on_while_others_want_its_slot() {
         };
         while_repeating(meddle, || {
             for _ in 0..if cfg!(debug_assertions) {
-                2_000
+                sample(2_000)
             } else {
                 20_000
             } {

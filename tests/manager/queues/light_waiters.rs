@@ -4,6 +4,7 @@
 use std::pin::Pin;
 
 use tenure::{Builder, Mode, MultiLease};
+use tenure_test_support::effort::sample;
 
 use super::*;
 
@@ -84,7 +85,7 @@ fn history(builder: Builder, seed: u64) -> Vec<String> {
 
 #[test]
 fn callers_are_told_the_same_in_both_forms() {
-    for seed in 0..200 {
+    for seed in 0..sample(200) {
         let light = history(LockManager::builder(), seed);
         let full = history(LockManager::builder().max_keys(10_000), seed);
         for (light, full) in light.iter().zip(&full) {

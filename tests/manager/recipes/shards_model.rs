@@ -6,6 +6,7 @@ use std::mem;
 use proptest::prelude::*;
 use tenure::recipes::{Changes, Member, ShardPool};
 use tenure::{AcquireError, FencingToken, LockManager, ManualClock};
+use tenure_test_support::effort::sample;
 use tenure_test_support::setup::{manual, ms, pass};
 
 use crate::recipes::shards::{ROUNDS, assert_even};
@@ -200,7 +201,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(if cfg!(debug_assertions) { 150 } else { 1_500 }))]
+    #![proptest_config(ProptestConfig::with_cases(if cfg!(debug_assertions) { sample(150) } else { 1_500 }))]
     #[test]
     fn random_memberships_keep_one_owner_and_come_to_rest_evenly(
         shards in 0..20_usize,

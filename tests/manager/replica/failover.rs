@@ -7,6 +7,7 @@ use proptest::prelude::*;
 use proptest::test_runner::Config;
 use tenure::replica::{Command, Outcome, Replica};
 use tenure::{Checkpoint, Key, OwnerId, Timestamp};
+use tenure_test_support::effort::sample;
 use tenure_test_support::setup::{HOUR, SECOND};
 
 use crate::replica::SEED;
@@ -126,7 +127,7 @@ fn under_repeated_elections_a_lease_ends_only_if_leaders_commit_the_time() {
 }
 
 proptest! {
-    #![proptest_config(Config { failure_persistence: None, ..Config::with_cases(30) })]
+    #![proptest_config(Config { failure_persistence: None, ..Config::with_cases(sample(30)) })]
 
     /// I3, in true time. Each term has a committed time, an uncommitted rest with the outage, and a
     /// successor's skew.

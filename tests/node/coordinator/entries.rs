@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use tenure::{AcquireError, FencingToken, Mode, ReleaseError, RenewError};
+use tenure_test_support::effort::sample;
 
 use crate::coordinator::world::{CLIENT, STEP, TTL, World, poll};
 
@@ -17,7 +18,7 @@ fn release(world: &Arc<World>, node: usize, token: FencingToken) -> Result<(), R
 
 #[test]
 fn a_lease_ends_with_its_last_entry_in_any_order_of_calls_and_moves() {
-    for seed in 0..200 {
+    for seed in 0..sample(200) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let world = World::new(rng.bool());
         let home = &world.nodes[[0, CLIENT][rng.usize(..2)]];

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tenure::node::Node;
 use tenure::{FencingToken, Mode, Prevention, Timestamp};
+use tenure_test_support::effort::sample;
 
 use crate::coordinator::world::{CLIENT, Message, STEP, TTL, World, poll};
 
@@ -314,7 +315,7 @@ fn run(seed: u64) -> Vec<(u64, Place, Timestamp)> {
 
 #[test]
 fn no_fault_gives_two_holders_a_falling_token_or_a_leak() {
-    let seeds = std::env::var("TENURE_SEEDS").unwrap_or("0..16".into());
+    let seeds = std::env::var("TENURE_SEEDS").unwrap_or(format!("0..{}", sample(16)));
     let [first, end]: [u64; 2] =
         <[_; 2]>::from(seeds.split_once("..").unwrap()).map(|seed| seed.parse().unwrap());
     let runs: Vec<_> = (first..end)

@@ -3,10 +3,12 @@
 //! A plain `cargo test` runs each test, but only a sample of the seeds of the slow ones. With
 //! `TENURE_TEST_FULL=1`, as in CI, and in an optimised build, they run all.
 
+use std::ops::{Add, Div};
+
 /// The number of seeds or rounds to run now, of a test that has `all` of them.
-pub fn sample(all: u64) -> u64 {
+pub fn sample<T: From<u8> + Add<Output = T> + Div<Output = T>>(all: T) -> T {
     if cfg!(debug_assertions) && std::env::var_os("TENURE_TEST_FULL").is_none() {
-        all.div_ceil(10)
+        (all + T::from(9)) / T::from(10)
     } else {
         all
     }

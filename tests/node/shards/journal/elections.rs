@@ -16,6 +16,7 @@ use std::sync::mpsc;
 use fastrand::Rng;
 use tenure::node::Forwarded;
 use tenure::{Key, Prevention, TransactionPart};
+use tenure_test_support::effort::sample;
 
 use super::*;
 
@@ -549,7 +550,8 @@ fn run(seed: u64) -> bool {
 
 #[test]
 fn a_fully_prepared_transaction_has_its_locks_through_random_elections() {
-    let seeds = std::env::var("TENURE_TEST_SEEDS").map_or(SEEDS, |count| count.parse().unwrap());
+    let seeds =
+        std::env::var("TENURE_TEST_SEEDS").map_or(sample(SEEDS), |count| count.parse().unwrap());
     let prepared: u64 = (0..seeds).map(run).map(u64::from).sum();
     println!("{prepared} of {seeds} seeds were fully prepared");
     assert!(seeds < 50 || prepared >= seeds / 4, "too few were checked");
