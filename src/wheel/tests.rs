@@ -2,6 +2,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread;
 
 use proptest::prelude::*;
+use tenure_test_support::effort::sample;
 
 use super::level_tests::{Bench, Deadlines, FAR_RANGE, MIDDLE_SPAN, NEAR_SPAN, RANGE, SPAN};
 use super::oracle::{Oracle, Step, fuzz_wheel};
@@ -374,7 +375,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 proptest! {
     // `.ci/long` runs 256 in a debug build too.
-    #![proptest_config(ProptestConfig::with_cases(if cfg!(debug_assertions) { 64 } else { 256 }))]
+    #![proptest_config(ProptestConfig::with_cases(if cfg!(debug_assertions) { sample(64) } else { 256 }))]
 
     /// I3, I8, I9.
     #[test]

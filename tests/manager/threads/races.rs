@@ -8,6 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::{AcquireError, FencingToken, Lease, LockManager, Mode};
+use tenure_test_support::effort::sample;
 use tenure_test_support::patience::{eventually, give_way};
 use tenure_test_support::setup::{HOUR, hold, limited, manual, manual_with, ms};
 use tenure_test_support::task::{Task, waiting};
@@ -58,7 +59,7 @@ fn a_release_that_races_with_an_entry_frees_the_key() {
                 drop(second);
                 manager.revoke("k").expect("held by nobody's lease");
             }
-            if began.elapsed() > Duration::from_secs(4) {
+            if began.elapsed() > Duration::from_millis(sample(4_000)) {
                 break;
             }
         }
@@ -81,7 +82,7 @@ fn a_waiter_of_a_full_manager_takes_over_its_keys_own_slot() {
     let meddle = || drop(manager.try_acquire("k", 7, HOUR));
     while_repeating(meddle, || {
         let began = Instant::now();
-        while began.elapsed() < Duration::from_secs(2) {
+        while began.elapsed() < Duration::from_millis(sample(2_000)) {
             let Ok(held) = manager.acquire("k", 1, HOUR).wait_timeout(ms(100)) else {
                 continue;
             };

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use tenure::{Builder, Event, EventKind, LockManager, Mode};
+use tenure_test_support::effort::sample;
 use tenure_test_support::patience::eventually;
 use tenure_test_support::setup::ms;
 use tenure_test_support::threads::{on_threads, while_repeating};
@@ -135,7 +136,7 @@ fn storm(
     let manager = builder.build().expect("in order");
     let events = observed.then(|| manager.events(1 << 22));
     let began = Instant::now();
-    let goes_on = || began.elapsed() < Duration::from_secs(2);
+    let goes_on = || began.elapsed() < Duration::from_millis(sample(2_000));
     let come_and_go = || {
         thread::sleep(ms(10));
         if !observed {
