@@ -4,10 +4,10 @@ use super::{
     AcquireError, DurableError, LiftError, ReleaseError, RenewError, RevokeError, SessionError,
     TransactionError, ValidateError,
 };
-use crate::routing::{NotServed, ShardState};
+use crate::routing::{NotServed, ShardError, ShardState};
 
-/// What to do after an error; each error of a lock, a session or a transaction has a method
-/// `remedy`.
+/// What to do after an error; each error of a lock, a session, a transaction or a shard has a
+/// method `remedy`.
 ///
 /// ```
 /// use std::time::Duration;
@@ -51,6 +51,36 @@ impl NotServed {
     #[must_use]
     pub fn remedy(&self) -> Remedy {
         of_state(self.state)
+    }
+}
+
+impl ShardError {
+    /// Returns what to do next.
+    ///
+    /// That is [`Elsewhere`](Remedy::Elsewhere) if the shard is closed here. It is
+    /// [`Retry`](Remedy::Retry) while the shard is frozen, or the node lacks a term or memory.
+    /// After all other errors, the caller has to [fix](Remedy::Fix) something first.
+    ///
+    /// ```
+    /// use tenure::Remedy;
+    /// use tenure::node::{Node, Routing};
+    ///
+    /// let node = Node::new("bank", Routing::Hashed { slots: 16 })?;
+    /// let not_here = node.freeze(0..16).unwrap_err();
+    /// assert_eq!(not_here.remedy(), Remedy::Elsewhere);
+    ///
+    /// let no_such_epoch = node.open(0..16, 0).unwrap_err();
+    /// assert_eq!(no_such_epoch.remedy(), Remedy::Fix);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[must_use]
+    pub fn remedy(&self) -> Remedy {
+        match self {
+            // An open shard does not freeze by itself.
+            Self::NotInState { state, .. } if *state != ShardState::Open => of_state(*state),
+            Self::NoAuthority | Self::OutOfMemory => Remedy::Retry,
+            _ => Remedy::Fix,
+        }
     }
 }
 
