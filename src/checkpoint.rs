@@ -33,8 +33,8 @@ use crate::types::{FencingToken, HashSeed, Key, Nanos, Timestamp};
 /// secret as the seed.
 ///
 /// Checkpoints are stored in format 1, in format 2 if a lease has several entries, in format 3 if
-/// one has an intention mode, or in format 4 if a [`Space`](crate::Space) has a lock. All later
-/// versions read them.
+/// one has an intention mode, in format 4 if a [`Space`](crate::Space) has a lock, or in format 5
+/// if the [`KeyHash`](crate::KeyHash) is not the default. All later versions read them.
 ///
 /// ```
 /// use std::time::Duration;

@@ -334,12 +334,6 @@ pub enum TransactionError {
     Coordinated,
 }
 
-impl From<NotServed> for TransactionError {
-    fn from(NotServed { state, epoch }: NotServed) -> Self {
-        Self::NotServed { state, epoch }
-    }
-}
-
 /// The reason why a renewal failed. The lease, if there is one, is as it was.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -929,7 +923,10 @@ macro_rules! from_not_served {
         }
     )* };
 }
-from_not_served!(AcquireError SessionError RenewError ReleaseError ValidateError RevokeError LiftError);
+from_not_served!(
+    AcquireError SessionError TransactionError RenewError ReleaseError ValidateError RevokeError
+    LiftError
+);
 
 fn too_short(f: &mut fmt::Formatter<'_>, ttl: Duration, min: Duration) -> fmt::Result {
     write!(f, "a TTL of {ttl:?} is too short: ask for at least {min:?}")

@@ -150,6 +150,7 @@ impl Stream {
             }
             ring.events.push_back(event);
         }
+        debug_assert!(ring.events.len() <= ring.capacity, "a stream is bounded");
         ring.waker.take()
     }
 
@@ -158,9 +159,11 @@ impl Stream {
     pub(crate) fn leave(&self) {
         self.left.store(true, Ordering::Relaxed);
         let mut ring = self.ring.lock();
-        let rest = (std::mem::take(&mut ring.events), ring.waker.take());
+        let events = std::mem::take(&mut ring.events);
+        let waker = ring.waker.take();
         drop(ring);
-        drop(rest);
+        drop(events);
+        drop(waker);
     }
 
     /// Whether the subscriber was dropped.

@@ -131,7 +131,7 @@ impl<E> ResourceError<E> {
         }
     }
 
-    /// The same with another error in it.
+    /// Converts the error in [`Failed`](Self::Failed), and keeps all other variants.
     fn map_failure<F>(self, map: impl FnOnce(E) -> F) -> ResourceError<F> {
         match self {
             Self::Stale(stale) => ResourceError::Stale(stale),

@@ -1,7 +1,7 @@
 //! Which shard a key belongs to, whether that shard is served here, and which tokens it grants.
 //!
 //! This layer knows nothing of leases. The table asks it for the token of each grant, and the
-//! engine changes it when a shard opens, closes, splits or merges (`engine/shards`).
+//! engine changes it when a shard opens, closes, splits or merges (`node/moves.rs`).
 //!
 //! | file | job |
 //! |---|---|
@@ -45,6 +45,7 @@ pub(crate) use self::gate::{EPOCH_BITS, Gate, NoToken, SlotGate};
 use self::index::SharedIndex;
 pub(crate) use self::index::{KnownGate, LastIndex};
 pub(crate) use self::map::{Record, ShardJournal, ShardMap};
+use self::quota::LockedCounts;
 pub(crate) use self::router::{KeyNames, Router};
 pub use self::span::Span;
 pub(crate) use self::span_map::SpanMap;
@@ -108,6 +109,7 @@ impl Routing {
     }
 
     /// The span of all keys.
+    #[inline(never)]
     pub(crate) fn whole(self) -> Span {
         match self {
             Self::Ranges => Span::keys("", ""),
@@ -156,6 +158,7 @@ pub(crate) struct Routes {
     pub(crate) has_fast_gates: bool,
     /// The leases of each slot, if they are limited (`quota.rs`).
     slot_counts: Box<[AtomicU64]>,
+    locked_counts: &'static LockedCounts,
     /// The gate of the keys without a slot. Never opens.
     no_gate: AtomicU64,
     map: ShardedLock<ShardMap>,
@@ -185,17 +188,18 @@ impl Routes {
             indexes_shards: false,
             has_fast_gates: routing != Routing::Ranges,
             slot_counts: zeroed_words(limit.map_or(0, |_| slots))?,
+            locked_counts: &quota::LOCKED_COUNTS,
             no_gate: AtomicU64::new(Gate::UNROUTED.0),
             map: ShardedLock::default(),
             calls: ShardedLock::default(),
-            index: SharedIndex::default(),
+            index: SharedIndex::new(),
             limit,
             generation: AtomicU64::new(0),
         })
     }
 
-    /// The same for a table with an index by shard (`table/shard_index.rs`). No shard has opened
-    /// yet.
+    /// These routes, for a table with an index by shard (`table/shard_index.rs`). No shard has
+    /// opened yet.
     pub(crate) fn indexing_shards(self) -> Option<Self> {
         Some(Self {
             slow_gates: zeroed_words(self.routing.slots() as usize)?,
@@ -236,7 +240,7 @@ impl Routes {
 
     /// The gate for a grant at that position among ranges, by a search under the lock of the map.
     fn gate_in_map(&self, position: &[u8]) -> Gate {
-        let map = self.map();
+        let map = self.map_fast();
         map.find(position).map_or(Gate::UNKNOWN, Record::grant_gate)
     }
 
@@ -245,16 +249,19 @@ impl Routes {
         matches!(self.routing, Routing::Ranges)
     }
 
-    /// Whether every key is in an open shard of this node. Takes time in the number of shards.
+    /// Whether the node routes by ranges, and every key is in an open shard of it. Takes time in
+    /// the number of shards.
     pub(crate) fn serves_all_keys(&self) -> bool {
         let map = self.map();
-        let mut next = Some(&[][..]);
+        // The end of the open shards so far, which have no gap.
+        let mut end: Option<&[u8]> = None;
         for record in map.iter().filter(|record| record.gate.is_open()) {
-            next = next
-                .filter(|next| *next == record.span.start())
-                .map(|_| record.span.end());
+            if record.span.start() != end.unwrap_or_default() {
+                return false;
+            }
+            end = Some(record.span.end());
         }
-        next.is_some_and(<[u8]>::is_empty) && map.iter().any(|record| record.gate.is_open())
+        end.is_some_and(<[u8]>::is_empty)
     }
 
     /// Whether the key can be routed only by its name.
@@ -269,7 +276,14 @@ impl Routes {
         self.generation.load(Ordering::SeqCst)
     }
 
+    #[inline(never)]
     pub(crate) fn map(&self) -> ShardedLockReadGuard<'_, ShardMap> {
+        self.map_fast()
+    }
+
+    /// Takes the read lock of the map, inline.
+    #[inline]
+    fn map_fast(&self) -> ShardedLockReadGuard<'_, ShardMap> {
         self.map.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -278,24 +292,32 @@ impl Routes {
         let mut map = self.map.write().unwrap_or_else(PoisonError::into_inner);
         self.invalidate();
         let result = change(&mut map);
-        map.overlapping(span)
-            .for_each(|record| self.publish(record));
+        self.publish_all(&map, span);
         result
     }
 
     /// Called under the write lock of the map, before a gate changes.
+    #[inline(never)]
     fn invalidate(&self) {
         self.generation.fetch_add(1, Ordering::SeqCst);
         self.index.invalidate();
     }
 
+    #[inline(never)]
+    fn publish_all(&self, map: &ShardMap, span: &Span) {
+        for record in map.overlapping(span) {
+            self.publish(record);
+        }
+    }
+
+    #[inline(never)]
     fn publish(&self, record: &Record) {
         let gates = match self.routing {
             _ if self.indexes_shards => &self.slow_gates,
             Routing::Hashed { .. } => &self.hashed_gates,
             _ => &self.caller_gates,
         };
-        for slot in record.span.as_slots().into_iter().flatten() {
+        for slot in record.span.as_slots().unwrap_or_default() {
             // Publishes the state and the epoch. `table/sweep.rs` says how a closed gate stops
             // grants under way.
             gates[slot as usize].store(record.grant_gate().0, Ordering::SeqCst);
@@ -314,7 +336,8 @@ impl Routes {
                 next = Some(record.term().min(next.unwrap_or(Tick::ENDLESS)));
                 continue;
             }
-            if !std::mem::replace(&mut has_stopped, true) {
+            if !has_stopped {
+                has_stopped = true;
                 self.invalidate();
             }
             record.is_stopped = true;

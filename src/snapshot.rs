@@ -50,6 +50,16 @@ impl KeySnapshot {
     pub(crate) fn is_empty(&self) -> bool {
         self.holders.is_empty() && self.waiters.is_empty() && self.delayed.is_none()
     }
+
+    /// Writes the most readable name that the key has.
+    #[inline(never)]
+    fn write_name(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (&self.range, &self.name) {
+            (Some(range), _) => write!(f, "{range}"),
+            (None, Some(name)) => write!(f, "{name}"),
+            (None, None) => write!(f, "{}", self.key),
+        }
+    }
 }
 
 /// A live lease.
@@ -108,7 +118,11 @@ pub struct SpaceRange {
 
 impl SpaceRange {
     pub(crate) fn new(space: Key, interval: &Interval, is_numeric: bool) -> Self {
-        let numbers = interval.as_numbers().filter(|_| is_numeric);
+        let numbers = if is_numeric {
+            interval.as_numbers()
+        } else {
+            None
+        };
         Self {
             space,
             start: interval.start.to_vec().unwrap_or_default(),
@@ -162,13 +176,8 @@ pub struct WaitEdge {
 
 impl fmt::Display for KeySnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = |f: &mut fmt::Formatter<'_>| match (&self.range, &self.name) {
-            (Some(range), _) => write!(f, "{range}"),
-            (None, Some(name)) => write!(f, "{name}"),
-            (None, None) => write!(f, "{}", self.key),
-        };
         for holder in &self.holders {
-            name(f)?;
+            self.write_name(f)?;
             write!(f, " held {} by {}", holder.mode, holder.owner)?;
             write!(
                 f,
@@ -181,14 +190,14 @@ impl fmt::Display for KeySnapshot {
             }
         }
         for waiter in &self.waiters {
-            name(f)?;
-            let mode = waiter.mode;
-            let owner = waiter.owner;
-            let age = waiter.age;
+            self.write_name(f)?;
+            let WaiterSnapshot {
+                mode, owner, age, ..
+            } = waiter;
             writeln!(f, " wanted {mode} by {owner}, since {age:?}")?;
         }
         if let Some(delayed) = self.delayed {
-            name(f)?;
+            self.write_name(f)?;
             writeln!(f, " kept free for another {delayed:?}")?;
         }
         Ok(())

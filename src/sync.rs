@@ -5,6 +5,7 @@
 //! and the wheel; and the [`facade`], for shuttle's models of whole managers, which loom does not
 //! have. No backend models time.
 
+pub(crate) mod cold_drop;
 pub(crate) mod failpoint;
 pub(crate) mod hint;
 pub(crate) mod process;
@@ -43,7 +44,8 @@ mod backend {
             self.0.load_full()
         }
 
-        /// The same for a moment, which leaves the shared count of references alone.
+        /// Runs `f` on the present value. Unlike `load`, it leaves the shared count of references
+        /// alone.
         pub(crate) fn with<R>(&self, f: impl FnOnce(Option<&T>) -> R) -> R {
             f(self.0.load().as_deref())
         }
@@ -122,8 +124,8 @@ mod modelled_backend {
         }
     }
 
-    /// The same interface as over `arc_swap`. The interleavings inside `arc_swap` are not modelled:
-    /// each operation is one atomic step.
+    /// An `Arc` that can be replaced while other threads read it. The interleavings inside
+    /// `arc_swap` are not modelled: each operation is one atomic step.
     #[derive(Debug)]
     pub(crate) struct SharedArc<T>(Mutex<Option<Arc<T>>>);
 

@@ -139,7 +139,7 @@ mod timer;
 mod token_limit;
 mod upgrade;
 
-use self::array::Array;
+use self::array::{Allowed, Array};
 pub(crate) use self::ask::{Ask, Checks, Given};
 use self::bucket::{BucketWord, Head};
 use self::cell::State;
@@ -166,6 +166,7 @@ pub(crate) use self::timer::Visit;
 use self::token_limit::TokenLimit;
 pub(crate) use self::token_limit::{GROUPS_A_STEP, Steps};
 use crate::routing::Routes;
+use crate::sync::cold_drop::ColdDrop;
 use crate::sync::{Arc, AtomicBool, AtomicU64, AtomicUsize, Mutex, SharedArc};
 use crate::types::{BucketHasher, Mode, Token};
 
@@ -205,7 +206,7 @@ impl Handle {
         }
     }
 
-    /// The same for a lease in that mode. The number of permits replaces bits of the hash that
+    /// This handle, for a lease in that mode. The number of permits replaces bits of the hash that
     /// choose no bucket, since no array has as many as 2^26.
     #[inline]
     pub(crate) fn of_mode(mut self, mode: Mode) -> Self {
@@ -213,6 +214,15 @@ impl Handle {
             self.location = self.location & ((1 << cell::PERMITS_SHIFT) - 1) | cell::permits(mode);
         }
         self
+    }
+
+    /// This handle, after its cell was seen in that state.
+    #[inline]
+    fn with_state<L: Layout>(self, state: State<L>) -> Self {
+        Self {
+            state: state.0,
+            ..self
+        }
     }
 
     /// The mode that the lease had when it was last seen.
@@ -227,30 +237,28 @@ impl Handle {
     /// The handle of an entry of a lease that the key's queue holds. It points to cell 0, whose
     /// state is always 0.
     pub(crate) fn queued(code: u64, entry: u64) -> Self {
+        let is_first = entry == FIRST_ENTRY || entry == BY_TOKEN;
+        let flag = if is_first { 0 } else { LATER_ENTRY };
         Self {
-            location: code << 32
-                | if entry == FIRST_ENTRY || entry == BY_TOKEN {
-                    0
-                } else {
-                    LATER_ENTRY
-                },
+            location: code << 32 | flag,
             state: u64::MAX - entry,
         }
     }
 
-    /// The same for a lease that is no permit, in that seat of a lane (`queue/lanes.rs`). No seat
-    /// is 0.
+    /// This handle of a queued lease, with its seat in a lane (`queue/lanes.rs`). The lease is no
+    /// permit, and no seat is 0.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn with_seat(mut self, seat: u32) -> Self {
         self.location |= u64::from(seat) << SEAT_SHIFT;
         self
     }
 
-    /// That seat, if a queue holds the lease.
+    /// The seat of the lease in a lane, if it has one.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn seat(self) -> Option<u32> {
         let is_permit = matches!(Mode::from_code(self.queued_code()?), Mode::Permit { .. });
-        Some((self.location >> SEAT_SHIFT) as u32).filter(|&seat| seat != 0 && !is_permit)
+        let seat = (self.location >> SEAT_SHIFT) as u32;
+        (seat != 0 && !is_permit).then_some(seat)
     }
 
     /// The number of the entry that this handle's guard belongs to. A plain lease has only the
@@ -337,9 +345,18 @@ impl Name {
     pub(crate) fn fits_plain(&self) -> bool {
         matches!(self.entry, FIRST_ENTRY | BY_TOKEN)
     }
+
+    /// Whether it refers to that lease of its key in the table.
+    #[inline]
+    fn refers_to(&self, lease: &Contents) -> bool {
+        lease.token == self.token && self.fits_plain()
+    }
 }
 
 /// The table; see the head of this file.
+///
+/// Each use of [`router`](Self::router) makes a trait object of it. That is the reason for
+/// [`ColdDrop`].
 #[derive(Debug)]
 pub(crate) struct Table<L: Layout> {
     slab: Slab<L>,
@@ -362,15 +379,15 @@ pub(crate) struct Table<L: Layout> {
     /// The leases that have expired since the last drain, if they are collected.
     pub(crate) expired: Option<Mutex<Vec<Contents>>>,
     /// The shards, if this is the table of a node (rule N).
-    pub(crate) routes: Option<Routes>,
+    pub(crate) routes: ColdDrop<Option<Routes>>,
     /// The shards have a limit on their leases.
     pub(crate) counts_leases: bool,
     /// The engine has a limit on its leases (`loan.rs`).
     needs_slots: bool,
-    names: Option<Box<names::Names<L>>>,
+    names: ColdDrop<Option<Box<names::Names<L>>>>,
     copied_keys: sweep::CopiedKeys,
     changes: changes::Changes,
-    shard_index: Option<Box<shard_index::ShardIndex>>,
+    shard_index: ColdDrop<Option<Box<shard_index::ShardIndex>>>,
 }
 
 impl<L: Layout> Table<L> {
@@ -380,7 +397,7 @@ impl<L: Layout> Table<L> {
         let first = Arc::new(Array::first::<L>(
             min_buckets,
             Token::NONE,
-            (MAX_TOKEN, false),
+            Allowed::UpTo(MAX_TOKEN),
         )?);
         Some(Self {
             slab: Slab::new()?,
@@ -394,13 +411,13 @@ impl<L: Layout> Table<L> {
             min_buckets,
             exact: false,
             expired: None,
-            routes: None,
+            routes: ColdDrop::default(),
             counts_leases: false,
             needs_slots: false,
-            names: None,
+            names: ColdDrop::default(),
             copied_keys: sweep::CopiedKeys::new(),
             changes: changes::Changes::default(),
-            shard_index: None,
+            shard_index: ColdDrop::default(),
         })
     }
 
@@ -436,13 +453,16 @@ impl<L: Layout> Table<L> {
     #[inline]
     pub(crate) fn keep_expired(&self, lease: &Contents) {
         // Of an exported lease, only the copy has expired.
-        let is_exported = || {
-            self.router()
-                .is_some_and(|router| router.is_exported(lease.key))
-        };
-        if let Some(expired) = self.expired.as_ref().filter(|_| !is_exported()) {
+        if let Some(expired) = &self.expired
+            && !self.is_exported(lease.key)
+        {
             expired.lock().push(*lease);
         }
+    }
+
+    /// Whether the key's shard was exported, and has not opened since.
+    fn is_exported(&self, key: crate::Key) -> bool {
+        self.router().is_some_and(|router| router.is_exported(key))
     }
 
     /// Buckets in the newest array, and whether leases are still moving into it.

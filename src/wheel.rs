@@ -134,7 +134,7 @@ pub(crate) trait Cells {
     fn wheel(&self, cell: u32) -> &AtomicU64;
     /// The links.
     fn wheel_next(&self, cell: u32) -> &AtomicU64;
-    /// Both.
+    /// The registration word and the links, by one look-up of the cell.
     #[inline]
     fn words(&self, cell: u32) -> (&AtomicU64, &AtomicU64) {
         (self.wheel(cell), self.wheel_next(cell))
@@ -213,7 +213,7 @@ impl Wheel {
         Word::bound(tick.0.wrapping_sub(self.start.0))
     }
 
-    /// The second half.
+    /// Whether the cell is linked at the tick of that [`bound`](Self::bound) or before.
     #[inline]
     pub(crate) fn is_within(word: u64, bound: u64) -> bool {
         Word(word).is_linked_by(bound)
@@ -229,7 +229,7 @@ impl Wheel {
         self.register_at(cells, cell, tick.ticks_since(self.start))
     }
 
-    /// The same, for a tick that counts from the wheel's start.
+    /// [Registers](Self::register) a cell for a tick that counts from the wheel's start.
     fn register_at(&self, cells: &impl Cells, cell: u32, tick: u64) -> bool {
         // Partner: the fence in `Turn::revisit`, for callers that loaded the word without one.
         fence(Ordering::SeqCst);
@@ -256,12 +256,8 @@ impl Wheel {
             // of this word in `Turn`, which then see the deadline that was published before.
             match word.compare_exchange_weak(seen.0, new.0, Ordering::AcqRel, Ordering::Acquire) {
                 Ok(_) if seen.is_linked() => {
-                    return self.asleep_at(shard.register_early(
-                        cells,
-                        cell,
-                        tick,
-                        !seen.is_queued(),
-                    ));
+                    let visit = shard.register_early(cells, cell, tick, !seen.is_queued());
+                    return self.asleep_at(visit);
                 }
                 Ok(_) => return self.asleep_at(shard.link(cells, cell, new.tick())),
                 Err(now) => seen = Word(now),
@@ -316,11 +312,12 @@ impl Wheel {
             let now = self.wanted.load(Ordering::Acquire);
             let pass = self.turn_to(&mut backlog, cells, now, &mut visit);
             drop(backlog);
-            let before = advanced.map_or((0, false), |before| (before.visits, before.wake));
-            advanced = Some(Advanced {
-                visits: before.0 + pass.visits,
-                wake: before.1 | pass.wake,
+            let total = advanced.get_or_insert(Advanced {
+                visits: 0,
+                wake: false,
             });
+            total.visits += pass.visits;
+            total.wake |= pass.wake;
             fence(Ordering::SeqCst);
             if self.wanted.load(Ordering::Relaxed) == now {
                 return advanced;

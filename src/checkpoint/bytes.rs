@@ -32,13 +32,18 @@ fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
     hasher.finish().to_le_bytes()
 }
 
+fn malformed(reason: String) -> RestoreError {
+    RestoreError::Malformed { reason }
+}
+
 /// Checks the content, and that the key of each range leads to its space. That depends on the seed,
 /// which an export lacks.
 fn check(content: &Content) -> Result<(), RestoreError> {
     content.check()?;
     for range in &content.ranges {
         if range.key.space_of_lock() != Some(Key::space(range.space, &content.seed)) {
-            let (key, reason) = (range.key, "is not a key of its space");
+            let key = range.key;
+            let reason = "is not a key of its space";
             return Err(RestoreError::Lease { key, reason });
         }
     }
@@ -108,7 +113,6 @@ impl Checkpoint {
         if checksum(&bytes[..bytes.len() - CHECKSUM_BYTES]) != *sum {
             return Err(RestoreError::Damaged);
         }
-        let malformed = |reason: String| RestoreError::Malformed { reason };
         let (Stored(content), rest) =
             postcard::take_from_bytes(content).map_err(|error| malformed(error.to_string()))?;
         if !rest.is_empty() {

@@ -130,11 +130,25 @@ pub(crate) struct SavedDelay {
 impl Saved {
     /// Returns `true` if the table can hold all of these, the leases of one key, without a queue.
     pub(crate) fn fit_table(leases: &[Self]) -> bool {
-        let fits = |lease: &Self| {
-            table_can_hold(lease.mode) && lease.entries == 1 && lease.terms.is_none()
-        };
         let single = leases.is_sorted_by(|one, next| one.token < next.token);
-        leases.len() <= MOST_SHARERS && single && leases.iter().all(fits)
+        leases.len() <= MOST_SHARERS && single && leases.iter().all(Self::is_plain)
+    }
+
+    /// Returns `true` if nothing about this entry itself needs a queue.
+    fn is_plain(&self) -> bool {
+        table_can_hold(self.mode) && self.entries == 1 && self.terms.is_none()
+    }
+
+    /// Returns `true` if its mode is one of the three that came with format 3.
+    fn has_intention_mode(&self) -> bool {
+        !matches!(
+            self.mode,
+            Mode::Exclusive | Mode::Shared | Mode::Permit { .. }
+        )
+    }
+
+    fn has_max_hold(&self) -> bool {
+        self.terms.is_some_and(|terms| terms.max_hold.is_some())
     }
 
     /// Returns `true` if both are entries of the same lease.
@@ -169,7 +183,7 @@ impl Content {
         }
     }
 
-    /// The same content, whose keys were made with that seed.
+    /// This content, with the seed that has made its keys.
     pub(crate) fn with_seed(self, seed: HashSeed) -> Self {
         Self {
             format: Self::format_of(&self.leases, &self.ranges, seed.key_hash()),
@@ -185,13 +199,13 @@ impl Content {
     }
 
     /// Returns the first format that can represent these leases.
+    #[inline(never)]
     pub(crate) fn format_of(leases: &[Saved], ranges: &[SavedRange], hash: KeyHash) -> u32 {
-        let first = |mode| matches!(mode, Mode::Exclusive | Mode::Shared | Mode::Permit { .. });
         if hash != KeyHash::SipHash {
             FORMAT
         } else if !ranges.is_empty() {
             WITH_RANGES
-        } else if !leases.iter().all(|lease| first(lease.mode)) {
+        } else if leases.iter().any(Saved::has_intention_mode) {
             3
         } else if leases.is_sorted_by(|one, next| one.name() < next.name()) {
             FIRST_FORMAT
@@ -251,9 +265,9 @@ impl Content {
             let reason = "an earlier format would do".into();
             return Err(RestoreError::Malformed { reason });
         }
-        for (kept, next) in self.kept.iter().zip(&self.kept[1.min(self.kept.len())..]) {
-            if kept.key >= next.key {
-                return Err(RestoreError::Order { key: next.key });
+        for pair in self.kept.windows(2) {
+            if pair[0].key >= pair[1].key {
+                return Err(RestoreError::Order { key: pair[1].key });
             }
         }
         for lease in &self.leases {
@@ -272,13 +286,14 @@ impl Content {
         {
             return Err(RestoreError::Order { key: pair[1].key });
         }
-        self.by_key().try_for_each(check_modes)?;
+        for leases in self.by_key() {
+            check_modes(leases)?;
+        }
         self.log.map_or(Ok(()), |log| self.check_log(log))
     }
 
     fn check_lease(&self, lease: &Saved) -> Result<(), RestoreError> {
         let key = lease.key;
-        let bad = |reason| Err(RestoreError::Lease { key, reason });
         if !(Token(1)..=self.floor).contains(&lease.token) {
             return Err(RestoreError::Token {
                 key,
@@ -288,21 +303,25 @@ impl Content {
         }
         check_length(key, lease.remaining)?;
         if lease.entries == 0 {
-            return bad("was entered by nobody");
+            let reason = "was entered by nobody";
+            return Err(RestoreError::Lease { key, reason });
         }
         let Some(terms) = &lease.terms else {
             return Ok(());
         };
         if *terms == SavedOptions::default() {
-            return bad("has terms that say nothing");
+            let reason = "has terms that say nothing";
+            return Err(RestoreError::Lease { key, reason });
         }
         if terms.max_hold.is_some_and(|most| most < lease.remaining) {
-            return bad("lasts longer than it may");
+            let reason = "lasts longer than it may";
+            return Err(RestoreError::Lease { key, reason });
         }
         if let Some(renewal) = &terms.renewal {
             check_length(key, renewal.ttl)?;
             if terms.max_hold.is_none() {
-                return bad("is renewed without end");
+                let reason = "is renewed without end";
+                return Err(RestoreError::Lease { key, reason });
             }
         }
         Ok(())
@@ -310,33 +329,30 @@ impl Content {
 
     /// Checks the rules that apply only to replicas.
     fn check_log(&self, log: Log) -> Result<(), RestoreError> {
-        let bad = |reason| Err(RestoreError::Replica { reason });
-        if Token(log.last_applied) != self.floor {
-            return bad("its floor is not its log index");
-        }
-        if self.len() + self.kept.len() > log.max_leases as usize {
-            return bad("it has more leases than it may");
-        }
-        if !self.ranges.is_empty() {
-            return bad("it has locks in spaces");
-        }
-        let renewed = |lease: &&Saved| lease.terms.is_some_and(|terms| terms.max_hold.is_some());
-        if self.leases.iter().any(|lease| renewed(&lease)) {
-            return bad("it renews leases by itself");
-        }
-        Ok(())
+        let reason = if Token(log.last_applied) != self.floor {
+            "its floor is not its log index"
+        } else if self.len() + self.kept.len() > log.max_leases as usize {
+            "it has more leases than it may"
+        } else if !self.ranges.is_empty() {
+            "it has locks in spaces"
+        } else if self.leases.iter().any(Saved::has_max_hold) {
+            "it renews leases by itself"
+        } else {
+            return Ok(());
+        };
+        Err(RestoreError::Replica { reason })
     }
 }
 
 /// Returns the mode of a lease with these entries: the strongest.
 pub(crate) fn mode_of(entries: &[Saved]) -> Mode {
     let modes = entries.iter().map(|entry| entry.mode);
-    let join = |one: Mode, other: Mode| match (one, other) {
+    let strongest = modes.reduce(|one, other| match (one, other) {
         // They may differ in the number of permits.
         (Mode::Permit { .. }, Mode::Permit { .. }) => one,
         _ => one.join(other),
-    };
-    modes.reduce(join).unwrap_or_default()
+    });
+    strongest.unwrap_or_default()
 }
 
 /// Checks that these leases can be on one key at the same time.
@@ -350,16 +366,16 @@ fn check_modes(leases: &[Saved]) -> Result<(), RestoreError> {
     {
         return Ok(());
     }
-    let modes: Vec<Mode> = leases.chunk_by(Saved::is_of).map(mode_of).collect();
     let mut kinds = [0_usize; KINDS];
     // The limit that counts is that of the last request. It is not known, so the highest one is
     // used.
     let mut out = 0;
     let mut permits = 0;
-    for mode in &modes {
+    for entries in leases.chunk_by(Saved::is_of) {
+        let mode = mode_of(entries);
         kinds[mode.kind() as usize] += 1;
-        if let Mode::Permit { of } = *mode {
-            out = out + 1;
+        if let Mode::Permit { of } = mode {
+            out += 1;
             permits = permits.max(of);
         }
     }
@@ -368,18 +384,25 @@ fn check_modes(leases: &[Saved]) -> Result<(), RestoreError> {
         Mode::Permit { of } => (1..=MAX_PERMITS).contains(&of),
         _ => true,
     });
-    let fits = |mode: &Mode| {
-        let kind = mode.kind();
-        (0..).zip(kinds).all(|(other, count)| {
-            count == usize::from(kind == other) || are_compatible(kind, other)
-        })
-    };
     match leases.first() {
-        Some(first) if !in_range || out > permits || !modes.iter().all(fits) => {
+        Some(first) if !in_range || out > permits || has_conflict(&kinds) => {
             Err(RestoreError::Modes { key: first.key })
         }
         _ => Ok(()),
     }
+}
+
+/// Returns `true` if two leases of a key exclude each other, given how many it has of each kind.
+fn has_conflict(counts: &[usize; KINDS]) -> bool {
+    for (kind, &count) in (0..).zip(counts) {
+        for (other, &other_count) in (0..).zip(counts) {
+            let has_both = count > 0 && other_count > usize::from(kind == other);
+            if has_both && !are_compatible(kind, other) {
+                return true;
+            }
+        }
+    }
+    false
 }
 
 #[cfg(test)]

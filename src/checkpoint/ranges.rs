@@ -13,6 +13,7 @@ pub(crate) struct Bounds {
 }
 
 impl Bounds {
+    #[inline(never)]
     pub(crate) fn of(interval: &Interval) -> Self {
         Self {
             start: interval.start.to_vec().unwrap_or_default(),
@@ -20,6 +21,7 @@ impl Bounds {
         }
     }
 
+    #[inline(never)]
     pub(crate) fn interval(&self) -> Interval {
         Interval {
             start: Point::new(&self.start),
@@ -77,14 +79,16 @@ impl SavedRange {
         check_length(key, self.remaining)?;
         let whole = self.bounds.interval();
         let parts: Vec<_> = self.parts.iter().map(Bounds::interval).collect();
-        let is_part = |part: &Interval| part.within(&whole).as_ref() == Some(part);
+        let are_within = parts
+            .iter()
+            .all(|part| part.within(&whole).as_ref() == Some(part));
         let are_apart = parts.is_sorted_by(|one, next| one.end <= next.start);
         let reason = match key.as_position() {
             _ if key.space_of_lock().is_none() => "is not the key of a position or a range",
             _ if matches!(self.mode, Mode::Permit { .. }) => "is a permit in a space",
             _ if whole.end < whole.start => "ends before it begins",
             Some(at) if whole != Interval::of_position(at) => "is not at the position of its key",
-            _ if !are_apart || !parts.iter().all(is_part) => "has parts that are not of its range",
+            _ if !are_apart || !are_within => "has parts that are not of its range",
             _ => return Ok(()),
         };
         Err(RestoreError::Lease { key, reason })

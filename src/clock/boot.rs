@@ -35,6 +35,12 @@ pub(crate) fn counting_suspend(clock: Arc<dyn Clock>) -> Arc<dyn Clock> {
     })
 }
 
+/// The time from the boot to the origin of the other clocks of this process.
+fn measure_origin() -> Option<Duration> {
+    let now = super::origin().elapsed();
+    Some(since_boot()?.saturating_sub(now))
+}
+
 /// The system's clock that counts suspended time. A reading costs as much as one of
 /// [`SystemClock`](crate::SystemClock).
 #[derive(Clone, Debug)]
@@ -51,14 +57,8 @@ impl BootClock {
     pub(crate) fn new() -> Option<Self> {
         /// Shared by all clocks, so that their readings can be compared.
         static ORIGIN: OnceLock<Option<Duration>> = OnceLock::new();
-        let origin = *ORIGIN.get_or_init(|| {
-            let measure = |_| {
-                let now = super::origin().elapsed();
-                Some(since_boot()?.saturating_sub(now))
-            };
-            // A pause between the two readings makes the difference too large.
-            (0..4).filter_map(measure).min()
-        });
+        // A pause between its two readings makes a measurement too large.
+        let origin = *ORIGIN.get_or_init(|| (0..4).filter_map(|_| measure_origin()).min());
         Some(Self {
             origin: origin?,
             #[cfg(test)]

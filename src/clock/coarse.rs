@@ -134,10 +134,9 @@ struct Timers {
 impl Timers {
     fn of_the_system() -> Self {
         static TICK: OnceLock<Duration> = OnceLock::new();
-        let measure = || tick_of_the_system(thread::sleep, &SystemClock::new());
         Self {
             sleep: sleep_or_stop,
-            tick: *TICK.get_or_init(measure),
+            tick: *TICK.get_or_init(|| tick_of_the_system(thread::sleep, &SystemClock::new())),
         }
     }
 
@@ -231,7 +230,7 @@ impl CoarseClock {
     #[must_use]
     pub fn shared() -> Self {
         static SHARED: Slot = Slot::const_empty();
-        Self::of_this_process(&SHARED, || Self::with_resolution(SHARED_RESOLUTION))
+        Self::of_this_process(&SHARED, &|| Self::with_resolution(SHARED_RESOLUTION))
     }
 
     /// Returns the shared clock of managers with a term. It does not start the thread of the other
@@ -241,7 +240,7 @@ impl CoarseClock {
         let Some(boot) = BootClock::new() else {
             return Self::shared();
         };
-        Self::of_this_process(&SHARED, || {
+        Self::of_this_process(&SHARED, &|| {
             Self::ticking(
                 SHARED_RESOLUTION,
                 Real::Boot(boot.clone()),
@@ -250,7 +249,8 @@ impl CoarseClock {
         })
     }
 
-    fn of_this_process(slot: &Slot, start: impl Fn() -> Self) -> Self {
+    #[inline(never)]
+    fn of_this_process(slot: &Slot, start: &dyn Fn() -> Self) -> Self {
         let this = Process::this();
         loop {
             let shared = slot.load();
@@ -290,16 +290,17 @@ impl CoarseClock {
     /// woken up, its readings are behind until the next tick.
     pub(crate) fn counting_suspend_by(&self, boot: BootClock) -> Self {
         let shared = &self.shared;
-        let start = || Self::ticking(shared.resolution, Real::Boot(boot), shared.timers);
-        self.ticker.counting_suspend.get_or_init(start).clone()
+        self.ticker
+            .counting_suspend
+            .get_or_init(|| Self::ticking(shared.resolution, Real::Boot(boot), shared.timers))
+            .clone()
     }
 
     fn ticking(resolution: Duration, real: Real, timers: Timers) -> Self {
         Self::start(resolution, real, timers, |shared| {
-            let ticker = move || run(&shared);
             let spawned = thread::Builder::new()
                 .name("tenure-clock".into())
-                .spawn(ticker);
+                .spawn(move || run(&shared));
             // Detached: a `join` in the last clone's drop would make that drop wait.
             spawned.ok().map(|handle| handle.thread().clone())
         })
@@ -325,6 +326,7 @@ impl CoarseClock {
         matches!(self.shared.real, Real::Still)
     }
 
+    #[inline(never)]
     fn without_ticker(real: Real) -> Self {
         let timers = Timers {
             sleep: sleep_or_stop,
@@ -461,6 +463,7 @@ impl Clock for CoarseClock {
         }
     }
 
+    #[inline(never)]
     fn precise_now(&self) -> Timestamp {
         self.shared.publish().0
     }

@@ -75,11 +75,12 @@ impl ManualClock {
     /// assert_eq!(clock.now(), Timestamp::MAX);
     /// ```
     pub fn advance(&self, by: Duration) {
-        let later = |nanos| Some(Timestamp::from_nanos(nanos).saturating_add(by).as_nanos());
         // The closure never returns `None`, so this can't fail.
         let _ = self
             .nanos
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, later);
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |nanos| {
+                Some(Timestamp::from_nanos(nanos).saturating_add(by).as_nanos())
+            });
     }
 }
 

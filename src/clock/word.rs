@@ -78,14 +78,15 @@ impl TickWord {
     /// Marks the clock as in use, and returns the time. Returns `None` if the
     /// ticker is asleep.
     pub(super) fn mark_used(&self) -> Option<u64> {
-        let mark = |word: u64| (word & ASLEEP == 0).then_some(word & !UNUSED);
-        self.update(mark).map(|before| before & TIME)
+        self.update(|word| (word & ASLEEP == 0).then_some(word & !UNUSED))
+            .map(|before| before & TIME)
     }
 
     /// Raises the time to `real`, and keeps the flags. Returns the new time and the time before.
     pub(super) fn publish(&self, real: u64) -> (u64, u64) {
-        let raise = |word: u64| (word & TIME < real).then_some(pack(real, word & FLAGS));
-        if let Some(before) = self.update(raise) {
+        if let Some(before) =
+            self.update(|word| (word & TIME < real).then_some(pack(real, word & FLAGS)))
+        {
             (clamp(real), before & TIME)
         } else {
             let later = self.0.load(Ordering::Relaxed) & TIME;
@@ -107,15 +108,15 @@ impl TickWord {
     /// For the ticker: publishes the time, and marks the ticker as awake. Returns `true` if the
     /// clock was not read since the last tick.
     pub(super) fn tick(&self, real: u64) -> bool {
-        let tick = |word: u64| Some(pack(real.max(word & TIME), UNUSED));
-        self.update(tick).is_some_and(|before| before & UNUSED != 0)
+        self.update(|word| Some(pack(real.max(word & TIME), UNUSED)))
+            .is_some_and(|before| before & UNUSED != 0)
     }
 
     /// For the ticker: marks it as asleep, unless the clock was read since the last tick. Returns
     /// `true` if it is asleep.
     pub(super) fn fall_asleep(&self) -> bool {
-        let sleep = |word: u64| (word & FLAGS == UNUSED).then_some(word | ASLEEP);
-        self.update(sleep).is_some()
+        self.update(|word| (word & FLAGS == UNUSED).then_some(word | ASLEEP))
+            .is_some()
     }
 
     #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
@@ -138,6 +139,7 @@ const fn clamp(nanos: u64) -> u64 {
 }
 
 const fn pack(nanos: u64, flags: u64) -> u64 {
+    debug_assert!(flags & TIME == 0, "flags and time share no bit");
     clamp(nanos) | flags
 }
 

@@ -168,7 +168,7 @@ pub(super) fn admit(
     Ok(Some((highest, value)))
 }
 
-/// The same content with the token as its fence; `None` if it has it already.
+/// That content with the token as its fence; `None` if it has it already.
 pub(super) fn with_fence_raised(
     content: Option<&[u8]>,
     token: FencingToken,
@@ -178,6 +178,17 @@ pub(super) fn with_fence_raised(
         Some((_, value)) => Some(join(token, value)),
         None => Some(join(token, None)),
     })
+}
+
+/// Opens a lock file, and waits for its lock.
+fn open_and_lock(path: &Path) -> io::Result<File> {
+    let file = File::options()
+        .create(true)
+        .truncate(false)
+        .write(true)
+        .open(path)?;
+    uninterrupted(|| file.lock().map_err(TryLockError::Error))?;
+    Ok(file)
 }
 
 /// A file that no other writer changes until this is dropped.
@@ -191,16 +202,7 @@ impl Locked {
     fn lock(path: &Path) -> io::Result<Self> {
         let path = without_links(path)?;
         let name = beside(&path, "#0");
-        let lock = || {
-            let file = File::options()
-                .create(true)
-                .truncate(false)
-                .write(true)
-                .open(&name)?;
-            uninterrupted(|| file.lock().map_err(TryLockError::Error))?;
-            Ok(file)
-        };
-        let lock = lock().map_err(|error| about("lock", &name, &error))?;
+        let lock = open_and_lock(&name).map_err(|error| about("lock", &name, &error))?;
         Ok(Self { path, lock })
     }
 

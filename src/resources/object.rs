@@ -31,9 +31,9 @@
 //!
 //! `object_store`'s [`LocalFileSystem`] can't: it answers `PutMode::Update` with `NotImplemented`.
 //! Its `PutMode::Create` alone is not enough, with names that count up: deleting an old version
-//! makes its name free for a writer that was paused before it. So [`local`] locks the object's file
-//! as [`file`] does. The objects that it writes can be read and listed through the store, and its
-//! lock and temporary files can't be seen there.
+//! makes its name free for a writer that was paused before it. So the module `local` locks the
+//! object's file as [`file`] does. The objects that it writes can be read and listed through the
+//! store, and its lock and temporary files can't be seen there.
 //!
 //! [`file`]: super::file
 //! [`PutMode::Update`]: https://docs.rs/object_store/latest/object_store/enum.PutMode.html
@@ -335,8 +335,8 @@ mod conditional {
     mod tests;
 }
 
-/// The same for [`LocalFileSystem`](object_store::local::LocalFileSystem), which has no conditional
-/// put.
+/// Fenced reads and writes for [`LocalFileSystem`](object_store::local::LocalFileSystem), which has
+/// no conditional put.
 ///
 /// Within a tokio runtime the work is done by one of its threads for blocking work, as that store
 /// does it; elsewhere by the caller's thread.

@@ -28,10 +28,11 @@
 //! left, and a token equals its counter in all lower bits. A release finds the bucket's version
 //! from those (rule G).
 
+use std::ops::RangeInclusive;
+
 use super::{NotServed, ShardState};
 use crate::sync::{AtomicU64, Ordering};
 use crate::types::{Epoch, Key, Token};
-use std::ops::RangeInclusive;
 
 /// With more, the bits that a token shares with its counter would be too few for rule G.
 pub(crate) const EPOCH_BITS: RangeInclusive<u32> = 8..=24;
@@ -87,7 +88,7 @@ impl Gate {
         Self(end | u64::from(counter_bits - 32) << BITS_SHIFT | offset >> OFFSET_SHIFT)
     }
 
-    /// The same gate of a shard that has been open.
+    /// This gate in another state. Its shard has been open.
     pub(crate) fn with_state(self, state: ShardState) -> Self {
         let open = self.0 & !(NOT_OPEN | FROZEN);
         match state {
@@ -97,7 +98,7 @@ impl Gate {
         }
     }
 
-    /// The same gate for grants, while the term of its shard has lapsed.
+    /// This gate as grants see it while the term of its shard has lapsed.
     pub(super) fn stopped(self) -> Self {
         if self.is_open() {
             Self((self.0 | NOT_OPEN) & !NOT_STOPPED)
@@ -106,7 +107,7 @@ impl Gate {
         }
     }
 
-    /// The same gate for grants, if its shard has a journal.
+    /// This gate as grants see it if its shard has a journal.
     pub(super) fn journaled(self) -> Self {
         if self.is_open() {
             Self(self.stopped().0 | FROZEN)

@@ -37,12 +37,14 @@ struct Index {
 }
 
 /// The newest index of a node.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct SharedIndex {
     /// Locked after the map, and no lock is taken inside it.
     newest: Mutex<Option<Arc<Index>>>,
     /// Searches of the map since it has changed. The map's lock orders them with the change.
     searches: AtomicUsize,
+    /// [`Index::new`]. It is a pointer, so that a program without a node does not link it.
+    make: fn(&ShardMap, u64, bool) -> Index,
 }
 
 /// The index that a thread used last.
@@ -107,6 +109,14 @@ impl Index {
 }
 
 impl SharedIndex {
+    pub(super) fn new() -> Self {
+        Self {
+            newest: Mutex::default(),
+            searches: AtomicUsize::new(0),
+            make: Index::new,
+        }
+    }
+
     /// Called under the write lock of the map.
     pub(super) fn invalidate(&self) {
         *self.newest.lock() = None;
@@ -148,7 +158,7 @@ impl Routes {
         let map = self.map();
         let shared = &self.index;
         if shared.searches.fetch_add(1, Ordering::Relaxed) == map.len() / 2 {
-            let index = Arc::new(Index::new(&map, self.generation(), self.indexes_shards));
+            let index = Arc::new((shared.make)(&map, self.generation(), self.indexes_shards));
             *shared.newest.lock() = Some(index);
         }
         let newest = shared.newest.lock().clone();

@@ -74,7 +74,8 @@ impl Record {
         }
     }
 
-    /// The same closed shard, as far as it lies between these bounds.
+    /// The part of this closed shard that lies between these bounds.
+    #[inline(never)]
     fn part(&self, start: &[u8], end: &[u8]) -> Self {
         Self {
             span: self.span.like(start, end),
@@ -175,6 +176,7 @@ impl ShardMap {
     }
 
     /// Fails if a part of the span is open or frozen.
+    #[inline(never)]
     pub(crate) fn check_closed(&self, span: &Span) -> Result<(), ShardError> {
         let mut records = self.overlapping(span);
         match records.find(|record| record.gate.state() != ShardState::Closed) {
@@ -188,6 +190,7 @@ impl ShardMap {
     }
 
     /// The highest epoch that a part of the span has had here; 0 if there was none.
+    #[inline(never)]
     pub(crate) fn epoch_of(&self, span: &Span) -> Epoch {
         let epochs = self.overlapping(span).map(|record| record.gate.epoch());
         epochs.max().unwrap_or(Epoch::NONE)
@@ -196,14 +199,17 @@ impl ShardMap {
     /// Removes what lies within the span, and returns the records that it has touched. Their other
     /// parts stay.
     pub(crate) fn take(&mut self, span: &Span) -> Vec<Record> {
-        let spans: Vec<Span> = self
-            .overlapping(span)
-            .map(|record| record.span.clone())
-            .collect();
-        let old = spans
-            .iter()
-            .filter_map(|overlapped| self.0.remove(&key_of(overlapped)));
-        let old: Vec<Record> = old.collect();
+        let mut starts = vec![];
+        for record in self.overlapping(span) {
+            starts.push(key_of(&record.span));
+        }
+        let mut old = Vec::with_capacity(starts.len());
+        for start in &starts {
+            if let Some(record) = self.0.remove(start) {
+                old.push(record);
+            }
+        }
+        debug_assert_eq!(old.len(), starts.len(), "a record is kept by its start");
         for record in &old {
             if record.span.start() < span.start() {
                 self.insert(record.part(record.span.start(), span.start()));
@@ -216,15 +222,18 @@ impl ShardMap {
     }
 
     /// Adds a record that overlaps no other.
+    #[inline(never)]
     pub(crate) fn insert(&mut self, record: Record) {
         self.0.insert(key_of(&record.span), record);
     }
 }
 
+#[inline(never)]
 fn key_of(span: &Span) -> Position<'static> {
     Position::new(span.start().to_vec())
 }
 
+/// The count of the leases of one shard (`quota.rs`).
 #[derive(Debug, Default)]
 pub(crate) struct Quota(OnceLock<Box<Mutex<Counts>>>);
 
@@ -246,4 +255,5 @@ pub(super) struct Counts {
     pub(super) by_bytes: Tally<Box<[u8]>, ()>,
 }
 
+/// For each key, the number of its leases, and a value that lasts as long as they do.
 pub(super) type Tally<K, V> = HashMap<K, (usize, V), RandomState>;

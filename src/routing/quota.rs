@@ -34,6 +34,65 @@ use crate::types::Key;
 
 const LEASES: u64 = u32::MAX as u64;
 
+/// The calls that may take the lock of a quota.
+///
+/// Only [`Routes::new`] refers to these pointers. So a program without a node does not link the
+/// functions, although each grant has a branch that leads to them.
+#[derive(Debug)]
+pub(super) struct LockedCounts {
+    count_key: fn(Router<'_>, Key, usize) -> bool,
+    uncount_key: fn(Router<'_>, Key),
+    count_position: fn(&Routes, &[u8], usize) -> bool,
+    uncount_position: fn(&Routes, &[u8]),
+}
+
+pub(super) static LOCKED_COUNTS: LockedCounts = LockedCounts {
+    count_key,
+    uncount_key,
+    count_position,
+    uncount_position,
+};
+
+fn count_key(router: Router<'_>, key: Key, over: usize) -> bool {
+    let mut pin = if router.needs_name(key) {
+        router.names.hold(key)
+    } else {
+        None
+    };
+    let is_counted = router.at(key, None, move |position| {
+        router.add(position, over, &mut |counts| {
+            counts.by_key.entry(key).or_insert((0, pin.take())).0 += 1;
+        })
+    });
+    is_counted == Some(true)
+}
+
+fn uncount_key(router: Router<'_>, key: Key) {
+    router.at(key, None, |position| {
+        router.remove(position, &|counts| take_off(&mut counts.by_key, &key));
+    });
+}
+
+fn count_position(routes: &Routes, position: &[u8], over: usize) -> bool {
+    if let Some((_, slot)) = routes.slot_at(position)
+        && slot.count_fast()
+    {
+        return true;
+    }
+    routes.add(position, over, &mut |counts| {
+        counts.by_bytes.entry(position.into()).or_default().0 += 1;
+    })
+}
+
+fn uncount_position(routes: &Routes, position: &[u8]) {
+    if let Some((_, slot)) = routes.slot_at(position)
+        && slot.uncount_fast()
+    {
+        return;
+    }
+    routes.remove(position, &|counts| take_off(&mut counts.by_bytes, position));
+}
+
 /// The word of a slot.
 #[derive(Clone, Copy)]
 struct Slot<'r>(&'r AtomicU64);
@@ -73,6 +132,7 @@ where
     let Some((count, _)) = tally.get_mut(key) else {
         return false;
     };
+    debug_assert!(*count > 0, "a key without leases is removed");
     *count -= 1;
     if *count == 0 {
         tally.remove(key);
@@ -115,21 +175,13 @@ impl Routes {
     /// it with the shard of that position. False if the shard would go above its limit by more than
     /// `over`, or there is no shard. Always true on a node without a limit.
     pub(crate) fn count_at(&self, position: &[u8], over: usize) -> bool {
-        let note = |counts: &mut Counts| counts.by_bytes.entry(position.into()).or_default().0 += 1;
-        self.limit.is_none()
-            || self
-                .slot_at(position)
-                .is_some_and(|(_, slot)| slot.count_fast())
-            || self.add(position, over, note)
+        self.limit.is_none() || (self.locked_counts.count_position)(self, position, over)
     }
 
     /// Takes a lock off the count that [`count_at`](Self::count_at) has counted.
     pub(crate) fn uncount_at(&self, position: &[u8]) {
-        let is_done = self
-            .slot_at(position)
-            .is_some_and(|(_, slot)| slot.uncount_fast());
-        if self.limit.is_some() && !is_done {
-            self.remove(position, |counts| take_off(&mut counts.by_bytes, position));
+        if self.limit.is_some() {
+            (self.locked_counts.uncount_position)(self, position);
         }
     }
 
@@ -140,7 +192,8 @@ impl Routes {
 
     /// Counts one more under the lock of the quota. `note` counts it by key, if the node has no
     /// slots.
-    fn add(&self, position: &[u8], over: usize, note: impl FnOnce(&mut Counts)) -> bool {
+    #[inline(never)]
+    fn add(&self, position: &[u8], over: usize, note: &mut dyn FnMut(&mut Counts)) -> bool {
         let map = self.map();
         let (Some(record), Some(limit)) = (map.find(position), self.limit) else {
             return false;
@@ -173,7 +226,9 @@ impl Routes {
             let slots = record.span.as_slots().map_or(1, |slots| slots.len());
             let more = (free / slots).min(u32::MAX as usize - leases);
             counts.taken += more;
-            counts.lent.extend((allowance == 0).then_some(number));
+            if allowance == 0 {
+                counts.lent.push(number);
+            }
             lent = leases + more;
         }
         let word = (lent as u64) << u32::BITS | leases as u64;
@@ -183,7 +238,8 @@ impl Routes {
 
     /// Takes one off under the lock of the quota. `take_off` does that by key, if the node has no
     /// slots.
-    fn remove(&self, position: &[u8], take_off: impl FnOnce(&mut Counts) -> bool) {
+    #[inline(never)]
+    fn remove(&self, position: &[u8], take_off: &dyn Fn(&mut Counts) -> bool) {
         let map = self.map();
         let Some(record) = map.find(position) else {
             return;
@@ -201,7 +257,7 @@ impl Routes {
 
     /// Recalls the allowances of the record's slots, and counts their leases anew.
     fn add_up(&self, record: &Record) {
-        let slots = record.span.as_slots().into_iter().flatten();
+        let slots = record.span.as_slots().unwrap_or_default();
         let slots = slots.filter_map(|slot| self.slot_count(slot));
         *record.quota.lock() = Counts {
             taken: slots.map(|slot| slot.recall().1).sum(),
@@ -209,10 +265,18 @@ impl Routes {
         };
     }
 
+    /// Counts the leases of all records that overlap the span anew.
+    #[inline(never)]
+    fn add_up_all(&self, map: &ShardMap, span: &Span) {
+        for record in map.overlapping(span) {
+            self.add_up(record);
+        }
+    }
+
     /// Forgets what was counted in a shard that has no leases. The caller holds the write lock of
     /// the map.
     pub(crate) fn clear_count(&self, record: &Record) {
-        let slots = record.span.as_slots().into_iter().flatten();
+        let slots = record.span.as_slots().unwrap_or_default();
         for slot in slots.filter_map(|slot| self.slot_count(slot)) {
             slot.0.store(0, Ordering::Release);
         }
@@ -230,12 +294,11 @@ impl Router<'_> {
         self.count_fast(key) || self.count_over(key, 0)
     }
 
-    /// The same, if the shard may go above its limit by `over` leases.
+    /// Counts one more lease of the key. False if it has no shard, or if that would go above its
+    /// limit by more than `over` leases.
     #[inline(never)]
     pub(crate) fn count_over(self, key: Key, over: usize) -> bool {
-        let pin = self.needs_name(key).then(|| self.names.hold(key)).flatten();
-        let note = |counts: &mut Counts| counts.by_key.entry(key).or_insert((0, pin)).0 += 1;
-        self.at(key, None, |position| self.add(position, over, note)) == Some(true)
+        (self.locked_counts.count_key)(self, key, over)
     }
 
     /// Takes a lease of the key off the count.
@@ -249,9 +312,7 @@ impl Router<'_> {
     #[cold]
     #[inline(never)]
     fn uncount_slow(self, key: Key) {
-        self.at(key, None, |position| {
-            self.remove(position, |counts| take_off(&mut counts.by_key, &key));
-        });
+        (self.locked_counts.uncount_key)(self, key);
     }
 
     /// Moves the counts of the `old` records, which were within `whole` or reached into it, to
@@ -262,10 +323,11 @@ impl Router<'_> {
         }
         if self.routing != Routing::Ranges {
             // A closed record may have been cut, and its other parts have new quotas too.
-            let ends = [old.first(), old.last()].into_iter().flatten();
-            for span in ends.map(|record| &record.span).chain([whole]) {
-                map.overlapping(span).for_each(|record| self.add_up(record));
+            if let (Some(first), Some(last)) = (old.first(), old.last()) {
+                self.add_up_all(map, &first.span);
+                self.add_up_all(map, &last.span);
             }
+            self.add_up_all(map, whole);
             return;
         }
         for record in old {

@@ -66,22 +66,27 @@ impl<'t> Router<'t> {
     /// Whether the key's shard was exported, and has not opened since.
     #[inline(never)]
     pub(crate) fn is_exported(self, key: Key) -> bool {
-        let is_exported =
-            |record: &Record| !record.gate.is_open() && record.exported_for > Epoch::NONE;
-        (self.has_ranges() || !self.gate(key).is_open())
-            && self.record_of(key, is_exported) == Some(true)
+        if !self.has_ranges() && self.gate(key).is_open() {
+            return false;
+        }
+        let is_exported = self.record_of(key, |record| {
+            !record.gate.is_open() && record.exported_for > Epoch::NONE
+        });
+        is_exported == Some(true)
     }
 
     /// The end of the own term of the key's shard, if that is open or frozen.
     pub(crate) fn term_of(self, key: Key) -> Option<Tick> {
-        let is_here = |record: &Record| record.gate.state() != ShardState::Closed;
-        self.record_of(key, |record| is_here(record).then(|| record.term()))?
+        self.record_of(key, |record| match record.gate.state() {
+            ShardState::Closed => None,
+            _ => Some(record.term()),
+        })?
     }
 
     /// Reads the record of the key's shard. `read` must take no lock.
     pub(crate) fn record_of<R>(self, key: Key, read: impl FnOnce(&Record) -> R) -> Option<R> {
         // The map first: no shard changes between the look-ups of the name and of its record.
-        let map = self.map();
+        let map = self.routes.map_fast();
         self.at(key, None, |position| map.find(position).map(read))?
     }
 
@@ -131,7 +136,9 @@ impl<'t> Router<'t> {
 
     /// The bytes of a key that [needs its name](Routes::needs_name).
     pub(crate) fn name_of(self, key: Key) -> Option<Arc<[u8]>> {
-        self.needs_name(key)
-            .then(|| self.at(key, None, |name| name.into()))?
+        if !self.needs_name(key) {
+            return None;
+        }
+        self.at(key, None, |name| name.into())
     }
 }

@@ -24,7 +24,7 @@ pub struct Span {
     /// Big-endian, so that slots compare as the bytes of keys do. (In an enum, they would not stay
     /// in registers.)
     slots: ([u8; 4], [u8; 4]),
-    /// The same as numbers, so that a shard's handle converts nothing.
+    /// The slots as numbers, so that a shard's handle converts nothing.
     numbers: (u32, u32),
     /// If there are any, the slots are zero. An empty end is no end.
     keys: Option<Arc<[Box<[u8]>; 2]>>,
@@ -116,8 +116,8 @@ impl Span {
         !self.has(self.start())
     }
 
-    /// The same for a span and its clones, and another for any other span of its kind that exists
-    /// meanwhile.
+    /// A number that a span shares with its clones. Any other span of its kind that exists
+    /// meanwhile has another.
     #[inline]
     pub(super) fn identity(&self) -> u64 {
         match &self.keys {
@@ -146,8 +146,10 @@ impl Span {
         if other.contains(self) {
             return Some(self.clone());
         }
-        let ends = [self.end(), other.end()].into_iter();
-        let end = ends.filter(|end| !end.is_empty()).min().unwrap_or_default();
+        let end = match (self.end(), other.end()) {
+            ([], end) | (end, []) => end,
+            (own, other) => own.min(other),
+        };
         self.overlaps(other)
             .then(|| self.like(self.start().max(other.start()), end))
     }
@@ -162,9 +164,15 @@ impl Span {
         &'s self,
         others: impl IntoIterator<Item = &'s Self>,
     ) -> Vec<Self> {
+        self.parts_between(&mut others.into_iter())
+    }
+
+    /// One copy of [`without_all`](Self::without_all) for all kinds of iterators.
+    #[inline(never)]
+    fn parts_between<'s>(&'s self, others: &mut dyn Iterator<Item = &'s Self>) -> Vec<Self> {
         let mut parts = vec![];
         let mut next = self.start();
-        for other in others.into_iter().filter(|other| self.overlaps(other)) {
+        for other in others.filter(|other| self.overlaps(other)) {
             if next < other.start() {
                 parts.push(self.like(next, other.start()));
             }
@@ -195,8 +203,9 @@ impl Span {
 
     /// The span of keys with these positions.
     pub(crate) fn of_positions(interval: &Interval) -> Self {
-        let bytes = |point: &Point| point.to_vec().unwrap_or_default();
-        Self::keys(bytes(&interval.start), bytes(&interval.end))
+        let start = interval.start.to_vec().unwrap_or_default();
+        let end = interval.end.to_vec().unwrap_or_default();
+        Self::keys(start.as_slice(), end.as_slice())
     }
 
     /// A span of the same kind, between bounds of such spans.

@@ -1,6 +1,7 @@
 //! A map from spans that do not overlap.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
@@ -38,11 +39,85 @@ fn bucket(identity: u64, buckets: usize) -> usize {
     ((u128::from(hash) * buckets as u128) >> 64) as usize
 }
 
+/// The spans of a map by their ranks. So the searches without an [`Index`] are compiled only once,
+/// and not for each type of value.
+trait Spans {
+    fn count(&self) -> usize;
+    fn at(&self, rank: usize) -> &Span;
+}
+
+/// For a reference, whose vtable needs no drop glue.
+impl<T> Spans for &SpanMap<T> {
+    fn count(&self) -> usize {
+        self.entries.len()
+    }
+
+    fn at(&self, rank: usize) -> &Span {
+        self.span(rank)
+    }
+}
+
+/// The first of these ranks for which `is_before` is false, by a binary search.
+fn partition_point(mut ranks: Range<usize>, is_before: impl Fn(usize) -> bool) -> usize {
+    while !ranks.is_empty() {
+        let middle = ranks.start.midpoint(ranks.end);
+        if is_before(middle) {
+            ranks.start = middle + 1;
+        } else {
+            ranks.end = middle;
+        }
+    }
+    ranks.start
+}
+
+/// The number of spans that end at that position or before it.
+#[inline(never)]
+fn count_before(spans: &dyn Spans, position: &[u8]) -> usize {
+    partition_point(0..spans.count(), |rank| {
+        let end = spans.at(rank).end();
+        !end.is_empty() && end <= position
+    })
+}
+
+/// The rank of the span with that position, by a binary search.
+#[inline(never)]
+fn search(spans: &dyn Spans, position: &[u8]) -> Option<usize> {
+    let rank = count_before(spans, position);
+    (rank < spans.count() && spans.at(rank).start() <= position).then_some(rank)
+}
+
+/// The ranks of the spans that overlap this one.
+#[inline(never)]
+fn overlapping_ranks(spans: &dyn Spans, span: &Span) -> Range<usize> {
+    let first = count_before(spans, span.start());
+    let count = spans.count();
+    // Most spans overlap one at most.
+    for end in first..first + 2 {
+        if end == count || !reaches(span, spans.at(end)) {
+            return first..end;
+        }
+    }
+    first..partition_point(first + 2..count, |rank| reaches(span, spans.at(rank)))
+}
+
+/// Whether `other` starts within `span` or before it.
+fn reaches(span: &Span, other: &Span) -> bool {
+    other.start() <= span.start() || span.has(other.start())
+}
+
 impl Index {
-    fn new(spans: &[&Span]) -> Self {
-        let ranks = || spans.iter().copied().zip(0..);
-        let mut by_identity = vec![None; 3 * spans.len()].into_boxed_slice();
-        for (span, rank) in ranks() {
+    /// Makes the index of these spans, unless there is one.
+    #[inline(never)]
+    fn init(index: &OnceLock<Box<Self>>, spans: &dyn Spans) {
+        index.get_or_init(|| Box::new(Self::new(spans)));
+    }
+
+    fn new(spans: &dyn Spans) -> Self {
+        let ranked = (0..spans.count()).map(|rank| (spans.at(rank), rank as u32));
+        let mut by_identity = vec![None; 3 * spans.count()].into_boxed_slice();
+        let mut has_slots = true;
+        for (span, rank) in ranked.clone() {
+            has_slots &= span.as_slots().is_some();
             let first = bucket(span.identity(), by_identity.len());
             // Without a hole, it is found by its position.
             if let Some(hole) = by_identity[first..].iter_mut().find(|own| own.is_none()) {
@@ -50,9 +125,9 @@ impl Index {
             }
         }
         Self {
-            by_position: SpanTree::new(ranks().map(|(span, rank)| (span, Some(rank))), None),
+            by_position: SpanTree::new(ranked.map(|(span, rank)| (span, Some(rank))), None),
             by_identity,
-            has_slots: spans.iter().all(|span| span.as_slots().is_some()),
+            has_slots,
         }
     }
 
@@ -100,13 +175,6 @@ impl<T> SpanMap<T> {
         self.entries.iter_mut().map(|entry| &mut entry.1)
     }
 
-    /// The number of spans that end at that position or before it.
-    fn count_before(&self, position: &[u8]) -> usize {
-        let is_before = |end: &[u8]| !end.is_empty() && end <= position;
-        self.entries
-            .partition_point(|entry| is_before(entry.0.end()))
-    }
-
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn rank_at(&self, position: &[u8]) -> Option<usize> {
         match self.index.get() {
@@ -118,11 +186,9 @@ impl<T> SpanMap<T> {
     #[cold]
     fn rank_at_slow(&self, position: &[u8]) -> Option<usize> {
         if self.searches.fetch_add(1, Relaxed) == INDEX_COST + self.entries.len() {
-            let spans: Vec<_> = self.iter().map(|(span, _)| span).collect();
-            self.index.get_or_init(|| Box::new(Index::new(&spans)));
+            Index::init(&self.index, &self);
         }
-        let rank = self.count_before(position);
-        (self.entries.get(rank)?.0.start() <= position).then_some(rank)
+        search(&self, position)
     }
 
     /// The number of spans before exactly that one. It is quickest for a clone of the map's own.
@@ -171,24 +237,8 @@ impl<T> SpanMap<T> {
     }
 
     /// The ranks of the spans that overlap this one.
-    fn ranks_in(&self, span: &Span) -> std::ops::Range<usize> {
-        let first = self.count_before(span.start());
-        let is_reached = |start: &[u8]| start <= span.start() || span.has(start);
-        let later = self.entries.range(first..);
-        // Most spans overlap one at most.
-        match later
-            .take(2)
-            .filter(|entry| is_reached(entry.0.start()))
-            .count()
-        {
-            few @ (0 | 1) => first..first + few,
-            _ => {
-                first
-                    ..self
-                        .entries
-                        .partition_point(|entry| is_reached(entry.0.start()))
-            }
-        }
+    fn ranks_in(&self, span: &Span) -> Range<usize> {
+        overlapping_ranks(&self, span)
     }
 
     /// In the order of their spans.
@@ -202,13 +252,15 @@ impl<T> SpanMap<T> {
 
     /// Whether its spans together have all of this one.
     pub(crate) fn covers(&self, span: &Span) -> bool {
-        let own = self.overlapping(span).map(|(own, _)| own);
-        span.without_all(own).is_empty()
+        self.missing(span).is_empty()
     }
 
     pub(crate) fn spans_in(&self, span: &Span) -> Vec<Span> {
-        let overlapping = self.overlapping(span);
-        overlapping.map(|(other, _)| other.clone()).collect()
+        let mut spans = vec![];
+        for (other, _) in self.overlapping(span) {
+            spans.push(other.clone());
+        }
+        spans
     }
 
     /// Changes the value of each entry that overlaps the span.
@@ -218,6 +270,7 @@ impl<T> SpanMap<T> {
         }
     }
 
+    #[inline(never)]
     fn drop_index(&mut self) {
         self.index.take();
         *self.searches.get_mut() = 0;
@@ -243,18 +296,23 @@ impl<T> SpanMap<T> {
     }
 
     /// Adds an entry that overlaps no other.
+    #[inline(never)]
     pub(crate) fn insert(&mut self, span: Span, value: T) {
         debug_assert!(self.ranks_in(&span).is_empty());
         self.drop_index();
-        let rank = self.count_before(span.start());
+        let rank = count_before(&&*self, span.start());
         self.entries.insert(rank, Box::new((span, value)));
     }
 
     /// Removes the entries that overlap the span, each as a whole.
+    #[inline(never)]
     pub(crate) fn remove(&mut self, span: &Span) -> Vec<(Span, T)> {
         self.drop_index();
-        let removed = self.entries.drain(self.ranks_in(span));
-        let removed = removed.map(|entry| *entry).collect();
+        let ranks = self.ranks_in(span);
+        let mut removed = Vec::with_capacity(ranks.len());
+        for entry in self.entries.drain(ranks) {
+            removed.push(*entry);
+        }
         if let Some(capacity) = shrinks(self.entries.len(), self.entries.capacity()) {
             self.entries.shrink_to(capacity);
         }

@@ -14,7 +14,8 @@ pub(super) struct SpanTree<T> {
     /// which the children of `n` are `2n` and `2n + 1` (Eytzinger's layout). It begins at 1, and is
     /// filled up with the highest word.
     tree: Box<[u64]>,
-    /// The same words in their order, and then the highest. Each has the value below its bound.
+    /// The words of the tree in their order, and then the highest. Each has the value below its
+    /// bound.
     leaves: Box<[(u64, T)]>,
     bounds: Box<[Box<[u8]>]>,
 }
@@ -30,6 +31,47 @@ fn word(bytes: &[u8], number: usize) -> u64 {
     let shifts = (0..WORD).rev().map(|at| 8 * at);
     let bytes = rest.iter().zip(shifts);
     bytes.fold(0, |word, (&byte, shift)| word | u64::from(byte) << shift)
+}
+
+/// The first words that all of these sorted bounds share. The last bound keeps at least a byte.
+#[inline(never)]
+fn common_words(bounds: &[Box<[u8]>]) -> Box<[u64]> {
+    let mut common = vec![];
+    if let (Some(first), Some(last)) = (bounds.first(), bounds.last()) {
+        for number in 0..last.len().saturating_sub(1) / WORD {
+            let prefix = word(first, number);
+            if prefix != word(last, number) {
+                break;
+            }
+            common.push(prefix);
+        }
+    }
+    common.into()
+}
+
+/// The word with that number of each bound, and then the highest word.
+#[inline(never)]
+fn words_of(bounds: &[Box<[u8]>], number: usize) -> Vec<u64> {
+    let mut words = vec![u64::MAX; bounds.len() + 1];
+    for (slot, bound) in words.iter_mut().zip(bounds) {
+        *slot = word(bound, number);
+    }
+    words
+}
+
+/// Sorted words in the layout of [`SpanTree::tree`].
+#[inline(never)]
+fn tree_of(words: &[u64]) -> Box<[u64]> {
+    let size = words.len().next_power_of_two();
+    let mut tree = vec![u64::MAX; size];
+    for (number, node) in tree.iter_mut().enumerate().skip(1) {
+        let depth = number.ilog2();
+        let rank = (2 * (number - (1 << depth)) + 1) * (size >> (depth + 1));
+        if let Some(&word) = words.get(rank - 1) {
+            *node = word;
+        }
+    }
+    tree.into()
 }
 
 impl<T: Copy> SpanTree<T> {
@@ -52,25 +94,12 @@ impl<T: Copy> SpanTree<T> {
                 values.push(gap);
             }
         }
-        let [first, last] =
-            [bounds.first(), bounds.last()].map(|bound| bound.map_or(&[][..], |bytes| bytes));
-        let common: Box<[u64]> = (0..last.len().saturating_sub(1) / WORD)
-            .map_while(|at| Some(word(first, at)).filter(|&prefix| prefix == word(last, at)))
-            .collect();
-        let words = bounds.iter().map(|bound| word(bound, common.len()));
-        let leaves: Box<[_]> = words.chain([u64::MAX]).zip(values).collect();
-        let size = leaves.len().next_power_of_two();
-        let node = |number: usize| {
-            let depth = number.checked_ilog2()?;
-            let rank = (2 * (number - (1 << depth)) + 1) * (size >> (depth + 1));
-            Some(leaves.get(rank - 1)?.0)
-        };
+        let common = common_words(&bounds);
+        let words = words_of(&bounds, common.len());
         Self {
             common,
-            tree: (0..size)
-                .map(|number| node(number).unwrap_or(u64::MAX))
-                .collect(),
-            leaves,
+            tree: tree_of(&words),
+            leaves: words.iter().copied().zip(values).collect(),
             bounds: bounds.into(),
         }
     }
@@ -83,11 +112,13 @@ impl<T: Copy> SpanTree<T> {
     pub(super) fn get(&self, position: &[u8]) -> T {
         let (words, _) = position.as_chunks();
         let mut pairs = self.common.iter().zip(words);
-        let value = words
-            .get(self.common.len())
-            .filter(|_| pairs.all(|(&common, &word)| common == u64::from_be_bytes(word)))
-            .and_then(|&word| self.get_fast(u64::from_be_bytes(word)));
-        value.unwrap_or_else(|| self.get_slow(position))
+        if let Some(&next) = words.get(self.common.len())
+            && pairs.all(|(&common, &word)| common == u64::from_be_bytes(word))
+            && let Some(value) = self.get_fast(u64::from_be_bytes(next))
+        {
+            return value;
+        }
+        self.get_slow(position)
     }
 
     /// The value at positions with that word after the common ones, unless a bound has that word.

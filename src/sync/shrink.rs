@@ -18,8 +18,14 @@ pub(crate) fn shrinks(len: usize, capacity: usize) -> Option<usize> {
 /// Shrinks a map that is nearly empty.
 pub(crate) fn shrink<K: Eq + Hash, V, S: BuildHasher>(map: &mut HashMap<K, V, S>) {
     if let Some(capacity) = shrinks(map.len(), map.capacity()) {
-        map.shrink_to(capacity);
+        shrink_slow(map, capacity);
     }
+}
+
+#[cold]
+#[inline(never)]
+fn shrink_slow<K: Eq + Hash, V, S: BuildHasher>(map: &mut HashMap<K, V, S>, capacity: usize) {
+    map.shrink_to(capacity);
 }
 
 /// A pass over all stripes of a collection, in steps that take a few milliseconds at most.
@@ -44,12 +50,21 @@ impl Round {
     /// has passed.
     pub(crate) fn step(&self, mut visit: impl FnMut(usize) -> usize) {
         let mut passed = 0;
-        let next = |left: usize| left.checked_sub(1);
         while passed < Self::STEP
-            && let Ok(left) = (self.0).fetch_update(Ordering::Relaxed, Ordering::Relaxed, next)
+            && let Some(stripe) = self.take_stripe()
         {
-            passed += visit(left - 1);
+            passed += visit(stripe);
         }
+    }
+
+    /// Takes the number of a stripe that is left.
+    fn take_stripe(&self) -> Option<usize> {
+        let left = self
+            .0
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
+                left.checked_sub(1)
+            });
+        Some(left.ok()? - 1)
     }
 }
 

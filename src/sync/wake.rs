@@ -4,6 +4,7 @@
 //! A thread that has to run whole operations under a lock calls [`postpone`] first. Then the code
 //! that these operations would run waits until the lock is free.
 
+use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::mem::{self, ManuallyDrop};
 use std::panic::{self, AssertUnwindSafe};
@@ -106,8 +107,10 @@ pub(crate) fn run_unless_postponed(task: impl FnOnce() + 'static) {
 
 /// Drops a waker now, or when the delay is over.
 pub(crate) fn drop_unless_postponed(waker: Waker) {
-    let keep = |later: &mut Later, waker| later.others.push(Box::new(move || drop(waker)));
-    drop(unless_postponed(waker, keep));
+    let waker = unless_postponed(waker, |later, waker| {
+        later.others.push(Box::new(move || drop(waker)));
+    });
+    drop(waker);
 }
 
 /// Whether this thread has postponed any code.
@@ -159,10 +162,10 @@ pub(crate) fn wake_all(wakes: Vec<Waker>) {
     let _ = NEXT.try_with(|next| next.borrow_mut().append(&mut wakes));
     let _ = WAKING.try_with(|waking| waking.set(Delay::Pending));
     // Only a model's thread that is ending has no list.
-    wakes.into_iter().for_each(wake);
+    wake_each(wakes);
 }
 
-/// The same for one waker, without a list.
+/// Wakes one waker as [`wake_all`] does, but without a list.
 #[cfg_attr(not(debug_assertions), inline(always))]
 pub(crate) fn wake_one(waker: Waker) {
     if postpones() || WAKING.try_with(Delay::begin) != Ok(true) {
@@ -170,13 +173,20 @@ pub(crate) fn wake_one(waker: Waker) {
     }
     wake(waker);
     if WAKING.try_with(|waking| waking.replace(Delay::Off)) == Ok(Delay::Pending) {
-        wake_all(later());
+        wake_all(take_next());
     }
 }
 
 #[cold]
 fn wake_later(waker: Waker) {
     wake_all(vec![waker]);
+}
+
+#[inline(never)]
+fn wake_each(wakes: Vec<Waker>) {
+    for waker in wakes {
+        wake(waker);
+    }
 }
 
 #[cfg_attr(not(debug_assertions), inline(always))]
@@ -188,13 +198,13 @@ fn wake(waker: Waker) {
 fn finish_waking(mut round: Vec<Waker>) {
     while !round.is_empty() {
         round.into_iter().for_each(wake);
-        round = later();
+        round = take_next();
     }
     let _ = WAKING.try_with(|waking| waking.set(Delay::Off));
 }
 
 /// Takes the wakers that come after the one that this thread is waking, if it is waking one.
-fn later() -> Vec<Waker> {
+fn take_next() -> Vec<Waker> {
     NEXT.try_with(|next| mem::take(&mut **next.borrow_mut()))
         .unwrap_or_default()
 }
@@ -203,7 +213,7 @@ fn later() -> Vec<Waker> {
 /// postponed. To be called before the thread blocks: it may wait for one of them.
 pub(crate) fn wake_before_blocking() {
     loop {
-        let mut wakes = later();
+        let mut wakes = take_next();
         let _ = POSTPONED.try_with(|postponed| {
             if let Some(later) = &mut *postponed.borrow_mut() {
                 wakes.append(&mut later.wakes);
@@ -212,7 +222,7 @@ pub(crate) fn wake_before_blocking() {
         if wakes.is_empty() {
             return;
         }
-        wakes.into_iter().for_each(wake);
+        wake_each(wakes);
     }
 }
 
@@ -227,22 +237,31 @@ pub(crate) fn call_each<T: 'static>(items: Vec<T>, f: fn(T)) {
     if items.is_empty() {
         return;
     }
-    let call = move |items: Vec<T>| {
-        for item in items {
-            catch_panic(|| f(item));
-        }
-    };
-    let postponed = |later: &mut Later, items| later.others.push(Box::new(move || call(items)));
-    if let Some(items) = unless_postponed(items, postponed) {
-        call(items);
+    let items = unless_postponed(items, |later, items| {
+        later.others.push(Box::new(move || call_each_now(items, f)));
+    });
+    if let Some(items) = items {
+        call_each_now(items, f);
+    }
+}
+
+fn call_each_now<T>(items: Vec<T>, f: fn(T)) {
+    for item in items {
+        catch_panic(|| f(item));
     }
 }
 
 /// Runs the user's code, and keeps its panics from the caller.
 pub(crate) fn catch_panic(f: impl FnOnce()) {
-    if let Err(panic) = panic::catch_unwind(AssertUnwindSafe(f)) {
-        // The payload of the panic may panic as it is dropped, and so may the payload of that one.
-        let dropped = panic::catch_unwind(AssertUnwindSafe(|| drop(panic)));
-        mem::forget(dropped.err());
+    if let Err(payload) = panic::catch_unwind(AssertUnwindSafe(f)) {
+        drop_payload(payload);
     }
+}
+
+/// The payload of a panic may panic as it is dropped, and so may the payload of that one.
+#[cold]
+#[inline(never)]
+fn drop_payload(payload: Box<dyn Any + Send>) {
+    let dropped = panic::catch_unwind(AssertUnwindSafe(|| drop(payload)));
+    mem::forget(dropped.err());
 }

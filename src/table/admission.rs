@@ -28,7 +28,7 @@ impl<L: Layout> Table<L> {
     /// its way, which may be a copy of one that is leaving or has yet to arrive (rule N).
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn is_served(&self, local: &Local, key: Key, checks: Checks<'_>) -> bool {
-        let gate = match (checks, &self.routes) {
+        let gate = match (checks, &*self.routes) {
             (Checks::Ungated, _) | (_, None) => return true,
             (_, Some(routes)) if routes.has_fast_gates => routes.fast_gate(key).load(),
             (Checks::All(given), Some(routes)) => self.gate_by_name(routes, local, key, given),
@@ -43,22 +43,24 @@ impl<L: Layout> Table<L> {
     pub(super) fn admit(
         &self,
         local: &Local,
-        (ask, checks): (&Ask, Checks<'_>),
-        (version, counter): (u64, Token),
+        ask: &Ask,
+        checks: Checks<'_>,
+        version: u64,
+        counter: Token,
     ) -> Option<Token> {
-        let token = match (checks, &self.routes) {
-            (Checks::Gate(gate), _) => self.pass(local, (ask, gate), counter, true)?,
+        let token = match (checks, &*self.routes) {
+            (Checks::Gate(gate), _) => self.token_by_gate(local, ask, gate, counter, true)?,
             (Checks::Ungated, _) | (_, None) => counter,
             (Checks::Inlined | Checks::Unnoted, Some(routes)) => {
                 let notes = matches!(checks, Checks::Inlined);
-                self.pass(local, (ask, routes.fast_gate(ask.key)), counter, notes)?
+                self.token_by_gate(local, ask, routes.fast_gate(ask.key), counter, notes)?
             }
             (Checks::Recorded(_, gate), Some(routes)) => gate.get(routes)?.token(counter)?,
             (Checks::All(given), Some(routes)) => {
-                let gate = self.gate_for(routes, local, (ask.key, given), counter);
+                let gate = self.gate_for(routes, local, ask.key, given, counter);
                 gate.token(counter).or_else(|| match local.recorded {
                     Some(key) if key == ask.key => gate.noting().token(counter),
-                    _ => self.pass_journal(local, (ask, gate), counter),
+                    _ => self.token_by_journal_gate(local, ask, gate, counter),
                 })?
             }
         };
@@ -68,7 +70,7 @@ impl<L: Layout> Table<L> {
         if version > local.bound.get() {
             unlikely();
             return self
-                .is_within_limits(local, (ask.key, checks), version)
+                .is_within_limits(local, ask.key, checks, version)
                 .then_some(token);
         }
         Some(token)
@@ -77,10 +79,11 @@ impl<L: Layout> Table<L> {
     /// The token by the gate of the key's slot, or else by that of its range. A journal gives one
     /// only if the grant `notes` its key.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn pass(
+    fn token_by_gate(
         &self,
         local: &Local,
-        (ask, gate): (&Ask, SlotGate<'_>),
+        ask: &Ask,
+        gate: SlotGate<'_>,
         counter: Token,
         notes: bool,
     ) -> Option<Token> {
@@ -98,29 +101,31 @@ impl<L: Layout> Table<L> {
                 return token;
             }
         }
-        notes.then(|| self.pass_journal(local, (ask, gate), counter))?
+        if !notes {
+            return None;
+        }
+        self.token_by_journal_gate(local, ask, gate, counter)
     }
 
     /// Rule O: the token by the gate of a journal, if the key could be noted.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn pass_journal(
+    fn token_by_journal_gate(
         &self,
         local: &Local,
-        (ask, gate): (&Ask, Gate),
+        ask: &Ask,
+        gate: Gate,
         counter: Token,
     ) -> Option<Token> {
-        (gate.is_journaled() && self.note_grant(local, ask))
-            .then(|| gate.noting().token(counter))?
+        if gate.is_journaled() && self.note_grant(local, ask) {
+            gate.noting().token(counter)
+        } else {
+            None
+        }
     }
 
     /// Checks a version beyond the thread's bound, and counts the lease if there is a limit.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn is_within_limits(
-        &self,
-        local: &Local,
-        (key, checks): (Key, Checks<'_>),
-        version: u64,
-    ) -> bool {
+    fn is_within_limits(&self, local: &Local, key: Key, checks: Checks<'_>, version: u64) -> bool {
         let limit = local.array.grant_limit();
         if version > limit {
             return false;
@@ -134,7 +139,7 @@ impl<L: Layout> Table<L> {
         if local.free.peek().is_none() || self.needs_slots && !local.take_slot() {
             return false;
         }
-        match (checks, &self.routes) {
+        match (checks, &*self.routes) {
             (Checks::Ungated, _) | (_, None) => true,
             _ if !self.counts_leases => true,
             // Without a pin, the end of the lease would not find its shard.
@@ -150,11 +155,11 @@ impl<L: Layout> Table<L> {
     /// The token of a grant of `key` with that counter, unless its gate refuses.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn gated(&self, local: &Local, key: Key, counter: Token) -> Option<Token> {
-        match &self.routes {
+        match &*self.routes {
             None => Some(counter),
             Some(routes) => {
                 unlikely();
-                self.gate_for(routes, local, (key, Given::Pinned), counter)
+                self.gate_for(routes, local, key, Given::Pinned, counter)
                     .token(counter)
             }
         }
@@ -166,7 +171,8 @@ impl<L: Layout> Table<L> {
         &self,
         routes: &Routes,
         local: &Local,
-        (key, given): (Key, Given<'_>),
+        key: Key,
+        given: Given<'_>,
         counter: Token,
     ) -> Gate {
         if routes.has_fast_gates {
@@ -197,10 +203,12 @@ impl<L: Layout> Table<L> {
         if !routes.has_ranges() {
             return routes.slow_gate(key);
         }
-        let gate = |position: &[u8]| routes.gate_at(&local.ranges, position);
         let found = match key.exact_bytes(&mut [0; 16]) {
-            Some(position) => Some(gate(position)),
-            None => is_pinned.then(|| self.with_only_name(key, gate)).flatten(),
+            Some(position) => Some(routes.gate_at(&local.ranges, position)),
+            None if is_pinned => {
+                self.with_only_name(key, |name| routes.gate_at(&local.ranges, name))
+            }
+            None => None,
         };
         found.unwrap_or_else(|| Gate::without_name(key))
     }
@@ -242,7 +250,7 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn uncount_fast(&self, local: &Local, cell: Cell<'_>) -> Result<(), Option<Key>> {
         // The cell is the thread's now.
-        match &self.routes {
+        match &*self.routes {
             Some(routes) if self.counts_leases && !routes.uncount_fast(cell.key()) => {
                 Err(Some(cell.key()))
             }

@@ -42,26 +42,42 @@ pub(crate) struct Array {
     pub(crate) cursor: CachePadded<AtomicUsize>,
 }
 
+/// The tokens that a new array grants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Allowed {
+    /// Those up to this one need no check of the token limit.
+    UpTo(Token),
+    /// None, ever.
+    Shut,
+}
+
 impl Array {
     /// `None` if the allocation fails. The words are zero pages, which take no memory until they
-    /// are written. `allowed` is the greatest token that may be granted without reading the token
-    /// limit, and whether the array is shut.
+    /// are written.
     pub(crate) fn new<L: Layout>(
         buckets: usize,
         base: Token,
         parent: Option<Arc<Array>>,
-        (allowed, shut): (Token, bool),
+        allowed: Allowed,
     ) -> Option<Self> {
         debug_assert!(buckets.is_power_of_two());
+        debug_assert!(
+            parent.as_ref().is_none_or(|parent| parent.base < base),
+            "rule G: bases rise"
+        );
         let left = parent.as_ref().map_or(0, |parent| parent.len());
         let version_limit = L::VERSION_SOFT.min(super::MAX_TOKEN.count_above(base));
+        let grant_limit = match allowed {
+            Allowed::UpTo(last) => version_limit.min(last.count_above(base)),
+            Allowed::Shut => 0,
+        };
         Some(Self {
             words: zeroed_words(buckets)?,
             mask: buckets - 1,
             base,
             version_limit,
-            grant_limit: AtomicU64::new(version_limit.min(allowed.count_above(base))),
-            shut,
+            grant_limit: AtomicU64::new(grant_limit),
+            shut: allowed == Allowed::Shut,
             parent: SharedArc::new(parent),
             left: AtomicUsize::new(left).into(),
             cursor: AtomicUsize::new(0).into(),
@@ -69,11 +85,7 @@ impl Array {
     }
 
     /// The first generation: every bucket `NORMAL` and empty.
-    pub(crate) fn first<L: Layout>(
-        buckets: usize,
-        base: Token,
-        allowed: (Token, bool),
-    ) -> Option<Self> {
+    pub(crate) fn first<L: Layout>(buckets: usize, base: Token, allowed: Allowed) -> Option<Self> {
         let array = Self::new::<L>(buckets, base, None, allowed)?;
         for word in &array.words {
             word.store(BucketWord::<L>::new(0, Head::EMPTY).0, Ordering::Release);

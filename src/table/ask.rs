@@ -63,8 +63,8 @@ pub(crate) enum Checks<'r> {
     Gate(SlotGate<'r>),
     /// The table may have gates.
     Inlined,
-    /// The same, but the gate of a journal refuses it: for a lease whose end might not be noted
-    /// (`changes.rs`).
+    /// The table may have gates, and that of a journal refuses the grant: for a lease whose end
+    /// might not be noted (`changes.rs`).
     Unnoted,
     /// Like `Inlined`, with a call or a lock if necessary. Only such a grant labels its cell
     /// (rule P).

@@ -102,7 +102,7 @@ impl Head {
         self.0 & FLAG > NORMAL
     }
 
-    /// The same `NORMAL` head, but not `CLEAR`.
+    /// This `NORMAL` head without the hint `CLEAR`.
     #[inline]
     pub(crate) fn without_clear(self) -> Self {
         Self(self.0 & !(CLEAR ^ NORMAL))
@@ -124,7 +124,8 @@ impl Head {
         differences.rotate_left(bits).wrapping_sub(1) < (1 << bits) - 1
     }
 
-    /// The same, or the chain is empty. Branch-free.
+    /// Whether the chain is empty, or [rules out](Self::rules_out) the key with that hash.
+    /// Branch-free.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn lacks(self, hash: u64) -> bool {
         // An empty chain counts as one cell with the opposite fingerprint.

@@ -140,7 +140,7 @@ impl<L: Layout> State<L> {
         self.is_held() || self.is_frozen()
     }
 
-    /// The same lease, about to be copied.
+    /// The state of this lease when it is about to be copied.
     #[inline]
     pub(crate) fn frozen(self) -> Self {
         debug_assert!(self.is_held());
@@ -153,7 +153,7 @@ impl<L: Layout> State<L> {
         self.tag() >> KIND_SHIFT
     }
 
-    /// The same lease in a mode of that kind.
+    /// The state of this lease in a mode of that kind.
     #[inline]
     pub(crate) fn with_kind(self, kind: u64) -> Self {
         debug_assert!(self.is_lease());
@@ -201,7 +201,7 @@ impl<L: Layout> State<L> {
         Tick(era << L::ERA_SHIFT) + (self.0 >> DEADLINE_SHIFT & ((1 << L::DEADLINE_BITS) - 1))
     }
 
-    /// The same state with another deadline, if that fits the era. It is never before the era.
+    /// This state with another deadline, if that fits the era. It is never before the era.
     #[inline]
     pub(crate) fn with_deadline(self, era: u64, deadline: Tick) -> Option<Self> {
         let offset = deadline - Tick(era << L::ERA_SHIFT);
@@ -231,6 +231,13 @@ pub(crate) const CELL_WORDS: usize = 8;
 /// A view of one cell.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cell<'a>(pub(crate) &'a [AtomicU64; CELL_WORDS]);
+
+/// A cell together with its index, which spares a second look-up in the slab.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CellAt<'a> {
+    pub(super) at: u32,
+    pub(super) cell: Cell<'a>,
+}
 
 /// The permits of the key, as the lease sees them, the era of its deadline, and the chain behind
 /// it: `[permits : 6 | era : 26 | head : 32]`.
@@ -313,7 +320,7 @@ impl Stamp {
         }
     }
 
-    /// The same for a lease that lasts as long as its session. The deadline only records when it
+    /// This stamp, for a lease that lasts as long as its session. The deadline only records when it
     /// was granted.
     #[inline]
     pub(crate) fn in_session(mut self) -> Self {
@@ -321,7 +328,7 @@ impl Stamp {
         self
     }
 
-    /// The same for a lease in that mode.
+    /// This stamp, for a lease in that mode.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn of_mode(mut self, mode: Mode) -> Self {
         // Not `table_can_hold`: a slow thread may copy a cell that has been freed, and read 0
@@ -341,6 +348,15 @@ pub(crate) struct Contents {
     pub(crate) owner: OwnerId,
     pub(crate) deadline: Tick,
     pub(crate) mode: ModeBits,
+}
+
+impl Contents {
+    /// Whether this lease ends after the other. If both end at once, the higher token counts as
+    /// later: so no answer depends on the order of a chain.
+    #[inline]
+    pub(super) fn outlasts(&self, other: &Self) -> bool {
+        (self.deadline, self.token) > (other.deadline, other.token)
+    }
 }
 
 impl<'a> Cell<'a> {
@@ -511,7 +527,7 @@ impl<'a> Cell<'a> {
         self.contents_of(self.key(), state)
     }
 
-    /// The same for a caller that has read the key.
+    /// The [contents](Self::contents) of a cell whose key the caller has read.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn contents_of<L: Layout>(self, key: Key, state: State<L>) -> Contents {
         let link = self.link();

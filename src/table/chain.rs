@@ -4,6 +4,7 @@
 //! walk loads the bucket again from time to time (rule 13), and its result is valid only if the
 //! word is unchanged.
 
+use super::array::Bucket;
 use super::layout::Layout;
 use super::local::Local;
 use super::{BucketWord, Head, Table, WALK_CHECK};
@@ -33,10 +34,11 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn first_kept(
         &self,
-        bucket: super::array::Bucket<'_>,
+        bucket: Bucket<'_>,
         word: BucketWord<L>,
         behind: Head,
     ) -> Option<Head> {
+        debug_assert!(word.is_normal(), "a chain that is being copied is fixed");
         // Rule M.
         if word.head().has_hint() {
             return Some(behind);
@@ -60,10 +62,7 @@ impl<L: Layout> Table<L> {
     /// Rule M: makes the end of the first lease look for dead cells behind it. Returns the word
     /// that the bucket has then; `None` if it has changed in another way.
     #[inline]
-    pub(super) fn drop_clear(
-        bucket: super::array::Bucket<'_>,
-        word: BucketWord<L>,
-    ) -> Option<BucketWord<L>> {
+    pub(super) fn drop_clear(bucket: Bucket<'_>, word: BucketWord<L>) -> Option<BucketWord<L>> {
         if !word.head().is_clear() {
             return Some(word);
         }
@@ -96,12 +95,7 @@ impl<L: Layout> Table<L> {
     /// Whether that cell is the second and last of the chain of `word`, behind a lease. Then the
     /// bucket has no mark.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn is_tail(
-        &self,
-        bucket: super::array::Bucket<'_>,
-        word: BucketWord<L>,
-        cell: u32,
-    ) -> bool {
+    pub(super) fn is_tail(&self, bucket: Bucket<'_>, word: BucketWord<L>, cell: u32) -> bool {
         let first = self.cell(word.cell());
         let behind = first.behind();
         word.is_normal()
@@ -113,12 +107,7 @@ impl<L: Layout> Table<L> {
 
     /// Whether the chain of `word` links the cell; `None` if the bucket has changed meanwhile.
     #[inline]
-    pub(super) fn links(
-        &self,
-        bucket: super::array::Bucket<'_>,
-        word: BucketWord<L>,
-        cell: u32,
-    ) -> Option<bool> {
+    pub(super) fn links(&self, bucket: Bucket<'_>, word: BucketWord<L>, cell: u32) -> Option<bool> {
         let mut at = word.cell();
         let mut steps = 0;
         while at != 0 && at != cell {

@@ -37,6 +37,7 @@
 use super::layout::Layout;
 use super::local::{Local, Notes, RING};
 use super::{Ask, Due, Table};
+use crate::sync::cold_drop::ColdDrop;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::types::Key;
 
@@ -52,7 +53,7 @@ pub(super) struct Changes {
     /// An alarm is set that will take the notes.
     is_watched: AtomicBool,
     /// Held while notes are taken, until their journals have them.
-    threads: Mutex<Vec<Arc<Notes>>>,
+    threads: Mutex<ColdDrop<Vec<Arc<Notes>>>>,
 }
 
 impl<L: Layout> Table<L> {
@@ -100,8 +101,10 @@ impl<L: Layout> Table<L> {
     #[inline(never)]
     fn note_change_slow(&self, local: &mut Local, key: Key) {
         // Only a shard without a journal has a fast gate that is open.
-        let routes = self.routes.as_ref().filter(|_| local.recorded != Some(key));
-        if routes.is_some_and(|routes| !routes.fast_gate(key).load().is_open()) {
+        if let Some(routes) = &*self.routes
+            && local.recorded != Some(key)
+            && !routes.fast_gate(key).load().is_open()
+        {
             self.note_slow(local, key);
         }
     }
@@ -135,20 +138,15 @@ impl<L: Layout> Table<L> {
     fn empty_ring(&self, local: &Local, notes: &Notes, list: &mut Vec<Key>) -> Option<Key> {
         let head = notes.head.load(Ordering::Relaxed);
         let tail = notes.tail.load(Ordering::Acquire);
-        let key_at = |at: usize| {
-            let [low, high, _] = &notes.ring[at % RING];
-            let low = low.load(Ordering::Relaxed);
-            let high = high.load(Ordering::Relaxed);
-            Key::from_raw(u128::from(high) << 64 | u128::from(low))
-        };
         let array = &*local.array;
         for at in (0..tail.wrapping_sub(head)).map(|count| head.wrapping_add(count)) {
             let hash = notes.ring[at % RING][2].load(Ordering::Relaxed);
-            if !array.bucket(hash).load::<L>().is_empty() && self.may_have(local, key_at(at)) {
-                list.push(key_at(at));
+            if !array.bucket(hash).load::<L>().is_empty() && self.may_have(local, notes.key_at(at))
+            {
+                list.push(notes.key_at(at));
             }
         }
-        let newest = (head != tail).then(|| key_at(tail.wrapping_sub(1)));
+        let newest = (head != tail).then(|| notes.key_at(tail.wrapping_sub(1)));
         notes.head.store(tail, Ordering::Release);
         newest
     }
@@ -167,7 +165,9 @@ impl<L: Layout> Table<L> {
             // First: a thread that has ended notes nothing more.
             let has_ended = Arc::get_mut(notes).is_some();
             let mut list = notes.list.lock();
-            undecided.extend(self.empty_ring(local, notes, &mut list));
+            if let Some(newest) = self.empty_ring(local, notes, &mut list) {
+                undecided.push(newest);
+            }
             keys.append(&mut list);
             list.shrink_to(RING);
             !has_ended

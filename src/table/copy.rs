@@ -50,6 +50,10 @@ impl<L: Layout> Table<L> {
     /// `word`, for as long as the bucket has that word.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn freeze_states(&self, bucket: Bucket<'_>, word: BucketWord<L>) {
+        debug_assert!(
+            matches!(word.flag(), FROZEN | REBUILD),
+            "rule 9: the word is frozen first"
+        );
         let mut at = word.cell();
         while at != 0 {
             let cell = self.cell(at);
@@ -80,12 +84,16 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn copy_chain(
         &self,
-        (local, copies): &mut Copying<'_>,
+        Copying { local, copies }: &mut Copying<'_>,
         bucket: Bucket<'_>,
         word: BucketWord<L>,
         split: u64,
         change: impl Fn(&mut Contents),
     ) {
+        debug_assert!(
+            matches!(word.flag(), FROZEN | REBUILD),
+            "only a fixed chain is copied"
+        );
         let mut at = word.cell();
         let mut steps = 0;
         while at != 0 {
@@ -150,7 +158,7 @@ impl<L: Layout> Table<L> {
             chains: [Head::EMPTY; 2],
             has_mark: false,
         };
-        guard((local, copies), |(local, copies)| {
+        guard(Copying { local, copies }, |Copying { local, copies }| {
             if copies.chains != [Head::EMPTY; 2] {
                 self.discard_copies(local, copies.chains);
             }
@@ -244,14 +252,14 @@ impl<L: Layout> Table<L> {
             return;
         }
         self.freeze_states(bucket, word);
-        let mut copies = self.copying(local);
-        self.copy_chain(&mut copies, bucket, word, 0, |_| ());
+        let mut copying = self.copying(local);
+        self.copy_chain(&mut copying, bucket, word, 0, |_| ());
         failpoint!("rebuild/copied");
         // Publishes the new chain. Races with the other helpers, with an upgrade, and with a resize
         // that freezes the bucket. A loser drops its copies, and leaves the old chain to the
         // winner.
-        let published = copies.1.publish(0, bucket, word, word.version() + 1);
-        drop(copies);
+        let published = copying.copies.publish(0, bucket, word, word.version() + 1);
+        drop(copying);
         if published {
             let old = guard(local, |local| self.free_chain(local, word.cell()));
             failpoint!("rebuild/published");
@@ -266,7 +274,10 @@ fn out_of_memory() -> ! {
 }
 
 /// The state of a thread while it makes copies.
-pub(super) type Copying<'l> = (&'l mut Local, Copies);
+pub(super) struct Copying<'l> {
+    pub(super) local: &'l mut Local,
+    pub(super) copies: Copies,
+}
 
 /// Cells filled in private for one bucket or two. The copies of leases are at the end of
 /// `Local::moved` too. Marks and leases in sessions have no deadline, so they are not registered in
@@ -293,6 +304,10 @@ impl Copies {
         from: BucketWord<L>,
         version: u64,
     ) -> bool {
+        debug_assert!(
+            from == BucketWord::UNINIT || from.flag() == REBUILD && version > from.version(),
+            "copies fill a new bucket, or end a rebuild with a higher version"
+        );
         // Publishes: the bucket is `NORMAL`, with these copies. `from` never repeats, so of all
         // threads that have copied the chain at most one wins, and each lease has one copy. The
         // losers' chains stay in `chains`, and are discarded.

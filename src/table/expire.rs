@@ -5,7 +5,7 @@
 //! one CAS on the exact state, so a renewal that comes first saves the lease.
 
 use super::Table;
-use super::cell::{Cell, Contents, DEAD, KILLED_EXPIRED, TIMER};
+use super::cell::{Cell, CellAt, Contents, DEAD, KILLED_EXPIRED, TIMER};
 use super::layout::Layout;
 use super::local::{Due, Local};
 use super::lookup::{Found, NotFound};
@@ -26,15 +26,39 @@ impl<L: Layout> Table<L> {
         self.live_of(local, (key, hash), |_| true)
     }
 
-    /// The same, among the leases for which `meant` is true.
+    /// A [live](Self::live) lease of the key for which `meant` is true.
     pub(crate) fn live_of(
         &self,
         local: &mut Local,
         (key, hash): (Key, u64),
         meant: impl Fn(&Contents) -> bool,
     ) -> Result<Found<L>, NotFound> {
+        self.live_where_slow(local, key, hash, &meant)
+    }
+
+    /// One copy of [`live_where`](Self::live_where) for all callers that are not hot.
+    #[inline(never)]
+    fn live_where_slow(
+        &self,
+        local: &mut Local,
+        key: Key,
+        hash: u64,
+        meant: &dyn Fn(&Contents) -> bool,
+    ) -> Result<Found<L>, NotFound> {
+        self.live_where(local, key, hash, meant)
+    }
+
+    /// The search of [`live_of`](Self::live_of), compiled for one condition.
+    #[inline]
+    pub(super) fn live_where(
+        &self,
+        local: &mut Local,
+        key: Key,
+        hash: u64,
+        meant: impl Fn(&Contents) -> bool,
+    ) -> Result<Found<L>, NotFound> {
         loop {
-            let found = self.find_where(local, (key, hash), &meant)?;
+            let found = self.find_where(local, key, hash, &meant)?;
             if found.contents.deadline > local.tick {
                 return Ok(found);
             }
@@ -105,7 +129,14 @@ impl<L: Layout> Table<L> {
                 // Publishes the expiry. If a renewal, a freeze or another end comes first, this
                 // fails. The next round reads the state in either case, and returns the tick of the
                 // next visit.
-                self.kill_seen(local, hash, (at, cell), state, &contents, KILLED_EXPIRED);
+                self.kill_seen(
+                    local,
+                    hash,
+                    CellAt { at, cell },
+                    state,
+                    &contents,
+                    KILLED_EXPIRED,
+                );
             } else if bucket.load::<L>() == word && cell.state::<L>() == state {
                 // Filled in, but not published yet; or unlinked, and about to be `DEAD`.
                 return Visit::At(local.tick + 1);

@@ -108,9 +108,11 @@ impl<L: Layout> Turned<'_, L> {
 
     /// Fetches the buckets of these cells, and the other cells there. At most a [`CHUNK`].
     pub(crate) fn fetch(&self, cells: &[u32]) {
-        let (table, Some(array)) = (self.table, &self.array) else {
+        debug_assert!(cells.len() <= CHUNK, "cells are fetched in chunks");
+        let Some(array) = &self.array else {
             return;
         };
+        let table = self.table;
         let mut buckets = [array.at(0); CHUNK];
         for (bucket, cell) in buckets.iter_mut().zip(cells) {
             *bucket = array.bucket(table.hash(table.cell(*cell).key()));

@@ -42,6 +42,7 @@ impl<L: Layout> Table<L> {
             at = self.slab.cell(at).next();
             count += 1;
         }
+        debug_assert!(count <= BATCH, "a batch stays as it was spilled");
         self.cells_out.fetch_add(count, Ordering::Relaxed);
         Some(first)
     }
@@ -77,8 +78,9 @@ impl<L: Layout> Table<L> {
             return false;
         };
         self.cells_out.fetch_sub(count, Ordering::Relaxed);
-        for (cell, next) in cells.iter().zip(cells[1..].iter().chain(&[0])) {
-            self.slab.cell(*cell).set_batch(*next, 0);
+        for (position, &cell) in cells.iter().enumerate() {
+            let next = cells.get(position + 1).copied().unwrap_or(0);
+            self.slab.cell(cell).set_batch(next, 0);
         }
         self.push_batch(first);
         true

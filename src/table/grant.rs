@@ -188,8 +188,8 @@ impl<L: Layout> Table<L> {
         )
     }
 
-    /// The same in an empty bucket, and without the refusal. `None` if a slower path has to decide;
-    /// then nothing has happened.
+    /// Grants a lease if its bucket is empty. `None` if a slower path has to decide; then nothing
+    /// has happened.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_if_empty(
         &self,
@@ -202,12 +202,19 @@ impl<L: Layout> Table<L> {
             ask,
             |_| *stamp,
             checks,
-            |_, _, word| word.is_empty().then_some(Head::EMPTY).ok_or(None),
+            |_, _, word| {
+                if word.is_empty() {
+                    Ok(Head::EMPTY)
+                } else {
+                    Err(None)
+                }
+            },
         )
         .granted()
     }
 
-    /// The same with the thread's stamp in a table without gates, if the word rules out the key.
+    /// Grants a lease with the thread's stamp in a table without gates, if the bucket's word rules
+    /// out the key.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_if_absent(&self, local: &mut Local, ask: &Ask) -> Option<Granted> {
         self.grant_with(
@@ -222,7 +229,11 @@ impl<L: Layout> Table<L> {
                 }
                 unlikely();
                 let head = word.head();
-                head.rules_out(ask.hash).then_some(head).ok_or(None)
+                if head.rules_out(ask.hash) {
+                    Ok(head)
+                } else {
+                    Err(None)
+                }
             },
         )
         .granted()
@@ -251,6 +262,7 @@ impl<L: Layout> Table<L> {
             }
             Err(_) => return ChainGrant::Neither,
         };
+        debug_assert!(word.is_normal(), "no walk accepts a chain that is fixed");
         if let Checks::All(given) | Checks::Recorded(given, _) = checks
             && self.has_names()
             && (local.free.peek().is_none() || !self.label(local, local.free.top(), ask.key, given))
@@ -262,7 +274,7 @@ impl<L: Layout> Table<L> {
         );
         let version = word.version() + 1;
         // Rule N: after the load of the bucket.
-        let Some(token) = self.admit(local, (ask, checks), (version, array.base + version)) else {
+        let Some(token) = self.admit(local, ask, checks, version, array.base + version) else {
             unlikely();
             return ChainGrant::Neither;
         };
@@ -311,7 +323,7 @@ impl<L: Layout> Table<L> {
             |_, bucket, word| {
                 self.walk_short::<false>(word, ask, |at, cell, state| {
                     if !state.is_exclusive() {
-                        return Err(self.refuse_by_sharers((bucket, word), at, ask.key, &is_live));
+                        return Err(self.refuse_by_sharers(bucket, word, at, ask.key, &is_live));
                     }
                     let held = cell.contents_of(ask.key, state);
                     // Rule 7: the cell may have been recycled while it was read.
@@ -322,7 +334,8 @@ impl<L: Layout> Table<L> {
         )
     }
 
-    /// The same without the refusal.
+    /// Grants an exclusive lease, if the bucket holds only a few cells, all of other keys. It never
+    /// refuses: a slower path has to decide then.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_if_free(
         &self,
@@ -389,7 +402,7 @@ impl<L: Layout> Table<L> {
                 return Ok(keep);
             }
         }
-        (at.cell() == 0).then_some(keep).ok_or(None)
+        if at.cell() == 0 { Ok(keep) } else { Err(None) }
     }
 
     /// Grants the lease if no live lease of the key conflicts at `local.tick`: the whole of rule 1.
@@ -398,10 +411,7 @@ impl<L: Layout> Table<L> {
     #[inline(never)]
     pub(crate) fn grant(&self, local: &mut Local, ask: &Ask) -> Result<Granted, Refused> {
         // Rule 1: the cell before the bucket. Without a cell (0), the answer may still be `Held`.
-        let new = match local.free.pop() {
-            Some(new) => new,
-            None => self.cell_for_grant(local).unwrap_or(0),
-        };
+        let new = self.take_cell(local).unwrap_or(0);
         let mut cleanup = guard(&mut *local, |local| self.return_unused(local, new));
         let (granted, word, opening) = loop {
             let local = &mut **cleanup;
@@ -491,6 +501,7 @@ impl<L: Layout> Table<L> {
         word: BucketWord<L>,
         ask: &Ask,
     ) -> Result<Option<u64>, Refused> {
+        debug_assert!(word.is_normal(), "only a NORMAL bucket gives tokens");
         let base = local.array.base;
         // The counters of a node are never raised: that would use up the epochs of other shards.
         let at_least = if self.routes.is_some() {
@@ -503,24 +514,30 @@ impl<L: Layout> Table<L> {
             return Ok(Some(version));
         }
         let wanted = base.saturating_add(version);
-        let allowed = wanted <= MAX_TOKEN && self.allow(local, wanted, base + word.version() + 1);
-        allowed.then_some(None).ok_or(Refused::NoToken { wanted })
+        if wanted > MAX_TOKEN || !self.allow(local, wanted, base + word.version() + 1) {
+            return Err(Refused::NoToken { wanted });
+        }
+        Ok(None)
     }
 
-    /// The same for a change that hands out no token, and so ignores the token limit (rule H).
+    /// The version for a change of `word` that hands out no token, and so ignores the token limit
+    /// (rule H). `None`: the base has risen, so the caller has to load the bucket again.
     #[inline]
     pub(super) fn version_without_token(
         &self,
         local: &mut Local,
         word: BucketWord<L>,
     ) -> Result<Option<u64>, Refused> {
+        debug_assert!(word.is_normal(), "only a NORMAL bucket is raised");
         let version = word.version() + 1;
         if version <= local.array.version_limit {
             return Ok(Some(version));
         }
         let wanted = local.array.base.saturating_add(version);
-        let raised = wanted <= MAX_TOKEN && self.raise_base(local, wanted);
-        raised.then_some(None).ok_or(Refused::NoToken { wanted })
+        if wanted > MAX_TOKEN || !self.raise_base(local, wanted) {
+            return Err(Refused::NoToken { wanted });
+        }
+        Ok(None)
     }
 
     /// The duties of the thread whose CAS has replaced `word`, and kept only `opening.keep` of its
@@ -559,16 +576,17 @@ impl<L: Layout> Table<L> {
     #[inline]
     pub(super) fn token(&self, local: &Local, version: u64, ask: &Ask) -> Result<Token, Refused> {
         let counter = local.array.base + version;
-        let Some(routes) = &self.routes else {
+        let Some(routes) = &*self.routes else {
             return Ok(if self.exact { ask.at_least } else { counter });
         };
         // Rule N: after the load of the bucket.
         let gate = self
-            .gate_for(routes, local, (ask.key, Given::Pinned), counter)
+            .gate_for(routes, local, ask.key, Given::Pinned, counter)
             .noting();
-        let token = gate.token(counter);
-        let token = token.filter(|&token| token >= ask.at_least);
-        token.ok_or_else(|| Refused::Gate(gate.no_token()))
+        match gate.token(counter) {
+            Some(token) if token >= ask.at_least => Ok(token),
+            _ => Err(Refused::Gate(gate.no_token())),
+        }
     }
 
     /// Why a cell of the key could not be labelled.
@@ -580,13 +598,19 @@ impl<L: Layout> Table<L> {
         Refused::NoCell
     }
 
+    /// A free cell for a lease, a mark or a timer. `None` if only those for copies are left.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn take_cell(&self, local: &mut Local) -> Option<u32> {
+        local.free.pop().or_else(|| self.cell_for_grant(local))
+    }
+
     #[cold]
     pub(super) fn cell_for_grant(&self, local: &mut Local) -> Option<u32> {
         self.keep_sized(local);
         local.free.pop().or_else(|| {
             // Rule J. The other half is for copies, so that a full table can still change its size.
             let has_cells = self.cells_out.load(Ordering::Relaxed) < L::MAX_LEASES;
-            has_cells.then(|| self.refill(local)).flatten()
+            if has_cells { self.refill(local) } else { None }
         })
     }
 
@@ -626,9 +650,10 @@ impl<L: Layout> Table<L> {
     /// nothing.
     pub(crate) fn check_admissible(&self, local: &mut Local, ask: &Ask) -> Result<(), Refused> {
         let (_, opening) = self.find_opening(local, ask)?;
-        (!opening.marked || ask.admitted)
-            .then_some(())
-            .ok_or(Refused::Marked)
+        if opening.marked && !ask.admitted {
+            return Err(Refused::Marked);
+        }
+        Ok(())
     }
 
     /// Looks for leases and for a mark of the key along the chain of `word`.
@@ -694,10 +719,7 @@ impl<L: Layout> Table<L> {
         // With a queue, other leases of the key may last longer: then the queue says which one
         // conflicts.
         let knows_all = !marked || ask.admitted;
-        if let Some(held) = conflicts
-            .of(ask.is_one_too_many(sharers))
-            .filter(|_| knows_all)
-        {
+        if knows_all && let Some(held) = conflicts.reported(ask.is_one_too_many(sharers)) {
             // The leases that were seen first may have ended since, and another one been granted.
             return if bucket.load_in_order::<L>() == word {
                 Walk::Held(held)
@@ -725,16 +747,20 @@ struct Conflicts {
 
 impl Conflicts {
     fn add(&mut self, held: Contents, wanted: Mode) {
-        // By token if two end at once: so the answer does not depend on the order of the chain.
-        let rank = |lease: &Contents| (lease.deadline, lease.token);
         if are_compatible(wanted.kind(), held.mode.kind()) {
-            self.first = self.first.into_iter().chain([held]).min_by_key(rank);
-        } else {
-            self.longest = self.longest.into_iter().chain([held]).max_by_key(rank);
+            if self.first.is_none_or(|first| first.outlasts(&held)) {
+                self.first = Some(held);
+            }
+        } else if self.longest.is_none_or(|longest| held.outlasts(&longest)) {
+            self.longest = Some(held);
         }
     }
 
-    fn of(self, is_one_too_many: bool) -> Option<Contents> {
-        self.longest.or(self.first.filter(|_| is_one_too_many))
+    /// The lease in the way of the new one, if there is one.
+    fn reported(self, is_one_too_many: bool) -> Option<Contents> {
+        match self.longest {
+            None if is_one_too_many => self.first,
+            longest => longest,
+        }
     }
 }

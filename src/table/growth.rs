@@ -27,7 +27,7 @@
 
 use scopeguard::{ScopeGuard, guard};
 
-use super::array::Array;
+use super::array::{Array, Bucket};
 use super::bucket::{DONE, FROZEN, REBUILD, UNINIT};
 use super::fetch::CHUNK;
 use super::layout::Layout;
@@ -55,6 +55,24 @@ pub(crate) fn buckets_for(cells: usize) -> usize {
 
 fn groups(child: &Array, parent: &Array) -> usize {
     child.len().min(parent.len())
+}
+
+/// A bucket of the parent array that is about to move.
+#[derive(Clone, Copy)]
+struct OldBucket<'a, L: Layout> {
+    bucket: Bucket<'a>,
+    /// Its word after the freeze: `FROZEN`, or `DONE` if another thread has moved it.
+    frozen: BucketWord<L>,
+}
+
+impl<'a, L: Layout> OldBucket<'a, L> {
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn at(parent: &'a Array, index: usize) -> Self {
+        Self {
+            bucket: parent.at(index),
+            frozen: BucketWord::UNINIT,
+        }
+    }
 }
 
 impl<L: Layout> Table<L> {
@@ -116,7 +134,7 @@ impl<L: Layout> Table<L> {
         local.array.len()
     }
 
-    /// The same for a thread that should keep its stamp while there is no newer array.
+    /// Switches the thread to a newer array, if there is one. Otherwise the thread keeps its stamp.
     pub(crate) fn follow_resize(&self, local: &mut Local) {
         let newest = self.newest();
         if !Arc::ptr_eq(&newest, &local.array) {
@@ -158,6 +176,7 @@ impl<L: Layout> Table<L> {
 
     /// Starts a resize, unless one is under way (rule 11). False if that can't be done: no memory,
     /// no tokens, or the table is shut.
+    #[inline(never)]
     pub(super) fn resize(&self, newest: &Arc<Array>, buckets: usize) -> bool {
         if newest.parent.is_some() {
             return true;
@@ -220,6 +239,7 @@ impl<L: Layout> Table<L> {
     ) {
         let groups = groups(child, parent);
         debug_assert!(child.len().max(parent.len()) <= 2 * groups);
+        debug_assert!(count <= groups, "one call moves no group twice");
         // Rule 11: each old bucket is counted once, by the winner of its `DONE`. So the subtraction
         // picks one thread, the last, to end the resize. Partners: the subtractions of the other
         // helpers; it acquires all that they have done.
@@ -229,62 +249,86 @@ impl<L: Layout> Table<L> {
             }
         });
         for group in start..start + count {
-            let one = group & (groups - 1);
-            let two = [one, one + groups];
+            let low = group & (groups - 1);
+            let high = low + groups;
             if count >= CHUNK && (group - start).is_multiple_of(CHUNK) {
-                self.fetch_for_move(parent, one + CHUNK);
+                self.fetch_for_move(parent, low + CHUNK);
                 if parent.len() > groups {
-                    self.fetch_for_move(parent, two[1] + CHUNK);
+                    self.fetch_for_move(parent, high + CHUNK);
                 }
             }
             if child.len() > groups {
-                self.move_group(local, (parent, [one]), (child, two), &mut done);
+                let old = &mut [OldBucket::at(parent, low)];
+                self.move_group(local, parent, old, child, [low, high], &mut done);
             } else if parent.len() > groups {
                 // Rule B.
-                self.move_group(local, (parent, two), (child, [one]), &mut done);
+                let old = &mut [OldBucket::at(parent, low), OldBucket::at(parent, high)];
+                self.move_into_one(local, parent, old, child, low, &mut done);
             } else {
-                self.move_group(local, (parent, [one]), (child, [one]), &mut done);
+                let old = &mut [OldBucket::at(parent, low)];
+                self.move_into_one(local, parent, old, child, low, &mut done);
             }
         }
+    }
+
+    /// Moves a group that has one new bucket. That is rarer than growth, so both kinds of such
+    /// groups share one copy of the code.
+    #[inline(never)]
+    fn move_into_one(
+        &self,
+        local: &mut Local,
+        parent: &Array,
+        old: &mut [OldBucket<'_, L>],
+        child: &Array,
+        new: usize,
+        done: &mut usize,
+    ) {
+        self.move_group(local, parent, old, child, [new], done);
     }
 
     /// Rule 10: the four steps, from those old buckets to those new ones. Counts the buckets that
     /// it turns `DONE`.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn move_group<const OLD: usize, const NEW: usize>(
+    fn move_group<const NEW: usize>(
         &self,
         local: &mut Local,
-        (parent, old): (&Array, [usize; OLD]),
-        (child, new): (&Array, [usize; NEW]),
+        parent: &Array,
+        old: &mut [OldBucket<'_, L>],
+        child: &Array,
+        new: [usize; NEW],
         done: &mut usize,
     ) {
-        let mut old = old.map(|index| (parent.at(index), BucketWord::UNINIT));
-        for (bucket, frozen) in &mut old {
+        debug_assert_eq!(
+            parent.len() / old.len(),
+            child.len() / NEW,
+            "both arrays have as many groups"
+        );
+        for OldBucket { bucket, frozen } in &mut *old {
             *frozen = self.freeze(*bucket);
             failpoint!("resize/frozen");
         }
         // If one is `DONE`, all new buckets are published already.
-        if old.iter().all(|(_, frozen)| frozen.flag() == FROZEN) {
-            let mut copies = self.copying(local);
+        if old.iter().all(|old| old.frozen.flag() == FROZEN) {
+            let mut copying = self.copying(local);
             let split = if NEW > 1 { parent.len() as u64 } else { 0 };
             let mut version = 0;
-            for (bucket, frozen) in old {
+            for &OldBucket { bucket, frozen } in &*old {
                 // Rule G: above every token that was granted there.
                 version = version.max((parent.base + frozen.version() + 1).count_above(child.base));
-                self.copy_chain(&mut copies, bucket, frozen, split, |_| ());
+                self.copy_chain(&mut copying, bucket, frozen, split, |_| ());
             }
             failpoint!("resize/copied");
             for (chain, index) in new.into_iter().enumerate() {
                 // Publishes the new bucket. Races with the other helpers only: any operation that
                 // meets `UNINIT` becomes one. A loser drops that chain and goes on, since the
                 // bucket is published either way.
-                copies
-                    .1
+                copying
+                    .copies
                     .publish(chain, child.at(index), BucketWord::<L>::UNINIT, version);
                 failpoint!("resize/published");
             }
         }
-        for (bucket, frozen) in old {
+        for &OldBucket { bucket, frozen } in &*old {
             // Publishes: all new buckets of the group are published. Races with the other helpers
             // only. The winner counts the bucket and frees the old chain; a loser has nothing left
             // to do.

@@ -16,7 +16,7 @@ use scopeguard::{ScopeGuard, guard};
 
 use super::bucket::{DONE, Head, UNINIT};
 use super::cell::{
-    Cell, Contents, DEAD, EXCLUSIVE, KILLED_EXPIRED, KILLED_REVOKED, KILLED_TAKEN, State,
+    Cell, CellAt, Contents, DEAD, EXCLUSIVE, KILLED_EXPIRED, KILLED_REVOKED, KILLED_TAKEN, State,
 };
 use super::layout::Layout;
 use super::local::Local;
@@ -60,8 +60,9 @@ impl<L: Layout> Table<L> {
         token: Token,
     ) -> Result<Found<L>, NotFound> {
         loop {
-            let meant = |lease: &Contents| token == Token::NONE || lease.token == token;
-            let found = self.live_of(local, (key, hash), meant)?;
+            let found = self.live_of(local, (key, hash), |lease| {
+                token == Token::NONE || lease.token == token
+            })?;
             // Races with a renewal, a freeze and other ends. After a loss the lease is looked up
             // again: it may be gone.
             if self.kill(local, hash, found.cell, found.state, KILLED_REVOKED) {
@@ -83,6 +84,7 @@ impl<L: Layout> Table<L> {
 
     /// Rule 4. The caller has found the cell linked in the key's bucket of `local.array`, in that
     /// state. True if this call ended the lease.
+    #[inline(never)]
     pub(crate) fn kill(
         &self,
         local: &mut Local,
@@ -94,16 +96,30 @@ impl<L: Layout> Table<L> {
         // Read before the CAS: afterwards the cell may be in another life.
         let cell = self.cell(at);
         let contents = cell.contents(state);
-        self.kill_seen(local, hash, (at, cell), state, &contents, reason)
+        self.kill_seen_slow(local, hash, CellAt { at, cell }, state, &contents, reason)
     }
 
-    /// The same, if the caller has read the contents of the lease.
+    /// One copy of [`kill_seen`](Self::kill_seen) for all callers that are not hot.
+    #[inline(never)]
+    pub(super) fn kill_seen_slow(
+        &self,
+        local: &mut Local,
+        hash: u64,
+        found: CellAt<'_>,
+        state: State<L>,
+        contents: &Contents,
+        reason: u64,
+    ) -> bool {
+        self.kill_seen(local, hash, found, state, contents, reason)
+    }
+
+    /// [Kills](Self::kill) a lease whose contents the caller has read.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn kill_seen(
         &self,
         local: &mut Local,
         hash: u64,
-        (at, cell): (u32, Cell<'_>),
+        found: CellAt<'_>,
         state: State<L>,
         contents: &Contents,
         reason: u64,
@@ -113,13 +129,14 @@ impl<L: Layout> Table<L> {
             self.keep_name_of_lost(contents.key);
         }
         let killed = state.with_tag(reason);
-        let granted = self.granted_for_report(at);
+        debug_assert!(killed.is_killed(), "rule E: the tag is a reason");
+        let granted = self.granted_for_report(found.at);
         // Publishes: the lease is over, for this reason. If a renewal comes first, the deadline in
         // the state differs and this fails; if this does, the renewal fails. The same holds for a
         // downgrade, for a freeze, which would copy the lease, and for another kill. The loser has
         // changed nothing, and its caller tries again. Partners: the loads of the state in
         // `release` and `put_mark` (see "Orderings" in `table.rs`, and the head of `mark.rs`).
-        let won = state.is_held() && cell.change(state, killed);
+        let won = state.is_held() && found.cell.change(state, killed);
         if !won {
             return false;
         }
@@ -129,13 +146,12 @@ impl<L: Layout> Table<L> {
         }
         let note = || LeaseEnd::new(contents, hash, Self::loss(killed)).granted_at(granted);
         let unfinished = guard(&mut *local, |local| {
-            self.finish_kill(local, hash, (at, cell), killed, contents);
+            self.finish_kill(local, hash, found, killed, contents);
             local.lease_ends.push(note());
         });
         failpoint!("kill/killed");
         ScopeGuard::into_inner(unfinished);
-        if self.finish_kill(local, hash, (at, cell), killed, contents) || self.notes_all_ends(local)
-        {
+        if self.finish_kill(local, hash, found, killed, contents) || self.notes_all_ends(local) {
             let mut unnoted = guard(local, |local| local.lease_ends.push(note()));
             failpoint!("kill/finished");
             self.note_end(&mut unnoted, note());
@@ -162,10 +178,11 @@ impl<L: Layout> Table<L> {
         &self,
         local: &mut Local,
         hash: u64,
-        (at, cell): (u32, Cell<'_>),
+        CellAt { at, cell }: CellAt<'_>,
         killed: State<L>,
         contents: &Contents,
     ) -> bool {
+        debug_assert!(killed.is_killed(), "rule 4 comes first");
         loop {
             let bucket = local.array.bucket(hash);
             // Partner: a release loads the bucket, then the state; see "Orderings" in `table.rs`.
@@ -181,7 +198,7 @@ impl<L: Layout> Table<L> {
                 let Some(keep) = self.first_kept(bucket, word, cell.behind()) else {
                     continue;
                 };
-                if self.unlink_killed(local, (hash, word), (cell, killed), keep, contents) {
+                if self.unlink_killed(local, hash, word, cell, killed, keep, contents) {
                     // A mark would have been kept, or there would be no hint. The thread that puts
                     // a later one does not find this lease.
                     return keep != Head::EMPTY && !word.head().has_hint();
@@ -195,10 +212,12 @@ impl<L: Layout> Table<L> {
                 continue;
             };
             let is_tail = self.is_tail(bucket, word, at);
-            match is_tail
-                .then_some(true)
-                .or_else(|| self.links(bucket, word, at))
-            {
+            let is_linked = if is_tail {
+                Some(true)
+            } else {
+                self.links(bucket, word, at)
+            };
+            match is_linked {
                 Some(true) => {
                     // No release can unlink this cell any more with a word that it loaded while the
                     // lease was held. So the only rivals are the threads that skip or free the cell
@@ -215,14 +234,18 @@ impl<L: Layout> Table<L> {
     /// Unlinks the first cell of `word`, which this thread has killed, and those before `keep`.
     /// Then reports the end and frees them. False if the bucket has changed.
     #[cfg_attr(not(debug_assertions), inline(always))]
+    #[expect(clippy::too_many_arguments, reason = "a step of `finish_kill`")]
     fn unlink_killed(
         &self,
         local: &mut Local,
-        (hash, word): (u64, BucketWord<L>),
-        (cell, killed): (Cell<'_>, State<L>),
+        hash: u64,
+        word: BucketWord<L>,
+        cell: Cell<'_>,
+        killed: State<L>,
         keep: Head,
         contents: &Contents,
     ) -> bool {
+        debug_assert!(word.is_normal() && word.cell() != 0, "the cell is in front");
         // Publishes: the cells are unlinked. If another change of the bucket comes first, this
         // fails, and the caller finds out whether it was a release, or a grant that skipped the
         // cell: those report the end. If this comes first, theirs fails, and this thread alone
@@ -230,19 +253,18 @@ impl<L: Layout> Table<L> {
         if !local.array.bucket(hash).change(word, word.with_head(keep)) {
             return false;
         }
+        let first = CellAt {
+            at: word.cell(),
+            cell,
+        };
         let unlinked = guard(local, |local| {
-            self.free_killed(local, (word.cell(), cell), killed, keep);
+            self.free_killed(local, first, killed, keep);
             local
                 .lease_ends
                 .push(LeaseEnd::new(contents, hash, Self::loss(killed)));
         });
         failpoint!("kill/unlinked");
-        self.free_killed(
-            ScopeGuard::into_inner(unlinked),
-            (word.cell(), cell),
-            killed,
-            keep,
-        );
+        self.free_killed(ScopeGuard::into_inner(unlinked), first, killed, keep);
         true
     }
 
@@ -250,12 +272,12 @@ impl<L: Layout> Table<L> {
     fn free_killed(
         &self,
         local: &mut Local,
-        (at, cell): (u32, Cell<'_>),
+        CellAt { at, cell }: CellAt<'_>,
         killed: State<L>,
         keep: Head,
     ) {
         let link = cell.link();
-        self.count(local, killed, killed.deadline(link.era()), || cell.key());
+        self.count_end(local, killed, killed.deadline(link.era()), || cell.key());
         cell.set_state(killed.with_tag(DEAD));
         self.give_cell(local, at);
         if link.behind() != keep {
@@ -266,6 +288,7 @@ impl<L: Layout> Table<L> {
     /// Rule 6: `KILLED_* -> DEAD`, and the winner reports.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn report_once(&self, local: &mut Local, cell: Cell<'_>, killed: State<L>) {
+        debug_assert!(killed.is_killed(), "only an end is reported");
         // These are read before the CAS: afterwards the cell may be in another life.
         let deadline = killed.deadline(cell.era());
         let key = cell.key();
@@ -273,12 +296,12 @@ impl<L: Layout> Table<L> {
         // frees its chain may all try. The first one counts the end; the others fail, and count
         // nothing.
         if cell.change(killed, killed.with_tag(DEAD)) {
-            self.count(local, killed, deadline, || key);
+            self.count_end(local, killed, deadline, || key);
         }
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn count(
+    fn count_end(
         &self,
         local: &mut Local,
         killed: State<L>,

@@ -76,8 +76,8 @@ impl FreeCells {
         (cell != NO_CELL).then_some(cell)
     }
 
-    /// The same, or an index that the slab does not have: its check of the bounds then serves for
-    /// both.
+    /// The top cell, or an index that the slab does not have if the stack is empty. So the bounds
+    /// check of the slab also checks for an empty stack.
     #[inline]
     pub(super) fn top(&self) -> u32 {
         self.cells[usize::from(self.top)]
@@ -93,7 +93,11 @@ impl FreeCells {
     /// False if the stack is full: then the caller has to `spill` first.
     #[inline]
     pub(crate) fn push(&mut self, cell: u32) -> bool {
-        self.vacancy().map(|vacancy| vacancy.fill(cell)).is_some()
+        let Some(vacancy) = self.vacancy() else {
+            return false;
+        };
+        vacancy.fill(cell);
+        true
     }
 
     /// The element for one more cell, unless the stack is full.
@@ -170,10 +174,9 @@ impl Counters {
     /// Grants less ends. Below 0 for a thread that ends leases which were granted to others.
     #[inline]
     pub(crate) fn leases(&self) -> i64 {
-        let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        load(&self.granted)
-            .wrapping_sub(load(&self.ended))
-            .cast_signed()
+        let granted = self.granted.load(Ordering::Relaxed);
+        let ended = self.ended.load(Ordering::Relaxed);
+        granted.wrapping_sub(ended).cast_signed()
     }
 
     #[inline]
@@ -431,9 +434,7 @@ impl Local {
             wants_block: false,
         }
     }
-}
 
-impl Local {
     /// Takes a slot from the loan, for a lease that is about to be granted.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn take_slot(&self) -> bool {
@@ -442,7 +443,10 @@ impl Local {
         if accounted > self.counters.leases() {
             return true;
         }
-        let taken = (self.counters.loan).change(|word| (word > 1).then(|| word - 1));
+        let taken = self
+            .counters
+            .loan
+            .change(|word| (word > 1).then(|| word - 1));
         if taken {
             self.accounted.set(accounted + 1);
         }
@@ -456,8 +460,11 @@ impl Local {
         let Ok(spare) = u64::try_from(self.accounted.get() - leases) else {
             return false;
         };
-        let fits = |word: u64| (word > 0 && word + spare <= 1 + MOST).then_some(word + spare);
-        let returned = spare == 0 || self.counters.loan.change(fits);
+        let returned = spare == 0
+            || self.counters.loan.change(|word| {
+                let fits = word > 0 && word + spare <= 1 + MOST;
+                fits.then_some(word + spare)
+            });
         if returned {
             self.accounted.set(leases);
         }
@@ -489,5 +496,14 @@ impl Notes {
             head: AtomicUsize::new(0),
             list: Mutex::new(vec![]),
         }
+    }
+
+    /// The key that was put into the ring when `tail` had that value.
+    #[inline]
+    pub(super) fn key_at(&self, at: usize) -> Key {
+        let [low, high, _] = &self.ring[at % RING];
+        let low = low.load(Ordering::Relaxed);
+        let high = high.load(Ordering::Relaxed);
+        Key::from_raw(u128::from(high) << 64 | u128::from(low))
     }
 }

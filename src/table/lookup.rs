@@ -59,7 +59,7 @@ impl NotFound {
         }
     }
 
-    /// The same for a lease that the key's queue does not hold either.
+    /// The reason why neither the table nor the key's queue has a live lease with that token.
     pub(crate) fn over(self, token: Token) -> Ended {
         if token > self.newest {
             Ended::NeverGranted
@@ -78,7 +78,7 @@ pub(crate) struct Collected {
 }
 
 impl Collected {
-    fn truncate(&mut self, (leases, marked): (usize, usize)) {
+    fn truncate(&mut self, leases: usize, marked: usize) {
         self.leases.truncate(leases);
         self.marked.truncate(marked);
     }
@@ -144,7 +144,8 @@ impl<L: Layout> Table<L> {
     pub(super) fn find_fast<'t, 'a>(
         &'t self,
         array: &'a Array,
-        (key, hash): (Key, u64),
+        key: Key,
+        hash: u64,
         few: usize,
     ) -> Option<Candidate<'t, 'a, L>> {
         let bucket = array.bucket(hash);
@@ -155,7 +156,7 @@ impl<L: Layout> Table<L> {
         self.find_fast_in(bucket, word, key, few)
     }
 
-    /// The same in the chain of a `NORMAL` word.
+    /// The walk of [`find_fast`](Self::find_fast), in the chain of a `NORMAL` word.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn find_fast_in<'t, 'a>(
         &'t self,
@@ -164,6 +165,7 @@ impl<L: Layout> Table<L> {
         key: Key,
         few: usize,
     ) -> Option<Candidate<'t, 'a, L>> {
+        debug_assert!(word.is_normal(), "the caller has checked the flag");
         let mut at = word.cell();
         for _ in 0..few {
             // The null cell, at the end of the chain, is never held.
@@ -195,7 +197,7 @@ impl<L: Layout> Table<L> {
         few: usize,
         is_live: impl Fn(Tick) -> bool,
     ) -> Option<Contents> {
-        let candidate = self.find_fast(&local.array, (key, hash), few)?;
+        let candidate = self.find_fast(&local.array, key, hash, few)?;
         candidate
             .only_lease(key)
             .filter(|found| is_live(found.deadline))
@@ -208,13 +210,12 @@ impl<L: Layout> Table<L> {
         key: Key,
         hash: u64,
     ) -> Result<Found<L>, NotFound> {
-        self.find_where(local, (key, hash), |_| true)
+        self.find_where(local, key, hash, |_| true)
     }
 
     /// The lease that `name` names, even if its deadline has passed.
     pub(crate) fn find_named(&self, local: &mut Local, name: &Name) -> Result<Found<L>, NotFound> {
-        let is_named = |lease: &Contents| lease.token == name.token && name.fits_plain();
-        self.find_where(local, (name.key, name.hash), is_named)
+        self.find_where(local, name.key, name.hash, |lease| name.refers_to(lease))
     }
 
     /// The newest lease of the key that is `meant`, even if its deadline has passed.
@@ -222,18 +223,19 @@ impl<L: Layout> Table<L> {
     pub(super) fn find_where(
         &self,
         local: &mut Local,
-        (key, hash): (Key, u64),
+        key: Key,
+        hash: u64,
         meant: impl Fn(&Contents) -> bool,
     ) -> Result<Found<L>, NotFound> {
-        self.scan(local, (key, hash), |(), found| meant(&found.contents))
-            .1
+        let ((), found) = self.scan(local, key, hash, |(), found| meant(&found.contents));
+        found
     }
 
     /// All leases of the key, even if their deadlines have passed, in the order of their tokens;
     /// and whether the key has a mark.
     pub(crate) fn all_of(&self, local: &mut Local, key: Key, hash: u64) -> (Vec<Found<L>>, bool) {
         loop {
-            let (mut all, end) = self.scan(local, (key, hash), |all: &mut Vec<Found<L>>, found| {
+            let (mut all, end) = self.scan(local, key, hash, |all: &mut Vec<Found<L>>, found| {
                 all.push(*found);
                 false
             });
@@ -254,11 +256,11 @@ impl<L: Layout> Table<L> {
     ///
     /// An exclusive lease is the only one of its key.
     fn is_still_held(&self, at: u32, seen: State<L>) -> bool {
-        let same = |state: State<L>| state.life() == seen.life() && state.kind() == seen.kind();
-        seen.kind() == EXCLUSIVE || {
-            let state = self.cell(at).state_in_order::<L>();
-            state.is_lease() && same(state)
+        if seen.kind() == EXCLUSIVE {
+            return true;
         }
+        let state = self.cell(at).state_in_order::<L>();
+        state.is_lease() && state.life() == seen.life() && state.kind() == seen.kind()
     }
 
     /// Calls `take` on the leases of the key, from the newest on, until it returns true for one.
@@ -269,7 +271,8 @@ impl<L: Layout> Table<L> {
     fn scan<G: Default>(
         &self,
         local: &mut Local,
-        (key, hash): (Key, u64),
+        key: Key,
+        hash: u64,
         take: impl Fn(&mut G, &Found<L>) -> bool,
     ) -> (G, Result<Found<L>, NotFound>) {
         'again: loop {
@@ -327,7 +330,7 @@ impl<L: Layout> Table<L> {
     pub(crate) fn collect(&self, local: &mut Local, class: usize, bits: u32, into: &mut Collected) {
         let class_mask = (1 << bits) - 1;
         'again: loop {
-            into.truncate((0, 0));
+            into.truncate(0, 0);
             let buckets = local.array.len();
             let mut index = class & (buckets - 1);
             while index < buckets {
@@ -338,19 +341,21 @@ impl<L: Layout> Table<L> {
                 index += 1 << bits;
             }
             // In a smaller one, a bucket is several classes.
-            let of_class = |key| self.hash(key) as usize & class_mask == class;
-            into.leases.retain(|lease| of_class(lease.key));
-            into.marked.retain(|&key| of_class(key));
+            into.leases
+                .retain(|lease| self.hash(lease.key) as usize & class_mask == class);
+            into.marked
+                .retain(|&key| self.hash(key) as usize & class_mask == class);
             return;
         }
     }
 
     /// Appends a snapshot of one bucket; false if the thread's array is no longer the newest.
     fn collect_bucket(&self, local: &mut Local, index: usize, into: &mut Collected) -> bool {
-        let start = (into.leases.len(), into.marked.len());
+        let leases_before = into.leases.len();
+        let marked_before = into.marked.len();
         let mut shared = vec![];
         'again: loop {
-            into.truncate(start);
+            into.truncate(leases_before, marked_before);
             shared.clear();
             let bucket = local.array.at(index);
             let word = bucket.load::<L>();
@@ -380,12 +385,11 @@ impl<L: Layout> Table<L> {
                     continue 'again;
                 }
             }
-            let are_held = || {
-                shared
+            if bucket.load_in_order::<L>() == word
+                && shared
                     .iter()
                     .all(|&(at, state)| self.is_still_held(at, state))
-            };
-            if bucket.load_in_order::<L>() == word && are_held() {
+            {
                 return true;
             }
         }

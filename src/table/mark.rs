@@ -39,6 +39,7 @@
 
 use scopeguard::{ScopeGuard, guard};
 
+use super::array::Bucket;
 use super::ask::Ask;
 use super::bucket::Head;
 use super::cell::{DEAD, EXCLUSIVE, KILLED_EXPIRED, MARK, State};
@@ -74,7 +75,7 @@ impl<L: Layout> Table<L> {
     /// Puts the mark if the key has a live lease. The caller holds the queue's lock, and the key
     /// has no mark.
     pub(crate) fn put_mark(&self, local: &mut Local, key: Key, hash: u64) -> Marked {
-        let Some(new) = local.free.pop().or_else(|| self.cell_for_grant(local)) else {
+        let Some(new) = self.take_cell(local) else {
             return Marked::Full;
         };
         loop {
@@ -136,7 +137,7 @@ impl<L: Layout> Table<L> {
     /// One CAS on the bucket, as by [`issue`](Self::issue), but no token. `Ended` if the mark is
     /// set: the queue has to act. `Yes` if the key has a lease after all; then there is no mark.
     pub(crate) fn put_lone_mark(&self, local: &mut Local, ask: &Ask) -> Marked {
-        let Some(new) = local.free.pop().or_else(|| self.cell_for_grant(local)) else {
+        let Some(new) = self.take_cell(local) else {
             return Marked::Full;
         };
         loop {
@@ -171,7 +172,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Whether a chain from `first` on has too many dead cells (rule 12).
-    fn is_crowded(&self, bucket: super::array::Bucket<'_>, first: u32) -> bool {
+    fn is_crowded(&self, bucket: Bucket<'_>, first: u32) -> bool {
         let word = bucket.load::<L>();
         let mut kept = 0;
         let mut dead = 0;
@@ -247,7 +248,8 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// The same after a lease of the key has been given a weaker mode.
+    /// Called after a lease of the key has been given a weaker mode. If the key has a mark, its
+    /// queue is notified when the operation is over.
     pub(super) fn note_weaker(&self, local: &mut Local, key: Key, hash: u64) {
         if self.find_mark(local, key, hash).is_some() {
             local.add_due(Due::KeyQueue { key, hash });
@@ -271,7 +273,7 @@ impl<L: Layout> Table<L> {
         (cell.state::<L>().tag() == MARK && cell.key() == key).then(|| (word, cell.next()))
     }
 
-    /// The same word if the chain is the key's mark and a few dead cells.
+    /// The word of the key's bucket, if the chain is the key's mark and a few dead cells.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn only_mark(&self, local: &Local, key: Key, hash: u64) -> Option<BucketWord<L>> {
         // The lease that the first waiter has found is usually one of these.
@@ -310,10 +312,13 @@ impl<L: Layout> Table<L> {
         let array = &*local.array;
         let bucket = array.bucket(ask.hash);
         loop {
-            let word = Some(bucket.load::<L>()).filter(|word| word.is_normal())?;
+            let word = bucket.load::<L>();
+            if !word.is_normal() {
+                return None;
+            }
             let version = word.version() + 1;
             // Rule N: after the load of the bucket.
-            let token = self.admit(local, (ask, checks), (version, array.base + version))?;
+            let token = self.admit(local, ask, checks, version, array.base + version)?;
             // Publishes the token, as in `issue`. It races with the other lanes, and with a sweep
             // that has closed the gate.
             if bucket.change(word, BucketWord::<L>::new(version, word.head())) {
@@ -330,8 +335,7 @@ impl<L: Layout> Table<L> {
     pub(crate) fn issue(&self, local: &mut Local, ask: &Ask, mark: bool) -> Result<Token, Refused> {
         debug_assert!(ask.admitted, "only a queue holds leases of its own");
         let new = if mark {
-            let free = local.free.pop().or_else(|| self.cell_for_grant(local));
-            free.ok_or(Refused::NoCell)?
+            self.take_cell(local).ok_or(Refused::NoCell)?
         } else {
             0
         };
@@ -367,13 +371,15 @@ impl<L: Layout> Table<L> {
 
     /// The error for a lease that neither the table nor a queue holds.
     pub(crate) fn over(&self, local: &mut Local, name: &super::Name) -> super::Ended {
-        let found = self.find_where(local, (name.key, name.hash), |_| false);
-        found.map_or_else(|gone| gone.over(name.token), |_| super::Ended::Expired)
+        match self.find_where(local, name.key, name.hash, |_| false) {
+            Ok(_) => super::Ended::Expired,
+            Err(gone) => gone.over(name.token),
+        }
     }
 
     /// The key's mark, if its bucket has one.
     fn find_mark(&self, local: &mut Local, key: Key, hash: u64) -> Option<Mark<L>> {
-        self.find_for_queue(local, (key, hash), State::is_mark)
+        self.find_for_queue(local, key, hash, State::is_mark)
     }
 
     /// The key's mark, or a session's lease of the key, whichever is `meant`. The bucket's word is
@@ -381,7 +387,8 @@ impl<L: Layout> Table<L> {
     pub(super) fn find_for_queue(
         &self,
         local: &mut Local,
-        (key, hash): (Key, u64),
+        key: Key,
+        hash: u64,
         meant: impl Fn(State<L>) -> bool,
     ) -> Option<Mark<L>> {
         'again: loop {

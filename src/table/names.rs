@@ -69,7 +69,7 @@ impl<L: Layout> Table<L> {
     /// the table yet.
     pub(crate) fn with_names(mut self, introspection: bool) -> Self {
         let is_needed = introspection || self.routes.as_ref().is_some_and(Routes::has_ranges);
-        self.names = is_needed.then(|| {
+        *self.names = is_needed.then(|| {
             Box::new(Names {
                 labels: Labels::new(),
                 pins: Pins::new(),
@@ -129,16 +129,25 @@ impl<L: Layout> Table<L> {
         Some(names.labels.time(cell)).filter(|&time| time != UNKNOWN_TIME)
     }
 
-    /// The same for the report of its end, in a build that makes such reports.
+    /// When the lease in that cell was granted, in a build that reports this at its end.
     #[inline]
     pub(super) fn granted_for_report(&self, cell: u32) -> Option<Timestamp> {
-        REPORTS_ENDS.then(|| self.granted_in(cell))?
+        if REPORTS_ENDS {
+            self.granted_in(cell)
+        } else {
+            None
+        }
     }
 
     /// When the table's lease with that key and token was granted, if that is known.
     pub(crate) fn granted_at(&self, key: Key, token: Token) -> Option<Timestamp> {
-        let time = |at| (self.cell(at).token() == token).then(|| self.granted_in(at));
-        self.labels_all().then(|| self.read_cell(key, time))??
+        if !self.labels_all() {
+            return None;
+        }
+        self.read_cell(key, |at| {
+            let is_meant = self.cell(at).token() == token;
+            is_meant.then(|| self.granted_in(at))
+        })?
     }
 
     /// Labels a private cell of the key. False if the key needs a name and has none, or the name
@@ -158,21 +167,20 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// The same with the name that the key has already, and that time.
+    /// [Labels](Self::label) a private cell with the name that the key has already, and that time.
     #[inline(never)]
     pub(super) fn label_slow(&self, local: &Local, at: u32, key: Key, time: Timestamp) -> bool {
         let Some(names) = self.names_of(key) else {
             return true;
         };
-        let write = |name: &[u8]| {
+        let written = self.with_name(key, |name| {
             if !Labels::<L>::fits(name) {
                 // Only the pins have these bytes. No check may drop them before the cell is linked.
                 local.last_pin.replace(self.pin(key, Some(name)));
             }
             names.labels.write(at, Some(name), time)
-        };
-        let nameless = || !self.needs_name(key) && names.labels.write(at, None, time);
-        self.with_name(key, write).unwrap_or_else(nameless)
+        });
+        written.unwrap_or_else(|| !self.needs_name(key) && names.labels.write(at, None, time))
     }
 
     /// Gives the private copy of a lease the time of a new grant.
@@ -213,10 +221,10 @@ impl<L: Layout> Table<L> {
                 match newest.bucket(hash).load::<L>().flag() {
                     // A lease that lasts throughout this call is still in the parent, frozen or
                     // not.
-                    UNINIT => self.read_chain(&*newest.parent.load()?, (key, hash), &mut read),
+                    UNINIT => self.read_chain(&*newest.parent.load()?, key, hash, &mut read),
                     // There is a newer array.
                     FROZEN => None,
-                    _ => self.read_chain(newest, (key, hash), &mut read),
+                    _ => self.read_chain(newest, key, hash, &mut read),
                 }
             });
             if let Some(found) = found {
@@ -225,12 +233,14 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// The same in one array. `None` if the bucket has changed.
+    /// Runs `read` on the cells of the key in one array, until it has an answer. `None` if the
+    /// bucket has changed.
     #[expect(clippy::option_option, reason = "the inner one is that of `read`")]
     fn read_chain<R>(
         &self,
         array: &Array,
-        (key, hash): (Key, u64),
+        key: Key,
+        hash: u64,
         read: &mut impl FnMut(u32) -> Option<R>,
     ) -> Option<Option<R>> {
         let bucket = array.bucket(hash);
@@ -247,7 +257,7 @@ impl<L: Layout> Table<L> {
                 found = read(at);
             }
             at = cell.next();
-            steps = steps + 1;
+            steps += 1;
             if steps % WALK_CHECK == 0 && bucket.load::<L>() != word {
                 return None;
             }
@@ -267,21 +277,24 @@ impl<L: Layout> Table<L> {
         let mut buffer = labels::EMPTY;
         match self.stored(names, key, &mut buffer) {
             Some(Stored::Here(length)) => Some(f(&buffer[..length])),
-            Some(Stored::TooLong) | None => Some(f(&names.pins.get(key)?.0)),
+            Some(Stored::TooLong) | None => Some(f(&names.pins.get(key)?.bytes)),
         }
     }
 
-    /// The same for a grant: `None` also while two names have that key.
+    /// Runs `f` on the key's name, for a grant. `None` if it has no name, or while two names have
+    /// that key.
     pub(super) fn with_only_name<R>(&self, key: Key, f: impl FnOnce(&[u8]) -> R) -> Option<R> {
         let names = self.names_of(key)?;
         let mut buffer = labels::EMPTY;
         match (self.stored(names, key, &mut buffer), names.pins.get(key)) {
-            (_, Some((_, true))) => None,
+            (_, Some(pinned)) if pinned.has_collision => None,
             (Some(Stored::Here(length)), pinned) => {
                 let name = &buffer[..length];
-                pinned.is_none_or(|pin| *pin.0 == *name).then(|| f(name))
+                pinned
+                    .is_none_or(|pin| *pin.bytes == *name)
+                    .then(|| f(name))
             }
-            (_, pinned) => Some(f(&pinned?.0)),
+            (_, pinned) => Some(f(&pinned?.bytes)),
         }
     }
 
@@ -297,41 +310,43 @@ impl<L: Layout> Table<L> {
         let mut buffer = labels::EMPTY;
         match names.labels.read(at, &mut buffer)? {
             Stored::Here(length) => Some(f(&buffer[..length])),
-            Stored::TooLong => Some(f(&names.pins.get(key)?.0)),
+            Stored::TooLong => Some(f(&names.pins.get(key)?.bytes)),
         }
     }
 
     /// The key's name for people, if the table keeps all names.
     pub(crate) fn shown_name(&self, key: Key) -> Option<Arc<str>> {
-        let text = |name: &[u8]| String::from_utf8_lossy(name).into();
-        self.labels_all().then(|| self.with_name(key, text))?
+        if !self.labels_all() {
+            return None;
+        }
+        self.with_name(key, |name| String::from_utf8_lossy(name).into())
     }
 
     /// Keeps the key's name as long as the result lives: these `bytes`, or else the name that it
     /// has now.
     pub(crate) fn pin(&self, key: Key, bytes: Option<&[u8]>) -> Option<Pin> {
-        let names = self.names_of(key)?;
-        let pin = |name: &[u8]| {
-            let stays = !Labels::<L>::fits(name);
-            Pin::new(
-                names
-                    .pins
-                    .pin(key, (&name, stays), |key| self.has_cell(key)),
-            )
-        };
+        let pins = &self.names_of(key)?.pins;
         match bytes {
-            Some(bytes) => Some(pin(bytes)),
-            None => self.with_name(key, pin),
+            Some(bytes) => Some(self.pin_copy(pins, key, bytes)),
+            None => self.with_name(key, |name| self.pin_copy(pins, key, name)),
         }
     }
 
-    /// The same for a name that the caller shares.
-    pub(crate) fn hold_name(&self, key: Key, name: &Arc<[u8]>) -> Option<Held> {
-        let pins = &self.names_of(key)?.pins;
-        let stays = !Labels::<L>::fits(name);
-        Some(pins.pin(key, (name, stays), |key| self.has_cell(key)))
+    /// Pins that name, and copies its bytes if the key has none yet.
+    fn pin_copy(&self, pins: &Pins, key: Key, name: &[u8]) -> Pin {
+        let is_long = !Labels::<L>::fits(name);
+        Pin::new(pins.pin(key, &name, is_long, &|key| self.has_cell(key)))
     }
 
+    /// Keeps the key's name as long as the result lives. It shares the caller's bytes, and copies
+    /// none.
+    pub(crate) fn hold_name(&self, key: Key, name: &Arc<[u8]>) -> Option<Held> {
+        let pins = &self.names_of(key)?.pins;
+        let is_long = !Labels::<L>::fits(name);
+        Some(pins.pin(key, name, is_long, &|key| self.has_cell(key)))
+    }
+
+    #[inline(never)]
     fn has_cell(&self, key: Key) -> bool {
         self.read_cell(key, |_| Some(())).is_some()
     }
@@ -348,7 +363,7 @@ impl<L: Layout> Table<L> {
     /// holder's call.
     #[inline]
     pub(crate) fn keep_name_of_lost(&self, key: Key) {
-        if let Some(names) = &self.names {
+        if let Some(names) = &*self.names {
             self.keep_name_of_lost_slow(names, key);
         }
     }
@@ -359,7 +374,7 @@ impl<L: Layout> Table<L> {
         // A longer name outlasts its cell anyway, and so does that of an exported lease.
         if self.needs_name(key)
             && let Some(Stored::Here(length)) = self.stored(names, key, &mut buffer)
-            && !self.router().is_some_and(|router| router.is_exported(key))
+            && !self.is_exported(key)
         {
             names.pins.keep_lost(key, &buffer[..length]);
         }
@@ -373,7 +388,7 @@ impl<L: Layout> Table<L> {
     /// Asks for a check of all pinned names, if most are not in use: the table has only `leases`
     /// leases.
     pub(crate) fn begin_names_trim(&self, leases: usize) {
-        if let Some(names) = &self.names {
+        if let Some(names) = &*self.names {
             names.pins.begin_trim(leases);
         }
     }
@@ -385,8 +400,8 @@ impl<L: Layout> Table<L> {
 
     /// Does a share of the checks that are due at that tick.
     pub(crate) fn trim_names(&self, tick: Tick) {
-        if let Some(names) = &self.names {
-            names.pins.trim(tick, |key| self.has_cell(key));
+        if let Some(names) = &*self.names {
+            names.pins.trim(tick, &|key| self.has_cell(key));
         }
     }
 

@@ -74,11 +74,18 @@ struct Name {
 #[derive(Clone, Debug)]
 pub(crate) struct Pin(Arc<Held>);
 
-/// The same without an allocation. A clone takes a lock.
+/// Keeps the name of a key like a [`Pin`], but without an allocation. A clone takes a lock.
 pub(crate) struct Held {
     stripe: Shared,
     key: Key,
     is_collision: bool,
+}
+
+/// The name that the pins have for a key.
+pub(super) struct PinnedName {
+    pub(super) bytes: Arc<[u8]>,
+    /// The key has a pin for other bytes too.
+    pub(super) has_collision: bool,
 }
 
 impl Pin {
@@ -93,7 +100,7 @@ impl Pin {
 
 impl Clone for Held {
     fn clone(&self) -> Self {
-        self.stripe.lock().change(self.key, |name| {
+        self.stripe.lock().change_slow(self.key, &|name| {
             name.pins += 1;
             name.collisions += u32::from(self.is_collision);
         });
@@ -121,8 +128,12 @@ impl fmt::Debug for Held {
 
 impl Pins {
     pub(super) fn new() -> Self {
+        let mut stripes = vec![];
+        while stripes.len() < STRIPES {
+            stripes.push(Shared::default());
+        }
         Self {
-            stripes: (0..STRIPES).map(|_| Shared::default()).collect(),
+            stripes: stripes.into(),
             first_kept: AtomicU64::new(Tick::ENDLESS.0),
             trimming: Round::default(),
         }
@@ -132,11 +143,14 @@ impl Pins {
         &self.stripes[key.hashed_slot(STRIPES as u32) as usize]
     }
 
-    /// The key's name, and whether it has a pin for other bytes too.
-    pub(super) fn get(&self, key: Key) -> Option<(Arc<[u8]>, bool)> {
+    /// The key's name, if it is kept here.
+    pub(super) fn get(&self, key: Key) -> Option<PinnedName> {
         let stripe = self.stripe(key).lock();
         let name = stripe.by_key.get(&key)?;
-        Some((Arc::clone(&name.bytes), name.collisions > 0))
+        Some(PinnedName {
+            bytes: Arc::clone(&name.bytes),
+            has_collision: name.collisions > 0,
+        })
     }
 
     /// Pins the key's name, which is `bytes` if it has none yet. One that `is_long` also stays
@@ -144,8 +158,9 @@ impl Pins {
     pub(super) fn pin(
         &self,
         key: Key,
-        (bytes, is_long): (&(impl AsRef<[u8]> + Clone + Into<Arc<[u8]>>), bool),
-        has_cell: impl Fn(Key) -> bool,
+        bytes: &(impl AsRef<[u8]> + Clone + Into<Arc<[u8]>>),
+        is_long: bool,
+        has_cell: &dyn Fn(Key) -> bool,
     ) -> Held {
         let shared = self.stripe(key);
         let mut stripe = shared.lock();
@@ -178,9 +193,10 @@ impl Pins {
         if stripe.lost.len() == LOST
             && let Some(oldest) = stripe.lost.pop_front()
         {
-            stripe.change(oldest, |name| name.pins -= 1);
+            stripe.change_slow(oldest, &|name| name.pins -= 1);
         }
         stripe.lost.push_back(key);
+        debug_assert!(stripe.lost.len() <= LOST, "lost names are bounded");
     }
 
     /// Keeps a pinned name until that tick. True if [`next_due`](Self::next_due) has become
@@ -193,8 +209,11 @@ impl Pins {
         };
         let is_new = name.kept_until == Tick::ZERO;
         name.kept_until = name.kept_until.max(tick);
-        stripe.kept.extend(is_new.then_some(Reverse((tick, key))));
-        is_new && Tick(self.first_kept.fetch_min(tick.0, Ordering::Relaxed)) > tick
+        if !is_new {
+            return false;
+        }
+        stripe.kept.push(Reverse((tick, key)));
+        Tick(self.first_kept.fetch_min(tick.0, Ordering::Relaxed)) > tick
     }
 
     /// Asks for a check of all long names, if most are not in use: the table has only `leases`
@@ -212,20 +231,23 @@ impl Pins {
 
     /// The tick at which [`trim`](Self::trim) next has something to do.
     pub(super) fn next_due(&self) -> Option<Tick> {
-        let at_once = self.trimming.is_under_way().then_some(Tick::ZERO);
-        at_once.or(Some(Tick(self.first_kept.load(Ordering::Relaxed)))
-            .filter(|&tick| tick < Tick::ENDLESS))
+        let is_trimming = self.trimming.is_under_way();
+        let first_kept = Tick(self.first_kept.load(Ordering::Relaxed));
+        if is_trimming {
+            return Some(Tick::ZERO);
+        }
+        (first_kept < Tick::ENDLESS).then_some(first_kept)
     }
 
     /// Does a share of the checks that are due at `current_tick`.
-    pub(super) fn trim(&self, current_tick: Tick, has_cell: impl Fn(Key) -> bool) {
+    pub(super) fn trim(&self, current_tick: Tick, has_cell: &dyn Fn(Key) -> bool) {
         if Tick(self.first_kept.load(Ordering::Relaxed)) <= current_tick {
             // Races with `keep_until`. If that has a stripe first, its tick is read there. If not,
             // it comes after this.
             self.first_kept.store(Tick::ENDLESS.0, Ordering::Relaxed);
             for stripe in &self.stripes {
                 let mut stripe = stripe.lock();
-                stripe.drop_kept(current_tick, &has_cell);
+                stripe.drop_kept(current_tick, has_cell);
                 if let Some(&Reverse((tick, _))) = stripe.kept.peek() {
                     self.first_kept.fetch_min(tick.0, Ordering::Relaxed);
                 }
@@ -234,7 +256,7 @@ impl Pins {
         self.trimming.step(|at| {
             let mut stripe = self.stripes[at].lock();
             let checked = stripe.long.len();
-            stripe.check_long(checked, &has_cell);
+            stripe.check_long(checked, has_cell);
             checked
         });
     }
@@ -244,6 +266,14 @@ impl Pins {
             .iter()
             .map(|stripe| stripe.lock().by_key.len())
             .sum()
+    }
+}
+
+impl Name {
+    /// Whether a pin or a tick keeps it.
+    #[inline]
+    fn is_held(&self) -> bool {
+        self.pins > 0 || self.kept_until > Tick::ZERO
     }
 }
 
@@ -264,24 +294,31 @@ impl Stripe {
         if let Entry::Occupied(mut entry) = self.by_key.entry(key) {
             let name = entry.get_mut();
             change(name);
-            if name.pins == 0 && name.kept_until == Tick::ZERO && !name.is_long {
+            debug_assert!(name.collisions <= name.pins, "each collision is a pin");
+            if !name.is_held() && !name.is_long {
                 entry.remove();
                 shrink(&mut self.by_key);
             }
         }
     }
 
+    /// One copy of [`change`](Self::change) for all callers that are not hot.
+    #[inline(never)]
+    fn change_slow(&mut self, key: Key, change: &dyn Fn(&mut Name)) {
+        self.change(key, change);
+    }
+
     /// Drops the oldest long names, if they are not in use.
-    fn check_long(&mut self, count: usize, has_cell: impl Fn(Key) -> bool) {
+    #[inline(never)]
+    fn check_long(&mut self, count: usize, has_cell: &dyn Fn(Key) -> bool) {
         for _ in 0..count {
             let Some(key) = self.long.pop_front() else {
                 break;
             };
-            let is_held = |name: &Name| name.pins > 0 || name.kept_until > Tick::ZERO;
-            if self.by_key.get(&key).is_some_and(is_held) || has_cell(key) {
+            if self.by_key.get(&key).is_some_and(Name::is_held) || has_cell(key) {
                 self.long.push_back(key);
             } else {
-                self.change(key, |name| name.is_long = false);
+                self.change_slow(key, &|name| name.is_long = false);
             }
         }
         if let Some(capacity) = shrinks(self.long.len(), self.long.capacity()) {
@@ -290,16 +327,16 @@ impl Stripe {
     }
 
     /// Expires some of the names that were kept until `tick` or earlier.
-    fn drop_kept(&mut self, tick: Tick, has_cell: impl Fn(Key) -> bool) {
+    fn drop_kept(&mut self, tick: Tick, has_cell: &dyn Fn(Key) -> bool) {
         for _ in 0..Round::STEP / STRIPES {
-            let Some(&Reverse((_, key))) = self.kept.peek().filter(|entry| entry.0.0 <= tick)
-            else {
-                break;
+            let key = match self.kept.peek() {
+                Some(&Reverse((until, key))) if until <= tick => key,
+                _ => break,
             };
             self.kept.pop();
             match self.by_key.get(&key).map(|name| name.kept_until) {
                 Some(later) if later > tick => self.kept.push(Reverse((later, key))),
-                _ => self.change(key, |name| {
+                _ => self.change_slow(key, &|name| {
                     name.kept_until = Tick::ZERO;
                     name.is_long = name.is_long && (name.pins > 0 || has_cell(key));
                 }),

@@ -33,7 +33,9 @@ impl<L: Layout> Table<L> {
             }
             // Publishes the counter, and decides against a grant as the CAS in `raise` does.
             if let Some(version) = self.version_with_token(local, word, ask)?
-                && (local.array.bucket(ask.hash))
+                && local
+                    .array
+                    .bucket(ask.hash)
                     .change(word, BucketWord::<L>::new(version, word.head()))
             {
                 return Ok(local.array.base + version);

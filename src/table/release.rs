@@ -14,7 +14,9 @@
 
 use scopeguard::{ScopeGuard, guard};
 
-use super::cell::{Cell, Contents, DEAD, KILLED_EXPIRED, KILLED_RELEASED, KILLED_TAKEN, State};
+use super::cell::{
+    Cell, CellAt, Contents, DEAD, KILLED_EXPIRED, KILLED_RELEASED, KILLED_TAKEN, State,
+};
 use super::layout::Layout;
 use super::local::Local;
 use super::{BucketWord, Handle, Head, LeaseEnd, Name, Table};
@@ -68,10 +70,13 @@ impl<L: Layout> Table<L> {
         name: &Name,
         is_live: impl Fn(Tick) -> bool,
     ) -> bool {
-        let Some(candidate) = self.find_fast(&local.array, (name.key, name.hash), 1) else {
+        let Some(candidate) = self.find_fast(&local.array, name.key, name.hash, 1) else {
             return false;
         };
-        let found = (candidate.word.cell(), candidate.cell);
+        let found = CellAt {
+            at: candidate.word.cell(),
+            cell: candidate.cell,
+        };
         let state = candidate.state;
         let lease = candidate.cell.contents(state);
         // Publishes the end. If a renewal, a freeze or another end comes first, this fails, and
@@ -79,7 +84,7 @@ impl<L: Layout> Table<L> {
         lease.token == name.token
             && candidate.is_current()
             && is_live(lease.deadline)
-            && self.kill_seen(local, name.hash, found, state, &lease, KILLED_RELEASED)
+            && self.kill_seen_slow(local, name.hash, found, state, &lease, KILLED_RELEASED)
     }
 
     /// One CAS from the word that the grant published to the same version with the chain behind the
@@ -149,13 +154,24 @@ impl<L: Layout> Table<L> {
         let hash = self.hash(lease.key);
         // Rule D. The two words of a handle may be of different copies, so the state alone does not
         // name the lease. No two leases of a bucket have one token.
-        word.is_normal()
+        let is_releasable = word.is_normal()
             && cell.state_in_order::<L>() == state
             && lease.token == token
             && is_live(lease.deadline)
-            && local.array.index(hash) == local.array.index(handle.hash())
-            && self.release_seen(local, (hash, word), (handle.cell(), cell), state, &lease)
-                == Some(Ok(()))
+            && local.array.index(hash) == local.array.index(handle.hash());
+        if !is_releasable {
+            return false;
+        }
+        let found = CellAt {
+            at: handle.cell(),
+            cell,
+        };
+        if word.cell() != found.at {
+            // Rule E: one CAS on the bucket can't unlink a deeper cell, so it is killed as
+            // released. Races with a renewal, a freeze and other ends.
+            return self.kill_seen(local, hash, found, state, &lease, KILLED_RELEASED);
+        }
+        self.release_first(local, hash, word, found, state, &lease) == Some(Ok(()))
     }
 
     /// Rule 2: releases through a handle, wherever the lease is.
@@ -182,32 +198,38 @@ impl<L: Layout> Table<L> {
             {
                 return self.release_by_key(local, name);
             }
-            let found = (handle.cell(), cell);
+            let found = CellAt {
+                at: handle.cell(),
+                cell,
+            };
             let lease = cell.contents_of(name.key, state);
             // If another operation has come first, the next round finds out which.
-            if let Some(done) = self.release_seen(local, (name.hash, word), found, state, &lease) {
+            if word.cell() != found.at {
+                // Rule E, as in `release_in_place`.
+                if self.kill_seen_slow(local, name.hash, found, state, &lease, KILLED_RELEASED) {
+                    return Ok(());
+                }
+            } else if let Some(done) =
+                self.release_first(local, name.hash, word, found, state, &lease)
+            {
                 return done;
             }
         }
     }
 
-    /// Ends a lease that was held, in that state, after its bucket had the `NORMAL` word. `None` if
-    /// either has changed; then nothing has happened.
+    /// Ends the first lease of a `NORMAL` word. It was held, in that state, after its bucket had
+    /// that word. `None` if the bucket has changed; then nothing has happened.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn release_seen(
+    fn release_first(
         &self,
         local: &mut Local,
-        (hash, word): (u64, BucketWord<L>),
-        (at, cell): (u32, Cell<'_>),
+        hash: u64,
+        word: BucketWord<L>,
+        CellAt { at, cell }: CellAt<'_>,
         state: State<L>,
         lease: &Contents,
     ) -> Option<Result<(), Ended>> {
-        if word.cell() != at {
-            // Rule E: one CAS on the bucket can't unlink a deeper cell, so it is killed as
-            // released. Races with a renewal, a freeze and other ends.
-            let killed = self.kill_seen(local, hash, (at, cell), state, lease, KILLED_RELEASED);
-            return killed.then_some(Ok(()));
-        }
+        debug_assert_eq!(word.cell(), at, "a deeper cell has to be killed");
         let bucket = local.array.bucket(hash);
         let next = cell.behind();
         let keep = self.first_kept(bucket, word, next)?;
@@ -224,7 +246,7 @@ impl<L: Layout> Table<L> {
         let granted = self.granted_for_report(at);
         let note = || LeaseEnd::new(lease, hash, Loss::Released).granted_at(granted);
         let report = |local: &mut Local| {
-            let taken = self.retire(local, (at, cell), state);
+            let taken = self.retire(local, at, cell, state);
             if next != keep {
                 self.free_skipped(local, next.cell(), keep.cell());
             }
@@ -258,7 +280,7 @@ impl<L: Layout> Table<L> {
     /// True if that kill took the lease over for its queue (`KILLED_TAKEN`): then it has not ended,
     /// and is not counted.
     #[inline]
-    fn retire(&self, local: &mut Local, (at, cell): (u32, Cell<'_>), state: State<L>) -> bool {
+    fn retire(&self, local: &mut Local, at: u32, cell: Cell<'_>, state: State<L>) -> bool {
         // Publishes: the cell is dead. A swap, because it races with `take_out`. If that comes
         // first, its tag shows here, and the caller releases the lease in the queue. If this comes
         // first, `take_out` fails.

@@ -17,7 +17,7 @@
 //! A renewal needs no ordering against the wheel: the deadline only moves later, and the wheel
 //! reads it at its visit.
 
-use super::cell::{Cell, Contents, KILLED_EXPIRED, State};
+use super::cell::{Cell, Contents, KILLED_EXPIRED};
 use super::grant::FEW;
 use super::layout::Layout;
 use super::local::Local;
@@ -91,13 +91,9 @@ impl<L: Layout> Table<L> {
             }
             let era = cell.era();
             let old = state.deadline(era);
-            let seen = |state: State<L>| Handle {
-                state: state.0,
-                ..handle
-            };
             // The era was read after the state: it is valid only if the state is unchanged.
             if cell.state::<L>() == state && wanted.is_met_by(old) {
-                return Some((old, seen(state)));
+                return Some((old, handle.with_state(state)));
             }
             // Rule F, in the era that was found (rule H).
             let (tick, deadline) = wanted.ticks();
@@ -111,7 +107,7 @@ impl<L: Layout> Table<L> {
             // fails, and finds the lease live.
             if cell.change(state, renewed) {
                 failpoint!("renew/after");
-                return Some((deadline.max(old), seen(renewed)));
+                return Some((deadline.max(old), handle.with_state(renewed)));
             }
         }
     }
@@ -140,7 +136,7 @@ impl<L: Layout> Table<L> {
         name: &Name,
         wanted: &impl Wanted,
     ) -> Option<Tick> {
-        let candidate = self.find_fast(&local.array, (name.key, name.hash), FEW)?;
+        let candidate = self.find_fast(&local.array, name.key, name.hash, FEW)?;
         let cell = candidate.cell;
         let state = candidate.state;
         let token = cell.token();
@@ -200,10 +196,7 @@ impl<L: Layout> Table<L> {
                     if cell.change(found.state, renewed) {
                         self.note_change(local, name.key);
                         failpoint!("renew/after");
-                        let handle = Handle {
-                            state: renewed.0,
-                            ..found.handle()
-                        };
+                        let handle = found.handle().with_state(renewed);
                         return Ok((deadline.max(old), handle));
                     }
                 }
@@ -245,7 +238,7 @@ impl<L: Layout> Table<L> {
         Some(cell.contents(handle.state::<L>()))
     }
 
-    /// The cell of that lease.
+    /// The cell of the lease, if it is in exactly the state that the handle saw it in.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn unchanged(&self, handle: Handle, key: Key, token: Token) -> Option<Cell<'_>> {
         let cell = self.cell(handle.cell());
@@ -272,13 +265,9 @@ impl<L: Layout> Table<L> {
         failpoint!("renew/before");
         // Publishes the new deadline. It expects the handle's state, so it loses to any kill,
         // freeze or renewal since the handle saw the lease. The caller then takes a slower path.
-        let done = cell.change(state, renewed).then_some((
-            deadline,
-            Handle {
-                state: renewed.0,
-                ..handle
-            },
-        ));
+        let done = cell
+            .change(state, renewed)
+            .then_some((deadline, handle.with_state(renewed)));
         failpoint!("renew/after");
         done
     }
@@ -291,17 +280,13 @@ impl<L: Layout> Table<L> {
         let state = cell.state::<L>();
         let named = cell.is_named(state, handle, name);
         let deadline = state.deadline(cell.era());
-        let seen = Handle {
-            state: state.0,
-            ..handle
-        };
+        let seen = handle.with_state(state);
         (named && cell.state::<L>() == state).then_some((deadline, seen))
     }
 
     /// The lease that `name` names, if it is live at `local.tick`.
     pub(crate) fn validate(&self, local: &mut Local, name: &Name) -> Result<Found<L>, Ended> {
-        let is_named = |lease: &super::Contents| lease.token == name.token && name.fits_plain();
-        self.live_of(local, (name.key, name.hash), is_named)
+        self.live_where(local, name.key, name.hash, |lease| name.refers_to(lease))
             .map_err(|gone| gone.ended(name.token))
     }
 }

@@ -10,7 +10,7 @@
 //! bucket is never below a token that was granted in it. It may be above, since rebuilds, marks and
 //! resizes raise versions too.
 
-use super::array::Array;
+use super::array::{Allowed, Array};
 use super::bucket::{DONE, FROZEN, Head};
 use super::cell::{Cell, Contents};
 use super::grant::{Granted, Refused};
@@ -35,7 +35,8 @@ impl<L: Layout> Table<L> {
     pub(crate) fn with_origin(mut self, origin: Origin) -> Option<Self> {
         self.exact = origin.exact;
         if origin.floor > Token::NONE {
-            let first = Array::first::<L>(self.min_buckets, origin.floor, (MAX_TOKEN, false))?;
+            let first =
+                Array::first::<L>(self.min_buckets, origin.floor, Allowed::UpTo(MAX_TOKEN))?;
             self.current = SharedArc::new(Some(Arc::new(first)));
         }
         Some(self)
@@ -53,8 +54,9 @@ impl<L: Layout> Table<L> {
         hash: u64,
     ) -> Result<Granted, Refused> {
         debug_assert!(super::table_can_hold(contents.mode.get()));
-        let prepare = |cell: Cell<'_>, _, next| (cell.prepare::<L>(contents, next), next);
-        let (new, (state, next)) = self.link_new(local, (contents.key, hash), prepare)?;
+        let (new, (state, next)) = self.link_new(local, contents.key, hash, |cell, _, next| {
+            (cell.prepare::<L>(contents, next), next)
+        })?;
         local.counters.add_grant();
         let handle = Handle::new(hash, Head::over(next, new, hash), state);
         Ok(Granted::new(self.cell(new), handle, contents.token))
@@ -69,8 +71,10 @@ impl<L: Layout> Table<L> {
         key: Key,
         hash: u64,
     ) -> Result<(), Refused> {
-        let prepare = |cell: Cell<'_>, version, next| cell.prepare_mark::<L>(key, version, next);
-        self.link_new(local, (key, hash), prepare).map(drop)
+        self.link_new(local, key, hash, |cell, version, next| {
+            cell.prepare_mark::<L>(key, version, next);
+        })?;
+        Ok(())
     }
 
     /// Takes a cell, fills it in by `prepare` (from the bucket's next version and its chain), and
@@ -78,11 +82,11 @@ impl<L: Layout> Table<L> {
     fn link_new<R>(
         &self,
         local: &mut Local,
-        (key, hash): (Key, u64),
+        key: Key,
+        hash: u64,
         prepare: impl Fn(Cell<'_>, u64, Head) -> R,
     ) -> Result<(u32, R), Refused> {
-        let free = local.free.pop().or_else(|| self.cell_for_grant(local));
-        let new = free.ok_or(Refused::NoCell)?;
+        let new = self.take_cell(local).ok_or(Refused::NoCell)?;
         if !self.label_slow(local, new, key, UNKNOWN_TIME) {
             self.return_unused(local, new);
             return Err(self.unlabelled(key));

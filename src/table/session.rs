@@ -20,7 +20,7 @@
 
 use super::ask::Ask;
 use super::cell::{
-    Cell, DEAD, GUARDED_SESSION, KILLED_RELEASED, MARK, PERMITS_SHIFT, SESSION, Stamp, State,
+    CellAt, DEAD, GUARDED_SESSION, KILLED_RELEASED, MARK, PERMITS_SHIFT, SESSION, Stamp, State,
 };
 use super::grant::Granted;
 use super::layout::Layout;
@@ -77,7 +77,7 @@ pub(crate) struct SessionLease<L: Layout> {
 }
 
 impl Handle {
-    /// The same, of a lease in that mode that lasts as long as a session.
+    /// This handle, for a lease in that mode that lasts as long as a session.
     fn in_session<L: Layout>(self, mode: Mode) -> Self {
         let location = self.location & ((1 << PERMITS_SHIFT) - 1) | mode.kind() << PERMITS_SHIFT;
         let state = self.state::<L>().with_tag(GUARDED_SESSION).0;
@@ -172,7 +172,7 @@ impl<L: Layout> Table<L> {
         }
 
         let state = handle.state::<L>().with_tag(SESSION);
-        self.end_at(local, (handle.cell(), state), word, (key, hash))
+        self.end_at(local, handle.cell(), state, word, key, hash)
     }
 
     #[cold]
@@ -201,7 +201,7 @@ impl<L: Layout> Table<L> {
         hash: u64,
     ) -> Option<SessionLease<L>> {
         loop {
-            let found = self.find_for_queue(local, (key, hash), State::is_in_session)?;
+            let found = self.find_for_queue(local, key, hash, State::is_in_session)?;
             let at = found.at;
             let state = found.state;
             let cell = self.cell(at);
@@ -231,7 +231,7 @@ impl<L: Layout> Table<L> {
         hash: u64,
     ) -> bool {
         let word = local.array.bucket(hash).load_in_order::<L>();
-        self.end_at(local, (lease.at, lease.state), word, (key, hash))
+        self.end_at(local, lease.at, lease.state, word, key, hash)
     }
 
     /// Ends a lease that is linked in the thread's bucket, which had that word a moment ago.
@@ -239,9 +239,11 @@ impl<L: Layout> Table<L> {
     fn end_at(
         &self,
         local: &mut Local,
-        (at, state): (u32, State<L>),
+        at: u32,
+        state: State<L>,
         word: BucketWord<L>,
-        (key, hash): (Key, u64),
+        key: Key,
+        hash: u64,
     ) -> bool {
         let cell = self.cell(at);
         let killed = state.with_tag(KILLED_RELEASED);
@@ -271,7 +273,7 @@ impl<L: Layout> Table<L> {
             vacancy.fill(at);
             return true;
         }
-        self.finish_end(local, hash, (at, cell), killed, key);
+        self.finish_end(local, hash, CellAt { at, cell }, killed, key);
         true
     }
 
@@ -280,7 +282,7 @@ impl<L: Layout> Table<L> {
         &self,
         local: &mut Local,
         hash: u64,
-        found: (u32, Cell<'_>),
+        found: CellAt<'_>,
         killed: State<L>,
         key: Key,
     ) {

@@ -40,7 +40,6 @@
 //! The thread that holds it helps no resize, because that may end leases. A note in a bucket that
 //! is being copied waits for a later batch.
 
-use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use crossbeam_utils::CachePadded;
@@ -48,6 +47,7 @@ use crossbeam_utils::CachePadded;
 use super::Table;
 use super::layout::Layout;
 use super::local::Local;
+use crate::collections::SortedSet;
 use crate::routing::{Router, Span};
 use crate::sync::shrink::{Round, shrinks};
 use crate::sync::{MODELLED, Mutex};
@@ -73,7 +73,7 @@ struct Stripe {
     noted: Vec<Note>,
     /// The notes that the last batch could not settle.
     unsettled: usize,
-    sorted: BTreeSet<Sorted>,
+    sorted: SortedSet<Sorted>,
     /// The next check begins behind this entry.
     checked: Option<Sorted>,
 }
@@ -84,19 +84,43 @@ struct Note {
     counter: Token,
 }
 
-type Sorted = (Point, Key);
+/// A key in the order of the index.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Sorted {
+    position: Point,
+    key: Key,
+}
+
+impl Sorted {
+    /// No entry with that position is below this one.
+    fn first_at(position: Point) -> Self {
+        Self {
+            position,
+            key: Key::from_raw(0),
+        }
+    }
+}
 
 impl ShardIndex {
     pub(super) fn new() -> Self {
+        let mut stripes = vec![];
+        while stripes.len() < STRIPES {
+            stripes.push(CachePadded::default());
+        }
         Self {
-            stripes: (0..STRIPES).map(|_| CachePadded::default()).collect(),
+            stripes: stripes.into(),
             trimming: Round::default(),
         }
     }
 
+    #[inline(never)]
     fn len(&self) -> usize {
-        let len = |stripe: &Stripe| stripe.noted.len() + stripe.sorted.len();
-        self.stripes.iter().map(|stripe| len(&stripe.lock())).sum()
+        let mut len = 0;
+        for stripe in &self.stripes {
+            let stripe = stripe.lock();
+            len += stripe.noted.len() + stripe.sorted.len();
+        }
+        len
     }
 
     /// The bytes of its entries, without their spare capacity and the bytes of long names.
@@ -105,16 +129,10 @@ impl ShardIndex {
     }
 }
 
-/// The bounds of all entries with a position in the span.
-fn bounds_of(span: &Span) -> (Sorted, Sorted) {
-    let Interval { start, end } = span.positions();
-    ((start, Key::from_raw(0)), (end, Key::from_raw(0)))
-}
-
 impl<L: Layout> Table<L> {
     #[inline]
     fn indexed(&self) -> Option<(&ShardIndex, Router<'_>)> {
-        self.shard_index.as_deref().zip(self.router())
+        Some((self.shard_index.as_deref()?, self.router()?))
     }
 
     /// Notes a key that is about to get a cell, by a CAS that gives its bucket that counter.
@@ -150,7 +168,10 @@ impl<L: Layout> Table<L> {
             if self.may_have(local, note.key)
                 && let Some(position) = routes.point_of(note.key)
             {
-                added += usize::from(sorted.insert((position, note.key)));
+                added += usize::from(sorted.insert(Sorted {
+                    position,
+                    key: note.key,
+                }));
             }
             false
         });
@@ -183,7 +204,7 @@ impl<L: Layout> Table<L> {
         let next = stripe.sorted.range((start, Bound::Unbounded));
         let mut unused = vec![];
         for (before, entry) in next.take(count).enumerate() {
-            if !self.may_have(local, entry.1) {
+            if !self.may_have(local, entry.key) {
                 unused.push(entry.clone());
             }
             if before + 1 == count {
@@ -203,14 +224,17 @@ impl<L: Layout> Table<L> {
         let Some((index, routes)) = self.indexed() else {
             return keys;
         };
-        for (start, end) in spans.iter().map(bounds_of) {
+        for span in spans {
+            let Interval { start, end } = span.positions();
+            let start = Sorted::first_at(start);
+            let end = Sorted::first_at(end);
             for stripe in &index.stripes {
                 let stripe = &mut *stripe.lock();
                 self.settle_notes(local, routes, stripe);
                 keys.extend(stripe.noted.iter().map(|note| note.key));
                 for entry in stripe.sorted.range(&start..&end) {
-                    if self.may_have(local, entry.1) {
-                        keys.push(entry.1);
+                    if self.may_have(local, entry.key) {
+                        keys.push(entry.key);
                     } else {
                         unused.push(entry.clone());
                     }
@@ -225,10 +249,8 @@ impl<L: Layout> Table<L> {
 
     /// Asks for a check of all keys, if most are not in use: the node has only `leases` leases.
     pub(crate) fn begin_index_trim(&self, leases: usize) {
-        if let Some(index) = self
-            .shard_index
-            .as_ref()
-            .filter(|index| index.len() > 2 * leases)
+        if let Some(index) = &*self.shard_index
+            && index.len() > 2 * leases
         {
             index.trimming.begin(STRIPES);
         }
@@ -239,7 +261,7 @@ impl<L: Layout> Table<L> {
         index.is_some_and(|index| index.trimming.is_under_way())
     }
 
-    /// Does a share of that check.
+    /// Does a share of the check that [`begin_index_trim`](Self::begin_index_trim) has asked for.
     pub(crate) fn trim_index(&self, local: &Local) {
         let Some((index, routes)) = self.indexed() else {
             return;
@@ -248,7 +270,9 @@ impl<L: Layout> Table<L> {
             let stripe = &mut *index.stripes[at].lock();
             self.settle_notes(local, routes, stripe);
             let checked = stripe.sorted.len();
-            stripe.sorted.retain(|entry| self.may_have(local, entry.1));
+            stripe
+                .sorted
+                .retain(|entry| self.may_have(local, entry.key));
             checked
         });
     }

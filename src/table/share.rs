@@ -49,7 +49,7 @@ impl<L: Layout> Table<L> {
                         let fits = are_compatible(kind, state.kind())
                             && is_live(state.deadline(cell.era()))
                             && (sharers > 1 || self.has_same_name(at, ask.key, checks));
-                        fits.then_some(()).ok_or(None)
+                        if fits { Ok(()) } else { Err(None) }
                     })?;
                     if sharers >= MOST_SHARERS
                         || ask.is_one_too_many(sharers)
@@ -77,7 +77,8 @@ impl<L: Layout> Table<L> {
     #[cold]
     pub(super) fn refuse_by_sharers(
         &self,
-        (bucket, word): (Bucket<'_>, BucketWord<L>),
+        bucket: Bucket<'_>,
+        word: BucketWord<L>,
         mut at: u32,
         key: Key,
         is_live: impl Fn(Tick) -> bool,
@@ -91,15 +92,17 @@ impl<L: Layout> Table<L> {
             let state = cell.state::<L>();
             if state.is_held() && cell.key() == key {
                 let held = cell.contents(state);
-                let rank = |lease: &Contents| (lease.deadline, lease.token);
-                longest = longest.into_iter().chain([held]).max_by_key(rank);
+                if longest.is_none_or(|longest| held.outlasts(&longest)) {
+                    longest = Some(held);
+                }
             } else if !state.is_held() && state.tag() != DEAD {
                 return None;
             }
             at = cell.next();
         }
-        longest
-            .filter(|held| at == 0 && bucket.load_in_order::<L>() == word && is_live(held.deadline))
+        let longest = longest?;
+        let has_seen_all = at == 0 && bucket.load_in_order::<L>() == word;
+        (has_seen_all && is_live(longest.deadline)).then_some(longest)
     }
 
     /// All live leases of the key, in the order of their tokens, and whether it has a mark. Ends

@@ -44,6 +44,7 @@ use std::sync::OnceLock;
 
 use super::cell::{CELL_WORDS, Cell};
 use super::layout::Layout;
+use crate::sync::cold_drop::ColdDrop;
 use crate::sync::hint::unlikely;
 use crate::sync::{AtomicU32, AtomicU64, MODELLED, Ordering, zeroed_words};
 
@@ -72,7 +73,7 @@ struct Chunk {
 pub(crate) struct Slab<L: Layout> {
     first: Box<[Line; FIRST]>,
     /// By [`chunk_of`]. The entries for the first chunk stay empty.
-    chunks: [OnceLock<Chunk>; MAX_CHUNKS],
+    chunks: ColdDrop<[OnceLock<Chunk>; MAX_CHUNKS]>,
     /// The next index that was never used. Index 0 is the null cell.
     fresh: AtomicU32,
     layout: std::marker::PhantomData<L>,
@@ -81,6 +82,7 @@ pub(crate) struct Slab<L: Layout> {
 impl Chunk {
     /// The chunk of that many cells, which is also the index of its first one.
     fn new(cells: usize) -> Option<Self> {
+        debug_assert!(cells.is_power_of_two() && cells >= FIRST, "chunks double");
         let words = zeroed_words((cells + 1) * CELL_WORDS)?;
         let misaligned = words.as_ptr().addr() % CACHE_LINE;
         let skew = (CACHE_LINE - misaligned) % CACHE_LINE / size_of::<u64>();
@@ -122,7 +124,7 @@ impl<L: Layout> Slab<L> {
     pub(crate) fn new() -> Option<Self> {
         Some(Self {
             first: first_chunk()?,
-            chunks: [const { OnceLock::new() }; MAX_CHUNKS],
+            chunks: ColdDrop::default(),
             fresh: AtomicU32::new(1),
             layout: std::marker::PhantomData,
         })
@@ -170,19 +172,20 @@ impl<L: Layout> Slab<L> {
 
     /// Makes sure of the chunks up to the one of `index` (a batch spans at most two).
     pub(super) fn ensure(&self, index: u32) -> bool {
-        let last = index.ilog2() as usize;
-        (last.saturating_sub(1)..=last).all(|level| {
+        let last = index.ilog2();
+        for level in [last.saturating_sub(1), last] {
             let slot = &self.chunks[chunk_of(1 << level)];
-            1 << level < FIRST || slot.get().is_some() || {
-                let chunk = Chunk::new(1 << level);
-                // Publishes the chunk; the partner is `OnceLock::get`. If another thread has been
-                // faster, its chunk stays, and this one, still untouched, is dropped.
-                chunk.is_some_and(|chunk| {
-                    let _ = slot.set(chunk);
-                    true
-                })
+            if 1 << level < FIRST || slot.get().is_some() {
+                continue;
             }
-        })
+            let Some(chunk) = Chunk::new(1 << level) else {
+                return false;
+            };
+            // Publishes the chunk; the partner is `OnceLock::get`. If another thread has been
+            // faster, its chunk stays, and this one, still untouched, is dropped.
+            let _ = slot.set(chunk);
+        }
+        true
     }
 
     /// Cells that were ever used.

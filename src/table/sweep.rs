@@ -87,8 +87,8 @@ impl<L: Layout> Table<L> {
     pub(crate) fn with_routes(mut self, routes: Option<Routes>) -> Self {
         self.counts_leases = routes.as_ref().is_some_and(|routes| routes.limit.is_some());
         let is_indexed = routes.as_ref().is_some_and(|routes| routes.indexes_shards);
-        self.shard_index = is_indexed.then(|| Box::new(ShardIndex::new()));
-        self.routes = routes;
+        *self.shard_index = is_indexed.then(|| Box::new(ShardIndex::new()));
+        *self.routes = routes;
         self
     }
 
@@ -199,12 +199,12 @@ impl<L: Layout> Table<L> {
             #[inline(always)]
             |at, cell| {
                 let key = cell.key();
-                let is_kept = || cell.state::<L>().is_kept();
                 let is_found = if self.needs_name(key) {
-                    let by_name = |name: &[u8]| is_meant(key, Some(name));
-                    is_kept() && self.with_name_in(at, key, by_name) == Some(true)
+                    cell.state::<L>().is_kept()
+                        && self.with_name_in(at, key, |name| is_meant(key, Some(name)))
+                            == Some(true)
                 } else {
-                    is_meant(key, None) && is_kept()
+                    is_meant(key, None) && cell.state::<L>().is_kept()
                 };
                 if is_found {
                     keys.push(key);
@@ -213,7 +213,11 @@ impl<L: Layout> Table<L> {
         );
         drop(copied_keys);
         let copied = std::mem::take(&mut *self.copied_keys.keys.lock());
-        keys.extend(copied.into_iter().filter(|&key| is_meant(key, None)));
+        for key in copied {
+            if is_meant(key, None) {
+                keys.push(key);
+            }
+        }
         Ok(keys)
     }
 }

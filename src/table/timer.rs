@@ -32,7 +32,7 @@ pub(crate) enum Visit {
 impl<L: Layout> Table<L> {
     /// A new timer, and the wheel's word of it; `None` if there is no cell.
     pub(crate) fn timer(&self, local: &mut Local, due: Due, deadline: Tick) -> Option<(u32, u64)> {
-        let at = local.free.pop().or_else(|| self.cell_for_grant(local))?;
+        let at = self.take_cell(local)?;
         let (key, kind) = match due {
             Due::KeyQueue { key, .. } => (key, OF_QUEUE),
             Due::Session(id) => (Key::from_raw(u128::from(id)), OF_SESSION),

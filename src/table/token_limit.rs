@@ -26,7 +26,7 @@
 //! | shut, moving to an open one | 0 | none: the limit of the new array is 0 |
 //! | open, all moved | the new block's last token | those above its base, so of the new block |
 
-use super::array::Array;
+use super::array::{Allowed, Array};
 use super::layout::Layout;
 use super::local::Local;
 use super::{MAX_TOKEN, Table};
@@ -139,7 +139,7 @@ impl<L: Layout> Table<L> {
     pub(crate) fn start_shut(&self) -> bool {
         self.token_limit.set(Token::NONE, Token::NONE);
         let newest = self.newest();
-        let shut = Array::first::<L>(newest.len(), newest.base, (Token::NONE, true));
+        let shut = Array::first::<L>(newest.len(), newest.base, Allowed::Shut);
         // Publishes the shut array. There is no rival yet, and no lease to move.
         shut.is_some_and(|array| self.current.replace(&newest, Arc::new(array)))
     }
@@ -148,7 +148,7 @@ impl<L: Layout> Table<L> {
     /// granted. False: there is no memory for it.
     pub(crate) fn shut(&self, local: &mut Local, steps: &mut Steps) -> Option<bool> {
         self.token_limit.set(Token::NONE, Token::NONE);
-        self.move_some(local, steps, Array::is_shut, true)
+        self.move_some(local, steps, true)
     }
 
     /// Whether the table is shut, and all buckets have moved: then nothing can be granted.
@@ -169,22 +169,17 @@ impl<L: Layout> Table<L> {
         // Relaxed: only this thread replaces a shut array, since `resize` refuses to. A maximum,
         // because `raise_base` may have asked for more.
         self.need_base.fetch_max((first - 1).0, Ordering::Relaxed);
-        let opened = self.move_some(local, steps, |newest| !newest.is_shut(), false)?;
+        let opened = self.move_some(local, steps, false)?;
         if opened {
             self.token_limit.set(last, watermark);
         }
         Some(opened)
     }
 
-    /// Moves some of the buckets to an array that `is_right`. True if all are in one; false if none
-    /// can be made.
-    fn move_some(
-        &self,
-        local: &mut Local,
-        steps: &mut Steps,
-        is_right: impl Fn(&Array) -> bool,
-        shut: bool,
-    ) -> Option<bool> {
+    /// Moves some of the buckets to an array that is `shut`, or else to an open one. True if all
+    /// are in one; false if none can be made.
+    #[inline(never)]
+    fn move_some(&self, local: &mut Local, steps: &mut Steps, shut: bool) -> Option<bool> {
         let newest = self.newest();
         if newest.parent.is_some() {
             // After a whole round, the rest is being moved by other threads, which may have
@@ -196,7 +191,7 @@ impl<L: Layout> Table<L> {
             return None;
         }
         steps.moved = 0;
-        if is_right(&newest) {
+        if newest.is_shut() == shut {
             return Some(true);
         }
         let succeeds = self.replace_array(&newest, newest.len(), shut);
@@ -205,6 +200,7 @@ impl<L: Layout> Table<L> {
 
     /// Starts a move of all buckets: replaces the newest array by a child. The newest
     /// has no parent. False if that can't be done: no memory, or no tokens.
+    #[inline(never)]
     pub(super) fn replace_array(&self, newest: &Arc<Array>, buckets: usize, shut: bool) -> bool {
         // One more than the old base: then every token of the new array is above the old one's of
         // the same version, and copies need not raise versions.
@@ -213,18 +209,19 @@ impl<L: Layout> Table<L> {
             return false;
         }
         let allowed = if shut {
-            Token::NONE
+            Allowed::Shut
         } else {
-            self.token_limit.fast_limit()
+            Allowed::UpTo(self.token_limit.fast_limit())
         };
         let parent = Some(Arc::clone(newest));
-        Array::new::<L>(buckets, base, parent, (allowed, shut)).is_some_and(|array| {
-            // Rule A: publishes the array, and so starts the move. Races with other threads that
-            // resize, raise the base or shut the table. The loser drops its array, which no thread
-            // has seen. A caller that needs a certain base, or a shut array, checks the winner's
-            // and tries again. Partner: the load in `newest`.
-            self.current.replace(newest, Arc::new(array));
-            true
-        })
+        let Some(array) = Array::new::<L>(buckets, base, parent, allowed) else {
+            return false;
+        };
+        // Rule A: publishes the array, and so starts the move. Races with other threads that
+        // resize, raise the base or shut the table. The loser drops its array, which no thread
+        // has seen. A caller that needs a certain base, or a shut array, checks the winner's
+        // and tries again. Partner: the load in `newest`.
+        self.current.replace(newest, Arc::new(array));
+        true
     }
 }

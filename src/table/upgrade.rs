@@ -31,6 +31,14 @@ use crate::types::{Mode, Tick};
 /// queue.
 const ATTEMPTS: usize = 4;
 
+/// The change that a rebuild is to make to one lease.
+struct Change {
+    /// The change needs a lease that is still live by this deadline.
+    old_deadline: Tick,
+    /// The lease afterwards, but with its old token.
+    lease: Contents,
+}
+
 impl<L: Layout> Table<L> {
     /// Gives a lease the mode that covers its own and `mode`, a new token, and a deadline that is
     /// not before its old one. `None` if a slower path has to decide; then the lease stays as it
@@ -48,8 +56,9 @@ impl<L: Layout> Table<L> {
         if self.exact {
             return None;
         }
-        let new = |word| self.upgraded(word, name, (mode, deadline));
-        self.rewrite(local, name, tick, true, new)
+        self.rewrite(local, name, tick, true, |word| {
+            self.upgraded(word, name, mode, deadline)
+        })
     }
 
     /// Gives a live lease another deadline, which may be earlier. `None` if a slower path has to
@@ -63,19 +72,22 @@ impl<L: Layout> Table<L> {
     ) -> Option<(Contents, Handle)> {
         self.rewrite(local, name, tick, false, |word| {
             let old = self.lease_in(word, name)?;
-            Some((old.deadline, Contents { deadline, ..old }))
+            Some(Change {
+                old_deadline: old.deadline,
+                lease: Contents { deadline, ..old },
+            })
         })
     }
 
-    /// Replaces a lease by the one that `new` makes of it in the chain of a bucket's word, together
-    /// with its deadline before that. With `grants`, the lease gets a new token.
+    /// Makes the change that `new` finds for a lease in the chain of a bucket's word. With
+    /// `grants`, the lease gets a new token.
     fn rewrite(
         &self,
         local: &mut Local,
         name: &Name,
         tick: impl Fn() -> Tick,
         grants: bool,
-        new: impl Fn(BucketWord<L>) -> Option<(Tick, Contents)>,
+        new: impl Fn(BucketWord<L>) -> Option<Change>,
     ) -> Option<(Contents, Handle)> {
         for _ in 0..ATTEMPTS {
             let array = Arc::clone(&local.array);
@@ -112,8 +124,8 @@ impl<L: Layout> Table<L> {
             failpoint!("rebuild/begun");
             self.freeze_states(bucket, fixed);
             // These values are valid only if no other thread has published its copies by then.
-            let changed = new(fixed).filter(|(old, _)| *old > tick());
-            let Some((_, changed)) = changed else {
+            let change = new(fixed).filter(|change| change.old_deadline > tick());
+            let Some(change) = change else {
                 let was_fixed = bucket.load_in_order::<L>() == fixed;
                 self.finish_rebuild(local, &array, array.index(name.hash));
                 if was_fixed {
@@ -121,22 +133,25 @@ impl<L: Layout> Table<L> {
                 }
                 continue;
             };
-            let changed = Contents { token, ..changed };
+            let changed = Contents {
+                token,
+                ..change.lease
+            };
 
-            let mut copies = self.copying(local);
-            self.copy_chain(&mut copies, bucket, fixed, 0, |lease| {
+            let mut copying = self.copying(local);
+            self.copy_chain(&mut copying, bucket, fixed, 0, |lease| {
                 if lease.key == name.key && lease.token == name.token {
                     *lease = changed;
                 }
             });
             failpoint!("rebuild/copied");
-            let cells = copies.0.moved.iter().map(|copy| copy.cell);
+            let cells = copying.local.moved.iter().map(|copy| copy.cell);
             let copy = cells
                 .rev()
                 .find(|&at| self.cell(at).token() == token && self.cell(at).key() == name.key);
             let handle = copy.map(|at| {
                 if grants {
-                    self.relabel(copies.0, at);
+                    self.relabel(copying.local, at);
                 }
                 let cell = self.cell(at);
                 let head = Head::over(cell.behind(), at, name.hash);
@@ -145,14 +160,14 @@ impl<L: Layout> Table<L> {
             // Rule G: the word of a grant is in the bucket from that grant on, or never. A deeper
             // copy could come to the front after another thread has reported its end, and its
             // release would report it again.
-            let is_deep = grants && copy != Some(copies.1.first());
+            let is_deep = grants && copy != Some(copying.copies.first());
             // Publishes the changed lease, and ends the old one in the same step. Races with
             // helpers, whose copies lack the change, and with a resize. If one of them wins, the
             // lease is as it was: these copies are dropped, and the next attempt begins.
-            let published = copies
-                .1
+            let published = copying
+                .copies
                 .publish(0, bucket, fixed, version + u64::from(is_deep));
-            drop(copies);
+            drop(copying);
             if published {
                 if grants {
                     local.counters.add_grant();
@@ -184,15 +199,15 @@ impl<L: Layout> Table<L> {
         None
     }
 
-    /// The lease as it would be after an upgrade, except for its token, and its deadline before
-    /// that. `None` if the chain does not have it, has a mark of its key, or has another lease that
-    /// conflicts.
+    /// The change that an upgrade would make. `None` if the chain does not have the lease, has a
+    /// mark of its key, or has another lease that conflicts.
     fn upgraded(
         &self,
         word: BucketWord<L>,
         name: &Name,
-        (mode, deadline): (Mode, Tick),
-    ) -> Option<(Tick, Contents)> {
+        mode: Mode,
+        deadline: Tick,
+    ) -> Option<Change> {
         let mut found = None;
         let mut others = vec![];
         let mut at = word.cell();
@@ -217,7 +232,11 @@ impl<L: Layout> Table<L> {
             }
             at = cell.next();
         }
-        let old = found.filter(|_| at == 0)?;
+        if at != 0 {
+            // The rest of a long chain may have a conflict.
+            return None;
+        }
+        let old = found?;
         let mode = old.mode.get().join(mode);
         let new = Contents {
             mode: mode.into(),
@@ -225,6 +244,9 @@ impl<L: Layout> Table<L> {
             ..old
         };
         let alone = others.iter().all(|other| mode.is_compatible(*other));
-        alone.then_some((old.deadline, new))
+        alone.then_some(Change {
+            old_deadline: old.deadline,
+            lease: new,
+        })
     }
 }

@@ -47,6 +47,24 @@ impl Point {
         point
     }
 
+    /// The 8 bytes of that number.
+    #[inline]
+    fn of_number(number: u64) -> Self {
+        Self {
+            head: (number, 8),
+            long: None,
+        }
+    }
+
+    /// The string right behind that number: its 8 bytes and a zero byte.
+    #[inline]
+    fn behind_number(number: u64) -> Self {
+        Self {
+            head: (number, 9),
+            long: None,
+        }
+    }
+
     /// `None` for the end.
     pub(crate) fn bytes<'a>(&'a self, buffer: &'a mut [u8; 16]) -> Option<&'a [u8]> {
         *buffer = (u128::from(self.head.0) << 64 | u128::from(self.head.1)).to_be_bytes();
@@ -56,6 +74,7 @@ impl Point {
         }
     }
 
+    #[inline(never)]
     pub(crate) fn to_vec(&self) -> Option<Vec<u8>> {
         self.bytes(&mut [0; 16]).map(<[u8]>::to_vec)
     }
@@ -102,13 +121,9 @@ impl Interval {
             Bound::Excluded(behind) => behind.checked_sub(1),
             Bound::Unbounded => Some(u64::MAX),
         };
-        let point = |number, length| Point {
-            head: (number, length),
-            long: None,
-        };
-        let start = point(first.unwrap_or(u64::MAX), 8);
-        let end = match first.zip(last) {
-            Some((first, last)) if first <= last => point(last, 9),
+        let start = Point::of_number(first.unwrap_or(u64::MAX));
+        let end = match (first, last) {
+            (Some(first), Some(last)) if first <= last => Point::behind_number(last),
             _ => start.clone(),
         };
         Self { start, end }
@@ -129,8 +144,10 @@ impl Interval {
     pub(crate) fn is_position(&self) -> bool {
         let mut one = [0; 16];
         let mut other = [0; 16];
-        let bounds = self.start.bytes(&mut one).zip(self.end.bytes(&mut other));
-        bounds.is_some_and(|(start, end)| end.strip_prefix(start) == Some(&[0]))
+        match (self.start.bytes(&mut one), self.end.bytes(&mut other)) {
+            (Some(start), Some(end)) => end.strip_prefix(start) == Some(&[0]),
+            _ => false,
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -205,6 +205,7 @@ impl fmt::Display for Key {
 /// Where two loads overlap they carry the same bytes to the same place.
 #[inline]
 fn load_short(bytes: &[u8]) -> u128 {
+    debug_assert!(bytes.len() <= SHORT, "a longer name is hashed");
     let length = bytes.len();
     if let (Some(first), Some(last)) = (bytes.first_chunk(), bytes.last_chunk::<8>()) {
         let rest = u64::from_le_bytes(*last) >> (8 * (SHORT - length)) >> 8;

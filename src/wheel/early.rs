@@ -6,7 +6,7 @@
 
 use super::Cells;
 use super::word::Word;
-use crate::collections::SortedMap;
+use crate::collections::{CompactSort, SortedMap};
 use crate::sync::Ordering;
 
 #[derive(Debug, Default)]
@@ -16,6 +16,11 @@ pub(super) struct Early {
     len: usize,
     /// How many entries the last purge left.
     purged_to: usize,
+}
+
+/// Whether the cell is still wanted at that tick.
+fn is_valid(cells: &impl Cells, tick: u64, cell: u32) -> bool {
+    Word(cells.wheel(cell).load(Ordering::Acquire)).early() == Some(tick)
 }
 
 impl Early {
@@ -40,6 +45,7 @@ impl Early {
         let Some(first) = self.by_tick.values_mut().next() else {
             return;
         };
+        debug_assert!(!first.is_empty(), "an empty list is removed");
         first.pop();
         self.len -= 1;
         if first.is_empty() {
@@ -55,27 +61,32 @@ impl Early {
         if self.len < Self::PURGE_FROM.max(2 * self.purged_to) {
             return;
         }
-        let counts =
-            |tick, cell| Word(cells.wheel(cell).load(Ordering::Acquire)).early() == Some(tick);
-        let step = self.len.div_ceil(Self::SAMPLE);
-        let entries = self
-            .by_tick
-            .iter()
-            .flat_map(|(&tick, list)| list.iter().map(move |&cell| (tick, cell)));
-        let stale = entries
-            .step_by(step)
-            .filter(|&(tick, cell)| !counts(tick, cell));
-        if step == 1 || stale.count() >= Self::STALE {
+        if self.len <= Self::SAMPLE || self.stale_in_sample(cells) >= Self::STALE {
             self.by_tick.retain(|&tick, list| {
-                list.sort_unstable();
+                list.compact_sort();
                 list.dedup();
-                list.retain(|&cell| counts(tick, cell));
+                list.retain(|&cell| is_valid(cells, tick, cell));
                 list.shrink_to_fit();
                 !list.is_empty()
             });
             self.len = self.by_tick.values().map(Vec::len).sum();
         }
         self.purged_to = self.len;
+    }
+
+    /// The number of stale entries in an even sample of all lists.
+    fn stale_in_sample(&self, cells: &impl Cells) -> usize {
+        let step = self.len.div_ceil(Self::SAMPLE);
+        let mut stale = 0;
+        let mut at = 0;
+        for (&tick, list) in &self.by_tick {
+            while let Some(&cell) = list.get(at) {
+                stale += usize::from(!is_valid(cells, tick, cell));
+                at += step;
+            }
+            at -= list.len();
+        }
+        stale
     }
 
     /// The entries, and how many there is memory for.

@@ -110,9 +110,10 @@ impl Timers {
 
     #[cold]
     fn register(&self, timer: u32, word: u64, tick: u64) {
-        // There is no driver to wake.
-        let _: bool = !self.wheel.covers(word, Tick(tick))
-            && self.wheel.register(&self.memory, timer, Tick(tick));
+        if !self.wheel.covers(word, Tick(tick)) {
+            // There is no driver to wake.
+            _ = self.wheel.register(&self.memory, timer, Tick(tick));
+        }
     }
 
     /// Clears a timer that stays the caller's: as a release does. The wheel is not notified.

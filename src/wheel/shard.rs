@@ -118,6 +118,12 @@ pub(super) fn clamp(tick: u64, position: u64, cell: u32) -> u64 {
     horizon - u64::from(spread)
 }
 
+/// Whether that level has a slot for `tick`, as seen from `position`.
+#[inline]
+fn reaches(level: usize, tick: u64, position: u64) -> bool {
+    range(level, tick).saturating_sub(range(level, position)) < slots(level)
+}
+
 /// The lowest level that reaches as far as `tick`.
 #[cfg_attr(not(debug_assertions), inline(always))]
 pub(super) fn locate(tick: u64, position: u64) -> Destination {
@@ -125,11 +131,9 @@ pub(super) fn locate(tick: u64, position: u64) -> Destination {
         tick <= horizon(position),
         "{tick} has no slot at {position}"
     );
-    let reaches = |&level: &usize| {
-        let ranges = range(level, tick).saturating_sub(range(level, position));
-        ranges < slots(level)
-    };
-    let level = (0..LEVELS).find(reaches).unwrap_or(LEVELS - 1);
+    let level = (0..LEVELS)
+        .find(|&level| reaches(level, tick, position))
+        .unwrap_or(LEVELS - 1);
     let range = range(level, tick);
     Destination {
         slot: slot(level, range),
@@ -157,7 +161,7 @@ impl Link {
         self.next_in(cells.wheel_next(cell))
     }
 
-    /// The same, given the links of the cell.
+    /// The head that a cell with these `links` points at with this link.
     pub(super) fn next_in(self, links: &AtomicU64) -> u32 {
         // Relaxed: the swap that took the list acquired what its pushes released.
         (links.load(Ordering::Relaxed) >> self.shift()) as u32
@@ -269,10 +273,9 @@ impl Shard {
         &self,
         cells: &impl Cells,
         cell: u32,
-        tick: u64,
+        mut tick: u64,
         push: bool,
     ) -> u64 {
-        let mut tick = tick;
         if push {
             Link::Early.push(&self.early, cells, cell);
             // Between setting `queued` and our push, another registrar may have wanted the cell
@@ -297,7 +300,9 @@ impl Shard {
     /// but had not taken all slots up to it.
     #[cold]
     pub(super) fn flag_all(&self) {
-        (0..ALL_SLOTS).for_each(|slot| self.flag(slot));
+        for slot in 0..ALL_SLOTS {
+            self.flag(slot);
+        }
     }
 
     /// Pushes a cell on its list of a slot. The cell's link belongs to the caller.
@@ -346,11 +351,15 @@ impl Shard {
         let mut due = self.early_due.load(Ordering::Relaxed);
         for level in 0..LEVELS {
             let first = range(level, position) + 1 + ahead(level);
-            let occupied = |&range: &u64| self.is_occupied(slot(level, range));
-            let found = (first..first + slots(level))
-                .take_while(|&range| visit(level, range) < due)
-                .find(occupied);
-            due = found.map_or(due, |range| visit(level, range));
+            for range in first..first + slots(level) {
+                if visit(level, range) >= due {
+                    break;
+                }
+                if self.is_occupied(slot(level, range)) {
+                    due = visit(level, range);
+                    break;
+                }
+            }
         }
         due
     }

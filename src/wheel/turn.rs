@@ -96,6 +96,7 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
         for level in 0..LEVELS {
             self.pass(level, from);
         }
+        debug_assert_eq!(self.backlog.moving[0], EMPTY, "no due cell is put off");
         self.take_overdue();
         self.take_early();
         self.done = true;
@@ -189,7 +190,7 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
                     self.lists[list_index] = next;
                     self.put(cell, tick);
                 } else {
-                    self.fire(cell, word, (list_index, next));
+                    self.fire(cell, word, list_index, next);
                 }
             }
         }
@@ -241,7 +242,7 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
 
     /// Visits a cell when the tick of its slot has come. `next` comes after it in its list.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn fire(&mut self, cell: u32, word: &AtomicU64, (list_index, next): (usize, u32)) {
+    fn fire(&mut self, cell: u32, word: &AtomicU64, list_index: usize, next: u32) {
         let wanted = self.visit_cell(cell);
         failpoint!("wheel/looked");
         self.lists[list_index] = next;
@@ -383,10 +384,11 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Drop for Turn<'_, C, L> {
         if !self.done {
             self.shard.flag_all();
         }
-        let early = self.backlog.early.first().map(|(tick, _)| tick);
-        let moving = self.backlog.moving != [EMPTY; LEVELS];
-        let moving = moving.then_some(self.now + 1);
-        if let Some(tick) = early.into_iter().chain(moving).min() {
+        let mut next_turn = self.backlog.early.first().map(|(tick, _)| tick);
+        if self.backlog.moving != [EMPTY; LEVELS] {
+            next_turn = Some(next_turn.unwrap_or(u64::MAX).min(self.now + 1));
+        }
+        if let Some(tick) = next_turn {
             // Publishes when this shard needs its next turn. A minimum, so that an earlier tick
             // from `Shard::register_early` stays. The driver reads it after the fences in
             // `Wheel::turn_to` and `Wheel::prepare_sleep`.

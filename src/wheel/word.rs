@@ -80,7 +80,7 @@ impl Word {
         (self.0 & EARLY != 0).then(|| self.first_visit())
     }
 
-    /// The same registration, visited no later than `tick`.
+    /// This registration, with a visit no later than `tick`.
     pub(super) fn with_early(self, tick: u64) -> Self {
         let delta = self.tick().saturating_sub(tick);
         debug_assert!(delta <= EARLY, "{delta} ticks early do not fit the word");

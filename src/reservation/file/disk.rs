@@ -133,8 +133,10 @@ impl Disk for System {
 fn keep_owner(file: &fs::File, replaced: &fs::Metadata) {
     use std::os::unix::fs::{MetadataExt, fchown};
 
-    let owned = |new: &fs::Metadata| (new.uid(), new.gid()) == (replaced.uid(), replaced.gid());
-    if !file.metadata().is_ok_and(|new| owned(&new)) {
+    let has_owner = file
+        .metadata()
+        .is_ok_and(|new| new.uid() == replaced.uid() && new.gid() == replaced.gid());
+    if !has_owner {
         let _ = fchown(file, Some(replaced.uid()), Some(replaced.gid()));
     }
 }
@@ -169,7 +171,7 @@ pub(crate) fn directory_of(path: &Path) -> &Path {
     }
 }
 
-/// The same error, with the step that failed and the file's path.
+/// Adds the step that failed, and the file's path, to an error.
 pub(crate) fn about(what: &str, path: &Path, error: &io::Error) -> io::Error {
     let text = format!("could not {what} {}: {error}", path.display());
     io::Error::new(error.kind(), text)

@@ -65,16 +65,18 @@ impl Lock {
     ///
     /// The text is always as long as the one before, so the file is never empty again.
     pub(crate) fn sign(&mut self) -> Result<(), ReservationError> {
-        let mut write = || {
-            self.file.seek(SeekFrom::Start(0))?;
-            self.file
-                .write_all(format!("process {:010}\n", process::id()).as_bytes())?;
-            self.file.sync_all()
-        };
-        write().map_err(|error| failed("write", &self.path, &error))?;
+        self.write_process_id()
+            .map_err(|error| failed("write", &self.path, &error))?;
         self.is_used = true;
         self.process = Process::this();
         Ok(())
+    }
+
+    fn write_process_id(&mut self) -> io::Result<()> {
+        self.file.seek(SeekFrom::Start(0))?;
+        self.file
+            .write_all(format!("process {:010}\n", process::id()).as_bytes())?;
+        self.file.sync_all()
     }
 
     /// Whether the lock belongs to the process from which this one was forked.

@@ -36,17 +36,14 @@ pub(super) fn parse(content: &[u8]) -> Result<u64, String> {
         .ok()
         .and_then(|text| text.split(' ').nth(2)?.parse().ok())
         .filter(|mark| *mark <= FencingToken::MAX.get() && line(*mark).as_bytes() == content);
-    mark.ok_or_else(|| {
-        let newer = |rest: &[u8]| rest.first() == Some(&b' ') && !rest.starts_with(b" 1");
-        match content.strip_prefix(MAGIC.as_bytes()) {
-            _ if content.is_empty() => "is empty".to_owned(),
-            Some(rest) if newer(rest) => format!(
-                "has another format than version {VERSION}, or is torn: {}",
-                excerpt(content)
-            ),
-            Some(_) => format!("is torn or was altered: {}", excerpt(content)),
-            None => format!("holds something else: {}", excerpt(content)),
-        }
+    mark.ok_or_else(|| match content.strip_prefix(MAGIC.as_bytes()) {
+        _ if content.is_empty() => "is empty".to_owned(),
+        Some(rest) if rest.starts_with(b" ") && !rest.starts_with(b" 1") => format!(
+            "has another format than version {VERSION}, or is torn: {}",
+            excerpt(content)
+        ),
+        Some(_) => format!("is torn or was altered: {}", excerpt(content)),
+        None => format!("holds something else: {}", excerpt(content)),
     })
 }
 
@@ -58,6 +55,7 @@ fn checksum(text: &str) -> u64 {
 }
 
 /// As much of it as fits a message.
+#[inline(never)]
 fn excerpt(content: &[u8]) -> String {
     const MOST: usize = 64;
     let more = if content.len() > MOST { "…" } else { "" };

@@ -98,6 +98,7 @@ impl<D: Disk> Store<D> {
     }
 
     fn advance_to(&mut self, mark: u64) -> Result<(), ReservationError> {
+        debug_assert!(mark >= self.highest, "a mark never falls");
         let new = beside(&self.path, ".tmp");
         self.disk
             .write_new(&new, &self.path, mark::line(mark).as_bytes())

@@ -54,11 +54,15 @@ fn store(words: &[AtomicU64], bytes: &[u8]) {
     for (word, bytes) in words.iter().zip(whole) {
         word.store(u64::from_le_bytes(*bytes), Ordering::Release);
     }
-    if let Some(word) = words.get(whole.len()).filter(|_| !rest.is_empty()) {
+    if let Some(word) = words.get(whole.len())
+        && !rest.is_empty()
+    {
         let last = match bytes.last_chunk() {
             // One load that overlaps the word before.
             Some(&last) => u64::from_le_bytes(last) >> (8 * (WORD - rest.len())),
-            None => (rest.iter()).rfold(0, |word, &byte| word << 8 | u64::from(byte)),
+            None => rest
+                .iter()
+                .rfold(0, |word, &byte| word << 8 | u64::from(byte)),
         };
         word.store(last, Ordering::Release);
     }
@@ -132,11 +136,18 @@ impl<L: Layout> Labels<L> {
 
     #[inline(never)]
     fn write_long(&self, cell: u32, first: &Line, name: &[u8]) -> bool {
+        debug_assert!(
+            name.len() > FIRST && Self::fits(name),
+            "the name takes two to four lines"
+        );
         store(&first[NAME..], &name[..FIRST]);
-        (1..).zip(name[FIRST..].chunks(LINE)).all(|(line, bytes)| {
-            let words = self.line_or_new(line, cell);
-            words.map(|words| store(words, bytes)).is_some()
-        })
+        for (line, bytes) in (1..).zip(name[FIRST..].chunks(LINE)) {
+            let Some(words) = self.line_or_new(line, cell) else {
+                return false;
+            };
+            store(words, bytes);
+        }
+        true
     }
 
     /// `None` if the label has no name.
@@ -181,21 +192,27 @@ impl<L: Layout> Labels<L> {
     /// Copies a label to a private cell. False if there is no memory for it.
     #[inline(never)]
     pub(super) fn copy(&self, from: u32, to: u32) -> bool {
-        let copy = |line| {
-            // A cell that has been recycled may have none. Its copy is never published.
-            let Some(source) = self.line(line, from) else {
-                return true;
-            };
-            let target = self.line_or_new(line, to);
-            for (source, target) in source.iter().zip(target.into_iter().flatten()) {
-                target.store(source.load(Ordering::Acquire), Ordering::Release);
-            }
-            target.is_some()
+        let length = match self.line(0, from) {
+            Some(first) => first[LENGTH].load(Ordering::Acquire).saturating_sub(1),
+            None => 0,
         };
-        let length = self
-            .line(0, from)
-            .map(|line| line[LENGTH].load(Ordering::Acquire));
-        copy(0) && more_lines(length.unwrap_or(0).saturating_sub(1) as usize).all(copy)
+        self.copy_line(0, from, to)
+            && more_lines(length as usize).all(|line| self.copy_line(line, from, to))
+    }
+
+    /// False if there is no memory for the copy.
+    fn copy_line(&self, line: usize, from: u32, to: u32) -> bool {
+        // A cell that has been recycled may have none. Its copy is never published.
+        let Some(source) = self.line(line, from) else {
+            return true;
+        };
+        let Some(target) = self.line_or_new(line, to) else {
+            return false;
+        };
+        for (source, target) in source.iter().zip(target) {
+            target.store(source.load(Ordering::Acquire), Ordering::Release);
+        }
+        true
     }
 
     /// The largest size of a label so far.

@@ -322,7 +322,7 @@ fn a_candidate_is_stale_once_its_bucket_has_changed() {
     let granted = bench.grant(1, 100);
     let name = bench.name(1, granted.token);
     let (table, array) = (&bench.table, bench.table.newest());
-    let candidate = table.find_fast(&array, (name.key, name.hash), FEW);
+    let candidate = table.find_fast(&array, name.key, name.hash, FEW);
     let candidate = candidate.expect("alone in its bucket");
     assert!(candidate.is_current());
     let released = table.release(&mut bench.local, granted.handle, &name);

@@ -72,7 +72,7 @@ impl HashSeed {
         self.secret
     }
 
-    /// The same secret for that hash.
+    /// Returns a seed with this secret, for that hash.
     ///
     /// ```
     /// use tenure::{HashSeed, KeyHash, LockManager, ToKey};
@@ -115,8 +115,8 @@ impl HashSeed {
         }
     }
 
-    /// The same by one call, so that the path of short strings beside it stays small enough to be
-    /// inlined.
+    /// The hash of a name, by one call. So the path of short strings beside it stays small enough
+    /// to be inlined.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn hash_long(&self, bytes: &[u8]) -> u128 {
         match self.hash {

@@ -55,10 +55,11 @@ fn hash_any(secret: u128, bytes: &[u8]) -> Hash128 {
             .iter()
             .rfold(0, |word, &byte| word << 8 | u64::from(byte)),
     };
-    let absorb = |state: State, &word| state.absorb(u64::from_le_bytes(word));
     words
         .iter()
-        .fold(State::new(secret), absorb)
+        .fold(State::new(secret), |state, &word| {
+            state.absorb(u64::from_le_bytes(word))
+        })
         .finish(bytes.len(), rest)
 }
 
@@ -115,8 +116,13 @@ impl State {
         let state = self.absorb((length as u64) << 56 | rest);
         let first = state.xor(2, 0xee).round().round().round();
         let second = first.xor(1, 0xdd).round().round().round();
-        let output = |Self([v0, v1, v2, v3])| v0 ^ v1 ^ v2 ^ v3;
-        Hash128(output(first), output(second))
+        Hash128(first.output(), second.output())
+    }
+
+    #[inline]
+    fn output(self) -> u64 {
+        let [v0, v1, v2, v3] = self.0;
+        v0 ^ v1 ^ v2 ^ v3
     }
 }
 
