@@ -84,9 +84,9 @@ impl Host for Arc<Server> {
         let tick = engine.time.tick_of(at.saturating_minus(Nanos(1))) + 1;
         if tick < engine.time.last_tick() {
             engine.expiry().alarm(tick, move |engine| {
-                engine
-                    .any_coordinator()
-                    .inspect(|coordinator| coordinator.fire(at));
+                if let Some(coordinator) = engine.any_coordinator() {
+                    coordinator.fire(at);
+                }
             });
         }
     }
@@ -105,7 +105,7 @@ impl Host for Arc<Server> {
 
     fn serve(&self, request: &Arc<Request>) {
         let engine = Weak::clone(&self.engine);
-        let reply = move |reply| {
+        let respond = Box::new(move |reply| {
             if let Some(coordinator) = engine
                 .upgrade()
                 .as_deref()
@@ -113,8 +113,8 @@ impl Host for Arc<Server> {
             {
                 coordinator.receive(reply);
             }
-        };
-        self.receive(Arc::clone(request), Some(Box::new(reply)));
+        });
+        self.receive(Arc::clone(request), Some(respond));
     }
 
     fn send(&self, position: &[u8], leader: Option<u64>, request: &Request) {

@@ -55,6 +55,7 @@ mod request;
 mod seam;
 
 use std::collections::HashMap;
+use std::fmt;
 use std::hash::BuildHasher;
 use std::sync::PoisonError;
 use std::task::Waker;
@@ -67,7 +68,7 @@ pub(super) use self::book::Shard;
 use self::book::State;
 use self::ended::Ended;
 use self::entered::Entered;
-pub(super) use self::orders::{Address, CLOSED, Named, Outcome};
+pub(super) use self::orders::{Address, CLOSED, Location, Named, Outcome};
 pub(super) use self::request::{Asked, Pending, Progress, Target};
 use super::exported::{SavedHolders, SavedTransaction};
 use super::journal::Log;
@@ -87,7 +88,6 @@ const SWEEP_PAUSE: Duration = Duration::from_micros(20);
 type Stripe = HashMap<HolderId, Holder, RandomState>;
 
 /// See the head of this file.
-#[derive(Debug)]
 pub(crate) struct Holders {
     routing: Routing,
     stripes: Box<[CachePadded<Mutex<Stripe>>]>,
@@ -128,6 +128,15 @@ struct Plain {
     until: Timestamp,
     is_prepared: bool,
     has_age: bool,
+}
+
+#[cold]
+fn not_served(engine: &Engine, span: &Span, state: ShardState) -> NotServed {
+    let epoch = engine.node().routes.map().epoch_of(span);
+    NotServed {
+        state,
+        epoch: epoch.0,
+    }
 }
 
 fn stripe_of(id: HolderId) -> usize {
@@ -174,7 +183,7 @@ impl Holders {
         }
     }
 
-    #[inline]
+    #[inline(never)]
     pub(super) fn shard_at(&self, position: &[u8]) -> Option<Arc<Shard>> {
         Some(Arc::clone(&self.directory().find(position)?.1))
     }
@@ -187,34 +196,33 @@ impl Holders {
 
     /// The shards of a span, if this node answers for all of it.
     fn serving(&self, engine: &Engine, span: &Span) -> Result<Vec<Arc<Shard>>, NotServed> {
-        let refusal = |state| {
-            let epoch = engine.node().routes.map().epoch_of(span);
-            NotServed {
-                state,
-                epoch: epoch.0,
-            }
-        };
         if self.routing.check(span).is_err() {
-            return Err(refusal(ShardState::Unrouted));
+            return Err(not_served(engine, span, ShardState::Unrouted));
         }
         let shards = self.shards_in(span);
         let spans = shards.iter().map(|shard| &shard.span);
         if !span.without_all(spans).is_empty() {
-            return Err(refusal(ShardState::Closed));
+            return Err(not_served(engine, span, ShardState::Closed));
         }
-        let is_leaving = |shard: &Arc<Shard>| matches!(shard.lock().state, State::Exported);
-        if shards.iter().any(is_leaving) {
-            return Err(refusal(ShardState::Frozen));
+        if shards
+            .iter()
+            .any(|shard| matches!(shard.lock().state, State::Exported))
+        {
+            return Err(not_served(engine, span, ShardState::Frozen));
         }
         Ok(shards)
     }
 
-    /// Fails if the shard, or one that has replaced it, is exported or has left.
-    fn check_stayed(engine: &Engine, shard: &Arc<Shard>) -> Result<(), NotServed> {
-        let mut is_serving = true;
-        shard.visit(|_, book| is_serving &= book.is_serving());
-        let refusal = || engine.shards().refusal_at(shard.span.start());
-        is_serving.then_some(()).ok_or_else(refusal)
+    /// Fails if one of the shards, or one that has replaced it, is exported or has left.
+    fn check_stayed(engine: &Engine, shards: &[Arc<Shard>]) -> Result<(), NotServed> {
+        for shard in shards {
+            let mut is_serving = true;
+            shard.visit(|_, book| is_serving &= book.is_serving());
+            if !is_serving {
+                return Err(engine.shards().refusal_at(shard.span.start()));
+            }
+        }
+        Ok(())
     }
 
     /// Makes sure that a sweep runs at that tick.
@@ -229,7 +237,7 @@ impl Holders {
         }
     }
 
-    /// The same for the generation of ends with that time.
+    /// Makes sure that a sweep runs after that reading of the clock, when some ends are due.
     fn sweep_after(&self, engine: &Engine, reading: Timestamp) {
         self.sweep_at(engine, engine.time.tick_of(reading).saturating_add(1));
     }
@@ -263,7 +271,7 @@ impl Holders {
     /// changes one of those, *then* reads `next_sweep`. So one of the two sets the next alarm.
     fn sweep_now(&self, engine: &Engine) {
         let time = &engine.time;
-        let now = engine.time.precise_now();
+        let now = time.precise_now();
         let tick = time.tick_of(now);
         // An earlier alarm has replaced this one.
         if Tick(self.next_sweep.load(Ordering::SeqCst)) > tick {
@@ -302,6 +310,12 @@ impl Holders {
             let pause = SWEEP_PAUSE.saturating_mul(u32::try_from(visited).unwrap_or(u32::MAX));
             self.sweep_at(engine, next.max(time.after(tick, pause)).max(tick + 1));
         }
+    }
+}
+
+impl fmt::Debug for Holders {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Holders").finish_non_exhaustive()
     }
 }
 

@@ -62,7 +62,9 @@ impl Confirmation {
             return self;
         };
         let shards = std::mem::take(&mut outcome.shards);
-        if let Some(journals) = self.engine.journals().filter(|_| !shards.is_empty()) {
+        if let Some(journals) = self.engine.journals()
+            && !shards.is_empty()
+        {
             let logged = shards.iter().filter_map(|shard| shard.logged());
             let wanted = logged.map(|(log, span)| (log, span, None));
             outcome.commit = Some(journals.wait_for_records(wanted));

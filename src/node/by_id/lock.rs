@@ -36,11 +36,13 @@ impl<'n> TransactionPart<'n> {
     pub fn lock(&self, key: impl ToKey, mode: Mode) -> PartLock<'n> {
         let engine = self.address.engine;
         let raw = Key::of_name(&key, self.slot, &engine.seed);
-        let target = |given: Given<'_>| match given {
-            Given::Bytes(name) => Target::Named(SmallVec::from_slice(name)),
-            Given::Nameless | Given::Pinned => Target::Nameless,
-        };
-        self.ask(raw, engine.shards().with_name(raw, &key, target), mode)
+        let target = engine
+            .shards()
+            .with_name(raw, &key, |given: Given<'_>| match given {
+                Given::Bytes(name) => Target::Named(SmallVec::from_slice(name)),
+                Given::Nameless | Given::Pinned => Target::Nameless,
+            });
+        self.ask(raw, target, mode)
     }
 
     /// Takes the place of the lease with that `token`, and returns a new, higher token. No waiter
@@ -195,7 +197,9 @@ impl<'n> PartLock<'n> {
     /// The token, if the request is new and the table grants it at once.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn ask_fast(&mut self) -> Option<FencingToken> {
-        matches!(self.stage, Stage::New).then_some(())?;
+        if !matches!(self.stage, Stage::New) {
+            return None;
+        }
         let token = self.address.ask_fast(&self.asked)?;
         // The old stage has nothing to drop.
         std::mem::forget(std::mem::replace(&mut self.stage, Stage::Done));
@@ -217,7 +221,8 @@ impl<'n> PartLock<'n> {
 
     fn block(&mut self, deadline: Option<Instant>) -> Answer {
         if let Stage::New = self.stage
-            && let Poll::Ready(answer) = self.take(self.address.ask(&self.asked, true, None, None))
+            && let Poll::Ready(answer) =
+                self.advance(self.address.ask(&self.asked, true, None, None))
         {
             return answer;
         }
@@ -240,7 +245,7 @@ impl<'n> PartLock<'n> {
         if !matches!(self.stage, Stage::New) {
             return self.block(Some(Instant::now()));
         }
-        match self.take(self.address.ask(&self.asked, false, None, conditions)) {
+        match self.advance(self.address.ask(&self.asked, false, None, conditions)) {
             Poll::Ready(answer) => answer,
             Poll::Pending => Err(AcquireError::TimedOut),
         }
@@ -248,7 +253,11 @@ impl<'n> PartLock<'n> {
 
     /// Goes on to the stage after an attempt.
     #[inline]
-    fn take(&mut self, attempt: Result<Progress, AcquireError>) -> Poll<Answer> {
+    fn advance(&mut self, attempt: Result<Progress, AcquireError>) -> Poll<Answer> {
+        debug_assert!(
+            !matches!(self.stage, Stage::Done),
+            "a request has one answer"
+        );
         self.stage = Stage::Done;
         self.stage = match attempt? {
             Progress::Granted(token) => return Poll::Ready(Ok(token)),
@@ -276,7 +285,7 @@ impl<'n> PartLock<'n> {
                 Stage::Done => return Poll::Pending,
             };
             let is_behind = matches!(attempt, Ok(Progress::Behind));
-            let answer = self.take(attempt);
+            let answer = self.advance(attempt);
             if answer.is_ready() || is_behind {
                 return answer;
             }

@@ -10,7 +10,7 @@ use super::confirmation::Confirmation;
 use crate::engine::Engine;
 use crate::engine::seam::Op;
 use crate::error::{AcquireError, TransactionError};
-use crate::node::holders::{Address, Holders, Named, Outcome};
+use crate::node::holders::{Address, Holders, Location, Named, Outcome};
 use crate::queue::LockName;
 use crate::routing::{ShardState, Span};
 use crate::transaction::{ByteRange, Space, key_in};
@@ -346,19 +346,19 @@ impl<'n> TransactionPart<'n> {
     }
 }
 
-/// The position of a lock, if it is known, and whether this node would have that lock.
+/// Finds the place of a lock that no record has.
 #[cold]
-fn locate(
-    engine: &Engine,
-    named: &impl ToKey,
-    lock @ (key, token): LockName,
-) -> (Option<Vec<u8>>, bool) {
+fn locate(engine: &Engine, named: &impl ToKey, lock: LockName) -> Location {
+    let (key, token) = lock;
     let shards = engine.shards();
     let _pin = shards.pin(key, named);
     let is_in_space = key.space_of_lock().is_some();
-    let route = (!is_in_space || engine.spaces().of(key).is_some())
-        .then(|| engine.forwarding().route_of(lock, Op::Check));
-    let position = route.flatten().map(|(position, _)| position);
+    let route = if !is_in_space || engine.spaces().of(key).is_some() {
+        engine.forwarding().route_of(lock, Op::Check)
+    } else {
+        None
+    };
+    let position = route.map(|(position, _)| position);
     let is_elsewhere = if is_in_space {
         position
             .as_ref()
@@ -371,7 +371,10 @@ fn locate(
             || shards.is_exported(key)
             || shards.check_leader(named, key, token).is_err()
     };
-    (position, !is_elsewhere)
+    Location {
+        position,
+        is_here: !is_elsewhere,
+    }
 }
 
 impl fmt::Debug for TransactionPart<'_> {

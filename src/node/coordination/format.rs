@@ -39,20 +39,32 @@ const FRAME: Frame = Frame {
     compact_from: 1,
 };
 
+/// About the size of an item or a verdict, without its strings.
+const ITEM_BYTES: usize = 56;
+/// A list gets room for so many entries before they are read. Its stated length may be false.
+const MOST_RESERVED: usize = 64;
+
 pub(in crate::node) enum Message {
     Request(Request),
     Reply(Reply),
 }
 
-fn begin(fingerprint: u128, id: RequestId, items: usize) -> Writer {
-    let mut out = Writer::new(FRAME, FRAME.known, 96 + 56 * items);
+fn begin(fingerprint: u128, id: RequestId, body_bytes: usize) -> Writer {
+    let mut out = Writer::new(FRAME, FRAME.known, 96 + body_bytes);
     out.put(fingerprint.to_le_bytes());
     out.numbers([id.origin, id.call, id.number]);
     out
 }
 
 pub(super) fn write_request(fingerprint: u128, request: &Request) -> Vec<u8> {
-    let mut out = begin(fingerprint, request.id, request.items.len());
+    let mut bytes = 0;
+    for Item { target, .. } in &request.items {
+        bytes += ITEM_BYTES + target.span.start().len();
+        if let Detail::Name(name) = &target.detail {
+            bytes += name.len();
+        }
+    }
+    let mut out = begin(fingerprint, request.id, bytes);
     out.put([0]);
     out.option(request.expected, Writer::number);
     out.operation(&request.op);
@@ -61,7 +73,11 @@ pub(super) fn write_request(fingerprint: u128, request: &Request) -> Vec<u8> {
 }
 
 pub(in crate::node) fn write_reply(fingerprint: u128, reply: &Reply) -> Vec<u8> {
-    let mut out = begin(fingerprint, reply.id, reply.verdicts.len());
+    debug_assert!(
+        reply.serves.len().max(reply.leaders.len()) <= MOST_ITEMS,
+        "a receiver accepts that many spans"
+    );
+    let mut out = begin(fingerprint, reply.id, ITEM_BYTES * reply.verdicts.len());
     out.put([1]);
     out.number(reply.node);
     out.list(&reply.serves, Writer::any_span);
@@ -83,12 +99,13 @@ pub(in crate::node) fn read(
     routing: Routing,
     bytes: &[u8],
 ) -> Result<Option<Message>, ShardError> {
-    let read = || {
-        message::read_frame(FRAME, fingerprint, bytes, |reader| {
-            reader.request_or_reply(routing)
-        })
-    };
-    is_of_coordinator(bytes).then(read).transpose()
+    if !is_of_coordinator(bytes) {
+        return Ok(None);
+    }
+    let message = message::read_frame(FRAME, fingerprint, bytes, |reader| {
+        reader.request_or_reply(routing)
+    })?;
+    Ok(Some(message))
 }
 
 impl Writer {
@@ -111,6 +128,10 @@ impl Writer {
     }
 
     fn waits(&mut self, waits: &[WaitId]) {
+        debug_assert!(
+            waits.len() <= MOST_WAITS,
+            "a receiver accepts that many waits"
+        );
         self.list(waits, |out, wait| {
             out.number(wait.age);
             out.id(wait.id);
@@ -301,9 +322,15 @@ impl Reader<'_> {
         most: usize,
         mut read: impl FnMut(&mut Self) -> Option<T>,
     ) -> Option<Vec<T>> {
-        (0..self.size().filter(|&count| count <= most)?)
-            .map(|_| read(self))
-            .collect()
+        let count = self.size()?;
+        if count > most {
+            return None;
+        }
+        let mut list = Vec::with_capacity(count.min(MOST_RESERVED));
+        for _ in 0..count {
+            list.push(read(self)?);
+        }
+        Some(list)
     }
 
     fn any_span(&mut self, routing: Routing) -> Option<Span> {
@@ -326,19 +353,20 @@ impl Reader<'_> {
         })
     }
 
+    fn conditions(&mut self) -> Option<Conditions> {
+        Some(Conditions {
+            at_least: Token(self.number()?),
+            lock_delay: self.time()?,
+            min_hold: self.time()?,
+        })
+    }
+
     fn operation(&mut self) -> Option<Op> {
-        let conditions = |reader: &mut Self| {
-            Some(Conditions {
-                at_least: Token(reader.number()?),
-                lock_delay: reader.time()?,
-                min_hold: reader.time()?,
-            })
-        };
         Some(match self.take()? {
             [0] => Op::Lock(Ask {
                 waits: self.is_set()?,
                 age: self.option(Self::number)?,
-                lease: self.option(conditions)?,
+                lease: self.option(Self::conditions)?,
             }),
             [1] => Op::Confirm(self.option(Self::time)?),
             [2] => Op::Prepare,
@@ -368,7 +396,7 @@ impl Reader<'_> {
                 .number()
                 .filter(|&token| token <= FencingToken::MAX.get())
                 .map(Token)?,
-            needs_step: self.option(|_| Some(()))?.is_some(),
+            needs_step: self.is_set()?,
         })
     }
 
@@ -386,13 +414,14 @@ impl Reader<'_> {
                 let is_numeric = self.is_set()?;
                 let is_valid =
                     !interval.is_empty() && (!is_numeric || interval.as_numbers().is_some());
-                Detail::InSpace(is_valid.then(|| {
-                    Arc::new(Bounds {
-                        space,
-                        interval,
-                        is_numeric,
-                    })
-                })?)
+                if !is_valid {
+                    return None;
+                }
+                Detail::InSpace(Arc::new(Bounds {
+                    space,
+                    interval,
+                    is_numeric,
+                }))
             }
             _ => return None,
         })

@@ -46,8 +46,23 @@ struct Job {
     respond: Option<Respond>,
     reply: Option<Reply>,
     task: Option<Running>,
-    /// For a wait in a shard with a journal: its last flush, and when that began.
-    proof: Option<(Flush, Timestamp)>,
+    /// Set for a wait in a shard with a journal.
+    proof: Option<Proof>,
+}
+
+/// The last flush of a shard in which a job waits. It shows that this node still leads there.
+struct Proof {
+    flush: Flush,
+    began: Timestamp,
+}
+
+impl Proof {
+    fn has_failed_or_is_overdue(&self, now: Timestamp) -> bool {
+        match self.flush.now() {
+            Some(result) => result.is_err(),
+            None => self.began.saturating_add(PROOF_PAUSE / 2) <= now,
+        }
+    }
 }
 
 /// The reply to a request that is under way.
@@ -74,8 +89,11 @@ impl Server {
         let coordinator = engine.any_coordinator()?;
         let now = coordinator.now();
         let mut jobs = self.jobs.lock();
-        let is_new = !jobs.by_id.contains_key(&id);
-        let job = jobs.by_id.entry(id).or_default();
+        let mut is_new = false;
+        let job = jobs.by_id.entry(id).or_insert_with(|| {
+            is_new = true;
+            Job::default()
+        });
         job.heard = now;
         let proof = job.proof.take();
         let earlier = respond.and_then(|respond| job.respond.replace(respond));
@@ -86,13 +104,9 @@ impl Server {
             self.next_proof(&engine, &request, proof, now)
         };
         let mut interim = pending(id);
-        if proof.as_ref().is_some_and(|(flush, since)| {
-            flush
-                .now()
-                .map_or(since.saturating_add(PROOF_PAUSE / 2) <= now, |result| {
-                    result.is_err()
-                })
-        }) {
+        if let Some(proof) = &proof
+            && proof.has_failed_or_is_overdue(now)
+        {
             interim.verdicts.push(Verdict::Later);
         }
         if let Some(respond) = earlier {
@@ -108,20 +122,26 @@ impl Server {
         });
 
         let mut jobs = self.jobs.lock();
-        let reply = jobs.by_id.get_mut(&id).and_then(|job| {
+        let mut reply = None;
+        if let Some(job) = jobs.by_id.get_mut(&id) {
             if job.task.is_none() {
                 job.task = task.take();
             }
             mem::swap(&mut job.proof, &mut proof);
-            job.reply.take()
-        });
-        let ended = reply.as_ref().and_then(|_| jobs.by_id.remove(&id));
+            reply = job.reply.take();
+        }
+        let ended = if reply.is_some() {
+            jobs.by_id.remove(&id)
+        } else {
+            None
+        };
         let needs_sweep = !jobs.by_id.is_empty();
         drop(jobs);
         if needs_sweep {
             self.sweep_later(&engine);
         }
         let reply = reply.unwrap_or(interim);
+        debug_assert_eq!(reply.id, id, "a job keeps only its own reply");
         if let Some(respond) = ended.and_then(|job| job.respond) {
             catch_panic(|| respond(reply.clone()));
         }
@@ -133,16 +153,24 @@ impl Server {
         &self,
         engine: &Engine,
         request: &Request,
-        last: Option<(Flush, Timestamp)>,
+        last: Option<Proof>,
         now: Timestamp,
-    ) -> Option<(Flush, Timestamp)> {
-        let item = request.items.first().filter(|_| request.op.waits())?;
+    ) -> Option<Proof> {
+        if !request.op.waits() {
+            return None;
+        }
+        let item = request.items.first()?;
         let shard = self.holders.shard_at(item.target.span.start())?;
         shard.logged()?;
-        let last = last.filter(|(flush, since)| {
-            flush.now().is_none() || now < since.saturating_add(PROOF_PAUSE)
-        });
-        last.or_else(|| Some((Flush::new(engine, shard.span.clone()), now)))
+        if let Some(last) = last
+            && (last.flush.now().is_none() || now < last.began.saturating_add(PROOF_PAUSE))
+        {
+            return Some(last);
+        }
+        Some(Proof {
+            flush: Flush::new(engine, shard.span.clone()),
+            began: now,
+        })
     }
 
     fn finish(&self, reply: Reply) {
@@ -151,7 +179,8 @@ impl Server {
             return;
         };
         let Some(respond) = job.respond.take() else {
-            return job.reply = Some(reply);
+            job.reply = Some(reply);
+            return;
         };
         let job = jobs.by_id.remove(&reply.id);
         drop(jobs);
@@ -174,10 +203,15 @@ impl Server {
     fn sweep(self: &Arc<Self>, engine: &Engine) {
         let oldest = engine.time.now().saturating_sub(IDLE);
         let mut jobs = self.jobs.lock();
-        let (kept, idle) = mem::take(&mut jobs.by_id)
-            .into_iter()
-            .partition(|(_, job)| job.heard >= oldest);
-        jobs.by_id = kept;
+        debug_assert!(jobs.has_alarm, "one sweep is due at a time");
+        let mut idle = vec![];
+        jobs.by_id.retain(|&id, job| {
+            let is_idle = job.heard < oldest;
+            if is_idle {
+                idle.push((id, mem::take(job)));
+            }
+            !is_idle
+        });
         jobs.has_alarm = false;
         let has_jobs = !jobs.by_id.is_empty();
         drop(jobs);
@@ -186,7 +220,6 @@ impl Server {
             self.sweep_later(engine);
         }
         // Origins are random, and a run on a manual clock has to be the same each time.
-        let mut idle = Vec::from_iter(idle);
         idle.compact_sort_by_key(|(id, job)| (job.heard, id.number));
         for (id, Job { respond, task, .. }) in idle {
             drop(task);

@@ -5,6 +5,7 @@ use crate::collections::CompactSort;
 use crate::error::AcquireError;
 use crate::node::coordinator::protocol::{Done, Item, Op, Request, Verdict};
 use crate::node::holders::Holders;
+use crate::routing::Span;
 
 /// With more, the coordinator asks again for the rest.
 const MOST_PIECES: usize = 1 << 14;
@@ -16,23 +17,31 @@ pub(super) struct Pieces {
     items: Vec<usize>,
 }
 
+/// The span of a range within its first shard, and the rest, if that begins on this node too.
+fn divide(holders: &Holders, item: &Item) -> Option<(Span, Span)> {
+    let span = &item.target.span;
+    item.target.key.space_of_lock()?;
+    let (first, rest) = span.split_at_key(holders.shard_at(span.start())?.span.end())?;
+    holders.shard_at(rest.start())?;
+    Some((first, rest))
+}
+
 impl Pieces {
     /// `None` if no item has a second piece here.
     pub(super) fn of(holders: &Holders, request: &Request) -> Option<Self> {
-        let divide = |item: &Item| {
-            let span = &item.target.span;
-            item.target.key.space_of_lock()?;
-            let (first, rest) = span.split_at_key(holders.shard_at(span.start())?.span.end())?;
-            holders.shard_at(rest.start()).map(|_| (first, rest))
-        };
         if matches!(request.op, Op::Lock(_))
-            || request.items.iter().all(|item| divide(item).is_none())
+            || request
+                .items
+                .iter()
+                .all(|item| divide(holders, item).is_none())
         {
             return None;
         }
         let mut pieces = vec![];
         for (at, mut item) in request.items.iter().cloned().enumerate() {
-            while let Some(spans) = divide(&item).filter(|_| pieces.len() < MOST_PIECES) {
+            while let Some(spans) = divide(holders, &item)
+                && pieces.len() < MOST_PIECES
+            {
                 let mut first = item.clone();
                 (first.target.span, item.target.span) = spans;
                 pieces.push((at, first));
@@ -55,6 +64,11 @@ impl Pieces {
 
     /// The verdicts on so many items. Each reaches up to its first piece that is not done.
     pub(super) fn join(&self, of_pieces: Vec<Verdict>, items: usize) -> Vec<Verdict> {
+        debug_assert_eq!(
+            of_pieces.len(),
+            self.items.len(),
+            "each piece has a verdict"
+        );
         let mut verdicts = vec![None; items];
         for ((&at, piece), verdict) in self.items.iter().zip(&self.request.items).zip(of_pieces) {
             match (&mut verdicts[at], verdict) {

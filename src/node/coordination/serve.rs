@@ -8,6 +8,8 @@
 
 use std::time::Duration;
 
+use smallvec::SmallVec;
+
 use super::Server;
 use super::pieces::Pieces;
 use crate::collections::SortedMap;
@@ -19,9 +21,9 @@ use crate::manager::Flush;
 use crate::node::call::{self, Call};
 use crate::node::confirmation::Confirmation;
 use crate::node::coordinator::protocol::{
-    Ask, Done, Found, Item, MOST_BYTES, MOST_ITEMS, Op, Reply, Request, Verdict, WaitId,
+    Ask, Done, Found, Indexes, Item, MOST_BYTES, MOST_ITEMS, Op, Reply, Request, Verdict, WaitId,
 };
-use crate::node::holders::{Address, Asked, Named, Outcome, Shard, Target};
+use crate::node::holders::{Address, Asked, Location, Named, Outcome, Shard, Target};
 use crate::node::lock::PartLock;
 use crate::queue::Steps;
 use crate::routing::{ShardState, Span};
@@ -46,13 +48,23 @@ struct Serving<'r> {
 /// The items of a request that begin in one shard, by their indexes.
 struct Group {
     shard: Arc<Shard>,
-    indexes: Vec<usize>,
+    indexes: Indexes,
+    /// Set if its verdicts have to wait for the journal.
+    flush: Option<Flush>,
 }
 
 /// The items of one holder in some adjacent shards. One call by id is for all of them.
 struct Part {
+    holder: HolderId,
     span: Span,
-    indexes: Vec<usize>,
+    indexes: Indexes,
+}
+
+impl Part {
+    /// Whether the other part is a later one of the same holder.
+    fn precedes(&self, next: &Self) -> bool {
+        self.holder == next.holder && self.span.start() < next.span.start()
+    }
 }
 
 impl Server {
@@ -70,32 +82,30 @@ impl Server {
         if let Some(pieces) = pieces {
             verdicts = pieces.join(verdicts, request.items.len());
         }
+        debug_assert_eq!(
+            verdicts.len(),
+            request.items.len(),
+            "each item has a verdict"
+        );
         let is_misrouted = verdicts
             .iter()
             .any(|verdict| matches!(verdict, Verdict::Elsewhere));
-        let first = request
-            .items
-            .first()
-            .filter(|_| request.expected != Some(engine.origin) || is_misrouted);
-        let serves = first
-            .map(|item| self.spans_from(item.target.span.start()))
-            .unwrap_or_default();
-        // Also unasked: the sender may count on a leader that is down.
-        let leaders = request.items.first().map(|item| {
-            let wanted = if first.is_some() {
-                &self.routing.whole()
+        let mut serves = vec![];
+        let mut leaders = vec![];
+        if let Some(first) = request.items.first() {
+            let span = &first.target.span;
+            if request.expected != Some(engine.origin) || is_misrouted {
+                serves = self.spans_from(span.start());
+                leaders = self.logs.leaders_in(&self.routing.whole());
             } else {
-                &item.target.span
-            };
-            fitting(
-                self.logs.leaders_in(wanted),
-                item.target.span.start(),
-                |entry| &entry.0,
-            )
-        });
+                // Also unasked: the sender may count on a leader that is down.
+                leaders = self.logs.leaders_in(span);
+            }
+            leaders = fitting(leaders, span.start(), |entry| &entry.0);
+        }
         Reply {
             id: request.id,
-            leaders: leaders.unwrap_or_default(),
+            leaders,
             node: engine.origin,
             serves,
             verdicts,
@@ -106,9 +116,13 @@ impl Server {
     fn spans_from(&self, position: &[u8]) -> Vec<Span> {
         let mut spans: Vec<Span> = vec![];
         for shard in self.holders.shards_in(&self.routing.whole()) {
-            let joined = spans.last().and_then(|last| last.join(&shard.span));
-            spans.truncate(spans.len() - usize::from(joined.is_some()));
-            spans.push(joined.unwrap_or_else(|| shard.span.clone()));
+            if let Some(last) = spans.last_mut()
+                && let Some(joined) = last.join(&shard.span)
+            {
+                *last = joined;
+            } else {
+                spans.push(shard.span.clone());
+            }
         }
         fitting(spans, position, |span| span)
     }
@@ -119,15 +133,17 @@ fn fitting<T>(mut entries: Vec<T>, position: &[u8], span_of: fn(&T) -> &Span) ->
     let behind = entries.partition_point(|entry| span_of(entry).start() <= position);
     entries.rotate_left(behind.saturating_sub(1));
     let mut bytes = 0;
-    let fits = |entry: &T| {
-        bytes += span_of(entry).start().len() + span_of(entry).end().len();
-        bytes <= MOST_BYTES
-    };
+    let mut count = 0;
+    for entry in entries.iter().take(MOST_ITEMS) {
+        let span = span_of(entry);
+        bytes += span.start().len() + span.end().len();
+        if bytes > MOST_BYTES {
+            break;
+        }
+        count += 1;
+    }
+    entries.truncate(count);
     entries
-        .into_iter()
-        .take(MOST_ITEMS)
-        .take_while(fits)
-        .collect()
 }
 
 fn done(result: Result<Found, AcquireError>) -> Verdict {
@@ -147,12 +163,12 @@ fn lapsed(item: &Item) -> Verdict {
 impl Serving<'_> {
     async fn verdicts(&self) -> Vec<Verdict> {
         let items = &self.request.items;
-        let groups = self.groups();
+        let mut groups = self.groups();
         let mut verdicts = vec![Verdict::Elsewhere; items.len()];
         // First, since a commit drops the records.
         let lost = self.lost_steps(&groups);
-        let mut calls = vec![];
         let parts = self.parts(&groups);
+        let mut calls = Vec::with_capacity(parts.len());
         if let Some((outcome, whole)) = self.order_at_once(&groups, &parts) {
             calls.push((self.confirmation(Ok(outcome)), whole));
         } else {
@@ -172,12 +188,13 @@ impl Serving<'_> {
             }
         }
         // Before any wait, so that one entry of each journal answers all.
-        let flush = |group: &Group| {
-            let is_final = group.indexes.iter().any(|&at| self.is_final(&verdicts[at]));
-            (is_final && group.shard.logged().is_some())
-                .then(|| Flush::new(self.engine, group.shard.span.clone()))
-        };
-        let waits: Vec<_> = groups.iter().map(flush).collect();
+        for group in &mut groups {
+            if group.shard.logged().is_some()
+                && group.indexes.iter().any(|&at| self.is_final(&verdicts[at]))
+            {
+                group.flush = Some(Flush::new(self.engine, group.shard.span.clone()));
+            }
+        }
         for (call, part) in calls {
             self.judge(&part, call.await, &mut verdicts);
         }
@@ -186,8 +203,8 @@ impl Serving<'_> {
                 verdicts[at] = lapsed(&items[at]);
             }
         }
-        for (group, flush) in groups.iter().zip(waits) {
-            let flushed = match flush {
+        for group in &mut groups {
+            let flushed = match group.flush.take() {
                 // The flush has to be one of the lead that has got the call.
                 Some(flush) => Some(flush.await.is_ok() && !group.shard.has_left()),
                 None => None,
@@ -199,7 +216,7 @@ impl Serving<'_> {
 
     /// In the order of their spans.
     fn groups(&self) -> Vec<Group> {
-        let mut groups: Vec<Group> = vec![];
+        let mut groups: Vec<Group> = Vec::with_capacity(self.request.items.len().min(FEW_PARTS));
         for (at, item) in self.request.items.iter().enumerate() {
             let position = item.target.span.start();
             let shard = self
@@ -213,7 +230,8 @@ impl Serving<'_> {
                 }
                 (Some(shard), _) => groups.push(Group {
                     shard,
-                    indexes: vec![at],
+                    indexes: Indexes::from_slice(&[at]),
+                    flush: None,
                 }),
                 (None, _) => {}
             }
@@ -227,7 +245,8 @@ impl Serving<'_> {
         if !matches!(self.request.op, Op::Confirm(_) | Op::Prepare | Op::Commit) {
             return lost;
         }
-        for Group { shard, indexes } in groups.iter().filter(|group| group.shard.logged().is_some())
+        for Group { shard, indexes, .. } in
+            groups.iter().filter(|group| group.shard.logged().is_some())
         {
             lost.extend(indexes.iter().filter(|&&at| {
                 let item = &self.request.items[at];
@@ -252,38 +271,55 @@ impl Serving<'_> {
 
     /// None unless the operation is for a holder as a whole.
     fn parts(&self, groups: &[Group]) -> Vec<Part> {
-        let (mut parts, mut last_of) = (Vec::<Part>::new(), SortedMap::<HolderId, usize>::new());
-        if !matches!(
-            self.request.op,
-            Op::Prepare | Op::Commit | Op::Abort | Op::Rollback(_)
-        ) {
-            return parts;
+        if !self.request.op.is_for_holder() {
+            return vec![];
         }
-        for Group { shard, indexes } in groups.iter().filter(|group| group.shard.is_serving()) {
+        let mut parts: Vec<Part> = Vec::with_capacity(groups.len());
+        // The last part of each holder but that of the newest part. Most requests have one holder.
+        let mut last_of = SortedMap::<HolderId, usize>::new();
+        for Group { shard, indexes, .. } in groups.iter().filter(|group| group.shard.is_serving()) {
             for &at in indexes {
                 let id = self.request.items[at].id;
-                let last = last_of.get(&id).map(|&last| &mut parts[last]);
-                let widened = |part: &Part| {
-                    part.span
-                        .contains(&shard.span)
-                        .then(|| part.span.clone())
-                        .or_else(|| part.span.join(&shard.span).filter(|_| !self.has_pieces))
+                let newest = parts.last().map(|part| part.holder);
+                let last = if newest == Some(id) {
+                    parts.last_mut()
+                } else {
+                    last_of.get(&id).map(|&last| &mut parts[last])
                 };
                 if let Some(part) = last
-                    && let Some(span) = widened(part)
+                    && self.widen(part, &shard.span)
                 {
-                    part.span = span;
+                    debug_assert_eq!(part.holder, id, "a part has one holder");
                     part.indexes.push(at);
                 } else {
-                    last_of.insert(id, parts.len());
+                    if let Some(newest) = newest
+                        && newest != id
+                    {
+                        last_of.insert(newest, parts.len() - 1);
+                    }
                     parts.push(Part {
+                        holder: id,
                         span: shard.span.clone(),
-                        indexes: vec![at],
+                        indexes: Indexes::from_slice(&[at]),
                     });
                 }
             }
         }
         parts
+    }
+
+    /// Lets a part cover the span of a shard too, if one call can be for both.
+    fn widen(&self, part: &mut Part, span: &Span) -> bool {
+        if part.span.contains(span) {
+            return true;
+        }
+        if !self.has_pieces
+            && let Some(joined) = part.span.join(span)
+        {
+            part.span = joined;
+            return true;
+        }
+        false
     }
 
     /// Whether a verdict needs step 2.
@@ -297,18 +333,24 @@ impl Serving<'_> {
 
     /// Completes the verdicts of a shard with the result of its flush.
     fn conclude(&self, group: &Group, flushed: Option<bool>, verdicts: &mut [Verdict]) {
+        debug_assert!(
+            flushed.is_none() || group.shard.logged().is_some(),
+            "only a journal makes a verdict durable"
+        );
         let end = group.shard.span.end();
         for &at in &group.indexes {
             match &mut verdicts[at] {
                 verdict if flushed == Some(false) => *verdict = Verdict::Later,
                 Verdict::Done(done) => {
                     done.is_durable = flushed.is_some();
+                    if matches!(self.request.op, Op::Lock(_)) {
+                        debug_assert!(done.next.is_none(), "a grant is for the whole item");
+                        continue;
+                    }
                     let span = &self.request.items[at].target.span;
                     let ends = done.next.as_deref().into_iter().chain([end]);
                     let next = ends.filter(|end| !end.is_empty() && span.has(end)).min();
-                    done.next = next
-                        .filter(|_| !matches!(self.request.op, Op::Lock(_)))
-                        .map(<[u8]>::to_vec);
+                    done.next = next.map(<[u8]>::to_vec);
                 }
                 Verdict::Elsewhere | Verdict::Later => {}
             }
@@ -463,12 +505,9 @@ impl Serving<'_> {
             },
         };
         let mut verdict = self.call(item, op, Member::Guard(BY_TOKEN));
-        if let (
-            Verdict::Done(Done {
-                result: Ok(found), ..
-            }),
-            Some(seen),
-        ) = (&mut verdict, seen)
+        if let Verdict::Done(done) = &mut verdict
+            && let Ok(found) = &mut done.result
+            && let Some(seen) = seen
         {
             *found = Found::Lease(seen.contents.owner, seen.mode);
         }
@@ -479,10 +518,10 @@ impl Serving<'_> {
         let core = self.address(item, None).publish();
         self.server.probes.lock().note(item.id, waits, self.arrived);
         self.server.sweep_later(self.engine);
-        let Some(waiter) = core
-            .filter(|_| item.token == Token::NONE)
-            .and_then(|core| core.waiter())
-        else {
+        if item.token != Token::NONE {
+            return done(Ok(Found::Nothing));
+        }
+        let Some(waiter) = core.and_then(|core| core.waiter()) else {
             return done(Ok(Found::Nothing));
         };
         let mut blockers = self.engine.waits().transactions_before(waiter);
@@ -507,20 +546,19 @@ impl Serving<'_> {
     /// Makes one call for many parts of one holder. It counts only if it succeeds on this node: an
     /// error may be that of a shard in between, for which no flush vouches.
     fn order_at_once(&self, groups: &[Group], parts: &[Part]) -> Option<(Outcome, Part)> {
-        let id = |part: &Part| self.request.items[part.indexes[0]].id;
-        let follows =
-            |one: &Part, next: &Part| id(one) == id(next) && one.span.start() < next.span.start();
-        (parts.len() > FEW_PARTS && !self.has_pieces && parts.is_sorted_by(follows))
-            .then_some(())?;
+        if parts.len() <= FEW_PARTS || self.has_pieces || !parts.is_sorted_by(Part::precedes) {
+            return None;
+        }
         let first = &parts.first()?.span;
         let last = &parts.last()?.span;
-        let whole = Part {
+        let mut whole = Part {
+            holder: parts[0].holder,
             span: first.like(first.start(), last.end()),
-            indexes: parts
-                .iter()
-                .flat_map(|part| part.indexes.iter().copied())
-                .collect(),
+            indexes: Indexes::new(),
         };
+        for part in parts {
+            whole.indexes.extend_from_slice(&part.indexes);
+        }
         let shards: Vec<_> = groups
             .iter()
             .map(|group| Arc::clone(&group.shard))
@@ -535,34 +573,37 @@ impl Serving<'_> {
         part: &Part,
         shards: Option<&[Arc<Shard>]>,
     ) -> Result<Outcome, TransactionError> {
+        debug_assert!(
+            self.request.op.is_for_holder(),
+            "no other request may abort"
+        );
         let items = &self.request.items;
         let address = self.address(&items[part.indexes[0]], Some(&part.span));
-        let held: Vec<_> = part
-            .indexes
-            .iter()
-            .map(|&at| &items[at])
-            .filter(|item| item.token != Token::NONE)
-            .collect();
-        let locks: Vec<_> = held
-            .iter()
-            .map(|item| (item.target.key, item.token))
-            .collect();
+        let mut held = Indexes::new();
+        let mut locks = SmallVec::<[_; 16]>::new();
+        for &at in &part.indexes {
+            let item = &items[at];
+            debug_assert_eq!(item.id, part.holder, "a part has one holder");
+            if item.token != Token::NONE {
+                held.push(at);
+                locks.push((item.target.key, item.token));
+            }
+        }
         let named = Named {
             locks: &locks,
-            locate: &|at| (Some(held[at].target.span.start().to_vec()), true),
+            locate: &|at| Location {
+                position: Some(items[held[at]].target.span.start().to_vec()),
+                is_here: true,
+            },
         };
         if let Some(shards) = shards {
             return address.order_in(shards, &self.request.op, named);
         }
-        let abort = || match address.abort() {
-            Err(TransactionError::Ended) => Ok(Outcome::default()),
-            aborted => aborted,
-        };
         match &self.request.op {
             Op::Prepare => address.prepare(named),
             Op::Commit => match address.commit(named) {
                 // Locks may have arrived since the wound.
-                wounded @ Err(TransactionError::Aborted { .. }) => abort().and(wounded),
+                wounded @ Err(TransactionError::Aborted { .. }) => abort(address).and(wounded),
                 committed => committed,
             },
             Op::Rollback(steps) => match address.rollback(steps) {
@@ -571,10 +612,10 @@ impl Serving<'_> {
                     locks: &[],
                     ..named
                 }),
-                Err(TransactionError::Aborted { by: None }) => abort(),
+                Err(TransactionError::Aborted { by: None }) => abort(address),
                 undone => undone,
             },
-            _ => abort(),
+            _ => abort(address),
         }
     }
 
@@ -586,13 +627,19 @@ impl Serving<'_> {
         verdicts: &mut [Verdict],
     ) {
         let items = &self.request.items;
-        let is_lost = |at: usize| matches!(result, Err(TransactionError::Lost { key, .. }) if key == items[at].target.key);
+        let lost_key = match result {
+            Err(TransactionError::Lost { key, .. }) => Some(key),
+            _ => None,
+        };
         // In any part: shards share the end that names it, and other keys may have its token.
-        let has_lost_item = result.is_err() && (0..items.len()).any(is_lost);
+        let has_lost_item =
+            lost_key.is_some_and(|key| items.iter().any(|item| item.target.key == key));
         for &at in &part.indexes {
             verdicts[at] = match result {
                 Ok(until) => self.safe_until(Found::Nothing, until.unwrap_or(self.arrived)),
-                Err(TransactionError::Lost { .. }) if is_lost(at) => lapsed(&items[at]),
+                Err(TransactionError::Lost { key, .. }) if key == items[at].target.key => {
+                    lapsed(&items[at])
+                }
                 Err(TransactionError::Lost { token, .. })
                     if !has_lost_item && matches!(self.request.op, Op::Commit) =>
                 {
@@ -606,6 +653,14 @@ impl Serving<'_> {
                 Err(_) => Verdict::Later,
             };
         }
+    }
+}
+
+/// Aborts a part. It is no error if a commit has come first.
+fn abort(address: Address<'_>) -> Result<Outcome, TransactionError> {
+    match address.abort() {
+        Err(TransactionError::Ended) => Ok(Outcome::default()),
+        aborted => aborted,
     }
 }
 

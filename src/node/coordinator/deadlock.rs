@@ -44,9 +44,14 @@ impl Holder {
             .sleep_until(coordinator.now().saturating_add(pause))
             .await
         {
+            debug_assert!(
+                waits[0] == own && waits.len() <= MOST_WAITS,
+                "a probe begins with its own wait, and fits into a message"
+            );
+            let items = self.probed(awaited);
             let probe = coordinator.call(
                 Op::Probe(waits.clone()),
-                self.probed(awaited),
+                &items,
                 coordinator.patience().min(LONGEST_PROBE),
             );
             pause = (pause + pause / 4).min(LONGEST_PAUSE);
@@ -60,11 +65,12 @@ impl Holder {
                     cycle: Box::new(Cycle { waits }),
                 };
             }
-            let greater = ahead.into_iter().filter(|wait| *wait > own);
-            waits = std::iter::once(own)
-                .chain(greater)
-                .take(MOST_WAITS)
-                .collect();
+            waits.truncate(1);
+            for wait in ahead {
+                if wait > own && waits.len() < MOST_WAITS {
+                    waits.push(wait);
+                }
+            }
         }
         AcquireError::Closed
     }

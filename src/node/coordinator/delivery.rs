@@ -18,8 +18,10 @@ use std::mem;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use smallvec::SmallVec;
+
 use super::protocol::{
-    Done, Found, Item, MOST_BYTES, MOST_ITEMS, Op, Reply, Request, RequestId, Verdict,
+    Done, Found, Indexes, Item, MOST_BYTES, MOST_ITEMS, Op, Reply, Request, RequestId, Verdict,
 };
 use super::tasks::Timer;
 use super::{Coordinator, NEVER};
@@ -66,18 +68,19 @@ enum Destination {
     Unknown,
 }
 
-/// The items of one request, each with its index in the call.
+/// The items of one request, while it is being packed.
 struct Batch {
     destination: Destination,
     size: usize,
-    items: Vec<(usize, Item)>,
+    /// Their indexes among the items that are packed.
+    members: Indexes,
 }
 
 /// A request without its verdicts.
 struct Open {
     request: Arc<Request>,
     /// The index in the call of each of its items.
-    indexes: Vec<usize>,
+    indexes: Indexes,
     /// When it was first sent.
     sent: Option<Timestamp>,
     due: Timestamp,
@@ -97,7 +100,8 @@ struct Call<'c> {
     coordinator: &'c Coordinator,
     number: u64,
     op: Op,
-    open: SortedMap<u64, Open>,
+    /// In the order of their numbers. There is about one for each node.
+    open: Vec<Open>,
     outcomes: Vec<Outcome>,
     patience: Duration,
     gives_up: Timestamp,
@@ -110,12 +114,20 @@ impl Coordinator {
     /// Returns the outcome of each item. It is `Unanswered` after `patience`, which for a wait
     /// counts from the last reply, and for a range from its last piece.
     /// Dropping the future ends the repeats.
-    pub(super) async fn call(&self, op: Op, items: Vec<Item>, patience: Duration) -> Vec<Outcome> {
+    pub(super) async fn call(&self, op: Op, items: &[Item], patience: Duration) -> Vec<Outcome> {
+        let mut call = self.begin_call(op, items, patience);
+        poll_fn(|context| call.poll(context)).await
+    }
+
+    #[inline(never)]
+    fn begin_call(&self, op: Op, items: &[Item], patience: Duration) -> Call<'_> {
+        debug_assert!(!op.waits() || items.len() == 1, "a wait is for one lock");
         let number = self.next_number();
         let now = self.now();
         let calls = {
             let mut inboxes = self.inboxes.lock();
-            inboxes.insert(number, Inbox::default());
+            let old = inboxes.insert(number, Inbox::default());
+            debug_assert!(old.is_none(), "each call has its own number");
             inboxes.len()
         };
         let blank = Outcome {
@@ -129,28 +141,32 @@ impl Coordinator {
             coordinator: self,
             number,
             op,
-            open: SortedMap::new(),
+            open: vec![],
             outcomes: vec![blank; items.len()],
             patience,
             gives_up: now.saturating_add(patience),
             load: u32::try_from(calls + items.len()).unwrap_or(u32::MAX),
             timer: self.timer(),
         };
-        call.pack(items.into_iter().enumerate().collect(), now, 0);
-        poll_fn(|context| call.poll(context)).await
+        call.pack(items, None, now, 0);
+        call
     }
 
     /// Takes a reply. One for another node, or for no call, is dropped.
     pub(crate) fn receive(&self, reply: Reply) {
+        if reply.id.origin != self.origin {
+            return;
+        }
         let mut inboxes = self.inboxes.lock();
-        let inbox = inboxes.get_mut(&reply.id.call);
-        let Some(inbox) = inbox.filter(|_| reply.id.origin == self.origin) else {
+        let Some(inbox) = inboxes.get_mut(&reply.id.call) else {
             return;
         };
         inbox.replies.push(reply);
         let waker = inbox.waker.take();
         drop(inboxes);
-        waker.into_iter().for_each(wake_one);
+        if let Some(waker) = waker {
+            wake_one(waker);
+        }
     }
 
     /// The leader for the next copy of a request. This node's replica may lag, and the leader that
@@ -179,35 +195,52 @@ impl Coordinator {
 
 impl Call<'_> {
     /// Puts items into requests, in the order of their positions.
-    fn pack(&mut self, mut items: Vec<(usize, Item)>, due: Timestamp, failures: u32) {
-        items.compact_sort_by(|one, other| {
-            one.1.target.span.start().cmp(other.1.target.span.start())
-        });
-        let mut batches: Vec<Batch> = vec![];
-        for (index, item) in items {
-            let destination = self.coordinator.destination(&item);
+    ///
+    /// `indexes` has the index in the call of each item, unless these are all items of the call.
+    fn pack(&mut self, items: &[Item], indexes: Option<&[usize]>, due: Timestamp, failures: u32) {
+        debug_assert_eq!(
+            items.len(),
+            indexes.map_or(self.outcomes.len(), <[usize]>::len),
+            "each item has an outcome"
+        );
+        let mut order: Indexes = (0..items.len()).collect();
+        order.compact_sort_by_key(|&at| items[at].target.span.start());
+        let mut batches = SmallVec::<[Batch; 1]>::new();
+        for &at in &order {
+            let item = &items[at];
+            let destination = self.coordinator.destination(item);
             let size = item.size();
             match batches
                 .iter_mut()
                 .rfind(|batch| batch.destination == destination)
             {
                 Some(batch)
-                    if batch.size + size <= MOST_BYTES && batch.items.len() < MOST_ITEMS =>
+                    if batch.size + size <= MOST_BYTES && batch.members.len() < MOST_ITEMS =>
                 {
                     batch.size += size;
-                    batch.items.push((index, item));
+                    batch.members.push(at);
                 }
                 _ => batches.push(Batch {
                     destination,
                     size,
-                    items: vec![(index, item)],
+                    members: Indexes::from_slice(&[at]),
                 }),
             }
         }
         // Other nodes work on their requests while this one does.
         batches.compact_sort_by_key(|batch| batch.destination == Destination::Here);
-        for batch in batches {
-            let (indexes, items) = batch.items.into_iter().unzip();
+        for batch in &mut batches {
+            debug_assert!(
+                (1..=MOST_ITEMS).contains(&batch.members.len()),
+                "a receiver accepts that many items"
+            );
+            let mut packed = Vec::with_capacity(batch.members.len());
+            for at in &mut batch.members {
+                packed.push(items[*at].clone());
+                if let Some(indexes) = indexes {
+                    *at = indexes[*at];
+                }
+            }
             let id = RequestId {
                 origin: self.coordinator.origin,
                 call: self.number,
@@ -222,11 +255,11 @@ impl Call<'_> {
                 id,
                 expected,
                 op: self.op.clone(),
-                items,
+                items: packed,
             });
             let open = Open {
                 request,
-                indexes,
+                indexes: mem::take(&mut batch.members),
                 sent: None,
                 due,
                 copies: 0,
@@ -235,31 +268,34 @@ impl Call<'_> {
                 is_redirected: false,
                 doubts: failures,
             };
-            self.open.insert(id.number, open);
+            debug_assert!(
+                self.open.last().is_none_or(|last| last.request.id < id),
+                "the numbers of requests rise"
+            );
+            self.open.push(open);
         }
     }
 
     fn poll(&mut self, context: &Context<'_>) -> Poll<Vec<Outcome>> {
         loop {
             for reply in self.swap_inbox(None) {
-                self.take(reply);
+                self.take_reply(reply);
             }
             let now = self.coordinator.now();
-            let due = self.open.iter().filter(|(_, open)| open.due <= now);
-            for number in due.map(|(&number, _)| number).collect::<Vec<_>>() {
-                self.send(number, now);
-            }
+            let mut requests = mem::take(&mut self.open);
+            requests.retain_mut(|open| open.due > now || self.send(open, now));
+            self.open = requests;
             let replies = self.swap_inbox(Some(context.waker().clone()));
             if !replies.is_empty() {
                 for reply in replies {
-                    self.take(reply);
+                    self.take_reply(reply);
                 }
             } else if self.coordinator.is_closed() {
                 self.fail_all(&AcquireError::Closed);
             } else if self.gives_up <= now {
                 self.fail_all(&AcquireError::Unanswered);
             }
-            let Some(due) = self.open.values().map(|open| open.due).min() else {
+            let Some(due) = self.open.iter().map(|open| open.due).min() else {
                 return Poll::Ready(mem::take(&mut self.outcomes));
             };
             std::task::ready!(self.timer.poll(due.min(self.gives_up), context));
@@ -273,6 +309,7 @@ impl Call<'_> {
             waker,
         };
         let old = self.coordinator.inboxes.lock().insert(self.number, inbox);
+        debug_assert!(old.is_some(), "a call has its inbox until it is dropped");
         old.unwrap_or_default().replies
     }
 
@@ -286,10 +323,9 @@ impl Call<'_> {
             .max(FIRST_PAUSE)
     }
 
-    fn send(&mut self, number: u64, now: Timestamp) {
-        let (host, Some(mut open)) = (&self.coordinator.host, self.open.remove(&number)) else {
-            return;
-        };
+    /// Sends a copy of the request. If that is not possible, it fails the items and returns false.
+    fn send(&mut self, open: &mut Open, now: Timestamp) -> bool {
+        let host = &self.coordinator.host;
         let age = now.saturating_duration_since(*open.sent.get_or_insert(now));
         if !mem::take(&mut open.is_answered) || age > FIRST_SILENCE && !self.op.waits() {
             open.failures = open.failures.saturating_add(1);
@@ -313,30 +349,40 @@ impl Call<'_> {
         let is_here = host.has_shard_at(position);
         let has_courier = host.patience().is_some();
         if !is_here && !has_courier {
-            return self.fail(&open, &AcquireError::NotForwarding);
+            self.fail(open, &AcquireError::NotForwarding);
+            return false;
         }
         // This node may be a leader that was deposed, and the courier may know better.
-        if is_here && (open.failures % 2 == 0 || !has_courier) {
+        if is_here && (open.failures.is_multiple_of(2) || !has_courier) {
             host.serve(&open.request);
         } else {
             host.send(
                 position,
-                self.coordinator.leader(&item.target.span, &open),
+                self.coordinator.leader(&item.target.span, open),
                 &open.request,
             );
         }
         let silence = self.pause(FIRST_SILENCE.min(item.ttl / 8), open.copies);
         open.due = now.saturating_add(silence + (SILENCE_PER_CALL * self.load).min(LONGEST_PAUSE));
         open.copies = open.copies.saturating_add(1);
-        self.open.insert(number, open);
+        true
     }
 
-    fn take(&mut self, reply: Reply) {
+    fn take_reply(&mut self, reply: Reply) {
         let number = reply.id.number;
         let now = self.coordinator.now();
-        let Some(mut open) = self.open.remove(&number) else {
+        let Ok(at) = self
+            .open
+            .binary_search_by_key(&number, |open| open.request.id.number)
+        else {
             return;
         };
+        let open = &self.open[at];
+        debug_assert_eq!(
+            open.indexes.len(),
+            open.request.items.len(),
+            "each item has its index"
+        );
         self.learn(&open.request, &reply);
         let is_under_way = reply.verdicts.len() != open.indexes.len();
         let has_progress = reply
@@ -352,36 +398,42 @@ impl Call<'_> {
                 self.gives_up = now.saturating_add(self.patience);
             }
             let age = now.saturating_duration_since(open.sent.unwrap_or(now));
-            open.due = open.due.min(now.saturating_add(self.pause(age / 2, 0)));
+            let due = now.saturating_add(self.pause(age / 2, 0));
+            let open = &mut self.open[at];
+            open.due = open.due.min(due);
             open.is_answered = is_under_way;
             open.is_redirected |= is_misrouted && !is_under_way;
-            self.open.insert(number, open);
             return;
         }
+        let open = self.open.remove(at);
         let mut rest = vec![];
+        let mut indexes = vec![];
         let items = open.indexes.iter().zip(&open.request.items);
         for ((&index, item), verdict) in items.zip(reply.verdicts) {
             let Verdict::Done(done) = verdict else {
-                rest.push((index, item.clone()));
+                rest.push(item.clone());
+                indexes.push(index);
                 continue;
             };
-            if let Some((_, span)) = done
-                .next
-                .as_ref()
-                .and_then(|next| item.target.span.split_at_key(next))
+            if let Some(next) = &done.next
+                && let Some((_, span)) = item.target.span.split_at_key(next)
             {
                 let mut item = item.clone();
                 item.target.span = span;
                 self.gives_up = now.saturating_add(self.patience);
-                rest.push((index, item));
+                rest.push(item);
+                indexes.push(index);
             }
             self.outcomes[index].add(done, open.sent.unwrap_or(now), now);
         }
+        if rest.is_empty() {
+            return;
+        }
         if has_progress {
-            self.pack(rest, now, 0);
+            self.pack(&rest, Some(&indexes), now, 0);
         } else {
             let due = now.saturating_add(self.pause(FIRST_PAUSE, open.failures));
-            self.pack(rest, due, open.failures.saturating_add(1));
+            self.pack(&rest, Some(&indexes), due, open.failures.saturating_add(1));
         }
     }
 
@@ -391,8 +443,10 @@ impl Call<'_> {
             .verdicts
             .iter()
             .any(|verdict| matches!(verdict, Verdict::Later));
-        for (span, leader) in reply.leaders.iter().filter(|_| is_sure) {
-            self.coordinator.leaders.lock().learn(span, *leader);
+        if is_sure {
+            for (span, leader) in &reply.leaders {
+                self.coordinator.leaders.lock().learn(span, *leader);
+            }
         }
         let mut routes = self.coordinator.routes.lock();
         for (item, verdict) in request.items.iter().zip(&reply.verdicts) {
@@ -414,7 +468,7 @@ impl Call<'_> {
     }
 
     fn fail_all(&mut self, error: &AcquireError) {
-        for open in mem::take(&mut self.open).values() {
+        for open in &mem::take(&mut self.open) {
             self.fail(open, error);
         }
     }

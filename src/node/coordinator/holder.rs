@@ -1,7 +1,6 @@
 //! The locks of one holder, and the calls for all of them.
 
 use std::mem;
-use std::ops::Range;
 use std::sync::Weak;
 use std::task::Waker;
 use std::time::Duration;
@@ -12,8 +11,10 @@ use super::delivery::Outcome;
 use super::protocol::{Item, Op};
 use super::tasks::Running;
 use super::{Coordinator, NEVER};
-use crate::collections::{SortedMap, SortedSet};
-use crate::engine::seam::coordination::{Answer, Conditions, Confirmed, Detail, Ending, Target};
+use crate::collections::SortedMap;
+use crate::engine::seam::coordination::{
+    Answer, Calling, Conditions, Confirmed, Detail, Ending, Target,
+};
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{SessionCore, Signal};
 use crate::sync::wake::wake_all;
@@ -112,7 +113,7 @@ pub(super) struct Grant {
 pub(super) struct Piece {
     pub(super) target: Target,
     pub(super) token: Token,
-    /// The same, or the token of an upgrade that was rolled back. A resource may have seen it.
+    /// `token`, or the token of an upgrade that was rolled back. A resource may have seen it.
     pub(super) newest: Token,
     pub(super) until: Timestamp,
     /// Calls with a higher number have begun after `until` was set.
@@ -158,23 +159,36 @@ impl State {
 
     /// Adds a step, or further pieces to it.
     pub(super) fn hold(&mut self, step: u64, grant: Grant) {
+        debug_assert!(
+            (1..self.next_step).contains(&step),
+            "a step is noted before it is held"
+        );
         self.until = grant
             .pieces
             .iter()
             .map(|piece| piece.until)
             .fold(self.until, Ord::min);
         if let Some(begun) = self.held.get_mut(&step) {
+            debug_assert_eq!(begun.key, grant.key, "a step is for one key");
             return begun.pieces.extend(grant.pieces);
         }
-        self.steps.entry(grant.key).or_default().push(step);
+        let steps = self.steps.entry(grant.key).or_default();
+        debug_assert!(steps.last() < Some(&step), "the steps of a key rise");
+        steps.push(step);
         self.held.insert(step, grant);
+        debug_assert!(self.steps.len() <= self.held.len(), "each key has a step");
     }
 
     pub(super) fn take_key(&mut self, key: Key) -> SortedMap<u64, Grant> {
-        let steps = self.steps.remove(&key).into_iter().flatten();
-        steps
-            .filter_map(|step| Some((step, self.held.remove(&step)?)))
-            .collect()
+        let mut grants = SortedMap::new();
+        for step in self.steps.remove(&key).unwrap_or_default() {
+            let grant = self.held.remove(&step);
+            debug_assert!(grant.is_some(), "each step of a key is held");
+            if let Some(grant) = grant {
+                grants.insert(step, grant);
+            }
+        }
+        grants
     }
 
     pub(super) fn item(&self, ttl: Duration, step: u64, target: &Target) -> Item {
@@ -195,53 +209,51 @@ impl State {
     }
 
     /// One for each piece of these steps.
-    pub(super) fn items<'g>(
-        &self,
-        ttl: Duration,
-        grants: impl IntoIterator<Item = (&'g u64, &'g Grant)>,
-    ) -> Vec<Item> {
-        let mut items = vec![];
+    #[inline(never)]
+    pub(super) fn items(&self, ttl: Duration, grants: &SortedMap<u64, Grant>) -> Vec<Item> {
+        let mut items = Vec::with_capacity(grants.len());
         for (&step, grant) in grants {
-            for Piece { target, token, .. } in &grant.pieces {
-                items.push(Item {
-                    token: *token,
-                    needs_step: self.is_transaction,
-                    ..self.item(ttl, step, target)
-                });
-            }
+            self.add_items(&mut items, ttl, step, grant);
         }
         items
     }
 
+    /// Adds an item for each piece of a step.
+    pub(super) fn add_items(&self, items: &mut Vec<Item>, ttl: Duration, step: u64, grant: &Grant) {
+        for piece in &grant.pieces {
+            debug_assert!(piece.newest >= piece.token, "the newest token only rises");
+            items.push(Item {
+                token: piece.token,
+                needs_step: self.is_transaction,
+                ..self.item(ttl, step, &piece.target)
+            });
+        }
+    }
+
     /// Gives up the steps from `first` on. Returns their items.
     fn take_from(&mut self, ttl: Duration, first: u64) -> Vec<Item> {
-        let held = self.held.split_off(&first);
-        let asked = self.asked.split_off(&first);
-        let mut items = self.items(ttl, &held);
-        items.extend(
-            asked
-                .iter()
-                .map(|(&step, target)| self.item(ttl, step, target)),
-        );
-        let grants: Vec<_> = held.into_values().collect();
-        for grant in grants.into_iter().rev() {
-            let steps = self.steps.entry(grant.key).or_default();
-            steps.pop();
-            let Some(last) = steps.iter().rfind(|&&step| step < first) else {
-                self.steps.remove(&grant.key);
-                continue;
-            };
-            let kept = self
-                .held
-                .get_mut(last)
-                .into_iter()
-                .flat_map(|kept| &mut kept.pieces);
-            for (old, new) in kept.zip(&grant.pieces) {
-                if old.target.key == new.target.key {
-                    old.newest = old.newest.max(new.newest);
-                }
+        let held;
+        let asked;
+        if first == 0 {
+            held = mem::take(&mut self.held);
+            asked = mem::take(&mut self.asked);
+            self.steps.clear();
+        } else {
+            held = self.held.split_off(&first);
+            asked = self.asked.split_off(&first);
+            for grant in held.values().rev() {
+                self.unlist_last_step(grant, first);
             }
         }
+        let mut items = self.items(ttl, &held);
+        for (&step, target) in &asked {
+            items.push(self.item(ttl, step, target));
+        }
+        debug_assert_eq!(
+            self.held.is_empty(),
+            self.steps.is_empty(),
+            "`steps` is the index of `held`"
+        );
         if self.held.is_empty() {
             self.until = NEVER;
             self.renew_at = NEVER;
@@ -249,17 +261,50 @@ impl State {
         items
     }
 
+    /// Takes a grant that was given up out of `steps`. The key's last step before `first` inherits
+    /// its tokens.
+    fn unlist_last_step(&mut self, grant: &Grant, first: u64) {
+        let Some(steps) = self.steps.get_mut(&grant.key) else {
+            return;
+        };
+        let given_up = steps.pop();
+        debug_assert!(given_up >= Some(first), "earlier steps stay");
+        let Some(last) = steps.iter().rfind(|&&step| step < first) else {
+            self.steps.remove(&grant.key);
+            return;
+        };
+        let Some(kept) = self.held.get_mut(last) else {
+            return debug_assert!(false, "each step of a key is held");
+        };
+        for (old, new) in kept.pieces.iter_mut().zip(&grant.pieces) {
+            if old.target.key == new.target.key {
+                old.newest = old.newest.max(new.newest);
+            }
+        }
+    }
+
     /// Notes for good that a step is lost. Returns the wakers of those who wait for that.
     pub(super) fn fail(&mut self, step: u64, error: TransactionError, loss: Loss) -> Vec<Waker> {
+        debug_assert_eq!(
+            self.failure.is_some(),
+            self.loss.is_some(),
+            "a failure has its cause"
+        );
+        debug_assert!(step < self.next_step, "only a step that was begun can fail");
         if self.failure.is_none_or(|(first, _)| step < first) {
             self.failure = Some((step, error));
         }
         let loss = *self.loss.get_or_insert(loss);
-        let signals = self
-            .signals
-            .drain(..)
-            .filter_map(|signal| signal.upgrade()?.set(loss));
-        signals.chain(self.waker.take()).collect()
+        let mut wakers = vec![];
+        for signal in self.signals.drain(..) {
+            if let Some(waker) = signal.upgrade().and_then(|signal| signal.set(loss)) {
+                wakers.push(waker);
+            }
+        }
+        if let Some(waker) = self.waker.take() {
+            wakers.push(waker);
+        }
+        wakers
     }
 }
 
@@ -316,6 +361,7 @@ impl Coordinator {
 
     /// Gives up locks in the background, until that is durable or they have expired.
     pub(super) fn give_up(self: &Arc<Self>, op: Op, items: Vec<Item>, ttl: Duration) -> Ending {
+        debug_assert!(!op.waits(), "an end waits in no queue");
         let coordinator = Arc::clone(self);
         let limit = ttl
             .saturating_mul(2)
@@ -323,11 +369,12 @@ impl Coordinator {
             .saturating_add(self.patience());
         self.spawn(Err(TransactionError::Closed), async move {
             let start = coordinator.now();
-            let outcomes = coordinator.call(op, items.clone(), limit).await;
-            // A shard remembers an end for the holder's TTL. A later repeat finds its locks gone.
-            let is_late = |item: &Item| start.saturating_add(item.ttl) <= coordinator.now();
+            let outcomes = coordinator.call(op, &items, limit).await;
             match worst(&items, &outcomes) {
-                Err(TransactionError::Lost { .. }) if items.first().is_some_and(is_late) => {
+                // A shard remembers an end for the TTL. A later repeat finds its locks gone.
+                Err(TransactionError::Lost { .. })
+                    if start.saturating_add(items[0].ttl) <= coordinator.now() =>
+                {
                     Err(TransactionError::Unanswered)
                 }
                 ended => ended,
@@ -365,6 +412,7 @@ pub(super) fn error_of(item: &Item, error: &AcquireError) -> TransactionError {
 
 /// The most significant error of a call.
 fn worst(items: &[Item], outcomes: &[Outcome]) -> Result<(), TransactionError> {
+    debug_assert_eq!(items.len(), outcomes.len(), "each item has an outcome");
     let errors = outcomes.iter().map(|outcome| outcome.result.as_ref().err());
     let failed = items
         .iter()
@@ -404,33 +452,31 @@ impl Holder {
     /// In the order in which the keys were first locked.
     pub(crate) fn tokens(&self) -> Vec<(Key, FencingToken)> {
         let state = self.state.lock();
-        let mut seen = SortedSet::new();
-        let keys = state
-            .held
-            .values()
-            .map(|grant| grant.key)
-            .filter(|&key| seen.insert(key));
-        keys.filter_map(|key| Some((key, state.grant_of(key)?.1.token())))
-            .collect()
+        let mut tokens = Vec::with_capacity(state.steps.len());
+        for (&step, grant) in &state.held {
+            let is_first = state.steps[&grant.key][0] == step;
+            if is_first && let Some((_, last)) = state.grant_of(grant.key) {
+                tokens.push((grant.key, last.token()));
+            }
+        }
+        tokens
     }
 
     /// The newest token that covers a position of a space.
     pub(crate) fn token_at(&self, space: Key, position: &Interval) -> Option<FencingToken> {
-        let covers = |piece: &&Piece| match &piece.target.detail {
-            Detail::InSpace(bounds) => {
-                bounds.space == space && position.starts_in(&bounds.interval)
-            }
-            Detail::None | Detail::Name(_) => false,
-        };
         let state = self.state.lock();
-        let pieces = state
-            .held
-            .values()
-            .flat_map(|grant| &grant.pieces)
-            .filter(covers);
-        pieces
-            .map(|piece| FencingToken::granted(piece.newest))
-            .max()
+        let mut newest = None;
+        for grant in state.held.values() {
+            for piece in &grant.pieces {
+                if let Detail::InSpace(bounds) = &piece.target.detail
+                    && bounds.space == space
+                    && position.starts_in(&bounds.interval)
+                {
+                    newest = newest.max(Some(FencingToken::granted(piece.newest)));
+                }
+            }
+        }
+        newest
     }
 
     /// The time until which all locks are known to be safe. Not in the future after a loss.
@@ -484,7 +530,7 @@ impl Holder {
         ttl.min(limit.saturating_duration_since(self.coordinator.now()))
     }
 
-    /// The same in the background.
+    /// Runs [`confirm`](Self::confirm) in the background.
     pub(crate) fn spawn_confirm(
         self: &Arc<Self>,
         ttl: Option<Duration>,
@@ -512,7 +558,18 @@ impl Holder {
     }
 
     /// Makes a call for all locks. It succeeds only if they are still safe at its end.
-    pub(super) async fn ask_all(
+    ///
+    /// The future is boxed, so that its many callers share its code and stay small.
+    #[inline(never)]
+    pub(super) fn ask_all(&self, patience: Duration, op: Op) -> Calling<'_, Confirmed> {
+        debug_assert!(
+            matches!(op, Op::Confirm(_) | Op::Prepare),
+            "the call keeps the locks"
+        );
+        Box::pin(self.ask_until_safe(patience, op))
+    }
+
+    async fn ask_until_safe(
         &self,
         patience: Duration,
         op: Op,
@@ -523,7 +580,7 @@ impl Holder {
             let items = self.begin_call(&op)?;
             let start = coordinator.now();
             let left = end.saturating_duration_since(start);
-            let outcomes = coordinator.call(op.clone(), items.clone(), left).await;
+            let outcomes = coordinator.call(op.clone(), &items, left).await;
             let confirmed = self.end_call(&items, &outcomes)?;
             if confirmed
                 .until
@@ -556,6 +613,7 @@ impl Holder {
         items: &[Item],
         outcomes: &[Outcome],
     ) -> Result<Confirmed, TransactionError> {
+        debug_assert_eq!(items.len(), outcomes.len(), "each item has an outcome");
         let now = self.coordinator.now();
         let mut state = self.state.lock();
         let mut wakers = vec![];
@@ -568,6 +626,10 @@ impl Holder {
                 };
                 let error = grant.lost();
                 let piece = &mut grant.pieces[at];
+                debug_assert_eq!(
+                    piece.token, item.token,
+                    "the items are in the order of the pieces"
+                );
                 let loss = if piece.until <= now {
                     Loss::Expired
                 } else {
@@ -629,28 +691,31 @@ impl Holder {
         let Some((&first, grant)) = grants.first_key_value() else {
             return self.check().map(|()| false);
         };
-        let release = || -> Vec<Ending> {
-            let steps = |item: &Item| -> Range<u64> { item.step..item.step + 1 };
-            let by_step = items.chunk_by(|one, other| one.step == other.step);
-            by_step
-                .map(|own| self.give_up(Op::Rollback(steps(&own[0])), own.to_vec()))
-                .collect()
-        };
         let unconfirmed = scopeguard::guard((), |()| {
             let wakers = self.state.lock().fail(first, grant.lost(), Loss::Released);
             wake_all(wakers);
-            release();
+            self.roll_back_each(&items);
         });
         let coordinator = &self.coordinator;
         let outcomes = coordinator
-            .call(Op::Confirm(None), items.clone(), coordinator.patience())
+            .call(Op::Confirm(None), &items, coordinator.patience())
             .await;
         worst(&items, &outcomes)?;
         scopeguard::ScopeGuard::into_inner(unconfirmed);
-        for ending in release() {
+        for ending in self.roll_back_each(&items) {
             coordinator.await_ending(ending).await?;
         }
         Ok(true)
+    }
+
+    /// Sends a rollback for each step of these items.
+    fn roll_back_each(&self, items: &[Item]) -> Vec<Ending> {
+        let mut endings = vec![];
+        for of_step in items.chunk_by(|one, other| one.step == other.step) {
+            let step = of_step[0].step;
+            endings.push(self.give_up(Op::Rollback(step..step + 1), of_step.to_vec()));
+        }
+        endings
     }
 
     /// Gives up all steps. Later calls fail with that error. Returns their items, and the failure
@@ -667,10 +732,11 @@ impl Holder {
         let wakers = state.fail(0, error, loss);
         state.until = until;
         state.has_ended |= error == TransactionError::Ended;
-        let tasks = state.has_ended.then(|| {
+        let mut tasks = [None, None];
+        if state.has_ended {
             state.failure = Some((0, TransactionError::Ended));
-            (state.renewal.take(), state.watch.take())
-        });
+            tasks = [state.renewal.take(), state.watch.take()];
+        }
         drop(state);
         drop(tasks);
         wake_all(wakers);

@@ -16,7 +16,7 @@ use crate::collections::{SortedMap, SortedSet};
 use crate::engine::seam::coordination::{Conditions, Ending, LeaseRequest, Target, TokenOp};
 use crate::error::{AcquireError, Cycle, TransactionError};
 use crate::sync::Arc;
-use crate::types::{FencingToken, Key, Loss, Mode, OwnerId};
+use crate::types::{FencingToken, Key, Loss, Mode, OwnerId, Timestamp};
 
 /// Above the number of any entry that a queue has.
 const FIRST_ENTRY: u64 = 1 << 62;
@@ -37,6 +37,14 @@ pub(crate) struct Entry {
     /// The token at its grant.
     pub(crate) token: FencingToken,
     target: Target,
+}
+
+/// The automatic renewal that the entries of a lease have asked for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct RenewalPlan {
+    end: Option<Timestamp>,
+    /// Each entry has a `max_hold`, so the lease counts as lost at the end.
+    is_limit: bool,
 }
 
 impl Coordinator {
@@ -94,7 +102,7 @@ impl Coordinator {
         };
         let entry = if request.is_reentrant {
             let last = self.last_entry(target.key, request.owner);
-            match self.enter_again(&target, &request).await? {
+            match Box::pin(self.enter_again(&target, &request)).await? {
                 Some(entry) => entry,
                 None => Box::pin(race(new, self.enter_later(&target, &request, last))).await?,
             }
@@ -115,6 +123,10 @@ impl Coordinator {
         mode: Mode,
         is_first: bool,
     ) -> Option<Entry> {
+        debug_assert!(
+            matches!(holder.kind, Kind::Lease(..)),
+            "only a lease has entries"
+        );
         let number = FIRST_ENTRY + self.next_number();
         let mut state = holder.state.lock();
         let (_, grant) = state.grant_of(target.key)?;
@@ -125,7 +137,9 @@ impl Coordinator {
         } else {
             grant
         };
-        (settled.mode.covers(mode) && state.entries.is_empty() == is_first).then_some(())?;
+        if !settled.mode.covers(mode) || state.entries.is_empty() != is_first {
+            return None;
+        }
         state.entries.insert(number, mode);
         state.held_until = super::NEVER;
         drop(state);
@@ -138,6 +152,11 @@ impl Coordinator {
         let mut leases = self.leases.lock();
         leases.by_key.insert((target.key, holder.owner, number));
         leases.by_number.insert(number, entry.clone());
+        debug_assert_eq!(
+            leases.by_key.len(),
+            leases.by_number.len(),
+            "each entry is in both indexes"
+        );
         Some(entry)
     }
 
@@ -274,19 +293,21 @@ impl Coordinator {
             token: token.to_token(),
             needs_step: false,
         };
-        let ask = async |op| {
-            let call = self.call(Op::ByToken(op), vec![item.clone()], self.patience());
-            call.await.pop().ok_or(TransactionError::Unanswered)
-        };
-        let mut outcome = ask(op).await?;
+        let mut outcome = self.ask_by_token(op, &item).await?;
         if let Ok(Found::Epoch(epoch)) = outcome.result {
-            outcome = ask(TokenOp::Release(Some(epoch))).await?;
+            outcome = self
+                .ask_by_token(TokenOp::Release(Some(epoch)), &item)
+                .await?;
         }
-        outcome
-            .result
-            .as_ref()
-            .map_err(|error| error_of(&item, error))?;
+        if let Err(error) = &outcome.result {
+            return Err(error_of(&item, error));
+        }
         Ok(outcome)
+    }
+
+    async fn ask_by_token(&self, op: TokenOp, item: &Item) -> Result<Outcome, TransactionError> {
+        let call = self.call(Op::ByToken(op), std::slice::from_ref(item), self.patience());
+        call.await.pop().ok_or(TransactionError::Unanswered)
     }
 }
 
@@ -298,6 +319,7 @@ impl Holder {
 
     /// Sends a count of the tally to the lease's shard, in the background.
     fn send_count(&self, count: Range<u64>) -> Ending {
+        debug_assert!(tally::is_count(&count), "a count undoes no request");
         let state = self.state.lock();
         let items = state.items(self.ttl, &state.held);
         drop(state);
@@ -350,27 +372,24 @@ impl Entry {
 
     /// Renews the lease for as long as one of its entries has asked for.
     fn plan_renewal(&self) {
-        let plan = || {
-            let state = self.holder.state.lock();
-            let reentry = state.reentry.unwrap_or_default();
-            (
-                state
-                    .renewals
-                    .values()
-                    .max()
-                    .copied()
-                    .max(reentry.renewed_until),
-                state.renewals.len() == state.entries.len() && reentry.detached == 0,
-            )
-        };
         let mut planned = None;
         // Another entry may come or go meanwhile.
-        while planned != Some(plan()) {
-            let (end, is_limit) = *planned.insert(plan());
+        while planned != Some(self.wanted_renewal()) {
+            let RenewalPlan { end, is_limit } = *planned.insert(self.wanted_renewal());
             let left = end
                 .unwrap_or_default()
                 .saturating_duration_since(self.holder.coordinator.now());
             self.holder.auto_renew(left, is_limit && end.is_some());
+        }
+    }
+
+    fn wanted_renewal(&self) -> RenewalPlan {
+        let state = self.holder.state.lock();
+        let reentry = state.reentry.unwrap_or_default();
+        let of_guards = state.renewals.values().max().copied();
+        RenewalPlan {
+            end: of_guards.max(reentry.renewed_until),
+            is_limit: state.renewals.len() == state.entries.len() && reentry.detached == 0,
         }
     }
 
@@ -380,6 +399,11 @@ impl Entry {
             .by_key
             .remove(&(self.target.key, self.holder.owner, self.number));
         leases.by_number.remove(&self.number);
+        debug_assert_eq!(
+            leases.by_key.len(),
+            leases.by_number.len(),
+            "each entry is in both indexes"
+        );
     }
 
     /// Gives up the guard. The lease stays, also when its other guards are released.
@@ -432,7 +456,7 @@ impl Entry {
         Ok(self.holder.coordinator.spawn(closed, leave_to_tokens))
     }
 
-    /// The same for a guard that is dropped.
+    /// Leaves the lease for a guard that is dropped, perhaps by a panic.
     fn drop_guard(&self) {
         if std::thread::panicking() && self.holder.has_lock_delay() {
             // The entry stays, so that the lease expires, and its lock-delay follows.
@@ -469,13 +493,11 @@ impl Entry {
         let detached = state.reentry.and_then(|reentry| reentry.mode);
         let modes = state.entries.values().copied().chain(detached);
         let needed = modes.reduce(Mode::join);
-        let is_weaker = |mode: &Mode| {
-            state
-                .grant_of(key)
-                .is_some_and(|(_, held)| !mode.covers(held.mode))
-        };
         let mut weaker = None;
-        if let Some(mode) = needed.filter(is_weaker).filter(|_| !state.is_upgrading)
+        if let Some(mode) = needed
+            && let Some((_, held)) = state.grant_of(key)
+            && !mode.covers(held.mode)
+            && !state.is_upgrading
             && let Some(grant) = state.take_key(key).into_values().last()
         {
             let step = state.next_step;

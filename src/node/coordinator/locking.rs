@@ -36,19 +36,25 @@ impl Target {
         let Detail::InSpace(bounds) = &self.detail else {
             return None;
         };
-        let piece = |span: Span| {
-            let bounds = Bounds {
-                space: bounds.space,
-                interval: span.positions(),
-                is_numeric: false,
-            };
-            Self {
-                key: self.key,
-                span,
-                detail: Detail::InSpace(Arc::new(bounds)),
-            }
+        let (first, rest) = self.span.split_at_key(border)?;
+        Some([
+            self.piece(bounds.space, first),
+            self.piece(bounds.space, rest),
+        ])
+    }
+
+    /// The piece of a range that lies in the span.
+    fn piece(&self, space: Key, span: Span) -> Self {
+        let bounds = Bounds {
+            space,
+            interval: span.positions(),
+            is_numeric: false,
         };
-        Some(<[Span; 2]>::from(self.span.split_at_key(border)?).map(piece))
+        Self {
+            key: self.key,
+            span,
+            detail: Detail::InSpace(Arc::new(bounds)),
+        }
     }
 }
 
@@ -83,10 +89,13 @@ impl Holder {
         });
         let (first, held) = {
             let state = self.state.lock();
-            let covered = wanted.extract_if(.., |(target, mode)| state.covers(target, *mode));
-            let grants = covered
-                .filter_map(|(target, _)| state.held.get_key_value(&state.grant_of(target.key)?.0));
-            (state.next_step, state.items(self.ttl, grants))
+            let mut held = vec![];
+            for (target, _) in wanted.extract_if(.., |(target, mode)| state.covers(target, *mode)) {
+                if let Some((step, grant)) = state.grant_of(target.key) {
+                    state.add_items(&mut held, self.ttl, step, grant);
+                }
+            }
+            (state.next_step, held)
         };
         if !held.is_empty() {
             Box::pin(self.check_again(held)).await?;
@@ -107,21 +116,20 @@ impl Holder {
         let state = self.state.lock();
         state.check()?;
         ScopeGuard::into_inner(unfinished);
-        Ok(keys
-            .iter()
-            .filter_map(|&key| Some(state.grant_of(key)?.1.token()))
-            .collect())
+        let mut tokens = Vec::with_capacity(keys.len());
+        for &key in &keys {
+            if let Some((_, grant)) = state.grant_of(key) {
+                tokens.push(grant.token());
+            }
+        }
+        Ok(tokens)
     }
 
     /// Fails unless the locks are in force that answer a further request for their keys.
     async fn check_again(&self, items: Vec<Item>) -> Result<(), TransactionError> {
         let outcomes = self
             .coordinator
-            .call(
-                Op::Confirm(None),
-                items.clone(),
-                self.coordinator.patience(),
-            )
+            .call(Op::Confirm(None), &items, self.coordinator.patience())
             .await;
         // Only then, since it takes time in the number of all locks.
         if outcomes.iter().any(|outcome| outcome.result.is_err()) {
@@ -168,7 +176,7 @@ impl Holder {
             matches!(self.kind, Kind::Lease(..)) && self.next_step() > first + keys as u64;
         if left.is_zero() || was_slow && left < self.ttl / 2 || has_gathered {
             let renewal = self.ask_all(self.coordinator.patience(), Op::Confirm(Some(self.ttl)));
-            Box::pin(renewal).await?;
+            renewal.await?;
         }
         Ok(())
     }
@@ -179,6 +187,10 @@ impl Holder {
         may_wait: bool,
         start: Timestamp,
     ) -> Result<(), AcquireError> {
+        debug_assert!(
+            wanted.is_sorted_by(|one, next| one.0.key < next.0.key),
+            "the order of the keys prevents deadlocks"
+        );
         let end = may_wait.then(|| start.saturating_add(self.coordinator.max_wait));
         let mut window = wanted.len();
         while !wanted.is_empty() {
@@ -192,7 +204,7 @@ impl Holder {
                 }
                 window = FIRST_WINDOW;
             }
-            for item in self.begin_steps(&wanted[..1])? {
+            for item in &self.begin_steps(&wanted[..1])? {
                 self.lock_one(item, end).await?;
             }
             wanted = &wanted[1..];
@@ -209,14 +221,18 @@ impl Holder {
             return Err(AcquireError::Prepared);
         }
         state.renew_at = state.renew_at.min(renew_at);
-        let begin = |(target, mode): &(Target, Mode)| {
+        let mut items = Vec::with_capacity(wanted.len());
+        for (target, mode) in wanted {
             let step = state.next_step;
             state.next_step += 1;
-            state.asked.insert(step, target.clone());
+            let old = state.asked.insert(step, target.clone());
+            debug_assert!(old.is_none(), "a step is used once");
             // A range may be divided in another way this time. Its earlier step stays named.
-            let held = state.grant_of(target.key).filter(|_| !target.is_range());
-            let token = held.map_or(Token::NONE, |(_, grant)| grant.token().to_token());
-            Item {
+            let token = match state.grant_of(target.key) {
+                Some((_, grant)) if !target.is_range() => grant.token().to_token(),
+                _ => Token::NONE,
+            };
+            items.push(Item {
                 id: state.id,
                 ttl: self.ttl,
                 target: target.clone(),
@@ -224,12 +240,12 @@ impl Holder {
                 mode: *mode,
                 token,
                 needs_step: false,
-            }
-        };
-        Ok(wanted.iter().map(begin).collect())
+            });
+        }
+        Ok(items)
     }
 
-    async fn ask(&self, items: Vec<Item>, waits: bool) -> Vec<Outcome> {
+    async fn ask(&self, items: &[Item], waits: bool) -> Vec<Outcome> {
         let lease = match self.kind {
             Kind::Lease(conditions, _) => Some(conditions),
             Kind::Transaction => None,
@@ -251,7 +267,7 @@ impl Holder {
         may_wait: bool,
     ) -> Result<usize, AcquireError> {
         let items = self.begin_steps(wanted)?;
-        let outcomes = self.ask(items.clone(), false).await;
+        let outcomes = self.ask(&items, false).await;
         for (at, (item, outcome)) in items.iter().zip(outcomes).enumerate() {
             if may_wait
                 && matches!(
@@ -270,20 +286,22 @@ impl Holder {
     }
 
     /// Locks a key, or a range from shard to shard. It waits until the `end`, if there is one.
-    async fn lock_one(&self, item: Item, end: Option<Timestamp>) -> Result<(), AcquireError> {
-        let mut missing = vec![item.target.clone()];
+    async fn lock_one(&self, item: &Item, end: Option<Timestamp>) -> Result<(), AcquireError> {
+        let mut next = Some(item.target.clone());
+        // The further pieces of a range, from the last to the first.
+        let mut later = vec![];
         // An empty range excludes nothing, and no shard would take it along.
         if matches!(&item.target.detail, Detail::InSpace(bounds) if bounds.interval.is_empty()) {
-            missing.clear();
-            self.hold(&item, SmallVec::new())?;
+            next = None;
+            self.hold(item, SmallVec::new())?;
         }
-        while let Some(target) = missing.pop() {
+        while let Some(target) = next.take().or_else(|| later.pop()) {
             let piece = Item {
                 target,
                 ..item.clone()
             };
             let answer = async {
-                self.ask(vec![piece.clone()], end.is_some())
+                self.ask(std::slice::from_ref(&piece), end.is_some())
                     .await
                     .pop()
                     .ok_or(AcquireError::Unanswered)
@@ -298,13 +316,14 @@ impl Holder {
                 None => answer.await?,
             };
             if let Ok(Found::Border(border)) = &outcome.result {
-                let pieces = piece
+                let [first, rest] = piece
                     .target
                     .divide(border)
                     .ok_or(AcquireError::AcrossShards)?;
-                missing.extend(pieces.into_iter().rev());
+                next = Some(first);
+                later.push(rest);
             } else {
-                self.hold(&item, [self.piece_of(piece.target, outcome)?].into())?;
+                self.hold(item, [self.piece_of(piece.target, outcome)?].into())?;
             }
         }
         self.state.lock().asked.remove(&item.step);

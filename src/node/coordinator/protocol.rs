@@ -6,6 +6,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use smallvec::SmallVec;
+
 use crate::engine::seam::coordination::{Conditions, Detail, Target, TokenOp};
 use crate::error::AcquireError;
 use crate::routing::Span;
@@ -17,6 +19,9 @@ pub(crate) const MOST_ITEMS: usize = 2048;
 pub(crate) const MOST_BYTES: usize = 256 << 10;
 /// The most waits in a probe or in its verdict.
 pub(crate) const MOST_WAITS: usize = 64;
+
+/// The indexes of some items. A few take no allocation.
+pub(crate) type Indexes = SmallVec<[usize; 4]>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Item {
@@ -31,16 +36,19 @@ pub(crate) struct Item {
     pub(crate) needs_step: bool,
 }
 
+fn bytes_of(span: &Span) -> usize {
+    span.start().len() + span.end().len()
+}
+
 impl Item {
     /// No less than its size in a message.
     pub(super) fn size(&self) -> usize {
-        let length = |span: &Span| span.start().len() + span.end().len();
         let detail = match &self.target.detail {
             Detail::None => 0,
             Detail::Name(name) => name.len(),
-            Detail::InSpace(bounds) => length(&Span::of_positions(&bounds.interval)),
+            Detail::InSpace(bounds) => bytes_of(&Span::of_positions(&bounds.interval)),
         };
-        112 + length(&self.target.span) + detail
+        112 + bytes_of(&self.target.span) + detail
     }
 }
 
@@ -78,6 +86,14 @@ pub(crate) enum Op {
 }
 
 impl Op {
+    /// Whether it is for a holder as a whole, and not for each of its locks.
+    pub(crate) fn is_for_holder(&self) -> bool {
+        matches!(
+            self,
+            Self::Prepare | Self::Commit | Self::Abort | Self::Rollback(_)
+        )
+    }
+
     pub(crate) fn waits(&self) -> bool {
         matches!(self, Self::Lock(Ask { waits: true, .. }))
     }

@@ -45,15 +45,13 @@ impl Routes {
         let later = self
             .0
             .range::<[u8], _>((Bound::Excluded(span.start()), Bound::Unbounded));
-        let inside = later
-            .take_while(|(start, _)| span.has(start))
-            .map(|(_, entry)| entry);
-        let replaced: Vec<_> = self
-            .find(span.start())
-            .into_iter()
-            .chain(inside)
-            .cloned()
-            .collect();
+        let mut replaced = vec![];
+        if let Some(first) = self.find(span.start()) {
+            replaced.push(first.clone());
+        }
+        for (_, inside) in later.take_while(|(start, _)| span.has(start)) {
+            replaced.push(inside.clone());
+        }
         for (old, other) in replaced {
             self.0.remove(old.start());
             for rest in old.without(span) {

@@ -54,7 +54,8 @@ impl Holder {
 
     /// A session ends, *then* takes its members. A holder joins, *then* checks the session.
     pub(super) fn join_session(self: &Arc<Self>) {
-        let (coordinator, Some(session)) = (&self.coordinator, self.session()) else {
+        let coordinator = &self.coordinator;
+        let Some(session) = self.session() else {
             return;
         };
         let id = self.state.lock().id;
@@ -110,10 +111,10 @@ impl Coordinator {
 
     fn members(&self, session: &SessionCore) -> Vec<Arc<Holder>> {
         let sessions = self.sessions.lock();
-        let members = sessions.get(&session.id).into_iter();
-        members
-            .flat_map(|members| members.holders.values().cloned())
-            .collect()
+        match sessions.get(&session.id) {
+            Some(members) => members.holders.values().cloned().collect(),
+            None => vec![],
+        }
     }
 
     /// The known deadline of each lease of a session that is not lost.
@@ -133,7 +134,7 @@ impl Coordinator {
         self.spawn(Err(TransactionError::Closed), check)
     }
 
-    /// Also renews them, and then makes the session last until that tick.
+    /// Renews the leases of a session, and then makes the session last until that tick.
     pub(crate) fn renew_session(
         self: &Arc<Self>,
         session: &Arc<SessionCore>,
@@ -157,13 +158,16 @@ impl Coordinator {
         let mut items = vec![];
         let mut asked = vec![];
         for holder in self.members(&session) {
+            debug_assert_eq!(
+                holder.session().map(|own| own.id),
+                Some(session.id),
+                "a lease joins only its own session"
+            );
             let first = items.len();
             items.extend(holder.begin_call(&op).unwrap_or_default());
             asked.push((holder, first..items.len()));
         }
-        let outcomes = self
-            .call(op.clone(), items.clone(), self.patience_for(&op))
-            .await;
+        let outcomes = self.call(op.clone(), &items, self.patience_for(&op)).await;
         let mut answered = Ok(());
         let mut is_durable = true;
         for (holder, own) in asked {

@@ -41,6 +41,10 @@ pub(super) fn entered() -> Range<u64> {
 
 /// The rollback that says that all guards are gone, and that so many were detached.
 pub(super) fn detached(count: u64) -> Range<u64> {
+    debug_assert!(
+        (1..WIDTH).contains(&count),
+        "a count stays within its steps"
+    );
     DETACHED..DETACHED + count
 }
 

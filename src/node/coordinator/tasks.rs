@@ -53,7 +53,10 @@ impl Wake for Task {
         let mut future = match mem::replace(&mut *stage, Stage::Woken) {
             Stage::Idle(future) => future,
             Stage::Polled | Stage::Woken => return,
-            Stage::Ended => return *stage = Stage::Ended,
+            Stage::Ended => {
+                *stage = Stage::Ended;
+                return;
+            }
         };
         let waker = Waker::from(Arc::clone(&self));
         while let Stage::Woken = *stage {
@@ -68,6 +71,10 @@ impl Wake for Task {
             }
             stage = self.stage.lock();
         }
+        debug_assert!(
+            matches!(*stage, Stage::Polled | Stage::Ended),
+            "only this thread has the future"
+        );
         if let Stage::Polled = *stage {
             *stage = Stage::Idle(future);
         }
@@ -108,7 +115,8 @@ impl Timer<'_> {
         }
         let entry = *self.entry.insert((at, coordinator.next_number()));
         let waker = context.waker().clone();
-        coordinator.timers.lock().sleeping.insert(entry, waker);
+        let old = coordinator.timers.lock().sleeping.insert(entry, waker);
+        debug_assert!(old.is_none(), "each timer has its own number");
         coordinator.set_alarm();
         // Afterwards: a close that comes later finds the waker.
         if coordinator.is_closed() {

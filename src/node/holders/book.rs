@@ -97,6 +97,7 @@ pub(super) struct Notes {
 impl Notes {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn add(&mut self, id: HolderId, key: Key) {
+        debug_assert!(self.recent.len() <= RECENT, "further notes are in the map");
         if self.recent.len() == RECENT {
             self.file_recent();
         }
@@ -188,13 +189,18 @@ impl Shard {
     /// Runs `f` on its book, or on each of those that have replaced it.
     #[inline]
     pub(super) fn visit(self: &Arc<Self>, mut f: impl FnMut(&Arc<Self>, &mut Book)) {
+        self.visit_dyn(&mut f);
+    }
+
+    #[inline(never)]
+    fn visit_dyn(self: &Arc<Self>, f: &mut dyn FnMut(&Arc<Self>, &mut Book)) {
         let mut book = self.lock();
         let State::Replaced(successors) = &book.state else {
             return f(self, &mut book);
         };
         let successors = successors.clone();
         drop(book);
-        Self::visit_successors(successors, &mut f);
+        Self::visit_successors(successors, f);
     }
 
     #[cold]
@@ -238,6 +244,12 @@ impl Shard {
         self.lock().is_serving()
     }
 
+    /// Equal for the shards of one journal, and for those without one.
+    #[inline]
+    pub(super) fn journal_id(&self) -> Option<*const Log> {
+        self.journal.as_ref().map(Arc::as_ptr)
+    }
+
     /// Its journal, if it has one, and its span.
     pub(in crate::node) fn logged(&self) -> Option<(&Arc<Log>, &Span)> {
         Some((self.journal.as_ref()?, &self.span))
@@ -248,6 +260,17 @@ impl Book {
     #[inline]
     pub(super) fn is_serving(&self) -> bool {
         matches!(self.state, State::Serving)
+    }
+
+    /// The record of a transaction. Unlike the lookups of `records`, this is not inlined.
+    #[inline(never)]
+    pub(super) fn record(&self, id: HolderId) -> Option<&Record> {
+        self.records.get(&id)
+    }
+
+    #[inline(never)]
+    pub(super) fn record_mut(&mut self, id: HolderId) -> Option<&mut Record> {
+        self.records.get_mut(&id)
     }
 
     /// Notes that the transaction's lock on that key has begun, changed or ended.
@@ -284,7 +307,7 @@ impl Book {
         step: (u64, Mode),
         place: Place<'_>,
     ) {
-        let Some(record) = self.records.get_mut(&id) else {
+        let Some(record) = self.record_mut(id) else {
             return debug_assert!(false, "a request makes its record first");
         };
         match record.get_mut(key) {
@@ -318,12 +341,12 @@ impl Book {
 
     /// Lets a record take the answer that its request has got from another thread. A wound is
     /// taken by [`Call`](super::call::Call).
-    #[inline]
+    #[inline(never)]
     pub(super) fn catch_up(&mut self, id: HolderId) {
         if self.waiting.is_empty() {
             return;
         }
-        let waiting = self.records.get(&id).and_then(Record::waiting).cloned();
+        let waiting = self.record(id).and_then(Record::waiting).cloned();
         if let Some(waiting) = waiting.filter(|waiting| waiting.waiter.is_answered()) {
             self.stop_waiting(id, &waiting);
         }
@@ -331,9 +354,16 @@ impl Book {
 
     /// The waiter has left its queue, with or without a grant.
     pub(super) fn stop_waiting(&mut self, id: HolderId, waiting: &Waiting) {
-        let (waiter, Some(record)) = (&waiting.waiter, self.records.get_mut(&id)) else {
+        let waiter = &waiting.waiter;
+        let Some(record) = self.records.get_mut(&id) else {
             return;
         };
+        debug_assert!(
+            record
+                .waiting()
+                .is_some_and(|own| Arc::ptr_eq(&own.waiter, waiter)),
+            "the record has noted this waiter"
+        );
         record.set_waiting(None);
         self.waiting.remove(&(waiter.key(), id));
         match waiter.untaken() {
@@ -366,12 +396,14 @@ impl Book {
     /// commit has them among its released ones.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn release_committed(&mut self, engine: &Engine, id: HolderId, now: Timestamp) {
+        debug_assert!(self.is_serving(), "only a serving book commits");
         let mut notes = self.notes.as_deref_mut();
         self.records.remove_after(&id, |record| {
             for lock in record.locks() {
-                let needs_note =
-                    |notes: &Notes| !lock.is_shipped_alone || notes.journal.writes_format_1();
-                if notes.as_deref().is_some_and(needs_note)
+                let needs_note = notes
+                    .as_deref()
+                    .is_some_and(|notes| !lock.is_shipped_alone || notes.journal.writes_format_1());
+                if needs_note
                     || !engine.release_recorded(now, lock.handle, lock.deadline, lock.token)
                 {
                     // An error says that it was revoked since.
@@ -384,6 +416,7 @@ impl Book {
     /// Lists an end for which the index has counted this book.
     #[inline]
     pub(super) fn add_end(&mut self, until: Timestamp, end: &Arc<End>) {
+        debug_assert!(self.is_serving(), "an export would miss this end");
         self.ends.push(until, Arc::clone(end));
         if let Some(notes) = &mut self.notes {
             notes.ends.push((until, Arc::clone(end)));
@@ -391,7 +424,7 @@ impl Book {
         }
     }
 
-    /// The same for an end that the index has yet to count.
+    /// Makes an end without locks, and lists it in the index and in this book.
     pub(super) fn list_end(
         &mut self,
         ended: &Ended,
@@ -427,24 +460,26 @@ impl Book {
 
     /// Adds the part of an old book that is in the span of this new one.
     pub(super) fn absorb(&mut self, engine: &Engine, ended: &Ended, old: &Self, span: &Span) {
+        debug_assert!(
+            matches!(self.state, State::Arriving),
+            "no call has seen the new book"
+        );
         for (id, record) in in_key_order(old.records.iter()) {
             let mut part = Record::new(Arc::clone(&record.core));
             part.absorb(engine, record, span);
-            let is_idle = |record: &Record| record.locks().is_empty() && record.waiting().is_none();
             // Each part refuses the late requests of steps that were rolled back.
-            if is_idle(&part) && !is_idle(record) && !part.has_past() {
+            if part.is_idle() && !record.is_idle() && !part.has_past() {
                 continue;
             }
             // Its heartbeat was for these locks only.
-            for lock in part
-                .locks()
-                .iter()
-                .filter(|_| record.prolonged > Tick::ZERO)
-            {
-                self.note(id, lock.key);
+            if record.prolonged > Tick::ZERO {
+                for lock in part.locks() {
+                    self.note(id, lock.key);
+                }
             }
-            let waited_for = part.waiting().map(|waiting| (waiting.waiter.key(), id));
-            self.waiting.extend(waited_for);
+            if let Some(waiting) = part.waiting() {
+                self.waiting.insert((waiting.waiter.key(), id));
+            }
             let is_changed = std::mem::take(&mut part.is_changed);
             match self.records.get_mut(&id) {
                 Some(known) => known.absorb(engine, &part, span),
@@ -496,26 +531,28 @@ fn release(
     lock: &Lock,
     now: Timestamp,
 ) -> Result<(), TransactionError> {
-    let release = || {
-        let is_in_table = lock.handle.queued_code().is_none();
-        if is_in_table && engine.release_recorded(now, lock.handle, lock.deadline, lock.token) {
-            return Ok(());
-        }
-        release_slow(engine, lock)
-    };
     let Some(notes) = notes else {
-        return release();
+        return release_lease(engine, lock, now);
     };
     if lock.is_shipped {
         notes.add(id, lock.key);
         let _recording = engine.record(lock.key);
-        return release();
+        return release_lease(engine, lock, now);
     }
-    let released = release();
+    let released = release_lease(engine, lock, now);
     if !matches!(released, Err(TransactionError::Moved { .. })) {
         notes.take_back(id, lock.key);
     }
     released
+}
+
+/// Ends the lease of a lock, without a note in the book.
+fn release_lease(engine: &Engine, lock: &Lock, now: Timestamp) -> Result<(), TransactionError> {
+    let is_in_table = lock.handle.queued_code().is_none();
+    if is_in_table && engine.release_recorded(now, lock.handle, lock.deadline, lock.token) {
+        return Ok(());
+    }
+    release_slow(engine, lock)
 }
 
 #[inline(never)]

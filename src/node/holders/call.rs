@@ -55,6 +55,13 @@ impl Away {
     }
 }
 
+/// Where the core of a transaction comes from, if the node does not know it.
+#[derive(Clone, Copy)]
+pub(super) enum NewCore<'c> {
+    WithTtl(Duration),
+    OfGuard(&'c Arc<TransactionCore>),
+}
+
 /// See the head of this file.
 pub(super) struct Call<'c> {
     pub(super) engine: &'c Engine,
@@ -123,28 +130,37 @@ impl Holders {
         engine: &Engine,
         id: HolderId,
         ttl: Duration,
-        f: impl FnOnce(&mut Call<'_>) -> R,
+        mut f: impl FnMut(&mut Call<'_>) -> R,
     ) -> R {
-        let new = |now| engine.transactions().core_by_id(id, ttl, now);
-        self.call_with(engine, id, new, None, f)
+        let mut result = None;
+        self.call_with(engine, id, NewCore::WithTtl(ttl), None, &mut |call| {
+            result = Some(f(call));
+        });
+        result.expect("a call runs once")
     }
 
-    /// The same with the core of a new holder. It is kept for that time, or else for its TTL.
-    #[inline]
-    pub(super) fn call_with<R>(
+    /// Runs `f` once, as a call. The transaction is then kept for that time, or else for its TTL.
+    #[inline(never)]
+    pub(super) fn call_with(
         &self,
         engine: &Engine,
         id: HolderId,
-        new: impl FnOnce(Timestamp) -> Arc<TransactionCore>,
+        new: NewCore<'_>,
         kept_for: Option<Duration>,
-        f: impl FnOnce(&mut Call<'_>) -> R,
-    ) -> R {
+        f: &mut dyn FnMut(&mut Call<'_>),
+    ) {
         let _postponed = postpone();
         let now = engine.time.now();
         let mut stripe = self.stripe(id);
         let mut entry = match stripe.entry(id) {
             Entry::Occupied(known) => known,
-            Entry::Vacant(vacant) => vacant.insert_entry(Holder::new(self, new(now))),
+            Entry::Vacant(vacant) => {
+                let core = match new {
+                    NewCore::WithTtl(ttl) => engine.transactions().core_by_id(id, ttl, now),
+                    NewCore::OfGuard(core) => Arc::clone(core),
+                };
+                vacant.insert_entry(Holder::new(self, core))
+            }
         };
         let has_ranges = entry.get().has_ranges;
         let ranges = has_ranges.then(|| self.hold_cuts());
@@ -153,7 +169,7 @@ impl Holders {
         // Before its ends are read: an import lists those, *then* raises the generation.
         let generation = call.holder.generation;
         let kept_until = call.begin(now, kept_for);
-        let result = f(&mut call);
+        f(&mut call);
         call.finish();
         call.holder.plain = call.find_plain(generation, kept_until);
         let is_needed = call.is_needed();
@@ -163,7 +179,6 @@ impl Holders {
         } else {
             engine.transactions().end(&entry.remove().core);
         }
-        result
     }
 
     /// Keeps out the cuts that read spaces.
@@ -180,6 +195,7 @@ impl<'c> Call<'c> {
         id: HolderId,
         holder: &'c mut Holder,
     ) -> Self {
+        debug_assert_eq!(holder.core.owner, id.owner(), "an id names its owner");
         Self {
             engine,
             holders,
@@ -229,7 +245,7 @@ impl<'c> Call<'c> {
         self.holder.core.state.lock().phase = Phase::Active;
     }
 
-    /// The same if that has happened during this call.
+    /// Ends the records if the engine has aborted the transaction during this call.
     pub(super) fn take_any_abort(&mut self) {
         let phase = self.holder.core.state.lock().phase;
         if let Phase::Aborted(by) = phase {
@@ -246,10 +262,12 @@ impl<'c> Call<'c> {
         let id = self.id;
         let divided = std::mem::take(&mut self.divided);
         self.each_record(None, |_, _, book| {
+            if !book.is_serving() {
+                return;
+            }
             for &lock in &divided {
-                let is_serving = book.is_serving();
-                let record = book.records.get_mut(&id).filter(|_| is_serving);
-                if let Some(record) = record.filter(|record| record.find(lock).is_some())
+                if let Some(record) = book.record_mut(id)
+                    && record.find(lock).is_some()
                     && let Some(piece) = record.remove(lock.0)
                 {
                     record.add_released(piece.names().map(fingerprint));
@@ -270,6 +288,10 @@ impl<'c> Call<'c> {
     #[inline]
     fn find_plain(&self, generation: u64, kept_until: Tick) -> Plain {
         let holder = &*self.holder;
+        debug_assert!(
+            holder.turn.is_none() || holder.is_published,
+            "a transaction that waits is published"
+        );
         let state = holder.core.state.lock();
         let is_plain = !holder.is_published
             && !holder.has_ranges
@@ -294,7 +316,7 @@ impl<'c> Call<'c> {
     }
 
     /// Fails if the coordinator has aborted the transaction, or a wound before it was prepared.
-    #[inline]
+    #[inline(never)]
     pub(super) fn check_not_aborted(&self) -> Result<(), TransactionError> {
         if self.ends.is_empty() {
             return Ok(());
@@ -314,11 +336,11 @@ impl<'c> Call<'c> {
     }
 
     pub(super) fn wounder(&self) -> Option<OwnerId> {
-        let by = |end: &Arc<End>| match end.ending {
+        let wounders = self.ends.iter().filter_map(|end| match end.ending {
             Ending::Aborted(by) => by,
             Ending::Committed | Ending::Lost(_) => None,
-        };
-        self.ends.iter().filter_map(by).min()
+        });
+        wounders.min()
     }
 
     pub(super) fn has_committed(&self) -> bool {
@@ -326,13 +348,16 @@ impl<'c> Call<'c> {
     }
 
     /// The error for a lock that no record has.
-    pub(super) fn missing(&self, (key, token): LockName) -> TransactionError {
-        let wounded = |by| TransactionError::Aborted { by: Some(by) };
-        self.wounder().map_or(lost(key, token), wounded)
+    pub(super) fn missing(&self, lock: LockName) -> TransactionError {
+        let (key, token) = lock;
+        match self.wounder() {
+            None => lost(key, token),
+            by => TransactionError::Aborted { by },
+        }
     }
 
     /// Ends the time in which it takes locks or can be wounded. Fails if a wound has come first.
-    #[inline]
+    #[inline(never)]
     pub(super) fn set_prepared(&mut self) -> Result<(), TransactionError> {
         let mut state = self.holder.core.state.lock();
         if state.phase == Phase::Active {
@@ -350,12 +375,16 @@ impl<'c> Call<'c> {
     }
 
     /// Its record in that book, which is made if there is none.
-    #[inline]
+    #[inline(never)]
     pub(super) fn record_in<'b>(
         &mut self,
         shard: &Arc<Shard>,
         book: &'b mut Book,
     ) -> &'b mut Record {
+        debug_assert!(
+            !matches!(book.state, State::Replaced(_)),
+            "no call reads a book that was replaced"
+        );
         book.records.get_or_insert_with(self.id, || {
             self.holder.shards.push(Arc::clone(shard));
             Record::new(Arc::clone(&self.holder.core))
@@ -369,6 +398,15 @@ impl<'c> Call<'c> {
         &mut self,
         span: Option<&Span>,
         mut f: impl FnMut(&mut Self, &Arc<Shard>, &mut Book),
+    ) {
+        self.each_record_dyn(span, &mut f);
+    }
+
+    #[inline(never)]
+    fn each_record_dyn(
+        &mut self,
+        span: Option<&Span>,
+        f: &mut dyn FnMut(&mut Self, &Arc<Shard>, &mut Book),
     ) {
         self.refresh_if_stale();
         let mut shards = std::mem::take(&mut self.holder.shards);
@@ -421,23 +459,20 @@ impl<'c> Call<'c> {
                 .map(|own| own.span.clone())
                 .collect();
             let mut book = shard.lock();
-            let Some(record) = book.records.get_mut(&id) else {
+            let Some(record) = book.record_mut(id) else {
                 continue;
             };
-            let is_stale = |lock: &&Lock| {
+            let mut stale = vec![];
+            for lock in record.locks() {
                 let span = lock
                     .span(self.engine)
                     .and_then(|own| own.within(&shard.span));
                 let span = span.unwrap_or_else(|| shard.span.clone());
-                span.without_all(&here).is_empty() || !seen.insert((lock.key, span))
-            };
-            let stale: Vec<_> = record
-                .locks()
-                .iter()
-                .filter(is_stale)
-                .map(Lock::id)
-                .collect();
-            for (key, _) in stale {
+                if span.without_all(&here).is_empty() || !seen.insert((lock.key, span)) {
+                    stale.push(lock.key);
+                }
+            }
+            for key in stale {
                 record.remove(key);
             }
             if record.locks().is_empty() {
@@ -480,36 +515,42 @@ impl<'c> Call<'c> {
         });
     }
 
-    /// The same for the locks of a record that are not rolled back.
+    /// Notes that the call has to be forwarded for the locks of a record. Only an end is forwarded
+    /// for those that are rolled back.
     pub(super) fn note_all_away(&mut self, shard: &Shard, record: &Record, op: Op) {
         for lock in record.locks() {
             let is_given_up = lock.is_rolled_back(&record.core.state.lock().undone);
             if !is_given_up || matches!(op, Op::Commit | Op::Abort(_)) {
                 self.note_away(shard, lock);
                 // This node may serve one of them by now, and have lost it.
-                let routes = self.other_pieces(shard, lock).into_iter();
-                self.away.extend(routes.map(|route| Away::of(lock, route)));
+                for route in self.other_pieces(shard, lock) {
+                    self.away.push(Away::of(lock, route));
+                }
             }
         }
     }
 
-    /// The same for the pieces of a range that no record here may know.
-    #[inline]
+    /// Notes that the call has to be forwarded for the pieces of a range outside of the shard. No
+    /// record here may know them.
+    #[inline(never)]
     pub(super) fn note_other_pieces(&mut self, shard: &Shard, lock: &Lock) {
-        if lock.extent().is_some() {
-            let routes = self.other_pieces(shard, lock).into_iter();
-            (self.away).extend(routes.map(|route| Away::exactly(lock.id(), route)));
+        for route in self.other_pieces(shard, lock) {
+            self.away.push(Away::exactly(lock.id(), route));
         }
     }
 
     /// The routes to the pieces of a range outside of the shard, if the node forwards.
     fn other_pieces(&self, shard: &Shard, lock: &Lock) -> Vec<Route> {
-        let is_wanted =
-            |extent: &&Span| is_divided(shard, extent) && self.engine.forwarding().is_on();
-        let extent = lock.extent().filter(is_wanted);
-        let pieces = extent.into_iter().flat_map(|own| own.without(&shard.span));
-        let route = |piece: Span| (piece.start().to_vec(), Some(piece));
-        pieces.map(route).collect()
+        let mut routes = vec![];
+        if let Some(extent) = lock.extent()
+            && is_divided(shard, extent)
+            && self.engine.forwarding().is_on()
+        {
+            for piece in extent.without(&shard.span) {
+                routes.push((piece.start().to_vec(), Some(piece)));
+            }
+        }
+        routes
     }
 
     /// Forwards the call for the locks that are away, if there are any.
@@ -520,6 +561,10 @@ impl<'c> Call<'c> {
 
     #[cold]
     fn forward_slow(&mut self, op: Op) -> Arc<Answers> {
+        debug_assert!(
+            !self.is_repeated_by_sender || matches!(op, Op::Commit | Op::Abort(_)),
+            "only an end is left to its sender"
+        );
         let mut away = std::mem::take(&mut self.away);
         if self.is_repeated_by_sender {
             away.clear();
@@ -530,13 +575,15 @@ impl<'c> Call<'c> {
             order.then(one.request.len().cmp(&other.request.len()))
         });
         away.dedup_by(|one, other| (one.lock, &one.route) == (other.lock, &other.route));
-        let routed = |away: Away| (away.lock, Some(away.route), away.request);
+        let routed = away
+            .into_iter()
+            .map(|away| (away.lock, Some(away.route), away.request));
         let member = self.holder.core.member();
-        (self.engine.outbox()).ask_routed(away.into_iter().map(routed), op, member)
+        (self.engine.outbox()).ask_routed(routed, op, member)
     }
 
     /// The tick until which a lock of a serving book lasts.
-    #[inline]
+    #[inline(never)]
     pub(super) fn check(&self, lock: &Lock) -> Result<Tick, TransactionError> {
         let engine = self.engine;
         if lock.is_in_place(engine, self.now) && engine.time.vouches_for_all(self.now) {
@@ -550,7 +597,7 @@ impl<'c> Call<'c> {
     }
 
     /// Makes a lock last for `ttl` from now, and returns its deadline.
-    #[inline]
+    #[inline(never)]
     pub(super) fn renew(&self, lock: &mut Lock, ttl: Duration) -> Result<Tick, TransactionError> {
         let engine = self.engine;
         if lock.handle.queued_code().is_none()
@@ -569,13 +616,18 @@ impl<'c> Call<'c> {
     }
 
     /// Releases a lock that its record no longer has. Fails unless it was in force.
-    #[inline]
+    #[inline(never)]
     pub(super) fn release(
         &mut self,
         shard: &Shard,
         book: &mut Book,
         lock: &Lock,
     ) -> Result<(), TransactionError> {
+        debug_assert!(
+            book.record(self.id)
+                .is_none_or(|record| record.get(lock.key).is_none()),
+            "the lock has left its record"
+        );
         if self.holder.is_published {
             self.holder.core.state.lock().unlist(lock.id());
         }
@@ -603,7 +655,9 @@ impl<'c> Call<'c> {
         book: &mut Book,
         key: Key,
     ) -> Result<(), TransactionError> {
-        let Some(lock) = (book.records.get_mut(&self.id)).and_then(|record| record.remove(key))
+        let Some(lock) = book
+            .record_mut(self.id)
+            .and_then(|record| record.remove(key))
         else {
             return Ok(());
         };
@@ -612,7 +666,7 @@ impl<'c> Call<'c> {
         // a range. A coordinator that still names the token counts on an entry that was lost.
         let is_forgotten =
             !self.keeps_tokens && lock.is_rolled_back(&self.holder.core.state.lock().undone);
-        if let Some(record) = book.records.get_mut(&self.id) {
+        if let Some(record) = book.record_mut(self.id) {
             if let Err(TransactionError::Moved { .. }) = released {
                 self.note_away(shard, &lock);
                 record.insert(lock);
@@ -627,11 +681,7 @@ impl<'c> Call<'c> {
     /// Gives a lock the mode of its steps that were not rolled back, or releases it. A permit that
     /// was made exclusive stays exclusive.
     pub(super) fn settle(&mut self, shard: &Shard, book: &mut Book, key: Key) {
-        let Some(lock) = book
-            .records
-            .get(&self.id)
-            .and_then(|record| record.get(key))
-        else {
+        let Some(lock) = book.record(self.id).and_then(|record| record.get(key)) else {
             return;
         };
         let state = self.holder.core.state.lock();
@@ -644,7 +694,7 @@ impl<'c> Call<'c> {
         if is_affected
             && mode.is_some()
             && !is_range
-            && let Some(record) = book.records.get_mut(&self.id)
+            && let Some(record) = book.record_mut(self.id)
         {
             // A lock that is entered and left all the time does not grow.
             record.drop_steps(key, &self.holder.core.state.lock().undone);
@@ -669,16 +719,12 @@ impl<'c> Call<'c> {
 
     /// Fails the request that waits in this book, if its step `is_refused`. A grant that has come
     /// first enters the record.
-    #[inline]
-    pub(super) fn refuse_waiting(&self, book: &mut Book, is_refused: impl Fn(u64) -> bool) {
+    #[inline(never)]
+    pub(super) fn refuse_waiting(&self, book: &mut Book, is_refused: &dyn Fn(u64) -> bool) {
         if book.waiting.is_empty() {
             return;
         }
-        let waiting = book
-            .records
-            .get(&self.id)
-            .and_then(Record::waiting)
-            .cloned();
+        let waiting = book.record(self.id).and_then(Record::waiting).cloned();
         if let Some(waiting) = waiting.filter(|waiting| is_refused(waiting.step.0)) {
             let aborted = AcquireError::Aborted { by: None };
             self.engine.waits().leave(&waiting.waiter, Some(aborted));
@@ -687,23 +733,26 @@ impl<'c> Call<'c> {
     }
 
     /// Releases the locks of a serving book, and drops its record.
-    #[inline]
+    #[inline(never)]
     pub(super) fn end_record(&mut self, shard: &Shard, book: &mut Book) {
-        self.refuse_waiting(book, |_| true);
+        debug_assert!(book.is_serving(), "only a serving book ends a record");
+        self.refuse_waiting(book, &|_| true);
         let Some(record) = book.records.remove(&self.id) else {
             return;
         };
         for lock in record.locks() {
             if let Err(TransactionError::Moved { .. }) = self.release(shard, book, lock) {
                 self.note_away(shard, lock);
-                let new = || Record::new(Arc::clone(&record.core));
-                let rest = book.records.get_or_insert_with(self.id, new);
+                let rest = book
+                    .records
+                    .get_or_insert_with(self.id, || Record::new(Arc::clone(&record.core)));
                 rest.insert(lock.clone());
             }
         }
     }
 
     /// The time until which an end is remembered.
+    #[inline(never)]
     pub(super) fn generation_of_end(&self) -> Timestamp {
         let until = Ends::generation(self.now, self.holder.core.ttl);
         self.holders.sweep_after(self.engine, until);
@@ -723,7 +772,7 @@ impl<'c> Call<'c> {
         let new = Arc::new(End::new(self.id, Ending::Aborted(by), Box::default()));
         self.each_record(None, |call, shard, book| {
             if !book.is_serving() {
-                call.refuse_waiting(book, |_| true);
+                call.refuse_waiting(book, &|_| true);
                 return call.note_all_away(shard, &book.records[&call.id], Op::Abort(by));
             }
             for lock in book.records[&call.id].locks() {
@@ -798,13 +847,17 @@ impl<'c> Call<'c> {
                 book.note(call.id, lock.key);
             }
         });
+        debug_assert!(
+            self.holder.shards.is_empty(),
+            "no record outlives its holder"
+        );
         self.engine.transactions().end(&core);
         None
     }
 }
 
 /// Whether a lock in a space has pieces outside of the shard.
-fn is_divided(shard: &Shard, extent: &Span) -> bool {
+pub(super) fn is_divided(shard: &Shard, extent: &Span) -> bool {
     !extent.is_empty() && !shard.span.contains(extent)
 }
 

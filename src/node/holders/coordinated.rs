@@ -23,12 +23,9 @@ impl Address<'_> {
         op: &Op,
         named: Named<'_>,
     ) -> Result<Outcome, TransactionError> {
-        let check = || {
-            shards
-                .iter()
-                .try_for_each(|shard| Holders::check_stayed(self.engine, shard))
-        };
-        check()?;
+        debug_assert!(op.is_for_holder(), "no other request may abort");
+        debug_assert!(self.span.is_some(), "the call names its shards");
+        Holders::check_stayed(self.engine, shards)?;
         let scope = Scope {
             span: self.span,
             shards,
@@ -42,7 +39,7 @@ impl Address<'_> {
                 Op::Rollback(steps) => call.rollback(scope, steps),
                 _ => call.abort(scope),
             });
-        check()?;
+        Holders::check_stayed(self.engine, shards)?;
         outcome
     }
 
@@ -67,14 +64,18 @@ impl Address<'_> {
     /// The key under which a request for that key has got its token. A range gets a later one, if
     /// the transaction has other bounds under its own.
     pub(in crate::node) fn key_of(self, asked: Key, token: Token) -> Key {
-        let Some(core) = asked.space_of_lock().and_then(|_| self.core()) else {
-            return asked;
-        };
-        let keys = std::iter::successors(Some(asked), |key| Some(key.next_range()));
-        let mut locks = keys.map_while(|key| Some((key, core.token_of(key)?)));
-        locks
-            .find(|lock| lock.1 == token)
-            .map_or(asked, |lock| lock.0)
+        if asked.space_of_lock().is_some()
+            && let Some(core) = self.core()
+        {
+            let mut key = asked;
+            while let Some(held) = core.token_of(key) {
+                if held == token {
+                    return key;
+                }
+                key = key.next_range();
+            }
+        }
+        asked
     }
 }
 
@@ -88,7 +89,7 @@ impl Shard {
         let mut lacks = false;
         self.visit(|_, book| {
             book.catch_up(id);
-            let lock = book.records.get(&id).and_then(|record| record.get(key));
+            let lock = book.record(id).and_then(|record| record.get(key));
             lacks |= lock.is_some_and(|lock| lock.steps.iter().all(|own| own.0 != step));
         });
         lacks

@@ -126,7 +126,9 @@ impl Book {
             }
         });
         let ends = cut.add_ends(ends);
-        if let Some(notes) = self.notes.as_mut().filter(|_| !ends.is_empty()) {
+        if let Some(notes) = &mut self.notes
+            && !ends.is_empty()
+        {
             notes.ends.extend(ends);
             notes.is_queued = true;
             cut.is_unfinished = true;
@@ -189,13 +191,12 @@ impl Book {
         }
         for (owner, token) in cut.locks_on(key) {
             let own = (key, HolderId::new(owner, 0))..=(key, HolderId::new(owner, u64::MAX));
-            let is_granted = |id: &HolderId| {
-                let waiting = self.records.get(id).and_then(|record| record.waiting());
+            let found = self.waiting.range(own).find(|&&(_, id)| {
+                let waiting = self.record(id).and_then(Record::waiting);
                 let granted = waiting.and_then(|waiting| waiting.waiter.untaken());
                 granted.is_some_and(|granted| granted.token == token)
-            };
-            let ids = self.waiting.range(own).map(|(_, id)| *id);
-            if let Some(id) = ids.into_iter().find(is_granted) {
+            });
+            if let Some(&(_, id)) = found {
                 self.catch_up(id);
             }
         }
@@ -212,17 +213,23 @@ impl Book {
         ids: &[HolderId],
         changed: &mut Changed,
     ) -> bool {
-        let lock_of = |id| self.records.get(id).and_then(|record| record.get(key));
         let is_in_space = key.space_of_lock().is_some()
             && (engine.spaces().of(key).is_some()
                 || ids.iter().any(|&id| cut.lists_range(id, key)));
         if is_in_space {
-            let (now, later): (Vec<_>, Vec<_>) = ids
-                .iter()
-                .partition(|id| has_range_as(engine, cut, **id, key, lock_of(id)));
-            changed.extend(now.into_iter().map(|id| (id, Some(key))));
-            if let Some(notes) = self.notes.as_mut().filter(|_| !later.is_empty()) {
-                notes.keys.entry(key).or_default().extend(later);
+            let mut later = vec![];
+            for &id in ids {
+                let lock = self.record(id).and_then(|record| record.get(key));
+                if has_range_as(engine, cut, id, key, lock) {
+                    changed.push((id, Some(key)));
+                } else {
+                    later.push(id);
+                }
+            }
+            if let Some(notes) = &mut self.notes
+                && !later.is_empty()
+            {
+                notes.keys.entry(key).or_default().extend_from_slice(&later);
             }
             return false;
         }
@@ -295,9 +302,11 @@ impl Book {
                     kept_steps,
                     steps: lock.steps[kept_steps..].into(),
                     earlier: lock.earlier().to_vec(),
-                    home: (cut.has_ends && is_lost(engine, lock))
-                        .then(|| lock.span(engine).map(Home::span))
-                        .flatten(),
+                    home: if cut.has_ends && is_lost(engine, lock) {
+                        lock.span(engine).map(Home::span)
+                    } else {
+                        None
+                    },
                 };
                 change.listed.push((lock.id(), listing));
             }
@@ -305,8 +314,8 @@ impl Book {
         cut.add_change(change);
     }
 
-    /// The same for a transaction that has ended or is forgotten, if its end does not do that. Its
-    /// locks count as released if the end is still to come, and says so.
+    /// Takes the locks of a transaction without a record out of the image, if its end does not do
+    /// that. They count as released if the end is still to come, and says so.
     #[cold]
     fn write_ended(
         &self,
@@ -315,12 +324,19 @@ impl Book {
         keys: impl Iterator<Item = Key>,
         has_end: bool,
     ) {
+        debug_assert!(
+            self.record(id).is_none(),
+            "the transaction has ended or is forgotten"
+        );
         let Some(mut change) = cut.no_change(id) else {
             return;
         };
-        let pending = self.notes.iter().flat_map(|notes| &notes.ends);
-        let pending = pending.filter(|(_, end)| !has_end && end.id == id);
-        let released: foldhash::HashSet<_> = pending.flat_map(|(_, end)| &end.released).collect();
+        let mut released = foldhash::HashSet::<u64>::default();
+        if !has_end && let Some(notes) = &self.notes {
+            for (_, end) in notes.ends.iter().filter(|(_, end)| end.id == id) {
+                released.extend(&end.released);
+            }
+        }
         for key in keys {
             for (old, earlier) in cut.listed(id, key) {
                 change.unlisted.push(old);
@@ -416,10 +432,9 @@ impl Lock {
     #[inline]
     fn set_shipped_alone(&mut self, engine: &Engine, is_alone: bool) {
         self.is_shipped_alone = is_alone;
-        if let Some(name) = self
-            .name
-            .as_ref()
-            .filter(|_| is_alone && self.pin.is_none())
+        if let Some(name) = &self.name
+            && is_alone
+            && self.pin.is_none()
         {
             self.pin = engine.hold_name(self.key, name);
         }

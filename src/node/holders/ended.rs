@@ -49,6 +49,7 @@ impl Ended {
     /// Counts so many more lists that have the end. Returns the one for these lists: an equal one
     /// may be here already.
     pub(super) fn list(&self, end: &Arc<End>, lists: u32) -> Arc<End> {
+        debug_assert!(lists > 0, "only a list takes an end out of the index");
         let mut stripe = self.stripes[stripe_of(end.id)].lock();
         let hash = self.hasher.hash_one(end.id);
         let entry = stripe.entry(hash, |own| own == end, |own| self.hasher.hash_one(own.id));
@@ -57,12 +58,15 @@ impl Ended {
         Arc::clone(listed)
     }
 
-    /// The same without the search for an equal one, if it has locks that no other end has.
+    /// Adds an end that so many lists have. It has locks that no other end has, so this does not
+    /// search for an equal one.
     pub(super) fn list_new(&self, end: &Arc<End>, lists: u32) {
+        debug_assert!(!end.released.is_empty(), "its locks make it unique");
+        debug_assert!(lists > 0, "only a list takes an end out of the index");
         end.listings.store(lists, Relaxed);
-        let hash = |end: &Arc<End>| self.hasher.hash_one(end.id);
         let mut stripe = self.stripes[stripe_of(end.id)].lock();
-        stripe.insert_unique(hash(end), Arc::clone(end), hash);
+        let hash = self.hasher.hash_one(end.id);
+        stripe.insert_unique(hash, Arc::clone(end), |own| self.hasher.hash_one(own.id));
     }
 
     /// Counts one list less. True if that was the last.

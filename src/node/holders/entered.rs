@@ -70,7 +70,10 @@ impl Holders {
         self.entered.of_key(lock.0).into_iter().find_map(|id| {
             let mut token = None;
             self.call_if_known(engine, id, |call| {
-                token = call.present_token(lock).inspect(|_| f(call));
+                token = call.present_token(lock);
+                if token.is_some() {
+                    f(call);
+                }
             });
             self.unlist_if_ended(lock.0, id);
             token

@@ -63,6 +63,7 @@ impl Address<'_> {
         age: Option<u64>,
         now: Timestamp,
     ) -> Option<&'s mut Holder> {
+        debug_assert!(!stripe.contains_key(&self.id), "the transaction is new");
         let engine = self.engine;
         let holders = self.holders;
         engine.time.renewal(now, self.ttl).ok()?;
@@ -104,14 +105,15 @@ impl Address<'_> {
             let at = same.or_else(|| first().position(|shard| shard.span.contains(span)))?;
             return Some(at..at + 1);
         }
-        let journal = |shard: &Arc<Shard>| shard.journal.as_ref().map(Arc::as_ptr);
-        let first = journal(shards.first()?);
-        (shards.iter().all(|shard| journal(shard) == first)).then_some(0..shards.len())
+        let first = shards.first()?.journal_id();
+        (shards.iter().all(|shard| shard.journal_id() == first)).then_some(0..shards.len())
     }
 
     /// Grants a new lock on a key, if the table can by itself.
     pub(in crate::node) fn ask_fast(&self, asked: &Asked) -> Option<FencingToken> {
-        asked.is_plain().then_some(())?;
+        if !asked.is_plain() {
+            return None;
+        }
         let engine = self.engine;
         let key = asked.key;
         let mode = asked.mode;
@@ -147,7 +149,7 @@ impl Address<'_> {
         let granted = granted.or_else(|| asked.grant(engine, shard, &holder.core))?;
         let steps = SmallVec::from_buf([(asked.step, mode)]);
         let lock = if let Some(record) = record {
-            record.insert(Lock::new(key, &granted, steps))
+            record.insert_fast(Lock::new(key, &granted, steps))
         } else {
             holder.shards.push(Arc::clone(shard));
             let core = Arc::clone(&holder.core);
@@ -159,10 +161,10 @@ impl Address<'_> {
             &mut record.locks_mut()[0]
         };
         if shard.journal.is_some() {
-            lock.name = asked
-                .name()
-                .filter(|_| routes.needs_name(key))
-                .map(Into::into);
+            lock.name = match asked.name() {
+                Some(name) if routes.needs_name(key) => Some(name.into()),
+                _ => None,
+            };
             book.note(self.id, key);
         }
         Some(FencingToken::granted(granted.token))
@@ -172,7 +174,7 @@ impl Address<'_> {
     #[inline]
     pub(super) fn renew_fast(&self, prepared: Option<&[LockName]>) -> Option<Outcome> {
         let engine = self.engine;
-        let time = &self.engine.time;
+        let time = &engine.time;
         let _postponed = postpone();
         let now = time.now();
         let mut stripe = self.holders.stripe(self.id);
@@ -213,14 +215,18 @@ impl Address<'_> {
             until: Some(until.min(time.safe_tick())),
             ..Outcome::default()
         };
-        match engine.journals().filter(|_| shards[0].journal.is_some()) {
-            Some(journals) if prepared.is_some() => {
+        if let Some(journals) = engine.journals()
+            && shards[0].journal.is_some()
+        {
+            if prepared.is_some() {
                 outcome.commit = Some(journals.wait_for_records(logged.iter().copied()));
                 // A shard that closes later fails the wait.
-                (!shards.iter().any(Shard::has_left)).then_some(())?;
+                if shards.iter().any(Shard::has_left) {
+                    return None;
+                }
+            } else {
+                outcome.shards = shards.to_vec();
             }
-            Some(_) => outcome.shards = shards.to_vec(),
-            None => {}
         }
         Some(outcome)
     }
@@ -233,12 +239,20 @@ impl Address<'_> {
         named: &[LockName],
         now: Timestamp,
     ) -> Option<End> {
+        debug_assert!(
+            shards
+                .iter()
+                .all(|shard| shard.journal_id() == shards[0].journal_id()),
+            "an end belongs to one journal"
+        );
         let mut unmatched = Unmatched::new(named)?;
         let mut released = [0; End::FEW_LOCKS];
         let mut count = 0;
         for shard in shards {
             for lock in plain_record(&mut shard.lock(), self.id)?.locks() {
-                lock.is_in_place(self.engine, now).then_some(())?;
+                if !lock.is_in_place(self.engine, now) {
+                    return None;
+                }
                 unmatched.remove(lock);
                 *released.get_mut(count)? = fingerprint(lock.id());
                 count += 1;
@@ -266,8 +280,7 @@ impl Address<'_> {
         self.holders.sweep_after(engine, until);
         ended.list_new(&end, scope.len() as u32);
         let mut done = scope.start;
-        while done < scope.end && end_plain_record(engine, &holder.shards[done], (until, &end), now)
-        {
+        while done < scope.end && end_plain_record(engine, &holder.shards[done], until, &end, now) {
             done += 1;
         }
         for _ in done..scope.end {
@@ -310,7 +323,8 @@ fn plain_record(book: &mut Book, id: HolderId) -> Option<&mut Record> {
 fn end_plain_record(
     engine: &Engine,
     shard: &Shard,
-    (until, end): (Timestamp, &Arc<End>),
+    until: Timestamp,
+    end: &Arc<End>,
     now: Timestamp,
 ) -> bool {
     let mut book = shard.lock();

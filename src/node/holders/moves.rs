@@ -5,7 +5,7 @@ use std::time::Duration;
 use smallvec::smallvec;
 
 use super::book::{Book, Shard, State};
-use super::call::Call;
+use super::call::{Call, NewCore};
 use super::record::{Lock, Record};
 use super::{Arrival, Departure, Holders, Leaving};
 use crate::collections::{CompactSort, SortedMap};
@@ -45,7 +45,9 @@ impl Holders {
                 now.saturating_plus(left.since_origin()),
                 self.ended.list(end, 1),
             );
-            aborted.extend(matches!(end.ending, Ending::Aborted(_)).then_some(end.id));
+            if matches!(end.ending, Ending::Aborted(_)) {
+                aborted.push(end.id);
+            }
         }
         drop(book);
         let mut guards = vec![];
@@ -64,6 +66,10 @@ impl Holders {
         }
         open_gate();
         let mut book = shard.lock();
+        debug_assert!(
+            matches!(book.state, State::Arriving),
+            "no directory has the book yet"
+        );
         book.state = State::Serving;
         let first_due = book.ends.first_due();
         drop(book);
@@ -74,9 +80,9 @@ impl Holders {
         for (locks, core) in guards {
             transactions.renew_arrived(&core, locks);
         }
-        for (saved, locks) in arrived {
+        for (saved, mut locks) in arrived {
             self.call_if_known(engine, saved.id, |call| {
-                call.settle_import(&shard, saved, locks);
+                call.settle_import(&shard, saved, std::mem::take(&mut locks));
             });
         }
         for id in aborted {
@@ -89,13 +95,22 @@ impl Holders {
         &self,
         engine: &Engine,
         id: HolderId,
-        f: impl FnOnce(&mut Call<'_>),
+        mut f: impl FnMut(&mut Call<'_>),
     ) {
-        let known = self.stripe(id).get(&id).map(|holder| holder.core.ttl);
-        if let Some(ttl) = known {
-            let new = |now| engine.transactions().core_by_id(id, ttl, now);
-            self.call_with(engine, id, new, Some(Duration::ZERO), f);
+        if let Some(ttl) = self.ttl_of(id) {
+            self.call_with(
+                engine,
+                id,
+                NewCore::WithTtl(ttl),
+                Some(Duration::ZERO),
+                &mut f,
+            );
         }
+    }
+
+    #[inline(never)]
+    fn ttl_of(&self, id: HolderId) -> Option<Duration> {
+        self.stripe(id).get(&id).map(|holder| holder.core.ttl)
     }
 
     /// Adds a record or an end to a book that arrives. Returns the locks of the record.
@@ -108,11 +123,8 @@ impl Holders {
     ) -> Vec<LockName> {
         let transactions = engine.transactions();
         let id = saved.id;
-        let is_live = |&(key, token): &LockName| {
-            transactions.deadline(key, token).is_some() || engine.spaces().is_present((key, token))
-        };
         let mut locks: Vec<_> = saved.locks.iter().collect();
-        let released = || saved.released.iter().map(|(lock, _)| *lock);
+        let released = saved.released.iter().map(|(lock, _)| *lock);
         let ending = match saved.phase {
             Phase::Active | Phase::Prepared => None,
             Phase::Aborted(by) => Some(Ending::Aborted(by)),
@@ -120,21 +132,21 @@ impl Holders {
                 let lost = locks
                     .iter()
                     .map(|(lock, _)| *lock)
-                    .find(|lock| !is_live(lock));
+                    .find(|lock| !is_live(engine, *lock));
                 Some(lost.map_or(Ending::Committed, |lock| Ending::Lost(Box::new(lock))))
             }
         };
         if let Some(ending) = ending {
             let until = engine.time.now().saturating_plus(nanos(saved.kept_for));
-            let end = Arc::new(End::new(id, ending, released().collect()));
+            let end = Arc::new(End::new(id, ending, released.clone().collect()));
             shard.lock().ends.push(until, self.ended.list(&end, 1));
-            locks.retain(|(lock, _)| is_live(lock));
+            locks.retain(|(lock, _)| is_live(engine, *lock));
             if locks.is_empty() {
                 return vec![];
             }
         }
-        let new = |now| engine.transactions().core_by_id(id, saved.ttl, now);
-        self.call_with(engine, id, new, Some(saved.kept_for), |call| {
+        let new = NewCore::WithTtl(saved.ttl);
+        self.call_with(engine, id, new, Some(saved.kept_for), &mut |call| {
             call.publish();
             call.join(saved);
             let core = Arc::clone(&call.holder.core);
@@ -149,7 +161,12 @@ impl Holders {
                 }
             }
             let mut book = shard.lock();
-            call.record_in(shard, &mut book).add_released(released());
+            debug_assert!(
+                matches!(book.state, State::Arriving),
+                "records arrive before their book serves"
+            );
+            call.record_in(shard, &mut book)
+                .add_released(released.clone());
             for (name, steps) in &locks {
                 let mut lock = Lock::adopted(engine, *name, steps.clone());
                 lock.is_shipped = true;
@@ -163,8 +180,8 @@ impl Holders {
                 call.holder.has_ranges |= lock.extent().is_some();
                 call.add_lock(shard, &mut book, lock);
             }
-            locks.iter().map(|(lock, _)| *lock).collect()
-        })
+        });
+        locks.iter().map(|(lock, _)| *lock).collect()
     }
 
     /// Replaces the books in `whole` by books for these spans.
@@ -184,6 +201,10 @@ impl Holders {
             let mut books: Vec<_> = new.iter().map(|shard| shard.lock()).collect();
             for (_, shard) in &old {
                 let mut book = shard.lock();
+                debug_assert!(
+                    matches!(book.state, State::Serving | State::Exported),
+                    "the directory has only open and frozen shards"
+                );
 
                 for lock in book.records.values_mut().flat_map(Record::locks_mut) {
                     lock.keep_name(engine);
@@ -217,11 +238,12 @@ impl Holders {
             return Leaving::default();
         };
         // The records take their wounds first.
-        let is_wounded = |record: &Record| record.core.check_running().is_err();
-        let book = shard.lock();
-        let wounded = book.records.iter().filter(|(_, record)| is_wounded(record));
-        let mut wounded: Vec<_> = wounded.map(|(id, _)| id).collect();
-        drop(book);
+        let mut wounded = vec![];
+        for (id, record) in shard.lock().records.iter() {
+            if record.core.check_running().is_err() {
+                wounded.push(id);
+            }
+        }
         wounded.compact_sort();
         for id in wounded {
             self.call_if_known(engine, id, |_| ());
@@ -244,11 +266,15 @@ impl Holders {
             }
         }
         // No caller reads the export of a deposed leader.
-        for (until, end) in book.ends.iter().filter(|_| departure == Departure::Planned) {
-            let left = until.saturating_duration_since(now);
-            if !left.is_zero() {
-                let new = || SavedTransaction::new(end.id, left, left);
-                saved.entry(end.id).or_insert_with(new).add_end(end, left);
+        if departure == Departure::Planned {
+            for (until, end) in book.ends.iter() {
+                let left = until.saturating_duration_since(now);
+                if !left.is_zero() {
+                    saved
+                        .entry(end.id)
+                        .or_insert_with(|| SavedTransaction::new(end.id, left, left))
+                        .add_end(end, left);
+                }
             }
         }
         Leaving {
@@ -257,11 +283,22 @@ impl Holders {
         }
     }
 
+    /// Lets the records of a frozen shard change again.
+    pub(in crate::node) fn thaw(&self, span: &Span) {
+        if let Some(shard) = self.directory().get(span) {
+            shard.lock().state = State::Serving;
+        }
+    }
+
     /// Keeps the addresses of the locks that may live on, and drops all else.
     pub(in crate::node) fn close_book(&self, engine: &Engine, span: &Span) {
         for (_, shard) in self.change_directory(|directory| directory.remove(span)) {
             let mut book = shard.lock();
             let old = std::mem::take(&mut *book);
+            debug_assert!(
+                matches!(old.state, State::Serving | State::Exported),
+                "the directory has only open and frozen shards"
+            );
             book.state = State::Left;
             shard.set_gone();
             for (until, end) in old.ends.iter() {
@@ -297,7 +334,9 @@ impl Holders {
         let id = core.id_in(&core.state.lock());
         let left = Shard::new(engine, self.routing.whole(), None);
         left.lock().state = State::Left;
-        let detach = |call: &mut Call<'_>| {
+        // An abort is taken afterwards, when the records are there.
+        let phase = std::mem::replace(&mut core.state.lock().phase, Phase::Prepared);
+        self.call_with(engine, id, NewCore::OfGuard(core), None, &mut |call| {
             call.holder.is_published = true;
             for (name, steps) in locks {
                 let mut lock = Lock::adopted(engine, *name, steps.clone());
@@ -313,7 +352,9 @@ impl Holders {
                 if shards.is_empty() {
                     core.state.lock().unlist(*name);
                 }
-                shards.extend((!is_here).then(|| Arc::clone(&left)));
+                if !is_here {
+                    shards.push(Arc::clone(&left));
+                }
                 for shard in shards {
                     shard.visit(|shard, book| {
                         let record = call.record_in(shard, book);
@@ -325,24 +366,13 @@ impl Holders {
             }
             // From now on, a cut leaves it to its records.
             core.state.lock().is_by_id = true;
-        };
-        // An abort is taken afterwards, when the records are there.
-        let phase = std::mem::replace(&mut core.state.lock().phase, Phase::Prepared);
-        self.call_with(
-            engine,
-            id,
-            |_| Arc::clone(core),
-            None,
-            |call| {
-                detach(call);
-                let mut state = core.state.lock();
-                if state.phase == Phase::Prepared {
-                    state.phase = phase;
-                }
-                drop(state);
-                call.take_any_abort();
-            },
-        );
+            let mut state = core.state.lock();
+            if state.phase == Phase::Prepared {
+                state.phase = phase;
+            }
+            drop(state);
+            call.take_any_abort();
+        });
     }
 
     /// The transaction of that owner whose record has the lock. Takes time in the number of the
@@ -363,13 +393,18 @@ impl Holders {
                     .filter(|record| record.core.owner == owner);
                 let record =
                     own.find(|record| record.get(lock.0).is_some_and(|own| own.id() == lock));
-                found = found
-                    .take()
-                    .or(record.map(|record| Arc::clone(&record.core)));
+                if found.is_none() {
+                    found = record.map(|record| Arc::clone(&record.core));
+                }
             });
         }
         found
     }
+}
+
+fn is_live(engine: &Engine, lock: LockName) -> bool {
+    let (key, token) = lock;
+    engine.transactions().deadline(key, token).is_some() || engine.spaces().is_present(lock)
 }
 
 fn save(engine: &Engine, id: HolderId, record: &Record, now: Timestamp) -> SavedTransaction {
@@ -427,6 +462,14 @@ impl<'c> Call<'c> {
 
     /// Adds a lock that was granted elsewhere, and publishes it.
     pub(super) fn add_lock(&mut self, shard: &Arc<Shard>, book: &mut Book, lock: Lock) {
+        debug_assert!(
+            lock.extent().is_none() || self.holder.has_ranges,
+            "later calls have to keep out the cuts of spaces"
+        );
+        debug_assert!(
+            self.holder.is_published,
+            "its other locks are in its core too"
+        );
         let transactions = self.engine.transactions();
         let name = lock.id();
         let record = self.record_in(shard, book);
@@ -453,7 +496,7 @@ impl<'c> Call<'c> {
         &mut self,
         shard: &Arc<Shard>,
         saved: &SavedTransaction,
-        locks: Vec<LockName>,
+        mut locks: Vec<LockName>,
     ) {
         self.spread_abort();
         for steps in &saved.undone {
@@ -471,14 +514,17 @@ impl<'c> Call<'c> {
             });
         }
         let core = &self.holder.core;
-        let mut locks = locks;
         locks.retain(|&lock| core.state.lock().lists(lock));
         self.engine.transactions().renew_arrived(core, locks);
     }
 
     /// Ends all records if one shard has an abort. A late copy of it would do the same.
     fn spread_abort(&mut self) {
-        let by = self.wounder().filter(|_| !self.is_aborted_by_coordinator());
+        let by = if self.is_aborted_by_coordinator() {
+            None
+        } else {
+            self.wounder()
+        };
         if self.check_not_aborted().is_err() && !self.holder.shards.is_empty() {
             self.abort_records(by, &[]);
             self.forward(Op::Abort(by));
@@ -503,14 +549,5 @@ impl<'c> Call<'c> {
             },
         );
         had_it
-    }
-}
-
-impl Holders {
-    /// Lets the records of a frozen shard change again.
-    pub(in crate::node) fn thaw(&self, span: &Span) {
-        if let Some(shard) = self.directory().get(span) {
-            shard.lock().state = State::Serving;
-        }
     }
 }

@@ -45,9 +45,16 @@ pub(in crate::node) const CLOSED: TransactionError = TransactionError::NotServed
 #[derive(Clone, Copy)]
 pub(in crate::node) struct Named<'n> {
     pub(in crate::node) locks: &'n [LockName],
-    /// The position of the lock with that index, if it is known, and whether this node would have
-    /// that lock.
-    pub(in crate::node) locate: &'n dyn Fn(usize) -> (Option<Vec<u8>>, bool),
+    /// Finds the lock with that index.
+    pub(in crate::node) locate: &'n dyn Fn(usize) -> Location,
+}
+
+/// The place of a lock that a coordinator has named.
+pub(in crate::node) struct Location {
+    /// `None` if it is not known.
+    pub(in crate::node) position: Option<Vec<u8>>,
+    /// This node would have the lock.
+    pub(in crate::node) is_here: bool,
 }
 
 /// The result of a call, as far as this node knows it.
@@ -100,6 +107,14 @@ struct Draft {
     lost: Option<LockName>,
 }
 
+impl Draft {
+    /// Whether a record of that shard, with so many locks, can share this end.
+    fn has_room(&self, shard: &Shard, locks: usize) -> bool {
+        self.shards[0].journal_id() == shard.journal_id()
+            && self.released.len() + locks <= End::FEW_LOCKS
+    }
+}
+
 /// A transaction, and the span that a call is for.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) struct Address<'a> {
@@ -110,21 +125,17 @@ pub(in crate::node) struct Address<'a> {
     pub(in crate::node) span: Option<&'a Span>,
 }
 
-#[expect(
-    clippy::redundant_closure_for_method_calls,
-    reason = "a call has a lifetime"
-)]
 impl Address<'_> {
     /// Runs a call with the shards of the span.
-    #[inline]
-    fn call(self, f: impl FnOnce(&mut Call<'_>, Scope<'_>) -> Answer) -> Answer {
+    #[inline(never)]
+    fn call(self, f: &dyn Fn(&mut Call<'_>, Scope<'_>) -> Answer) -> Answer {
         if self.engine.is_closed() {
             return Err(TransactionError::Closed);
         }
-        let shards = self
-            .span
-            .map(|span| self.holders.serving(self.engine, span));
-        let shards = shards.transpose()?.unwrap_or_default();
+        let shards = match self.span {
+            Some(span) => self.holders.serving(self.engine, span)?,
+            None => vec![],
+        };
         let scope = Scope {
             span: self.span,
             shards: &shards,
@@ -137,33 +148,37 @@ impl Address<'_> {
             Ok(outcome)
         });
         // A shard that has left during the call may have missed it.
-        shards
-            .iter()
-            .try_for_each(|shard| Holders::check_stayed(self.engine, shard))?;
+        Holders::check_stayed(self.engine, &shards)?;
         answer
     }
 
     pub(in crate::node) fn keep_alive(self) -> Answer {
-        let slow = || self.call(|call, scope| call.keep_alive(scope));
-        self.renew_fast(None).map_or_else(slow, Ok)
+        match self.renew_fast(None) {
+            Some(outcome) => Ok(outcome),
+            None => self.call(&|call, scope| call.keep_alive(scope)),
+        }
     }
 
     pub(in crate::node) fn rollback(self, steps: &Range<u64>) -> Answer {
-        self.call(|call, scope| call.rollback(scope, steps))
+        self.call(&|call, scope| call.rollback(scope, steps))
     }
 
     pub(in crate::node) fn prepare(self, named: Named<'_>) -> Answer {
-        let slow = || self.call(|call, scope| call.prepare(scope, named));
-        self.renew_fast(Some(named.locks)).map_or_else(slow, Ok)
+        match self.renew_fast(Some(named.locks)) {
+            Some(outcome) => Ok(outcome),
+            None => self.call(&|call, scope| call.prepare(scope, named)),
+        }
     }
 
     pub(in crate::node) fn commit(self, named: Named<'_>) -> Answer {
-        let slow = || self.call(|call, scope| call.commit(scope, named));
-        self.commit_fast(named.locks).map_or_else(slow, Ok)
+        match self.commit_fast(named.locks) {
+            Some(outcome) => Ok(outcome),
+            None => self.call(&|call, scope| call.commit(scope, named)),
+        }
     }
 
     pub(in crate::node) fn abort(self) -> Answer {
-        self.call(|call, scope| call.abort(scope))
+        self.call(&|call, scope| call.abort(scope))
     }
 }
 
@@ -184,7 +199,7 @@ impl Call<'_> {
         let whole = self.holders.routing.whole();
         let mut shards = self.holders.serving(self.engine, &whole)?;
         let mut seen = foldhash::HashSet::default();
-        shards.retain(|shard| seen.insert(shard.journal.as_ref().map(Arc::as_ptr)));
+        shards.retain(|shard| seen.insert(shard.journal_id()));
         Ok(shards)
     }
 
@@ -192,15 +207,20 @@ impl Call<'_> {
     /// Within its span, it has to ask only for a shard that is exported meanwhile, and for the
     /// pieces of a range, which may be lost.
     fn forward_in(&mut self, scope: Scope<'_>, op: Op) -> Option<Arc<Answers>> {
+        debug_assert!(
+            scope.span.is_some() || scope.shards.is_empty(),
+            "only a span names shards"
+        );
         if let Some(span) = scope.span {
             let finds_losses = !matches!(op, Op::Abort(_) | Op::Rollback(..));
             (self.away).retain(|away| span.has(&away.route.0) && (away.is_leaving || finds_losses));
         }
-        let is_beyond = |away: &Away| away.is_leaving || scope.span.is_none();
-        if let Some(&Away {
-            lock: (key, token), ..
-        }) = self.away.iter().find(|away| is_beyond(away))
-        {
+        let beyond = self
+            .away
+            .iter()
+            .find(|away| away.is_leaving || scope.span.is_none());
+        if let Some(away) = beyond {
+            let (key, token) = away.lock;
             self.why_not_durable = Some(match scope.span {
                 // The span is served. The range has a further piece, which is on its way.
                 Some(_) => TransactionError::Moving {
@@ -243,7 +263,7 @@ impl Call<'_> {
     }
 
     /// Renews the locks in the scope. Returns their first deadline.
-    #[inline]
+    #[inline(never)]
     fn renew_all(&mut self, scope: Scope<'_>, op: Op, survey: &mut Survey) -> Option<Tick> {
         let mut first = None;
         self.read_records(scope, |call, shard, book| {
@@ -268,14 +288,15 @@ impl Call<'_> {
         first
     }
 
-    #[inline]
+    #[inline(never)]
     fn renew_record(
         &mut self,
         shard: &Arc<Shard>,
         book: &mut Book,
         survey: &mut Survey,
     ) -> Result<Option<Tick>, TransactionError> {
-        let Some(record) = book.records.get_mut(&self.id) else {
+        debug_assert!(book.is_serving(), "only a serving book confirms a lock");
+        let Some(record) = book.record_mut(self.id) else {
             return Ok(None);
         };
         let ttl = record.core.ttl;
@@ -295,32 +316,35 @@ impl Call<'_> {
             }
         }
         let Some(any) = record.locks().first().map(Lock::id) else {
-            let logged = shard.journal.as_ref().map(|_| (Arc::clone(shard), None));
-            survey.logged.extend(logged);
+            if shard.journal.is_some() {
+                survey.logged.push((Arc::clone(shard), None));
+            }
             return Ok(None);
         };
         if shard.journal.is_some() {
-            // A lock that another owner has got by a transfer is not prolonged.
-            let keys = record.locks().iter().map(|lock| lock.key);
-            let keys: Vec<_> = keys.filter(|_| kept.is_err()).collect();
-            // Unlike the answer, it is not cut off by a term.
-            if let (Ok(()), Ok(wanted)) = (kept, self.engine.time.renewal(self.now, ttl)) {
+            if kept.is_err() {
+                // A lock that another owner has got by a transfer is not prolonged.
+                let keys: Vec<_> = record.locks().iter().map(|lock| lock.key).collect();
+                for key in keys {
+                    book.note(self.id, key);
+                }
+            } else if let Ok(wanted) = self.engine.time.renewal(self.now, ttl) {
+                // Unlike the answer, it is not cut off by a term.
                 record.prolonged = record.prolonged.max(wanted.ticks().1);
-            }
-            for key in keys {
-                book.note(self.id, key);
             }
         }
         kept?;
         // All locks of a shard have one term.
-        let until = self.engine.authority().confirm(any, first);
-        let until = until.filter(|_| self.engine.time.has_authority(self.now));
-        until.map(Some).ok_or(TransactionError::AuthorityLost)
+        match self.engine.authority().confirm(any, first) {
+            Some(until) if self.engine.time.has_authority(self.now) => Ok(Some(until)),
+            _ => Err(TransactionError::AuthorityLost),
+        }
     }
 
     /// Prolongs the locks of a shard that may thaw. All of the record are away.
     #[cold]
     fn renew_copies(&mut self, shard: &Shard, book: &Book, op: Op) {
+        debug_assert!(!book.is_serving(), "the locks are away");
         let record = &book.records[&self.id];
         for lock in record.locks() {
             if !matches!(book.state, State::Left) {
@@ -364,7 +388,7 @@ impl Call<'_> {
         self.check_not_aborted()?;
         // A shard may have brought a wound to a node where the transaction was prepared.
         if let [wound, ..] =
-            &self.ends_in(scope, |end| matches!(end.ending, Ending::Aborted(_)))[..]
+            &self.ends_in(scope, &|end| matches!(end.ending, Ending::Aborted(_)))[..]
             && let Ending::Aborted(by) = wound.ending
         {
             return Err(TransactionError::Aborted { by });
@@ -383,7 +407,9 @@ impl Call<'_> {
             self.away = away;
         }
         let answers = self.forward_in(scope, Op::Prepare);
-        survey.error.map_or(Ok(()), Err)?;
+        if let Some(error) = survey.error {
+            return Err(error);
+        }
         if !has_answer {
             self.shards_for_unknown(scope)?;
         }
@@ -391,8 +417,10 @@ impl Call<'_> {
             let (log, span) = shard.logged()?;
             Some((log, span, *lock))
         });
-        let journals = self.engine.journals().filter(|_| !survey.logged.is_empty());
-        let commit = journals.map(|journals| journals.wait_for_records(wanted));
+        let commit = match self.engine.journals() {
+            Some(journals) if !survey.logged.is_empty() => Some(journals.wait_for_records(wanted)),
+            _ => None,
+        };
         // A shard that closes later fails the wait.
         let left = survey.logged.iter().find(|(shard, _)| shard.has_left());
         if let Some((_, lock)) = left {
@@ -408,7 +436,7 @@ impl Call<'_> {
 
     /// Fails if the coordinator names a lock that is not among those `found`, and that no other
     /// node is asked for.
-    #[inline]
+    #[inline(never)]
     fn check_named(
         &mut self,
         scope: Scope<'_>,
@@ -416,6 +444,10 @@ impl Call<'_> {
         found: &mut Names,
         op: Op,
     ) -> Result<(), TransactionError> {
+        debug_assert!(
+            matches!(op, Op::Prepare | Op::Commit),
+            "no other call names locks"
+        );
         if self.away.is_empty() && named.locks == &found[..] {
             return Ok(());
         }
@@ -430,12 +462,14 @@ impl Call<'_> {
         found: &[LockName],
         op: Op,
     ) -> Result<(), TransactionError> {
+        debug_assert!(found.is_sorted(), "the search needs them in order");
         let forwards = !self.away.is_empty() && self.engine.forwarding().is_on();
         if !self.away.is_empty() && !named.locks.is_empty() && !forwards {
             // Without a courier, the coordinator asks the next nodes for the others.
             let keys: foldhash::HashSet<_> = named.locks.iter().map(|lock| lock.0).collect();
-            let is_here = |position: &[u8]| self.holders.shard_at(position).is_some();
-            (self.away).retain(|away| keys.contains(&away.lock.0) || is_here(&away.route.0));
+            self.away.retain(|away| {
+                keys.contains(&away.lock.0) || self.holders.shard_at(&away.route.0).is_some()
+            });
         }
         self.away.compact_sort_by_key(|away| away.lock);
         let has_had_locks = !self.holder.shards.is_empty() || !self.ends.is_empty();
@@ -473,13 +507,15 @@ impl Call<'_> {
             if !routes.is_empty() && !is_replaced {
                 self.away.extend(routes);
             } else if is_lost || !is_released || op != Op::Commit && !is_upgraded {
-                let (position, is_here) = (named.locate)(at);
-                let is_outside =
-                    |position: &Vec<u8>| scope.span.is_some_and(|span| !span.has(position));
+                let Location { position, is_here } = (named.locate)(at);
+                let is_outside = match (scope.span, &position) {
+                    (Some(span), Some(position)) => !span.has(position),
+                    _ => false,
+                };
                 let has_piece = key.space_of_lock().is_some()
                     && scope.span.is_some_and(|span| self.may_overlap(lock, span));
                 match position {
-                    _ if has_piece || is_here && !position.as_ref().is_some_and(is_outside) => {
+                    _ if has_piece || is_here && !is_outside => {
                         return Err(self.missing(lock));
                     }
                     Some(position)
@@ -504,17 +540,18 @@ impl Call<'_> {
 
     /// Whether the node forwards, and the shard at that position has left it.
     fn has_exported(&self, position: &[u8]) -> bool {
-        let node = self.engine.forwarding().is_on().then(|| self.engine.node());
-        node.is_some_and(|node| {
-            let map = node.routes.map();
-            map.find(position)
-                .is_some_and(|shard| shard.exported_for > Epoch::NONE)
-        })
+        if !self.engine.forwarding().is_on() {
+            return false;
+        }
+        let map = self.engine.node().routes.map();
+        map.find(position)
+            .is_some_and(|shard| shard.exported_for > Epoch::NONE)
     }
 
     /// Those of its ends that are `wanted`, and that a shard in the scope lists. If there are any
     /// that are wanted, this takes time in the number of the span's ends.
-    fn ends_in(&self, scope: Scope<'_>, is_wanted: impl Fn(&End) -> bool) -> Vec<Arc<End>> {
+    #[inline(never)]
+    fn ends_in(&self, scope: Scope<'_>, is_wanted: &dyn Fn(&End) -> bool) -> Vec<Arc<End>> {
         let mut ends: Vec<_> = self
             .ends
             .iter()
@@ -542,11 +579,11 @@ impl Call<'_> {
     /// says nothing about the pieces in another.
     fn released(&mut self, scope: Scope<'_>, op: Op, has_ranges: bool) -> foldhash::HashSet<u64> {
         let of_ends = if has_ranges { scope } else { Scope::default() };
-        let ends = self.ends_in(of_ends, |_| op == Op::Commit);
-        let mut released: foldhash::HashSet<_> = ends
-            .iter()
-            .flat_map(|end| end.released.iter().copied())
-            .collect();
+        let ends = self.ends_in(of_ends, &|_| op == Op::Commit);
+        let mut released = foldhash::HashSet::<u64>::default();
+        for end in &ends {
+            released.extend(&end.released);
+        }
         self.each_record(scope.span, |call, _, book| {
             if book.is_serving() {
                 released.extend(book.records[&call.id].released());
@@ -557,8 +594,10 @@ impl Call<'_> {
 
     /// Whether a shard in the scope has a commit that found no loss in its record.
     fn has_committed_in(&self, scope: Scope<'_>) -> bool {
-        let is_commit = |end: &End| end.ending == Ending::Committed && !end.is_stray;
-        !self.ends_in(scope, is_commit).is_empty()
+        let commits = self.ends_in(scope, &|end| {
+            end.ending == Ending::Committed && !end.is_stray
+        });
+        !commits.is_empty()
     }
 
     pub(super) fn commit(&mut self, scope: Scope<'_>, named: Named<'_>) -> Answer {
@@ -576,7 +615,7 @@ impl Call<'_> {
         let mut survey = Survey::default();
         let mut drafts = SmallVec::<[Draft; 1]>::new();
         self.each_record(scope.span, |call, shard, book| {
-            call.refuse_waiting(book, |_| true);
+            call.refuse_waiting(book, &|_| true);
             if book.is_serving() {
                 call.survey_for_commit(shard, book, &mut survey, &mut drafts);
             } else {
@@ -591,19 +630,24 @@ impl Call<'_> {
         if survey.error == Some(TransactionError::AuthorityLost) {
             return Err(TransactionError::AuthorityLost);
         }
-        let losses = self.ends_in(scope, |end| end.lost().is_some());
+        let losses = self.ends_in(scope, &|end| end.lost().is_some());
         let earlier = losses.iter().filter_map(|end| end.lost()).min();
         let is_new = !self.ends.iter().any(|end| !end.is_stray);
         let mut shards = self.end_committed(scope, drafts);
         self.ends = self.holders.ended.of(self.id);
         let answers = self.forward_in(scope, Op::Commit);
-        let unknown = (!survey.has_record || scope.span.is_some() || !is_new).then(|| {
+        let mut unknown = Ok(());
+        if !survey.has_record || scope.span.is_some() || !is_new {
             let has_answer = answers.is_some() || !is_new || checked.is_err();
-            self.commit_unknown(scope, &mut shards, has_answer)
-        });
-        survey.error.map_or(Ok(()), Err)?;
-        earlier.map_or(Ok(()), |(key, token)| Err(lost(key, token)))?;
-        kept.and(checked).and(unknown.unwrap_or(Ok(())))?;
+            unknown = self.commit_unknown(scope, &mut shards, has_answer);
+        }
+        if let Some(error) = survey.error {
+            return Err(error);
+        }
+        if let Some((key, token)) = earlier {
+            return Err(lost(key, token));
+        }
+        kept.and(checked).and(unknown)?;
         Ok(Outcome {
             answers,
             shards,
@@ -620,17 +664,10 @@ impl Call<'_> {
         survey: &mut Survey,
         drafts: &mut SmallVec<[Draft; 1]>,
     ) {
+        debug_assert!(book.is_serving(), "only a serving book commits");
         let record = &book.records[&self.id];
-        let journal = |shard: &Shard| shard.journal.as_ref().map(Arc::as_ptr);
-        let fits = |draft: &Draft| {
-            journal(&draft.shards[0]) == journal(shard)
-                && draft.released.len() + record.locks().len() <= End::FEW_LOCKS
-        };
-        let recent = drafts.iter().enumerate().rev().take(End::FEW_LOCKS);
-        let at = recent
-            .into_iter()
-            .find(|(_, draft)| fits(draft))
-            .map(|(at, _)| at);
+        let mut recent = (0..drafts.len()).rev().take(End::FEW_LOCKS);
+        let at = recent.find(|&at| drafts[at].has_room(shard, record.locks().len()));
         let at = at.unwrap_or_else(|| {
             drafts.push(Draft {
                 shards: SmallVec::new(),
@@ -672,18 +709,24 @@ impl Call<'_> {
         }
     }
 
+    /// Whether an end of the transaction has released the lock while it was in force.
+    pub(super) fn is_released_by_end(&self, lock: LockName) -> bool {
+        let lock = fingerprint(lock);
+        self.ends.iter().any(|end| end.released.contains(&lock))
+    }
+
     /// Whether the lock is a piece of a range that has arrived after the commit of its other
     /// pieces.
     #[cold]
     pub(super) fn is_rest_of_commit(&self, lock: &Lock) -> bool {
-        let is_released = |end: &Arc<End>| end.released.contains(&fingerprint(lock.id()));
-        self.ends.iter().any(is_released) && self.engine.spaces().has_piece_of(lock.id())
+        self.is_released_by_end(lock.id()) && self.engine.spaces().has_piece_of(lock.id())
     }
 
     /// Releases the locks that were surveyed, and lists their ends. Returns the shards with a
     /// journal among them.
     #[inline]
     fn end_committed(&mut self, scope: Scope<'_>, drafts: SmallVec<[Draft; 1]>) -> Vec<Arc<Shard>> {
+        debug_assert!(self.is_prepared, "no wound can come during a commit");
         let until = self.generation_of_end();
         let ended = &self.holders.ended;
         let mut logged = vec![];
@@ -696,10 +739,15 @@ impl Call<'_> {
             let mut counted = draft.shards.len() as u32;
             let end = ended.list(&new, counted + 1);
             for listed in &draft.shards {
+                debug_assert_eq!(
+                    listed.journal_id(),
+                    draft.shards[0].journal_id(),
+                    "an end belongs to one journal"
+                );
                 listed.visit(|shard, book| {
                     if !book.is_serving() {
                         // It was exported since the survey.
-                        if let Some(record) = book.records.get(&self.id) {
+                        if let Some(record) = book.record(self.id) {
                             self.note_all_away(shard, record, Op::Commit);
                         }
                         has_rest = true;
@@ -741,13 +789,15 @@ impl Call<'_> {
         let found = self.shards_for_unknown(scope);
         // A repeat adds nothing, unless it names a span.
         let is_new = scope.span.is_some() || !self.ends.iter().any(|end| !end.is_stray);
-        for listed in found.iter().flatten().filter(|_| is_new) {
-            listed.visit(|_, book| {
-                let has_end = book.ends.last(until).is_some_and(|end| end.id == self.id);
-                if book.is_serving() && !has_end {
-                    book.list_end(&self.holders.ended, until, self.id, Ending::Committed);
-                }
-            });
+        if is_new && let Ok(found) = &found {
+            for listed in found {
+                listed.visit(|_, book| {
+                    let has_end = book.ends.last(until).is_some_and(|end| end.id == self.id);
+                    if book.is_serving() && !has_end {
+                        book.list_end(&self.holders.ended, until, self.id, Ending::Committed);
+                    }
+                });
+            }
         }
         if found.is_err() && self.ends.is_empty() {
             (self.holders.ended).add_stray(self.id, &Ending::Committed, until);
@@ -825,9 +875,9 @@ impl Call<'_> {
         if answers.is_none() {
             further?;
         }
-        let is_wanted =
-            |shard: &Arc<Shard>| scope.span.is_none_or(|span| span.overlaps(&shard.span));
-        shards.retain(|shard| shard.journal.is_some() && is_wanted(shard));
+        shards.retain(|shard| {
+            shard.journal.is_some() && scope.span.is_none_or(|span| span.overlaps(&shard.span))
+        });
         Ok(Outcome {
             answers,
             shards,
@@ -849,7 +899,7 @@ impl Call<'_> {
         drop(state);
         let mut shards = vec![];
         self.each_record(None, |call, shard, book| {
-            call.refuse_waiting(book, |step| steps.contains(&step));
+            call.refuse_waiting(book, &|step| steps.contains(&step));
             for key in book.records[&call.id].keys_at(steps) {
                 let lock = book.records[&call.id].get(key);
                 match lock {

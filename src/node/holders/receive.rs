@@ -6,19 +6,27 @@ use std::slice;
 use super::Holders;
 use super::book::{Book, Shard};
 use super::call::Call;
-use super::orders::{Named, Scope};
+use super::orders::{Location, Named, Scope};
 use super::record::Lock;
 use crate::engine::Engine;
 use crate::engine::seam::{Member, Op};
 use crate::error::TransactionError;
 use crate::node::call::Call as Forwarded;
-use crate::node::ends::{End, Ending, fingerprint};
+use crate::node::ends::Ending;
 use crate::queue::{LockName, Steps};
 use crate::sync::Arc;
 use crate::transaction::handler::{lost, moved};
 use crate::types::{HolderId, Mode, Tick};
 
 type Until = Result<Tick, TransactionError>;
+
+/// The step and mode of the request that has got the lock, if the call names one.
+fn first_request(forwarded: &Forwarded) -> Option<(u64, Mode)> {
+    if forwarded.op == Op::Detach {
+        return None;
+    }
+    forwarded.steps.first().copied()
+}
 
 impl Holders {
     /// Returns the tick until which the lock is safe.
@@ -42,20 +50,31 @@ impl Holders {
             answer
         })
     }
+
+    /// Whether the wound of that transaction has ended with the lead of its shards.
+    pub(in crate::node) fn has_recovered(&self, id: HolderId) -> bool {
+        let core = self.stripe(id).get(&id).map(|own| Arc::clone(&own.core));
+        core.is_some_and(|core| core.check_running().is_ok())
+            && !self
+                .ended
+                .of(id)
+                .iter()
+                .any(|end| matches!(end.ending, Ending::Aborted(_)))
+    }
 }
 
 impl Call<'_> {
-    /// The same call for the lock that has answered its request here, if that is another one.
+    /// If another lock has answered the request here, returns a copy of the call for that lock.
     fn with_repeated_grant(&self, shard: &Shard, forwarded: &Forwarded) -> Option<Forwarded> {
-        let request = forwarded
-            .steps
-            .first()
-            .filter(|_| forwarded.op != Op::Detach)?;
+        let request = first_request(forwarded)?;
         let book = shard.lock();
         let key = forwarded.lock.0;
-        let record = book.records.get(&self.id)?;
-        let is_other = record.find(forwarded.lock).is_none() && record.has_step(key, *request);
-        let lock = record.get(key).filter(|_| is_other)?.id();
+        let record = book.record(self.id)?;
+        let is_other = record.find(forwarded.lock).is_none() && record.has_step(key, request);
+        if !is_other {
+            return None;
+        }
+        let lock = record.get(key)?.id();
         Some(Forwarded {
             lock,
             ..forwarded.clone()
@@ -66,12 +85,11 @@ impl Call<'_> {
     /// settled here since: by a rollback, or by a commit that has found no loss. A failover may
     /// have lost that grant together with its reply.
     fn is_superseded(&self, shard: &Shard, forwarded: &Forwarded) -> bool {
-        let request = forwarded.steps.first();
-        let Some(&(step, _)) = request.filter(|_| forwarded.op != Op::Detach) else {
+        let Some((step, _)) = first_request(forwarded) else {
             return false;
         };
         let book = shard.lock();
-        match book.records.get(&self.id) {
+        match book.record(self.id) {
             Some(record) if record.find(forwarded.lock).is_some() => false,
             None if self.has_committed() => self.ends.iter().all(|end| end.lost().is_none()),
             _ => self.holder.core.state.lock().undone.contains(step),
@@ -79,6 +97,10 @@ impl Call<'_> {
     }
 
     fn receive(&mut self, shard: &Arc<Shard>, forwarded: &Forwarded) -> Until {
+        debug_assert!(
+            self.holder.is_published,
+            "a forwarded wound has to find its locks"
+        );
         let lock = forwarded.lock;
         let op = forwarded.op;
         let was_running = self.ends.is_empty();
@@ -108,17 +130,19 @@ impl Call<'_> {
                     } else {
                         slice::from_ref(&lock)
                     },
-                    locate: &|_| (None, true),
+                    locate: &|_| Location {
+                        position: None,
+                        is_here: true,
+                    },
                 };
                 self.is_repeated_by_sender = true;
                 let outcome = self.commit(scope, named);
                 self.is_repeated_by_sender = false;
-                let is_pending = outcome.as_ref().is_ok_and(|own| own.answers.is_some());
-                outcome.and(
-                    (!is_pending)
-                        .then_some(Tick::ENDLESS)
-                        .ok_or(moved(lock.0, lock.1)),
-                )
+                match outcome {
+                    Ok(outcome) if outcome.answers.is_some() => Err(moved(lock.0, lock.1)),
+                    Ok(_) => Ok(Tick::ENDLESS),
+                    Err(error) => Err(error),
+                }
             }
             Op::Rollback(first, end) if was_running => {
                 self.keeps_tokens = forwarded.steps.is_empty();
@@ -127,15 +151,17 @@ impl Call<'_> {
                 Ok(Tick::ENDLESS)
             }
             _ => {
-                let prepared = (op == Op::Prepare && self.check_not_aborted().is_ok())
-                    .then(|| self.set_prepared());
+                let mut prepared = Ok(());
+                if op == Op::Prepare && self.check_not_aborted().is_ok() {
+                    prepared = self.set_prepared();
+                }
                 let mut answer = Err(moved(lock.0, lock.1));
                 shard.visit(|shard, book| {
                     if shard.span.has(&forwarded.position) && book.is_serving() {
                         answer = self.apply(shard, book, forwarded, is_superseded);
                     }
                 });
-                prepared.unwrap_or(Ok(())).and(answer)
+                prepared.and(answer)
             }
         };
         self.take_any_abort();
@@ -158,29 +184,31 @@ impl Call<'_> {
     /// Lists a lock that has come without its transaction, because its guard had not published it.
     /// A lock that is lost is listed only for a `detach`, so that calls by id find the loss (I1).
     /// But a lost range with a piece left is always listed, so that its end releases that piece.
-    fn adopt(&mut self, shard: &Arc<Shard>, lock @ (key, token): LockName, even_if_lost: bool) {
+    fn adopt(&mut self, shard: &Arc<Shard>, lock: LockName, even_if_lost: bool) {
+        let (key, token) = lock;
         let transactions = self.engine.transactions();
         let core = Arc::clone(&self.holder.core);
-        let is_known = |book: &Book| {
-            let record = book.records.get(&self.id);
-            record.is_some_and(|record| record.get(key).is_some() || record.has_released(lock))
-        };
-        if is_known(&shard.lock()) {
+        if let Some(record) = shard.lock().record(self.id)
+            && (record.get(key).is_some() || record.has_released(lock))
+        {
             return;
         }
         // A range still names the guard that has given it up by a restart.
         let own = [core.id, transactions.id_of_guard(self.id)];
-        let other = || transactions.publisher(core.owner, lock);
-        let is_own = || other().is_none_or(|other| own.contains(&other.id));
-        let is_adopted = match transactions.find_own(key, token, core.owner) {
-            Ok(_) => is_own(),
-            Err(TransactionError::Lost { .. }) => {
-                even_if_lost || self.engine.spaces().is_lost_in_part(lock, core.owner) && is_own()
+        match transactions.find_own(key, token, core.owner) {
+            Err(TransactionError::Lost { .. }) if even_if_lost => {}
+            Err(TransactionError::Lost { .. })
+                if !self.engine.spaces().is_lost_in_part(lock, core.owner) =>
+            {
+                return;
             }
-            Err(_) => false,
-        };
-        if !is_adopted {
-            return;
+            Ok(_) | Err(TransactionError::Lost { .. }) => {
+                let publisher = transactions.publisher(core.owner, lock);
+                if publisher.is_some_and(|other| !own.contains(&other.id)) {
+                    return;
+                }
+            }
+            Err(_) => return,
         }
         let adopted = Lock::adopted(self.engine, lock, Steps::new());
         let span = adopted.span(self.engine);
@@ -204,7 +232,7 @@ impl Call<'_> {
 
     /// Lists the live locks that a coordinator names before the `detach` of their guard has
     /// arrived.
-    #[inline]
+    #[inline(never)]
     pub(super) fn adopt_named(&mut self, named: Named<'_>) {
         // Without a record, or with one that an import has made.
         let may_lack = self.holder.shards.is_empty() || self.holder.is_published;
@@ -213,7 +241,10 @@ impl Call<'_> {
         }
         for (at, &lock) in named.locks.iter().enumerate() {
             if self.holder.core.token_of(lock.0).is_none()
-                && let (Some(position), true) = (named.locate)(at)
+                && let Location {
+                    position: Some(position),
+                    is_here: true,
+                } = (named.locate)(at)
                 && let Some(shard) = self.holders.shard_at(&position)
             {
                 self.publish();
@@ -230,6 +261,7 @@ impl Call<'_> {
         forwarded: &Forwarded,
         is_superseded: bool,
     ) -> Until {
+        debug_assert!(book.is_serving(), "only a serving book answers");
         let named @ (key, token) = forwarded.lock;
         let op = forwarded.op;
         let id = self.id;
@@ -238,18 +270,17 @@ impl Call<'_> {
         if op == Op::Prepare {
             book.note_changed(id);
         }
-        let record = book.records.get(&id);
+        let record = book.record(id);
         let Some(lock) = record.and_then(|record| record.find(named)) else {
             let is_released =
                 is_superseded || record.is_some_and(|record| record.has_released(named));
-            let has_released = |end: &Arc<End>| end.released.contains(&fingerprint(named));
             return match op {
                 // The answer has to hold for the locks that were taken since.
                 Op::Renew(ttl) if is_released => {
                     let time = &self.engine.time;
                     Ok(time.after(time.tick_of(self.now), ttl))
                 }
-                _ if is_released || self.ends.iter().any(has_released) => Ok(Tick::ENDLESS),
+                _ if is_released || self.is_released_by_end(named) => Ok(Tick::ENDLESS),
                 // The guard has shared the key anew while this release was on its way.
                 Op::Release { .. } if record.is_some_and(|record| record.get(key).is_some()) => {
                     transactions.apply_to_lock(named, op, None)
@@ -261,7 +292,6 @@ impl Call<'_> {
         // A guard's rollback may come after its `detach`, and after a request by id that has got
         // this very lock (I1).
         let needed = lock.standing_mode(&self.holder.core.state.lock().undone);
-        let weaken = |mode: Mode| transactions.weaken(key, token, mode).map(drop);
         match op {
             Op::Renew(ttl) => return transactions.renew(own, ttl, self.now),
             // A guard's change means that token alone.
@@ -277,7 +307,10 @@ impl Call<'_> {
                 }
                 return self.give_up(shard, book, key).map(|()| Tick::ENDLESS);
             }
-            Op::Weaken(mode) => weaken(needed.map_or(mode, |needed| needed.join(mode)))?,
+            Op::Weaken(mode) => {
+                let mode = needed.map_or(mode, |needed| needed.join(mode));
+                transactions.weaken(key, token, mode)?;
+            }
             Op::Detach => {
                 self.take_steps(shard, book, forwarded);
                 return Ok(Tick::ENDLESS);
@@ -304,15 +337,5 @@ impl Call<'_> {
         book.note(self.id, key);
         // A rollback may have come before the steps.
         self.settle(shard, book, key);
-    }
-}
-
-impl Holders {
-    /// Whether the wound of that transaction has ended with the lead of its shards.
-    pub(in crate::node) fn has_recovered(&self, id: HolderId) -> bool {
-        let is_aborted = |end: &Arc<End>| matches!(end.ending, Ending::Aborted(_));
-        let core = self.stripe(id).get(&id).map(|own| Arc::clone(&own.core));
-        core.is_some_and(|core| core.check_running().is_ok())
-            && !self.ended.of(id).iter().any(is_aborted)
     }
 }

@@ -70,7 +70,8 @@ impl Lock {
     }
 
     /// One that was granted elsewhere. It is found by its token.
-    pub(super) fn adopted(engine: &Engine, (key, token): LockName, mut steps: Steps) -> Self {
+    pub(super) fn adopted(engine: &Engine, name: LockName, mut steps: Steps) -> Self {
+        let (key, token) = name;
         steps.compact_sort_by_key(|step| step.0);
         let granted = Acquired {
             handle: Handle::queued(Mode::Exclusive.code(), FIRST_ENTRY),
@@ -79,7 +80,7 @@ impl Lock {
         };
         let mut lock = Self::new(key, &granted, steps);
         if engine.spaces().of(key).is_some() {
-            lock.rare().extent = engine.forwarding().span_of((key, token));
+            lock.rare().extent = engine.forwarding().span_of(name);
         } else {
             lock.name = engine.node().routes.name_of(key);
         }
@@ -129,6 +130,10 @@ impl Lock {
 
     /// The mode that the steps need which were not rolled back.
     pub(super) fn standing_mode(&self, undone: &Undone) -> Option<Mode> {
+        debug_assert!(
+            self.steps.is_sorted_by_key(|step| step.0),
+            "the steps of a lock are in order"
+        );
         let standing = self
             .steps
             .iter()
@@ -299,6 +304,11 @@ impl Record {
         self.rare.is_none()
     }
 
+    /// Whether it has no lock, and no request that waits.
+    pub(super) fn is_idle(&self) -> bool {
+        self.locks.is_empty() && self.waiting().is_none()
+    }
+
     /// For changes of anything but keys and steps.
     #[inline]
     pub(super) fn locks_mut(&mut self) -> &mut [Lock] {
@@ -312,10 +322,16 @@ impl Record {
 
     #[inline]
     fn position(&self, key: Key) -> Option<usize> {
-        match self.rare.as_ref().and_then(|rare| rare.index.as_ref()) {
-            Some(index) => index.by_key.get(&key).copied(),
-            None => self.locks.iter().position(|lock| lock.key == key),
+        if let Some(index) = self.rare.as_ref().and_then(|rare| rare.index.as_ref()) {
+            debug_assert_eq!(
+                index.by_key.len(),
+                self.locks.len(),
+                "the index has each lock"
+            );
+            return index.by_key.get(&key).copied();
         }
+        debug_assert!(self.locks.len() <= FEW, "many locks have an index");
+        self.locks.iter().position(|lock| lock.key == key)
     }
 
     #[inline]
@@ -330,8 +346,14 @@ impl Record {
     }
 
     /// Adds a lock on a key that has none.
-    #[cfg_attr(not(debug_assertions), inline(always))]
+    #[inline(never)]
     pub(super) fn insert(&mut self, lock: Lock) -> &mut Lock {
+        self.insert_fast(lock)
+    }
+
+    /// The inlined form of [`insert`](Self::insert).
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn insert_fast(&mut self, lock: Lock) -> &mut Lock {
         debug_assert!(self.get(lock.key).is_none(), "one lock for each key");
         let at = self.locks.len();
 
@@ -360,10 +382,13 @@ impl Record {
     pub(super) fn remove(&mut self, key: Key) -> Option<Lock> {
         let at = self.position(key)?;
         let lock = self.locks.swap_remove(at);
-        let moved = self.locks.get(at).map(|moved| (moved.key, at));
+        debug_assert_eq!(lock.key, key, "the index follows each move of a lock");
+        let moved = self.locks.get(at).map(|moved| moved.key);
         if let Some(index) = self.index() {
             index.by_key.remove(&key);
-            index.by_key.extend(moved);
+            if let Some(moved) = moved {
+                index.by_key.insert(moved, at);
+            }
             for &(step, _) in &lock.steps {
                 index.by_step.remove(&(step, key));
             }
@@ -373,6 +398,7 @@ impl Record {
 
     /// Notes that the lock has answered this request. False if it had before.
     pub(super) fn add_step(&mut self, key: Key, step: (u64, Mode)) -> bool {
+        debug_assert!(self.get(key).is_some(), "only a lock answers a request");
         if self.has_step(key, step) {
             return false;
         }
@@ -410,14 +436,17 @@ impl Record {
 
     /// The keys that were asked for at these steps, in the order of their tokens.
     pub(super) fn keys_at(&self, steps: &Range<u64>) -> Vec<Key> {
-        let has_step = |lock: &&Lock| lock.steps.iter().any(|step| steps.contains(&step.0));
         let mut locks: Vec<_> = match self.rare.as_ref().and_then(|rare| rare.index.as_ref()) {
             Some(index) => {
                 let later = index.by_step.range((steps.start, Key::from_raw(0))..);
                 let asked = later.take_while(|asked| asked.0 < steps.end);
                 asked.filter_map(|asked| self.get(asked.1)).collect()
             }
-            None => self.locks.iter().filter(has_step).collect(),
+            None => self
+                .locks
+                .iter()
+                .filter(|lock| lock.steps.iter().any(|step| steps.contains(&step.0)))
+                .collect(),
         };
         locks.compact_sort_by_key(|lock| (lock.token, lock.key));
         locks.dedup_by_key(|lock| lock.key);
@@ -446,7 +475,8 @@ impl Record {
 
     /// Its lock with that token, or the upgrade of it. An export has the earlier tokens among the
     /// released ones.
-    pub(super) fn find(&self, named @ (key, token): LockName) -> Option<&Lock> {
+    pub(super) fn find(&self, named: LockName) -> Option<&Lock> {
+        let (key, token) = named;
         self.get(key).filter(|lock| {
             lock.names().any(|own| own == named) || lock.token > token && self.has_released(named)
         })

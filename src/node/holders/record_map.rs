@@ -71,6 +71,7 @@ impl RecordMap {
         if at == self.few.len() && !self.add_holes() {
             return self.others.entry(id).or_insert(new());
         }
+        debug_assert!(self.few[at].is_none(), "a place without a tag is a hole");
         self.tags |= tag_of(&id) << (8 * at);
         match &mut self.few[at] {
             Some((_, record)) => record,
@@ -80,6 +81,10 @@ impl RecordMap {
 
     #[cold]
     fn add_holes(&mut self) -> bool {
+        debug_assert!(
+            self.few.iter().all(Option::is_some),
+            "holes are filled first"
+        );
         let more = self.few.len().max(1).min(FEW - self.few.len());
         self.few.reserve_exact(more);
         self.few.extend((0..more).map(|_| None));
@@ -116,6 +121,7 @@ impl RecordMap {
     /// The place of a record, which the caller empties.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn untag(&mut self, at: usize) -> &mut Option<(HolderId, Record)> {
+        debug_assert!(self.few[at].is_some(), "a place with a tag has a record");
         self.tags &= !(0xff << (8 * at));
         &mut self.few[at]
     }
@@ -145,6 +151,10 @@ impl RecordMap {
     pub(super) fn shrink(&mut self) {
         shrink(&mut self.others);
         if self.tags == 0 && self.others.is_empty() {
+            debug_assert!(
+                self.few.iter().all(Option::is_none),
+                "each record has a tag"
+            );
             *self = Self::default();
         }
     }
@@ -153,6 +163,7 @@ impl RecordMap {
 impl Index<&HolderId> for RecordMap {
     type Output = Record;
 
+    #[inline(never)]
     fn index(&self, id: &HolderId) -> &Record {
         self.get(id).unwrap_or_else(|| &self.others[id])
     }

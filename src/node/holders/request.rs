@@ -20,7 +20,6 @@ use super::call::Call;
 use super::orders::Address;
 use super::record::{Lock, Waiting};
 use crate::engine::seam::coordination::Conditions;
-use crate::engine::ticks::BadTtl;
 use crate::engine::{Conflict, Engine};
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{
@@ -175,11 +174,9 @@ impl Address<'_> {
     ) -> Attempt {
         let engine = self.engine;
         // Before the holder is made, which would keep that TTL.
-        let bad = |bad: BadTtl| self.plain(asked.key).refused(Some(bad));
-        engine
-            .time
-            .deadline_of(engine.time.now(), self.ttl)
-            .map_err(bad)?;
+        if let Err(bad) = engine.time.deadline_of(engine.time.now(), self.ttl) {
+            return Err(self.plain(asked.key).refused(Some(bad)));
+        }
         if engine.is_closed() {
             return Err(AcquireError::Closed);
         }
@@ -207,11 +204,17 @@ impl Address<'_> {
         // A waker that is not needed is dropped outside of the call.
         let mut waker = Some(waker);
         self.holders.call(self.engine, self.id, self.ttl, |call| {
-            if let Some(next) = &mut call.holder.turn {
-                next.extend(waker.take());
+            if let Some(next) = &mut call.holder.turn
+                && let Some(waker) = waker.take()
+            {
+                next.push(waker);
             }
         });
-        waker.map_or(Progress::Behind, |_| Progress::Again)
+        if waker.is_some() {
+            Progress::Again
+        } else {
+            Progress::Behind
+        }
     }
 
     /// Gives up a request that waits.
@@ -232,7 +235,7 @@ impl Address<'_> {
 
 impl Call<'_> {
     /// Fails unless the transaction may be granted a lock at that step.
-    #[inline]
+    #[inline(never)]
     fn check_request(&self, step: u64) -> Result<(), AcquireError> {
         self.check_not_aborted()?;
         if self.has_committed() || self.holder.core.state.lock().undone.contains(step) {
@@ -276,7 +279,7 @@ impl Call<'_> {
                     self.publish();
                     continue;
                 }
-                None => match self.ask_queue((&shard, &mut book), further, asked, may_wait) {
+                None => match self.ask_queue(&shard, &mut book, further, asked, may_wait) {
                     Ok(Progress::Granted(token)) => token.to_token(),
                     other => {
                         drop(book);
@@ -293,7 +296,11 @@ impl Call<'_> {
     fn take_options(&mut self, asked: &Asked) {
         let core = Arc::clone(&self.holder.core);
         let mut state = core.state.lock();
-        let max_hold = asked.max_hold.filter(|_| state.renew_until == Tick::ZERO);
+        let max_hold = if state.renew_until == Tick::ZERO {
+            asked.max_hold
+        } else {
+            None
+        };
         if max_hold.is_none() && (asked.age.is_none() || state.age.is_some()) {
             return;
         }
@@ -335,14 +342,15 @@ impl Call<'_> {
                 shards.check_grant(asked.key).err()
             }
         };
-        let at = |position: &[u8]| shards.refusal_at(position).into();
-        let refusal = refusal.or_else(|| self.with_position(asked, at));
+        let refusal = refusal
+            .or_else(|| self.with_position(asked, |position| shards.refusal_at(position).into()));
         refusal.unwrap_or(AcquireError::Unroutable)
     }
 
     /// Grants a new lock on a key, if the table can by itself.
     #[inline]
     fn ask_table(&mut self, shard: &Arc<Shard>, book: &mut Book, asked: &Asked) -> Option<Token> {
+        debug_assert!(book.is_serving(), "only a serving book grants");
         let engine = self.engine;
         let key = asked.key;
         let mode = asked.mode;
@@ -374,7 +382,7 @@ impl Call<'_> {
     }
 
     /// The bytes of a key that needs them to be routed.
-    #[inline]
+    #[inline(never)]
     fn name_of(&self, asked: &Asked) -> Option<Arc<[u8]>> {
         let routes = self.engine.shards().routes()?;
         match asked.name() {
@@ -392,9 +400,10 @@ impl Call<'_> {
         let mut key = asked.key;
         let Target::InSpace(place) = &asked.target else {
             let is_in_space = core.token_of(key).is_some() && spaces.of(key).is_some();
-            return (!is_in_space)
-                .then_some(key)
-                .ok_or(AcquireError::NotInSpace);
+            if is_in_space {
+                return Err(AcquireError::NotInSpace);
+            }
+            return Ok(key);
         };
         place.check(self.engine, asked.mode)?;
         while let Some(token) = core.token_of(key)
@@ -408,7 +417,8 @@ impl Call<'_> {
     /// A repeat, an upgrade, a range, or a key that is in use.
     fn ask_queue(
         &mut self,
-        (shard, book): (&Arc<Shard>, &mut Book),
+        shard: &Arc<Shard>,
+        book: &mut Book,
         further: &mut FurtherBooks<'_>,
         asked: &Asked,
         may_wait: bool,
@@ -508,8 +518,9 @@ impl Call<'_> {
     }
 
     /// Notes the waiter in the record of that shard.
-    #[inline]
+    #[inline(never)]
     fn wait_in(&mut self, shard: &Arc<Shard>, book: &mut Book, pending: &mut Pending) {
+        debug_assert!(book.is_serving(), "a request waits only in a serving book");
         self.record_in(shard, book)
             .set_waiting(Some(Arc::clone(&pending.waiting)));
         book.waiting.insert((pending.waiter().key(), self.id));
@@ -539,7 +550,7 @@ impl Call<'_> {
     /// Lets a lock that is held in that mode answer a further step.
     fn add_step(&self, book: &mut Book, key: Key, step: (u64, Mode), held: Mode) {
         self.keep_guarded_mode(book, key, held);
-        let record = book.records.get_mut(&self.id);
+        let record = book.record_mut(self.id);
         if record.is_some_and(|record| record.add_step(key, step)) {
             book.note(self.id, key);
         }
@@ -547,7 +558,7 @@ impl Call<'_> {
 
     /// A guard has taken its locks before all steps.
     fn keep_guarded_mode(&self, book: &mut Book, key: Key, held: Mode) {
-        if let Some(record) = book.records.get_mut(&self.id)
+        if let Some(record) = book.record_mut(self.id)
             && record.get(key).is_some_and(|lock| lock.steps.is_empty())
         {
             record.add_step(key, (0, held));
@@ -561,12 +572,22 @@ impl Call<'_> {
         asked: &Asked,
         may_wait: bool,
     ) -> Result<Entered, AcquireError> {
+        debug_assert!(!self.is_prepared, "a prepared transaction takes no lock");
+        debug_assert!(self.holder.turn.is_none(), "one request at a time asks");
+        debug_assert!(
+            self.holder.is_published,
+            "a search for deadlocks has to find its locks"
+        );
         let core = &self.holder.core;
         let key = request.plain.key;
         let place = match &asked.target {
             Target::InSpace(place) => Some(&**place),
             _ => None,
         };
+        debug_assert!(
+            place.is_none() || self.holder.has_ranges,
+            "the cuts of spaces are kept out"
+        );
         let mut state = core.state.lock();
         state.upgrading = request.upgrade.map(|_| key);
         let given = state.age;
@@ -613,7 +634,7 @@ impl Call<'_> {
     }
 
     /// Applies wait-die or wound-wait to the waiters of a new lock, which may wound this one.
-    #[inline]
+    #[inline(never)]
     fn answer(&mut self, key: Key, token: Token, step: u64) -> Attempt {
         if self.holder.is_published {
             let core = &self.holder.core;
@@ -638,28 +659,29 @@ impl Call<'_> {
         let id = self.id;
         let key = waiter.key();
         let mut answer = None;
-        let mut finish_in = |shard: &Arc<Shard>, book: &mut Book| {
-            let own = book.records.get(&id).and_then(|record| record.waiting());
-            if own.is_some_and(|own| Arc::ptr_eq(own, waiting)) {
-                book.stop_waiting(id, waiting);
-            }
-            let record = book.records.get(&id).filter(|_| book.is_serving());
-            let lock = record.and_then(|record| record.get(key));
-            let Some(lock) = lock.filter(|lock| Some(lock.token) == granted) else {
-                return;
-            };
-            let checked = self.check(lock).map(|_| lock.token);
-            let is_over = matches!(checked, Err(TransactionError::Lost { .. }));
-            // No caller has its token. An upgrade stays.
-            if (is_cancelled || is_over) && waiter.request.upgrade.is_none() {
-                let _ = self.give_up(shard, book, key);
-                answer = Some(Ok(None));
-            } else if answer.is_none() {
-                answer = Some(checked.map(Some));
-            }
-        };
-        for shard in &pending.shards {
-            shard.visit(&mut finish_in);
+        for listed in &pending.shards {
+            listed.visit(|shard, book| {
+                let own = book.record(id).and_then(|record| record.waiting());
+                if own.is_some_and(|own| Arc::ptr_eq(own, waiting)) {
+                    book.stop_waiting(id, waiting);
+                }
+                if !book.is_serving() {
+                    return;
+                }
+                let lock = book.record(id).and_then(|record| record.get(key));
+                let Some(lock) = lock.filter(|lock| Some(lock.token) == granted) else {
+                    return;
+                };
+                let checked = self.check(lock).map(|_| lock.token);
+                let is_over = matches!(checked, Err(TransactionError::Lost { .. }));
+                // No caller has its token. An upgrade stays.
+                if (is_cancelled || is_over) && waiter.request.upgrade.is_none() {
+                    let _ = self.give_up(shard, book, key);
+                    answer = Some(Ok(None));
+                } else if answer.is_none() {
+                    answer = Some(checked.map(Some));
+                }
+            });
         }
         // The record has it now, or has given it up.
         let refusal = waiter.take().and_then(Result::err);

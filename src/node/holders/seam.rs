@@ -46,7 +46,8 @@ impl Records<Wide> for Holders {
     }
 
     fn pass_on(&self, engine: &Engine, core: &TransactionCore, lock: LockName) -> bool {
-        let (id, mut had_it) = (core.id_in(&core.state.lock()), false);
+        let id = core.id_in(&core.state.lock());
+        let mut had_it = false;
         self.call_if_known(engine, id, |call| had_it = call.pass_on(lock));
         had_it
     }
@@ -65,12 +66,14 @@ impl Records<Wide> for Holders {
     }
 
     fn add_session(&self, id: HolderId, span: &Span) -> Vec<Span> {
-        let directory = self.directory();
+        let mut new = vec![];
         // Also in a shard that is exported: the request may wait there for a thaw.
-        let is_new =
-            |(span, shard): &&(Span, Arc<super::Shard>)| shard.lock().add_session(id, span);
-        let new = directory.overlapping(span).filter(is_new);
-        new.map(|(span, _)| span.clone()).collect()
+        for (span, shard) in self.directory().overlapping(span) {
+            if shard.lock().add_session(id, span) {
+                new.push(span.clone());
+            }
+        }
+        new
     }
 
     fn serves_session(&self, id: HolderId, span: &Span) -> bool {

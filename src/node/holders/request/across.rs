@@ -7,7 +7,7 @@
 use super::{Asked, Attempt, Progress, Target};
 use crate::error::AcquireError;
 use crate::node::holders::book::{Book, Shard, State};
-use crate::node::holders::call::Call;
+use crate::node::holders::call::{Call, is_divided};
 use crate::queue::Request;
 use crate::routing::{ShardState, Span};
 use crate::sync::{Arc, MutexGuard};
@@ -28,8 +28,8 @@ impl Call<'_> {
         if !matches!(asked.target, Target::InSpace(_)) {
             return None;
         }
-        let is_beyond = |extent: &Span| !extent.is_empty() && !shard.span.contains(extent);
-        self.span_of(asked).filter(is_beyond)
+        self.span_of(asked)
+            .filter(|extent| is_divided(shard, extent))
     }
 
     /// Returns `None` if the shards have changed meanwhile.
@@ -42,6 +42,10 @@ impl Call<'_> {
     ) -> Option<Attempt> {
         self.publish();
         let shards = self.holders.shards_in(extent);
+        debug_assert!(
+            shards.is_sorted_by(|one, next| one.span.start() < next.span.start()),
+            "books are locked in the order of their spans"
+        );
         let (first, rest) = shards.split_first()?;
         let mut book = first.lock();
         if !first.span.has(extent.start()) || !book.is_serving() {
@@ -60,7 +64,7 @@ impl Call<'_> {
         }
         further.refusal = (!is_served).then(|| self.refusal_across(extent, asked));
         self.record_in(first, &mut book);
-        let attempt = self.ask_queue((first, &mut book), &mut further, asked, may_wait);
+        let attempt = self.ask_queue(first, &mut book, &mut further, asked, may_wait);
         drop((book, further));
         Some(match attempt {
             Ok(Progress::Granted(token)) => self.answer(asked.key, token.to_token(), asked.step),
@@ -88,9 +92,12 @@ impl Call<'_> {
         further: &FurtherBooks<'_>,
         request: &Request,
     ) -> Result<(), AcquireError> {
-        further.refusal.clone().map_or(Ok(()), Err)?;
+        if let Some(refusal) = &further.refusal {
+            return Err(refusal.clone());
+        }
         for (_, book) in &further.books {
-            let record = book.records.get(&self.id);
+            debug_assert!(book.is_serving(), "only a serving book grants");
+            let record = book.record(self.id);
             let piece = record.and_then(|record| record.get(request.plain.key));
             // The first shard has lost that lock. A grant would pass for its upgrade here.
             if let Some(lost) = piece.filter(|piece| Some(piece.token) != request.upgrade) {
