@@ -71,8 +71,8 @@ impl<K: ?Sized> Locks<K> {
         Self::with_seed(HashSeed::random())
     }
 
-    /// The same with a fixed seed, for simulations: the same calls then get the same tokens, and
-    /// wake their tasks in the same order.
+    /// Creates an empty table with a fixed seed, for simulations: the same calls then get the same
+    /// tokens, and wake their tasks in the same order.
     #[must_use]
     pub fn with_seed(seed: HashSeed) -> Self {
         Self {

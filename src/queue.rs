@@ -56,7 +56,6 @@ mod wait_list;
 mod waiter;
 
 use std::collections::HashMap;
-use std::ops::Bound;
 use std::sync::Weak;
 use std::task::Waker;
 
@@ -76,6 +75,7 @@ pub(crate) use self::tickets::{LightRequest, Ticket, TicketState, Tickets};
 pub(crate) use self::transaction::{
     Age, HolderCache, Phase, Published, Rank, Steps, TransactionCore, Undone, Work,
 };
+pub(crate) use self::wait_list::RankQuery;
 use self::wait_list::{Class, WaitList};
 pub(crate) use self::waiter::{Entered, Waiter};
 use crate::collections::{CompactSort, SortedSet, in_key_order};
@@ -180,7 +180,7 @@ pub(crate) fn add_weak<T>(list: &mut Vec<T>, new: T, is_there: impl Fn(&T) -> bo
     list.push(new);
 }
 
-/// The timer of a queue, and the tick that it is set to: `u64::MAX` until it is first set.
+/// The timer of a queue, and the tick that it is set to: [`Tick::ENDLESS`] until it is first set.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timer {
     pub(crate) cell: u32,
@@ -264,13 +264,10 @@ impl KeyQueue {
     #[cold]
     #[inline(never)]
     fn close_lanes_slow(&mut self, key: Key) {
-        for lease in self
-            .lanes
-            .take()
-            .into_iter()
-            .flat_map(|lanes| lanes.close(key))
-        {
-            self.holders.insert_light(lease);
+        if let Some(lanes) = self.lanes.take() {
+            for lease in lanes.close(key) {
+                self.holders.insert_light(lease);
+            }
         }
     }
 
@@ -282,6 +279,12 @@ impl KeyQueue {
     /// All waiters that are not light, in order.
     pub(crate) fn waiters(&self) -> impl Iterator<Item = &Arc<Waiter>> {
         self.upgraders.iter().chain(self.waiters.iter())
+    }
+
+    /// Appends all waiters that are not light, in order.
+    pub(crate) fn copy_waiters(&self, all: &mut Vec<Arc<Waiter>>) {
+        self.upgraders.copy_to(all);
+        self.waiters.copy_to(all);
     }
 
     /// Whether that waiter still waits here.
@@ -302,28 +305,35 @@ impl KeyQueue {
             .or_else(|| self.upgraders.get(number))
     }
 
-    /// The waiters whose transactions are older than a rank, or younger.
+    /// The waiters of the query that `is_selected` picks. Upgraders come first.
     pub(crate) fn ranked(
         &self,
-        ranks: (Bound<Rank>, Bound<Rank>),
-    ) -> impl Iterator<Item = &Arc<Waiter>> {
-        self.upgraders
-            .ranked(ranks)
-            .chain(self.waiters.ranked(ranks))
+        query: RankQuery,
+        is_selected: &dyn Fn(&Waiter) -> bool,
+    ) -> Vec<Arc<Waiter>> {
+        let mut found = vec![];
+        self.upgraders.add_ranked(query, is_selected, &mut found);
+        self.waiters.add_ranked(query, is_selected, &mut found);
+        found
     }
 
     /// The upgraders that may have an answer, in order. Of many, these are the first of each class
     /// (`wait_list.rs`).
     pub(crate) fn upgraders_to_try(&mut self) -> Vec<Arc<Waiter>> {
+        let mut some = vec![];
         if !self.upgraders.is_long() {
-            return self.upgraders.iter().cloned().collect();
+            self.upgraders.copy_to(&mut some);
+            return some;
         }
-        let mut some: Vec<_> = self.upgraders.firsts().cloned().collect();
+        for first in self.upgraders.firsts() {
+            some.push(Arc::clone(first));
+        }
         if self.has_lapsed_upgrader {
-            let is_lapsed = |waiter: &&Arc<Waiter>| self.upgraded_by(&waiter.request).is_none();
-            let lapsed = self.upgraders.iter().find(is_lapsed).cloned();
-            self.has_lapsed_upgrader = lapsed.is_some();
-            some.extend(lapsed);
+            let mut all = self.upgraders.iter();
+            match all.find(|waiter| self.upgraded_by(&waiter.request).is_none()) {
+                Some(lapsed) => some.push(Arc::clone(lapsed)),
+                None => self.has_lapsed_upgrader = false,
+            }
         }
         some.compact_sort_by_key(|waiter| waiter.number());
         some
@@ -341,25 +351,31 @@ impl KeyQueue {
 
     /// The waiters directly before that one. The first waiter comes after all upgraders, and an
     /// upgrader after no waiter.
-    pub(crate) fn right_before(&self, waiter: &Waiter) -> impl Iterator<Item = &Arc<Waiter>> {
-        let is_behind = waiter.request.upgrade.is_none();
-        let last = self.waiters.before(waiter.number()).next_back();
-        let upgraders = self.upgraders.iter().take_while(move |_| last.is_none());
-        last.into_iter()
-            .chain(upgraders)
-            .take_while(move |_| is_behind)
+    pub(crate) fn right_before(&self, waiter: &Waiter) -> Vec<Arc<Waiter>> {
+        let mut before = vec![];
+        if waiter.request.upgrade.is_none() {
+            match self.waiters.last_before(waiter.number()) {
+                Some(last) => before.push(Arc::clone(last)),
+                None => self.upgraders.copy_to(&mut before),
+            }
+        }
+        before
     }
 
     /// The first waiter of each class (`wait_list.rs`) among those before that waiter.
-    pub(crate) fn firsts_ahead_of(&self, waiter: &Waiter) -> impl Iterator<Item = &Arc<Waiter>> {
+    #[inline(never)]
+    pub(crate) fn firsts_ahead_of(&self, waiter: &Waiter) -> Vec<&Arc<Waiter>> {
+        if waiter.request.upgrade.is_some() {
+            return vec![];
+        }
         let number = waiter.number();
-        let is_behind = waiter.request.upgrade.is_none();
-        let earlier = self
-            .waiters
-            .firsts()
-            .filter(move |waiter| waiter.number() < number);
-        let ahead = self.upgraders.firsts().chain(earlier);
-        ahead.take_while(move |_| is_behind)
+        let mut ahead = self.upgraders.firsts();
+        for first in self.waiters.firsts() {
+            if first.number() < number {
+                ahead.push(first);
+            }
+        }
+        ahead
     }
 
     /// The first waiter, if its caller is gone: then the queue has the only reference to it.
@@ -438,49 +454,60 @@ impl KeyQueue {
 
     /// The waiters that would enter a lease of that owner.
     pub(crate) fn reentrants(&self, owner: OwnerId) -> Vec<Arc<Waiter>> {
-        let theirs = self.reentrant.range((owner, 0)..=(owner, u64::MAX));
-        let waiters = theirs.filter_map(|(_, number)| self.waiters.get(*number));
-        waiters.cloned().collect()
+        let mut waiters = vec![];
+        for &(_, number) in self.reentrant.range((owner, 0)..=(owner, u64::MAX)) {
+            if let Some(waiter) = self.waiters.get(number) {
+                waiters.push(Arc::clone(waiter));
+            }
+        }
+        waiters
     }
 
     /// Whether the request would wait for ever, because the owner's own leases block it and it
     /// can't enter any of them. False while the owner waits to upgrade one of them: the request may
     /// enter that lease afterwards.
+    #[inline(never)]
     pub(crate) fn is_barred_by_own(&self, request: &Request) -> bool {
         let owner = request.plain.owner;
-        let upgrades = |upgrader: &Arc<Waiter>| {
-            let token = upgrader
-                .request
-                .upgrade
-                .filter(|_| upgrader.request.plain.owner == owner);
-            token.is_some_and(|token| self.holders.get(token).is_some())
-        };
-        if self.upgraders.iter().any(upgrades) {
-            return false;
+        for upgrader in self.upgraders.iter() {
+            if upgrader.request.plain.owner == owner
+                && self.upgraded_by(&upgrader.request).is_some()
+            {
+                return false;
+            }
         }
-        let mut own = self.holders.iter().filter(|holder| holder.owner == owner);
         let mut permits = 0;
-        own.any(|holder| {
+        for holder in self.holders.iter().filter(|holder| holder.owner == owner) {
             permits += 1;
-            let last = matches!(request.mode, Mode::Permit { of } if permits == of);
-            last || !request.mode.is_compatible(holder.mode)
-        })
+            let has_all_permits = request.mode == Mode::Permit { of: permits };
+            if has_all_permits || !request.mode.is_compatible(holder.mode) {
+                return true;
+            }
+        }
+        false
     }
 
     /// The upgrader that blocks this upgrade and is blocked by it.
     pub(crate) fn deadlocked_upgrader(&self, request: &Request) -> Option<&Arc<Waiter>> {
-        let modes = |request: &Request| {
-            let held = self.upgraded_by(request)?.mode;
-            Some((held, held.join(request.mode)))
+        if !self.has_upgraders() {
+            return None;
+        }
+        let held = self.upgraded_by(request)?.mode;
+        let wanted = held.join(request.mode);
+        let others = if self.upgraders.is_long() {
+            self.upgraders.firsts()
+        } else {
+            self.upgraders.iter().collect()
         };
-        let (held, wanted) = modes(request)?;
-        let is_long = self.upgraders.is_long();
-        let all = self.upgraders.iter().take_while(|_| !is_long);
-        all.chain(self.upgraders.firsts()).find(|other| {
-            modes(&other.request).is_some_and(|(theirs, they_want)| {
-                !wanted.is_compatible(theirs) && !they_want.is_compatible(held)
-            })
-        })
+        for other in others {
+            if let Some(theirs) = self.upgraded_by(&other.request)
+                && !wanted.is_compatible(theirs.mode)
+                && !theirs.mode.join(other.request.mode).is_compatible(held)
+            {
+                return Some(other);
+            }
+        }
+        None
     }
 
     /// Extends the lock-delay to that tick. Returns true if there was none before.
@@ -499,25 +526,33 @@ impl KeyQueue {
     /// Sets the signals of the guards of a lease that is over.
     #[inline]
     pub(crate) fn signal_end(&mut self, token: Token, loss: Loss, wakes: &mut Vec<Waker>) {
-        if self.watches.is_empty() {
-            return;
+        if self.has_watches() {
+            self.signal_end_slow(token, loss, wakes);
         }
-        for signal in self.take_watches(token) {
-            wakes.extend(signal.upgrade().and_then(|signal| signal.set(loss)));
+    }
+
+    #[inline(never)]
+    fn signal_end_slow(&mut self, token: Token, loss: Loss, wakes: &mut Vec<Waker>) {
+        for signal in &self.take_watches(token) {
+            Signal::set_if_watched(signal, loss, wakes);
         }
     }
 
     /// The signals of all leases of the key.
-    pub(crate) fn signals(&self) -> impl Iterator<Item = &Weak<Signal>> {
-        let in_queue = (!self.holders.are_light()).then(|| self.holders.iter());
-        let in_queue = in_queue.into_iter().flatten().flat_map(Holder::watches);
-        self.watches
-            .iter()
-            .map(|(_, signal)| signal)
-            .chain(in_queue)
+    #[inline(never)]
+    pub(crate) fn signals(&self) -> Vec<&Weak<Signal>> {
+        let mut signals = vec![];
+        for (_, signal) in &self.watches {
+            signals.push(signal);
+        }
+        for holder in self.holders.iter() {
+            signals.extend(holder.watches());
+        }
+        signals
     }
 
     /// Whether a guard watches for the end of a lease in the table.
+    #[inline]
     pub(crate) fn has_watches(&self) -> bool {
         !self.watches.is_empty()
     }
@@ -530,21 +565,24 @@ impl KeyQueue {
 
     /// Puts back the signals from [`take_watches`](Self::take_watches).
     pub(crate) fn return_watches(&mut self, token: Token, watches: Vec<Weak<Signal>>) {
-        self.watches
-            .extend(watches.into_iter().map(|watch| (token, watch)));
+        for signal in watches {
+            self.watches.push((token, signal));
+        }
     }
 
     /// Takes out the signals of the guards of that lease.
+    #[inline(never)]
     pub(crate) fn take_watches(&mut self, token: Token) -> Vec<Weak<Signal>> {
-        if self.watches.is_empty() {
-            return vec![];
+        let mut taken = vec![];
+        // A new list, so that the memory of a long one is freed.
+        for (lease, signal) in std::mem::take(&mut self.watches) {
+            if lease == token {
+                taken.push(signal);
+            } else {
+                self.watches.push((lease, signal));
+            }
         }
-        let (gone, stay) = std::mem::take(&mut self.watches)
-            .into_iter()
-            .partition(|watch| watch.0 == token);
-        self.watches = stay;
-        let gone: Vec<(Token, _)> = gone;
-        gone.into_iter().map(|watch| watch.1).collect()
+        taken
     }
 }
 
@@ -567,6 +605,7 @@ impl Stripe {
     }
 
     /// The key's queue, with its light leases inflated.
+    #[inline(never)]
     pub(crate) fn get(&mut self, key: Key) -> Option<&mut KeyQueue> {
         let queue = self.get_light(key)?;
         queue.holders.inflate();
@@ -574,7 +613,7 @@ impl Stripe {
     }
 
     /// The key's queue, for a caller that handles light leases.
-    #[inline]
+    #[inline(never)]
     pub(crate) fn get_light(&mut self, key: Key) -> Option<&mut KeyQueue> {
         let queue = self.get_open(key)?;
         queue.close_lanes(key);
@@ -682,7 +721,7 @@ impl Queues {
         Ok(())
     }
 
-    /// The same for a light waiter of that queue. `None` if there are too many.
+    /// Counts a light waiter of that queue, and returns its number. `None` if there are too many.
     #[inline]
     pub(crate) fn admit_light(&self, queue: &KeyQueue) -> Option<u64> {
         self.count(queue.waiters.len() + queue.line.len()).ok()?;
@@ -695,10 +734,11 @@ impl Queues {
         if of_key >= self.max_per_key {
             return Err(self.max_per_key);
         }
-        let increment = |waiting| (waiting < self.max).then_some(waiting + 1);
         let counted = self
             .waiting
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment);
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |waiting| {
+                (waiting < self.max).then_some(waiting + 1)
+            });
         counted.map(drop).map_err(|_| self.max)
     }
 
@@ -709,6 +749,7 @@ impl Queues {
         tickets: &mut Tickets,
         waiter: Arc<Waiter>,
     ) {
+        debug_assert!(!queue.line.is_empty(), "there is a light waiter");
         let number = tickets.first(&queue.line).and_then(|light| light.number);
         let number = number.unwrap_or_else(|| {
             self.waiting.fetch_add(1, Ordering::Relaxed);
@@ -747,6 +788,7 @@ impl Queues {
         queue: &mut KeyQueue,
         waiter: &Arc<Waiter>,
     ) -> Result<(), AcquireError> {
+        debug_assert!(queue.lanes.is_none(), "lanes would pass the waiter");
         debug_assert!(queue.line.is_empty(), "it would pass the light waiters");
         let request = &waiter.request;
         self.admit(waiter, queue.waiters.len())?;
@@ -766,6 +808,7 @@ impl Queues {
         queue: &mut KeyQueue,
         waiter: &Arc<Waiter>,
     ) -> Result<(), AcquireError> {
+        debug_assert!(queue.lanes.is_none(), "lanes would pass the waiter");
         self.admit(waiter, queue.waiters.len())?;
         let held = queue.upgraded_by(&waiter.request).map(|holder| holder.mode);
         let class = Class::new(held, waiter.request.mode);
@@ -774,6 +817,7 @@ impl Queues {
     }
 
     /// Takes a waiter out, wherever it is. False if it was not there.
+    #[inline(never)]
     pub(crate) fn remove(&self, queue: &mut KeyQueue, waiter: &Arc<Waiter>) -> bool {
         let request = &waiter.request;
         let wait_list = match request.upgrade {
@@ -794,12 +838,15 @@ impl Queues {
     /// Takes out the first waiter, which has its answer and is not reentrant.
     #[inline]
     pub(crate) fn remove_head(&self, queue: &mut KeyQueue) {
+        debug_assert!(queue.head().is_some(), "there is a first waiter");
+        debug_assert!(!queue.has_reentrants(), "their index would go stale");
         queue.waiters.remove_first();
         self.uncount();
     }
 
     /// Refuses all waiters, and all acquisitions that come later. The caller wakes the returned
     /// wakers.
+    #[inline(never)]
     pub(crate) fn close(&self) -> Vec<Waker> {
         let mut wakers = vec![];
         for stripe in self.stripes() {
@@ -808,8 +855,8 @@ impl Queues {
             for (key, mut queue) in in_key_order(stripe.queues.drain()) {
                 queue.close_lanes(key);
                 for waiter in queue.waiters() {
-                    self.waiting.fetch_sub(1, Ordering::Relaxed);
-                    wakers.extend(waiter.answer(Err(AcquireError::Closed)));
+                    self.uncount();
+                    waiter.answer_into(Err(AcquireError::Closed), &mut wakers);
                 }
                 while let Some(light) = stripe.tickets.first(&queue.line) {
                     if light.number.is_some() {
@@ -817,9 +864,13 @@ impl Queues {
                     }
                     wakers.push(stripe.tickets.pop(&mut queue.line, TicketState::Closed));
                 }
-                let of_holders = queue.holders.iter().flat_map(Holder::watches);
-                for signal in of_holders.chain(queue.watches.iter().map(|watch| &watch.1)) {
-                    wakers.extend(signal.upgrade().and_then(|signal| signal.set(Loss::Closed)));
+                for holder in queue.holders.iter() {
+                    for signal in holder.watches() {
+                        Signal::set_if_watched(signal, Loss::Closed, &mut wakers);
+                    }
+                }
+                for (_, signal) in &queue.watches {
+                    Signal::set_if_watched(signal, Loss::Closed, &mut wakers);
                 }
             }
         }

@@ -10,7 +10,7 @@
 //! | [`RequestHandler`] | acquisitions, upgrades and transfers |
 //! | [`QueueHandler`] | the other operations, for a caller that holds no lock of a queue |
 //! | [`LockedKey`] | one key whose lock is held. The key may have no queue |
-//! | [`LockedQueue`] | the same for a key that has a queue |
+//! | [`LockedQueue`] | one key whose lock is held, and its queue |
 //!
 //! A change that may let a waiter go on ends with [`LockedKey::serve`]. That ends the leases that
 //! are over, grants the key to the next waiters in their order, and sets the timer for the next
@@ -19,9 +19,9 @@
 //! The files:
 //!
 //! - `enter.rs`, `leave.rs`: an acquisition is granted the key or joins the queue; a waiter leaves.
-//! - `light_waiters.rs`: the same for plain requests.
+//! - `light_waiters.rs`: a plain request joins the queue, is polled, or leaves.
 //! - `short_paths.rs`: the release of a light lease, and the hand-over to plain requests.
-//! - `hot_key.rs`: the fast paths of those two.
+//! - `hot_key.rs`: the fast paths of a wait and of a hand-over, on a key whose queue stays.
 //! - `sharing.rs`: grants and releases in the lanes of a busy key, without the lock of its queue.
 //! - `admit.rs`: a queue grants its key, to a new acquisition or to its first waiter.
 //! - `hand_over.rs`: `serve`.
@@ -100,7 +100,11 @@ impl QueuedKeys {
     /// Adds the keys with a queue that `is_selected` picks.
     pub(crate) fn keys(&self, is_selected: impl Fn(Key) -> bool, keys: &mut Vec<Key>) {
         for stripe in self.0.stripes() {
-            keys.extend(stripe.lock().queues.keys().filter(|&&key| is_selected(key)));
+            for &key in stripe.lock().queues.keys() {
+                if is_selected(key) {
+                    keys.push(key);
+                }
+            }
         }
     }
 
@@ -146,8 +150,9 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
         Self { engine }
     }
 
-    /// Locks the key's queue, within an operation. `hash` is the table's hash of the key.
-    #[cfg_attr(not(debug_assertions), inline(always))]
+    /// Locks the key's queue within an operation, and [inflates](LockedKey::inflate) its light
+    /// waiters. `hash` is the table's hash of the key.
+    #[inline(never)]
     pub(super) fn lock<'a>(
         self,
         thread: &'a mut ThreadState,
@@ -162,7 +167,8 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
         locked
     }
 
-    /// The same for a caller that goes on with [`LockedKey::serve_any`].
+    /// Locks the key's queue, and notes the key for its journal. Light waiters stay light, so the
+    /// caller goes on with [`LockedKey::serve_any`].
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn lock_to_serve<'a>(
         self,
@@ -188,7 +194,7 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
         thread.named = self.engine.events().name_of(key).map(|name| (key, name));
     }
 
-    /// The same without a note for the key's journal. It [inflates](LockedKey::inflate) nothing.
+    /// Locks the key's queue without a note for its journal. Light waiters stay light.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn lock_unnoted<'a>(self, thread: &'a mut ThreadState, key: Key, hash: u64) -> LockedKey<'a, L>
     where
@@ -197,7 +203,7 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
         self.locked(self.engine.queues.0.lock(hash), thread, key, hash)
     }
 
-    /// The same for a caller that has locked the key's stripe.
+    /// Makes the guard of a key whose stripe the caller has locked.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn locked<'a>(
         self,
@@ -234,6 +240,14 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
             .with(now, |thread| f(&mut self.lock(thread, key, hash)))
     }
 
+    /// Serves the key's queue, as an operation of its own.
+    #[inline(never)]
+    fn serve_key(self, key: Key) {
+        self.with_key(key, self.engine.table.hash(key), |locked| {
+            locked.serve();
+        });
+    }
+
     /// The number of waiters.
     pub(crate) fn waiting(self) -> usize {
         self.engine.queues.0.waiting()
@@ -263,9 +277,14 @@ impl<L: Layout> LockedKey<'_, L> {
     /// The key's queue, with its light leases inflated.
     #[inline]
     fn queue(&mut self) -> Option<LockedQueue<'_, L>> {
-        let queued = self.light_queue()?;
-        queued.queue.holders.inflate();
-        Some(queued)
+        Some(LockedQueue {
+            queue: self.stripe.get(self.key)?,
+            base: self.base,
+            queues: self.queues,
+            thread: self.thread,
+            key: self.key,
+            hash: self.hash,
+        })
     }
 
     /// The key's queue, for a caller that handles light leases.
@@ -298,7 +317,7 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// The key's queue, or a new one. The caller puts the mark, or drops the queue again with
     /// `tidy`.
-    #[inline]
+    #[inline(never)]
     fn queue_or_new(&mut self) -> LockedQueue<'_, L> {
         let queue = self.stripe.get_or_insert(self.key);
         queue.holders.inflate();
@@ -312,21 +331,9 @@ impl<L: Layout> LockedKey<'_, L> {
         }
     }
 
-    /// Treats `queue` as the key's, although the stripe does not have it.
-    #[inline]
-    fn with_queue<'q>(&'q mut self, queue: &'q mut KeyQueue) -> LockedQueue<'q, L> {
-        LockedQueue {
-            queue,
-            base: self.base,
-            queues: self.queues,
-            thread: self.thread,
-            key: self.key,
-            hash: self.hash,
-        }
-    }
-
     /// Gives a key that has no queue a mark and an empty queue, if the table holds a lease of it.
     fn mark(&mut self) -> Marked {
+        debug_assert!(!self.has_queue(), "a key has one mark");
         let marked = self.base.table.put_mark(self.thread, self.key, self.hash);
         if matches!(marked, Marked::Yes | Marked::Ended) {
             self.stripe.get_or_insert(self.key);

@@ -153,7 +153,8 @@ impl<'t, K: ?Sized> LockAll<'t, K> {
         if self.place.is_queued() {
             return self.wait_timeout(Duration::ZERO);
         }
-        self.set.try_lock().map(|()| self.guard())
+        self.set.try_lock()?;
+        Some(self.guard())
     }
 
     /// Blocks the thread until all keys are locked; see [`Lock::wait`](super::Lock::wait).
@@ -162,12 +163,12 @@ impl<'t, K: ?Sized> LockAll<'t, K> {
         self.guard()
     }
 
-    /// The same for `timeout` of real time in total.
+    /// Blocks the thread until all keys are locked. Returns `None` after `timeout` of real time in
+    /// total.
     #[must_use = "dropping the guard releases the locks"]
     pub fn wait_timeout(mut self, timeout: Duration) -> Option<MultiGuard<'t, K>> {
-        self.set
-            .wait(&mut self.place, timeout)
-            .map(|()| self.guard())
+        self.set.wait(&mut self.place, timeout)?;
+        Some(self.guard())
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]

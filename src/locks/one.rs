@@ -73,7 +73,7 @@ impl<'t> Lock<'t> {
         }
     }
 
-    /// The same for `timeout` of real time at most.
+    /// Blocks the thread until the key is locked. Returns `None` after `timeout` of real time.
     #[must_use = "dropping the guard releases the lock"]
     pub fn wait_timeout(mut self, timeout: Duration) -> Option<Guard<'t>> {
         self.wait_for(timeout)

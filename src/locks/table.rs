@@ -213,7 +213,7 @@ impl Table {
         Some(self.held_in_table(granted.handle, granted.token))
     }
 
-    /// The same for the first of these keys, up to one that is in use. Returns their number.
+    /// Locks the first of these keys, up to one that is in use. Returns their number.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn lock_many_fast(&self, members: &mut [Member]) -> usize {
         let locked = self.engine.timeless(
@@ -294,6 +294,7 @@ impl Table {
         place: &mut Place,
         context: &Context<'_>,
     ) -> Poll<Held> {
+        debug_assert!(!place.is_queued(), "a future has one place");
         let request = self.request(key, access);
         match self
             .engine
@@ -356,6 +357,10 @@ impl Table {
 
     #[inline(never)]
     pub(super) fn poll_queued(&self, place: &mut Place, context: &Context<'_>) -> Poll<Held> {
+        debug_assert!(
+            place.ticket.is_some() != place.waiter.is_some(),
+            "a future waits in one form"
+        );
         if let Some(ticket) = place.ticket
             && let Some(Acquired { handle, token, .. }) = self.engine.queues().take_granted(ticket)
         {
@@ -406,7 +411,7 @@ impl Table {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn unlock(&self, key: Key, Held { handle, token }: Held) {
         let is_released = if handle.queued_code().is_some() {
-            self.engine.queues().release_in_queue::<true>((key, token))
+            self.engine.queues().release_in_queue::<true>(key, token)
         } else {
             let released = self.engine.timeless(
                 #[inline(always)]
@@ -445,7 +450,7 @@ impl Table {
         // The bucket has changed, or the key's queue has taken the lock over.
         if handle.queued_code().is_none()
             && self.engine.release_in_place(handle, token, Timestamp::ZERO)
-            || self.engine.queues().release_in_queue::<true>((key, token))
+            || self.engine.queues().release_in_queue::<true>(key, token)
         {
             return;
         }

@@ -15,7 +15,7 @@
 
 use std::time::Duration;
 
-use crate::collections::{SortedMap, SortedSet};
+use crate::collections::{SortedMap, SortedSet, map};
 use crate::table::BY_TOKEN;
 use crate::types::{KINDS, Mode, Tick};
 
@@ -138,16 +138,19 @@ pub(crate) struct Many {
 }
 
 impl Many {
+    #[inline(never)]
     fn insert(&mut self, number: u64, entry: Entry) {
         self.lasting[entry.mode.kind() as usize].insert((entry.deadline, number));
-        self.renewals
-            .extend(entry.renewal().map(|next| (next, number)));
+        if let Some(next) = entry.renewal() {
+            self.renewals.insert((next, number));
+        }
         if entry.unguarded {
             self.unguarded.insert(number);
         }
         self.by_number.insert(number, entry);
     }
 
+    #[inline(never)]
     fn remove(&mut self, number: u64) -> Option<Entry> {
         let entry = self.by_number.remove(&number)?;
         self.lasting[entry.mode.kind() as usize].remove(&(entry.deadline, number));
@@ -158,28 +161,76 @@ impl Many {
         Some(entry)
     }
 
+    #[inline(never)]
     fn summary(&self, current_tick: Tick) -> Summary {
-        let of_kind = |kind: &SortedSet<_>| kind.last().copied().unwrap_or_default();
-        let last: [(Tick, u64); KINDS] = self.lasting.each_ref().map(of_kind);
-        let (deadline, number) = last.into_iter().max().unwrap_or_default();
-        // The joined mode of the entries that last beyond a tick. (Shared entries and permits
-        // exclude each other. If both are left of an exclusive lease, it stays exclusive.)
-        let mode_after = |tick| {
-            let lasting = last.iter().filter(|longest| longest.0 > tick);
-            let modes = lasting.filter_map(|longest| Some(self.by_number.get(&longest.1)?.mode));
-            modes.reduce(Mode::join)
-        };
-        let mode = mode_after(current_tick).unwrap_or_default();
-        let ends = last.iter().map(|longest| longest.0);
-        let ends = ends.filter(|&tick| current_tick < tick && tick < deadline);
-        let weaker = ends.filter(|&tick| mode_after(tick) != Some(mode)).min();
-        let longest = self.by_number.get(&number);
-        let renewal = self.renewals.first().map(|&(next, _)| next);
+        // Of each kind of mode, the entry that lasts longest.
+        let mut longest = [None; KINDS];
+        let mut last = (Tick::ZERO, 0);
+        for (kind, lasting) in self.lasting.iter().enumerate() {
+            if let Some(&(deadline, number)) = lasting.last() {
+                longest[kind] = self.by_number.get(&number);
+                last = last.max((deadline, number));
+            }
+        }
+        let (deadline, number) = last;
+        let mode = mode_after(&longest, current_tick).unwrap_or_default();
+        let mut visit = self.renewals.first().map(|&(next, _)| next);
+        for entry in longest.iter().flatten() {
+            let end = entry.deadline;
+            if current_tick < end && end < deadline && mode_after(&longest, end) != Some(mode) {
+                visit = Some(visit.map_or(end, |visit| visit.min(end)));
+            }
+        }
+        let last = self.by_number.get(&number);
         Summary {
             mode,
             deadline,
-            capped: longest.is_some_and(|entry| entry.deadline >= entry.cap),
-            visit: renewal.into_iter().chain(weaker).min(),
+            capped: last.is_some_and(|entry| entry.deadline >= entry.cap),
+            visit,
+        }
+    }
+
+    /// The entry for [`Entries::by_token`].
+    #[inline(never)]
+    fn by_token(&self, tick: Tick) -> Option<u64> {
+        for number in self.unguarded.iter().rev() {
+            if self.by_number[number].deadline > tick {
+                return Some(*number);
+            }
+        }
+        let mut all = self.by_number.iter();
+        let (number, _) = all.rfind(|(_, entry)| entry.deadline > tick)?;
+        Some(*number)
+    }
+}
+
+/// The joined mode of the entries that last beyond a tick. (Shared entries and permits exclude each
+/// other. If both are left of an exclusive lease, it stays exclusive.)
+#[inline(never)]
+fn mode_after(entries: &[Option<&Entry>], tick: Tick) -> Option<Mode> {
+    let mut joined: Option<Mode> = None;
+    for entry in entries.iter().flatten() {
+        if entry.deadline > tick {
+            joined = Some(joined.map_or(entry.mode, |mode| mode.join(entry.mode)));
+        }
+    }
+    joined
+}
+
+/// The entries of a lease with their numbers.
+enum Iter<'e> {
+    One(Option<(u64, &'e Entry)>),
+    Many(map::Iter<'e, u64, Entry>),
+}
+
+impl<'e> Iterator for Iter<'e> {
+    type Item = (u64, &'e Entry);
+
+    #[inline(never)]
+    fn next(&mut self) -> Option<Self::Item> {
+        match self {
+            Self::One(only) => only.take(),
+            Self::Many(many) => many.next().map(|(&number, entry)| (number, entry)),
         }
     }
 }
@@ -206,15 +257,25 @@ impl Entries {
 
     /// In the order in which they were made.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &Entry)> {
-        let (one, many) = match self {
-            Self::One(number, entry) => (Some((*number, entry)), None),
-            Self::Many(many) => (None, Some(&many.by_number)),
-        };
-        let many = many.into_iter().flatten();
-        one.into_iter()
-            .chain(many.map(|(&number, entry)| (number, entry)))
+        match self {
+            Self::One(number, entry) => Iter::One(Some((*number, entry))),
+            Self::Many(many) => Iter::Many(many.by_number.iter()),
+        }
     }
 
+    /// The numbers of the entries that last beyond that tick.
+    #[inline(never)]
+    pub(crate) fn lasting(&self, tick: Tick) -> Vec<u64> {
+        let mut numbers = vec![];
+        for (number, entry) in self.iter() {
+            if entry.deadline > tick {
+                numbers.push(number);
+            }
+        }
+        numbers
+    }
+
+    #[inline(never)]
     pub(crate) fn get(&self, number: u64) -> Option<&Entry> {
         match self {
             Self::One(only, entry) => (*only == number).then_some(entry),
@@ -222,6 +283,7 @@ impl Entries {
         }
     }
 
+    #[inline(never)]
     pub(crate) fn insert(&mut self, number: u64, entry: Entry) {
         if let Self::One(first, only) = self {
             let mut many = Box::<Many>::default();
@@ -234,6 +296,7 @@ impl Entries {
     }
 
     /// Takes one of several entries out. The last one stays.
+    #[inline(never)]
     pub(crate) fn remove(&mut self, number: u64) -> Option<Entry> {
         let Self::Many(many) = self else {
             return None;
@@ -278,14 +341,10 @@ impl Entries {
     /// The entry that is left by a caller that has only the token: the latest one without a guard,
     /// or else the latest one.
     pub(crate) fn by_token(&self, tick: Tick) -> Option<u64> {
-        let many = match self {
-            Self::One(only, _) => return Some(*only),
-            Self::Many(many) => many,
-        };
-        let lasts = |number: &&u64| many.by_number[number].deadline > tick;
-        let unguarded = many.unguarded.iter().rev().find(lasts);
-        let latest = || many.by_number.keys().rev().find(lasts);
-        unguarded.or_else(latest).copied()
+        match self {
+            Self::One(only, _) => Some(*only),
+            Self::Many(many) => many.by_token(tick),
+        }
     }
 
     /// Resolves `number`, which may be `BY_TOKEN`, to the number of an entry.
@@ -306,16 +365,23 @@ impl Entries {
 
     /// The numbers of the entries that the manager has to renew by that tick.
     pub(crate) fn to_renew(&self, tick: Tick) -> Vec<u64> {
+        let mut numbers = vec![];
         match self {
             Self::One(number, entry) => {
-                let due = entry.renewal().is_some_and(|next| next <= tick);
-                due.then_some(*number).into_iter().collect()
+                if entry.renewal().is_some_and(|next| next <= tick) {
+                    numbers.push(*number);
+                }
             }
             Self::Many(many) => {
-                let due = many.renewals.range(..=(tick, u64::MAX));
-                due.map(|&(_, number)| number).collect()
+                for &(next, number) in &many.renewals {
+                    if next > tick {
+                        break;
+                    }
+                    numbers.push(number);
+                }
             }
         }
+        numbers
     }
 
     /// The number of acquisitions that hold the lease. Takes time in the number of entries.

@@ -103,6 +103,7 @@ impl Holder {
 
     /// Updates mode, deadline and next visit from the entries. If no entry holds the lease any
     /// more, the mode is unchanged.
+    #[inline(never)]
     fn update(&mut self, tick: Tick) {
         let summary = self.entries.summary(tick);
         if summary.deadline > tick {
@@ -119,6 +120,11 @@ impl Holder {
             Some(visit) if visit <= tick && self.deadline > tick => self.entries.summary(tick).mode,
             _ => self.mode,
         }
+    }
+
+    /// Whether its mode is of one of these kinds, which are given as bits.
+    fn is_of(&self, kinds: u64) -> bool {
+        kinds >> self.mode.kind() & 1 == 1
     }
 
     /// The tick at which the lease is over, unless it is renewed.
@@ -168,8 +174,10 @@ impl Holder {
     /// Whether that entry waits for its waiter to take it.
     pub(crate) fn is_offered(&self, number: u64) -> bool {
         // In order, because the numbers rise.
-        let at = self.offered.binary_search_by_key(&number, |offer| offer.0);
-        let waiter = at.ok().and_then(|at| self.offered[at].1.upgrade());
+        let Ok(at) = self.offered.binary_search_by_key(&number, |offer| offer.0) else {
+            return false;
+        };
+        let waiter = self.offered[at].1.upgrade();
         waiter.is_some_and(|waiter| waiter.untaken().is_some())
     }
 
@@ -178,7 +186,7 @@ impl Holder {
         let taken = self
             .entries
             .iter()
-            .filter(|numbered| !self.is_offered(numbered.0));
+            .filter(|&(number, _)| !self.is_offered(number));
         taken.map(|(_, entry)| entry)
     }
 
@@ -203,6 +211,7 @@ impl Holder {
     }
 
     /// The entry with that number, if its guard is still good; see `entries.rs`.
+    #[inline(never)]
     fn good(&self, number: u64, tick: Tick) -> Option<&Entry> {
         let entry = self.entries.get(number)?;
         let good = entry.deadline > tick || self.mode.covers(entry.mode);
@@ -221,15 +230,23 @@ impl Holder {
         if self.former.is_empty() {
             return Some(BY_TOKEN);
         }
-        let has_token = |number| *self.former.get(&number).unwrap_or(&self.token) == token;
-        let own = self
-            .entries
-            .iter()
-            .filter(|numbered| numbered.1.deadline > tick && has_token(numbered.0));
-        let latest = own.max_by_key(|(number, entry)| (entry.unguarded, *number));
-        latest
-            .map(|numbered| numbered.0)
-            .or((token == self.token).then_some(BY_TOKEN))
+        // The latest one without a guard, or else the latest one.
+        let mut best = None;
+        for (number, entry) in self.entries.iter() {
+            if entry.deadline > tick && self.token_of(number) == token {
+                best = best.max(Some((entry.unguarded, number)));
+            }
+        }
+        match best {
+            Some((_, number)) => Some(number),
+            None if token == self.token => Some(BY_TOKEN),
+            None => None,
+        }
+    }
+
+    /// The token that the guard of that entry has.
+    fn token_of(&self, number: u64) -> Token {
+        *self.former.get(&number).unwrap_or(&self.token)
     }
 
     /// Gives an entry the present token, and returns it.
@@ -266,8 +283,7 @@ impl Holder {
         for _ in 0..2 {
             if let Some((number, lapsed)) = self.entries.forget_lapsed(tick) {
                 self.former.remove(&number);
-                let gone = self.watches.extract_if(.., |watch| watch.0 == number);
-                self.gone.extend(gone.map(|watch| watch.1));
+                move_watches(&mut self.watches, &mut self.gone, &|entry| entry == number);
                 let until = delayed(&lapsed, lapsed.deadline, &after);
                 self.delayed_until = self.delayed_until.max(until).max(lapsed.min_until);
             }
@@ -337,6 +353,7 @@ impl Holder {
         self.take_out(number, tick)
     }
 
+    #[inline(never)]
     fn take_out(&mut self, number: u64, tick: Tick) -> LeaveOutcome {
         if let Entries::One(only, _) = self.entries {
             return if only == number {
@@ -362,12 +379,7 @@ impl Holder {
     /// lapsed and is no longer good.
     pub(crate) fn renew(&mut self, number: u64, deadline: Tick, tick: Tick) -> Option<Tick> {
         let renewed = if number == BY_TOKEN {
-            let lasting = self
-                .entries
-                .iter()
-                .filter(|(_, entry)| entry.deadline > tick);
-            let numbers: Vec<u64> = lasting.map(|(number, _)| number).collect();
-            for number in numbers {
+            for number in self.entries.lasting(tick) {
                 self.entries.change(number, |entry| entry.extend(deadline));
             }
             None
@@ -386,12 +398,7 @@ impl Holder {
     /// Makes the lease end at that tick, or at the cap of its longest entry if that is earlier. Its
     /// automatic renewal ends.
     pub(crate) fn set_deadline(&mut self, deadline: Tick, tick: Tick) {
-        let lasting = self
-            .entries
-            .iter()
-            .filter(|numbered| numbered.1.deadline > tick);
-        let numbers: Vec<u64> = lasting.map(|(number, _)| number).collect();
-        for number in numbers {
+        for number in self.entries.lasting(tick) {
             self.entries.change(number, |entry| {
                 entry.deadline = deadline.min(entry.cap);
                 entry.auto_renewal = None;
@@ -422,7 +429,9 @@ impl Holder {
     pub(crate) fn upgrade(
         &mut self,
         number: u64,
-        (token, mode, deadline): (Token, Mode, Tick),
+        token: Token,
+        mode: Mode,
+        deadline: Tick,
         tick: Tick,
         after: impl Fn(Tick, Duration) -> Tick,
     ) -> Option<(u64, Vec<Weak<Signal>>)> {
@@ -434,18 +443,17 @@ impl Holder {
         entry.extend(deadline);
         let mut entries = Entries::One(number, entry);
         let mut former = SortedMap::new();
-        for (other, entry) in self.entries.iter().filter(|numbered| numbered.0 != number) {
+        for (other, entry) in self.entries.iter().filter(|&(other, _)| other != number) {
             if by_guard && self.is_good(other, tick) {
                 entries.insert(other, *entry);
-                former.insert(other, *self.former.get(&other).unwrap_or(&self.token));
+                former.insert(other, self.token_of(other));
             } else if !self.is_offered(other) {
+                self.delayed_until = self.delayed_until.max(entry.min_until);
                 // The lock-delay of an entry that has lapsed has begun already.
-                let delay =
-                    (entry.deadline <= tick).then(|| delayed(entry, entry.deadline, &after));
-                self.delayed_until = self
-                    .delayed_until
-                    .max(entry.min_until)
-                    .max(delay.unwrap_or(Tick::ZERO));
+                if entry.deadline <= tick {
+                    let until = delayed(entry, entry.deadline, &after);
+                    self.delayed_until = self.delayed_until.max(until);
+                }
             }
         }
         let alone = former.is_empty();
@@ -453,10 +461,11 @@ impl Holder {
         self.entries = entries;
         self.former = former;
         self.update(tick);
-        let others = self
-            .watches
-            .extract_if(.., |watch| alone && watch.0 != number);
-        Some((number, others.map(|watch| watch.1).collect()))
+        let mut others = vec![];
+        if alone {
+            move_watches(&mut self.watches, &mut others, &|entry| entry != number);
+        }
+        Some((number, others))
     }
 
     /// Calls `renew` for the entries that the manager has to renew by that tick, and updates the
@@ -495,8 +504,9 @@ impl Holder {
     pub(crate) fn transfer(&mut self, owner: OwnerId) -> Vec<Weak<Signal>> {
         self.owner = owner;
         self.was_transferred = true;
-        let watches = self.watches.extract_if(.., |watch| watch.0 == TRANSFER);
-        watches.map(|watch| watch.1).collect()
+        let mut signals = vec![];
+        move_watches(&mut self.watches, &mut signals, &|entry| entry == TRANSFER);
+        signals
     }
 
     /// The signals that are set when the lease ends.
@@ -508,13 +518,12 @@ impl Holder {
     /// was left stays: for it, the end of the lease counts.)
     pub(crate) fn take_lapsed_watches(&mut self, tick: Tick) -> Vec<Weak<Signal>> {
         let mut watches = std::mem::take(&mut self.watches);
-        let lapsed = watches.extract_if(.., |watch| {
-            self.entries.get(watch.0).is_some() && !self.is_good(watch.0, tick)
+        let mut lost = self.take_gone();
+        move_watches(&mut watches, &mut lost, &|number| {
+            self.entries.get(number).is_some() && !self.is_good(number, tick)
         });
-        let lapsed: Vec<_> = lapsed.map(|watch| watch.1).collect();
-        self.gone.extend(lapsed);
         self.watches = watches;
-        self.take_gone()
+        lost
     }
 
     /// Takes the signals of guards that have lost the lease because their entries were forgotten.
@@ -524,16 +533,15 @@ impl Holder {
 
     /// Takes over the signals of a lease that has moved from the table into the queue.
     pub(crate) fn adopt(&mut self, watches: Vec<Weak<Signal>>) {
-        let watches = watches.into_iter().map(|signal| (FIRST_ENTRY, signal));
-        self.watches.extend(watches);
+        for signal in watches {
+            self.watches.push((FIRST_ENTRY, signal));
+        }
     }
 
-    pub(crate) fn into_watches(self) -> Vec<Weak<Signal>> {
-        self.watches.into_iter().map(|watch| watch.1).collect()
-    }
-
-    fn renewal(&self) -> Option<Tick> {
-        self.visit
+    pub(crate) fn into_watches(mut self) -> Vec<Weak<Signal>> {
+        let mut signals = vec![];
+        move_watches(&mut self.watches, &mut signals, &|_| true);
+        signals
     }
 
     /// Whether the request enters this lease instead of waiting for its end.
@@ -564,6 +572,18 @@ pub(crate) fn delayed(entry: &Entry, end: Tick, after: impl Fn(Tick, Duration) -
     }
 }
 
+/// Moves the signals of the entries whose numbers `is_selected` picks to the end of `taken`.
+#[inline(never)]
+fn move_watches(
+    watches: &mut Vec<(u64, Weak<Signal>)>,
+    taken: &mut Vec<Weak<Signal>>,
+    is_selected: &dyn Fn(u64) -> bool,
+) {
+    for (_, signal) in watches.extract_if(.., |(number, _)| is_selected(*number)) {
+        taken.push(signal);
+    }
+}
+
 /// The next ticks at which a lease is due: its deadline and its renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct HolderDue {
@@ -579,7 +599,7 @@ impl HolderDue {
             token: holder.token,
             kind: holder.mode.kind() as usize,
             deadline: holder.deadline,
-            renewal: holder.renewal(),
+            renewal: holder.visit,
         }
     }
 }
@@ -596,12 +616,15 @@ struct HolderIndex {
 }
 
 impl HolderIndex {
+    #[inline(never)]
     fn add(&mut self, due: &HolderDue) {
         self.deadlines[due.kind].insert((due.deadline, due.token));
-        self.renewals
-            .extend(due.renewal.map(|next| (next, due.token)));
+        if let Some(next) = due.renewal {
+            self.renewals.insert((next, due.token));
+        }
     }
 
+    #[inline(never)]
     fn remove(&mut self, due: &HolderDue) {
         self.deadlines[due.kind].remove(&(due.deadline, due.token));
         if let Some(next) = due.renewal {
@@ -618,7 +641,7 @@ impl HolderIndex {
 #[derive(Debug, Default)]
 pub(crate) struct Holders {
     lights: Lights,
-    /// Boxed, because a node of the map has capacity for eleven leases, and most queues have one.
+    /// Boxed, because the map allocates for several leases at once, and most queues have one.
     by_token: SortedMap<Token, Box<Holder>>,
     index: Option<Box<HolderIndex>>,
     /// The number of leases in each kind of mode.
@@ -673,9 +696,11 @@ impl Holders {
     /// False if there is no such light lease.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn remove_light(&mut self, token: Token) -> bool {
-        let old = self.lights.remove(token);
-        old.map(|old| self.kinds[old.mode.kind() as usize] -= 1)
-            .is_some()
+        let Some(old) = self.lights.remove(token) else {
+            return false;
+        };
+        self.kinds[old.mode.kind() as usize] -= 1;
+        true
     }
 
     /// Makes a [`Holder`] of each light lease.
@@ -711,14 +736,17 @@ impl Holders {
         if self.by_token.contains_key(&token) {
             return token;
         }
-        let mut later = self
-            .upgraded
-            .range(token..)
-            .filter_map(|upgraded| self.by_token.get(upgraded));
-        let named = later.find(|holder| holder.former.values().any(|&former| former == token));
-        named.map_or(token, |holder| holder.token)
+        for later in self.upgraded.range(token..) {
+            if let Some(holder) = self.by_token.get(later)
+                && holder.former.values().any(|&former| former == token)
+            {
+                return holder.token;
+            }
+        }
+        token
     }
 
+    #[inline(never)]
     pub(crate) fn get(&self, token: Token) -> Option<&Holder> {
         self.by_token
             .get(&self.current(token))
@@ -728,6 +756,16 @@ impl Holders {
     /// In the order of their tokens.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Holder> {
         self.by_token.values().map(|holder| &**holder)
+    }
+
+    /// A list of the leases, for a caller that changes them one by one.
+    #[inline(never)]
+    pub(crate) fn tokens_and_owners(&self) -> Vec<(Token, OwnerId)> {
+        let mut leases = vec![];
+        for holder in self.iter() {
+            leases.push((holder.token, holder.owner));
+        }
+        leases
     }
 
     pub(crate) fn insert(&mut self, holder: Holder) {
@@ -770,33 +808,48 @@ impl Holders {
         token: Token,
         f: impl FnOnce(&mut Holder) -> R,
     ) -> Option<R> {
-        let holder = self.by_token.get_mut(&self.current(token))?;
-        let mode = holder.mode;
-        let due = HolderDue::of(holder);
+        let holder = self.get_mut(token)?;
+        let owner = holder.owner;
+        let before = HolderDue::of(holder);
         let result = f(holder);
-        let new_mode = holder.mode;
-        let new_due = HolderDue::of(holder);
-        if let Some(index) = &mut self.index
-            && new_due != due
-        {
-            index.remove(&due);
-            index.add(&new_due);
-        }
-        self.count_mode(mode, -1);
-        self.count_mode(new_mode, 1);
+        debug_assert_eq!(holder.owner, owner, "the index has it by its owner");
+        let after = HolderDue::of(holder);
+        self.reindex(&before, &after);
         Some(result)
     }
 
+    #[inline(never)]
+    fn get_mut(&mut self, token: Token) -> Option<&mut Holder> {
+        Some(self.by_token.get_mut(&self.current(token))?)
+    }
+
+    /// Updates the index and the counts after a change of a lease.
+    #[inline(never)]
+    fn reindex(&mut self, before: &HolderDue, after: &HolderDue) {
+        debug_assert_eq!(before.token, after.token, "it is stored by its token");
+        debug_assert!(self.kinds[before.kind] > 0, "each lease is counted");
+        if let Some(index) = &mut self.index
+            && before != after
+        {
+            index.remove(before);
+            index.add(after);
+        }
+        self.kinds[before.kind] -= 1;
+        self.kinds[after.kind] += 1;
+    }
+
+    /// Notes that an entry of that lease has no guard any more.
+    pub(crate) fn unguard(&mut self, token: Token, number: u64) {
+        self.change(token, |holder| holder.unguard(number));
+    }
+
     fn count(&mut self, holder: &Holder, by: isize) {
-        self.count_mode(holder.mode, by);
+        let count = &mut self.kinds[holder.mode.kind() as usize];
+        debug_assert!(by > 0 || *count > 0, "each lease is counted");
+        *count = count.wrapping_add_signed(by);
         if holder.session.is_some() {
             self.in_sessions = self.in_sessions.wrapping_add_signed(by);
         }
-    }
-
-    fn count_mode(&mut self, mode: Mode, by: isize) {
-        let count = &mut self.kinds[mode.kind() as usize];
-        *count = count.wrapping_add_signed(by);
     }
 
     /// The number of permits that are held.
@@ -821,27 +874,56 @@ impl Holders {
         spare && (self.is_empty() || self.are_compatible(mode))
     }
 
-    /// Whether a lease other than that of the token blocks its upgrade to that mode.
-    pub(crate) fn is_in_the_way(&self, token: Token, mode: Mode) -> bool {
-        let own = self.get(token).map(|holder| holder.mode.kind());
-        let others = |kind, count| count > usize::from(own == Some(kind));
-        let mut kinds = (0..).zip(self.kinds);
-        kinds.any(|(kind, count)| others(kind, count) && !are_compatible(mode.kind(), kind))
+    /// Whether the other leases block the upgrade of this one to that mode.
+    pub(crate) fn block_upgrade(&self, own: &Holder, mode: Mode) -> bool {
+        for (kind, count) in (0..).zip(self.kinds) {
+            let has_others = count > usize::from(kind == own.mode.kind());
+            if has_others && !are_compatible(mode.kind(), kind) {
+                return true;
+            }
+        }
+        false
     }
 
-    /// The leases in these kinds of modes, which are given as bits.
-    pub(crate) fn of_kinds(&self, kinds: u64) -> impl Iterator<Item = &Holder> {
-        let is_selected = move |kind: u64| kinds >> kind & 1 == 1;
-        let indexed = self
-            .index
-            .iter()
-            .flat_map(|index| (0..).zip(&index.deadlines));
-        let indexed = indexed
-            .filter(move |of_kind| is_selected(of_kind.0))
-            .flat_map(|of_kind| of_kind.1);
-        let all = self.iter().take_while(|_| self.index.is_none());
-        let few = all.filter(move |holder| is_selected(holder.mode.kind()));
-        few.chain(indexed.filter_map(|due| self.get(due.1)))
+    /// Up to `most` leases that are live at that tick, in these kinds of modes, which are given as
+    /// bits. Never that of the token `but`.
+    pub(crate) fn live_of_kinds(
+        &self,
+        kinds: u64,
+        but: Token,
+        tick: Tick,
+        most: usize,
+    ) -> Vec<(Token, OwnerId)> {
+        let mut leases = vec![];
+        let Some(index) = &self.index else {
+            for holder in self.iter() {
+                if leases.len() < most
+                    && holder.is_of(kinds)
+                    && holder.until() > tick
+                    && holder.token != but
+                {
+                    leases.push((holder.token, holder.owner));
+                }
+            }
+            return leases;
+        };
+        for (kind, deadlines) in index.deadlines.iter().enumerate() {
+            if kinds >> kind & 1 == 0 {
+                continue;
+            }
+            for &(_, token) in deadlines {
+                if leases.len() >= most {
+                    return leases;
+                }
+                if let Some(holder) = self.get(token)
+                    && holder.until() > tick
+                    && token != but
+                {
+                    leases.push((token, holder.owner));
+                }
+            }
+        }
+        leases
     }
 
     /// The lease that the request enters, if there is one. Takes time in the number of the owner's
@@ -862,16 +944,20 @@ impl Holders {
 
     /// The `count` leases that end first, in that order.
     pub(crate) fn first(&self, count: usize) -> Vec<&Holder> {
-        let mut holders: Vec<&Holder> = match &self.index {
-            Some(index) => {
-                let first = index
-                    .deadlines
-                    .iter()
-                    .flat_map(|deadlines| deadlines.iter().take(count));
-                first.filter_map(|due| self.get(due.1)).collect()
+        let mut holders = vec![];
+        if let Some(index) = &self.index {
+            for deadlines in &index.deadlines {
+                for &(_, token) in deadlines.iter().take(count) {
+                    if let Some(holder) = self.get(token) {
+                        holders.push(holder);
+                    }
+                }
             }
-            None => self.iter().collect(),
-        };
+        } else {
+            for holder in self.iter() {
+                holders.push(holder);
+            }
+        }
         holders.compact_sort_by_key(|holder| holder.until());
         holders.truncate(count);
         holders
@@ -880,68 +966,98 @@ impl Holders {
     /// Of the leases in these kinds of modes, the one that lasts longest, or nearly so. Never that
     /// of the token `but`.
     pub(crate) fn last_of(&self, kinds: u64, but: Token) -> Option<&Holder> {
-        let Some(index) = &self.index else {
-            let others = self.of_kinds(kinds).filter(|holder| holder.token != but);
-            return others.max_by_key(|holder| holder.until());
-        };
-        let selected = (0..).zip(&index.deadlines);
-        let selected = selected.filter(|of_kind| kinds >> of_kind.0 & 1 == 1);
-        let last = selected.filter_map(|of_kind| of_kind.1.iter().rfind(|due| due.1 != but));
-        self.get(last.max()?.1)
+        let mut last = None;
+        if let Some(index) = &self.index {
+            for (kind, deadlines) in index.deadlines.iter().enumerate() {
+                if kinds >> kind & 1 == 1 {
+                    let of_kind = deadlines.iter().rfind(|&&(_, token)| token != but);
+                    last = last.max(of_kind.copied());
+                }
+            }
+        } else {
+            for holder in self.iter() {
+                if holder.is_of(kinds) && holder.token != but {
+                    last = last.max(Some((holder.until(), holder.token)));
+                }
+            }
+        }
+        let (_, token) = last?;
+        self.get(token)
     }
 
     /// The leases that are over at that tick. Takes time in their number, and in that of all leases
     /// if some are in sessions.
     pub(crate) fn over(&self, tick: Tick) -> Vec<(Token, Loss)> {
-        let visit = |holder: &Holder| Some((holder.token, holder.over(tick)?));
-        let Some(index) = &self.index else {
-            return self.iter().filter_map(visit).collect();
-        };
-        if self.in_sessions > 0 {
-            return self.iter().filter_map(visit).collect();
+        let mut over = vec![];
+        if let Some(index) = &self.index
+            && !self.has_sessions()
+        {
+            let mut due = vec![];
+            for deadlines in &index.deadlines {
+                for &(deadline, token) in deadlines {
+                    if deadline > tick {
+                        break;
+                    }
+                    due.push((deadline, token));
+                }
+            }
+            due.compact_sort();
+            for (_, token) in due {
+                if let Some(holder) = self.get(token)
+                    && let Some(loss) = holder.over(tick)
+                {
+                    over.push((token, loss));
+                }
+            }
+        } else {
+            for holder in self.iter() {
+                if let Some(loss) = holder.over(tick) {
+                    over.push((holder.token, loss));
+                }
+            }
         }
-        let of_kinds = index.deadlines.iter();
-        let mut over: Vec<_> = of_kinds
-            .flat_map(|deadlines| deadlines.range(..=(tick, Token::ABOVE_ALL)))
-            .collect();
-        over.compact_sort();
-        let over = over.into_iter();
-        over.filter_map(|&(_, token)| visit(self.get(token)?))
-            .collect()
+        over
     }
 
     /// The leases that need [`Holder::maintain`] by that tick.
     pub(crate) fn to_maintain(&self, tick: Tick) -> Vec<Token> {
+        let mut tokens = vec![];
         if let Some(index) = &self.index {
-            let renewals = index.renewals.range(..=(tick, Token::ABOVE_ALL));
-            return renewals.map(|&(_, token)| token).collect();
+            for &(visit, token) in &index.renewals {
+                if visit > tick {
+                    break;
+                }
+                tokens.push(token);
+            }
+        } else {
+            for holder in self.iter() {
+                if holder.visit.is_some_and(|visit| visit <= tick) {
+                    tokens.push(holder.token);
+                }
+            }
         }
-        let due = |holder: &&Holder| holder.renewal().is_some_and(|next| next <= tick);
-        self.iter().filter(due).map(|holder| holder.token).collect()
+        tokens
     }
 
     /// The next tick at which a lease is due. (Sessions have timers of their own.)
     pub(crate) fn next_due(&self) -> Option<Tick> {
-        let next = if self.are_light() {
-            None
-        } else if let Some(index) = &self.index {
-            let renewal = index.renewals.first();
-            let firsts = index
-                .deadlines
-                .iter()
-                .filter_map(SortedSet::first)
-                .chain(renewal);
-            firsts.map(|&(tick, _)| tick).min()
-        } else {
-            let due = |holder: &Holder| {
-                holder
-                    .deadline
-                    .min(holder.renewal().unwrap_or(Tick::ENDLESS))
-            };
-            self.iter().map(due).min()
-        };
-        Some(next.unwrap_or(Tick::ENDLESS).min(self.lights.due()))
-            .filter(|&tick| tick < Tick::ENDLESS)
+        let mut next = self.lights.due();
+        if let Some(index) = &self.index {
+            for deadlines in &index.deadlines {
+                if let Some(&(deadline, _)) = deadlines.first() {
+                    next = next.min(deadline);
+                }
+            }
+            if let Some(&(visit, _)) = index.renewals.first() {
+                next = next.min(visit);
+            }
+        } else if !self.are_light() {
+            for holder in self.iter() {
+                let visit = holder.visit.unwrap_or(Tick::ENDLESS);
+                next = next.min(holder.deadline).min(visit);
+            }
+        }
+        (next < Tick::ENDLESS).then_some(next)
     }
 }
 
@@ -951,7 +1067,7 @@ impl Light {
             mode: self.mode.get(),
             ..Entry::plain(self.deadline)
         };
-        let granted = Some(self.granted).filter(|&time| time != UNKNOWN_TIME);
+        let granted = (self.granted != UNKNOWN_TIME).then_some(self.granted);
         Holder::new(self.token, self.owner, granted, entry)
     }
 }

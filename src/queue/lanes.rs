@@ -137,7 +137,8 @@ impl Lanes {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn release(
         &self,
-        (key, token): (Key, Token),
+        key: Key,
+        token: Token,
         Seat(seat): Seat,
         is_live: impl Fn(Tick) -> bool,
     ) -> bool {
@@ -157,7 +158,7 @@ impl Lanes {
     }
 
     /// The deadline of the lease with that token, if it is in that seat.
-    pub(crate) fn deadline(&self, (key, token): (Key, Token), Seat(seat): Seat) -> Option<Tick> {
+    pub(crate) fn deadline(&self, key: Key, token: Token, Seat(seat): Seat) -> Option<Tick> {
         let lane = self.lock(seat - 1);
         let index = (seat - 1) >> LANE_BITS;
         let lease = lane.0.get(&key)?.seats.get(index as usize)?;
@@ -174,9 +175,8 @@ impl Lane {
         mode: Mode,
         deadline: Tick,
     ) -> Option<&mut OpenKey> {
-        let has_free_seat = |open: &OpenKey| open.free < SEATS;
-        (self.0.get_mut(&key))
-            .filter(|open| open.sharing.allows(mode, deadline) && has_free_seat(open))
+        let open = self.0.get_mut(&key)?;
+        (open.sharing.allows(mode, deadline) && open.free < SEATS).then_some(open)
     }
 }
 
@@ -184,8 +184,10 @@ impl OpenKey {
     /// Holds a lease in the lane of that number.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn hold(&mut self, lane: u32, lease: Light) -> Seat {
+        debug_assert!(self.free < SEATS, "`open_for` has found a free seat");
         let index = self.free;
         if let Some(seat) = self.seats.get_mut(index as usize) {
+            debug_assert_eq!(seat.token, Token::NONE, "the seat is free");
             self.free = std::mem::replace(seat, lease).deadline.0 as u32;
         } else {
             self.seats.push(lease);
@@ -198,6 +200,10 @@ impl OpenKey {
 impl OpenLanes {
     /// With no lane yet.
     pub(crate) fn new(all: &Arc<Lanes>, sharing: Sharing) -> Self {
+        debug_assert!(
+            matches!(sharing.mode, Mode::IntentionExclusive | Mode::Shared),
+            "the leases of lanes don't exclude each other"
+        );
         let all = Arc::clone(all);
         Self {
             sharing,
@@ -222,8 +228,13 @@ impl OpenLanes {
         let mut leases = vec![];
         for lane in (0..LANES as u32).filter(|lane| self.open >> lane & 1 == 1) {
             let keys = &mut self.all.lock(lane).0;
-            let seats = keys.remove(&key).into_iter().flat_map(|open| open.seats);
-            leases.extend(seats.filter(|lease| lease.token != Token::NONE));
+            if let Some(open) = keys.remove(&key) {
+                for lease in open.seats {
+                    if lease.token != Token::NONE {
+                        leases.push(lease);
+                    }
+                }
+            }
             shrink(keys);
         }
         leases.compact_sort_by_key(|lease| lease.token);

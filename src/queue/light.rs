@@ -2,7 +2,7 @@
 //!
 //! A queue grants one to each waiter, and to each further sharer of a crowded key; its lanes hold
 //! them too (`lanes.rs`). Most are only released. Any other operation on the key first *inflates*
-//! all of them: it makes a [`Holder`] of each. That happens to a lease once at most. So only the
+//! all of them: it makes a `Holder` of each. That happens to a lease once at most. So only the
 //! grant, the release, `serve` and the search for deadlocks handle light leases, all under the lock
 //! of the queue.
 
@@ -21,7 +21,7 @@ pub(crate) struct Light {
     pub(crate) owner: OwnerId,
     pub(crate) deadline: Tick,
     pub(crate) mode: ModeBits,
-    /// When it was granted, or [`UNKNOWN_TIME`].
+    /// When it was granted, or [`UNKNOWN_TIME`](crate::table::UNKNOWN_TIME).
     pub(super) granted: Timestamp,
 }
 
@@ -106,8 +106,10 @@ impl Lights {
     /// Whether the oldest of them blocks that mode, and is live at that tick.
     #[inline]
     pub(crate) fn blocks(&self, mode: Mode, tick: Tick) -> bool {
-        let excludes = |lease: &Light| mode.excluded_kinds() >> lease.mode.kind() & 1 == 1;
-        self.due > tick && self.by_token.front().is_some_and(excludes)
+        self.due > tick
+            && self
+                .oldest()
+                .is_some_and(|lease| mode.excluded_kinds() >> lease.mode.kind() & 1 == 1)
     }
 
     #[inline(never)]
@@ -128,6 +130,7 @@ impl Lights {
 
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn insert(&mut self, new: Light) {
+        debug_assert!(self.len() < MOST, "a full list is inflated first");
         self.due = self.due.min(new.deadline);
         if self
             .by_token

@@ -22,7 +22,7 @@ pub(crate) use self::index::Index as IntervalIndex;
 pub(crate) use self::waiters::RangeAsk;
 use self::waiters::Waiters;
 use super::Signal;
-use crate::collections::SortedSet;
+use crate::collections::{CompactSort, SortedSet};
 use crate::sync::shrink::shrink;
 use crate::types::{Interval, Key, Mode, OwnerId, Tick, Timestamp, Token};
 
@@ -85,15 +85,18 @@ impl RangeLock {
     }
 
     /// The intervals that were granted and are not on this node.
+    #[inline(never)]
     pub(crate) fn missing(&self) -> Vec<Interval> {
         if self.parts.is_none() {
             return vec![];
         }
-        let without =
-            |rest: Vec<Interval>, part| rest.iter().flat_map(|piece| piece.without(part)).collect();
-        self.intervals()
-            .iter()
-            .fold(vec![self.whole.clone()], without)
+        let mut missing = vec![self.whole.clone()];
+        for part in self.intervals() {
+            for piece in std::mem::take(&mut missing) {
+                missing.extend(piece.without(part));
+            }
+        }
+        missing
     }
 }
 
@@ -118,28 +121,29 @@ impl RangeTable {
     }
 
     pub(crate) fn get(&self, name: LockName) -> Option<&RangeLock> {
-        self.locks.get(&name).map(|stored| &stored.1)
+        self.locks.get(&name).map(|(_, lock)| lock)
     }
 
     /// For changes of fields other than the transaction, the mode, the deadline and the intervals.
     pub(crate) fn get_mut(&mut self, name: LockName) -> Option<&mut RangeLock> {
-        self.locks.get_mut(&name).map(|stored| &mut stored.1)
+        self.locks.get_mut(&name).map(|(_, lock)| lock)
     }
 
     /// In no order.
     pub(crate) fn locks(&self) -> impl Iterator<Item = (LockName, &RangeLock)> {
-        self.locks.iter().map(|(&name, stored)| (name, &stored.1))
+        self.locks.iter().map(|(&name, (_, lock))| (name, lock))
     }
 
     /// The names of the locks that overlap the interval, each once.
+    #[inline(never)]
     pub(crate) fn overlapping(&self, interval: &Interval) -> Vec<LockName> {
         let mut names = self.held.overlapping(interval);
-        names.sort_unstable();
+        names.compact_sort();
         names.dedup();
         names
     }
 
-    /// One of them.
+    /// One of the locks that overlap the interval.
     pub(crate) fn any_overlapping(&self, interval: &Interval) -> Option<&RangeLock> {
         self.held.find(u64::MAX, interval, |name| self.get(name))
     }

@@ -54,8 +54,8 @@ pub(crate) enum WaitPolicy {
     /// manager has that.
     #[default]
     ForAll,
-    /// The same, also while another manager has the authority. For an acquisition that is a
-    /// candidate in an election.
+    /// For a slot, and for the authority even while another manager has it. For an acquisition
+    /// that is a candidate in an election.
     Always,
     /// For the authority, as `ForAll`, but not for a slot. For a caller that needs several keys
     /// together, and has some already: the leases that take the slots may be its own, or wait for

@@ -69,6 +69,7 @@ impl Slots {
         let slot = SessionEntry { key, token, hash };
         match self.all.get_mut(self.first_free as usize) {
             Some(free) => {
+                debug_assert_eq!(free.token, Token::NONE, "the slot is free");
                 self.first_free = free.hash as u32;
                 *free = slot;
             }
@@ -79,9 +80,13 @@ impl Slots {
 
     /// Notes that a lease has no guard any more. False if it is not there.
     pub(crate) fn unguard(&mut self, at: u32, lease: (Key, Token)) -> bool {
-        let found = self.all.get_mut(at as usize);
-        let found = found.filter(|slot| (slot.key, slot.token) == lease);
-        found.map(|slot| slot.token.0 |= UNGUARDED).is_some()
+        if let Some(slot) = self.all.get_mut(at as usize)
+            && (slot.key, slot.token) == lease
+        {
+            slot.token.0 |= UNGUARDED;
+            return true;
+        }
+        false
     }
 
     pub(crate) fn is_unguarded(&self, at: u32, token: Token) -> bool {

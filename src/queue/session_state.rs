@@ -8,7 +8,7 @@ use foldhash::fast::RandomState;
 
 use super::session_slots::Slots;
 use super::{Signal, Waiter, add_weak};
-use crate::collections::SortedSet;
+use crate::collections::{CompactSort, SortedSet};
 use crate::routing::Span;
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
 use crate::types::{Key, Loss, OwnerId, Tick, Token};
@@ -17,11 +17,11 @@ use crate::types::{Key, Loss, OwnerId, Tick, Token};
 ///
 /// The word is one of these:
 ///
-/// - `deadline.0 << 3`: the session lives up to that tick. It may get a later deadline, or end.
-/// - `deadline.0 << 3 | GATHERS`: the same for an `acquire_all` that waits for some of its keys
+/// - `deadline << 3`: the session lives up to that tick. It may get a later deadline, or end.
+/// - `deadline << 3 | GATHERS`: it lives, and its `acquire_all` waits for some of its keys
 ///   (`manager/acquire_all.rs`). It may also lose `GATHERS`.
-/// - `deadline.0 << 3 | OVER`: it has expired. This is final.
-/// - `deadline.0 << 3 | OVER | CLOSED`: it was closed. This is final.
+/// - `deadline << 3 | OVER`: it has expired. This is final.
+/// - `deadline << 3 | OVER | CLOSED`: it was closed. This is final.
 ///
 /// A thread that finds the deadline passed first sets `OVER`, by a compare-and-swap on the word
 /// with that deadline. If a keep-alive comes before, the compare-and-swap fails, and the session
@@ -89,8 +89,8 @@ impl Book {
         self.held.remove(&(key, token));
     }
 
-    /// The same for a lease that has ended or has another owner. Returns the signals that the
-    /// caller has to set.
+    /// Takes out a lease of a queue that has ended or has another owner. Returns the signals that
+    /// the caller has to set.
     pub(crate) fn lose_lease(&mut self, key: Key, token: Token, loss: Loss) -> Vec<Weak<Signal>> {
         self.remove_lease(key, token);
         if !self.sealed || matches!(loss, Loss::SessionOver | Loss::Moved) {
@@ -119,12 +119,20 @@ impl Book {
         self.all_leases().into_iter().map(|(key, _)| key).collect()
     }
 
-    /// The same with their tokens.
+    /// The keys and tokens of its leases: in queues, in the table, and moved.
+    #[inline(never)]
     pub(crate) fn all_leases(&self) -> Vec<(Key, Token)> {
-        let in_table = self.in_table.iter().map(|(lease, _)| lease);
-        let mut all: Vec<_> = self.held.keys().copied().collect();
-        all.sort_unstable();
-        all.extend(in_table.chain(self.moved.iter().copied()));
+        let mut all = vec![];
+        for &lease in self.held.keys() {
+            all.push(lease);
+        }
+        all.compact_sort();
+        for (lease, _) in self.in_table.iter() {
+            all.push(lease);
+        }
+        for &lease in &self.moved {
+            all.push(lease);
+        }
         all
     }
 
@@ -137,7 +145,7 @@ impl Book {
 
     /// A queue has taken over the lease in that slot of `in_table`. Returns whether the lease has
     /// no guard.
-    pub(crate) fn queue_lease(&mut self, slot: u32, (key, token): (Key, Token), hash: u64) -> bool {
+    pub(crate) fn queue_lease(&mut self, slot: u32, key: Key, token: Token, hash: u64) -> bool {
         let is_unguarded = self.in_table.is_unguarded(slot, token);
         // If the session is over, the thread that winds it up has the lease on its list.
         if self.in_table.remove(slot, token) {
@@ -158,7 +166,7 @@ impl Book {
         let mut all = Vec::with_capacity(held.len() + in_table.len());
         all.extend(held);
         // Their waiters wake in an order that is the same in each run.
-        all.sort_unstable();
+        all.compact_sort();
         in_table.iter().for_each(|lease| all.push(lease));
         all
     }
@@ -233,7 +241,7 @@ impl SessionCore {
         self.word.load(Ordering::Acquire) & (GATHERS | OVER) == GATHERS
     }
 
-    /// The same, also if it has expired or was closed like that.
+    /// Whether its `acquire_all` has not got all keys, even if the session is over.
     #[inline]
     pub(crate) fn is_unfinished(&self) -> bool {
         self.word.load(Ordering::Acquire) & GATHERS != 0
@@ -291,8 +299,9 @@ impl SessionCore {
     /// Makes the session last until that deadline or longer, and returns its deadline. `None` if it
     /// is over.
     pub(crate) fn keep_alive(&self, tick: Tick, deadline: Tick) -> Option<Tick> {
-        let later = |word: u64| deadline_in(word).max(deadline).0 << FLAGS | word & GATHERS;
-        self.move_deadline(tick, later)
+        self.move_deadline(tick, |word| {
+            deadline_in(word).max(deadline).0 << FLAGS | word & GATHERS
+        })
     }
 
     /// Sets the deadline, earlier or later, when all keys of an `acquire_all` are granted. False if
@@ -325,8 +334,7 @@ impl SessionCore {
     /// Ends the session as if its deadline had come at the end of this tick. False if it was over
     /// before.
     pub(crate) fn fail(&self, tick: Tick) -> bool {
-        let at = |word: u64| deadline_in(word).min(tick + 1).0;
-        self.end(|word| Some(at(word) << FLAGS | OVER))
+        self.end(|word| Some(deadline_in(word).min(tick + 1).0 << FLAGS | OVER))
     }
 
     /// Closes the session if it still waits for keys. False if it doesn't, or was over before.
@@ -359,7 +367,8 @@ impl SessionCore {
     pub(crate) fn add_lease(
         &self,
         tick: Tick,
-        (key, token): (Key, Token),
+        key: Key,
+        token: Token,
         hash: u64,
         until: Tick,
     ) -> bool {
@@ -372,6 +381,7 @@ impl SessionCore {
     }
 
     fn change(&self, from: u64, to: u64) -> Result<u64, u64> {
+        debug_assert!(from & OVER == 0, "the end of a session is final");
         self.word
             .compare_exchange(from, to, Ordering::SeqCst, Ordering::Acquire)
     }

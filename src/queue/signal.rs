@@ -1,5 +1,6 @@
 //! A signal that notifies a guard of the end of its lease or session.
 
+use std::sync::Weak;
 use std::task::{Context, Poll, Waker};
 
 use crate::sync::{Arc, Mutex};
@@ -22,6 +23,7 @@ impl Signal {
 
     /// Sets the signal, unless it was set before. The caller wakes the returned waker, when it
     /// holds no lock.
+    #[inline(never)]
     pub(crate) fn set(&self, loss: Loss) -> Option<Waker> {
         let mut state = self.0.lock();
         match &mut *state {
@@ -31,6 +33,16 @@ impl Signal {
                 waker
             }
             SignalState::Set(_) => None,
+        }
+    }
+
+    /// Sets a signal unless its guard has dropped it, and adds its waker to `wakes`.
+    #[inline(never)]
+    pub(crate) fn set_if_watched(signal: &Weak<Self>, loss: Loss, wakes: &mut Vec<Waker>) {
+        if let Some(signal) = signal.upgrade()
+            && let Some(waker) = signal.set(loss)
+        {
+            wakes.push(waker);
         }
     }
 

@@ -183,6 +183,10 @@ impl Tickets {
     /// Adds a free slot. Its request has no meaning.
     #[cold]
     fn grow(&mut self, request: &LightRequest) {
+        debug_assert!(
+            self.used as usize == self.slots.len(),
+            "no free slot is lost"
+        );
         self.first_free = self.slots.len() as u32;
         self.slots.push(LightWaiter {
             request: *request,
@@ -210,6 +214,8 @@ impl Tickets {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn unlink(&mut self, line: &mut Line, slot: u32) -> bool {
         let LightWaiter { before, after, .. } = *self.get(slot);
+        debug_assert_eq!(before == NONE, line.first == slot, "it is in this line");
+        debug_assert_eq!(after == NONE, line.last == slot, "it is in this line");
         match self.slots.get_mut(before as usize) {
             Some(earlier) => earlier.after = after,
             None => line.first = after,
@@ -228,6 +234,7 @@ impl Tickets {
         let waiter = &mut self.slots[slot as usize];
         waiter.after = mem::replace(&mut self.first_free, slot);
         let state = mem::replace(&mut waiter.state, TicketState::Free);
+        debug_assert!(!matches!(state, TicketState::Free), "a ticket is used once");
         self.used -= 1;
         if self.used == 0 && self.slots.len() > KEPT_SLOTS {
             self.clear();

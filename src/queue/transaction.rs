@@ -29,7 +29,7 @@ use foldhash::fast::RandomState;
 use smallvec::SmallVec;
 
 use super::{LockName, Waiter};
-use crate::collections::SortedSet;
+use crate::collections::{CompactSort, SortedSet};
 use crate::sync::{Arc, Mutex};
 use crate::types::{HolderId, Key, Mode, OwnerId, Tick, Token};
 
@@ -61,14 +61,13 @@ impl Phase {
     /// The one that counts if two shards have the same transaction. A wound spares one that is
     /// prepared.
     pub(crate) fn later(self, other: Self) -> Self {
-        let rank = |phase: &Self| match phase {
+        std::cmp::max_by_key(self, other, |phase| match phase {
             Self::Active => 0,
             Self::Aborted(Some(_)) => 1,
             Self::Prepared => 2,
             Self::Ended => 3,
             Self::Aborted(None) => 4,
-        };
-        std::cmp::max_by_key(self, other, rank)
+        })
     }
 }
 
@@ -158,7 +157,9 @@ impl Undone {
         let from = self.0.partition_point(|own| own.end < steps.start);
         let to = self.0.partition_point(|own| own.start <= steps.end);
         let met = &self.0[from..to];
-        if let Some((first, last)) = met.first().zip(met.last()) {
+        if let Some(first) = met.first()
+            && let Some(last) = met.last()
+        {
             steps = first.start.min(steps.start)..last.end.max(steps.end);
             if *first == steps {
                 return false;
@@ -211,7 +212,7 @@ impl TransactionCore {
             .collect();
         drop(state);
         // In an order that is the same in each run.
-        locks.sort_unstable();
+        locks.compact_sort();
         locks
     }
 }

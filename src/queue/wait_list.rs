@@ -4,11 +4,11 @@
 //! mode that it has. The same leases block all waiters of a class. So the first of a class stands
 //! for the others, and a long list is never scanned.
 
-use std::collections::VecDeque;
+use std::collections::{VecDeque, vec_deque};
 use std::ops::{Bound, RangeBounds};
 
 use super::{Rank, Waiter};
-use crate::collections::{SortedMap, SortedSet};
+use crate::collections::{SortedMap, SortedSet, map};
 use crate::sync::Arc;
 use crate::types::{Mode, Token};
 
@@ -22,8 +22,19 @@ pub(super) struct Class(u8);
 impl Class {
     pub(super) fn new(held: Option<Mode>, wanted: Mode) -> Self {
         let held = held.map_or(0, |held| held.kind() + 1);
+        debug_assert!(held < 8 && wanted.kind() < 8, "a class is one of 64 bits");
         Self((held << 3 | wanted.kind()) as u8)
     }
+}
+
+/// Asks for the waiters whose transactions are older than a rank, or younger. One bound is open,
+/// and the other one is excluded.
+#[derive(Clone, Copy)]
+pub(crate) struct RankQuery {
+    pub(crate) start: Bound<Rank>,
+    pub(crate) end: Bound<Rank>,
+    /// The search stops when it has this many.
+    pub(crate) most: usize,
 }
 
 #[derive(Debug)]
@@ -44,13 +55,15 @@ struct Many {
 }
 
 impl Many {
+    #[inline(never)]
     fn insert(&mut self, new: ListItem) {
         self.by_class.insert((new.class, new.number));
-        let upgrade = new.waiter.request.upgrade;
-        self.upgrades
-            .extend(upgrade.map(|token| (token, new.number)));
-        let rank = new.waiter.request.rank();
-        self.by_rank.extend(rank.map(|rank| (rank, new.number)));
+        if let Some(token) = new.waiter.request.upgrade {
+            self.upgrades.insert((token, new.number));
+        }
+        if let Some(rank) = new.waiter.request.rank() {
+            self.by_rank.insert((rank, new.number));
+        }
         self.by_number.insert(new.number, new);
     }
 
@@ -65,11 +78,23 @@ impl Many {
         }
         Some(())
     }
+}
 
-    fn firsts(&self) -> impl Iterator<Item = &ListItem> {
-        let next = |&&(class, _): &&(Class, u64)| self.by_class.range((class, u64::MAX)..).next();
-        let firsts = std::iter::successors(self.by_class.first(), next);
-        firsts.filter_map(|first| self.by_number.get(&first.1))
+/// The waiters of a list, in order.
+pub(super) struct Iter<'l> {
+    few: vec_deque::Iter<'l, ListItem>,
+    many: Option<map::Iter<'l, u64, ListItem>>,
+}
+
+impl<'l> Iterator for Iter<'l> {
+    type Item = &'l Arc<Waiter>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let item = match &mut self.many {
+            Some(many) => many.next()?.1,
+            None => self.few.next()?,
+        };
+        Some(&item.waiter)
     }
 }
 
@@ -98,72 +123,110 @@ impl WaitList {
     #[inline]
     pub(super) fn first(&self) -> Option<&Arc<Waiter>> {
         let first = match &self.many {
-            Some(many) => many.by_number.values().next(),
+            Some(many) => many.by_number.first_key_value().map(|(_, item)| item),
             None => self.few.front(),
         };
         first.map(|item| &item.waiter)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<Waiter>> {
-        self.before(u64::MAX)
+    pub(super) fn iter(&self) -> Iter<'_> {
+        debug_assert!(
+            self.few.is_empty() || self.many.is_none(),
+            "all waiters are in one place"
+        );
+        Iter {
+            few: self.few.iter(),
+            many: self.many.as_ref().map(|many| many.by_number.iter()),
+        }
     }
 
-    /// The waiters with a lower number.
-    pub(super) fn before(&self, number: u64) -> impl DoubleEndedIterator<Item = &Arc<Waiter>> {
-        let few = self.few.iter().filter(move |item| item.number < number);
-        let many = self.many.iter();
-        let many = many.flat_map(move |many| many.by_number.range(..number).map(|entry| entry.1));
-        few.chain(many).map(|item| &item.waiter)
+    /// Appends all waiters, in order.
+    #[inline(never)]
+    pub(super) fn copy_to(&self, all: &mut Vec<Arc<Waiter>>) {
+        for waiter in self.iter() {
+            all.push(Arc::clone(waiter));
+        }
+    }
+
+    /// The last waiter with a lower number.
+    pub(super) fn last_before(&self, number: u64) -> Option<&Arc<Waiter>> {
+        let item = match &self.many {
+            Some(many) => many.by_number.range(..number).next_back()?.1,
+            None => self.few.iter().rfind(|item| item.number < number)?,
+        };
+        Some(&item.waiter)
     }
 
     /// The first waiter of each class, in no order.
-    pub(super) fn firsts(&self) -> impl Iterator<Item = &Arc<Waiter>> {
-        let mut seen = 0_u64;
-        let few = self.few.iter().filter(move |item| {
+    #[inline(never)]
+    pub(super) fn firsts(&self) -> Vec<&Arc<Waiter>> {
+        let mut firsts = vec![];
+        let mut seen_classes = 0_u64;
+        for item in &self.few {
             let bit = 1 << item.class.0;
-            let is_first = seen & bit == 0;
-            seen |= bit;
-            is_first
-        });
-        let many = self.many.iter().flat_map(|many| many.firsts());
-        few.chain(many).map(|item| &item.waiter)
+            if seen_classes & bit == 0 {
+                firsts.push(&item.waiter);
+            }
+            seen_classes |= bit;
+        }
+        if let Some(many) = &self.many {
+            let mut next = many.by_class.first();
+            while let Some(&(class, number)) = next {
+                if let Some(item) = many.by_number.get(&number) {
+                    firsts.push(&item.waiter);
+                }
+                next = many.by_class.range((class, u64::MAX)..).next();
+            }
+        }
+        firsts
     }
 
-    /// The waiters whose transactions have a rank within these bounds, of which one is open and the
-    /// other excluded.
-    pub(super) fn ranked(
+    /// Appends the waiters of the query that `is_selected` picks, until `found` has enough.
+    #[inline(never)]
+    pub(super) fn add_ranked(
         &self,
-        ranks: (Bound<Rank>, Bound<Rank>),
-    ) -> impl Iterator<Item = &Arc<Waiter>> {
-        let is_selected = move |item: &&ListItem| {
-            item.waiter
-                .request
-                .rank()
-                .is_some_and(|rank| ranks.contains(&rank))
-        };
-        let bounds = (
-            ranks.0.map(|rank| (rank, u64::MAX)),
-            ranks.1.map(|rank| (rank, 0)),
+        query: RankQuery,
+        is_selected: &dyn Fn(&Waiter) -> bool,
+        found: &mut Vec<Arc<Waiter>>,
+    ) {
+        let RankQuery { start, end, most } = query;
+        debug_assert!(
+            !matches!(start, Bound::Included(_)) && !matches!(end, Bound::Included(_)),
+            "the search in the index excludes its bounds"
         );
-        let many = self.many.iter().flat_map(move |many| {
-            many.by_rank
-                .range(bounds)
-                .filter_map(|ranked| many.by_number.get(&ranked.1))
-        });
-        self.few
-            .iter()
-            .filter(is_selected)
-            .chain(many)
-            .map(|item| &item.waiter)
+        for item in &self.few {
+            if found.len() < most
+                && let Some(rank) = item.waiter.request.rank()
+                && (start, end).contains(&rank)
+                && is_selected(&item.waiter)
+            {
+                found.push(Arc::clone(&item.waiter));
+            }
+        }
+        let Some(many) = &self.many else {
+            return;
+        };
+        let start = start.map(|rank| (rank, u64::MAX));
+        let end = end.map(|rank| (rank, 0));
+        for (_, number) in many.by_rank.range((start, end)) {
+            if found.len() >= most {
+                break;
+            }
+            if let Some(item) = many.by_number.get(number)
+                && is_selected(&item.waiter)
+            {
+                found.push(Arc::clone(&item.waiter));
+            }
+        }
     }
 
     /// Whether the list is long, and one of its waiters upgrades the lease with that token.
     pub(super) fn hides_upgrade_of(&self, token: Token) -> bool {
-        let has = |many: &Many| {
-            let mut upgrades = many.upgrades.range((token, 0)..=(token, u64::MAX));
-            upgrades.next().is_some()
+        let Some(many) = &self.many else {
+            return false;
         };
-        self.many.as_deref().is_some_and(has)
+        let next = many.upgrades.range((token, 0)..).next();
+        next.is_some_and(|&(upgraded, _)| upgraded == token)
     }
 
     pub(super) fn get(&self, number: u64) -> Option<&Arc<Waiter>> {
@@ -200,9 +263,10 @@ impl WaitList {
             return;
         }
         let many = self.many.get_or_insert_default();
-        for item in self.few.drain(..).chain([new]) {
+        while let Some(item) = self.few.pop_front() {
             many.insert(item);
         }
+        many.insert(new);
     }
 
     #[inline]
@@ -216,8 +280,8 @@ impl WaitList {
 
     /// False if it was not there.
     pub(super) fn remove(&mut self, waiter: &Arc<Waiter>) -> bool {
-        let is_same = |item: &ListItem| Arc::ptr_eq(&item.waiter, waiter);
-        if let Some(at) = self.few.iter().position(is_same) {
+        let mut few = self.few.iter();
+        if let Some(at) = few.position(|item| Arc::ptr_eq(&item.waiter, waiter)) {
             self.few.remove(at);
             return true;
         }

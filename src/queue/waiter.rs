@@ -52,6 +52,12 @@ impl Waiter {
         })
     }
 
+    /// A waiter with a copy of the request. Unlike [`new`](Self::new), this is not inlined.
+    #[inline(never)]
+    pub(crate) fn for_request(request: &Request, hash: u64, since: Timestamp) -> Arc<Self> {
+        Self::new(request.clone(), hash, since)
+    }
+
     #[inline]
     pub(crate) fn key(&self) -> Key {
         self.request.plain.key
@@ -75,7 +81,8 @@ impl Waiter {
         self.take().map_or(Poll::Pending, Poll::Ready)
     }
 
-    /// The same, but leaves the answer where it is.
+    /// Ready if there is an answer, which stays where it is. If there is none yet, the context's
+    /// task is woken when it comes.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn poll_answered(&self, context: &Context<'_>) -> Poll<()> {
         if !self.is_answered.load(Ordering::Relaxed) {
@@ -159,6 +166,18 @@ impl Waiter {
         match before {
             Answer::Waiting(waker) => waker,
             Answer::Given(_) | Answer::Taken => None,
+        }
+    }
+
+    /// Sets the answer, and adds the waker to `wakes`.
+    #[inline(never)]
+    pub(crate) fn answer_into(
+        &self,
+        result: Result<Acquired, AcquireError>,
+        wakes: &mut Vec<Waker>,
+    ) {
+        if let Some(waker) = self.answer(result) {
+            wakes.push(waker);
         }
     }
 }

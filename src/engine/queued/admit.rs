@@ -6,18 +6,17 @@
 //! and its mark stay from one holder to the next. The other is a sharer of a crowded key. The queue
 //! holds any other lease too, with a token from the table.
 
-use super::LockedQueue;
+use super::{LockedKey, LockedQueue};
 use crate::collections::CompactSort;
 use crate::engine::capacity::WantedKey;
 use crate::engine::grant::Denied;
 use crate::engine::lease_times;
 use crate::engine::observe::Change;
-use crate::engine::thread_state::ThreadState;
 use crate::error::AcquireError;
 use crate::events::EventKind;
-use crate::queue::{Acquired, Holder, LeaseOptions, Request, Shortage};
+use crate::queue::{Acquired, Holder, KeyQueue, LeaseOptions, Request, Shortage};
 use crate::sync::failpoint::failpoint;
-use crate::table::{Ask, Contents, FIRST_ENTRY, Layout, Refused};
+use crate::table::{Ask, Contents, FIRST_ENTRY, Found, Layout, Refused};
 use crate::types::{Mode, Tick, Timestamp, Token};
 
 /// Why an acquisition is not granted its key now.
@@ -75,6 +74,27 @@ impl Rival<'_> {
     }
 }
 
+impl<L: Layout> LockedKey<'_, L> {
+    /// Grants a plain lease of a key that has no queue. An empty one stands in for it.
+    #[inline(never)]
+    pub(super) fn admit_without_queue(
+        &mut self,
+        request: &Request,
+        now: Timestamp,
+    ) -> Result<Acquired, Obstacle> {
+        debug_assert!(!self.has_queue(), "the grant would bypass the queue");
+        let mut empty = LockedQueue {
+            queue: &mut KeyQueue::default(),
+            base: self.base,
+            queues: self.queues,
+            thread: self.thread,
+            key: self.key,
+            hash: self.hash,
+        };
+        empty.admit(request, now, Arrival::Plain)
+    }
+}
+
 impl<L: Layout> LockedQueue<'_, L> {
     /// Grants the request, if the queue's leases allow it and the key is not under a lock-delay.
     /// The caller has swept the queue, and knows that no waiter comes before this one.
@@ -84,14 +104,19 @@ impl<L: Layout> LockedQueue<'_, L> {
         now: Timestamp,
         arrival: Arrival,
     ) -> Result<Acquired, Obstacle> {
+        debug_assert!(self.queue.lanes.is_none(), "open lanes hide leases");
         let base = self.base;
         let plain = &request.plain;
         if self.queue.delayed_until.is_some() || !self.queue.holders.admit(request.mode) {
             return Err(self.busy(request, now));
         }
-        let obstacle = |denied| Obstacle::of(denied, request);
-        let deadline = base.terms().deadline(self.key, now, plain.ttl);
-        let deadline = deadline.map_err(|bad| obstacle(Denied::Other(plain.refused(Some(bad)))))?;
+        let deadline = match base.terms().deadline(self.key, now, plain.ttl) {
+            Ok(deadline) => deadline,
+            Err(bad) => {
+                let denied = Denied::Other(plain.refused(Some(bad)));
+                return Err(Obstacle::of(denied, request));
+            }
+        };
         let is_plain = request.fits_table();
         // Events distinguish the two kinds of leases, and a light lease does not store the number
         // of permits.
@@ -105,7 +130,6 @@ impl<L: Layout> LockedQueue<'_, L> {
             permits_out: self.queue.holders.permits(),
             ..plain.ask(self.hash, deadline, request.mode)
         };
-        let refused = |refused| obstacle(base.denial(refused, base.capacity.max(), now));
         let reuses_slot = base.capacity.is_limited() && self.find_slot(&ask, arrival, now)?;
         if in_table {
             match base.grant_and_schedule(self.thread, &ask) {
@@ -120,8 +144,7 @@ impl<L: Layout> LockedQueue<'_, L> {
                 }
                 // Too many share the key. Its queue holds this lease.
                 Err(Refused::Crowded) if arrival != Arrival::Plain => is_one_too_many = true,
-                Err(Refused::Held(_)) => return Err(self.busy(request, now)),
-                Err(cause) => return Err(refused(cause)),
+                Err(cause) => return Err(self.obstacle_of(cause, request, now)),
             }
         }
         if request.session.is_none() || request.options != LeaseOptions::default() {
@@ -132,20 +155,18 @@ impl<L: Layout> LockedQueue<'_, L> {
                 return Err(if is_held {
                     self.busy(request, now)
                 } else {
-                    refused(cause)
+                    self.obstacle_of(cause, request, now)
                 });
             }
         }
-        let issue =
-            |thread: &mut ThreadState| base.table.issue(thread, &ask, arrival == Arrival::Anew);
-        let token = match base.shards().within_limit(self.thread, &ask, issue) {
+        let issued = base.shards().within_limit(self.thread, &ask, |thread| {
+            base.table.issue(thread, &ask, arrival == Arrival::Anew)
+        });
+        let token = match issued {
             Ok(token) => token,
             Err(cause) => {
                 self.drop_timer();
-                return Err(match cause {
-                    Refused::Held(_) => self.busy(request, now),
-                    cause => refused(cause),
-                });
+                return Err(self.obstacle_of(cause, request, now));
             }
         };
         failpoint!("queue/issued");
@@ -163,7 +184,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             // Others may have been granted the key in the table since the clock was read. A lease
             // with a later token is granted later.
             self.refresh_now();
-            if !session.add_lease(self.thread.tick, (self.key, token), self.hash, deadline) {
+            if !session.add_lease(self.thread.tick, self.key, token, self.hash, deadline) {
                 base.table.uncount(|| self.key);
                 // The caller tidies up, which drops the empty queue with its mark.
                 return Err(Denied::Other(AcquireError::SessionOver).into());
@@ -177,40 +198,42 @@ impl<L: Layout> LockedQueue<'_, L> {
         Ok(acquired)
     }
 
+    /// Explains why the table has refused the request.
+    #[inline(never)]
+    fn obstacle_of(&mut self, refused: Refused, request: &Request, now: Timestamp) -> Obstacle {
+        if let Refused::Held(_) = refused {
+            return self.busy(request, now);
+        }
+        let denied = self.base.denial(refused, self.base.capacity.max(), now);
+        Obstacle::of(denied, request)
+    }
+
     /// Finds a slot for a new lease within the limit on the number of leases (`capacity.rs`).
     /// Returns true if it is the slot of a lease of this very key that has just ended: so a key
     /// that passes on to its next waiter is never short of a slot.
     fn find_slot(&mut self, ask: &Ask, arrival: Arrival, now: Timestamp) -> Result<bool, Obstacle> {
-        let base = self.base;
-        let thread = &mut *self.thread;
-        let held = |lease: Contents| Obstacle::Denied(Denied::held(&base.time, &lease, now));
-        let no_slot = Obstacle::Wants(Shortage::Capacity);
-        if base.capacity.has_vacated(thread) {
+        let capacity = &self.base.capacity;
+        if capacity.has_vacated(self.thread) {
             return Ok(true);
         }
-        let Arrival::Next(number) = arrival else {
-            if base.capacity.take_for_new(thread) {
-                return Ok(false);
-            }
-            return Err(base
-                .table
-                .conflicting_lease(thread, ask)
-                .map_or(no_slot, held));
-        };
+        if !matches!(arrival, Arrival::Next(_)) && capacity.take_for_new(self.thread) {
+            return Ok(false);
+        }
         // While the key is held, its next waiter waits for the end of that lease, and does not join
         // the capacity queue.
-        if let Some(lease) = base.table.conflicting_lease(thread, ask) {
-            return Err(held(lease));
+        if let Some(lease) = self.base.table.conflicting_lease(self.thread, ask) {
+            return Err(Denied::held(&self.base.time, &lease, now).into());
         }
-        let key = self.key;
-        let hash = self.hash;
-        let taken = base.capacity.take_for_waiter(
-            thread,
-            number,
-            WantedKey { key, hash },
-            &mut self.queue.slot_ticket,
-        );
-        taken.then_some(false).ok_or(no_slot)
+        if let Arrival::Next(number) = arrival {
+            let wanted = WantedKey {
+                key: self.key,
+                hash: self.hash,
+            };
+            if capacity.take_for_waiter(self.thread, number, wanted, &mut self.queue.slot_ticket) {
+                return Ok(false);
+            }
+        }
+        Err(Obstacle::Wants(Shortage::Capacity))
     }
 
     /// Why the request is not admitted.
@@ -220,14 +243,14 @@ impl<L: Layout> LockedQueue<'_, L> {
         }
         // If the first waiter is tried again at a tick, this caller is not granted the key before
         // that either.
-        let reuses_slot = self.queue.delayed_until.max(self.queue.retry);
-        match (reuses_slot, self.queue.wants) {
+        let not_before = self.queue.delayed_until.max(self.queue.retry);
+        match (not_before, self.queue.wants) {
             (Some(until), _) => {
                 // Another thread may have ended a rival by a later reading of the clock. The answer
                 // has to use that time.
                 let now = self.refresh_now();
                 let remaining = self.base.time.nanos_until(until, now);
-                let is_over = self.queue.delayed_until == reuses_slot && until <= self.thread.tick;
+                let is_over = self.queue.delayed_until == not_before && until <= self.thread.tick;
                 Obstacle::Denied(if is_over {
                     Denied::Again
                 } else {
@@ -250,31 +273,13 @@ impl<L: Layout> LockedQueue<'_, L> {
     pub(super) fn rival(&mut self, mode: Mode, but: Token, now: Timestamp) -> Option<Denied> {
         self.queue.holders.inflate();
         let time = &self.base.time;
-        let queue = &*self.queue;
         let (mut found, _) = self.base.table.all_live(self.thread, self.key, self.hash);
         found.retain(|lease| lease.contents.token != but);
-        let rival = |kinds: u64| {
-            let queued = queue.holders.last_of(kinds, but).map(Rival::Queued);
-            let others = found.iter().map(|lease| &lease.contents);
-            let others = others
-                .filter(|lease| kinds >> lease.mode.kind() & 1 == 1)
-                .map(Rival::InTable);
-            others.chain(queued).max_by_key(Rival::rank)
+        let rival = match (self.last_rival(&found, mode.excluded_kinds(), but), mode) {
+            (Some(excluding), _) => excluding,
+            (None, Mode::Permit { of }) => self.rival_for_permit(&found, of)?,
+            (None, _) => self.last_rival(&found, u64::MAX, but)?,
         };
-        let excludes = rival(mode.excluded_kinds());
-        let rival = match (excludes, mode) {
-            (None, Mode::Permit { of }) => {
-                let out = queue.holders.len() + found.len();
-                let too_many = out.saturating_sub(of as usize);
-                let queued = queue.holders.first(too_many + 1).into_iter();
-                let others = found.iter().map(|lease| Rival::InTable(&lease.contents));
-                let mut all: Vec<Rival<'_>> = queued.map(Rival::Queued).chain(others).collect();
-                all.compact_sort_by_key(Rival::rank);
-                all.into_iter().nth(too_many)
-            }
-            (None, _) => rival(u64::MAX),
-            (excludes, _) => excludes,
-        }?;
         Some(match rival {
             // The lease's session has been closed since the queue was swept.
             Rival::Queued(holder) if holder.until() <= self.thread.tick => Denied::Again,
@@ -285,5 +290,40 @@ impl<L: Layout> LockedQueue<'_, L> {
             },
             Rival::InTable(lease) => Denied::held(time, lease, now),
         })
+    }
+
+    /// Of the leases in these kinds of modes, the one that lasts longest. `in_table` lacks the
+    /// lease with the token `but`, and that of the queue is skipped.
+    fn last_rival<'l>(
+        &'l self,
+        in_table: &'l [Found<L>],
+        kinds: u64,
+        but: Token,
+    ) -> Option<Rival<'l>> {
+        let mut last = self.queue.holders.last_of(kinds, but).map(Rival::Queued);
+        for lease in in_table {
+            let rival = Rival::InTable(&lease.contents);
+            if kinds >> lease.contents.mode.kind() & 1 == 1
+                && last.as_ref().is_none_or(|last| rival.rank() > last.rank())
+            {
+                last = Some(rival);
+            }
+        }
+        last
+    }
+
+    /// The lease whose end frees one of that many permits.
+    fn rival_for_permit<'l>(&'l self, in_table: &'l [Found<L>], permits: u32) -> Option<Rival<'l>> {
+        let holders = &self.queue.holders;
+        let too_many = (holders.len() + in_table.len()).saturating_sub(permits as usize);
+        let mut all = vec![];
+        for holder in holders.first(too_many + 1) {
+            all.push(Rival::Queued(holder));
+        }
+        for lease in in_table {
+            all.push(Rival::InTable(&lease.contents));
+        }
+        all.compact_sort_by_key(Rival::rank);
+        all.into_iter().nth(too_many)
     }
 }

@@ -16,10 +16,10 @@ use super::{LockedKey, RequestHandler};
 use crate::engine::grant::{Denied, MAX_AT_LEAST};
 use crate::engine::ticks::BadTtl;
 use crate::error::AcquireError;
-use crate::queue::{Acquired, Entered, KeyQueue, Request, Shortage, WaitPolicy, Waiter};
+use crate::queue::{Acquired, Entered, Request, Shortage, WaitPolicy, Waiter};
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
-use crate::table::{Contents, Given, Layout, Marked};
+use crate::table::{Given, Layout, Marked};
 use crate::types::{MAX_PERMITS, Mode, Tick, Timestamp};
 
 /// The resources that an acquisition may wait for.
@@ -88,10 +88,6 @@ impl<L: Layout> RequestHandler<'_, L> {
             return Err(Denied::Other(AcquireError::Permits { of }));
         }
         let hash = engine.table.hash(plain.key);
-        let enter = |waits_for| {
-            self.queues()
-                .with_key(plain.key, hash, |locked| locked.enter(request, waits_for))
-        };
         let (first, second) = match may_wait {
             false => (WaitsFor::Nothing, WaitsFor::Nothing),
             true if matches!(request.waits, WaitPolicy::ForKey | WaitPolicy::ForNoSlot) => {
@@ -99,22 +95,37 @@ impl<L: Layout> RequestHandler<'_, L> {
             }
             true => (WaitsFor::Key, WaitsFor::All),
         };
-        match enter(first) {
+        match self.lock_and_ask(request, hash, first) {
             Err(Denied::Other(
                 AcquireError::CapacityExceeded { .. } | AcquireError::ShardFull { .. },
             )) => {
                 engine.expiry().advance();
-                enter(second)
+                self.lock_and_ask(request, hash, second)
             }
             entered => entered,
         }
     }
 
+    #[inline(never)]
+    fn lock_and_ask(
+        self,
+        request: &Request,
+        hash: u64,
+        waits_for: WaitsFor,
+    ) -> Result<Entered, Denied> {
+        self.queues().with_key(request.plain.key, hash, |locked| {
+            locked.changing(|locked| locked.grant_or_join(request, waits_for))
+        })
+    }
+
     /// Grants the request at once, or says why not. Never waits.
     pub(crate) fn enter_now(self, request: &Request) -> Result<Acquired, Denied> {
-        match self.grant_without_queue(request) {
-            Some(acquired) => Ok(acquired),
-            None => self.granted_now(self.check_and_ask(request, false)?),
+        if let Some(acquired) = self.grant_without_queue(request) {
+            return Ok(acquired);
+        }
+        match self.check_and_ask(request, false)? {
+            Entered::Granted(acquired) => Ok(acquired),
+            Entered::Waiting(_) => unreachable!("`WaitsFor::Nothing` adds no waiter"),
         }
     }
 
@@ -133,14 +144,8 @@ impl<L: Layout> RequestHandler<'_, L> {
 }
 
 impl<L: Layout> LockedKey<'_, L> {
-    fn enter(&mut self, request: &Request, waits_for: WaitsFor) -> Result<Entered, Denied> {
-        self.changing(|locked| locked.grant_or_join(request, waits_for))
-    }
-
     fn grant_or_join(&mut self, request: &Request, waits_for: WaitsFor) -> Result<Entered, Denied> {
-        let base = self.base;
-        let key = self.key;
-        let hash = self.hash;
+        let owner = request.plain.owner;
         loop {
             if self.stripe.is_closed() {
                 return Err(Denied::Other(AcquireError::Closed));
@@ -155,8 +160,7 @@ impl<L: Layout> LockedKey<'_, L> {
             }
             // Only a queue can count the entries of a lease. If there is no memory for one, the
             // owner's own lease blocks it.
-            let own = |lease: &Contents| request.reentrant && lease.owner == request.plain.owner;
-            let enters = request.reentrant && self.take_over(own);
+            let enters = request.reentrant && self.take_over(&|lease| lease.owner == owner);
             let obstacle = match self.ask_queue(request, now) {
                 Ok(acquired) => {
                     self.tidy();
@@ -168,7 +172,7 @@ impl<L: Layout> LockedKey<'_, L> {
                 Obstacle::Wants(want) if self.waits_out(want, request, waits_for) => true,
                 Obstacle::Wants(want) => {
                     self.tidy();
-                    return Err(Denied::Other(want.error(&base.capacity)));
+                    return Err(Denied::Other(want.error(&self.base.capacity)));
                 }
                 Obstacle::Denied(Denied::Again) => continue,
                 Obstacle::Denied(Denied::Other(error)) => {
@@ -178,14 +182,14 @@ impl<L: Layout> LockedKey<'_, L> {
                 // The owner has been granted the key elsewhere, since the queue took over its
                 // leases.
                 Obstacle::Denied(_)
-                    if enters && base.table.live_of(self.thread, (key, hash), own).is_ok() =>
+                    if enters && self.has_in_table(&|lease| lease.owner == owner) =>
                 {
                     continue;
                 }
-                // The same, and that lease has ended again. An earlier one of the owner would be in
-                // a queue.
-                Obstacle::Denied(Denied::Held { owner, .. })
-                    if enters && owner == request.plain.owner && !self.has_queue() =>
+                // The owner has been granted the key elsewhere, and that lease has ended again. An
+                // earlier one of the owner would be in a queue.
+                Obstacle::Denied(Denied::Held { owner: holder, .. })
+                    if enters && holder == owner && !self.has_queue() =>
                 {
                     continue;
                 }
@@ -197,12 +201,13 @@ impl<L: Layout> LockedKey<'_, L> {
                         && let Some(mut queued) = self.queue()
                         && queued.queue.is_barred_by_own(request)
                     {
-                        return Err(Denied::Other(queued.deadlock_of(&[request.plain.owner])));
+                        return Err(Denied::Other(queued.deadlock_of(&[owner])));
                     }
                     false
                 }
             };
-            let waiter = Waiter::new(request.clone(), hash, now);
+            debug_assert_ne!(waits_for, WaitsFor::Nothing, "the caller may wait");
+            let waiter = Waiter::for_request(request, self.hash, now);
             if self.join(&waiter, wants)? {
                 return Ok(Entered::Waiting(waiter));
             }
@@ -224,17 +229,9 @@ impl<L: Layout> LockedKey<'_, L> {
     /// Asks the key's queue, or an empty one if the key has none.
     fn ask_queue(&mut self, request: &Request, now: Timestamp) -> Result<Acquired, Obstacle> {
         let Some(mut queued) = self.light_queue() else {
-            let mut crowded = || {
-                request.mode != Mode::Exclusive
-                    && self.base.table.has_many(self.thread, self.key, self.hash)
-            };
-            if request.fits_table() && !crowded() {
+            if request.fits_table() && !self.is_crowded_for(request.mode) {
                 // The table holds the lease, so the key needs no queue.
-                return self.with_queue(&mut KeyQueue::default()).admit(
-                    request,
-                    now,
-                    Arrival::Plain,
-                );
+                return self.admit_without_queue(request, now);
             }
             // The queue must be there before the mark, as in `join`.
             let acquired = self.queue_or_new().admit(request, now, Arrival::Anew);
@@ -262,6 +259,11 @@ impl<L: Layout> LockedKey<'_, L> {
             return Err(queued.busy(request, now));
         }
         queued.admit(request, now, Arrival::Alone)
+    }
+
+    /// Whether the table holds so many sharers of the key that one more needs a queue.
+    fn is_crowded_for(&mut self, mode: Mode) -> bool {
+        mode != Mode::Exclusive && self.base.table.has_many(self.thread, self.key, self.hash)
     }
 
     /// Adds a waiter to the queue. False if the key is free after all. If the caller `wants`

@@ -48,9 +48,9 @@ impl<L: Layout> QueueHandler<'_, L> {
                 return false;
             }
             let tick = queued.thread.tick;
-            let cancel = |holder: &mut Holder| holder.cancel(name.entry, tick);
             let token = queued.queue.holders.current(name.token);
-            if queued.change_holder(token, false, cancel) == Some(LeaveOutcome::Last) {
+            let left = queued.change_holder(token, false, |holder| holder.cancel(name.entry, tick));
+            if left == Some(LeaveOutcome::Last) {
                 queued.end_holder(token, Loss::Released);
             }
             true
@@ -60,18 +60,18 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// Begins the lock-delay of that entry. Its holder has panicked on another node.
     pub(in crate::engine) fn fail_entry(self, name: &Name) {
-        let after = |tick, length| self.engine.time.after(tick, length);
+        let time = &self.engine.time;
         self.change_lease(name, |queued| {
             let tick = queued.thread.tick;
-            let fail = |holder: &mut Holder| holder.fail(name.entry, tick, after);
-            queued.queue.holders.change(name.token, fail);
+            queued.queue.holders.change(name.token, |holder| {
+                holder.fail(name.entry, tick, |tick, length| time.after(tick, length));
+            });
         });
     }
 
     pub(crate) fn unguard_entry(self, name: &Name) {
         self.change_lease(name, |queued| {
-            let unguard = |holder: &mut Holder| holder.unguard(name.entry);
-            queued.queue.holders.change(name.token, unguard);
+            queued.queue.holders.unguard(name.token, name.entry);
         });
     }
 
@@ -125,13 +125,11 @@ impl<L: Layout> LockedQueue<'_, L> {
         let plain = &request.plain;
         let deadline = self.base.terms().deadline(self.key, now, plain.ttl);
         let deadline = deadline.map_err(|bad| Denied::Other(plain.refused(Some(bad))))?;
-        let shards = self.base.shards();
-        let key = self.key;
-        let prepare = |holder: &mut Holder| {
-            holder.skip_numbers(|| shards.lead_of(key));
+        let has_capacity = self.queue.holders.change(token, |holder| {
+            holder.skip_numbers(|| self.base.shards().lead_of(self.key));
             holder.has_capacity()
-        };
-        if self.queue.holders.change(token, prepare) == Some(false) {
+        });
+        if has_capacity == Some(false) {
             let capacity = u32::MAX as usize;
             return Err(Denied::Other(AcquireError::CapacityExceeded { capacity }));
         }
@@ -158,8 +156,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         let token = self.queue.holders.current(name.token);
         let left = self.change_holder(token, false, |holder| {
             if dropped && std::thread::panicking() {
-                let after = |tick, length| time.after(tick, length);
-                holder.fail(name.entry, tick, after);
+                holder.fail(name.entry, tick, |tick, length| time.after(tick, length));
             }
             let entry = match name.entry {
                 BY_TOKEN => holder.entry_of(name.token, tick),

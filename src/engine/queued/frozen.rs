@@ -18,10 +18,10 @@
 //! its next grant.
 
 use super::{LockedKey, LockedQueue, QueueHandler};
-use crate::collections::in_key_order;
+use crate::collections::CompactSort;
 use crate::engine::observe::Scanned;
 use crate::error::AcquireError;
-use crate::queue::{Numbering, SessionCore};
+use crate::queue::{Numbering, SessionCore, Signal};
 use crate::routing::NotServed;
 use crate::sync::Arc;
 use crate::sync::wake::wake_all;
@@ -33,7 +33,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// (`table/changes.rs`).
     pub(crate) fn read_for_journal(self, key: Key, visit: &mut impl FnMut(Scanned<'_>, Timestamp)) {
         let engine = self.engine;
-        let table = &self.engine.table;
+        let table = &engine.table;
         engine.with(engine.time.now(), |thread| {
             if !table.may_have(thread, key) {
                 return;
@@ -63,15 +63,23 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(in crate::engine) fn signal_all(self, is_selected: impl Fn(Key) -> bool, loss: Loss) {
         for stripe in self.engine.queues.0.stripes() {
             let mut wakes = vec![];
-            for (&key, queue) in in_key_order(&stripe.lock().queues) {
-                if queue.signals().next().is_some() && is_selected(key) {
-                    wakes.extend(
-                        queue
-                            .signals()
-                            .filter_map(|signal| signal.upgrade()?.set(loss)),
-                    );
+            let stripe = stripe.lock();
+            let mut watched = vec![];
+            for (&key, queue) in &stripe.queues {
+                let signals = queue.signals();
+                if !signals.is_empty() {
+                    watched.push((key, signals));
                 }
             }
+            watched.compact_sort_by_key(|(key, _)| *key);
+            for (key, signals) in watched {
+                if is_selected(key) {
+                    for signal in signals {
+                        Signal::set_if_watched(signal, loss, &mut wakes);
+                    }
+                }
+            }
+            drop(stripe);
             wake_all(wakes);
         }
     }
@@ -93,7 +101,7 @@ impl<L: Layout> LockedKey<'_, L> {
             match part {
                 Scanned::Lease(lease) => drop(base.interventions.begin(lease.owner, key)),
                 Scanned::Queue(_, queue) => {
-                    signals.extend(queue.signals().cloned());
+                    signals.extend(queue.signals().into_iter().cloned());
                     for holder in queue.holders.iter() {
                         drop(base.interventions.begin(holder.owner, key));
                         if let Some(session) = &holder.session {
@@ -118,14 +126,10 @@ impl<L: Layout> LockedKey<'_, L> {
     /// holds follow.
     pub(in crate::engine) fn expire(&mut self, end: Tick) {
         self.serve();
-        self.take_over(|_| true);
+        self.take_over(&|_| true);
         if let Some(queued) = self.queue() {
             let holders = &mut queued.queue.holders;
-            let leases: Vec<_> = holders
-                .iter()
-                .map(|holder| (holder.token, holder.owner))
-                .collect();
-            for (token, owner) in leases {
+            for (token, owner) in holders.tokens_and_owners() {
                 drop(queued.base.interventions.begin(owner, queued.key));
                 holders.change(token, |holder| holder.set_deadline(end, end));
             }
@@ -144,16 +148,16 @@ impl<L: Layout> LockedKey<'_, L> {
         self.serve();
         // So that subscribers and watchers learn why the leases end.
         if self.thread.observed || self.has_queue() {
-            self.take_over(|_| true);
+            self.take_over(&|_| true);
         }
         let mut sessions = vec![];
         if let Some(mut queued) = self.queue() {
-            let mut leases = vec![];
             for holder in queued.queue.holders.iter() {
-                leases.push((holder.token, holder.owner));
-                sessions.extend(holder.session.clone());
+                if let Some(session) = &holder.session {
+                    sessions.push(Arc::clone(session));
+                }
             }
-            for (token, owner) in leases {
+            for (token, owner) in queued.queue.holders.tokens_and_owners() {
                 let _intervention = base.interventions.begin(owner, key);
                 queued.end_holder(token, loss);
             }
@@ -166,20 +170,18 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Ends the leases that the table holds. Needs no memory.
     fn revoke_in_table(&mut self) {
-        let base = self.base;
-        let key = self.key;
-        let hash = self.hash;
-        while let Ok(found) = base.table.live(self.thread, key, hash) {
+        let table = &self.base.table;
+        while let Ok(found) = table.live(self.thread, self.key, self.hash) {
             let lease = found.contents;
-            let _intervention = base.interventions.begin(lease.owner, key);
+            let _intervention = self.base.interventions.begin(lease.owner, self.key);
             // Its guard may release it first.
-            let _ = base.table.revoke(self.thread, (key, hash), lease.token);
+            let _ = table.revoke(self.thread, (self.key, self.hash), lease.token);
         }
     }
 
     /// Marks an imported lease as transferred (`reassign.rs`). False if there is no memory for it.
     pub(crate) fn mark_transferred(&mut self, token: Token) -> bool {
-        let is_taken = self.take_over(|lease| lease.token == token);
+        let is_taken = self.take_over(&|lease| lease.token == token);
         if let Some(queued) = self.queue() {
             let holders = &mut queued.queue.holders;
             holders.change(token, |holder| holder.was_transferred = true);
@@ -190,7 +192,7 @@ impl<L: Layout> LockedKey<'_, L> {
     /// Gives the entries of an imported lease the numbers and tokens that their guards know. False
     /// if there is no memory.
     pub(crate) fn number_entries(&mut self, token: Token, numbering: &Numbering) -> bool {
-        let is_taken = self.take_over(|lease| lease.token == token);
+        let is_taken = self.take_over(&|lease| lease.token == token);
         if let Some(queued) = self.queue()
             && let Some(mut holder) = queued.queue.holders.remove(token)
         {
@@ -205,7 +207,8 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// Answers all waiters, upgrades included.
     #[cold]
     pub(super) fn refuse_waiters(&mut self, refusal: NotServed, now: Timestamp) {
-        let waiters: Vec<_> = self.queue.waiters().cloned().collect();
+        let mut waiters = vec![];
+        self.queue.copy_waiters(&mut waiters);
         for waiter in waiters {
             self.answer(&waiter, Err(refusal.into()), now);
             // The last reference to a waiter drops a waker, which must not happen under the lock.

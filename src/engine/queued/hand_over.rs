@@ -19,18 +19,19 @@ use super::{LockedKey, LockedQueue};
 use crate::engine::grant::Denied;
 use crate::engine::ticks::BadTtl;
 use crate::error::AcquireError;
-use crate::queue::{Acquired, Holder, LeaseOptions, Shortage, Timer, Waiter};
+use crate::queue::{Acquired, LeaseOptions, Shortage, Timer, Waiter};
 use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
-use crate::table::{Contents, Due, Layout, LeaseEnd, Refused};
+use crate::table::{Due, Layout, LeaseEnd, Refused};
 use crate::types::{Mode, OwnerId, Tick, Timestamp};
 
 impl<L: Layout> LockedKey<'_, L> {
     /// Passes the key on after the end of a lease that the table held.
     pub(in crate::engine) fn lease_ended(&mut self, end: &mut LeaseEnd) {
         self.base.events().emit_end(self.thread, end);
-        if let Some(queue) = self.stripe.get_light(self.key) {
+        if let Some(queue) = self.stripe.get_open(self.key) {
+            queue.close_lanes(self.key);
             queue.signal_end(end.token, end.loss, &mut self.thread.wakes);
         }
         self.thread.vacated += 1;
@@ -71,6 +72,7 @@ impl<L: Layout> LockedKey<'_, L> {
     }
 
     /// Drops the key's queue, with its mark, if it is empty. Otherwise sets its timer.
+    #[inline(never)]
     pub(super) fn tidy(&mut self) {
         let Some(mut queued) = self.light_queue() else {
             return;
@@ -99,7 +101,9 @@ impl<L: Layout> LockedKey<'_, L> {
 impl<L: Layout> LockedQueue<'_, L> {
     /// Returns the resource that the first waiter now lacks, if any. The caller calls `tidy`.
     fn serve_waiters(&mut self) -> Option<Shortage> {
-        debug_assert!(self.queue.line.is_empty() && self.queue.set.is_none());
+        debug_assert!(self.queue.line.is_empty(), "light waiters are inflated");
+        debug_assert!(self.queue.set.is_none(), "a set's lease is inflated");
+        debug_assert!(self.queue.lanes.is_none(), "lanes are closed");
         self.queue.wants = None;
         self.queue.retry = None;
         let wants = self.answer_waiters();
@@ -138,7 +142,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             }
             let head = Arc::clone(self.queue.head()?);
             let request = &head.request;
-            let owner = head.request.plain.owner;
+            let owner = request.plain.owner;
             let session = request.session.as_ref();
             let answer = if session.is_some_and(|session| session.is_over(self.thread.tick)) {
                 Err(AcquireError::SessionOver)
@@ -193,6 +197,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     /// Gives a waiter its answer, and takes it out of the queue.
+    #[inline(never)]
     pub(super) fn answer(
         &mut self,
         waiter: &Arc<Waiter>,
@@ -204,13 +209,14 @@ impl<L: Layout> LockedQueue<'_, L> {
             && waiter.request.upgrade.is_none()
         {
             let entry = acquired.handle.entry();
-            let offer = |holder: &mut Holder| holder.offer(entry, waiter);
-            self.queue.holders.change(acquired.token, offer);
+            self.queue
+                .holders
+                .change(acquired.token, |holder| holder.offer(entry, waiter));
         }
 
         // The answer comes first: a waiter that is neither in the queue nor answered would wait for
         // ever.
-        self.thread.wakes.extend(waiter.answer(answer));
+        waiter.answer_into(answer, &mut self.thread.wakes);
         failpoint!("handover/settled");
         self.queues.0.remove(self.queue, waiter);
         failpoint!("handover/popped");
@@ -241,10 +247,11 @@ impl<L: Layout> LockedQueue<'_, L> {
         }
     }
 
+    #[inline(never)]
     fn admit_reentrants_slow(&mut self, owner: OwnerId, now: Timestamp) {
         for waiter in self.queue.reentrants(owner) {
             self.queue.holders.inflate();
-            if !self.take_over(|lease: &Contents| lease.owner == owner) {
+            if !self.take_over(&|lease| lease.owner == owner) {
                 return;
             }
             if let Some(token) = self.queue.holders.entered_by(&waiter.request) {
@@ -269,15 +276,14 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     #[inline(never)]
     fn make_timer(&mut self) -> Result<(), Refused> {
-        let base = self.base;
-        let key = self.key;
-        let hash = self.hash;
+        debug_assert!(self.queue.timer.is_none(), "a queue has one timer");
+        let due = Due::KeyQueue {
+            key: self.key,
+            hash: self.hash,
+        };
         // The wheel does not visit it before it is set.
-        let timer = base.table.timer(
-            self.thread,
-            Due::KeyQueue { key, hash },
-            base.time.last_tick(),
-        );
+        let never = self.base.time.last_tick();
+        let timer = self.base.table.timer(self.thread, due, never);
         let (cell, _) = timer.ok_or(Refused::NoCell)?;
         self.queue.timer = Some(Timer {
             cell,

@@ -2,15 +2,18 @@
 //!
 //! `sweep` runs each time that a queue is served (`hand_over.rs`).
 
+use std::sync::Weak;
+
 use super::{LockedKey, LockedQueue};
 use crate::engine::Seen;
 use crate::engine::lease_times::{self, MIN_RENEWED_TICKS};
 use crate::engine::observe::{Change, kind_of};
+use crate::engine::ticks::Timeline;
 use crate::events::EventKind;
-use crate::queue::{AutoRenewal, Entry, Holder};
+use crate::queue::{AutoRenewal, Entry, Holder, Signal};
 use crate::sync::failpoint::failpoint;
 use crate::table::Layout;
-use crate::types::{Loss, Tick, Timestamp, Token};
+use crate::types::{Key, Loss, Mode, Tick, Timestamp, Token};
 
 impl<L: Layout> LockedKey<'_, L> {
     /// Ends the lease with that token, whose session is over.
@@ -64,24 +67,11 @@ impl<L: Layout> LockedQueue<'_, L> {
         let time = &self.base.time;
         let key = self.key;
         let tick = self.thread.tick;
-        let renew = |entry: &mut Entry| {
-            let Some(AutoRenewal { ttl, .. }) = entry.auto_renewal else {
-                return;
-            };
-            // Also while the shard is frozen or the term has lapsed: no holder sees the new
-            // deadline before the thaw or the next term.
-            let deadline = time.deadline_of(now, ttl).unwrap_or(Tick::ENDLESS);
-            entry.extend(deadline.max(tick + MIN_RENEWED_TICKS).min(time.last_tick()));
-            entry.renew_next(tick, time.part(tick, ttl, 3));
-            if entry.deadline >= entry.cap {
-                entry.auto_renewal = None;
-            }
-        };
         let given_up = self.change_holder(token, false, |holder| {
-            let kept = holder.is_auto_renewed();
-            holder.maintain(tick, renew);
+            let was_renewed = holder.is_auto_renewed();
+            holder.maintain(tick, |entry| auto_renew(entry, time, now, tick));
             let given_up = Change::of_holder(EventKind::GivenUp, key, holder);
-            (kept && !holder.is_auto_renewed()).then_some(given_up)
+            (was_renewed && !holder.is_auto_renewed()).then_some(given_up)
         });
         if let Some(Some(given_up)) = given_up {
             self.base
@@ -100,25 +90,26 @@ impl<L: Layout> LockedQueue<'_, L> {
         always: bool,
         f: impl FnOnce(&mut Holder) -> R,
     ) -> Option<R> {
-        let key = self.key;
         let tick = self.thread.tick;
-        let (result, renewed, lapsed) = self.queue.holders.change(token, |holder| {
-            let before = (holder.mode, holder.deadline);
-            let result = f(holder);
-            let lapsed = if holder.mode == before.0 {
-                holder.take_gone()
-            } else {
-                holder.take_lapsed_watches(tick)
+        let (result, effects) = self.queue.holders.change(token, |holder| {
+            let before = Before {
+                mode: holder.mode,
+                deadline: holder.deadline,
             };
-            let changed = (holder.mode, holder.deadline) != before && holder.deadline > tick;
-            let renewed = Change::of_holder(EventKind::Renewed, key, holder);
-            (result, (always || changed).then_some(renewed), lapsed)
+            let result = f(holder);
+            (result, before.effects(self.key, holder, tick, always))
         })?;
+        self.announce(effects);
+        Some(result)
+    }
+
+    #[inline(never)]
+    fn announce(&mut self, effects: Effects) {
+        let Effects { renewed, lapsed } = effects;
         self.thread.signal_loss(&lapsed, Loss::Expired);
         if let Some(renewed) = renewed {
             self.emit(&renewed);
         }
-        Some(result)
     }
 
     /// Ends a lease that the queue holds: counts it, sets the signals, and begins the lock-delay if
@@ -183,5 +174,52 @@ impl<L: Layout> LockedQueue<'_, L> {
         let until = self.queue.delayed_until.take()?;
         self.base.capacity.count_delayed(self.thread, -1);
         Some(until)
+    }
+}
+
+/// Renews an entry for the manager, and plans its next renewal.
+fn auto_renew(entry: &mut Entry, time: &Timeline, now: Timestamp, tick: Tick) {
+    let Some(AutoRenewal { ttl, .. }) = entry.auto_renewal else {
+        return;
+    };
+    // Also while the shard is frozen or the term has lapsed: no holder sees the new
+    // deadline before the thaw or the next term.
+    let deadline = time.deadline_of(now, ttl).unwrap_or(Tick::ENDLESS);
+    entry.extend(deadline.max(tick + MIN_RENEWED_TICKS).min(time.last_tick()));
+    entry.renew_next(tick, time.part(tick, ttl, 3));
+    if entry.deadline >= entry.cap {
+        entry.auto_renewal = None;
+    }
+}
+
+/// The effects of a change of a lease on subscribers and guards.
+struct Effects {
+    renewed: Option<Change>,
+    /// The signals of the guards that have lost the lease.
+    lapsed: Vec<Weak<Signal>>,
+}
+
+/// A lease's mode and deadline before a change.
+#[derive(Clone, Copy)]
+struct Before {
+    mode: Mode,
+    deadline: Tick,
+}
+
+impl Before {
+    #[inline(never)]
+    fn effects(self, key: Key, holder: &mut Holder, tick: Tick, always_emits: bool) -> Effects {
+        let lapsed = if holder.mode == self.mode {
+            holder.take_gone()
+        } else {
+            holder.take_lapsed_watches(tick)
+        };
+        let has_changed = holder.mode != self.mode || holder.deadline != self.deadline;
+        let emits = always_emits || has_changed && holder.deadline > tick;
+        let renewed = Change::of_holder(EventKind::Renewed, key, holder);
+        Effects {
+            renewed: emits.then_some(renewed),
+            lapsed,
+        }
     }
 }

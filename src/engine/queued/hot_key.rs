@@ -19,7 +19,6 @@ use crate::engine::thread_state::ThreadState;
 use crate::queue::{
     Acquired, KeyQueue, Light, LightRequest, PlainRequest, Queues, Ticket, TicketState, Tickets,
 };
-use crate::routing::Routes;
 use crate::table::{Checks, FIRST_ENTRY, Handle, Layout, Table, UNKNOWN_TIME};
 use crate::types::{Key, Mode, Tick, Timestamp, Token};
 
@@ -84,13 +83,14 @@ impl<L: Layout> QueueHandler<'_, L> {
         }))
     }
 
-    /// Releases the exclusive light lease with that token, grants the same to the first waiter, and
-    /// returns its waker. The clock was read under the lock.
+    /// Releases the exclusive light lease with that token, grants a new one to the first waiter,
+    /// and returns its waker. The clock was read under the lock.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn hand_over_fast<const TIMELESS: bool>(
         self,
         thread: &mut ThreadState,
-        (queue, tickets): (&mut KeyQueue, &mut Tickets),
+        queue: &mut KeyQueue,
+        tickets: &mut Tickets,
         hash: u64,
         token: Token,
         now: Timestamp,
@@ -179,8 +179,8 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// Whether the key has no shard, or an open one with a fast gate and no journal.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn is_open(self, key: Key) -> bool {
-        let is_open = |routes: &Routes| routes.fast_gate(key).load().is_open();
-        self.engine.table.routes.as_ref().is_none_or(is_open)
+        let routes = self.engine.table.routes.as_ref();
+        routes.is_none_or(|routes| routes.fast_gate(key).load().is_open())
     }
 }
 

@@ -6,8 +6,8 @@ use crate::collections::CompactSort;
 use crate::engine::Seen;
 use crate::engine::thread_state::ThreadState;
 use crate::queue::{Holder, LeaveOutcome, Request};
-use crate::table::{BY_TOKEN, Ended, Handle, Layout, Name, RenewalFailure};
-use crate::types::{Loss, Tick};
+use crate::table::{BY_TOKEN, Contents, Ended, Handle, Layout, Name, RenewalFailure};
+use crate::types::{Loss, Tick, Token};
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Runs `f` on a live lease that the queue holds, and then serves the queue. `None` if the
@@ -19,15 +19,12 @@ impl<L: Layout> QueueHandler<'_, L> {
         f: impl FnOnce(&mut LockedQueue<'_, L>) -> R,
     ) -> Option<R> {
         let mut locked = self.lock(thread, name.key, name.hash);
-        locked.serve();
-        let mut queued = locked.queue()?;
-        queued.queue.holders.get(name.token)?;
-        let result = f(&mut queued);
+        let result = f(&mut locked.queue_holding(name.token)?);
         locked.serve();
         Some(result)
     }
 
-    /// The same as an operation of its own.
+    /// Runs [`with_holder`](Self::with_holder) as an operation of its own.
     pub(super) fn change_lease<R>(
         self,
         name: &Name,
@@ -48,6 +45,16 @@ impl<L: Layout> QueueHandler<'_, L> {
         f(stripe.get(name.key)?.holders.get(name.token)?)
     }
 
+    /// Releases a light lease. If this returns false, the caller takes the general path.
+    #[inline(never)]
+    fn release_if_light(self, thread: &mut ThreadState, name: &Name) -> bool {
+        if !name.fits_plain() {
+            return false;
+        }
+        let mut locked = self.lock(thread, name.key, name.hash);
+        locked.release_light(name.token)
+    }
+
     /// Leaves one entry of a lease. Leaving the last one frees the key.
     pub(in crate::engine) fn release(
         self,
@@ -55,10 +62,10 @@ impl<L: Layout> QueueHandler<'_, L> {
         name: &Name,
         dropped: bool,
     ) -> Result<(), Ended> {
-        if name.fits_plain() && (self.lock(thread, name.key, name.hash)).release_light(name.token) {
+        if self.release_if_light(thread, name) {
             return Ok(());
         }
-        let leave = |queued: &mut LockedQueue<'_, L>| {
+        let left = self.with_holder(thread, name, |queued| {
             if !self.engine.shards().is_exported(name.key) || name.entry == BY_TOKEN {
                 return queued.leave_entry(name, dropped);
             }
@@ -68,22 +75,22 @@ impl<L: Layout> QueueHandler<'_, L> {
                 queued.leave_entry(name, dropped);
             }
             LeaveOutcome::Lapsed
-        };
-        match self.with_holder(thread, name, leave) {
+        });
+        match left {
             Some(LeaveOutcome::StillHeld | LeaveOutcome::Last) => Ok(()),
             Some(LeaveOutcome::Lapsed) => Err(Ended::Expired),
             None => Err(self.engine.table.over(thread, name)),
         }
     }
 
-    /// The same unless the lease was transferred. False if it was, or was over.
+    /// Leaves one entry of a lease, unless the lease was transferred. False if it was, or was over.
     pub(in crate::engine) fn release_if_owned(
         self,
         thread: &mut ThreadState,
         name: &Name,
         dropped: bool,
     ) -> bool {
-        if name.fits_plain() && (self.lock(thread, name.key, name.hash)).release_light(name.token) {
+        if self.release_if_light(thread, name) {
             return true;
         }
         let left = self.with_holder(thread, name, |queued| {
@@ -144,6 +151,15 @@ impl<L: Layout> QueueHandler<'_, L> {
 }
 
 impl<L: Layout> LockedKey<'_, L> {
+    /// Serves the key's queue, and returns it if it still holds the lease with that token.
+    #[inline(never)]
+    fn queue_holding(&mut self, token: Token) -> Option<LockedQueue<'_, L>> {
+        self.serve();
+        let queued = self.queue()?;
+        queued.queue.holders.get(token)?;
+        Some(queued)
+    }
+
     /// Whether a reentrant request would enter a live lease that the queue holds.
     pub(in crate::engine) fn is_entered_by(&mut self, request: &Request) -> bool {
         self.serve();
@@ -172,12 +188,9 @@ impl<L: Layout> LockedKey<'_, L> {
         };
         let mut seen: Vec<Seen> = found.iter().map(Seen::in_table).collect();
         if let Some(queue) = self.stripe.get(key) {
-            seen.extend(
-                queue
-                    .holders
-                    .iter()
-                    .map(|holder| Seen::reported(&base.time, key, holder)),
-            );
+            for holder in queue.holders.iter() {
+                seen.push(Seen::reported(&base.time, key, holder));
+            }
             seen.compact_sort_by_key(|seen| seen.contents.token);
         }
         seen
@@ -195,30 +208,29 @@ impl<L: Layout> LockedKey<'_, L> {
         seen
     }
 
-    /// The same for a caller that serves the queue before and afterwards.
+    /// Revokes all leases of the key, and returns them. The caller serves the queue before and
+    /// afterwards.
     pub(super) fn end_all(&mut self) -> Vec<Seen> {
-        let base = self.base;
-        let key = self.key;
-        let hash = self.hash;
         if !self.has_queue() && !self.stripe.is_closed() {
             self.mark();
         }
         let mut seen = self.list_leases();
-        seen.retain(|lease| {
-            let token = lease.contents.token;
-            let _intervention = base.interventions.begin(lease.contents.owner, key);
-            match self
-                .queue()
-                .filter(|locked| locked.queue.holders.get(token).is_some())
-            {
-                Some(mut locked) => {
-                    locked.end_holder(token, Loss::Revoked);
-                    true
-                }
-                // Its holder may have released it first.
-                None => base.table.revoke(self.thread, (key, hash), token).is_ok(),
-            }
-        });
+        seen.retain(|lease| self.revoke_one(&lease.contents));
         seen
+    }
+
+    /// False if its holder has released the lease first.
+    fn revoke_one(&mut self, lease: &Contents) -> bool {
+        let base = self.base;
+        let _intervention = base.interventions.begin(lease.owner, self.key);
+        if let Some(mut queued) = self.queue()
+            && queued.queue.holders.get(lease.token).is_some()
+        {
+            queued.end_holder(lease.token, Loss::Revoked);
+            return true;
+        }
+        base.table
+            .revoke(self.thread, (self.key, self.hash), lease.token)
+            .is_ok()
     }
 }

@@ -3,10 +3,11 @@
 
 use super::{LockedKey, QueueHandler};
 use crate::error::AcquireError;
-use crate::queue::Waiter;
+use crate::queue::{Acquired, Waiter};
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
 use crate::table::{Layout, Name};
+use crate::types::Key;
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Gives up waiting. A lease that has been granted meanwhile passes on to the next waiter.
@@ -22,12 +23,18 @@ impl<L: Layout> QueueHandler<'_, L> {
                 ..self.engine.name(key, acquired.token)
             };
             if acquired.handle.queued_code().is_none() || !self.cancel_entry(&name) {
-                let handle = (acquired.handle, None);
-                self.engine
-                    .release_dropped(handle, acquired.deadline, key, acquired.token);
+                self.release_untaken(key, &acquired);
             }
             waiter.take();
         }
+    }
+
+    /// Releases a lease that was granted to a caller that has given up.
+    #[inline(never)]
+    pub(super) fn release_untaken(self, key: Key, acquired: &Acquired) {
+        let handle = (acquired.handle, None);
+        self.engine
+            .release_dropped(handle, acquired.deadline, key, acquired.token);
     }
 
     /// Takes a waiter out of the queue, and answers it with that error, if there is one. It may
@@ -41,16 +48,15 @@ impl<L: Layout> QueueHandler<'_, L> {
 
 impl<L: Layout> LockedKey<'_, L> {
     fn remove_waiter(&mut self, waiter: &Arc<Waiter>, error: Option<AcquireError>) -> bool {
-        let Some(queue) = self
-            .stripe
-            .get_light(self.key)
-            .filter(|queue| queue.has(waiter))
-        else {
+        let Some(queue) = self.stripe.get_light(self.key) else {
             return false;
         };
+        if !queue.has(waiter) {
+            return false;
+        }
         self.queues.0.remove(queue, waiter);
         if let Some(error) = error {
-            self.thread.wakes.extend(waiter.answer(Err(error)));
+            waiter.answer_into(Err(error), &mut self.thread.wakes);
         }
         self.changing(|locked| {
             failpoint!("cancel/left");
@@ -69,15 +75,12 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Answers a waiter with `SessionOver`, if it still waits.
     pub(in crate::engine) fn end_session_waiter(&mut self, waiter: &Arc<Waiter>) {
-        let base = self.base;
         if let Some(queue) = self.stripe.get(self.key)
             && self.queues.0.remove(queue, waiter)
         {
-            self.thread
-                .wakes
-                .extend(waiter.answer(Err(AcquireError::SessionOver)));
-            let nanos = base.time.now().nanos_since(waiter.since);
-            base.metrics.waited(self.thread, nanos);
+            waiter.answer_into(Err(AcquireError::SessionOver), &mut self.thread.wakes);
+            let nanos = self.base.time.now().nanos_since(waiter.since);
+            self.base.metrics.waited(self.thread, nanos);
             self.serve();
         }
     }

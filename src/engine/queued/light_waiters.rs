@@ -11,9 +11,7 @@ use std::task::Waker;
 use super::{LockedKey, QueueHandler};
 use crate::engine::grant::MAX_AT_LEAST;
 use crate::error::AcquireError;
-use crate::queue::{
-    Acquired, KeyQueue, LightRequest, Queues, Request, Stripe, Ticket, TicketState, Waiter,
-};
+use crate::queue::{Acquired, LightRequest, Queues, Request, Stripe, Ticket, TicketState, Waiter};
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
 use crate::table::{Layout, Marked};
@@ -109,11 +107,13 @@ impl<L: Layout> QueueHandler<'_, L> {
         } = &mut *stripe;
         let waiter = tickets.get(ticket.slot);
         if let TicketState::Granted(acquired) = waiter.state {
-            let is_held = |queue: &KeyQueue| queue.holders.lights().get(acquired.token).is_some();
+            let key = &waiter.request.plain.key;
             if waiter.request.set.is_some()
                 || time.is_before(now, acquired.deadline)
                     && time.vouches_for_all(now)
-                    && (queues.get(&waiter.request.plain.key)).is_some_and(|queue| is_held(queue))
+                    && queues
+                        .get(key)
+                        .is_some_and(|queue| queue.holders.lights().get(acquired.token).is_some())
             {
                 // It has nothing to drop.
                 mem::forget(tickets.free(ticket.slot));
@@ -150,10 +150,11 @@ impl<L: Layout> QueueHandler<'_, L> {
         }
     }
 
+    /// A waiter that is in no queue, and has that answer.
     fn answered(self, light: &LightRequest, answer: Result<Acquired, AcquireError>) -> Arc<Waiter> {
         let hash = self.engine.table.hash(light.plain.key);
-        let waiter = Waiter::new(
-            Request::in_mode(light.plain, light.mode),
+        let waiter = Waiter::for_request(
+            &Request::in_mode(light.plain, light.mode),
             hash,
             Timestamp::ZERO,
         );
@@ -198,8 +199,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             }),
             TicketState::Granted(acquired) if set.is_none() => {
                 failpoint!("cancel/returning");
-                let handle = (acquired.handle, None);
-                engine.release_dropped(handle, acquired.deadline, plain.key, acquired.token);
+                self.release_untaken(plain.key, &acquired);
             }
             TicketState::Inflated(waiter) => self.leave(&waiter),
             _ => {}
@@ -230,8 +230,10 @@ impl<L: Layout> LockedKey<'_, L> {
         if marked.is_none() {
             let first = queued.queue.first_mode(tickets);
             if !queued.is_closed_to(&request.plain, first.unwrap_or(request.mode)) {
-                let is_first = first.is_none() && request.set.is_none();
-                return is_first.then(|| queued.share_light(request, now))?;
+                if first.is_some() || request.set.is_some() {
+                    return None;
+                }
+                return queued.share_light(request, now);
             }
         }
         if waker.is_none() {
@@ -268,7 +270,10 @@ impl<L: Layout> LockedKey<'_, L> {
             let ask = request.plain.ask(self.hash, Tick::ZERO, request.mode);
             self.base.table.conflicting_lease(self.thread, &ask)?;
         }
-        Some(self.mark()).filter(|marked| matches!(marked, Marked::Yes | Marked::Ended))
+        match self.mark() {
+            marked @ (Marked::Yes | Marked::Ended) => Some(marked),
+            Marked::Free | Marked::Full => None,
+        }
     }
 
     /// Prepares the key's queue for code that knows neither light waiters nor the light leases of
@@ -287,10 +292,10 @@ impl<L: Layout> LockedKey<'_, L> {
             return;
         };
         while let Some(light) = tickets.first(&queued.queue.line) {
-            let session_of = |set| sessions.session_of_set(queued.base, set);
+            let set = light.request.set;
             let request = Request {
                 waits: light.request.waits,
-                session: light.request.set.map(session_of),
+                session: set.map(|set| sessions.session_of_set(queued.base, set)),
                 ..Request::in_mode(light.request.plain, light.request.mode)
             };
             let waiter = Waiter::new(request, queued.hash, light.since);

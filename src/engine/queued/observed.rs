@@ -26,10 +26,9 @@ impl<L: Layout> QueueHandler<'_, L> {
         if !thread.observed {
             return f(thread);
         }
-        let mut locked = self.lock(thread, key, hash);
+        let locked = self.lock(thread, key, hash);
         let result = f(locked.thread);
-        self.engine.events().emit_ends(locked.thread);
-        locked.serve();
+        locked.emit_and_unlock();
         result
     }
 
@@ -42,7 +41,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         given: Given<'_>,
     ) -> Option<Acquired> {
         let engine = self.engine;
-        let hash = self.engine.table.hash(plain.key);
+        let hash = engine.table.hash(plain.key);
         let now = engine.time.now();
         let deadline = engine.time.deadline(now, plain.ttl).ok()?;
         if plain.at_least > MAX_AT_LEAST {
@@ -127,16 +126,16 @@ impl<L: Layout> QueueHandler<'_, L> {
 impl<L: Layout> LockedKey<'_, L> {
     /// Calls `visit` for all leases of the key, with the clock reading at which they were seen.
     /// Serves no waiter.
-    pub(crate) fn scan(&mut self, visit: &mut impl FnMut(Scanned<'_>, Timestamp)) {
+    #[inline(never)]
+    pub(crate) fn scan(&mut self, visit: &mut dyn FnMut(Scanned<'_>, Timestamp)) {
         let base = self.base;
         let key = self.key;
-        let hash = self.hash;
         let queue = self.stripe.get(key).map(|queue| &*queue);
-        let (found, _, now) = base.all_in_table(self.thread, (key, hash), queue);
+        let (found, _, now) = base.all_in_table(self.thread, (key, self.hash), queue);
         base.events().emit_ends(self.thread);
         // Read after the others, so that it is the key's only lease if it is found.
         let in_session = if queue.is_none() && found.is_empty() {
-            self.sessions.as_queue(base, self.thread, key, hash)
+            self.sessions.as_queue(base, self.thread, key, self.hash)
         } else {
             None
         };
@@ -148,6 +147,13 @@ impl<L: Layout> LockedKey<'_, L> {
         }
     }
 
+    /// Ends a change [in the order of events](QueueHandler::in_event_order).
+    #[inline(never)]
+    fn emit_and_unlock(mut self) {
+        self.base.events().emit_ends(self.thread);
+        self.serve();
+    }
+
     /// Emits the ends of leases so far, and `Reclaimed` if the key is no longer in use. This runs
     /// before the key's lock is free: afterwards the events of another thread could come first.
     #[cfg_attr(not(debug_assertions), inline(always))]
@@ -157,7 +163,8 @@ impl<L: Layout> LockedKey<'_, L> {
                 self.base,
                 self.thread,
                 &mut self.stripe,
-                (self.key, self.hash),
+                self.key,
+                self.hash,
             );
         }
     }
@@ -168,7 +175,8 @@ fn finish_events<L: Layout>(
     base: &Base<L>,
     thread: &mut ThreadState,
     stripe: &mut Stripe,
-    (key, hash): (Key, u64),
+    key: Key,
+    hash: u64,
 ) {
     base.events().emit_ends(thread);
     let Some(last) = thread.last_end.take() else {

@@ -14,8 +14,8 @@ use crate::engine::grant::{Denied, MAX_AT_LEAST};
 use crate::engine::lease_times;
 use crate::engine::thread_state::ThreadState;
 use crate::error::AcquireError;
-use crate::queue::{Acquired, KeyQueue, Request, Shortage};
-use crate::table::{Contents, Ended, Layout, Name, RenewalFailure};
+use crate::queue::{Acquired, Request, Shortage};
+use crate::table::{Ended, Layout, Name, RenewalFailure};
 use crate::types::{Key, Loss, OwnerId, Tick, Token};
 
 impl<L: Layout> RequestHandler<'_, L> {
@@ -58,7 +58,7 @@ impl<L: Layout> RequestHandler<'_, L> {
             }
             Ok::<_, AcquireError>(acquired)
         })?;
-        self.engine.waits().break_cycles_of(plain.owner);
+        engine.waits().break_cycles_of(plain.owner);
         Ok(acquired)
     }
 
@@ -118,25 +118,32 @@ impl<L: Layout> QueueHandler<'_, L> {
         name: &Name,
         change: impl FnOnce(&mut LockedQueue<'_, L>) -> Result<R, RenewalFailure>,
     ) -> Result<R, RenewalFailure> {
-        let table = &self.engine.table;
-        let key = name.key;
-        let hash = name.hash;
+        self.move_to_queue(thread, name)?;
+        match self.with_holder(thread, name, change) {
+            Some(changed) => changed,
+            None => Err(RenewalFailure::Ended(self.engine.table.over(thread, name))),
+        }
+    }
+
+    /// Has the key's queue take the lease over, if the table holds it.
+    #[inline(never)]
+    fn move_to_queue(self, thread: &mut ThreadState, name: &Name) -> Result<(), RenewalFailure> {
         loop {
             // If it is over, that event comes before any other of the key.
-            match self.in_event_order(thread, (key, hash), |thread| table.validate(thread, name)) {
-                Err(Ended::Queued) => break,
+            let in_table = self.in_event_order(thread, (name.key, name.hash), |thread| {
+                self.engine.table.validate(thread, name)
+            });
+            match in_table {
+                Err(Ended::Queued) => return Ok(()),
                 Err(ended) => return Err(RenewalFailure::Ended(ended)),
-                Ok(_) => {
-                    let mut locked = self.lock(thread, key, hash);
-                    locked.serve();
-                    if !locked.take_over(|lease: &Contents| lease.token == name.token) {
-                        return Err(RenewalFailure::NoMemory);
-                    }
-                }
+                Ok(_) => {}
+            }
+            let mut locked = self.lock(thread, name.key, name.hash);
+            locked.serve();
+            if !locked.take_over(&|lease| lease.token == name.token) {
+                return Err(RenewalFailure::NoMemory);
             }
         }
-        let changed = self.with_holder(thread, name, change);
-        changed.unwrap_or_else(|| Err(RenewalFailure::Ended(table.over(thread, name))))
     }
 
     /// Ends the key's lock-delay or minimum hold, and hands the key to the waiters. Returns the
@@ -170,15 +177,14 @@ impl<L: Layout> LockedKey<'_, L> {
                 let ended = locked.end_all();
                 // The new lease takes the slot of one of them, even if the capacity queue has
                 // waiters.
-                locked.thread.vacated = locked.thread.vacated.max(i64::from(!ended.is_empty()));
+                let freed = i64::from(!ended.is_empty());
+                locked.thread.vacated = locked.thread.vacated.max(freed);
                 let now = locked.refresh_now();
                 if let Some(mut queued) = locked.queue() {
                     queued.end_lock_delay();
                     queued.admit(request, now, Arrival::Alone)
                 } else {
-                    locked
-                        .with_queue(&mut KeyQueue::default())
-                        .admit(request, now, Arrival::Plain)
+                    locked.admit_without_queue(request, now)
                 }
             });
             self.serve();
@@ -230,14 +236,11 @@ impl<L: Layout> LockedQueue<'_, L> {
     fn change_owner(&mut self, name: &Name, owner: OwnerId) -> Result<(), RenewalFailure> {
         let time = &self.base.time;
         self.need_timer().map_err(|_| RenewalFailure::NoMemory)?;
-        let holder = self
-            .queue
-            .holders
-            .get(name.token)
-            .filter(|holder| holder.owner != owner);
-        if let Some(deadline) = holder.map(|holder| lease_times::reported_deadline(time, holder))
-            && let Some(mut holder) = self.queue.holders.remove(name.token)
-        {
+        let deadline = match self.queue.holders.get(name.token) {
+            Some(holder) if holder.owner != owner => lease_times::reported_deadline(time, holder),
+            _ => return Ok(()),
+        };
+        if let Some(mut holder) = self.queue.holders.remove(name.token) {
             self.base.table.keep_name_of_lost(name.key);
             self.thread
                 .signal_loss(&holder.transfer(owner), Loss::Revoked);

@@ -66,11 +66,13 @@ impl<L: Layout> QueueHandler<'_, L> {
         is_live: impl Fn(Tick) -> bool,
     ) -> bool {
         let lanes = &self.engine.queues.0.lanes;
-        let is_released =
-            (handle.seat()).is_some_and(|seat| lanes.release(lease, Seat(seat), is_live));
+        let (key, token) = lease;
+        let is_released = handle
+            .seat()
+            .is_some_and(|seat| lanes.release(key, token, Seat(seat), is_live));
         if is_released {
             thread.counters.add_end();
-            self.engine.table.note_change(thread, lease.0);
+            self.engine.table.note_change(thread, key);
         }
         is_released
     }
@@ -79,28 +81,32 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// shared so simply.
     #[inline(never)]
     pub(super) fn open_lane(self, plain: &PlainRequest, mode: Mode) -> bool {
-        let engine = self.engine;
-        if engine.time.is_timeless() {
-            self.with_key_fast(plain.key, |locked, _| locked.queue_readers());
+        let time = &self.engine.time;
+        if !time.is_timeless() && self.engine.counts_leases() {
             return false;
         }
-        let open = |locked: &mut LockedKey<'_, L>, now| {
-            let deadline = engine.time.deadline(now, plain.ttl).ok()?;
+        let opened = self.with_key_fast(plain.key, |locked, now| {
+            if time.is_timeless() {
+                locked.queue_readers();
+                return None;
+            }
+            let deadline = time.deadline(now, plain.ttl).ok()?;
             locked.changing(|locked| locked.open_lane(mode, deadline))
-        };
-        !engine.counts_leases() && self.with_key_fast(plain.key, open).is_some()
+        });
+        opened.is_some()
     }
 }
 
 impl<L: Layout> LockedKey<'_, L> {
     /// Gives a key without a queue one that holds its leases.
-    fn queue_readers(&mut self) -> Option<()> {
-        if self.has_queue() || !matches!(self.mark(), Marked::Yes | Marked::Ended) {
-            return None;
+    fn queue_readers(&mut self) {
+        if !self.has_queue()
+            && matches!(self.mark(), Marked::Yes | Marked::Ended)
+            && let Some(mut queued) = self.light_queue()
+        {
+            queued.take_over_crowd();
+            self.tidy();
         }
-        self.light_queue()?.take_over_crowd();
-        self.tidy();
-        Some(())
     }
 
     fn open_lane(&mut self, mode: Mode, deadline: Tick) -> Option<()> {
@@ -127,10 +133,11 @@ impl<L: Layout> LockedKey<'_, L> {
                 return None;
             }
         }
-        let name = base.table.needs_name(key);
-        let name = name
-            .then(|| base.table.with_name(key, |name| name.into()))
-            .flatten();
+        let name = if base.table.needs_name(key) {
+            base.table.with_name(key, |name| name.into())
+        } else {
+            None
+        };
         let lanes = self.stripe.get_open(key)?.lanes.as_mut()?;
         lanes.open(key, self.thread.lane, name);
         Some(())
@@ -140,6 +147,7 @@ impl<L: Layout> LockedKey<'_, L> {
 impl<L: Layout> LockedQueue<'_, L> {
     /// Lets lanes grant that mode, if no waiter comes first and no lease is in the way.
     fn open_lanes(&mut self, mode: Mode, deadline: Tick, is_new: bool) -> Option<()> {
+        debug_assert!(self.queue.lanes.is_none(), "their leases would be lost");
         let base = self.base;
         let tick = self.thread.tick;
         // Readers and writers often alternate on a key, so a few readers do not justify lanes.
@@ -147,15 +155,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         if !is_worth_it || !self.queue.is_quiescent(tick) {
             return None;
         }
-        let in_table = base.table.all_live(self.thread, self.key, self.hash).0;
-        let fits = |strongest: &Mode| {
-            (mode == *strongest || mode == Mode::IntentionShared)
-                && self.queue.holders.admit(*strongest)
-                && (in_table.iter()).all(|found| strongest.is_compatible(found.contents.mode.get()))
-        };
-        let mode = [Mode::IntentionExclusive, Mode::Shared]
-            .into_iter()
-            .find(fits)?;
+        let mode = self.mode_of_lanes(mode)?;
         self.need_timer().ok()?;
         // The end of a lease in the table would serve the queue, and so close the lanes.
         self.take_over_crowd();
@@ -166,5 +166,20 @@ impl<L: Layout> LockedQueue<'_, L> {
         self.queue.lanes = Some(lanes);
         self.set_timer();
         Some(())
+    }
+
+    /// The strongest mode of lanes that grant the `wanted` one, if the key's leases allow that.
+    fn mode_of_lanes(&mut self, wanted: Mode) -> Option<Mode> {
+        let (in_table, _) = self.base.table.all_live(self.thread, self.key, self.hash);
+        for mode in [Mode::IntentionExclusive, Mode::Shared] {
+            let mut held = in_table.iter().map(|found| found.contents.mode.get());
+            if (wanted == mode || wanted == Mode::IntentionShared)
+                && self.queue.holders.admit(mode)
+                && held.all(|held| mode.is_compatible(held))
+            {
+                return Some(mode);
+            }
+        }
+        None
     }
 }

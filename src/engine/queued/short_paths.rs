@@ -53,23 +53,30 @@ impl<L: Layout> RequestHandler<'_, L> {
             Err(Conflict::Other) => return self.enter_slow(&request(), true),
             Err(conflict) => conflict,
         };
-        self.join_plain(plain, (mode, conflict), request)
+        self.join_plain(plain, mode, conflict, request)
     }
 
-    /// The rest of that, after [`grant_plain`](Self::grant_plain) has found that conflict.
+    /// Adds a plain request to the waiters, after [`QueueHandler::grant_plain`] has found that
+    /// conflict.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn join_plain(
+    fn join_plain(
         self,
         plain: &PlainRequest,
-        (mode, conflict): (Mode, Conflict),
+        mode: Mode,
+        conflict: Conflict,
         request: impl Fn() -> Request,
     ) -> Result<Entered, Denied> {
         let joined = self.queues().with_key_fast(plain.key, |locked, now| {
             locked.inflate();
-            let has_to_wait = locked.blocks(plain, mode, conflict);
-            let waiter = has_to_wait.then(|| Waiter::new(request(), locked.hash, now))?;
-            let joined = locked.join(&waiter, false);
-            joined.map(|waits| waits.then_some(waiter)).transpose()
+            if !locked.blocks(plain, mode, conflict) {
+                return None;
+            }
+            let waiter = Waiter::new(request(), locked.hash, now);
+            match locked.join(&waiter, false) {
+                Ok(true) => Some(Ok(waiter)),
+                Ok(false) => None,
+                Err(denied) => Some(Err(denied)),
+            }
         });
         match joined {
             Some(waiter) => self.engine.waits().begin(waiter?),
@@ -92,16 +99,18 @@ impl<L: Layout> QueueHandler<'_, L> {
         let hash = engine.table.hash(key);
         let stripe = engine.queues.0.lock(hash);
         let now = engine.time.now();
-        self.with_locked(state, stripe, (key, hash), now, f)
+        self.with_locked(state, stripe, key, hash, now, f)
     }
 
-    /// The rest of that, once the lock is held and the clock is read.
+    /// Runs `f` as an operation on a key whose stripe is locked, and then its deferred work. The
+    /// clock was read under that lock. `None` if the key's shard is not open.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn with_locked<R>(
         self,
         mut state: Box<ThreadState>,
         stripe: MutexGuard<'_, Stripe>,
-        (key, hash): (Key, u64),
+        key: Key,
+        hash: u64,
         now: Timestamp,
         f: impl FnOnce(&mut LockedKey<'_, L>, Timestamp) -> Option<R>,
     ) -> Option<R> {
@@ -163,7 +172,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         }
     }
 
-    /// The same for a lease that is not exclusive.
+    /// Grants a plain lease that is not exclusive, if that needs no wait. It may open a lane.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn share(
         self,
@@ -199,25 +208,29 @@ impl<L: Layout> QueueHandler<'_, L> {
         if handle.seat().is_some() {
             return self.release_seated(handle, lease, now);
         }
-        self.release_in_queue::<false>(lease)
+        let (key, token) = lease;
+        self.release_in_queue::<false>(key, token)
     }
 
     #[inline(never)]
     fn release_seated(self, handle: Handle, lease: (Key, Token), now: Timestamp) -> bool {
-        let is_live = |deadline| self.engine.time.is_before(now, deadline);
         if let Some(mut state) = self.engine.take_fast() {
-            let is_released = self.release_in_lane(&mut state, handle, lease, is_live);
+            let is_released = self.release_in_lane(&mut state, handle, lease, |deadline| {
+                self.engine.time.is_before(now, deadline)
+            });
             self.engine.finish_release(state);
             if is_released {
                 return true;
             }
         }
-        self.release_in_queue::<false>(lease)
+        let (key, token) = lease;
+        self.release_in_queue::<false>(key, token)
     }
 
-    /// The same for a lease that is in no lane.
+    /// Releases a light lease under the lock of its queue, and passes the key on. If this returns
+    /// false, nothing has happened.
     #[inline(never)]
-    pub(crate) fn release_in_queue<const TIMELESS: bool>(self, (key, token): (Key, Token)) -> bool {
+    pub(crate) fn release_in_queue<const TIMELESS: bool>(self, key: Key, token: Token) -> bool {
         let engine = self.engine;
         let Some(mut state) = thread_state::take_or_switch(engine.observers.fast_id()) else {
             return false;
@@ -234,10 +247,10 @@ impl<L: Layout> QueueHandler<'_, L> {
                 thread_state::put_back(state);
                 return true;
             }
-            next = self.hand_over_fast::<TIMELESS>(&mut state, (queue, tickets), hash, token, now);
+            next = self.hand_over_fast::<TIMELESS>(&mut state, queue, tickets, hash, token, now);
         }
         let Some(waker) = next else {
-            return self.release_locked(state, stripe, (key, hash), token, now);
+            return self.release_locked(state, stripe, key, hash, token, now);
         };
         drop(stripe);
         if TIMELESS || state.reports.is_empty() && engine.time.is_coarse() {
@@ -250,12 +263,14 @@ impl<L: Layout> QueueHandler<'_, L> {
         true
     }
 
+    /// Releases a light lease that [`hand_over_fast`](Self::hand_over_fast) could not pass on.
     #[inline(never)]
     fn release_locked(
         self,
         state: Box<ThreadState>,
         stripe: MutexGuard<'_, Stripe>,
-        key: (Key, u64),
+        key: Key,
+        hash: u64,
         token: Token,
         now: Timestamp,
     ) -> bool {
@@ -263,6 +278,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             state,
             stripe,
             key,
+            hash,
             now,
             #[inline(always)]
             |locked, now| locked.end_light(token, now).then_some(()),
@@ -272,12 +288,9 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// Releases the light lease of a set whose record is free.
     pub(in crate::engine) fn release_set_lease(self, (key, token): (Key, Token)) {
-        if !self.release_in_queue::<false>((key, token)) {
+        if !self.release_in_queue::<false>(key, token) {
             // Taking the lock ends the lease.
-            let engine = self.engine;
-            engine.with(engine.time.now(), |thread| {
-                self.lock(thread, key, engine.table.hash(key)).serve();
-            });
+            self.serve_key(key);
         }
     }
 
@@ -285,13 +298,13 @@ impl<L: Layout> QueueHandler<'_, L> {
     #[inline]
     pub(crate) fn light_deadline(self, handle: Handle, (key, token): (Key, Token)) -> Option<Tick> {
         let queues = &self.engine.queues.0;
-        let in_lane = handle
-            .seat()
-            .and_then(|seat| queues.lanes.deadline((key, token), Seat(seat)));
-        in_lane.or_else(|| {
-            let mut stripe = queues.lock(self.engine.table.hash(key));
-            Some(stripe.get_open(key)?.holders.lights().get(token)?.deadline)
-        })
+        if let Some(seat) = handle.seat()
+            && let Some(deadline) = queues.lanes.deadline(key, token, Seat(seat))
+        {
+            return Some(deadline);
+        }
+        let mut stripe = queues.lock(self.engine.table.hash(key));
+        Some(stripe.get_open(key)?.holders.lights().get(token)?.deadline)
     }
 }
 
@@ -309,9 +322,27 @@ impl<L: Layout> LockedKey<'_, L> {
     /// [`QueueHandler::release_light`] within another operation.
     pub(super) fn release_light(&mut self, token: Token) -> bool {
         let now = self.refresh_now();
-        !self.thread.observed && self.check_served().is_ok() && self.end_light(token, now)
+        if self.thread.observed || self.check_served().is_err() {
+            return false;
+        }
+        self.changing(|locked| {
+            let Some((mut queued, tickets)) = locked.queue_and_tickets() else {
+                return false;
+            };
+            if !queued.remove_light(token) {
+                return false;
+            }
+            if !queued.is_settled(tickets) && !locked.serve_fast(now) {
+                locked.thread.vacated += 1;
+                locked.serve_slow();
+            }
+            true
+        })
     }
 
+    /// Releases a light lease, and passes the key on. Unlike
+    /// [`release_light`](Self::release_light), it looks the queue up only once, and inlines the
+    /// hand-over.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn end_light(&mut self, token: Token, now: Timestamp) -> bool {
         let sessions = self.sessions;
@@ -321,26 +352,10 @@ impl<L: Layout> LockedKey<'_, L> {
                 let Some((mut queued, tickets)) = locked.queue_and_tickets() else {
                     return false;
                 };
-                let queue = &mut *queued.queue;
-                // A lease that the queue has held since before its lanes opened leaves them open.
-                if queue.lanes.is_some() && queue.holders.lights().get(token).is_none() {
-                    queue.close_lanes(queued.key);
-                }
-                if queue.holders.lights().due() <= queued.thread.tick
-                    || !queue.holders.remove_light(token)
-                {
+                if !queued.remove_light(token) {
                     return false;
                 }
-                queue.set = None;
-                queued.thread.counters.add_end();
-                queued.base.table.uncount(|| queued.key);
-                let is_settled = || {
-                    !queue.has_waiters()
-                        || !queue.has_upgraders()
-                            && !queue.holders.lights().is_empty()
-                            && queue.first_mode(tickets) == Some(Mode::Exclusive)
-                };
-                if queue.lanes.is_some() || !queue.holders.is_empty() && is_settled() {
+                if queued.is_settled(tickets) {
                     return true;
                 }
                 if queued.pass_on(tickets, sessions, now) == Err(NoGrant::NotSimple) {
@@ -356,19 +371,26 @@ impl<L: Layout> LockedKey<'_, L> {
     }
 
     /// [`serve`](Self::serve) for a queue that may have light waiters.
+    #[inline]
     pub(super) fn serve_any(&mut self) {
         let is_plain =
             !self.thread.observed && !self.base.table.exact && self.check_served().is_ok();
-        if is_plain && self.changing(Self::serve_fast) {
+        let is_served = is_plain
+            && self.changing(|locked| {
+                let now = locked.refresh_now();
+                locked.serve_fast(now)
+            });
+        if is_served {
             self.thread.vacated = 0;
         } else {
             self.serve_slow();
         }
     }
 
-    fn serve_fast(&mut self) -> bool {
+    /// Passes the key on, and drops its queue if that is empty. False if `serve` has to decide.
+    #[inline(never)]
+    fn serve_fast(&mut self, now: Timestamp) -> bool {
         let sessions = self.sessions;
-        let now = self.refresh_now();
         let Some((mut queued, tickets)) = self.queue_and_tickets() else {
             return false;
         };
@@ -390,6 +412,41 @@ impl<L: Layout> LockedKey<'_, L> {
 }
 
 impl<L: Layout> LockedQueue<'_, L> {
+    /// Takes a light lease out, and counts its end. False if it is not there, or may have expired.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn remove_light(&mut self, token: Token) -> bool {
+        let queue = &mut *self.queue;
+        // A lease that the queue has held since before its lanes opened leaves them open.
+        if queue.lanes.is_some() && queue.holders.lights().get(token).is_none() {
+            queue.close_lanes(self.key);
+        }
+        if queue.holders.lights().due() <= self.thread.tick || !queue.holders.remove_light(token) {
+            return false;
+        }
+        queue.set = None;
+        self.thread.counters.add_end();
+        self.base.table.uncount(|| self.key);
+        true
+    }
+
+    /// Whether the queue stays after a release, and no waiter can go on.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn is_settled(&self, tickets: &Tickets) -> bool {
+        let queue = &*self.queue;
+        if queue.lanes.is_some() {
+            return true;
+        }
+        if queue.holders.is_empty() {
+            return false;
+        }
+        if !queue.has_waiters() {
+            return true;
+        }
+        !queue.has_upgraders()
+            && !queue.holders.lights().is_empty()
+            && queue.first_mode(tickets) == Some(Mode::Exclusive)
+    }
+
     /// Whether a live lease blocks the mode of the `first` waiter, so that a new request has to
     /// wait even if the queue is served.
     #[cfg_attr(not(debug_assertions), inline(always))]
@@ -427,10 +484,14 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// Grants a new request beside the queue's leases, if that is simple. There is no waiter.
     #[inline(never)]
     pub(super) fn share_light(&mut self, request: &LightRequest, now: Timestamp) -> Option<Joined> {
+        debug_assert!(
+            self.queue.head().is_none() && self.queue.line.is_empty(),
+            "it would pass a waiter"
+        );
         if !self.queue.is_simple(self.thread.tick) || self.queue.holders.is_empty() {
             return None;
         }
-        let acquired = self.grant_light(&request.plain, request.mode, now);
+        let acquired = self.grant_light_outlined(&request.plain, request.mode, now);
         acquired.ok().map(Joined::Granted)
     }
 
@@ -476,6 +537,17 @@ impl<L: Layout> LockedQueue<'_, L> {
         Ok(acquired)
     }
 
+    /// One copy of [`grant_light`](Self::grant_light) for its rare callers.
+    #[inline(never)]
+    fn grant_light_outlined(
+        &mut self,
+        plain: &PlainRequest,
+        mode: Mode,
+        now: Timestamp,
+    ) -> Result<Acquired, NoGrant> {
+        self.grant_light(plain, mode, now)
+    }
+
     #[cold]
     #[inline(never)]
     fn issue_slow(&mut self, plain: &PlainRequest, mode: Mode) -> Result<Token, NoGrant> {
@@ -493,6 +565,10 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// Holds and counts the lease that the table has issued that token for.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn hold_light(&mut self, ask: &Ask, token: Token) -> Acquired {
+        debug_assert!(
+            !matches!(ask.mode, Mode::Permit { .. }),
+            "a permit is not light"
+        );
         let light = Light::of(
             &ask.contents(token),
             self.base.table.time_of_grant(self.thread),
@@ -526,7 +602,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             let request = &first.request;
             let acquired = match request.set {
                 None => self.grant_light(&request.plain, request.mode, now)?,
-                Some(set) => self.grant_to_set(&request.plain, (sessions, set), now)?,
+                Some(set) => self.grant_to_set(&request.plain, sessions, set, now)?,
             };
             let is_last = request.mode == Mode::Exclusive;
             if first.number.is_some() {
@@ -548,13 +624,13 @@ impl<L: Layout> LockedQueue<'_, L> {
     fn grant_to_set(
         &mut self,
         plain: &PlainRequest,
-        (sessions, set): (&Sessions, InSession),
+        sessions: &Sessions,
+        set: InSession,
         now: Timestamp,
     ) -> Result<Acquired, NoGrant> {
-        let key = self.key;
-        let tick = self.thread.tick;
-        let grant = || self.grant_light(plain, Mode::Exclusive, now);
-        let granted = sessions.grant_to_set(set, key, tick, grant);
+        let granted = sessions.grant_to_set(set, self.key, self.thread.tick, || {
+            self.grant_light(plain, Mode::Exclusive, now)
+        });
         let acquired = granted.unwrap_or(Err(NoGrant::NotSimple))?;
         self.queue.set = Some((set, acquired.token));
         Ok(acquired)
@@ -569,13 +645,11 @@ impl<L: Layout> LockedQueue<'_, L> {
         if is_abandoned || !head.request.fits_table() || matches!(mode, Mode::Permit { .. }) {
             return Err(NoGrant::NotSimple);
         }
-        let acquired = self.grant_light(&plain, mode, now)?;
+        let acquired = self.grant_light_outlined(&plain, mode, now)?;
         failpoint!("handover/granted");
         let head = self.queue.head().ok_or(NoGrant::NotSimple)?;
         let waited = now.nanos_since(head.since);
-        if let Some(waker) = head.answer(Ok(acquired)) {
-            self.thread.wakes.push(waker);
-        }
+        head.answer_into(Ok(acquired), &mut self.thread.wakes);
         failpoint!("handover/settled");
         self.queues.0.remove_head(self.queue);
         self.base.metrics.waited(self.thread, waited);

@@ -14,7 +14,7 @@ use crate::engine::after_op;
 use crate::engine::capacity::{Capacity, WantedKey};
 use crate::engine::thread_state::ThreadState;
 use crate::error::AcquireError;
-use crate::queue::{KeyQueue, Request, Shortage};
+use crate::queue::{Request, Shortage};
 use crate::table::Layout;
 use crate::types::Token;
 
@@ -59,7 +59,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     #[inline(never)]
     pub(in crate::engine) fn hand_on_slots(self, thread: &mut ThreadState) {
         let engine = self.engine;
-        let capacity = &self.engine.capacity;
+        let capacity = &engine.capacity;
         if !capacity.is_limited() {
             return;
         }
@@ -68,10 +68,11 @@ impl<L: Layout> QueueHandler<'_, L> {
         let mut served = None;
         while let Some((number, WantedKey { key, hash })) = capacity.next() {
             let mut locked = self.lock(thread, key, hash);
-            let stands_by = |queue: &mut KeyQueue| {
-                queue.slot_ticket.is_some() && queue.wants != Some(Shortage::Capacity)
-            };
-            if served == Some(number) && locked.stripe.get(key).is_some_and(stands_by) {
+            if served == Some(number)
+                && let Some(queue) = locked.stripe.get(key)
+                && queue.slot_ticket.is_some()
+                && queue.wants != Some(Shortage::Capacity)
+            {
                 // The first waiter can't use a slot, and so no other can. When the manager grants
                 // again, the keeper hands the slots on. This holds only at the second visit of the
                 // key. A slot that the waiter could not use is freed only after the first visit,
@@ -107,8 +108,11 @@ impl<L: Layout> QueueHandler<'_, L> {
                 for (&key, queue) in &stripe.queues {
                     if queue.wants.is_some_and(Shortage::is_for_keeper) {
                         // Upgrades come first.
-                        let head = queue.head().filter(|_| !queue.has_upgraders());
-                        turns.push((head.map_or(0, |head| head.number()), key));
+                        let turn = match queue.head() {
+                            Some(head) if !queue.has_upgraders() => head.number(),
+                            _ => 0,
+                        };
+                        turns.push((turn, key));
                     }
                 }
                 stripe.wants_authority = turns.len() > before;
@@ -116,10 +120,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         }
         turns.compact_sort();
         for (_, key) in turns {
-            let hash = engine.table.hash(key);
-            engine.with(engine.time.now(), |thread| {
-                self.lock(thread, key, hash).serve();
-            });
+            self.serve_key(key);
         }
         // Waiters that lack only a slot may still be in the capacity queue.
         engine.with(engine.time.now(), |thread| self.hand_on_slots(thread));
@@ -155,14 +156,12 @@ impl<L: Layout> LockedQueue<'_, L> {
             Some(Shortage::Memory) | None => false,
         };
         let capacity = &self.base.capacity;
-        let key = self.key;
-        let hash = self.hash;
-        if let Some(head) = self.queue.head().filter(|_| stands_by) {
-            capacity.stand_by(
-                head.number(),
-                WantedKey { key, hash },
-                &mut self.queue.slot_ticket,
-            );
+        if stands_by && let Some(head) = self.queue.head() {
+            let wanted = WantedKey {
+                key: self.key,
+                hash: self.hash,
+            };
+            capacity.stand_by(head.number(), wanted, &mut self.queue.slot_ticket);
         } else if let Some(number) = self.queue.slot_ticket.take() {
             capacity.leave(number);
         }

@@ -9,19 +9,15 @@ use crate::events::EventKind;
 use crate::queue::{Entry, Holder, KeyQueue, Light};
 use crate::sync::failpoint::failpoint;
 use crate::table::{Contents, FIRST_ENTRY, Layout, Marked, Refused, UNKNOWN_TIME};
-use crate::types::{Loss, Tick};
+use crate::types::{Loss, Tick, Token};
 
 impl<L: Layout> LockedKey<'_, L> {
     /// Moves the key's live leases that are `selected` from the table into its queue. Token, owner,
     /// mode and deadline stay the same, and no other caller can be granted the key in between.
     /// False if there is no memory for it.
-    pub(super) fn take_over(&mut self, selected: impl Fn(&Contents) -> bool) -> bool {
-        if self
-            .base
-            .table
-            .live_of(self.thread, (self.key, self.hash), &selected)
-            .is_err()
-        {
+    #[inline(never)]
+    pub(super) fn take_over(&mut self, selected: &dyn Fn(&Contents) -> bool) -> bool {
+        if !self.has_in_table(selected) {
             return true;
         }
         self.changing(|locked| {
@@ -38,6 +34,15 @@ impl<L: Layout> LockedKey<'_, L> {
         })
     }
 
+    /// Whether the table holds a live lease of the key that is `selected`.
+    #[inline(never)]
+    pub(super) fn has_in_table(&mut self, selected: &dyn Fn(&Contents) -> bool) -> bool {
+        let table = &self.base.table;
+        table
+            .live_of(self.thread, (self.key, self.hash), selected)
+            .is_ok()
+    }
+
     /// If the key has no queue, and the table holds a session's lease on it, makes a queue that
     /// holds this lease (`session/leases.rs`).
     #[inline]
@@ -51,6 +56,7 @@ impl<L: Layout> LockedKey<'_, L> {
     /// If the table holds the lease of a set that has no session, makes a queue that holds it as a
     /// light lease (`session/deferred/sets.rs`). The key has no queue.
     pub(super) fn take_over_set_lease(&mut self) -> bool {
+        debug_assert!(!self.has_queue(), "a set's lease is alone in its queue");
         let base = self.base;
         let key = self.key;
         let Some(lease) = base.table.session_lease(self.thread, key, self.hash) else {
@@ -76,6 +82,7 @@ impl<L: Layout> LockedKey<'_, L> {
         queue.is_none_or(|queue| queue.timer.is_some() || queue.next_due().is_none())
     }
 
+    #[inline(never)]
     fn take_over_session_lease_slow(&mut self) {
         let base = self.base;
         let key = self.key;
@@ -94,9 +101,12 @@ impl<L: Layout> LockedKey<'_, L> {
                 let name = (key, lease.token);
                 match backing {
                     Backing::Session(session, slot) => {
-                        if session.book.lock().queue_lease(slot, name, hash) {
-                            let unguard = |holder: &mut Holder| holder.unguard(FIRST_ENTRY);
-                            queued.queue.holders.change(lease.token, unguard);
+                        if session
+                            .book
+                            .lock()
+                            .queue_lease(slot, key, lease.token, hash)
+                        {
+                            queued.queue.holders.unguard(lease.token, FIRST_ENTRY);
                         }
                     }
                     // Without a cell for a timer, the record stays, and its timer serves the queue.
@@ -114,19 +124,19 @@ impl<L: Layout> LockedKey<'_, L> {
     }
 
     /// Makes the key's queue from a checkpoint or an export, with its mark and its timer. Its
-    /// lock-delay ends at `delayed_until`. If it `emits`, subscribers get a grant for each lease.
+    /// lock-delay ends at `lock_delay_end`. If it `emits`, subscribers get a grant for each lease.
     pub(in crate::engine) fn restore(
         &mut self,
         holders: Vec<Holder>,
         lock_delay_end: Option<Tick>,
         emits: bool,
     ) -> Result<(), Refused> {
-        let base = self.base;
         let key = self.key;
-        let hash = self.hash;
         // On a node, a queue may be left that waits to report the end of an earlier lease.
         if !self.has_queue() {
-            base.table.put_first_mark(self.thread, key, hash)?;
+            self.base
+                .table
+                .put_first_mark(self.thread, key, self.hash)?;
         }
         let mut queued = self.queue_or_new();
         if let Err(refused) = queued.need_timer() {
@@ -161,7 +171,10 @@ impl<L: Layout> LockedQueue<'_, L> {
             return self.end_holder(token, Loss::Released);
         };
         if let Some(light) = self.queue.holders.remove(token) {
-            session.book.lock().queue_lease(slot, name, self.hash);
+            session
+                .book
+                .lock()
+                .queue_lease(slot, self.key, token, self.hash);
             let entry = Entry::plain(Tick::ENDLESS);
             let holder = Sessions::holder_in(self.base, session, token, light.deadline, entry);
             self.queue.holders.insert(holder);
@@ -190,11 +203,11 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     /// See [`LockedKey::take_over`].
-    pub(super) fn take_over(&mut self, selected: impl Fn(&Contents) -> bool) -> bool {
+    #[inline(never)]
+    pub(super) fn take_over(&mut self, selected: &dyn Fn(&Contents) -> bool) -> bool {
         let base = self.base;
-        let key = self.key;
-        let hash = self.hash;
-        while let Ok(found) = base.table.live_of(self.thread, (key, hash), &selected) {
+        let hashed_key = (self.key, self.hash);
+        while let Ok(found) = base.table.live_of(self.thread, hashed_key, selected) {
             // The wheel has to visit the lease here too.
             if self.need_timer().is_err() {
                 return false;
@@ -216,21 +229,24 @@ impl<L: Layout> LockedQueue<'_, L> {
             // The lease goes into the queue first, because it must always be in one of the two. A
             // thread that looks for it in between finds the mark, and waits for the queue's lock.
             queue.holders.insert(holder);
-            let take_back = |queue: &mut KeyQueue| {
-                if let Some(holder) = queue.holders.remove(token) {
-                    queue.return_watches(token, holder.into_watches());
-                }
-            };
-            let untaken = guard(&mut *queue, take_back);
+            let untaken = guard(&mut *queue, |queue| undo_take_over(queue, token));
             failpoint!("queue/inflating");
             ScopeGuard::into_inner(untaken);
-            if base.table.take_out(self.thread, hash, &found) {
+            if base.table.take_out(self.thread, self.hash, &found) {
                 failpoint!("queue/inflated");
             } else {
                 // The lease has been renewed, or is over: try again.
-                take_back(queue);
+                undo_take_over(queue, token);
             }
         }
         true
+    }
+}
+
+/// Takes a lease out of the queue again, because the table has not given it up.
+#[cold]
+fn undo_take_over(queue: &mut KeyQueue, token: Token) {
+    if let Some(holder) = queue.holders.remove(token) {
+        queue.return_watches(token, holder.into_watches());
     }
 }

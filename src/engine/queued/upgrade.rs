@@ -13,7 +13,7 @@ use crate::engine::thread_state::ThreadState;
 use crate::engine::ticks::BadTtl;
 use crate::error::AcquireError;
 use crate::events::EventKind;
-use crate::queue::{Acquired, Entered, Holder, Request, Shortage, Waiter};
+use crate::queue::{Acquired, Entered, Request, Shortage, Waiter};
 use crate::sync::Arc;
 use crate::table::{Ask, Ended, Handle, Layout, Name, Refused, RenewalFailure};
 use crate::types::{FencingToken, Loss, Mode, OwnerId, Timestamp, Token};
@@ -60,7 +60,7 @@ impl<L: Layout> RequestHandler<'_, L> {
             .queues()
             .with_key(key, hash, |locked| locked.enter_upgrade(&mut request))?
         {
-            Entered::Waiting(waiter) => Ok(self.engine.waits().begin(waiter)?),
+            Entered::Waiting(waiter) => Ok(engine.waits().begin(waiter)?),
             granted @ Entered::Granted(_) => {
                 engine.waits().break_cycles_of(request.plain.owner);
                 Ok(granted)
@@ -77,14 +77,16 @@ impl<L: Layout> QueueHandler<'_, L> {
         name: &Name,
         mode: Mode,
     ) -> Result<Handle, RenewalFailure> {
-        let weaker = |old: Mode| if old.covers(mode) { mode } else { old };
-        let weakened = self.with_holder(thread, name, |queued| {
-            let tick = queued.thread.tick;
-            queued.change_holder(name.token, false, |holder| {
-                let good = holder.set_mode(name.entry, tick, weaker);
-                (good, Handle::queued(holder.mode.code(), name.entry))
-            })
-        });
+        let weakened =
+            self.with_holder(thread, name, |queued| {
+                let tick = queued.thread.tick;
+                queued.change_holder(name.token, false, |holder| {
+                    let good = holder.set_mode(name.entry, tick, |old| {
+                        if old.covers(mode) { mode } else { old }
+                    });
+                    (good, Handle::queued(holder.mode.code(), name.entry))
+                })
+            });
         match weakened.flatten() {
             Some((true, handle)) => Ok(handle),
             Some((false, _)) => Err(RenewalFailure::Ended(Ended::Expired)),
@@ -120,9 +122,11 @@ impl<L: Layout> QueueHandler<'_, L> {
 impl<L: Layout> LockedKey<'_, L> {
     /// Serves the queue, and has it take over the lease with that token.
     fn take_over_token(&mut self, token: Token) -> Result<(), AcquireError> {
-        self.base.shards().refusal(self.key).map_or(Ok(()), Err)?;
+        if let Some(refusal) = self.base.shards().refusal(self.key) {
+            return Err(refusal.into());
+        }
         self.serve();
-        if !self.take_over(|lease| lease.token == token) {
+        if !self.take_over(&|lease| lease.token == token) {
             return Err(Shortage::Memory.error(&self.base.capacity));
         }
         Ok(())
@@ -133,10 +137,9 @@ impl<L: Layout> LockedKey<'_, L> {
         if self.stripe.is_closed() {
             return Err(AcquireError::Closed);
         }
-        let base = self.base;
         let token = request.upgrade.unwrap_or(Token(1));
         self.take_over_token(token)?;
-        let now = base.time.now();
+        let now = self.base.time.now();
         // Checked first: a caller without a lease does not block another upgrade, so there is no
         // deadlock.
         let mut queued = self.queue().ok_or_else(|| lapsed(token))?;
@@ -153,22 +156,13 @@ impl<L: Layout> LockedKey<'_, L> {
         if let Some(other) = queued.deadlocked_upgrader(request) {
             return Err(queued.deadlock_of(&[request.plain.owner, other]));
         }
-        // A temporary shortage is waited for, like the other holders.
-        let passes = |answer: &Result<_, _>| match answer {
-            Ok(_) => false,
-            Err(error) => match Shortage::of(error, request) {
-                Some(Shortage::Authority) => base.authority.is_awaited_by(request),
-                want => want.is_some(),
-            },
-        };
-        if let Some(answer) = queued
-            .try_upgrade(request, now)
-            .filter(|answer| !passes(answer))
+        if let Some(answer) = queued.try_upgrade(request, now)
+            && !matches!(&answer, Err(error) if queued.upgrade_waits_out(error, request))
         {
             self.serve();
             return answer.map(Entered::Granted);
         }
-        let waiter = Waiter::new(request.clone(), queued.hash, now);
+        let waiter = Waiter::for_request(request, queued.hash, now);
         queued.queues.0.push_upgrader(queued.queue, &waiter)?;
         self.serve();
         Ok(Entered::Waiting(waiter))
@@ -179,16 +173,28 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// The owner of another upgrade, if each of the two would wait for the other one to leave.
     /// `None` also if the detector's search will find that cycle, and choose its victim.
     fn deadlocked_upgrader(&self, request: &Request) -> Option<OwnerId> {
-        // The search follows no wait for a permit.
-        let is_searched = |request: &Request| {
-            let held = request
-                .upgrade
-                .and_then(|token| self.queue.holders.get(token));
-            let wanted = held.map_or(request.mode, |holder| holder.mode.join(request.mode));
-            self.base.detector.chooses_for(request) && !matches!(wanted, Mode::Permit { .. })
-        };
         let other = &self.queue.deadlocked_upgrader(request)?.request;
-        (!(is_searched(request) && is_searched(other))).then_some(other.plain.owner)
+        if self.is_searched(request) && self.is_searched(other) {
+            return None;
+        }
+        Some(other.plain.owner)
+    }
+
+    /// Whether the detector's search follows the wait of that upgrade. It follows none for a
+    /// permit.
+    fn is_searched(&self, request: &Request) -> bool {
+        let held = self.queue.upgraded_by(request);
+        let wanted = held.map_or(request.mode, |holder| holder.mode.join(request.mode));
+        self.base.detector.chooses_for(request) && !matches!(wanted, Mode::Permit { .. })
+    }
+
+    /// Whether the error is a temporary shortage. A new upgrade waits for its end, as it does for
+    /// the other holders.
+    fn upgrade_waits_out(&self, error: &AcquireError, request: &Request) -> bool {
+        match Shortage::of(error, request) {
+            Some(Shortage::Authority) => self.base.authority.is_awaited_by(request),
+            shortage => shortage.is_some(),
+        }
     }
 
     /// Gives a lease of the queue a stronger mode, with a new token, if no other lease is in the
@@ -203,19 +209,19 @@ impl<L: Layout> LockedQueue<'_, L> {
         let token = request.upgrade?;
         let lapsed = Some(Err(lapsed(token)));
         let token = self.queue.holders.current(token);
-        // A lease that was transferred meanwhile keeps its token.
-        let is_own = |holder: &&Holder| {
-            holder.owner == plain.owner && !(holder.was_transferred && request.work.is_some())
-        };
-        let Some(old) = self.queue.holders.get(token).filter(is_own) else {
+        let Some(old) = self.queue.holders.get(token) else {
             return lapsed;
         };
+        // A lease that was transferred meanwhile keeps its token.
+        if old.owner != plain.owner || old.was_transferred && request.work.is_some() {
+            return lapsed;
+        }
         let tick = self.thread.tick;
         if !old.is_good(request.entry, tick) || !old.may_go_on(request.entry, tick) {
             return lapsed;
         }
         let mode = old.mode.join(request.mode);
-        if self.queue.delayed_until.is_some() || self.queue.holders.is_in_the_way(token, mode) {
+        if self.queue.delayed_until.is_some() || self.queue.holders.block_upgrade(old, mode) {
             return None;
         }
         let deadline = match base.terms().deadline(self.key, now, plain.ttl) {
@@ -234,14 +240,12 @@ impl<L: Layout> LockedQueue<'_, L> {
                 return Some(Err(base.denial(refused, base.capacity.max(), now).into()));
             }
         };
-        self.emit_ends();
+        base.events().emit_ends(self.thread);
         // The table's leases may have ended since the clock was read. It may be too late for this
         // one, too.
-        self.refresh_now();
+        self.thread.refresh_now(&base.time);
         let tick = self.thread.tick;
-        let is_in_force =
-            |old: &Holder| old.over(tick).is_none() && old.is_good(request.entry, tick);
-        if !self.queue.holders.get(token).is_some_and(is_in_force) {
+        if old.over(tick).is_some() || !old.is_good(request.entry, tick) {
             return lapsed;
         }
         let mut holder = self.queue.holders.remove(token)?;
@@ -251,9 +255,14 @@ impl<L: Layout> LockedQueue<'_, L> {
             book.add_lease(self.key, issued, self.hash);
         }
         let released = Change::of_holder(EventKind::Released, self.key, &holder);
-        let after = |tick, length| base.time.after(tick, length);
-        let (entry, others) =
-            holder.upgrade(request.entry, (issued, mode, deadline), tick, after)?;
+        let (entry, others) = holder.upgrade(
+            request.entry,
+            issued,
+            mode,
+            deadline,
+            tick,
+            |tick, length| base.time.after(tick, length),
+        )?;
         self.thread.signal_loss(&others, Loss::Released);
         // The upgraded lease is a new grant, and its time begins now.
         holder.granted = Some(now);
@@ -275,17 +284,18 @@ impl<L: Layout> LockedQueue<'_, L> {
             let Some(answer) = self.try_upgrade(&waiter.request, now) else {
                 // Other entries may keep the lease beyond this one's `max_hold`. Then nothing else
                 // is due at its end.
-                let lease = self.queue.upgraded_by(&waiter.request);
-                let cap =
-                    lease.and_then(|holder| holder.cap_of(waiter.request.entry, self.thread.tick));
-                if let Some(cap) = cap.filter(|&cap| cap < self.base.time.last_tick()) {
+                if let Some(holder) = self.queue.upgraded_by(&waiter.request)
+                    && let Some(cap) = holder.cap_of(waiter.request.entry, self.thread.tick)
+                    && cap < self.base.time.last_tick()
+                {
                     self.set_timer_by(cap);
                 }
                 continue;
             };
-            let error = answer.as_ref().err();
-            let want = error.and_then(|error| Shortage::of(error, &waiter.request));
-            if let Some(want) = want.filter(|&want| self.keeps_turn(want)) {
+            if let Err(error) = &answer
+                && let Some(want) = Shortage::of(error, &waiter.request)
+                && self.keeps_turn(want)
+            {
                 return UpgradeOutcome::Wants(want);
             }
             return UpgradeOutcome::Answered(waiter, answer);

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use super::{LockedQueue, QueueHandler};
 use crate::engine::deadlock::{Blocker, BlockerQuery};
 use crate::error::{AcquireError, Cycle};
-use crate::queue::{KeyQueue, Rank, Request, Shortage, Waiter};
+use crate::queue::{KeyQueue, Rank, RankQuery, Request, Shortage, Waiter};
 use crate::sync::Arc;
 use crate::table::{Contents, Layout};
 use crate::types::{Key, Mode, OwnerId, Prevention, Token};
@@ -13,23 +13,37 @@ use crate::types::{Key, Mode, OwnerId, Prevention, Token};
 /// A search inflates the light leases of a key only if there are more than this.
 const FEW_LIGHTS: usize = 16;
 
-type Ranks = (Bound<Rank>, Bound<Rank>);
-
-/// The ranks that a transaction of that rank may not wait for, and how many of these have to be
-/// known: one is enough to fail it.
-fn forbidden_for(rule: Prevention, rank: Rank) -> (Ranks, usize) {
+/// The ranks that a transaction of that rank may not wait for. Of older ones, one is enough to
+/// fail it.
+fn forbidden_for(rule: Prevention, rank: Rank) -> RankQuery {
     match rule {
-        Prevention::WaitDie => ((Bound::Unbounded, Bound::Excluded(rank)), 1),
-        Prevention::WoundWait => ((Bound::Excluded(rank), Bound::Unbounded), usize::MAX),
+        Prevention::WaitDie => RankQuery {
+            start: Bound::Unbounded,
+            end: Bound::Excluded(rank),
+            most: 1,
+        },
+        Prevention::WoundWait => RankQuery {
+            start: Bound::Excluded(rank),
+            end: Bound::Unbounded,
+            most: usize::MAX,
+        },
     }
 }
 
-/// The same for the ranks that may not wait for it.
-fn forbidden_behind(rule: Prevention, rank: Rank) -> (Ranks, usize) {
+/// The ranks that may not wait for a transaction of that rank.
+fn forbidden_behind(rule: Prevention, rank: Rank) -> RankQuery {
     match rule {
         Prevention::WaitDie => forbidden_for(Prevention::WoundWait, rank),
         Prevention::WoundWait => forbidden_for(Prevention::WaitDie, rank),
     }
+}
+
+/// The leases that block a request.
+struct Excluded {
+    /// The kinds of their modes, as bits.
+    kinds: u64,
+    /// The lease that the request upgrades, which does not block it; or [`Token::NONE`].
+    own: Token,
 }
 
 /// Whether the first waiter is served before the second.
@@ -40,22 +54,22 @@ fn is_ahead(one: &Waiter, other: &Waiter) -> bool {
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Runs `f` on the key's queue, if it has one. The caller has postponed wakers.
-    fn with_queue<R>(
-        self,
-        key: Key,
-        f: impl FnOnce(&mut LockedQueue<'_, L>) -> Option<R>,
-    ) -> Option<R> {
+    #[inline(never)]
+    fn with_queue(self, key: Key, f: &mut dyn FnMut(&mut LockedQueue<'_, L>)) {
         self.with_key(key, self.engine.table.hash(key), |locked| {
-            let mut queued = locked.light_queue()?;
+            let Some(mut queued) = locked.light_queue() else {
+                return;
+            };
             // A search reads all light leases, but finds the others by an index.
             if queued.queue.holders.lights().len() > FEW_LIGHTS {
                 queued.queue.holders.inflate();
             }
-            f(&mut queued)
-        })
+            f(&mut queued);
+        });
     }
 
-    /// The same for a caller that reads only the waiters that are not light.
+    /// Reads the key's queue, if it has one. Nothing is inflated, so `read` finds only the waiters
+    /// that are not light.
     fn read_queue<R>(self, key: Key, read: impl FnOnce(&KeyQueue) -> R) -> Option<R> {
         let mut stripe = self.engine.queues.0.lock(self.engine.table.hash(key));
         stripe.get_open(key).map(|queue| read(queue))
@@ -68,21 +82,28 @@ impl<L: Layout> QueueHandler<'_, L> {
         what: BlockerQuery,
         most: usize,
     ) -> Option<Vec<Blocker>> {
-        self.with_queue(waiter.key(), |queued| queued.blockers(waiter, what, most))
+        let mut found = None;
+        self.with_queue(waiter.key(), &mut |queued| {
+            found = queued.blockers(waiter, what, most);
+        });
+        found
     }
 
     /// Whether the key has another waiter than this one.
     pub(in crate::engine) fn is_awaited(self, key: Key, own: &Arc<Waiter>) -> bool {
-        let has_other = |queue: &KeyQueue| queue.waiters().any(|other| !Arc::ptr_eq(other, own));
-        self.read_queue(key, has_other) == Some(true)
+        let has_other = self.read_queue(key, |queue| {
+            queue.waiters().any(|other| !Arc::ptr_eq(other, own))
+        });
+        has_other == Some(true)
     }
 
     /// Whether the waiter is behind one that waits for a slot within the limit on leases.
     pub(in crate::engine) fn is_behind_full(self, waiter: &Waiter) -> bool {
-        let wants_slot = |queue: &KeyQueue| queue.wants == Some(Shortage::Capacity);
-        self.engine.capacity.is_limited()
-            && waiter.request.upgrade.is_none()
-            && self.read_queue(waiter.key(), wants_slot) == Some(true)
+        if !self.engine.capacity.is_limited() || waiter.request.upgrade.is_some() {
+            return false;
+        }
+        let wants = self.read_queue(waiter.key(), |queue| queue.wants);
+        wants.flatten() == Some(Shortage::Capacity)
     }
 
     /// The waiters behind this one that the rule forbids to wait for it.
@@ -92,49 +113,28 @@ impl<L: Layout> QueueHandler<'_, L> {
         rule: Prevention,
         rank: Rank,
     ) -> Vec<Arc<Waiter>> {
-        let (ranks, most) = forbidden_behind(rule, rank);
+        let query = forbidden_behind(rule, rank);
         let behind = self.read_queue(waiter.key(), |queue| {
-            let behind = queue.ranked(ranks).filter(|other| is_ahead(waiter, other));
-            behind.take(most).cloned().collect()
+            queue.ranked(query, &|other| is_ahead(waiter, other))
         });
         behind.unwrap_or_default()
     }
 
-    /// The same for the waiters that a lease excludes, or that are behind such a one.
+    /// The waiters that a lease blocks, directly or through a waiter ahead, although the rule
+    /// forbids them to wait for its holder's rank.
     pub(in crate::engine) fn blocked_by(
         self,
         (key, token): (Key, Token),
         rule: Prevention,
         rank: Rank,
     ) -> Vec<Arc<Waiter>> {
-        let (ranks, most) = forbidden_behind(rule, rank);
-        if self.read_queue(key, KeyQueue::has_waiters) != Some(true) {
-            return vec![];
+        let mut blocked = vec![];
+        if self.read_queue(key, KeyQueue::has_waiters) == Some(true) {
+            self.with_queue(key, &mut |queued| {
+                blocked = queued.blocked_by(token, forbidden_behind(rule, rank));
+            });
         }
-        let blocked = self.with_queue(key, |queued| {
-            queued.queue.ranked(ranks).next()?;
-            let in_table = queued
-                .plain_leases()
-                .into_iter()
-                .find(|lease| lease.token == token);
-            let in_queue = queued.queue.holders.get(token).map(|holder| holder.mode);
-            let kind = in_queue.or(in_table.map(|lease| lease.mode.get()))?.kind();
-            let is_blocked =
-                |waiter: &Arc<Waiter>| queued.excluded_by(&waiter.request, true).0 >> kind & 1 == 1;
-            let excludes = |waiter: &&Arc<Waiter>| {
-                is_blocked(waiter) || queued.queue.firsts_ahead_of(waiter).any(is_blocked)
-            };
-            Some(
-                queued
-                    .queue
-                    .ranked(ranks)
-                    .filter(excludes)
-                    .take(most)
-                    .cloned()
-                    .collect(),
-            )
-        });
-        blocked.unwrap_or_default()
+        blocked
     }
 
     /// The key's waiter with that number.
@@ -145,18 +145,14 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(in crate::engine) fn all_waiters(self, all: &mut Vec<Arc<Waiter>>) {
         let mut keys = vec![];
         for stripe in self.engine.queues.0.stripes() {
-            let stripe = stripe.lock();
-            let awaited = stripe
-                .queues
-                .iter()
-                .filter(|(_, queue)| queue.has_waiters());
-            keys.extend(awaited.map(|(&key, _)| key));
+            for (&key, queue) in &stripe.lock().queues {
+                if queue.has_waiters() {
+                    keys.push(key);
+                }
+            }
         }
         for key in keys {
-            self.with_queue(key, |queued| {
-                all.extend(queued.queue.waiters().cloned());
-                Some(())
-            });
+            self.with_queue(key, &mut |queued| queued.queue.copy_waiters(all));
         }
     }
 
@@ -179,24 +175,56 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     /// The key's live leases in the table, and its light ones.
+    #[inline(never)]
     fn plain_leases(&mut self) -> Vec<Contents> {
-        let (found, _) = self.base.table.all_of(self.thread, self.key, self.hash);
-        let leases = found.into_iter().map(|found| found.contents);
-        let lights = self.queue.holders.lights().iter();
-        let leases = leases.chain(lights.map(|light| light.contents(self.key)));
+        let (in_table, _) = self.base.table.all_of(self.thread, self.key, self.hash);
+        let mut leases = vec![];
+        for found in in_table {
+            leases.push(found.contents);
+        }
+        for light in self.queue.holders.lights().iter() {
+            leases.push(light.contents(self.key));
+        }
+        leases.retain(|lease| lease.deadline > self.thread.tick);
         leases
-            .filter(|lease| lease.deadline > self.thread.tick)
-            .collect()
     }
 
-    /// The kinds of the leases that block the request, as bits, and the token of the one that it
-    /// upgrades, or 0. Other permits count only `with_permits`.
-    fn excluded_by(&self, request: &Request, with_permits: bool) -> (u64, Token) {
+    /// The leases that block the request. Other permits count only `with_permits`.
+    fn excluded_by(&self, request: &Request, with_permits: bool) -> Excluded {
         let held = self.queue.upgraded_by(request);
         let mode = held.map_or(request.mode, |held| request.mode.join(held.mode));
         let has_rivals = with_permits && matches!(mode, Mode::Permit { .. });
         let kinds = mode.excluded_kinds() | u64::from(has_rivals) << mode.kind();
-        (kinds, held.map_or(Token::NONE, |held| held.token))
+        let own = held.map_or(Token::NONE, |held| held.token);
+        Excluded { kinds, own }
+    }
+
+    /// Whether a lease in the mode `held` blocks the waiter.
+    fn excludes(&self, held: Mode, waiter: &Waiter) -> bool {
+        self.excluded_by(&waiter.request, true).kinds >> held.kind() & 1 == 1
+    }
+
+    /// See [`QueueHandler::blocked_by`].
+    fn blocked_by(&mut self, token: Token, query: RankQuery) -> Vec<Arc<Waiter>> {
+        let any = RankQuery { most: 1, ..query };
+        if self.queue.ranked(any, &|_| true).is_empty() {
+            return vec![];
+        }
+        let plain = self.plain_leases();
+        let held = if let Some(holder) = self.queue.holders.get(token) {
+            holder.mode
+        } else if let Some(lease) = plain.iter().find(|lease| lease.token == token) {
+            lease.mode.get()
+        } else {
+            return vec![];
+        };
+        self.queue.ranked(query, &|waiter| {
+            if self.excludes(held, waiter) {
+                return true;
+            }
+            let ahead = self.queue.firsts_ahead_of(waiter);
+            ahead.iter().any(|first| self.excludes(held, first))
+        })
     }
 
     fn blockers(
@@ -212,10 +240,14 @@ impl<L: Layout> LockedQueue<'_, L> {
         let queue = &*self.queue;
         let key = self.key;
         let mut found = vec![];
+        // The kinds whose leases are in `found` already.
         let mut named = 0;
-        let follows = !matches!(what, BlockerQuery::Edges);
-        let ahead = queue.firsts_ahead_of(waiter).take_while(|_| follows);
-        for behind in [None].into_iter().chain(ahead.map(Some)) {
+        let ahead = match what {
+            BlockerQuery::Edges => vec![],
+            _ => queue.firsts_ahead_of(waiter),
+        };
+        // The waiter's own request comes first, and then those that it waits behind.
+        for behind in [None].into_iter().chain(ahead.into_iter().map(Some)) {
             let request = &behind.unwrap_or(waiter).request;
             let with_permits = match (&what, request.mode) {
                 (BlockerQuery::Cycles, _) => false,
@@ -225,39 +257,42 @@ impl<L: Layout> LockedQueue<'_, L> {
                 }
                 _ => true,
             };
-            let (kinds, own) = self.excluded_by(request, with_permits);
+            let Excluded { kinds, own } = self.excluded_by(request, with_permits);
             let kinds = kinds & !named;
             if kinds == 0 {
                 continue;
             }
-            let queued = queue
+            let mut leases = queue
                 .holders
-                .of_kinds(kinds)
-                .filter(|holder| holder.until() > self.thread.tick);
-            let others = in_table
-                .iter()
-                .filter(|lease| kinds >> lease.mode.kind() & 1 == 1);
-            let leases = queued.map(|holder| (holder.owner, holder.token));
-            let leases = leases.chain(others.map(|lease| (lease.owner, lease.token)));
-            let leases = leases.filter(|lease| lease.1 != own).take(most);
-            found.extend(leases.map(|(owner, token)| Blocker::Lease {
-                owner,
-                key,
-                token,
-                behind: behind.cloned(),
-            }));
-            named |= if own == Token::NONE { kinds } else { 0 };
+                .live_of_kinds(kinds, own, self.thread.tick, most);
+            for lease in &in_table {
+                if leases.len() < most && kinds >> lease.mode.kind() & 1 == 1 && lease.token != own
+                {
+                    leases.push((lease.token, lease.owner));
+                }
+            }
+            for (token, owner) in leases {
+                found.push(Blocker::Lease {
+                    owner,
+                    key,
+                    token,
+                    behind: behind.cloned(),
+                });
+            }
+            if own == Token::NONE {
+                named |= kinds;
+            }
         }
-        let waiters: Vec<_> = match (what, waiter.request.rank()) {
-            (BlockerQuery::Edges, _) => queue.right_before(waiter).collect(),
+        let waiters = match (what, waiter.request.rank()) {
+            (BlockerQuery::Edges, _) => queue.right_before(waiter),
             (BlockerQuery::Rivals(rule), Some(rank)) => {
-                let (ranks, most) = forbidden_for(rule, rank);
-                let ahead = queue.ranked(ranks).filter(|other| is_ahead(other, waiter));
-                ahead.take(most).collect()
+                queue.ranked(forbidden_for(rule, rank), &|other| is_ahead(other, waiter))
             }
             _ => vec![],
         };
-        found.extend(waiters.into_iter().cloned().map(Blocker::Waiter));
+        for waiter in waiters {
+            found.push(Blocker::Waiter(waiter));
+        }
         Some(found)
     }
 }

@@ -2,7 +2,7 @@
 //! lease is noticed.
 
 use super::{LockedKey, QueueHandler};
-use crate::queue::{Holder, KeyQueue, Signal};
+use crate::queue::Signal;
 use crate::sync::Arc;
 use crate::table::{Layout, Marked, Name, RenewalFailure};
 use crate::types::{Loss, Tick};
@@ -27,15 +27,17 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(crate) fn watch_transfer(self, name: &Name, signal: &Arc<Signal>) {
         self.engine.with(self.engine.time.now(), |thread| {
             let watched = self.change_in_queue(thread, name, |queued| {
-                let watch = |holder: &mut Holder| holder.watch_transfer(signal);
-                Ok(queued.queue.holders.change(name.token, watch))
+                let holders = &mut queued.queue.holders;
+                Ok(holders.change(name.token, |holder| holder.watch_transfer(signal)))
             });
             let loss = match watched {
                 Ok(Some(false)) => Loss::Revoked,
                 Err(RenewalFailure::NoMemory) => Loss::Unwatched,
                 _ => return,
             };
-            thread.wakes.extend(signal.set(loss));
+            if let Some(waker) = signal.set(loss) {
+                thread.wakes.push(waker);
+            }
         });
     }
 }
@@ -48,17 +50,14 @@ impl<L: Layout> LockedKey<'_, L> {
         }
         self.serve();
         let tick = self.thread.tick;
-        let watch = |queue: &mut KeyQueue| {
-            queue.holders.change(name.token, |holder| {
-                let good = holder.is_good(name.entry, tick);
-                if good {
-                    holder.watch(name.entry, signal);
-                }
-                good
-            })
-        };
-        if let Some(good) = self.stripe.get(self.key).and_then(watch) {
-            if !good {
+        if let Some(queue) = self.stripe.get(self.key)
+            && let Some(holder) = queue.holders.get(name.token)
+        {
+            if holder.is_good(name.entry, tick) {
+                queue
+                    .holders
+                    .change(name.token, |holder| holder.watch(name.entry, signal));
+            } else {
                 signal.set(Loss::Expired);
             }
             return;

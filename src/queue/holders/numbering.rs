@@ -51,34 +51,41 @@ pub(crate) struct Numbered {
 impl Numbering {
     /// Whether it is valid for a lease with that token and this many entries that last.
     pub(crate) fn fits(&self, token: Token, lasting: usize) -> bool {
-        let entries = || self.entries.iter();
+        let entries = &self.entries;
+        let tokens = Token(1)..=token;
+        let not_lapsed = entries.iter().filter(|entry| entry.lapsed.is_none());
         self.next < MAX_ENTRIES
-            && self
-                .entries
-                .is_sorted_by(|one, next| one.number < next.number)
-            && entries()
-                .all(|entry| entry.number < self.next && (Token(1)..=token).contains(&entry.token))
+            && entries.is_sorted_by(|one, next| one.number < next.number)
+            && entries
+                .iter()
+                .all(|entry| entry.number < self.next && tokens.contains(&entry.token))
             && lasting > 0
-            && entries().filter(|entry| entry.lapsed.is_none()).count() == lasting
+            && not_lapsed.count() == lasting
     }
 }
 
 impl Holder {
     /// `None` if the lease was entered only once.
     pub(crate) fn numbering(&self, tick: Tick) -> Option<Numbering> {
-        let describe = |(number, entry): (u64, &Entry)| {
-            let lapsed = (entry.deadline <= tick).then_some(entry.mode);
+        if self.next_number <= FIRST_ENTRY + 1 {
+            return None;
+        }
+        let mut entries = vec![];
+        for (number, entry) in self.entries.iter() {
+            let has_lapsed = entry.deadline <= tick;
             let may_return = entry.cap > tick && self.is_good(number, tick);
-            (lapsed.is_none() || may_return).then(|| Numbered {
-                number,
-                token: *self.former.get(&number).unwrap_or(&self.token),
-                is_guarded: !entry.unguarded,
-                lapsed,
-            })
-        };
-        (self.next_number > FIRST_ENTRY + 1).then(|| Numbering {
+            if !has_lapsed || may_return {
+                entries.push(Numbered {
+                    number,
+                    token: self.token_of(number),
+                    is_guarded: !entry.unguarded,
+                    lapsed: has_lapsed.then_some(entry.mode),
+                });
+            }
+        }
+        Some(Numbering {
             next: self.next_number,
-            entries: self.entries.iter().filter_map(describe).collect(),
+            entries,
         })
     }
 
@@ -110,8 +117,7 @@ impl Holder {
 
     /// Restores the numbering of a lease that has just been imported with the entries that last.
     pub(crate) fn renumber(&mut self, numbering: &Numbering, tick: Tick) {
-        let lasting: Vec<Entry> = self.entries().copied().collect();
-        let mut lasting = lasting.into_iter();
+        let mut lasting = self.entries.iter().map(|(_, entry)| *entry);
         let mut entries = None::<Entries>;
         for numbered in &numbering.entries {
             let lapsed = numbered.lapsed.map(|mode| Entry {
@@ -130,6 +136,7 @@ impl Holder {
                 self.former.insert(numbered.number, numbered.token);
             }
         }
+        drop(lasting);
         if let Some(entries) = entries {
             self.entries = entries;
             self.next_number = numbering.next;

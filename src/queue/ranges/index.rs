@@ -66,11 +66,12 @@ fn index_of<V>(node: &[Entry<V>], interval: &Interval, serial: u64) -> usize {
 
 /// Takes the later half off a node that is full.
 fn split<V>(node: &mut Node<V>) -> Option<Entry<V>> {
-    (node.len() >= FULL).then(|| {
-        let later = node.split_off(node.len() / 2);
-        node.shrink_to(FULL);
-        Entry::over(later)
-    })
+    if node.len() < FULL {
+        return None;
+    }
+    let later = node.split_off(node.len() / 2);
+    node.shrink_to(FULL);
+    Some(Entry::over(later))
 }
 
 /// Makes `child` the subtree at that index, or two if it is full.
@@ -125,19 +126,24 @@ fn remove<V>(node: &mut Node<V>, interval: &Interval, serial: u64) {
     }
 }
 
-fn find<V: Copy, R>(
-    node: &[Entry<V>],
-    wanted: &Interval,
-    visit: &mut impl FnMut(V) -> Option<R>,
-) -> Option<R> {
-    let not_before = node
-        .iter()
-        .filter(|entry| entry.interval.end > wanted.start);
-    let mut overlapping = not_before.take_while(|entry| entry.interval.start < wanted.end);
-    overlapping.find_map(|entry| match &entry.below {
-        Below::Value(value) => visit(*value),
-        Below::Node(child) => find(child, wanted, visit),
-    })
+/// Visits the values of the intervals that overlap the wanted one, until `is_found` accepts one.
+fn any<V: Copy>(node: &[Entry<V>], wanted: &Interval, is_found: &mut dyn FnMut(V) -> bool) -> bool {
+    for entry in node {
+        if entry.interval.end <= wanted.start {
+            continue;
+        }
+        if entry.interval.start >= wanted.end {
+            break;
+        }
+        let is_done = match &entry.below {
+            Below::Value(value) => is_found(*value),
+            Below::Node(child) => any(child, wanted, is_found),
+        };
+        if is_done {
+            return true;
+        }
+    }
+    false
 }
 
 /// Intervals with values. Equal intervals differ by a serial number.
@@ -198,7 +204,19 @@ impl<V: Copy> Index<V> {
         if interval.is_empty() {
             return None;
         }
-        let mut roots = (0..).zip(&self.0).filter(|root| kinds >> root.0 & 1 == 1);
-        roots.find_map(|(_, root)| find(root, interval, &mut visit))
+        let mut found = None;
+        for (kind, root) in self.0.iter().enumerate() {
+            if kinds >> kind & 1 == 0 || root.is_empty() {
+                continue;
+            }
+            let is_found = any(root, interval, &mut |value| {
+                found = visit(value);
+                found.is_some()
+            });
+            if is_found {
+                break;
+            }
+        }
+        found
     }
 }

@@ -52,6 +52,10 @@ struct Group {
 
 impl Group {
     fn first(&self) -> u64 {
+        debug_assert!(
+            !self.members.is_empty(),
+            "a group goes with its last member"
+        );
         self.members
             .first_key_value()
             .map_or(u64::MAX, |member| *member.0)
@@ -92,30 +96,70 @@ impl Waiters {
     /// Visits the groups that exclude that interval and mode, until `visit` returns something.
     fn find<'w, R>(
         &'w self,
-        (interval, mode): (&Interval, Mode),
+        interval: &Interval,
+        mode: Mode,
         mut visit: impl FnMut(u64, &'w Group) -> Option<R>,
     ) -> Option<R> {
         if self.is_empty() {
             return None;
         }
-        let visit = |id| visit(id, self.groups.get(&id)?);
-        self.index.find(mode.excluded_kinds(), interval, visit)
+        self.index.find(mode.excluded_kinds(), interval, |id| {
+            visit(id, self.groups.get(&id)?)
+        })
     }
 
-    fn excluding(&self, what: (&Interval, Mode)) -> Vec<(u64, &Group)> {
+    #[inline(never)]
+    fn excluding(&self, interval: &Interval, mode: Mode) -> Vec<(u64, &Group)> {
         let mut groups = vec![];
-        self.find(what, |id, group| {
+        self.find(interval, mode, |id, group| {
             groups.push((id, group));
             None::<()>
         });
         groups
     }
 
+    /// Whether a group excludes the request, or the request would join one.
+    #[inline(never)]
+    fn meet(&self, ask: &RangeAsk) -> bool {
+        let excluding = self.find(&ask.interval, ask.mode, |_, _| Some(()));
+        excluding.is_some() || self.open.contains_key(&(ask.interval.clone(), ask.mode))
+    }
+
+    /// Whether the request would wait behind one of these groups, directly or behind other waiters.
+    #[inline(never)]
+    fn lead_to<'w>(&'w self, ask: &RangeAsk, mut groups: Vec<(u64, &'w Group)>) -> bool {
+        let mut seen = HashSet::with_hasher(RandomState::default());
+        for &(id, _) in &groups {
+            seen.insert(id);
+        }
+        while let Some((_, group)) = groups.pop() {
+            if group.excludes(ask) || group.is_of(ask) {
+                return true;
+            }
+            for (id, other) in self.excluding(&group.interval, group.mode) {
+                let is_behind = !other.passes && other.last() > group.first();
+                if is_behind && seen.insert(id) {
+                    groups.push((id, other));
+                }
+            }
+        }
+        false
+    }
+
     /// Notes that a lock or a waiter has gone.
+    #[inline]
     pub(super) fn note_free(&mut self, interval: &Interval, mode: Mode) {
-        let groups = self.excluding((interval, mode)).into_iter();
-        let turns: Vec<_> = groups.map(|(id, group)| turn(id, group)).collect();
-        self.candidates.extend(turns);
+        if !self.is_empty() {
+            self.note_free_slow(interval, mode);
+        }
+    }
+
+    #[inline(never)]
+    fn note_free_slow(&mut self, interval: &Interval, mode: Mode) {
+        self.index.find(mode.excluded_kinds(), interval, |id| {
+            self.candidates.insert(turn(id, self.groups.get(&id)?));
+            None::<()>
+        });
     }
 }
 
@@ -130,7 +174,7 @@ impl RangeTable {
         if ask.passes {
             return None;
         }
-        self.waiters.find((&ask.interval, ask.mode), |_, group| {
+        self.waiters.find(&ask.interval, ask.mode, |_, group| {
             let (&first, (_, ask)) = group.members.first_key_value()?;
             (first < number).then_some((first, ask))
         })
@@ -144,9 +188,14 @@ impl RangeTable {
     /// The lock that a refusal names: one that excludes the request, or excludes a waiter that
     /// blocks it.
     pub(crate) fn obstacle<'t>(&'t self, ask: &'t RangeAsk) -> Option<(LockName, &'t RangeLock)> {
-        let earlier = |&(number, ask): &(u64, &'t RangeAsk)| self.earlier(ask, number);
-        let mut asks = std::iter::successors(Some((u64::MAX, ask)), earlier);
-        asks.find_map(|(_, ask)| self.find_conflict(ask, |name, lock| Some((name, lock))))
+        let mut ask = ask;
+        let mut number = u64::MAX;
+        loop {
+            if let Some(conflict) = self.find_conflict(ask, |name, lock| Some((name, lock))) {
+                return Some(conflict);
+            }
+            (number, ask) = self.earlier(ask, number)?;
+        }
     }
 
     /// Whether the request has to pass the waiters; see the head of this file. `own` has the names
@@ -156,27 +205,11 @@ impl RangeTable {
         ask: &RangeAsk,
         own: Option<impl ExactSizeIterator<Item = LockName>>,
     ) -> bool {
-        let waiters = &self.waiters;
-        if waiters.is_empty() {
+        if self.waiters.is_empty() || !self.waiters.meet(ask) {
             return false;
         }
-        let meets = waiters
-            .find((&ask.interval, ask.mode), |_, _| Some(()))
-            .is_some();
-        if !meets && !waiters.open.contains_key(&(ask.interval.clone(), ask.mode)) {
-            return false;
-        }
-        let mut next = self.waiting_for(ask.transaction, own);
-        let mut seen: HashSet<u64, RandomState> = next.iter().map(|found| found.0).collect();
-        while let Some((_, group)) = next.pop() {
-            if group.excludes(ask) || group.is_of(ask) {
-                return true;
-            }
-            let others = waiters.excluding((&group.interval, group.mode)).into_iter();
-            let is_behind = |other: &Group| !other.passes && other.last() > group.first();
-            next.extend(others.filter(|(id, other)| is_behind(other) && seen.insert(*id)));
-        }
-        false
+        self.waiters
+            .lead_to(ask, self.waiting_for(ask.transaction, own))
     }
 
     /// The groups that a lock of the transaction blocks. Starts from its locks or from the groups,
@@ -187,19 +220,26 @@ impl RangeTable {
         own: Option<impl ExactSizeIterator<Item = LockName>>,
     ) -> Vec<(u64, &Group)> {
         let groups = &self.waiters.groups;
-        if let Some(own) = own.filter(|own| own.len() <= groups.len()) {
-            let own = own.filter_map(|name| self.get(name));
-            let own = own.flat_map(|lock| {
-                lock.intervals()
-                    .iter()
-                    .map(|interval| (interval, lock.mode))
-            });
-            return own.flat_map(|held| self.waiters.excluding(held)).collect();
+        let mut blocked = vec![];
+        if let Some(own) = own
+            && own.len() <= groups.len()
+        {
+            for name in own {
+                let Some(lock) = self.get(name) else {
+                    continue;
+                };
+                for interval in lock.intervals() {
+                    blocked.append(&mut self.waiters.excluding(interval, lock.mode));
+                }
+            }
+        } else {
+            for (&id, group) in groups {
+                if self.has_lock_against(transaction, &group.interval, group.mode) {
+                    blocked.push((id, group));
+                }
+            }
         }
-        let is_blocked =
-            |group: &Group| self.has_lock_against(transaction, (&group.interval, group.mode));
-        let all = groups.iter().map(|(&id, group)| (id, group));
-        all.filter(|entry| is_blocked(entry.1)).collect()
+        blocked
     }
 
     /// The number of waiters for the same interval in the same mode.
@@ -217,23 +257,29 @@ impl RangeTable {
         own: Option<impl ExactSizeIterator<Item = LockName>>,
     ) -> bool {
         let Some(own) = own.filter(|own| own.len() <= FEW_LOCKS) else {
-            return self.has_lock_against(ask.transaction, (&ask.interval, ask.mode));
+            return self.has_lock_against(ask.transaction, &ask.interval, ask.mode);
         };
-        let meets = |interval: &Interval| interval.within(&ask.interval).is_some();
-        let excludes = |lock: &RangeLock| {
-            !lock.mode.is_compatible(ask.mode) && lock.intervals().iter().any(meets)
-        };
-        own.filter_map(|name| self.get(name)).any(excludes)
+        for name in own {
+            if let Some(lock) = self.get(name)
+                && !lock.mode.is_compatible(ask.mode)
+                && lock
+                    .intervals()
+                    .iter()
+                    .any(|held| held.within(&ask.interval).is_some())
+            {
+                return true;
+            }
+        }
+        false
     }
 
-    fn has_lock_against(&self, transaction: u64, (interval, mode): (&Interval, Mode)) -> bool {
-        let is_own = |name| {
+    #[inline(never)]
+    fn has_lock_against(&self, transaction: u64, interval: &Interval, mode: Mode) -> bool {
+        let own = self.held.find(mode.excluded_kinds(), interval, |name| {
             self.get(name)
                 .filter(|lock| lock.transaction == transaction)
-        };
-        self.held
-            .find(mode.excluded_kinds(), interval, is_own)
-            .is_some()
+        });
+        own.is_some()
     }
 
     /// Adds a waiter, which has its number, and returns its group. `own` has the names of its
@@ -245,6 +291,13 @@ impl RangeTable {
         own: Option<impl ExactSizeIterator<Item = LockName>>,
     ) -> u64 {
         let is_alone = ask.passes || self.meets_own(&ask, own);
+        self.add_to_group(waiter, ask, is_alone)
+    }
+
+    /// Adds a waiter to the open group for its request, or to one of its own if it `is_alone`.
+    #[inline(never)]
+    fn add_to_group(&mut self, waiter: Arc<Waiter>, ask: RangeAsk, is_alone: bool) -> u64 {
+        debug_assert!(is_alone || !ask.passes, "a waiter that passes is alone");
         let waiters = &mut self.waiters;
         waiters.serial += 1;
         let id = if is_alone {
@@ -272,7 +325,7 @@ impl RangeTable {
         if let Some((waiter, mut ask)) = self.waiter(number).cloned() {
             ask.passes = true;
             self.remove_waiter(number, false);
-            let id = self.add_waiter(waiter, ask, Some(std::iter::empty()));
+            let id = self.add_to_group(waiter, ask, true);
             self.waiters.candidates.insert((0, id));
         }
     }
@@ -346,7 +399,7 @@ impl RangeTable {
         interval: &Interval,
         mode: Mode,
     ) -> impl Iterator<Item = &(Arc<Waiter>, RangeAsk)> + use<'_> {
-        let groups = self.waiters.excluding((interval, mode)).into_iter();
+        let groups = self.waiters.excluding(interval, mode).into_iter();
         groups.flat_map(|(_, group)| group.members.values())
     }
 
@@ -358,11 +411,12 @@ impl RangeTable {
             return vec![];
         }
         let own = self.waiters.by_number.get(&number);
-        let groups = self.waiters.excluding((&ask.interval, ask.mode));
-        let nearest = groups.into_iter().filter_map(|(id, group)| {
-            let (_, (waiter, _)) = group.members.range(..number).next_back()?;
-            Some((waiter, Some(&id) == own))
-        });
-        nearest.collect()
+        let mut nearest = vec![];
+        for (id, group) in self.waiters.excluding(&ask.interval, ask.mode) {
+            if let Some((_, (waiter, _))) = group.members.range(..number).next_back() {
+                nearest.push((waiter, Some(&id) == own));
+            }
+        }
+        nearest
     }
 }
