@@ -476,9 +476,8 @@ impl KeyQueue {
                 return false;
             }
         }
-        let mut permits = 0;
-        for holder in self.holders.iter().filter(|holder| holder.owner == owner) {
-            permits += 1;
+        let own = self.holders.iter().filter(|holder| holder.owner == owner);
+        for (permits, holder) in (1..).zip(own) {
             let has_all_permits = request.mode == Mode::Permit { of: permits };
             if has_all_permits || !request.mode.is_compatible(holder.mode) {
                 return true;
@@ -573,16 +572,16 @@ impl KeyQueue {
     /// Takes out the signals of the guards of that lease.
     #[inline(never)]
     pub(crate) fn take_watches(&mut self, token: Token) -> Vec<Weak<Signal>> {
-        let mut taken = vec![];
+        let mut signals = vec![];
         // A new list, so that the memory of a long one is freed.
         for (lease, signal) in std::mem::take(&mut self.watches) {
             if lease == token {
-                taken.push(signal);
+                signals.push(signal);
             } else {
                 self.watches.push((lease, signal));
             }
         }
-        taken
+        signals
     }
 }
 
