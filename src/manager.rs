@@ -4,11 +4,12 @@
 //!
 //! - this file: [`LockManager`], with `try_acquire`, the calls by token, `revoke` and `advance`
 //! - `acquire.rs`, `upgrade.rs`: `acquire`; [`Acquire`], [`Upgrade`]
-//! - `acquire_all.rs`: `acquire_all`; [`AcquireAll`], [`MultiLease`]
+//! - `acquire_all.rs`, `multi_lease.rs`: `acquire_all`; [`AcquireAll`], [`MultiLease`]
 //! - `batch.rs`: `try_acquire_many`, `try_acquire_all`
 //! - `builder.rs`: [`Builder`]
 //! - `checkpoint.rs`: `checkpoint`, `Builder::restore`
-//! - `coordinated.rs`, `by_token.rs`: on a coordinating node, the way to the coordinator
+//! - `confined.rs`: the calls by token on a node or under a term
+//! - `coordinated.rs`: on a coordinating node, the way to the coordinator
 //! - `durable.rs`: the futures that wait for a journal
 //! - `engine_ref.rs`: the reference by which guards reach the engine
 //! - `events.rs`, `lost.rs`, `retry.rs`: [`Events`], [`Lost`], [`Retry`]
@@ -18,8 +19,12 @@
 //! - `remote.rs`: how guards wait for other nodes
 //! - `reservation.rs`: `standing`, `wait_for_authority`, `resign`, `tend_reservation`
 //! - `session.rs`: `session`; [`Session`]
-//! - `spaces.rs`: the calls by key and token, for the locks of a [`Space`]
+//! - `spaces.rs`: the calls by key and token, for the locks of a [`Space`](crate::Space)
 //! - `stats.rs`: `stats`, `trim`; [`Stats`]
+//!
+//! A manager is *confined* if it is a node's, or has a term: its table alone does not decide. Each
+//! guard has its code for that case in the `confined.rs` of its folder: for terms, for leases that
+//! have moved, for journals and for the coordinator. Skip those files to read the plain path.
 //!
 //! The algorithms are in `engine`. These files convert keys, owners and times, and pass on the
 //! answers.
@@ -28,8 +33,8 @@ mod acquire;
 mod acquire_all;
 mod batch;
 pub(crate) mod builder;
-mod by_token;
 mod checkpoint;
+mod confined;
 pub(crate) mod coordinated;
 pub(crate) mod durable;
 pub(crate) mod engine_ref;
@@ -59,7 +64,7 @@ pub use self::builder::Builder;
 pub use self::durable::{Durable, Flush};
 pub use self::events::Events;
 pub use self::lease::Lease;
-use self::lease::{bad_ttl, release_error, renew_error};
+use self::lease::release_error;
 pub use self::lost::Lost;
 pub use self::multi_lease::MultiLease;
 #[cfg(feature = "retry")]
@@ -69,11 +74,10 @@ pub use self::stats::Stats;
 pub use self::upgrade::Upgrade;
 use crate::engine::authority::{self, KeeperThread};
 use crate::engine::driver::Driver;
-use crate::engine::ticks::BadTtl;
 use crate::engine::{Engine, Located, Seen};
 use crate::error::{AcquireError, LiftError, ReleaseError, RenewError, RevokeError, ValidateError};
 use crate::queue::PlainRequest;
-use crate::routing::{NotServed, ShardState, SlotGate};
+use crate::routing::{ShardState, SlotGate};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::sync::process::Process;
@@ -187,7 +191,7 @@ impl Holder {
         }
     }
 
-    /// The same, with the deadline capped at the end of the authority lease.
+    /// Describes a lease that was seen, with its deadline capped at the end of the authority lease.
     pub(crate) fn within_term(engine: &Engine, seen: &Seen, now: Timestamp) -> Self {
         let mut seen = *seen;
         let lease = &mut seen.contents;
@@ -233,9 +237,14 @@ impl LockManager {
 
     /// Hands over the threads that end with the last handle.
     pub(crate) fn driven_by(&self, driver: Option<Driver>, keeper: Option<KeeperThread>) {
-        // Each cell is set once, so this can't fail.
-        let _ = driver.map(|driver| self.life.driver.set(driver));
-        let _ = keeper.map(|keeper| self.life.keeper.set(keeper));
+        if let Some(driver) = driver {
+            let is_first = self.life.driver.set(driver).is_ok();
+            debug_assert!(is_first, "a manager has one driver");
+        }
+        if let Some(keeper) = keeper {
+            let is_first = self.life.keeper.set(keeper).is_ok();
+            debug_assert!(is_first, "a manager has one keeper");
+        }
     }
 
     /// Acquires a lease of length `ttl` on `key` for `owner`, if the key is free.
@@ -347,7 +356,7 @@ impl LockManager {
         Ok(Lease::new(&self.engine, key, owner, &acquired))
     }
 
-    /// Acquires a lease by way of its queue, for a manager that keeps the names of keys.
+    /// Acquires a lease and stores the name of its key, for a manager that keeps names.
     #[inline(never)]
     pub(crate) fn acquire_named(
         &self,
@@ -382,8 +391,9 @@ impl LockManager {
                 given,
             )?));
         }
-        let observed = || engine.queues().grant_named(plain, Mode::Exclusive, given);
-        if let Some(acquired) = engine.observers.is_on().then(observed).flatten() {
+        if engine.observers.is_on()
+            && let Some(acquired) = engine.queues().grant_named(plain, Mode::Exclusive, given)
+        {
             return Ok(engine.locate(acquired));
         }
         let _pin = engine.shards().pin_given(plain.key, given);
@@ -457,101 +467,6 @@ impl LockManager {
         Ok(self.engine.time.start_of(deadline))
     }
 
-    /// Renews a lease on a node or under a term. Also for a TTL that is out of range.
-    #[inline(never)]
-    pub(crate) fn renew_confined(
-        &self,
-        (key, named): (Key, &impl ToKey),
-        token: FencingToken,
-        ttl: Duration,
-    ) -> Result<Timestamp, RenewError> {
-        let engine = &*self.engine;
-        let name = engine.name(key, token.to_token());
-        match engine.renew_on_node_fast(&name, named.key_bytes(), ttl) {
-            Some(until) => Ok(engine.time.start_of(until)),
-            None => self.renew_confined_slow(named, name, ttl),
-        }
-    }
-
-    #[cold]
-    #[inline(never)]
-    fn renew_confined_slow(
-        &self,
-        named: &impl ToKey,
-        name: Name,
-        ttl: Duration,
-    ) -> Result<Timestamp, RenewError> {
-        let engine = &*self.engine;
-        let shards = self.engine.shards();
-        let token = FencingToken::granted(name.token);
-        let now = engine.time.now();
-        let wanted = engine
-            .time
-            .renewal(now, ttl)
-            .map_err(|bad| bad_ttl(ttl, bad))?;
-        if let Some(renewed) = self.renew_elsewhere(&name, named.key_bytes(), ttl) {
-            return renewed;
-        }
-        let name = self.present_name(&name);
-        let lock = (name.key, name.token);
-        let space = self.in_space(name.key, token);
-        let term = engine.authority().term_end(name.key, name.token);
-        let deadline = engine.terms().deadline_within(term, now, ttl);
-        let deadline = deadline.map_err(|bad| {
-            if bad == BadTtl::NoAuthority
-                && shards.is_node()
-                && let Ok(deadline) = engine.time.deadline_of(now, ttl)
-            {
-                // The term may be renewed. Until then the renewals keep the lease, as those of a
-                // guard do.
-                let _ = self.renew_slow(&name, deadline, now);
-            }
-            self.failure(named, ttl, bad)
-        })?;
-        let deadline = match space {
-            Some(space) => space.renew(deadline)?,
-            // A frozen lease is prolonged, too, although the call fails. So heartbeats keep it
-            // alive until a thaw.
-            None => shards
-                .while_open(name.key, named, || {
-                    match engine.renew_by_key_fast(&name, &wanted) {
-                        Some(deadline) => {
-                            engine.note_renewal(name.key);
-                            Ok(deadline)
-                        }
-                        None => lease::renew_by_key(engine, &name, deadline, now)
-                            .map(|(deadline, _)| deadline),
-                    }
-                })
-                .map_err(|error| self.unless_deposed(named, &name, error))?,
-        };
-        let until = engine.authority().confirm(lock, deadline);
-        Ok(engine
-            .time
-            .start_of(until.ok_or(RenewError::AuthorityLost)?))
-    }
-
-    /// `NotServed` takes precedence, whatever the term of this node is.
-    fn failure(&self, named: &impl ToKey, ttl: Duration, bad: BadTtl) -> RenewError {
-        let shards = self.engine.shards();
-        let key = self.key(named);
-        let _pin = shards.pin(key, named);
-        let refusal = shards
-            .refusal(key)
-            .filter(|_| bad == BadTtl::NoAuthority && key.space_of_lock().is_none());
-        refusal.map_or(bad_ttl(ttl, bad), Into::into)
-    }
-
-    /// The error for a lease that was not found, unless a later leader has granted it.
-    #[cold]
-    fn unless_deposed<E: From<NotServed>>(&self, named: &impl ToKey, name: &Name, error: E) -> E {
-        let leader = self
-            .engine
-            .shards()
-            .check_leader(named, name.key, name.token);
-        leader.err().map_or(error, E::from)
-    }
-
     /// Releases a lease by its token.
     ///
     /// A lease that was entered more than once ([`reentrant`](crate::Acquire::reentrant)) has to be
@@ -575,7 +490,7 @@ impl LockManager {
         self.release_by_name(&name)
     }
 
-    #[inline]
+    #[inline(never)]
     fn release_by_name(&self, name: &Name) -> Result<(), ReleaseError> {
         let engine = &*self.engine;
         let token = FencingToken::granted(name.token);
@@ -589,48 +504,6 @@ impl LockManager {
         }
         let released = engine.leases().release_by_key(name, now);
         released.map_err(|ended| release_error(ended, token))
-    }
-
-    #[inline(never)]
-    fn release_confined(&self, name: &Name, named: &impl ToKey) -> Result<(), ReleaseError> {
-        if let Some(released) = self.release_elsewhere(name, named.key_bytes()) {
-            return released;
-        }
-        self.release_in_shard(name, named)
-    }
-
-    /// Like [`release`](Self::release), but only on this node. It never waits, so it suits a drop.
-    pub(crate) fn release_locally(
-        &self,
-        key: Key,
-        token: FencingToken,
-    ) -> Result<(), ReleaseError> {
-        let Some(coordinator) = self.engine.coordinator() else {
-            return self.release(key, token);
-        };
-        coordinator.end_only_guard(key, token);
-        self.release_in_shard(&self.engine.name(key, token.to_token()), &key)
-    }
-
-    #[inline]
-    fn release_in_shard(&self, name: &Name, named: &impl ToKey) -> Result<(), ReleaseError> {
-        let confirmed = self
-            .engine
-            .authority()
-            .confirm((name.key, name.token), Tick::ZERO);
-        if self.engine.spaces().of(name.key).is_some() {
-            self.release_by_name(name)?;
-        } else {
-            let release = || {
-                if self.engine.leases().release_counted(name) {
-                    return Ok(());
-                }
-                self.release_by_name(name)
-            };
-            self.in_shard(name.key, named, release)
-                .map_err(|error| self.unless_deposed(named, name, error))?;
-        }
-        confirmed.map(drop).ok_or(ReleaseError::AuthorityLost)
     }
 
     /// Returns the live lease of `key` that has this `token`.
@@ -700,18 +573,6 @@ impl LockManager {
         Ok(self.holder_of(&seen, now))
     }
 
-    /// Runs an operation on the leases of a key. On a node, it fails if the key's shard is not
-    /// open.
-    fn in_shard<T, E: From<NotServed>>(
-        &self,
-        key: Key,
-        named: &impl ToKey,
-        operation: impl FnOnce() -> Result<T, E>,
-    ) -> Result<T, E> {
-        let _pin = self.engine.shards().pin_or_refuse(key, named)?;
-        self.engine.shards().in_shard(key, operation)
-    }
-
     /// Revokes all live leases of `key`, and returns the first of them.
     ///
     /// The former holder learns of it at its next renewal or release. A fenced resource rejects its
@@ -738,9 +599,10 @@ impl LockManager {
             let revoked = self.engine.leases().revoke(raw, now);
             let Some(first) = revoked.first() else {
                 // After a lapse, another node may have granted the key.
-                let known = self.engine.terms().check_known(raw).err();
-                let lapse = known.filter(|refusal| refusal.state == ShardState::Open);
-                return Err(lapse.map_or(RevokeError::NotHeld, Into::into));
+                return Err(match self.engine.terms().check_known(raw) {
+                    Err(lapse) if lapse.state == ShardState::Open => lapse.into(),
+                    _ => RevokeError::NotHeld,
+                });
             };
             Ok(self.holder_of(first, now))
         })
@@ -797,6 +659,7 @@ impl LockManager {
     /// This includes expired leases that have not been reclaimed yet. The number is exact while no
     /// other thread uses the manager. Takes time in the number of threads.
     #[must_use]
+    #[inline(never)]
     pub fn len(&self) -> usize {
         usize::try_from(self.engine.threads.totals().leases).unwrap_or(0)
     }
@@ -872,26 +735,6 @@ impl LockManager {
         let now = self.engine.time.now();
         let live = self.engine.time.is_before(now, seen.contents.deadline);
         live.then(|| Holder::of(&self.engine, seen, now))
-    }
-
-    /// A live lease as it may be reported: capped at the end of its term. That end may have passed.
-    #[inline]
-    fn capped(&self, holder: Holder) -> Holder {
-        let engine = &*self.engine;
-        let time = &self.engine.time;
-        if !time.is_confined() {
-            return holder;
-        }
-        let term_end = engine
-            .authority()
-            .term_end(holder.key, holder.token.to_token());
-        let deadline = time.start_of(time.tick_of(holder.deadline).min(term_end));
-        let cut_off = holder.deadline.saturating_duration_since(deadline);
-        Holder {
-            deadline,
-            remaining: holder.remaining.saturating_sub(cut_off),
-            ..holder
-        }
     }
 
     /// Describes a lease for a list of all, if it is live and not wholly exported.

@@ -1,14 +1,50 @@
 //! Transactions: locks that are taken one by one, and released together.
 //!
-//! - this file: [`Transaction`], with its options, keep-alive, restart, prepare and commit
-//! - `keys.rs`, `all.rs`, `space.rs`: its locks on keys, and on positions and ranges
-//! - `savepoint.rs`, `handle.rs`, `resume.rs`: savepoints; other threads; restores
-//! - `moved.rs`, `checks.rs`: on a node, locks that have left
-//! - `handler.rs`: its life as other threads see it, and the operations on one lock. Transactions
-//!   by id (`node/holders.rs`) share these.
-//! - `request.rs`: the state machine of one request
-//! - `state.rs`: how a lock is added, checked and released
-//! - `list.rs`, `spare.rs`: the list of locks, and the reuse of its memory
+//! Each lock is an ordinary lease, or a lock in a space. The table, the queue or the space alone
+//! decides whether it is in force. A transaction only lists its locks, to renew and release them
+//! together, and to notice that one is lost.
+//!
+//! # The forms of that list
+//!
+//! Each form has another reader, and a transaction pays only for those that it needs.
+//!
+//! | form | type and file | read by |
+//! |---|---|---|
+//! | the list | `LockList`, `transaction/list.rs` | the guard |
+//! | published | `Published`, `queue/transaction.rs` | other threads |
+//! | a record | `Record`, `node/holders/record.rs` | calls by id |
+//! | an export | `SavedTransaction`, `node/exported.rs` | the next node of a shard |
+//! | an image | `Record`, `node/journal/image.rs` | the next leader of a shard |
+//!
+//! - **The list** is private, so a lock on a free key takes no mutex. It has the order of the
+//!   locks, for savepoints, and their handles, for a release without a lookup. Most transactions
+//!   have no other form. `RemoteLocks` (`checks.rs`) is an index of those that have left the node.
+//! - **The published locks** are a copy of the keys and tokens, behind a mutex. With it, the
+//!   deadlock detector finds the transaction of a lock, a timer renews the locks during a wait, and
+//!   an abort releases them. A guard publishes its locks before it waits. Once another thread may
+//!   renew or abort it at any time, it publishes each lock at its grant.
+//! - **A record** has the locks of a transaction by id in one shard. Such a transaction has no
+//!   guard to keep a list. Its locks are kept by shard, since shards split and move one by one.
+//! - **An export** has the locks in one shard as plain data. It has durations instead of deadlines,
+//!   since the next node has another clock. An import makes a record of it.
+//! - **An image** has the locks as far as the shard's journal has committed them. The forms in the
+//!   leader's memory may be ahead of that, so a takeover builds its records from the image.
+//!
+//! On a coordinating node the list stays empty. The guard passes each call to a holder of
+//! `node/coordinator.rs`, which the shards know as a transaction by id.
+//!
+//! # The files
+//!
+//! | file | job |
+//! |---|---|
+//! | this file | [`Transaction`], with its options, keep-alive, restart, prepare and commit |
+//! | `keys.rs`, `all.rs`, `space.rs` | the calls that lock a key, several keys, or a range |
+//! | `request.rs` | one request: its fast paths, and its state machine |
+//! | `state.rs` | how a lock is added, checked, published and released |
+//! | `list.rs`, `spare.rs` | the list, and the reuse of its memory |
+//! | `savepoint.rs`, `handle.rs`, `resume.rs` | savepoints; other threads' calls; restores |
+//! | `handler.rs` | abort, renewal, and operations on one lock; transactions by id share these |
+//! | `moved.rs`, `checks.rs`, `request/confined.rs` | on a node: moves, journals, the coordinator |
 
 mod all;
 mod checks;
@@ -29,21 +65,19 @@ use std::time::Duration;
 
 pub use self::all::LockAll;
 pub use self::handle::TransactionHandle;
+use self::handler::earlier;
 pub use self::keys::TransactionLock;
-use self::list::Lock;
 pub(crate) use self::request::{InSpace, enter_request};
 pub use self::savepoint::Savepoint;
 pub(crate) use self::space::Shape;
 pub use self::space::{ByteRange, Space, SpaceLock};
 use self::spare::Recycled;
 use crate::engine::Engine;
-use crate::engine::seam::{CommitFailure, Op};
 use crate::error::TransactionError;
 use crate::manager::engine_ref::EngineRef;
 use crate::manager::remote::{self, Wait, blocking};
-use crate::manager::{LockManager, coordinated, durable};
-use crate::queue::Phase;
-use crate::types::{FencingToken, Key, OwnerId, Timestamp, ToKey, Token};
+use crate::manager::{LockManager, coordinated};
+use crate::types::{FencingToken, Key, OwnerId, Timestamp, ToKey};
 
 /// A savepoint, and the lengths of the transaction's lists at it.
 #[derive(Clone, Copy, Debug)]
@@ -179,9 +213,7 @@ impl Transaction<'_> {
     /// An owned transaction does not keep the manager running. When the last
     /// [`LockManager`](crate::LockManager) handle is dropped, its calls fail with `Closed`.
     pub fn into_owned(mut self) -> Transaction<'static> {
-        let owner = self.state.owner;
-        let ttl = self.state.ttl;
-        let empty = spare::begin(self.engine.get(), owner, ttl);
+        let empty = spare::begin(self.engine.get(), self.state.owner, self.state.ttl);
         Transaction {
             engine: self.engine.to_owned_ref(),
             state: std::mem::replace(&mut self.state, empty),
@@ -262,10 +294,8 @@ impl Transaction<'_> {
             return holder.token(self.key_of(&key));
         }
 
-        let index = self.state.locks.index_of(self.key_of(&key))?;
-        Some(FencingToken::granted(
-            self.state.locks.with_holes()[index].token,
-        ))
+        let token = self.state.locks.token_of(self.key_of(&key))?;
+        Some(FencingToken::granted(token))
     }
 
     /// Returns the key and the fencing token of each lock, in the order in which they were taken.
@@ -273,15 +303,11 @@ impl Transaction<'_> {
     /// On a node that does not forward they are followed by the locks that a rollback could not
     /// release, because their shards had left.
     pub fn tokens(&self) -> impl Iterator<Item = (Key, FencingToken)> {
-        let moved = self
-            .state
-            .rare
-            .iter()
-            .flat_map(|rare| rare.moved.iter().copied());
-        let all = self.state.locks.from(0).map(Lock::name).chain(moved);
+        let moved = self.state.unreleased().iter().copied();
+        let all = self.state.locks.names().chain(moved);
         let coordinated = self.state.coordinated().map(|holder| holder.tokens());
         all.map(|(key, token)| (key, FencingToken::granted(token)))
-            .chain(coordinated.into_iter().flatten())
+            .chain(coordinated.unwrap_or_default())
     }
 
     /// Makes every lock last for the TTL from now at least, and returns the time at which the first
@@ -324,22 +350,14 @@ impl Transaction<'_> {
             return coordinated::answer(engine, wait, holder.keep_alive()).await;
         }
         state.check_running(engine)?;
-        let locks = state.locks.from(0).map(Lock::name);
-        let (first, remote) = engine
+        let renewed = engine
             .transactions()
-            .renew_all(locks, state.ttl, |_, _| true);
-        let elsewhere = if remote.is_empty() {
-            None
+            .renew_all(state.locks.names(), state.ttl, |_, _| true);
+        let first = if renewed.moved.is_empty() {
+            renewed.first_deadline
         } else {
-            let sent = remote::send(engine, &remote, Op::Renew(state.ttl), state.member());
-            Some(sent.outcome(engine, wait).await)
+            state.renew_moved(engine, renewed, wait).await
         };
-        let first = first.and_then(|first| {
-            let elsewhere = elsewhere
-                .map(|outcome| engine.forwarding().judge(&outcome))
-                .transpose()?;
-            Ok(first.into_iter().chain(elsewhere).min())
-        });
         let first = first.map_err(|lost| state.explain(engine, lost))?;
         Ok(first.map(|tick| engine.time.start_of(tick)))
     }
@@ -361,19 +379,21 @@ impl Transaction<'_> {
         if self.state.check_forfeits().is_err() {
             return Some(engine.time.start_of(current_tick));
         }
-        let locks = self.state.locks.from(0).map(Lock::name);
-        let (remote, here): (Vec<_>, Vec<_>) =
-            locks.partition(|&lock| transactions.is_exported(lock));
-        let of = |&(key, token): &(Key, Token)| {
+        let (remote, here): (Vec<_>, Vec<_>) = self
+            .state
+            .locks
+            .names()
+            .partition(|&lock| transactions.is_exported(lock));
+        let mut first = None;
+        if !remote.is_empty() {
+            let elsewhere = self.state.deadline_elsewhere(engine, &remote);
+            first = Some(elsewhere.unwrap_or(current_tick));
+        }
+        for (key, token) in here {
             let deadline = transactions.deadline(key, token).unwrap_or(current_tick);
-            deadline.min(engine.authority().term_end(key, token))
-        };
-        let ask = || {
-            let sent = remote::send(engine, &remote, Op::Check, self.state.member());
-            blocking(sent.outcome(engine, Wait::Block)).result()
-        };
-        let elsewhere = (!remote.is_empty()).then(|| ask().unwrap_or(current_tick));
-        let first = here.iter().map(of).chain(elsewhere).min();
+            let term_end = engine.authority().term_end(key, token);
+            first = Some(earlier(first, deadline.min(term_end)));
+        }
         first.map(|tick| engine.time.start_of(tick))
     }
 
@@ -454,56 +474,11 @@ impl Transaction<'_> {
         }
 
         let engine = self.engine.get();
-        let state = &mut self.state;
         if engine.shards().is_node() {
-            // So that the prepared state moves with the locks.
-            state.share(engine);
+            return self.state.prepare_on_node(engine, wait).await;
         }
-        state.check(engine)?;
-        if engine.shards().has_exported() {
-            // First a check that changes nothing: no call takes the prepared state back from
-            // another node.
-            remote::confirm(engine, state.unlocking(), wait).await?;
-            state.confirm_remote(engine, Op::Check, wait).await?;
-        }
-        if let Some(core) = &state.core {
-            let mut published = core.state.lock();
-            if let Phase::Aborted(by) = published.phase {
-                return Err(TransactionError::Aborted { by });
-            }
-            published.phase = Phase::Prepared;
-        }
-        // Also if an error follows. A transaction that some node would not wound must wait nowhere,
-        // or it could close a cycle.
-        state.set_prepared();
-        // First: a shard that closes later fails the wait, and one that has closed before is found
-        // below.
-        let commit = state
-            .core
-            .as_ref()
-            .filter(|_| engine.journaling().is_some())
-            .and_then(|core| {
-                let locks: Vec<_> = state.locks.from(0).map(Lock::name).collect();
-                engine.transactions().commit_of(core, &locks)
-            });
-        // An export reads the phase after it has marked its shard. So it has the new one, or this
-        // check finds the mark.
-        if engine.shards().has_exported() {
-            state.check(engine)?;
-            state.confirm_remote(engine, Op::Prepare, wait).await?;
-        }
-        let Some(commit) = commit else {
-            return Ok(());
-        };
-        match durable::outcome(engine, &commit, wait).await {
-            // The next leader knows whether the locks have survived.
-            Err(CommitFailure::NotServed(..)) if engine.forwarding().is_on() => {
-                Box::pin(self.prepare_with(wait)).await
-            }
-            outcome => outcome
-                .map(drop)
-                .map_err(|why| state.explain(engine, why.of_transaction())),
-        }
+        self.state.check(engine)?;
+        self.state.prepare()
     }
 
     /// Releases all locks, and returns whether each of them was in force until now.

@@ -23,6 +23,8 @@
 //! The last step can't repeat forever within one poll. For each repetition, a held key has to be
 //! granted, and the new lease has to end, which takes as long as a lease lasts.
 
+mod confined;
+
 use std::fmt;
 use std::future::{Future, poll_fn};
 use std::mem::ManuallyDrop;
@@ -119,7 +121,7 @@ impl LockManager {
         self.acquire_key((key.to_key(&self.engine.seed), key), owner.into(), ttl)
     }
 
-    /// The same for a caller that has made the key of the name.
+    /// Like [`acquire`](Self::acquire), for a caller that has made the key of the name.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn acquire_key(
         &self,
@@ -145,11 +147,11 @@ impl LockManager {
 /// Returns the options of a request whose key has a name.
 #[cold]
 #[inline(never)]
-fn named(engine: &Engine, key: Key, named: &impl ToKey) -> Option<Box<Extras>> {
+fn extras_for_name(engine: &Engine, key: Key, named: &impl ToKey) -> Option<Box<Extras>> {
     let shards = engine.shards();
     shards.with_name(key, named, |given| {
         let extras = match given {
-            Given::Bytes(name) => match Short::new(name) {
+            Given::Bytes(name) => match ShortName::new(name) {
                 Some(short) => Extras::Name(short),
                 None => Extras::pinned(key, shards.pin_given(key, given)),
             },
@@ -162,7 +164,7 @@ fn named(engine: &Engine, key: Key, named: &impl ToKey) -> Option<Box<Extras>> {
 /// The options that few acquisitions have.
 enum Extras {
     /// The name of the key, until a short grant has failed.
-    Name(Short),
+    Name(ShortName),
     Request(Request),
     /// The acquisition is under way on a coordinating node. Its state stays `New`.
     Coordinated(Pending<Acquired>),
@@ -193,12 +195,12 @@ impl Extras {
 }
 
 /// A name that takes no more memory than a [`Request`].
-struct Short {
+struct ShortName {
     length: u8,
     bytes: [u8; Self::LONGEST],
 }
 
-impl Short {
+impl ShortName {
     const LONGEST: usize = 160;
 
     fn new(name: &[u8]) -> Option<Self> {
@@ -315,7 +317,7 @@ impl<'m> Acquire<'m> {
         key: &impl ToKey,
     ) -> Self {
         let extras = if engine.shards().wants_names() {
-            named(engine, plain.key, key)
+            extras_for_name(engine, plain.key, key)
         } else {
             None
         };
@@ -340,6 +342,7 @@ impl<'m> Acquire<'m> {
 
     /// Goes on with a waiter that is in the queue already.
     pub(super) fn with_waiter(mut self, waiter: Arc<Waiter>) -> Self {
+        debug_assert!(matches!(*self.state, State::New), "it has not begun");
         *self.state = State::Waiting(waiter);
         self
     }
@@ -353,6 +356,7 @@ impl<'m> Acquire<'m> {
     /// Makes the lease one of that session, which has that lock-delay.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn in_session(mut self, session: &Arc<SessionCore>, lock_delay: Duration) -> Self {
+        debug_assert!(self.session.is_none(), "a lease has one session");
         *self.session = Some(Arc::clone(session));
         if !lock_delay.is_zero() {
             self.options().lock_delay = lock_delay;
@@ -453,11 +457,12 @@ impl<'m> Acquire<'m> {
                 }
             }
             (None, None) if may_wait && is_plain => {
-                let request = || Request {
-                    waits: self.waits,
-                    ..Request::in_mode(self.plain, mode)
-                };
-                return engine.requests().enter_plain(&self.plain, mode, request);
+                return engine
+                    .requests()
+                    .enter_plain(&self.plain, mode, || Request {
+                        waits: self.waits,
+                        ..Request::in_mode(self.plain, mode)
+                    });
             }
             _ => {}
         }
@@ -867,6 +872,7 @@ impl<'m> Acquire<'m> {
     /// Grants the lease or joins the queue. A light waiter has `waker` from the start.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn begin(&mut self, waker: &Waker) -> Poll<Answer> {
+        debug_assert!(matches!(*self.state, State::New), "it has not begun");
         if self.engine.is_closed() {
             *self.state = State::Done;
             return Poll::Ready(Err(AcquireError::Closed));
@@ -888,7 +894,10 @@ impl<'m> Acquire<'m> {
     /// Leaves a state that has nothing to drop.
     #[inline]
     fn step(&mut self, next: State) {
-        debug_assert!(!matches!(*self.state, State::Waiting(_)));
+        debug_assert!(
+            !matches!(*self.state, State::Waiting(_)),
+            "the waiter would leak"
+        );
         self.state = ManuallyDrop::new(next);
     }
 
@@ -997,7 +1006,7 @@ impl<'m> Acquire<'m> {
             .map_ok(|acquired| engine.locate(acquired))
     }
 
-    /// The same for an owned acquisition.
+    /// Polls an owned acquisition, whose guard can't borrow its cell.
     #[inline]
     fn poll_owned(&mut self, context: &Context<'_>) -> Poll<Answer> {
         if !self.engine.is_closed()
@@ -1096,66 +1105,38 @@ impl<'m> Acquire<'m> {
     }
 }
 
-/// On a coordinating node.
-impl Acquire<'_> {
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn is_coordinated(&self) -> bool {
-        self.engine.get().coordinator().is_some() && !self.is_for_this_node()
-    }
-
-    /// A session by id has a coordinator of its own.
-    #[cold]
-    fn is_for_this_node(&self) -> bool {
-        self.is_local
-            || self
-                .session
-                .as_ref()
-                .is_some_and(|session| session.book.lock().is_by_id)
-    }
-
-    /// The same request for the coordinator. Fails if it was made before.
-    fn coordinate(&self, may_wait: bool) -> Result<Pending<Acquired>, AcquireError> {
-        let given = match (&*self.state, self.extras.as_deref()) {
-            (State::New, Some(Extras::Name(name))) => name.given(),
-            (State::New, Some(Extras::Request(_)) | None) => Given::Pinned,
-            _ => return Err(AcquireError::TimedOut),
-        };
-        let engine = self.engine.get();
-        let options = self.options.unwrap_or_default();
-        let mut request = coordinated::lease_request(&self.plain, self.mode);
-        request.conditions.lock_delay = options.lock_delay;
-        request.conditions.min_hold = options.min_hold;
-        request.max_hold = options.max_hold;
-        request.is_persistent = matches!(self.waits, WaitPolicy::Always);
-        request.session.clone_from(&self.session);
-        request.is_reentrant = self.reentrant;
-        request.may_wait = may_wait;
-        let coordinator = engine.coordinator().ok_or(AcquireError::Closed)?;
-        Ok(coordinated::acquire(
-            engine,
-            coordinator,
-            (self.plain.key, given),
-            request,
-        ))
-    }
-
-    #[cold]
+/// Entry points without the fast path, which takes some 4 kB of code at each call. They lose
+/// nothing for an acquisition of a [`Request`] or in a session: the fast path grants neither.
+impl<'m> Acquire<'m> {
+    /// Like [`try_now`](Self::try_now).
     #[inline(never)]
-    fn try_coordinated(&self) -> Answer {
-        self.coordinate(false)?.block(self.engine.get())
+    pub(crate) fn try_out_of_line(self) -> Result<Lease<'m>, AcquireError> {
+        let PlainRequest { key, owner, .. } = self.plain;
+        let engine = self.engine.clone();
+        Ok(Lease::with_engine(engine, key, owner, &self.try_slow()?))
     }
 
-    #[cold]
+    /// Like [`wait_timeout`](Self::wait_timeout), or like [`wait`](Self::wait) without a `timeout`.
     #[inline(never)]
-    fn poll_coordinated(&mut self, context: &Context<'_>) -> Poll<Answer> {
-        loop {
-            if let Some(Extras::Coordinated(pending)) = self.extras.as_deref_mut() {
-                let answer = ready!(pending.poll(context));
-                *self.state = State::Done;
-                return Poll::Ready(answer);
-            }
-            *self.extras = Some(Box::new(Extras::Coordinated(self.coordinate(true)?)));
-        }
+    pub(crate) fn wait_out_of_line(
+        self,
+        timeout: Option<Duration>,
+    ) -> Result<Lease<'m>, AcquireError> {
+        let PlainRequest { key, owner, .. } = self.plain;
+        let engine = self.engine.clone();
+        let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+        let acquired = self.block(deadline)?;
+        Ok(Lease::with_engine(engine, key, owner, &acquired))
+    }
+
+    /// Like [`poll`](Future::poll).
+    #[inline(never)]
+    pub(crate) fn poll_out_of_line(
+        &mut self,
+        context: &Context<'_>,
+    ) -> Poll<Result<Lease<'m>, AcquireError>> {
+        self.poll_any(context)
+            .map_ok(|acquired| self.lease(&acquired))
     }
 }
 

@@ -31,6 +31,8 @@
 //! session (`queue/session_state.rs`). If the poll comes first, the operation finds a later
 //! deadline. If the operation comes first, the poll finds the session over.
 
+mod confined;
+
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
@@ -39,7 +41,7 @@ use std::time::{Duration, Instant};
 
 use super::coordinated::{self, Pending};
 use super::engine_ref::EngineRef;
-use super::multi_lease::{Backing, CoordinatedSet, DeferredSet, SPARE};
+use super::multi_lease::{Backing, DeferredSet, SPARE};
 use super::{Acquire, LockManager, MultiLease, Session};
 use crate::engine::Turn;
 use crate::engine::block_on::block_on;
@@ -107,8 +109,9 @@ impl LockManager {
         if self.engine.shards().wants_names() {
             for asked in given {
                 let key = asked.to_key(seed);
-                let name = self.engine.shards().name_of(key, &asked);
-                names.extend(name.map(|name| (key, name)));
+                if let Some(name) = self.engine.shards().name_of(key, &asked) {
+                    names.push((key, name));
+                }
                 keys.push((key, FencingToken::MIN));
             }
             names.sort_unstable_by_key(|name| name.0);
@@ -156,10 +159,17 @@ enum State<'m> {
     Untried,
     Gathering(Gathering<'m>),
     /// The keys have to be acquired one by one, in a session.
-    New,
-    Under(Box<Underway<'m>>),
-    Coordinated(Pending<(Arc<dyn CoordinatedHolder>, Vec<FencingToken>)>),
+    NeedsSession,
+    Underway(Box<Underway<'m>>),
+    Coordinated(Pending<CoordinatedGrant>),
     Done,
+}
+
+/// The coordinator's answer when it has all keys.
+struct CoordinatedGrant {
+    holder: Arc<dyn CoordinatedHolder>,
+    /// In the order of the keys.
+    tokens: Vec<FencingToken>,
 }
 
 /// A record has some keys, and the acquisition waits for the next as a light waiter.
@@ -178,7 +188,9 @@ impl Drop for Gathering<'_> {
     }
 }
 
-/// The same in a session. The fields are dropped in this order.
+/// A session has some keys, and the acquisition waits for the next.
+///
+/// The fields are dropped in this order.
 struct Underway<'m> {
     next: Acquire<'m>,
     held: Vec<(Key, FencingToken)>,
@@ -211,8 +223,7 @@ impl<'m> AcquireAll<'m> {
             && timeout.is_zero()
             && matches!(self.state, State::Untried)
         {
-            let granted = self.coordinate(false).block(self.engine.get());
-            return Ok(self.guard(granted.map_err(coordinated::as_timeout)?));
+            return self.try_coordinated().map_err(coordinated::as_timeout);
         }
         self.block(Some(timeout))
     }
@@ -241,7 +252,7 @@ impl<'m> AcquireAll<'m> {
     #[must_use]
     pub fn holder(&self) -> Option<Holder> {
         match &self.state {
-            State::Under(underway) => underway.next.holder(),
+            State::Underway(underway) => underway.next.holder(),
             State::Gathering(Gathering { held, ticket, .. }) => {
                 let engine = self.engine.get();
                 if self.engine.is_closed() || engine.queues().is_answered((*ticket)?) {
@@ -297,7 +308,7 @@ impl<'m> AcquireAll<'m> {
                 held,
                 ticket: None,
             }),
-            None => State::New,
+            None => State::NeedsSession,
         };
         std::mem::forget(std::mem::replace(&mut self.state, state));
         None
@@ -338,7 +349,7 @@ impl<'m> AcquireAll<'m> {
                 match engine.queues().poll_ticket(ticket, context.waker()) {
                     Turn::Pending if engine.sessions().keep_set(set) => return Poll::Pending,
                     Turn::Pending => {
-                        self.state = State::New;
+                        self.state = State::NeedsSession;
                         return Poll::Ready(None);
                     }
                     Turn::Granted(acquired) => *token = FencingToken::granted(acquired.token),
@@ -390,7 +401,7 @@ impl<'m> AcquireAll<'m> {
         if let Some(waiter) = waiter {
             next = next.with_waiter(waiter);
         }
-        self.state = State::Under(Box::new(Underway {
+        self.state = State::Underway(Box::new(Underway {
             next,
             held: self.keys[..held].to_vec(),
             session,
@@ -410,6 +421,61 @@ impl<'m> AcquireAll<'m> {
             owner: self.owner,
             ttl: self.ttl,
             state: State::Untried,
+        }
+    }
+
+    /// Acquires the keys one by one in a session, or by the coordinator.
+    fn poll_slow(&mut self, context: &Context<'_>) -> Poll<Result<MultiLease<'m>, AcquireError>> {
+        if self.engine.get().coordinator().is_some() {
+            return self.poll_coordinated(context);
+        }
+        'anew: loop {
+            let (mut underway, begins) = match std::mem::replace(&mut self.state, State::Done) {
+                State::Coordinated(_) | State::Done => return Poll::Pending,
+                State::Underway(underway) => (underway, false),
+                State::Untried | State::Gathering(_) | State::NeedsSession => match self.begin() {
+                    Ok(underway) => (Box::new(underway), true),
+                    Err(error) => return self.finish(Err(error)),
+                },
+            };
+            let engine = self.engine.get();
+            if !begins && !engine.sessions().keep_gathering(underway.session.core()) {
+                self.state = State::NeedsSession;
+                continue;
+            }
+            while underway.held.len() < self.keys.len() {
+                match underway.next.poll_out_of_line(context) {
+                    Poll::Pending => {
+                        if begins {
+                            // From now on, the manager wakes the future to see if it is still
+                            // polled.
+                            engine.sessions().set_timer(underway.session.core());
+                        }
+                        self.state = State::Underway(underway);
+                        return Poll::Pending;
+                    }
+                    // Either the authority was lost, and all keys with it, or the thread was paused
+                    // for a TTL.
+                    Poll::Ready(Err(AcquireError::SessionOver)) => {
+                        self.state = State::NeedsSession;
+                        continue 'anew;
+                    }
+                    Poll::Ready(Err(error)) => return self.finish(Err(error)),
+                    Poll::Ready(Ok(lease)) => {
+                        // The session holds the lease.
+                        let key = lease.key();
+                        underway.held.push((key, lease.detach()));
+                        let at = underway.held.len();
+                        underway.next = self.ask(&underway.session, at);
+                    }
+                }
+            }
+            match self.complete(*underway) {
+                Ok(Some(all)) => return self.finish(Ok(all)),
+                Err(error) => return self.finish(Err(error)),
+                // The session has released the remaining keys, and all are acquired again.
+                Ok(None) => self.state = State::NeedsSession,
+            }
         }
     }
 
@@ -457,6 +523,7 @@ impl<'m> AcquireAll<'m> {
         let Underway {
             session, held, set, ..
         } = underway;
+        debug_assert_eq!(held.len(), self.keys.len(), "all keys are held");
         let now = engine.time.now();
         let term = engine.authority().term_end_of(session.core());
         let deadline = match engine.terms().deadline_within(term, now, self.ttl) {
@@ -477,17 +544,7 @@ impl<'m> AcquireAll<'m> {
         {
             return Ok(None);
         }
-        // A journal's delta has left them out until now.
-        for (key, _) in &held {
-            engine.note_renewal(*key);
-        }
-        // An export leaves out the keys of an unfinished set. It records them before it reads the
-        // session.
-        let noted = session.core().moved();
-        if noted
-            .iter()
-            .any(|lease| engine.shards().is_exported(lease.0))
-        {
+        if !confined::note_complete(engine, &session, &held) {
             return Ok(None);
         }
         // Until now, the timer was set near the end of the manager's time.
@@ -508,60 +565,6 @@ impl<'m> AcquireAll<'m> {
     }
 }
 
-/// On a coordinating node.
-impl<'m> AcquireAll<'m> {
-    #[cold]
-    fn coordinate(
-        &self,
-        may_wait: bool,
-    ) -> Pending<(Arc<dyn CoordinatedHolder>, Vec<FencingToken>)> {
-        let engine = self.engine.get();
-        let mut request =
-            coordinated::lease_request(&self.plain(Key::from_raw(0)), Mode::Exclusive);
-        request.may_wait = may_wait;
-        let targets = self
-            .keys
-            .iter()
-            .map(|key| coordinated::target(engine, key.0, table::Given::Pinned));
-        let targets: Result<Vec<_>, _> =
-            coordinated::check(engine, self.ttl, request.mode).and_then(|()| targets.collect());
-        let coordinator = engine.coordinator().ok_or(AcquireError::Closed);
-        let asking =
-            coordinator.and_then(|coordinator| Ok(coordinator.acquire_all(targets?, request)));
-        Pending::new(async move { asking?.await })
-    }
-
-    fn guard(
-        &self,
-        (holder, tokens): (Arc<dyn CoordinatedHolder>, Vec<FencingToken>),
-    ) -> MultiLease<'m> {
-        MultiLease {
-            backing: Backing::Coordinated(CoordinatedSet {
-                engine: self.engine.clone(),
-                holder,
-            }),
-            owner: self.owner,
-            held: self.keys.iter().map(|key| key.0).zip(tokens).collect(),
-        }
-    }
-
-    #[cold]
-    #[inline(never)]
-    fn poll_coordinated(
-        &mut self,
-        context: &Context<'_>,
-    ) -> Poll<Result<MultiLease<'m>, AcquireError>> {
-        if let State::New = self.state {
-            self.state = State::Coordinated(self.coordinate(true));
-        }
-        let State::Coordinated(pending) = &mut self.state else {
-            return Poll::Pending;
-        };
-        let granted = ready!(pending.poll(context));
-        self.finish(granted.map(|granted| self.guard(granted)))
-    }
-}
-
 impl<'m> Future for AcquireAll<'m> {
     type Output = Result<MultiLease<'m>, AcquireError>;
 
@@ -574,66 +577,6 @@ impl<'m> Future for AcquireAll<'m> {
         match set {
             Some(set) => Poll::Ready(Ok(self.guard_of(set))),
             None => self.poll_slow(context),
-        }
-    }
-}
-
-impl<'m> AcquireAll<'m> {
-    /// Acquires the keys one by one in a session, or by the coordinator.
-    fn poll_slow(
-        &mut self,
-        context: &mut Context<'_>,
-    ) -> Poll<Result<MultiLease<'m>, AcquireError>> {
-        if self.engine.get().coordinator().is_some() {
-            return self.poll_coordinated(context);
-        }
-        'anew: loop {
-            let (mut underway, begins) = match std::mem::replace(&mut self.state, State::Done) {
-                State::Coordinated(_) | State::Done => return Poll::Pending,
-                State::Under(underway) => (underway, false),
-                State::Untried | State::Gathering(_) | State::New => match self.begin() {
-                    Ok(underway) => (Box::new(underway), true),
-                    Err(error) => return self.finish(Err(error)),
-                },
-            };
-            let engine = self.engine.get();
-            if !begins && !engine.sessions().keep_gathering(underway.session.core()) {
-                self.state = State::New;
-                continue;
-            }
-            while underway.held.len() < self.keys.len() {
-                match Pin::new(&mut underway.next).poll(context) {
-                    Poll::Pending => {
-                        if begins {
-                            // From now on, the manager wakes the future to see if it is still
-                            // polled.
-                            engine.sessions().set_timer(underway.session.core());
-                        }
-                        self.state = State::Under(underway);
-                        return Poll::Pending;
-                    }
-                    // Either the authority was lost, and all keys with it, or the thread was paused
-                    // for a TTL.
-                    Poll::Ready(Err(AcquireError::SessionOver)) => {
-                        self.state = State::New;
-                        continue 'anew;
-                    }
-                    Poll::Ready(Err(error)) => return self.finish(Err(error)),
-                    Poll::Ready(Ok(lease)) => {
-                        // The session holds the lease.
-                        let key = lease.key();
-                        underway.held.push((key, lease.detach()));
-                        let at = underway.held.len();
-                        underway.next = self.ask(&underway.session, at);
-                    }
-                }
-            }
-            match self.complete(*underway) {
-                Ok(Some(all)) => return self.finish(Ok(all)),
-                Err(error) => return self.finish(Err(error)),
-                // The session has released the remaining keys, and all are acquired again.
-                Ok(None) => self.state = State::New,
-            }
         }
     }
 }

@@ -187,6 +187,7 @@ impl LockManager {
         ttl: Duration,
         answers: &mut Vec<Result<Lease<'m>, AcquireError>>,
     ) {
+        debug_assert!(keys.len() <= CHUNK, "one chunk at a time");
         if keys.is_empty() {
             return;
         }

@@ -93,6 +93,7 @@ pub struct Builder {
 }
 
 impl Default for Builder {
+    #[inline(never)]
     fn default() -> Self {
         Self {
             initial_capacity: 0,
@@ -417,9 +418,17 @@ impl Builder {
 
     /// Builds the manager, and calls `prepare` with the engine before any other thread can use it.
     pub(crate) fn build_with<E: From<BuildError>>(
-        mut self,
+        self,
         prepare: impl FnOnce(&Engine) -> Result<(), E>,
     ) -> Result<LockManager, E> {
+        let (locks, threads) = self.build_without_threads()?;
+        prepare(&locks.engine)?;
+        threads.start(&locks)?;
+        Ok(locks)
+    }
+
+    #[inline(never)]
+    fn build_without_threads(mut self) -> Result<(LockManager, Threads), BuildError> {
         let driver = self.driver;
         let name = self.thread_name.clone();
         let reservation = self.reservation.take().map(Mutex::into_inner);
@@ -437,40 +446,24 @@ impl Builder {
             self.count_suspend();
         }
         let keeper = reservation.map(|backend| Keeper::new(backend, self.tokens, self.margin));
-        let (engine, real_time) = self.engine()?;
-        let can_sleep = real_time || tokio_time;
-        let driver = match driver {
-            Some(true) if !can_sleep => return Err(BuildError::DriverNeedsRealTime.into()),
-            Some(true) => true,
-            Some(false) => false,
-            None => can_sleep,
+        let engine = self.engine()?;
+        let can_sleep = engine.time.is_real_time() || tokio_time;
+        let has_driver = driver.unwrap_or(can_sleep);
+        if has_driver && !can_sleep {
+            return Err(BuildError::DriverNeedsRealTime);
+        }
+        let threads = Threads {
+            name,
+            has_driver,
+            has_keeper: keeper.is_some(),
+            #[cfg(feature = "tokio")]
+            tokio_time,
         };
-        let spawn_error = |error: io::Error| BuildError::Spawn {
-            reason: error.to_string(),
-        };
-        let locks = LockManager::assemble(Arc::clone(&engine));
-        let is_kept = keeper.is_some();
+        let locks = LockManager::assemble(engine);
         if let Some(keeper) = keeper {
             locks.keep(keeper)?;
         }
-        prepare(&engine)?;
-        if is_kept && driver && real_time {
-            let thread = KeeperThread::spawn(&engine).map_err(spawn_error)?;
-            locks.driven_by(None, Some(thread));
-        }
-        #[cfg(feature = "tokio")]
-        if driver && tokio_time {
-            Duty::Driver.spawn(&engine);
-            if is_kept && !real_time {
-                Duty::Keeper.spawn(&engine);
-            }
-            return Ok(locks);
-        }
-        if driver {
-            let driver = Driver::spawn(&engine, name).map_err(spawn_error)?;
-            locks.driven_by(Some(driver), None);
-        }
-        Ok(locks)
+        Ok((locks, threads))
     }
 
     /// Builds the manager of a node.
@@ -533,7 +526,7 @@ impl Builder {
         clock.unwrap_or_else(|| Arc::new(CoarseClock::shared()))
     }
 
-    fn engine(mut self) -> Result<(Arc<Engine>, bool), BuildError> {
+    fn engine(mut self) -> Result<Arc<Engine>, BuildError> {
         let tick = self.tick;
         if !(MIN_TICK..=MAX_TICK).contains(&tick) {
             return Err(BuildError::Tick { tick });
@@ -566,7 +559,6 @@ impl Builder {
                 });
             }
         }
-        let real_time = clock.is_real_time();
         let mut time = Timeline::new(clock, tick, min, max);
         if self.counts_suspend {
             time = time.counting_suspend();
@@ -598,7 +590,7 @@ impl Builder {
             max_raise: self.max_raise,
             origin: self.origin,
         });
-        Ok((engine.ok_or(BuildError::OutOfMemory)?, real_time))
+        engine.ok_or(BuildError::OutOfMemory)
     }
 
     /// Builds the manager, without a driver thread if that can't be started. With the default
@@ -622,10 +614,52 @@ impl Builder {
 
     /// The engine of options that are valid. Only its allocation can fail.
     fn valid_engine(self) -> Arc<Engine> {
-        let (engine, _) = self.engine().unwrap_or_else(|_| {
+        self.engine().unwrap_or_else(|_| {
             std::alloc::handle_alloc_error(std::alloc::Layout::new::<[u64; MIN_BUCKETS]>())
-        });
-        engine
+        })
+    }
+}
+
+/// The threads or tasks that a new manager has yet to start.
+struct Threads {
+    /// The name of the driver thread.
+    name: String,
+    /// Without a driver nothing is started: the caller also tends the reservation.
+    has_driver: bool,
+    has_keeper: bool,
+    #[cfg(feature = "tokio")]
+    tokio_time: bool,
+}
+
+impl Threads {
+    #[inline(never)]
+    fn start(self, locks: &LockManager) -> Result<(), BuildError> {
+        if !self.has_driver {
+            return Ok(());
+        }
+        let engine = &locks.engine;
+        let real_time = engine.time.is_real_time();
+        if self.has_keeper && real_time {
+            let keeper = KeeperThread::spawn(engine).map_err(|error| spawn_error(&error))?;
+            locks.driven_by(None, Some(keeper));
+        }
+        #[cfg(feature = "tokio")]
+        if self.tokio_time {
+            Duty::Driver.spawn(engine);
+            if self.has_keeper && !real_time {
+                Duty::Keeper.spawn(engine);
+            }
+            return Ok(());
+        }
+        let driver = Driver::spawn(engine, self.name).map_err(|error| spawn_error(&error))?;
+        locks.driven_by(Some(driver), None);
+        Ok(())
+    }
+}
+
+fn spawn_error(error: &io::Error) -> BuildError {
+    BuildError::Spawn {
+        reason: error.to_string(),
     }
 }
 

@@ -8,7 +8,6 @@ use crate::checkpoint::content::MAX_FLOOR;
 use crate::checkpoint::{Checkpoint, RestoreError};
 use crate::engine::checkpoint::{restore, save};
 use crate::table::Origin;
-use crate::types::HashSeed;
 
 impl LockManager {
     /// Returns a checkpoint: all live leases, the keys in a lock-delay or minimum hold, and a floor
@@ -139,8 +138,9 @@ impl Builder {
         if floor > MAX_FLOOR {
             return Err(RestoreError::Floor { floor: floor.0 });
         }
-        let is_other_seed = |given: HashSeed| given.get() != content.seed.get();
-        if self.given_seed().is_some_and(is_other_seed) {
+        if let Some(given) = self.given_seed()
+            && given.get() != content.seed.get()
+        {
             return Err(RestoreError::HashSeed);
         }
         if self.given_hash().is_some_and(|given| given != content.hash) {

@@ -68,12 +68,7 @@ pub(crate) fn answer<T, E: From<TransactionError>>(
     Box::pin(async move {
         let answer = match wait {
             Wait::Yield => Some(call.await),
-            Wait::Block if may_wait() => {
-                // The call gives up by the node's clock, which no thread may be moving.
-                let stopped = engine.coordinator().filter(|_| !engine.time.is_real_time());
-                let deadline = stopped.and_then(|own| Instant::now().checked_add(own.patience()));
-                block_on(call, deadline, Some(engine))
-            }
+            Wait::Block if may_wait() => block_on(call, real_time_limit(engine), Some(engine)),
             _ => match pin!(call).poll(&mut Context::from_waker(Waker::noop())) {
                 Poll::Ready(answer) => Some(answer),
                 Poll::Pending => None,
@@ -83,7 +78,17 @@ pub(crate) fn answer<T, E: From<TransactionError>>(
     })
 }
 
-/// The same for a call that goes on in the background.
+/// When a blocked thread stops waiting for the coordinator. A call gives up by the node's clock. So
+/// it needs this limit only on a clock that no thread may be moving.
+fn real_time_limit(engine: &Engine) -> Option<Instant> {
+    let coordinator = engine.coordinator()?;
+    if engine.time.is_real_time() {
+        return None;
+    }
+    Instant::now().checked_add(coordinator.patience())
+}
+
+/// Waits for a call of the coordinator that goes on in the background, such as a release.
 pub(super) async fn await_ending(
     engine: &Engine,
     ending: Result<Ending, TransactionError>,
@@ -124,10 +129,8 @@ pub(crate) fn target(engine: &Engine, key: Key, given: Given<'_>) -> Result<Targ
         routes.routing.span_at(position)
     });
     let Some(span) = span.filter(|span| routes.routing.check(span).is_ok()) else {
-        return engine
-            .shards()
-            .check_grant(key)
-            .and(Err(AcquireError::Unroutable));
+        engine.shards().check_grant(key)?;
+        return Err(AcquireError::Unroutable);
     };
     Ok(Target {
         key,
@@ -167,7 +170,8 @@ pub(super) fn acquired(entry: &dyn CoordinatedLease, token: FencingToken) -> Acq
 pub(super) fn acquire(
     engine: &Engine,
     coordinator: &dyn Coordination,
-    (key, given): (Key, Given<'_>),
+    key: Key,
+    given: Given<'_>,
     mut request: LeaseRequest,
 ) -> Pending<Acquired> {
     let target = check(engine, request.ttl, request.mode).and_then(|()| target(engine, key, given));
@@ -209,7 +213,8 @@ pub(super) fn try_acquire(
     acquire(
         engine,
         coordinator,
-        (plain.key, given),
+        plain.key,
+        given,
         lease_request(plain, mode),
     )
     .block(engine)

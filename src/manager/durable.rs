@@ -1,4 +1,4 @@
-//! Waits for a journal: the futures, and the methods of guards that make them.
+//! The futures that wait for a journal.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -78,17 +78,16 @@ impl From<CommitFailure> for DurableError {
 impl CommitFailure {
     /// The error of a `prepare`.
     pub(crate) fn of_transaction(self) -> TransactionError {
-        let named = |(key, token): LockName| (key, FencingToken::granted(token));
         match self {
-            Self::Lost(lock) => {
-                let (key, token) = named(lock);
-                TransactionError::Lost { key, token }
-            }
+            Self::Lost((key, token)) => TransactionError::Lost {
+                key,
+                token: FencingToken::granted(token),
+            },
             Self::NotServed(refusal, None) => refusal.into(),
-            Self::NotServed(_, Some(lock)) => {
-                let (key, token) = named(lock);
-                TransactionError::Moved { key, token }
-            }
+            Self::NotServed(_, Some((key, token))) => TransactionError::Moved {
+                key,
+                token: FencingToken::granted(token),
+            },
             Self::Stalled | Self::NoJournal => TransactionError::Stalled,
         }
     }
@@ -124,17 +123,25 @@ impl Durable {
         Self::of(engine, commit)
     }
 
-    /// The same for the leases of a guard, which asks the next node for those that have left.
+    /// Waits for the leases of a guard, and asks the next node for those that have left.
     pub(super) fn of_guard(
         engine: &Engine,
         leases: &[LockName],
         spans: &[Span],
         deadline: Tick,
-        (member, losses): (Member, Losses),
+        member: Member,
+        losses: Losses,
     ) -> Self {
         let forward = engine.forwarding();
-        let has_left = |lease: &&LockName| forward.is_on() && engine.shards().is_exported(lease.0);
-        let (remote, here): (Vec<_>, Vec<_>) = leases.iter().partition(has_left);
+        let mut remote = vec![];
+        let mut here = vec![];
+        for &(key, token) in leases {
+            if forward.is_on() && engine.shards().is_exported(key) {
+                remote.push((key, token));
+            } else {
+                here.push((key, token));
+            }
+        }
         let mut durable = Self::new(engine, &here, spans, deadline);
         if let Some(&first) = remote.first() {
             let answers = forward.ask(remote, Op::Durable, member);
@@ -218,8 +225,10 @@ impl Durable {
 
     fn block(&self, deadline: Option<Instant>) -> Option<Result<Timestamp, DurableError>> {
         let answer = poll_fn(|context| self.poll_ref(context));
-        self.now()
-            .or_else(|| may_wait().then(|| block_on(answer, deadline, Some(&self.engine)))?)
+        match self.now() {
+            None if may_wait() => block_on(answer, deadline, Some(&self.engine)),
+            known => known,
+        }
     }
 
     fn poll_ref(&self, context: &Context<'_>) -> Poll<Result<Timestamp, DurableError>> {
@@ -235,9 +244,8 @@ impl Durable {
 
 fn durable_until(checked: Result<Confirmed, TransactionError>) -> Result<Timestamp, DurableError> {
     match checked {
-        Ok(Confirmed { until, is_durable }) => {
-            until.filter(|_| is_durable).ok_or(DurableError::NoJournal)
-        }
+        Ok(confirmed) if confirmed.is_durable => confirmed.until.ok_or(DurableError::NoJournal),
+        Ok(_) => Err(DurableError::NoJournal),
         Err(TransactionError::Lost { token, .. }) => Err(DurableError::Lost { token }),
         Err(TransactionError::Unanswered) => Err(DurableError::Unanswered),
         Err(TransactionError::Closed) => Err(DurableError::Closed),
@@ -268,17 +276,16 @@ impl RemoteCalls {
 
 impl Flush {
     pub(crate) fn new(engine: &Engine, span: Span) -> Self {
-        let node = engine
-            .host()
-            .zip(engine.shards().routes())
-            .ok_or(DurableError::NoJournal);
-        let commit = node.and_then(|(host, routes)| match routes.routing.check(&span) {
+        let (Some(host), Some(routes)) = (engine.host(), engine.shards().routes()) else {
+            return Self(Durable::of(engine, Err(DurableError::NoJournal)));
+        };
+        let commit = match routes.routing.check(&span) {
             Ok(()) => Ok(host.flush(engine, span)),
             Err(_) => Err(DurableError::NotServed {
                 state: ShardState::Unrouted,
                 epoch: 0,
             }),
-        });
+        };
         Self(Durable::of(engine, commit))
     }
 

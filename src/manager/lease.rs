@@ -1,4 +1,9 @@
 //! The guard of a lease.
+//!
+//! - this file: [`Lease`], with its renewal and its release
+//! - `batch.rs`: the release of many leases at once
+//! - `confined.rs`: its calls on a node or under a term
+//! - `lock.rs`: a lease as the lock of a recipe
 
 mod batch;
 mod confined;
@@ -8,7 +13,7 @@ use std::fmt;
 use std::mem::ManuallyDrop;
 use std::time::Duration;
 
-use self::confined::{release_slow, unreleased};
+use self::confined::{may_be_in_export, release_slow};
 use super::Lost;
 use super::engine_ref::EngineRef;
 use super::remote::{Wait, blocking};
@@ -187,7 +192,7 @@ impl<'m> Lease<'m> {
 
         // The lease may have been renewed by token.
         self.current_deadline()
-            .unwrap_or_else(|| Tick(self.deadline.load(Ordering::Relaxed)))
+            .unwrap_or_else(|| self.known_deadline())
     }
 
     /// Returns how long the lease still lasts, or zero if it is not [live](Self::is_live).
@@ -217,31 +222,34 @@ impl<'m> Lease<'m> {
 
     /// [`is_live`](Self::is_live), for a caller that blocks for the next node or skips that wait.
     pub(crate) fn is_confirmed(&self, wait: Wait) -> bool {
-        let live = || self.live_until(self.engine.get().time.now(), wait);
-        !self.engine.is_closed() && live().is_some()
+        !self.engine.is_closed()
+            && self
+                .live_until(self.engine.get().time.now(), wait)
+                .is_some()
     }
 
     /// Returns `true` if this manager has the lease, and would have it without its other entries.
     pub(crate) fn lasts_by_itself(&self) -> bool {
         let engine = self.engine.get();
-        let lasts = |deadline| deadline > engine.time.tick_of(engine.time.now());
-        self.live_here(engine.time.now()).is_some()
-            && (self.handle().queued_code().is_none()
-                || engine
-                    .queues()
-                    .entry_deadline(&self.name())
-                    .is_some_and(lasts))
+        if self.live_here(engine.time.now()).is_none() {
+            return false;
+        }
+        if self.handle().queued_code().is_none() {
+            return true;
+        }
+        let own = engine.queues().entry_deadline(&self.name());
+        own.is_some_and(|deadline| deadline > engine.time.tick_of(engine.time.now()))
     }
 
     /// Returns the deadline of the lease if it is after `now` and the lease is in force.
     fn live_until(&self, now: Timestamp, wait: Wait) -> Option<Tick> {
         if self.engine.get().time.is_confined() {
-            return self.safe_until(self.member(), wait, || self.live_here(now));
+            return self.safe_until(self.member(), wait, &|| self.live_here(now));
         }
         self.live_here(now)
     }
 
-    /// The same whatever its term and its shard are.
+    /// Returns the deadline of the lease if it is after `now`, whatever its term and its shard are.
     fn live_here(&self, now: Timestamp) -> Option<Tick> {
         let engine = self.engine.get();
         let deadline = self.current_deadline()?;
@@ -258,14 +266,14 @@ impl<'m> Lease<'m> {
     fn current_deadline(&self) -> Option<Tick> {
         let engine = self.engine.get();
         let name = self.name();
-        let seen = engine
+        let (deadline, handle) = engine
             .leases()
             .deadline_by_handle(self.handle(), &name)
             .or_else(|| {
                 let seen = engine.leases().find(&name, engine.time.now())?;
                 Some((seen.contents.deadline, seen.handle))
             })?;
-        Some(self.note(seen))
+        Some(self.note(deadline, handle))
     }
 
     #[inline]
@@ -276,9 +284,15 @@ impl<'m> Lease<'m> {
         }
     }
 
+    /// The deadline in ticks, as this guard last saw it.
+    #[inline]
+    pub(crate) fn known_deadline(&self) -> Tick {
+        Tick(self.deadline.load(Ordering::Relaxed))
+    }
+
     /// Remembers how the lease was last seen, and returns its deadline.
     #[inline]
-    fn note(&self, (deadline, handle): (Tick, Handle)) -> Tick {
+    fn note(&self, deadline: Tick, handle: Handle) -> Tick {
         // Release pairs with the acquire in `handle`: the memory of the cell may be new to the
         // thread that reads it next.
         self.location.store(handle.location, Ordering::Release);
@@ -325,7 +339,7 @@ impl<'m> Lease<'m> {
             return self.renew_confined(ttl);
         };
         // True of all renewals with one TTL within one tick, except the first.
-        let known = Tick(self.deadline.load(Ordering::Relaxed));
+        let known = self.known_deadline();
         // It may have been shortened since (`LockManager::set_ttl`).
         if wanted.is_met_by(known)
             && engine.is_unchanged(self.handle(), self.key(), self.token, known)
@@ -358,19 +372,19 @@ impl<'m> Lease<'m> {
     fn renew_slow(&self, wanted: &Renewal<'_>, now: Timestamp) -> Result<Timestamp, RenewError> {
         let engine = self.engine.get();
         let name = self.name();
-        let renewed = match engine.renew_fast(self.handle(), &name, wanted) {
+        let (deadline, handle) = match engine.renew_fast(self.handle(), &name, wanted) {
             Some(renewed) => renewed,
             None => renew_by_key(engine, &name, wanted.ticks().1, now)?,
         };
-        Ok(engine.time.start_of(self.note(renewed)))
+        Ok(engine.time.start_of(self.note(deadline, handle)))
     }
 
     /// Renews the lease by its key, so that subscribers receive an event.
     #[cold]
     fn renew_by_key(&self, wanted: &Renewal<'_>, now: Timestamp) -> Result<Timestamp, RenewError> {
         let engine = self.engine.get();
-        let renewed = renew_by_key(engine, &self.name(), wanted.ticks().1, now)?;
-        Ok(engine.time.start_of(self.note(renewed)))
+        let (deadline, handle) = renew_by_key(engine, &self.name(), wanted.ticks().1, now)?;
+        Ok(engine.time.start_of(self.note(deadline, handle)))
     }
 
     /// Releases the lease, so that the next holder need not wait for its deadline.
@@ -443,10 +457,10 @@ impl<'m> Lease<'m> {
         let engine = self.engine.get();
         let name = self.name();
         // Another guard of the same lease may have downgraded it.
-        if let Some(seen) = engine.leases().deadline_by_handle(self.handle(), &name) {
-            self.note(seen);
+        if let Some((deadline, handle)) = engine.leases().deadline_by_handle(self.handle(), &name) {
+            self.note(deadline, handle);
         } else if let Some(seen) = engine.leases().find(&name, engine.time.now()) {
-            self.note((seen.contents.deadline, seen.handle));
+            self.note(seen.contents.deadline, seen.handle);
         }
         self.handle().mode::<Wide>()
     }
@@ -488,7 +502,7 @@ impl<'m> Lease<'m> {
             return Lost::new(entry.holder().signal()).of(self.engine.get());
         }
 
-        let deadline = Tick(self.deadline.load(Ordering::Relaxed));
+        let deadline = self.known_deadline();
         let engine = self.engine.get();
         Lost::new(engine.queues().signal(&self.name(), deadline)).of(engine)
     }
@@ -523,8 +537,10 @@ impl<'m> Lease<'m> {
             return true;
         }
         let engine = self.engine.get();
-        let keep = || engine.queues().keep_mode(&self.name(), mode);
-        let kept = engine.shards().for_holder(self.key(), keep).flatten();
+        let kept = engine
+            .shards()
+            .for_holder(self.key(), || engine.queues().keep_mode(&self.name(), mode))
+            .flatten();
         self.token = kept.unwrap_or(self.token);
         kept.is_some()
     }
@@ -547,7 +563,7 @@ impl<'m> Lease<'m> {
         if let EngineRef::Borrowed(_, cell) = &mut self.engine {
             *cell = None;
         }
-        self.note((acquired.deadline, acquired.handle));
+        self.note(acquired.deadline, acquired.handle);
     }
 
     /// Gives up the guard and keeps the lease, and returns its token.
@@ -687,22 +703,16 @@ impl EngineRef<'_> {
         // lease, which it does not own.
         let owner = OwnerId::default();
         let lease = ManuallyDrop::new(Lease::with_engine(
-            EngineRef::Borrowed(self.get(), None),
+            EngineRef::Borrowed(engine, None),
             key,
             owner,
             acquired,
         ));
-        // If its shard has left, the lease may be in the export. Only its holder could release it
-        // there.
-        let has_moved = || {
-            engine.shards().is_exported(key)
-                && engine.time.is_before(engine.time.now(), acquired.deadline)
-        };
         let is_here = lease.lasts_by_itself()
             && engine
                 .authority()
                 .confirm((key, acquired.token), Tick::ZERO)
                 .is_some();
-        !self.is_closed() && (is_here || has_moved())
+        !self.is_closed() && (is_here || may_be_in_export(engine, key, acquired.deadline))
     }
 }

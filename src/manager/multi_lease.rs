@@ -1,5 +1,7 @@
 //! The guard of the leases of an `acquire_all`.
 
+mod confined;
+
 use std::fmt;
 use std::time::Duration;
 
@@ -7,7 +9,7 @@ use super::durable::{Durable, Losses};
 use super::engine_ref::EngineRef;
 use super::lease::bad_ttl;
 use super::remote::{Wait, blocking};
-use super::{Lost, Session, coordinated};
+use super::{Lost, Session};
 use crate::engine::seam::coordination::CoordinatedHolder;
 use crate::engine::seam::{Member, Op};
 use crate::error::{RenewError, SessionError};
@@ -38,15 +40,10 @@ pub(super) enum Backing<'m> {
     Coordinated(CoordinatedSet<'m>),
 }
 
+/// Leases that a coordinator has (`confined.rs`).
 pub(super) struct CoordinatedSet<'m> {
     pub(super) engine: EngineRef<'m>,
     pub(super) holder: Arc<dyn CoordinatedHolder>,
-}
-
-impl Drop for CoordinatedSet<'_> {
-    fn drop(&mut self) {
-        self.holder.abandon();
-    }
 }
 
 /// Leases that a record has (`engine/session/deferred/sets.rs`).
@@ -109,19 +106,15 @@ impl MultiLease<'_> {
 
     /// Returns the deadline, if the leases are in force and have no session.
     fn deadline_fast(&self) -> Option<Timestamp> {
-        if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
-            return Some(
-                holder
-                    .deadline()
-                    .unwrap_or_else(|| engine.get().time.precise_now()),
-            );
+        if let Backing::Coordinated(set) = &self.backing {
+            return Some(set.deadline());
         }
 
         let Backing::Deferred(set) = &self.backing else {
             return None;
         };
         let engine = set.engine.get();
-        let now = set.engine.get().time.now();
+        let now = engine.time.now();
         let deadline = engine.sessions().deadline_of_set(set.record?)?;
         let is_live = !set.engine.is_closed() && engine.time.is_before(now, deadline);
         (is_live && engine.time.vouches_for_all(now))
@@ -146,8 +139,8 @@ impl MultiLease<'_> {
 
     /// Waits until all leases are durable, like [`Lease::durable`](crate::Lease::durable).
     pub fn durable(&self) -> Durable {
-        if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
-            return Durable::coordinated(engine.get(), holder.spawn_confirm(None));
+        if let Backing::Coordinated(set) = &self.backing {
+            return set.durable();
         }
 
         let session = self.session();
@@ -161,7 +154,8 @@ impl MultiLease<'_> {
             &leases,
             &[],
             session.core().deadline(),
-            (Member::Guard(BY_TOKEN), Losses::Fail),
+            Member::Guard(BY_TOKEN),
+            Losses::Fail,
         )
     }
 
@@ -175,26 +169,19 @@ impl MultiLease<'_> {
     /// renewed.
     #[must_use]
     pub fn deadline(&self) -> Timestamp {
-        self.deadline_fast().unwrap_or_else(|| {
-            let session = self.session();
-            let time = &session.engine_ref().get().time;
-            // On a node the deadline says how long all keys are safe.
-            let is_lost = || time.is_confined() && lost_token(&session).is_some();
-            let elsewhere = blocking(session.ask_moved(Op::Check, Wait::Block)).ok();
-            let elsewhere = elsewhere
-                .filter(|_| !is_lost())
-                .unwrap_or(time.tick_of(time.now()));
-            session
-                .deadline()
-                .min(time.start_of(elsewhere.min(time.last_tick())))
-        })
+        if let Some(deadline) = self.deadline_fast() {
+            return deadline;
+        }
+        let session = self.session();
+        let limit = confined::limit_of_deadline(&session);
+        session.deadline().min(limit)
     }
 
     /// Returns `true` if all leases are in force; see [`Lease::is_live`](crate::Lease::is_live).
     #[must_use]
     pub fn is_live(&self) -> bool {
-        if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
-            return coordinated::live_until(engine.get(), &**holder, Wait::Block).is_some();
+        if let Backing::Coordinated(set) = &self.backing {
+            return set.is_live();
         }
 
         if self.deadline_fast().is_some() {
@@ -202,7 +189,7 @@ impl MultiLease<'_> {
         }
         let session = self.session();
         session.is_live()
-            && blocking(session.ask_moved(Op::Check, Wait::Block)).is_ok()
+            && session.ask_moved_now(Op::Check).is_ok()
             && lost_token(&session).is_none()
     }
 
@@ -233,35 +220,32 @@ impl MultiLease<'_> {
         self.renew_with(ttl, Wait::Yield).await
     }
 
+    /// The token by which an error names the whole set.
+    fn first_token(&self) -> FencingToken {
+        self.held.first().map_or(FencingToken::MIN, |held| held.1)
+    }
+
     async fn renew_with(&self, ttl: Duration, wait: Wait) -> Result<Timestamp, RenewError> {
-        if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
-            let engine = engine.get();
-            let token = self.held.first().map_or(FencingToken::MIN, |held| held.1);
-            engine
-                .time
-                .renewal(engine.time.now(), ttl)
-                .map_err(|bad| bad_ttl(ttl, bad))?;
-            return coordinated::renew(engine, &**holder, token, ttl, wait).await;
+        if let Backing::Coordinated(set) = &self.backing {
+            return set.renew(self.first_token(), ttl, wait).await;
         }
         let session = &self.session();
         let engine = session.engine_ref();
         if engine.is_closed() {
             return Err(RenewError::Closed);
         }
-        let expired =
-            || lost_token(session).map_or(Ok(()), |token| Err(RenewError::Expired { token }));
-        expired()?;
+        check_none_lost(session)?;
         let deadline = session
             .prolong(ttl, wait)
             .await
             .map_err(|bad| bad_ttl(ttl, bad))?;
-        expired()?;
+        check_none_lost(session)?;
         deadline.map_err(|error| match error {
             SessionError::AuthorityLost => RenewError::AuthorityLost,
             SessionError::Unanswered => RenewError::Unanswered,
             SessionError::NotServed { state, epoch } => RenewError::NotServed { state, epoch },
             SessionError::Over | SessionError::Closed => RenewError::Expired {
-                token: self.held.first().map_or(FencingToken::MIN, |held| held.1),
+                token: self.first_token(),
             },
         })
     }
@@ -269,8 +253,8 @@ impl MultiLease<'_> {
     /// Returns a future that resolves when the first of the leases is lost. A transfer counts as
     /// [`Revoked`](crate::Loss::Revoked).
     pub fn lost(&self) -> Lost {
-        if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
-            return Lost::new(holder.signal()).of(engine.get());
+        if let Backing::Coordinated(set) = &self.backing {
+            return set.lost();
         }
 
         self.session().lost()
@@ -315,10 +299,8 @@ impl MultiLease<'_> {
     }
 
     async fn release_slow(&self, wait: Wait) -> Result<(), SessionError> {
-        if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
-            return coordinated::await_ending(engine.get(), holder.end(), wait)
-                .await
-                .map_err(coordinated::session_error);
+        if let Backing::Coordinated(set) = &self.backing {
+            return set.release(wait).await;
         }
 
         let session = self.session();
@@ -335,6 +317,13 @@ impl MultiLease<'_> {
 fn lost_token(session: &Session<'_>) -> Option<FencingToken> {
     let (token, _) = session.core().book.lock().lost?;
     Some(FencingToken::granted(token))
+}
+
+fn check_none_lost(session: &Session<'_>) -> Result<(), RenewError> {
+    match lost_token(session) {
+        Some(token) => Err(RenewError::Expired { token }),
+        None => Ok(()),
+    }
 }
 
 impl Drop for MultiLease<'_> {

@@ -21,8 +21,13 @@ impl LockManager {
     /// [`Node::holder`](crate::Node::holder) fails then instead.
     #[must_use]
     pub fn holder(&self, key: impl ToKey) -> Option<Holder> {
+        self.longest_holder(self.key(&key))
+    }
+
+    #[inline(never)]
+    fn longest_holder(&self, key: Key) -> Option<Holder> {
         let engine = &*self.engine;
-        let any = engine.name(key.to_key(&engine.seed), Token::NONE);
+        let any = engine.name(key, Token::NONE);
         loop {
             let now = engine.time.now();
             let seen = match engine.live_fast(any.key, any.hash, now) {
@@ -41,14 +46,23 @@ impl LockManager {
     /// Returns the live leases of `key`, in the order of their tokens.
     #[must_use]
     pub fn holders(&self, key: impl ToKey) -> Vec<Holder> {
-        let key = key.to_key(&self.engine.seed);
-        loop {
-            let seen = self.all_live(key);
-            // If one is over, others may have come since.
-            let live = seen.iter().map(|seen| self.still_live(seen));
-            if let Some(live) = live.collect::<Option<Vec<_>>>() {
-                return live.into_iter().map(|holder| self.capped(holder)).collect();
+        self.all_holders(self.key(&key))
+    }
+
+    fn all_holders(&self, key: Key) -> Vec<Holder> {
+        'again: loop {
+            let mut holders = vec![];
+            for seen in &self.all_live(key) {
+                match self.still_live(seen) {
+                    Some(holder) => holders.push(holder),
+                    // If one is over, others may have come since.
+                    None => continue 'again,
+                }
             }
+            for holder in &mut holders {
+                *holder = self.capped(*holder);
+            }
+            return holders;
         }
     }
 
@@ -107,8 +121,10 @@ impl LockManager {
     pub fn take_expired(&self) -> Vec<Holder> {
         let now = self.engine.time.now();
         let expired = self.engine.leases().take_expired();
-        let holder = |lease| Holder::of(&self.engine, &Seen::plain(lease), now);
-        expired.into_iter().map(holder).collect()
+        expired
+            .into_iter()
+            .map(|lease| Holder::of(&self.engine, &Seen::plain(lease), now))
+            .collect()
     }
 
     /// Returns an iterator over the live leases, in no particular order.

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use super::{Lease, LockManager, renew_error};
+use super::lease::renew_error;
+use super::{Lease, LockManager};
 use crate::engine::RaiseFailure;
 use crate::error::{AcquireError, RenewError};
 use crate::queue::{PlainRequest, Request};
-use crate::table::RenewalFailure;
+use crate::table::{Name, RenewalFailure};
 use crate::types::{FencingToken, OwnerId, Timestamp, ToKey, Token};
 
 impl LockManager {
@@ -44,11 +45,10 @@ impl LockManager {
         ttl: Duration,
     ) -> Result<Timestamp, RenewError> {
         let engine = &*self.engine;
-        let time = &self.engine.time;
         let name = engine.name(self.key(&key), token.to_token());
         let term = engine.authority().term_end(name.key, name.token);
-        let deadline = engine.terms().deadline_within(term, time.now(), ttl);
-        let deadline = deadline.map_err(|bad| self.failure(&key, ttl, bad))?;
+        let deadline = engine.terms().deadline_within(term, engine.time.now(), ttl);
+        let deadline = deadline.map_err(|bad| self.ttl_error(&key, ttl, bad))?;
         let deadline = match self.in_space(name.key, token) {
             Some(lock) => lock.set_deadline(deadline),
             None => self.in_shard(name.key, &key, || {
@@ -56,7 +56,7 @@ impl LockManager {
                 deadline.map_err(|unchanged| renew_error(unchanged, token))
             }),
         }?;
-        Ok(time.start_of(deadline.min(term)))
+        Ok(engine.time.start_of(deadline.min(term)))
     }
 
     /// Renews a lease like [`renew`](Self::renew), and raises the tokens of its key: every later
@@ -95,28 +95,33 @@ impl LockManager {
         let name = engine.name(self.key(&key), token.to_token());
         if self.in_space(name.key, token).is_some() {
             // All locks of a space count on one counter, which is never raised.
-            let wanted = at_least;
-            let most = 0;
-            (at_least <= token)
-                .then_some(())
-                .ok_or(RenewError::RaiseTooFar { wanted, most })?;
+            if at_least > token {
+                return Err(RenewError::RaiseTooFar {
+                    wanted: at_least,
+                    most: 0,
+                });
+            }
             return self.renew(name.key, token, ttl);
         }
-        let raise = || {
-            let raised = engine.leases().raise(&name, at_least.to_token());
-            raised.map_err(|unraised| match unraised {
-                RaiseFailure::Ended(ended) => renew_error(RenewalFailure::Ended(ended), token),
-                RaiseFailure::Other(error) => error,
-            })
-        };
         if engine.coordinator().is_some() {
             // The renewal may wait for a journal, and must not hold up the shard meanwhile.
-            self.in_shard(name.key, &key, raise)?;
+            self.in_shard(name.key, &key, || self.raise(&name, at_least))?;
             return self.renew(key, token, ttl);
         }
         self.in_shard(name.key, &key, || {
-            raise()?;
+            self.raise(&name, at_least)?;
             self.renew(name.key, token, ttl)
+        })
+    }
+
+    /// Makes all later tokens of the lease's key higher than `at_least`.
+    #[inline(never)]
+    fn raise(&self, name: &Name, at_least: FencingToken) -> Result<(), RenewError> {
+        let token = FencingToken::granted(name.token);
+        let raised = self.engine.leases().raise(name, at_least.to_token());
+        raised.map_err(|failure| match failure {
+            RaiseFailure::Ended(ended) => renew_error(RenewalFailure::Ended(ended), token),
+            RaiseFailure::Other(error) => error,
         })
     }
 

@@ -82,8 +82,8 @@ pub(crate) async fn confirm(
     Ok(())
 }
 
-/// The same for a caller that does not yield. Not inlined: the future would enlarge the frame of
-/// each commit.
+/// Runs [`confirm`] for a caller that does not yield. Not inlined: the future would enlarge the
+/// frame of each commit.
 #[inline(never)]
 pub(crate) fn confirm_now(
     engine: &Engine,
@@ -96,24 +96,34 @@ pub(crate) fn confirm_now(
 impl Sent {
     /// Waits for the verdicts until the timeout of forwarded calls.
     pub(crate) async fn outcome(&self, engine: &Engine, wait: Wait) -> Outcome {
+        match self.begin_wait(engine, wait) {
+            Some(outcome) => outcome,
+            None => poll_fn(|context| self.answers.poll(context)).await,
+        }
+    }
+
+    /// Returns the outcome, or `None` if the task has to yield for it: the timeout is then set.
+    /// This is not part of the future, of which each caller has a copy.
+    #[inline(never)]
+    fn begin_wait(&self, engine: &Engine, wait: Wait) -> Option<Outcome> {
         if let Some(outcome) = self.answers.outcome() {
-            return outcome;
+            return Some(outcome);
         }
         let lock = self.lock.unwrap_or((crate::Key::from_raw(0), Token(1)));
         let patience = engine.forwarding().patience();
-        let verdicts = poll_fn(|context| self.answers.poll(context));
         let outcome = match wait {
             Wait::Block if may_wait() => {
+                let verdicts = poll_fn(|context| self.answers.poll(context));
                 block_on(verdicts, Instant::now().checked_add(patience), Some(engine))
             }
             Wait::Yield if !patience.is_zero() => {
                 engine
                     .forwarding()
                     .give_up_after(patience, &self.answers, lock);
-                Some(verdicts.await)
+                return None;
             }
             _ => None,
         };
-        outcome.unwrap_or_else(|| self.answers.outcome_so_far(lock))
+        Some(outcome.unwrap_or_else(|| self.answers.outcome_so_far(lock)))
     }
 }

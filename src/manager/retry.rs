@@ -72,7 +72,11 @@ impl LockManager {
     fn pinned(&self, named: impl ToKey) -> (NamedKey, Option<crate::table::Pin>) {
         let key = self.key(&named);
         let shards = self.engine.shards();
-        let name = shards.wants_name_of(key).then(|| named.name()).flatten();
+        let name = if shards.wants_name_of(key) {
+            named.name()
+        } else {
+            None
+        };
         (NamedKey { key, name }, shards.pin(key, &named))
     }
 }

@@ -1,24 +1,22 @@
 //! Sessions: one TTL for any number of leases.
+//!
+//! `confined.rs` has the calls on a node or under a term.
+
+mod confined;
 
 use std::fmt;
 use std::time::Duration;
 
-use super::durable::{Durable, Losses};
 use super::engine_ref::EngineRef;
 use super::lost::Lost;
-use super::remote::{Sent, Wait, blocking};
-use super::{Acquire, Flush, Lease, LockManager, coordinated};
-use crate::engine::seam::coordination::Coordination;
-use crate::engine::seam::{Answers, Failure, Member, Op};
-use crate::engine::ticks::BadTtl;
-use crate::error::{AcquireError, DurableError, SessionError, TransactionError};
+use super::remote::{Wait, blocking};
+use super::{Acquire, Lease, LockManager, coordinated};
+use crate::error::{AcquireError, SessionError, TransactionError};
 use crate::queue::{PlainRequest, SessionCore, Signal, add_watch};
-use crate::routing::{ShardState, Span};
+use crate::routing::Span;
 use crate::sync::Arc;
-use crate::table::{BY_TOKEN, Wanted};
-use crate::types::{
-    FencingToken, HolderId, Key, Loss, Mode, OwnerId, Tick, Timestamp, ToKey, Token,
-};
+use crate::table::Wanted;
+use crate::types::{HolderId, Key, Loss, Mode, OwnerId, Tick, Timestamp, ToKey, Token};
 
 impl LockManager {
     /// Opens a session for `owner`: one TTL for any number of leases.
@@ -134,6 +132,15 @@ impl<'m> Session<'m> {
         }
     }
 
+    /// Returns the reference to the engine.
+    pub(crate) fn engine_ref(&self) -> &EngineRef<'m> {
+        &self.engine
+    }
+
+    pub(crate) fn core(&self) -> &Arc<SessionCore> {
+        &self.core
+    }
+
     pub(crate) fn in_slot(mut self, slot: Option<u32>) -> Self {
         self.slot = slot;
         self
@@ -146,49 +153,6 @@ impl<'m> Session<'m> {
     pub fn lock_delay(mut self, delay: Duration) -> Self {
         self.lock_delay = delay;
         self
-    }
-
-    /// Names the shards that a heartbeat, a wait for durability or a close of a
-    /// [session by id](crate::Node::session_by_id) is for.
-    ///
-    /// Such a call fails with `NotServed` unless the node serves all of the span, and says nothing
-    /// about leases on other nodes. The shards remember a close, also if no request of the session
-    /// has reached them yet. A heartbeat says `Over` if the session has expired in these shards, or
-    /// they have no record of it.
-    pub fn within(mut self, span: impl Into<Span>) -> Self {
-        self.span = Some(Box::new(span.into()));
-        self
-    }
-
-    /// The coordinator, if it has the session's leases.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn coordinator(&self) -> Option<&dyn Coordination> {
-        self.engine.get().coordinator().filter(|_| !self.is_by_id)
-    }
-
-    /// Fails unless this node can answer for the session: it has a record, or a lease that has
-    /// left.
-    fn check_known(&self) -> Result<(), SessionError> {
-        let engine = self.engine.get();
-        let Some(records) = engine.records().filter(|_| self.is_by_id) else {
-            return Ok(());
-        };
-        if self.span.is_some() {
-            records.check_served(engine, self.span.as_deref())?;
-        }
-        let has_left = || self.span.is_none() && !self.core.book.lock().moved.is_empty();
-        if engine
-            .sessions()
-            .is_served_in(&self.core, self.span.as_deref())
-            || has_left()
-        {
-            return Ok(());
-        }
-        // The shard may have left just now.
-        if !self.core.was_closed() {
-            records.check_served(engine, self.span.as_deref())?;
-        }
-        Err(SessionError::Over)
     }
 
     /// Returns the owner of the session and of its leases.
@@ -242,17 +206,6 @@ impl<'m> Session<'m> {
             && self.check_known().is_ok()
     }
 
-    fn confirm(&self, deadline: Tick) -> Result<Tick, SessionError> {
-        // Each shard answers for its own term.
-        if self.coordinator().is_some() {
-            return Ok(deadline);
-        }
-        let engine = self.engine.get();
-        let term_end = engine.authority().term_end_of(&self.core);
-        let until = engine.terms().confirm_within(term_end, deadline);
-        until.ok_or(SessionError::AuthorityLost)
-    }
-
     /// Returns the number of leases that the session holds on this manager.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -266,78 +219,16 @@ impl<'m> Session<'m> {
         let moved = book.moved.clone();
         drop(book);
         // Those that have come here with a deadline of their own.
-        let is_here = |&(key, token): &(Key, Token)| engine.leases().is_imported(key, token);
-        leases + moved.iter().filter(|lock| is_here(lock)).count()
+        let imported = moved
+            .iter()
+            .filter(|&&(key, token)| engine.leases().is_imported(key, token));
+        leases + imported.count()
     }
 
     /// Returns `true` if the session holds no lease.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
-    }
-
-    /// Waits until the session's leases are durable in the [journals](crate::node::Journal) of
-    /// their shards, with its last heartbeat. Takes time in their number.
-    ///
-    /// A node that does not [forward](crate::Node::forward_with) can't answer for a lease that has
-    /// left, and fails. Only for a [session by id](crate::Node::session_by_id) it answers for the
-    /// others: ask each node that has a lease.
-    pub fn durable(&self) -> Durable {
-        if let Some(coordinator) = self.coordinator() {
-            return Durable::coordinated(
-                self.engine.get(),
-                coordinator.confirm_session(&self.core),
-            );
-        }
-
-        let durable = self.wait_for_journals();
-        // Afterwards: a shard that closes later fails the wait.
-        let error = match self.check_known() {
-            Ok(()) => return durable,
-            Err(SessionError::NotServed { state, epoch }) => {
-                DurableError::NotServed { state, epoch }
-            }
-            Err(_) => DurableError::SessionOver,
-        };
-        Durable::of(self.engine.get(), Err(error))
-    }
-
-    fn wait_for_journals(&self) -> Durable {
-        let engine = self.engine.get();
-        let book = self.core.book.lock();
-        let mut leases = book.all_leases();
-        let moved = book.moved.clone();
-        // A record has the deadline of the session, with or without a lease.
-        let spans = match self.span.as_deref() {
-            _ if !self.is_by_id => vec![],
-            Some(span) => vec![span.clone()],
-            None => book.spans.iter().cloned().collect(),
-        };
-        drop(book);
-        if self.core.is_over(engine.time.tick_of(engine.time.now())) && !engine.is_closed() {
-            return Durable::of(engine, Err(DurableError::SessionOver));
-        }
-        let has_left = |lease: &(Key, Token)| engine.shards().is_exported(lease.0);
-        // One that has moved here is not taken off the list by its release.
-        let is_live = |&(key, token): &(Key, Token)| {
-            engine
-                .leases()
-                .owned_until(&engine.name(key, token))
-                .is_some()
-        };
-        leases.retain(|lease| !moved.contains(lease) || is_live(lease) || has_left(lease));
-        let skips_left =
-            self.is_by_id && !engine.forwarding().is_on() && !leases.iter().all(has_left);
-        if skips_left || self.span.is_some() {
-            leases.retain(|lease| !has_left(lease));
-        }
-        Durable::of_guard(
-            engine,
-            &leases,
-            &spans,
-            self.core.deadline(),
-            (Member::Guard(BY_TOKEN), Losses::AreSkipped),
-        )
     }
 
     /// Makes the session and all its leases last for the TTL from now, and returns the new
@@ -372,28 +263,6 @@ impl<'m> Session<'m> {
         }
     }
 
-    /// Keeps a session alive on a node or under a term.
-    #[cold]
-    #[inline(never)]
-    fn keep_alive_slow(&self) -> Result<Timestamp, SessionError> {
-        // The TTL was in range at the start. So it is too long only near the end of the manager's
-        // time.
-        let ttl = self.core.ttl;
-        if self.coordinator().is_some() {
-            return blocking(self.prolong(ttl, Wait::Block)).unwrap_or(Err(SessionError::Over));
-        }
-        let now = self.engine.get().time.now();
-        let wanted = self.wanted(now, ttl).unwrap_or(Err(SessionError::Over))?;
-        let deadline = self.prolong_here(now, wanted)?;
-        // Most heartbeats need no future.
-        let elsewhere = if self.engine.get().shards().has_exported() {
-            blocking(self.ask_moved(Op::Renew(ttl), Wait::Block))?
-        } else {
-            Tick::ENDLESS
-        };
-        self.safe_until(deadline, elsewhere)
-    }
-
     /// Like [`keep_alive`](Self::keep_alive), but awaits the answers for locks that have
     /// [moved](crate::Node::forward_with).
     ///
@@ -410,133 +279,6 @@ impl<'m> Session<'m> {
         }
         let kept = self.prolong(self.core.ttl, Wait::Yield).await;
         kept.unwrap_or(Err(SessionError::Over))
-    }
-
-    /// Makes the session and its leases last for `ttl` from now, wherever they are. Fails outright
-    /// for a bad TTL.
-    pub(super) async fn prolong(
-        &self,
-        ttl: Duration,
-        wait: Wait,
-    ) -> Result<Result<Timestamp, SessionError>, BadTtl> {
-        let engine = self.engine.get();
-        let now = engine.time.now();
-        let wanted = self.wanted(now, ttl)?;
-        let prolong = async {
-            let deadline = wanted?;
-            if let Some(coordinator) = self.coordinator() {
-                let renewal = coordinator.renew_session(&self.core, ttl, deadline);
-                // Boxed, so that the future of a local session stays small.
-                let renewed = Box::pin(coordinated::answer(engine, wait, renewal)).await;
-                return renewed
-                    .map_err(coordinated::session_error)?
-                    .until
-                    .ok_or(SessionError::Over);
-            }
-            let deadline = self.prolong_here(now, deadline)?;
-            let elsewhere = self.ask_moved(Op::Renew(ttl), wait).await?;
-            self.safe_until(deadline, elsewhere)
-        };
-        Ok(prolong.await)
-    }
-
-    /// The tick to which a heartbeat at that reading prolongs the session.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn wanted(&self, now: Timestamp, ttl: Duration) -> Result<Result<Tick, SessionError>, BadTtl> {
-        let engine = self.engine.get();
-        let time = &self.engine.get().time;
-        let deadline = match engine.terms().deadline_within(Tick::ENDLESS, now, ttl) {
-            Err(BadTtl::NoAuthority) if self.core.is_over(time.tick_of(now)) => {
-                return Ok(Err(SessionError::Over));
-            }
-            // Leases that have left do not depend on the term of this node.
-            Err(BadTtl::NoAuthority) if engine.shards().is_node() => time.deadline_of(now, ttl)?,
-            Err(BadTtl::NoAuthority) => return Ok(Err(SessionError::AuthorityLost)),
-            deadline => deadline?,
-        };
-        Ok(Ok(deadline))
-    }
-
-    /// Prolongs the session on this node, and returns its deadline.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn prolong_here(&self, now: Timestamp, wanted: Tick) -> Result<Tick, SessionError> {
-        let engine = self.engine.get();
-        // Also without a record: its next request may come to this node.
-        let deadline = self.core.keep_alive(engine.time.tick_of(now), wanted);
-        self.check_known()?;
-        let deadline = deadline.ok_or(SessionError::Over)?;
-        engine.sessions().note(&self.core);
-        Ok(deadline)
-    }
-
-    /// The time until which all its leases are safe, by their deadlines here and elsewhere.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn safe_until(&self, deadline: Tick, elsewhere: Tick) -> Result<Timestamp, SessionError> {
-        let has_all_left = elsewhere != Tick::ENDLESS && self.is_empty();
-        let here = if has_all_left {
-            deadline
-        } else {
-            self.confirm(deadline)?
-        };
-        Ok(self.engine.get().time.start_of(here.min(elsewhere)))
-    }
-
-    /// Renews or checks the leases that have moved, and drops those that are over. Returns the
-    /// first tick at which one may end on another node. The caller has changed the session before
-    /// (`engine/queued/frozen.rs`).
-    pub(super) async fn ask_moved(&self, op: Op, wait: Wait) -> Result<Tick, SessionError> {
-        let engine = self.engine.get();
-        if !engine.shards().has_exported() {
-            return Ok(Tick::ENDLESS);
-        }
-        let answers = engine.leases().apply_to_moved(&self.core, op);
-        if self.span.is_some() {
-            return Ok(Tick::ENDLESS);
-        }
-        self.wait_for(answers, true, wait).await
-    }
-
-    async fn wait_for(
-        &self,
-        answers: Arc<Answers>,
-        notes_losses: bool,
-        wait: Wait,
-    ) -> Result<Tick, SessionError> {
-        let engine = self.engine.get();
-        let lock = self.core.book.lock().moved.first().copied();
-        let outcome = Sent { answers, lock }.outcome(engine, wait).await;
-        let mut unanswered = None;
-        for &(lease, failure) in &outcome.failed {
-            if failure == Failure::Unanswered {
-                unanswered = Some(engine.forwarding().refusal(&outcome, lease.0));
-            } else if notes_losses {
-                self.core.lose_moved(lease);
-            }
-        }
-        unanswered.map_or(Ok(outcome.until), |refusal| Err(refusal.into()))
-    }
-
-    /// Returns the keys and tokens of its leases whose shards have left the [`Node`](crate::Node),
-    /// and forgets them.
-    ///
-    /// For a node that does not [forward](crate::Node::forward_with). Each is a lease of its own on
-    /// its next node, and lasts as long as the session did at the export. Renew and release it
-    /// there by its token. Until this call, [`keep_alive`](Self::keep_alive) reports them.
-    #[must_use]
-    pub fn take_moved(&self) -> Vec<(Key, FencingToken)> {
-        let shards = self.engine.get().shards();
-        let mut moved = self.core.moved();
-        moved.retain(|&(key, _)| {
-            shards
-                .refusal(key)
-                .is_some_and(|refusal| refusal.state == ShardState::Closed)
-        });
-        let mut book = self.core.book.lock();
-        moved.retain(|lease| book.moved.remove(lease));
-        moved
-            .into_iter()
-            .map(|(key, token)| (key, FencingToken::granted(token)))
-            .collect()
     }
 
     /// Acquires a lease on `key` that lasts as long as the session, if the key is free. Never
@@ -561,9 +303,8 @@ impl<'m> Session<'m> {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn plain(&self, key: &impl ToKey) -> PlainRequest {
-        let named = key;
-        let key = Key::of_name(key, self.slot, &self.engine.get().seed);
+    fn plain(&self, named: &impl ToKey) -> PlainRequest {
+        let key = Key::of_name(named, self.slot, &self.engine.get().seed);
         if self.is_by_id {
             let sessions = self.engine.get().sessions();
             sessions.record_at(&self.core, key, named.key_bytes());
@@ -585,8 +326,7 @@ impl<'m> Session<'m> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn acquire(&self, key: impl ToKey) -> Acquire<'m> {
         let engine = self.engine.get();
-        let hold = |_| self.engine.clone();
-        let acquire = Acquire::of_key(engine, hold, self.plain(&key), &key);
+        let acquire = Acquire::of_key(engine, |_| self.engine.clone(), self.plain(&key), &key);
         acquire.in_session(&self.core, self.lock_delay)
     }
 
@@ -610,10 +350,8 @@ impl<'m> Session<'m> {
         drop(book);
         // After the signal is there: an export or the end of the term sets it, or is seen here.
         let shards = self.engine.get().shards();
-        if needed
-            .iter()
-            .flatten()
-            .any(|lease| shards.is_exported(lease.0))
+        if let Some(needed) = &needed
+            && needed.iter().any(|lease| shards.is_exported(lease.0))
         {
             signal.set(Loss::Moved);
         } else if self.confirm(Tick::ZERO).is_err() {
@@ -658,62 +396,7 @@ impl<'m> Session<'m> {
         self
     }
 
-    /// Closes a [session by id](crate::Node::session_by_id) [`within`](Self::within) a span, and
-    /// waits until that is durable in its shards. No failover undoes the close then.
-    ///
-    /// # Errors
-    ///
-    /// [`Over`](SessionError::Over) if the session had expired; the close is durable all the same.
-    /// [`NotServed`](SessionError::NotServed) if the node does not serve the span throughout, or
-    /// its log commits nothing. Repeat the call on the node that serves the span.
-    ///
-    /// # Cancel safety
-    ///
-    /// As for [`close_async`](Self::close_async).
-    pub async fn close_durably(self, span: impl Into<Span>) -> Result<(), SessionError> {
-        let span = span.into();
-        let this = self.within(span.clone()).kept_open();
-        let engine = this.engine.get();
-        let shards = this.engine.get().shards();
-        let (closed, flush) = loop {
-            // The flush has to be one of the lead that has got the close.
-            let before = shards.generation();
-            let closed = this.end(Wait::Yield).await;
-            let flush = Flush::new(engine, span.clone());
-            if shards.generation() == before {
-                break (closed, flush);
-            }
-        };
-        if matches!(closed, Ok(()) | Err(SessionError::Over)) {
-            match flush.await {
-                Ok(()) | Err(DurableError::NoJournal) => {}
-                Err(DurableError::NotServed { state, epoch }) => {
-                    return Err(SessionError::NotServed { state, epoch });
-                }
-                Err(_) => return Err(shards.refusal_at(span.start()).into()),
-            }
-        }
-        closed
-    }
-
-    /// Lets the shards of a close remember it. Fails if another node may have the session.
-    fn record_close(&self) -> Result<(), SessionError> {
-        let engine = self.engine.get();
-        let Some((records, routes)) = engine.records().zip(engine.shards().routes()) else {
-            return Ok(());
-        };
-        let has_left = || !self.core.book.lock().moved.is_empty();
-        let is_served = || !self.is_by_id || engine.sessions().is_served_in(&self.core, None);
-        if self.span.is_none() && (is_served() || has_left()) {
-            return Ok(());
-        }
-        records.check_served(engine, self.span.as_deref())?;
-        let whole = routes.routing.whole();
-        (engine.sessions()).record_in(&self.core, self.span.as_deref().unwrap_or(&whole));
-        Ok(())
-    }
-
-    /// Closes the session.
+    /// Closes the session, and releases its leases wherever they are.
     pub(super) async fn end(&self, wait: Wait) -> Result<(), SessionError> {
         if self.engine.is_closed() {
             return Err(SessionError::Closed);
@@ -721,17 +404,26 @@ impl<'m> Session<'m> {
         let engine = self.engine.get();
         if !engine.time.is_confined() {
             let was_live = engine.sessions().close(&self.core);
-            return was_live.then_some(()).ok_or(SessionError::Over);
+            return if was_live {
+                Ok(())
+            } else {
+                Err(SessionError::Over)
+            };
         }
         if let Some(coordinator) = self.coordinator() {
             let was_live = engine.sessions().close(&self.core);
             let ending = coordinator.end_session(&self.core);
-            let ending = was_live.then_some(ending).ok_or(TransactionError::Ended);
+            let ending = if was_live {
+                Ok(ending)
+            } else {
+                drop(ending);
+                Err(TransactionError::Ended)
+            };
             return coordinated::await_ending(engine, ending, wait)
                 .await
                 .map_err(coordinated::session_error);
         }
-        let has_all_left = !self.core.book.lock().moved.is_empty() && self.is_empty();
+        let has_all_left = self.has_moved_leases() && self.is_empty();
         let confirmed = if has_all_left {
             Ok(Tick::ZERO)
         } else {
@@ -741,12 +433,15 @@ impl<'m> Session<'m> {
         let recorded = self.record_close();
         let answers = engine.leases().end_session(&self.core, false);
         recorded?;
-        if let Some(answers) = answers?.filter(|_| self.span.is_none()) {
+        if let Some(answers) = answers?
+            && self.span.is_none()
+        {
             self.wait_for(answers, false, wait).await?;
         }
-        confirmed
-            .map(drop)
-            .or_else(|lapsed| is_repeated.then_some(()).ok_or(lapsed))
+        match confirmed {
+            Err(lapsed) if !is_repeated => Err(lapsed),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the same session without the borrow of the manager, so that it can be stored,
@@ -754,18 +449,17 @@ impl<'m> Session<'m> {
     ///
     /// An owned session does not keep the manager running. When the last
     /// [`LockManager`](crate::LockManager) handle is dropped, the session is over.
-    pub fn into_owned(self) -> Session<'static> {
-        let mut this = self;
-        let closes = std::mem::take(&mut this.closes);
+    pub fn into_owned(mut self) -> Session<'static> {
+        let closes = std::mem::take(&mut self.closes);
         Session {
-            engine: this.engine.to_owned_ref(),
-            core: Arc::clone(&this.core),
-            lock_delay: this.lock_delay,
+            engine: self.engine.to_owned_ref(),
+            core: Arc::clone(&self.core),
+            lock_delay: self.lock_delay,
             closes,
-            unwinding: this.unwinding,
-            slot: this.slot,
-            is_by_id: this.is_by_id,
-            span: this.span.take(),
+            unwinding: self.unwinding,
+            slot: self.slot,
+            is_by_id: self.is_by_id,
+            span: self.span.take(),
         }
     }
 }
@@ -790,16 +484,5 @@ impl fmt::Debug for Session<'_> {
             .field("ttl", &self.core.ttl)
             .field("deadline", &self.deadline())
             .finish_non_exhaustive()
-    }
-}
-
-impl<'m> Session<'m> {
-    /// Returns the reference to the engine.
-    pub(crate) fn engine_ref(&self) -> &EngineRef<'m> {
-        &self.engine
-    }
-
-    pub(crate) fn core(&self) -> &Arc<SessionCore> {
-        &self.core
     }
 }

@@ -46,15 +46,16 @@ impl InSpace<'_> {
     /// committed it, as that for a key does. `None` if that has failed.
     fn durably<T>(&self, call: impl FnOnce() -> Result<T, Gone>) -> Option<Result<T, Gone>> {
         let engine = self.engine;
-        let shards = self.engine.shards();
+        let shards = engine.shards();
         let Some(coordinator) = engine.coordinator() else {
             return Some(call());
         };
         let generation = shards.generation();
         let span = engine.forwarding().span_of(self.name());
         let result = call();
-        let Some(span) = span.filter(|_| result.is_ok() && engine.journaling().is_some()) else {
-            return Some(result);
+        let span = match span {
+            Some(span) if result.is_ok() && engine.journaling().is_some() => span,
+            _ => return Some(result),
         };
         let flush = Flush::new(engine, span);
         // The flush has to be one of the lead that has got the call.
@@ -69,12 +70,13 @@ impl InSpace<'_> {
 
     #[cold]
     pub(super) fn renew(self, deadline: Tick) -> Result<Tick, RenewError> {
-        let renew = || {
-            self.engine
-                .spaces()
-                .renew(&self.space, self.name(), deadline)
-        };
-        let renewed = self.durably(renew).ok_or(RenewError::Unanswered)?;
+        let renewed = self
+            .durably(|| {
+                self.engine
+                    .spaces()
+                    .renew(&self.space, self.name(), deadline)
+            })
+            .ok_or(RenewError::Unanswered)?;
         renewed.map_err(|gone| self.failure(gone))
     }
 
@@ -92,15 +94,17 @@ impl InSpace<'_> {
             .spaces()
             .transfer(&self.space, self.name(), owner);
         let is_position = transferred.map_err(|gone| self.failure(gone))?;
-        is_position
-            .then_some(())
-            .ok_or(RenewError::OfRange { token: self.token })
+        if !is_position {
+            return Err(RenewError::OfRange { token: self.token });
+        }
+        Ok(())
     }
 
     #[cold]
     pub(super) fn release(self) -> Result<(), ReleaseError> {
-        let release = || self.engine.spaces().release(&self.space, self.name());
-        let released = self.durably(release).ok_or(ReleaseError::Unanswered)?;
+        let released = self
+            .durably(|| self.engine.spaces().release(&self.space, self.name()))
+            .ok_or(ReleaseError::Unanswered)?;
         released.map_err(|gone| match gone {
             Gone::Ended(ended) => release_error(ended, self.token),
             Gone::NotServed(refusal) => refusal.into(),
@@ -109,8 +113,8 @@ impl InSpace<'_> {
 
     pub(super) fn validate(self) -> Result<Seen, ValidateError> {
         let token = self.token;
-        let validate = || self.engine.spaces().validate(&self.space, self.name());
-        match self.durably(validate).ok_or(ValidateError::Unanswered)? {
+        let found = self.durably(|| self.engine.spaces().validate(&self.space, self.name()));
+        match found.ok_or(ValidateError::Unanswered)? {
             Ok(seen) => Ok(seen),
             Err(Gone::Ended(Ended::NeverGranted)) => Err(ValidateError::NeverGranted { token }),
             Err(Gone::Ended(_)) => Err(ValidateError::Expired { token }),

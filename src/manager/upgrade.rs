@@ -1,16 +1,19 @@
 //! Upgrades that wait for their turn: the state machine of `acquire.rs`, for an existing lease.
 
+mod confined;
+
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use self::confined::explain;
 use super::Lease;
 use super::acquire::State;
-use super::coordinated::{self, Pending};
+use super::coordinated::Pending;
 use super::remote::Wait;
 use crate::engine::block_on::block_on;
-use crate::error::{AcquireError, Remedy};
+use crate::error::AcquireError;
 use crate::queue::{Acquired, Entered, PlainRequest, Request};
 use crate::types::{Mode, Token};
 
@@ -159,14 +162,7 @@ impl<'a, 'm> Upgrade<'a, 'm> {
         if self.lease.coordinated().is_some()
             && deadline.is_some_and(|deadline| deadline <= Instant::now())
         {
-            self.upgrading.coordinated = None;
-            let upgraded = self
-                .upgrading
-                .coordinate(self.lease, false)
-                .block(self.lease.engine_ref().get());
-            self.lease
-                .become_upgraded(&upgraded.map_err(coordinated::as_timeout)?);
-            return Ok(());
+            return self.upgrading.try_coordinated(self.lease);
         }
         self.upgrading.wait = Wait::Block;
         let engine = self.lease.engine_ref().clone();
@@ -241,39 +237,6 @@ impl Upgrading {
         }
     }
 
-    /// The same request for the coordinator.
-    #[cold]
-    fn coordinate(&self, lease: &Lease<'_>, may_wait: bool) -> Pending<Acquired> {
-        let mode = self.mode;
-        let ttl = self.ttl;
-        let token = lease.token();
-        let entry = coordinated::check(lease.engine_ref().get(), ttl, mode)
-            .and(lease.coordinated().ok_or(AcquireError::Closed));
-        Pending::new(async move {
-            let entry = entry?;
-            match entry.upgrade(mode, ttl, may_wait).await {
-                Err(AcquireError::Aborted { .. }) => Err(AcquireError::Lapsed { token }),
-                upgraded => Ok(coordinated::acquired(&*entry, upgraded?)),
-            }
-        })
-    }
-
-    #[cold]
-    #[inline(never)]
-    fn poll_coordinated(
-        &mut self,
-        lease: &mut Lease<'_>,
-        context: &Context<'_>,
-    ) -> Poll<Result<(), AcquireError>> {
-        let pending = self
-            .coordinated
-            .take()
-            .unwrap_or_else(|| self.coordinate(lease, true));
-        let upgraded = std::task::ready!(self.coordinated.insert(pending).poll(context));
-        self.state = State::Done;
-        Poll::Ready(upgraded.map(|acquired| lease.become_upgraded(&acquired)))
-    }
-
     fn begin(&self, lease: &Lease<'_>) -> Result<Entered, AcquireError> {
         let request = self.request(lease)?;
         lease.engine_ref().get().requests().enter_upgrade(&request)
@@ -309,24 +272,6 @@ impl Upgrading {
         }
         self.state = State::Done;
     }
-}
-
-/// A shard that was closed without an export has ended the lease, so no other node has it.
-fn explain(lease: &Lease<'_>, error: AcquireError) -> AcquireError {
-    let shards = lease.engine_ref().get().shards();
-    let key = lease.key();
-    let is_closed = || {
-        shards
-            .check(key)
-            .is_err_and(|refusal| refusal.remedy() != Remedy::Retry)
-    };
-    if matches!(error, AcquireError::NotServed { .. })
-        && shards.for_holder(key, is_closed) == Some(true)
-    {
-        let token = lease.token();
-        return AcquireError::Lapsed { token };
-    }
-    error
 }
 
 /// Takes the waiter's answer. If the stronger lease is over by now, the old one is over as well,

@@ -77,7 +77,7 @@ impl Watch {
         let engine = EngineRef::Borrowed(election.locks.engine(), None);
         Acquire::of_request(engine, Request::plain(plain))
             .shared()
-            .try_now()
+            .try_out_of_line()
     }
 }
 

@@ -180,14 +180,14 @@ impl ShardPool {
                 Some(above) => slot.at_least(above),
                 None => slot,
             };
-            match slot.try_now() {
+            match slot.try_out_of_line() {
                 Ok(slot) => break slot.detach(),
                 Err(AcquireError::Held { .. }) => number += 1,
                 Err(error) => return Err(error),
             }
             if number % BLOCK == 0 {
                 let further = session.acquire(self.derived("further", number / BLOCK));
-                further.shared().try_now()?.detach();
+                further.shared().try_out_of_line()?.detach();
             }
         };
         Ok(Member {

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use super::request::{LockRequest, Target};
 use super::{Savepoint, Transaction};
 use crate::collections::CompactSort;
+use crate::engine::Engine;
 use crate::engine::block_on::block_on;
+use crate::engine::seam::coordination;
 use crate::error::AcquireError;
 use crate::manager::coordinated::{self, as_timeout};
 use crate::manager::engine_ref::EngineRef;
@@ -25,11 +27,26 @@ struct Wanted {
     name: Option<table::Pin>,
 }
 
+/// The locks as a coordinator takes them.
+fn targets(
+    engine: &Engine,
+    ttl: Duration,
+    wanted: Vec<Wanted>,
+) -> Result<Vec<(coordination::Target, Mode)>, AcquireError> {
+    let mut targets = Vec::with_capacity(wanted.len());
+    for lock in wanted {
+        coordinated::check(engine, ttl, lock.mode)?;
+        let target = coordinated::target(engine, lock.key, Given::Pinned)?;
+        targets.push((target, lock.mode));
+    }
+    Ok(targets)
+}
+
 /// Its drop takes the new locks back, unless it has succeeded.
 struct Attempt<'t, 'm> {
     transaction: &'t mut Transaction<'m>,
     before: Option<Savepoint>,
-    /// The number of the caller's own.
+    /// The number of savepoints that the caller has made.
     savepoints: usize,
 }
 
@@ -98,17 +115,7 @@ impl<'m> Transaction<'m> {
     async fn lock_each(&mut self, mut wanted: Vec<Wanted>, tries: Option<Wait>) -> Answer {
         if let Some(holder) = self.state.coordinated() {
             let engine = self.engine.get();
-            let target = |wanted: Wanted| {
-                coordinated::check(engine, self.state.ttl, wanted.mode)?;
-                Ok((
-                    coordinated::target(engine, wanted.key, Given::Pinned)?,
-                    wanted.mode,
-                ))
-            };
-            let targets = wanted
-                .into_iter()
-                .map(target)
-                .collect::<Result<_, AcquireError>>()?;
+            let targets = targets(engine, self.state.ttl, wanted)?;
             let locking = holder.lock(targets, tries.is_none());
             return coordinated::answer(engine, tries.unwrap_or(Wait::Yield), locking).await;
         }
@@ -129,7 +136,8 @@ impl<'m> Transaction<'m> {
             let Self { engine, state } = &mut *attempt.transaction;
             let name = same[0].name.clone();
             let mut request = LockRequest::new(
-                (engine.get(), state),
+                engine.get(),
+                state,
                 same[0].key,
                 mode,
                 name.map(Target::Named),
@@ -138,16 +146,18 @@ impl<'m> Transaction<'m> {
                 (Some(answer), _) => answer,
                 (None, None) => poll_fn(|context| request.poll(context)).await,
                 (None, Some(Wait::Yield)) => request.try_async().await,
-                (None, Some(_)) => request.answer_now(),
+                (None, Some(_)) => request.answer_now_slow(),
             }?;
         }
         attempt.before = None;
         let state = &attempt.transaction.state;
-        Ok(keys
-            .into_iter()
-            .filter_map(|key| state.token_of(key))
-            .map(FencingToken::granted)
-            .collect())
+        let mut tokens = Vec::with_capacity(keys.len());
+        for key in keys {
+            if let Some(token) = state.locks.token_of(key) {
+                tokens.push(FencingToken::granted(token));
+            }
+        }
+        Ok(tokens)
     }
 }
 

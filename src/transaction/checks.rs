@@ -8,7 +8,7 @@
 //! the lock, and gives no stamp while an intervention is under way. So it finds the loss, or each
 //! later check finds another stamp.
 
-use crate::collections::{SortedMap, SortedSet};
+use crate::collections::{CompactSort, SortedMap, SortedSet};
 use crate::engine::seam::{Outcome, Stamp};
 use crate::queue::LockName;
 use crate::types::Tick;
@@ -55,9 +55,18 @@ impl RemoteLocks {
             !group.locks.is_empty()
         });
         self.ungrouped.retain(is_held);
-        let firsts = self.groups.values().filter_map(|group| group.locks.first());
-        let all: SortedSet<_> = firsts.chain(&self.ungrouped).copied().collect();
-        all.into_iter().collect()
+        let mut chosen = vec![];
+        for group in self.groups.values() {
+            if let Some(&first) = group.locks.first() {
+                chosen.push(first);
+            }
+        }
+        for &lock in &self.ungrouped {
+            chosen.push(lock);
+        }
+        chosen.compact_sort();
+        chosen.dedup();
+        chosen
     }
 
     /// Dissolves the groups whose stamps have changed, and returns their locks that have no
@@ -71,12 +80,11 @@ impl RemoteLocks {
                 .and_then(|lock| outcome.checked.get(lock));
             let is_same = first.is_some_and(|&(_, new)| new == Some(stamp));
             if !is_same {
-                stale.extend(
-                    group
-                        .locks
-                        .iter()
-                        .filter(|lock| !outcome.checked.contains_key(lock)),
-                );
+                for lock in &group.locks {
+                    if !outcome.checked.contains_key(lock) {
+                        stale.push(*lock);
+                    }
+                }
                 self.ungrouped.extend(std::mem::take(&mut group.locks));
             }
             is_same
@@ -87,8 +95,9 @@ impl RemoteLocks {
     /// Puts the locks with a verdict in the groups of their stamps.
     pub(super) fn group(&mut self, outcome: &Outcome) {
         for (lock, &(until, stamp)) in &outcome.checked {
-            if let Some(stamp) = stamp.filter(|_| self.ungrouped.contains(lock)) {
-                self.ungrouped.remove(lock);
+            if let Some(stamp) = stamp
+                && self.ungrouped.remove(lock)
+            {
                 let locks = SortedSet::new();
                 let group = self.groups.entry(stamp).or_insert(Group { until, locks });
                 group.until = group.until.min(until);

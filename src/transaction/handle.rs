@@ -3,6 +3,7 @@
 use std::fmt;
 
 use super::Transaction;
+use super::handler::earlier;
 use crate::engine::Engine;
 use crate::engine::seam::Failure;
 use crate::engine::seam::coordination::CoordinatedHolder;
@@ -106,10 +107,15 @@ impl TransactionHandle {
                 return coordinated::answer(engine, wait, holder.keep_alive()).await;
             }
         };
-        let (first, answers) = engine.transactions().keep_alive(core, core.ttl, true)?;
-        let is_exported = |lock: &(_, _)| engine.transactions().is_exported(*lock);
-        let remote = || core.locks().into_iter().find(is_exported);
-        let lock = answers.outcome().is_none().then(remote).flatten();
+        let (mut first, answers) = engine.transactions().keep_alive(core, core.ttl, true)?;
+        // A missing verdict counts against the first lock that has left.
+        let lock = if answers.outcome().is_none() {
+            core.locks()
+                .into_iter()
+                .find(|&lock| engine.transactions().is_exported(lock))
+        } else {
+            None
+        };
         let mut outcome = Sent { answers, lock }.outcome(engine, wait).await;
         // Meanwhile the transaction may have ended, or have given a lock up.
         if !outcome.failed.is_empty() {
@@ -118,9 +124,10 @@ impl TransactionHandle {
         outcome.failed.retain(|&((key, token), failure)| {
             failure != Failure::Over || core.token_of(key) == Some(token)
         });
-        let elsewhere =
-            Some(engine.forwarding().judge(&outcome)?).filter(|&until| until != Tick::ENDLESS);
-        let first = first.into_iter().chain(elsewhere).min();
+        let elsewhere = engine.forwarding().judge(&outcome)?;
+        if elsewhere != Tick::ENDLESS {
+            first = Some(earlier(first, elsewhere));
+        }
         Ok(first.map(|tick| self.engine.time.start_of(tick)))
     }
 

@@ -15,6 +15,7 @@ mod resumed;
 use std::time::Duration;
 
 pub(crate) use self::locks::{Location, lost, moved};
+pub(super) use self::locks::{Renewed, earlier};
 use crate::collections::CompactSort;
 use crate::engine::Engine;
 use crate::engine::seam::{Commit, Core, Member, Op};
@@ -92,12 +93,13 @@ impl TransactionHandler<'_> {
         begun: Timestamp,
     ) -> Arc<TransactionCore> {
         let mut stripe = self.engine.transactions.stripe(owner);
-        let core = self.new_core(&mut stripe, (owner, None), ttl, begun);
+        let core = self.new_core(&mut stripe, owner, None, ttl, begun);
         stripe.cores.insert((owner, core.id), Arc::clone(&core));
         core
     }
 
-    /// The same for a transaction by id. No other thread finds it before [`enlist`](Self::enlist).
+    /// Makes the shared part of a transaction by id. No other thread finds it before
+    /// [`enlist`](Self::enlist).
     pub(crate) fn core_by_id(
         self,
         id: HolderId,
@@ -105,7 +107,7 @@ impl TransactionHandler<'_> {
         begun: Timestamp,
     ) -> Arc<TransactionCore> {
         let mut stripe = self.engine.transactions.stripe(id.owner());
-        self.new_core(&mut stripe, (id.owner(), Some(id.number())), ttl, begun)
+        self.new_core(&mut stripe, id.owner(), Some(id.number()), ttl, begun)
     }
 
     pub(crate) fn enlist(self, core: &Arc<TransactionCore>) {
@@ -117,7 +119,8 @@ impl TransactionHandler<'_> {
     fn new_core(
         self,
         stripe: &mut Stripe,
-        (owner, number): (OwnerId, Option<u64>),
+        owner: OwnerId,
+        number: Option<u64>,
         ttl: Duration,
         begun: Timestamp,
     ) -> Arc<TransactionCore> {
@@ -169,7 +172,7 @@ impl TransactionHandler<'_> {
         }
     }
 
-    /// The same for all its locks.
+    /// Notes for the journals of all its published locks that a guard has changed.
     pub(crate) fn note_all(self, core: &TransactionCore) {
         if self.engine.table.has_journals() {
             self.note(core, core.locks());
@@ -211,7 +214,10 @@ impl TransactionHandler<'_> {
     /// Notes that a lock of the transaction has arrived without its guard.
     pub(crate) fn note_far_guard(self, core: &TransactionCore) {
         core.state.lock().has_guard_elsewhere = true;
-        (self.engine.transactions.has_far_guards).store(true, Ordering::Relaxed);
+        self.engine
+            .transactions
+            .has_far_guards
+            .store(true, Ordering::Relaxed);
     }
 
     /// Ends a transaction for other threads, and returns the phase that it was in. Its locks stay.
@@ -233,8 +239,9 @@ impl TransactionHandler<'_> {
         let core = Arc::clone(core);
         let renewed = core.state.lock().renew_until;
         let until = time.after(renewed.max(time.tick_of(time.now())) + 1, core.ttl);
-        let end = move |engine: &Engine| _ = engine.transactions().end(&core);
-        self.engine.expiry().alarm(until, end);
+        self.engine.expiry().alarm(until, move |engine: &Engine| {
+            engine.transactions().end(&core);
+        });
     }
 
     /// Fails the transaction's wait, and releases its locks. It is wounded `by` an older one, or

@@ -1,17 +1,16 @@
 //! The locks of a transaction on keys.
 
 use std::fmt;
-use std::future::{Future, poll_fn};
+use std::future::Future;
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::Transaction;
-use super::request::{Answer, LockRequest};
-use crate::engine::block_on::block_on;
+use super::request::LockRequest;
 use crate::error::{AcquireError, TransactionError};
-use crate::manager::coordinated::{self, as_timeout};
+use crate::manager::coordinated;
 use crate::manager::remote::{Wait, blocking};
 use crate::types::{FencingToken, Key, Mode, ToKey};
 
@@ -20,9 +19,12 @@ impl<'m> Transaction<'m> {
     fn ask(&mut self, named: &impl ToKey, mode: Mode) -> LockRequest<'_> {
         let engine = self.engine.get();
         let key = Key::of_name(named, self.state.slot, &engine.seed);
-        let wants_name = engine.shards().wants_names();
-        let target = wants_name.then(|| self.state.note_name(engine, key, named));
-        LockRequest::new((engine, &mut self.state), key, mode, target.flatten())
+        let target = if engine.shards().wants_names() {
+            self.state.note_name(engine, key, named)
+        } else {
+            None
+        };
+        LockRequest::new(engine, &mut self.state, key, mode, target)
     }
 
     /// Locks `key` now, or returns why that is not possible. Never waits for the key.
@@ -174,40 +176,6 @@ impl TransactionLock<'_, '_> {
     /// May be dropped at any time. A lock that was granted stays with the transaction.
     pub async fn try_async(mut self) -> Result<FencingToken, AcquireError> {
         self.0.try_async().await
-    }
-}
-
-impl LockRequest<'_> {
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn wait(self, timeout: Option<Duration>) -> Answer {
-        self.answer_or(|this| this.block(timeout))
-    }
-
-    #[inline(never)]
-    fn poll_slow(&mut self, context: &Context<'_>) -> Poll<Answer> {
-        match self.answer_plain() {
-            Some(answer) => Poll::Ready(answer),
-            None => self.poll(context),
-        }
-    }
-
-    #[inline(never)]
-    fn block(&mut self, timeout: Option<Duration>) -> Answer {
-        if let Some(answer) = self.answer_plain() {
-            return answer;
-        }
-        if timeout == Some(Duration::ZERO) && self.is_new() {
-            return self.answer_now_slow().map_err(as_timeout);
-        }
-        // `None` if the sum overflows: then there is no limit.
-        let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
-        let engine = self.engine;
-        let answer = block_on(
-            poll_fn(|context| self.poll(context)),
-            deadline,
-            Some(engine),
-        );
-        answer.unwrap_or(Err(AcquireError::TimedOut))
     }
 }
 

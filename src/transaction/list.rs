@@ -115,7 +115,7 @@ impl LockList {
         self.locks.len() - self.holes
     }
 
-    /// With the holes.
+    /// The locks and the holes between them, at their indexes.
     #[inline]
     pub(super) fn with_holes(&self) -> &[Lock] {
         &self.locks
@@ -126,6 +126,11 @@ impl LockList {
         self.locks[first..]
             .iter()
             .filter(|lock| lock.token != Token::NONE)
+    }
+
+    /// The keys and tokens of all locks.
+    pub(super) fn names(&self) -> impl Iterator<Item = (Key, Token)> {
+        self.from(0).map(Lock::name)
     }
 
     /// For changes of anything but the key.
@@ -145,6 +150,10 @@ impl LockList {
         Some(first + rest.position(|lock| lock.key == key && lock.token != Token::NONE)?)
     }
 
+    pub(super) fn token_of(&self, key: Key) -> Option<Token> {
+        Some(self.locks[self.index_of(key)?].token)
+    }
+
     /// Whether it has a lock on the key. A series of such calls takes constant time for each.
     #[inline]
     pub(super) fn has(&mut self, key: Key) -> bool {
@@ -157,6 +166,7 @@ impl LockList {
     /// Adds a lock. Its key is new, or the earlier lock on it is lost.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn push(&mut self, lock: Lock) {
+        debug_assert!(lock.token != Token::NONE, "only a hole has no token");
         if self.locks.len() == self.locks.capacity() {
             self.grow();
         }
@@ -176,6 +186,7 @@ impl LockList {
     #[cold]
     #[inline(never)]
     fn catch_up(&mut self) {
+        debug_assert!(self.known <= self.locks.len(), "it knows only its locks");
         if self.locks.len() > FEW && self.by_key.is_none() {
             self.by_key = Some(Box::default());
             self.known = 0;
@@ -194,6 +205,7 @@ impl LockList {
     /// Takes out the lock at that index, and leaves a hole.
     pub(super) fn remove(&mut self, index: usize) {
         let lock = &mut self.locks[index];
+        debug_assert!(lock.token != Token::NONE, "a hole is counted once");
         lock.token = Token::NONE;
         self.holes += 1;
         if let Some(by_key) = &mut self.by_key {
@@ -232,10 +244,13 @@ impl LockList {
         self.locks.capacity() <= FEW
     }
 
-    /// Makes a small list that was cleared a new one. It has no index.
+    /// Makes a small list that was cleared a new one.
     #[inline]
     pub(super) fn reset(&mut self) {
-        (self.seen, self.holes) = Default::default();
+        debug_assert!(self.locks.is_empty() && self.known == 0, "it was cleared");
+        debug_assert!(self.by_key.is_none(), "a small list has no index");
+        self.seen = KeyFilter::default();
+        self.holes = 0;
     }
 
     /// Closes the holes if they are the greater part, and returns whether it has. `marks` are
@@ -257,6 +272,7 @@ impl LockList {
         for lock in locks.from(0) {
             self.push(*lock);
         }
+        debug_assert_eq!(self.len(), locks.len(), "each hole was counted");
         true
     }
 }

@@ -1,5 +1,5 @@
-//! The methods of a transaction's [`State`] on a node: for locks that have left, and for a
-//! transaction that goes on by id.
+//! The methods of a transaction's [`State`] on a node: for locks that have left, for journals,
+//! for the coordinator, and for a transaction that goes on by id.
 //!
 //! A lock that has left stays in the list. If the node forwards, the check after a grant records it
 //! as *remote*, and the request then asks its next node before it answers. Otherwise the check
@@ -8,12 +8,14 @@
 use scopeguard::ScopeGuard;
 
 use super::Transaction;
+use super::handler::{Renewed, earlier};
 use super::list::Lock;
-use super::state::State;
+use super::state::{RELEASE, State};
 use crate::engine::Engine;
-use crate::engine::seam::{Member, Op, Outcome};
+use crate::engine::seam::{Commit, CommitFailure, Member, Op, Outcome};
 use crate::error::TransactionError;
 use crate::manager::remote::{self, Sent, Wait, blocking};
+use crate::manager::{coordinated, durable};
 use crate::queue::{Acquired, LockName, Phase, Steps};
 use crate::sync::Arc;
 use crate::table::{FIRST_ENTRY, Handle};
@@ -45,10 +47,6 @@ impl State {
             .is_some_and(|rare| !rare.remote.is_empty())
     }
 
-    pub(super) fn token_of(&self, key: Key) -> Option<Token> {
-        Some(self.locks.with_holes()[self.locks.index_of(key)?].token)
-    }
-
     /// Called once a new token is published. If its export came first, its next node knows of no
     /// automatic renewal.
     ///
@@ -66,29 +64,31 @@ impl State {
     /// Asks the nodes of the locks that are remote. `None` if there are none.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn ask_remote(&mut self, engine: &Engine, op: Op) -> Option<Asked> {
-        self.has_remote()
-            .then(|| self.ask_remote_slow(engine, op))?
+        if !self.has_remote() {
+            return None;
+        }
+        self.ask_remote_slow(engine, op)
     }
 
     #[cold]
     fn ask_remote_slow(&mut self, engine: &Engine, op: Op) -> Option<Asked> {
         let time = &engine.time;
-        let locks = &self.locks;
-        let is_held = |&(key, token): &LockName| {
-            (locks.index_of(key)).is_some_and(|at| locks.with_holes()[at].token == token)
-        };
         // A stamp stands only for a check.
         let tick = if op == Op::Check {
             time.tick_of(time.now())
         } else {
             Tick::ENDLESS
         };
-        let remote = self.rare.as_mut()?.remote.choose(tick, is_held);
+        let remote = self.rare.as_mut()?.remote.choose(tick, |&(key, token)| {
+            self.locks.token_of(key) == Some(token)
+        });
         self.ask_for(engine, &remote, op)
     }
 
     fn ask_for(&mut self, engine: &Engine, locks: &[LockName], op: Op) -> Option<Asked> {
-        locks.first()?;
+        if locks.is_empty() {
+            return None;
+        }
         if locks.len() > 1 {
             // Only a transaction with an id gets stamps.
             self.core(engine);
@@ -104,7 +104,7 @@ impl State {
         })
     }
 
-    /// Asks them, and waits for their verdicts.
+    /// Asks the nodes of the locks that are remote, and waits for their verdicts.
     pub(super) async fn confirm_remote(
         &mut self,
         engine: &Engine,
@@ -119,20 +119,134 @@ impl State {
         Ok(())
     }
 
+    /// Forwards a renewal for the locks that have left. Returns the first deadline of all locks.
+    pub(super) async fn renew_moved(
+        &self,
+        engine: &Engine,
+        renewed: Renewed,
+        wait: Wait,
+    ) -> Result<Option<Tick>, TransactionError> {
+        let sent = remote::send(engine, &renewed.moved, Op::Renew(self.ttl), self.member());
+        let outcome = sent.outcome(engine, wait).await;
+        let here = renewed.first_deadline?;
+        let elsewhere = engine.forwarding().judge(&outcome)?;
+        Ok(Some(earlier(here, elsewhere)))
+    }
+
+    /// Blocks for the first deadline of locks that have left. `None` if one is not confirmed.
+    pub(super) fn deadline_elsewhere(&self, engine: &Engine, locks: &[LockName]) -> Option<Tick> {
+        let sent = remote::send(engine, locks, Op::Check, self.member());
+        blocking(sent.outcome(engine, Wait::Block)).result().ok()
+    }
+
+    /// Prepares the transaction here and on the nodes of the locks that have left, and waits until
+    /// the journals have committed that.
+    pub(super) async fn prepare_on_node(
+        &mut self,
+        engine: &Engine,
+        wait: Wait,
+    ) -> Result<(), TransactionError> {
+        loop {
+            // So that the prepared state moves with the locks.
+            self.share(engine);
+            self.check(engine)?;
+            if engine.shards().has_exported() {
+                // First a check that changes nothing: no call takes the prepared state back from
+                // another node.
+                remote::confirm(engine, self.unlocking(), wait).await?;
+                self.confirm_remote(engine, Op::Check, wait).await?;
+            }
+            // It stays prepared if an error follows. A transaction that some node would not wound
+            // must wait nowhere, or it could close a cycle.
+            self.prepare()?;
+            // First: a shard that closes later fails the wait, and one that has closed before is
+            // found below.
+            let commit = self.wait_for_journals(engine);
+            // An export reads the phase after it has marked its shard. So it has the new one, or
+            // this check finds the mark.
+            if engine.shards().has_exported() {
+                self.check(engine)?;
+                self.confirm_remote(engine, Op::Prepare, wait).await?;
+            }
+            let Some(commit) = commit else {
+                return Ok(());
+            };
+            match durable::outcome(engine, &commit, wait).await {
+                Ok(_) => return Ok(()),
+                // The next leader knows whether the locks have survived.
+                Err(CommitFailure::NotServed(..)) if engine.forwarding().is_on() => {}
+                Err(why) => return Err(self.explain(engine, why.of_transaction())),
+            }
+        }
+    }
+
+    /// Begins the wait until all locks are durable. `None` if the node has no journal.
+    fn wait_for_journals(&self, engine: &Engine) -> Option<Arc<Commit>> {
+        let core = self.core.as_ref()?;
+        engine.journaling()?;
+        let locks: Vec<_> = self.locks.names().collect();
+        engine.transactions().commit_of(core, &locks)
+    }
+
+    /// Forwards the release of the lock at that index, and waits for the verdict.
+    pub(super) async fn unlock_moved(
+        &mut self,
+        engine: &Engine,
+        index: usize,
+        wait: Wait,
+    ) -> Result<(), TransactionError> {
+        let lock = self.locks.at(index).name();
+        let sent = remote::send(engine, &[lock], RELEASE, self.member());
+        // Cancelled or unanswered, the release continues. So no later request may be answered with
+        // this lock (I1).
+        let given_up = scopeguard::guard(&mut *self, |state| {
+            state.forget(index);
+            state.rare().unlocking.push(sent.clone());
+        });
+        let released = remote::confirm(engine, std::slice::from_ref(&sent), wait).await;
+        if let Err(TransactionError::Moved { .. } | TransactionError::Moving { .. }) = released {
+            return released;
+        }
+        ScopeGuard::into_inner(given_up);
+        if released.is_err() {
+            self.publish_lost(index);
+        }
+        self.finish_unlock(engine, index, released)
+    }
+
+    /// Forwards the release of locks that have left, or else keeps them as
+    /// [`unreleased`](Self::unreleased). It does not wait.
+    #[cold]
+    pub(super) fn release_moved(&mut self, engine: &Engine, moved: Vec<LockName>) {
+        if engine.forwarding().is_on() {
+            engine.forwarding().ask(moved, RELEASE, self.member());
+        } else {
+            self.rare().moved.extend(moved);
+        }
+    }
+
+    /// The locks that it could not release, because they had left and the node does not forward.
+    pub(super) fn unreleased(&self) -> &[LockName] {
+        self.rare.as_ref().map_or(&[], |rare| &rare.moved)
+    }
+
     /// The forwarded releases of `unlock` that are not known to have found their locks in force.
     pub(super) fn unlocking(&self) -> &[Sent] {
         self.rare.as_ref().map_or(&[], |rare| &rare.unlocking)
     }
 
-    /// Waits for that of the key. False if there is none.
+    /// Waits for the forwarded release of the key. False if there is none.
     pub(super) async fn confirm_unlock(
         &mut self,
         engine: &Engine,
         key: Key,
         wait: Wait,
     ) -> Result<bool, TransactionError> {
-        let is_of_key = |sent: &Sent| sent.lock.is_some_and(|lock| lock.0 == key);
-        let Some(at) = self.unlocking().iter().position(is_of_key) else {
+        let found = self
+            .unlocking()
+            .iter()
+            .position(|sent| sent.lock.is_some_and(|lock| lock.0 == key));
+        let Some(at) = found else {
             return Ok(false);
         };
         remote::confirm(engine, &self.unlocking()[at..=at], wait).await?;
@@ -156,7 +270,7 @@ impl State {
             remote.take_stale(outcome)
         };
         remote.group(outcome);
-        stale.retain(|&(key, token)| self.token_of(key) == Some(token));
+        stale.retain(|&(key, token)| self.locks.token_of(key) == Some(token));
         if let Some(next) = self.ask_for(engine, &stale, Op::Check) {
             return Ok(Some(Asked {
                 is_last: true,
@@ -167,6 +281,23 @@ impl State {
             self.check(engine)?;
         }
         Ok(None)
+    }
+
+    #[cold]
+    #[inline(never)]
+    pub(super) fn end_coordinated(
+        &mut self,
+        engine: &Engine,
+        wait: Wait,
+    ) -> Result<(), TransactionError> {
+        match (self.rare.take().and_then(|rare| rare.coordinated), wait) {
+            (Some(holder), Wait::Skip) => holder.abandon(),
+            (Some(holder), _) => {
+                remote::blocking(coordinated::answer(engine, wait, holder.commit()))?;
+            }
+            (None, _) => {}
+        }
+        Ok(())
     }
 
     /// A lock that another state has taken. It is released by its token.
@@ -188,9 +319,9 @@ impl State {
         let (id, sent) = self.begin_detach(engine);
         // A caller that is cancelled does not learn the id.
         let abort = scopeguard::guard(id, |id| {
-            engine
-                .records()
-                .inspect(|records| records.abort(engine, id));
+            if let Some(records) = engine.records() {
+                records.abort(engine, id);
+            }
         });
         // Calls by id find a lock that is lost.
         sent.outcome(engine, wait).await;
@@ -199,7 +330,7 @@ impl State {
 
     fn begin_detach(&mut self, engine: &Engine) -> (HolderId, Sent) {
         let core = self.share(engine);
-        let mut steps = self.steps();
+        let steps = self.steps();
         let rare = self.rare();
         let age = rare.age.given;
         let is_prepared = rare.is_prepared;
@@ -211,10 +342,14 @@ impl State {
         let id = core.id_in(&published);
         // A forfeit that is no abort's is the lock of another transaction.
         let is_aborted = matches!(published.phase, Phase::Aborted(_));
-        let is_own = |lock: &&Lock| is_aborted || !published.forfeited.contains(&lock.name());
-        let with_steps = |lock: &Lock| (lock.name(), steps.remove(&lock.key).unwrap_or_default());
-        let mut locks: Vec<(LockName, Steps)> =
-            self.locks.from(0).filter(is_own).map(with_steps).collect();
+        let mut locks: Vec<(LockName, Steps)> = Vec::with_capacity(steps.len());
+        for (lock, steps) in self.locks.with_holes().iter().zip(steps) {
+            if lock.token != Token::NONE
+                && (is_aborted || !published.forfeited.contains(&lock.name()))
+            {
+                locks.push((lock.name(), steps));
+            }
+        }
         drop(published);
         match engine.records() {
             Some(records) => records.detach(engine, &core, &locks),

@@ -12,19 +12,23 @@
 //! | `Confirming` | their verdicts | `Done`; `Confirming` if a stamp has changed (`checks.rs`) |
 //! | `Waiting` | the transaction's only lock, which is over by now | `New`, within the same poll |
 
+mod confined;
+
 use std::fmt;
+use std::future::poll_fn;
 use std::mem::ManuallyDrop;
 use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
 
 use super::list::Lock;
 use super::moved::Asked;
 use super::state::{RELEASE, State};
+use crate::engine::block_on::block_on;
 use crate::engine::seam::Op;
-use crate::engine::seam::coordination::{self, Bounds, Detail};
 use crate::engine::{Engine, SpaceCore, SpaceRequest};
 use crate::error::{AcquireError, TransactionError};
-use crate::manager::coordinated::{self, Pending};
-use crate::manager::remote::{Wait, blocking};
+use crate::manager::coordinated::{Pending, as_timeout};
+use crate::manager::remote::Wait;
 use crate::queue::{
     Acquired, Entered, LockName, PlainRequest, RangeAsk, Request, WaitPolicy, Waiter, Work,
 };
@@ -43,7 +47,7 @@ const LONGEST_BUFFERED: usize = 1024;
 pub(super) enum Target {
     /// The name of the key, for a manager that keeps names.
     Named(Pin),
-    /// The same before it is pinned: the bytes are in [`State::name`].
+    /// A name that is not pinned yet: its bytes are in [`State::name`].
     Buffered,
     InSpace(Box<InSpace>),
 }
@@ -59,41 +63,6 @@ pub(crate) struct InSpace {
 }
 
 impl InSpace {
-    /// The same request for a coordinator.
-    fn target(
-        &self,
-        engine: &Engine,
-        key: Key,
-        mode: Mode,
-    ) -> Result<coordination::Target, AcquireError> {
-        self.check(engine, mode)?;
-        let routing = engine
-            .shards()
-            .routes()
-            .ok_or(AcquireError::Unroutable)?
-            .routing;
-        let extent = engine
-            .spaces()
-            .extent_of(&self.space, &self.interval)
-            .filter(|_| !self.interval.is_empty());
-        let span = extent.unwrap_or_else(|| {
-            routing.span_at(&engine.spaces().position_of(&self.space, &self.interval))
-        });
-        if routing.check(&span).is_err() {
-            engine.shards().check_grant(self.space.name)?;
-        }
-        let bounds = Bounds {
-            space: self.space.name,
-            interval: self.interval.clone(),
-            is_numeric: self.is_numeric,
-        };
-        Ok(coordination::Target {
-            key,
-            span,
-            detail: Detail::InSpace(Arc::new(bounds)),
-        })
-    }
-
     /// Fails unless that engine can grant such a lock.
     pub(crate) fn check(&self, engine: &Engine, mode: Mode) -> Result<(), AcquireError> {
         if self.space.engine != engine.id || matches!(mode, Mode::Permit { .. }) {
@@ -216,7 +185,7 @@ impl State {
         }
     }
 
-    /// The same for an intention lock on a busy key.
+    /// Takes an intention lock on a busy key, if the key's queue has an open lane.
     #[inline(never)]
     fn lock_in_lane(&mut self, engine: &Engine, key: Key, mode: Mode) -> Option<Answer> {
         if !mode.is_intention() || self.locks.has(key) {
@@ -226,7 +195,7 @@ impl State {
         self.take_short(engine, key, mode, &acquired)
     }
 
-    /// The same for an exclusive lock on the key whose name is in [`State::name`].
+    /// Takes an exclusive lock on a free key, whose name is in [`State::name`].
     #[inline(never)]
     fn lock_buffered(&mut self, engine: &Engine, key: Key) -> Option<Answer> {
         if !self.is_plain() || key.space_of_lock().is_some() {
@@ -245,6 +214,7 @@ impl State {
         mode: Mode,
         acquired: &Acquired,
     ) -> Option<Answer> {
+        debug_assert!(self.is_plain(), "the lock needs nothing but the check");
         let lock = Lock::new(key, mode, acquired);
         if !self.push_and_check(engine, lock, acquired.deadline) {
             unlikely();
@@ -269,14 +239,14 @@ impl State {
         Some(added)
     }
 
-    /// The same for any key that can be granted at once as a plain lease.
+    /// Locks any key that can be granted at once as a plain lease.
     #[inline]
     fn lock_plain(
         &mut self,
         engine: &Engine,
         key: Key,
         mode: Mode,
-        is_spelled: bool,
+        is_buffered: bool,
     ) -> Option<Answer> {
         let is_special = self.rare.as_ref().is_some_and(|rare| {
             rare.is_prepared || !rare.remote.is_empty() || rare.coordinated.is_some()
@@ -286,7 +256,7 @@ impl State {
         if is_special || !table_can_hold(mode) || !is_new && self.locks.has(key) {
             return None;
         }
-        let given = if is_spelled {
+        let given = if is_buffered {
             Given::Bytes(&self.name)
         } else {
             Given::Pinned
@@ -316,7 +286,8 @@ impl State {
 impl<'t> LockRequest<'t> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn new(
-        (engine, state): (&'t Engine, &'t mut State),
+        engine: &'t Engine,
+        state: &'t mut State,
         key: Key,
         mode: Mode,
         target: Option<Target>,
@@ -346,7 +317,7 @@ impl<'t> LockRequest<'t> {
         Some(answer)
     }
 
-    /// The same, or else the answer of `slow`.
+    /// Answers by [`answer_fast`](Self::answer_fast), or else by `slow`.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn answer_or(self, slow: impl FnOnce(&mut LockRequest<'_>) -> Answer) -> Answer {
         // Only a copy is passed on and dropped, so that this one stays in registers.
@@ -393,14 +364,11 @@ impl<'t> LockRequest<'t> {
         if !self.state.has_remote() {
             return answer;
         }
-        let confirmed = blocking(
-            self.state
-                .confirm_remote(self.engine, Op::Check, Wait::Block),
-        );
-        self.confirm(confirmed, old_len).and(answer)
+        self.confirm_now(old_len).and(answer)
     }
 
-    /// The same in a task. A request that was polled before leaves its queue first.
+    /// The answer without a wait for the key, in a task. A request that was polled before leaves
+    /// its queue first.
     pub(super) async fn try_async(&mut self) -> Answer {
         self.give_up();
         if self.state.coordinated().is_some() {
@@ -431,17 +399,36 @@ impl<'t> LockRequest<'t> {
         Ok((old_len, answer))
     }
 
-    /// Takes a new lock back, unless the locks on other nodes are `confirmed`.
-    fn confirm(
-        &mut self,
-        confirmed: Result<(), TransactionError>,
-        old_len: usize,
-    ) -> Result<(), AcquireError> {
-        if confirmed.is_err() {
-            // The caller gets the cause as the error.
-            let _ = self.state.release_from(self.engine, old_len);
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn wait(self, timeout: Option<Duration>) -> Answer {
+        self.answer_or(|this| this.block(timeout))
+    }
+
+    #[inline(never)]
+    pub(super) fn poll_slow(&mut self, context: &Context<'_>) -> Poll<Answer> {
+        match self.answer_plain() {
+            Some(answer) => Poll::Ready(answer),
+            None => self.poll(context),
         }
-        Ok(confirmed?)
+    }
+
+    #[inline(never)]
+    pub(super) fn block(&mut self, timeout: Option<Duration>) -> Answer {
+        if let Some(answer) = self.answer_plain() {
+            return answer;
+        }
+        if timeout == Some(Duration::ZERO) && self.is_new() {
+            return self.answer_now_slow().map_err(as_timeout);
+        }
+        // `None` if the sum overflows: then there is no limit.
+        let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+        let engine = self.engine;
+        let answer = block_on(
+            poll_fn(|context| self.poll(context)),
+            deadline,
+            Some(engine),
+        );
+        answer.unwrap_or(Err(AcquireError::TimedOut))
     }
 
     /// The answer, if the lock needs no wait and no request.
@@ -450,10 +437,10 @@ impl<'t> LockRequest<'t> {
         let (Step::New, None | Some(Target::Buffered)) = (&*self.step, &*self.target) else {
             return None;
         };
-        let is_spelled = self.target.is_some();
+        let is_buffered = self.target.is_some();
         let answer = self
             .state
-            .lock_plain(self.engine, self.key, self.mode, is_spelled)?;
+            .lock_plain(self.engine, self.key, self.mode, is_buffered)?;
         self.step = ManuallyDrop::new(Step::Done);
         self.target = ManuallyDrop::new(None);
         Some(answer)
@@ -476,62 +463,7 @@ impl<'t> LockRequest<'t> {
                 old_len,
             }));
         }
-        while let Step::Confirming(confirming) = &mut *self.step {
-            let outcome = std::task::ready!(confirming.asked.sent.answers.poll(context));
-            match self
-                .state
-                .take_verdicts(self.engine, &confirming.asked, &outcome)
-            {
-                Ok(Some(next)) => confirming.asked = next,
-                confirmed => {
-                    let token = confirming.token;
-                    let old_len = confirming.old_len;
-                    *self.step = Step::Done;
-                    return Poll::Ready(self.confirm(confirmed.map(drop), old_len).map(|()| token));
-                }
-            }
-        }
-        Poll::Pending
-    }
-
-    /// The same request for the coordinator.
-    #[cold]
-    #[inline(never)]
-    fn coordinate(&self, may_wait: bool) -> Pending<FencingToken> {
-        let engine = self.engine;
-        let key = self.key;
-        let mode = self.mode;
-        let target =
-            coordinated::check(engine, self.state.ttl, mode).and_then(|()| match &*self.target {
-                Some(Target::InSpace(place)) => place.target(engine, key, mode),
-                Some(Target::Buffered) => {
-                    coordinated::target(engine, key, Given::Bytes(&self.state.name))
-                }
-                Some(Target::Named(_)) | None => coordinated::target(engine, key, Given::Pinned),
-            });
-        let holder = self
-            .state
-            .coordinated()
-            .cloned()
-            .ok_or(AcquireError::Closed);
-        Pending::new(async move {
-            let mut tokens = holder?.lock(vec![(target?, mode)], may_wait).await?;
-            tokens.pop().ok_or(AcquireError::Unanswered)
-        })
-    }
-
-    #[cold]
-    #[inline(never)]
-    fn poll_coordinated(&mut self, context: &Context<'_>) -> Poll<Answer> {
-        if self.is_new() {
-            *self.step = Step::Coordinated(self.coordinate(true));
-        }
-        let Step::Coordinated(pending) = &mut *self.step else {
-            return Poll::Pending;
-        };
-        let answer = std::task::ready!(pending.poll(context));
-        *self.step = Step::Done;
-        Poll::Ready(answer)
+        self.poll_confirming(context)
     }
 
     fn poll_here(&mut self, context: &Context<'_>) -> Poll<Answer> {
@@ -587,9 +519,9 @@ impl<'t> LockRequest<'t> {
         }
         self.state.check(engine)?;
         let own = self.own_lock()?;
-        if let Some(lock) = own
-            .map(|at| *self.state.locks.at(at))
-            .filter(|lock| self.is_met_by(lock))
+        if let Some(index) = own
+            && let lock = *self.state.locks.at(index)
+            && self.is_met_by(&lock)
         {
             return Ok(Some(FencingToken::granted(lock.token)));
         }
@@ -603,11 +535,11 @@ impl<'t> LockRequest<'t> {
             self.state.announce_upgrade(own);
         }
         let entered = self.enter(request, may_wait);
-        if may_wait && !matches!(entered, Ok(Entered::Granted(_))) {
-            self.state
-                .rare
-                .iter_mut()
-                .for_each(|rare| rare.given_up = None);
+        if may_wait
+            && !matches!(entered, Ok(Entered::Granted(_)))
+            && let Some(rare) = &mut self.state.rare
+        {
+            rare.given_up = None;
         }
         match entered {
             Ok(Entered::Granted(acquired)) => self.take(&acquired).map(Some),
@@ -700,8 +632,10 @@ impl<'t> LockRequest<'t> {
         if let Some(Target::Named(name)) = &*self.target {
             request.name = Some(name.clone());
         }
-        let rare = state.rare.as_ref().filter(|_| may_wait);
-        let given_up = rare.and_then(|rare| rare.given_up);
+        let position = match state.rare.as_ref().and_then(|rare| rare.given_up) {
+            Some(given_up) if may_wait && given_up.key == key => Some(given_up.number),
+            _ => None,
+        };
         request.work = Some(Work {
             core: if is_in_space {
                 Some(Arc::clone(state.core(engine)))
@@ -710,9 +644,7 @@ impl<'t> LockRequest<'t> {
             },
             age: state.rare.as_ref().map(|rare| rare.age).unwrap_or_default(),
             locks,
-            position: given_up
-                .filter(|&(waited_for, _)| waited_for == key)
-                .map(|(_, number)| number),
+            position,
             is_in_space,
         });
         Ok(request)
@@ -741,7 +673,7 @@ impl<'t> LockRequest<'t> {
             lock.set_ranges(ranges);
             return self.state.take_new(engine, lock, acquired.deadline);
         };
-        let upgraded = self.state.upgrade(engine, (index, self.mode), acquired);
+        let upgraded = self.state.upgrade(engine, index, self.mode, acquired);
         self.state.locks.at(index).set_ranges(ranges);
         upgraded?;
         Ok(FencingToken::granted(acquired.token))

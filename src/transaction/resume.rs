@@ -4,11 +4,12 @@ use super::Transaction;
 use super::handler::Location;
 use super::list::Lock;
 use super::state::State;
+use crate::collections::CompactSort;
 use crate::engine::Engine;
 use crate::error::TransactionError;
 use crate::queue::{Phase, TransactionCore};
 use crate::sync::Arc;
-use crate::types::{FencingToken, Key, Tick, ToKey, Token};
+use crate::types::{FencingToken, Key, Tick, ToKey};
 
 impl Transaction<'_> {
     /// Makes live leases of its owner locks of this transaction, and renews them: after a
@@ -70,10 +71,12 @@ impl Transaction<'_> {
         for (named, token) in locks {
             let key = self.key_of(&named);
             // So that a lock that is over can be distinguished from one on another node.
-            pins.extend(self.engine.get().shards().pin(key, &named));
+            if let Some(pin) = self.engine.get().shards().pin(key, &named) {
+                pins.push(pin);
+            }
             names.push((key, token));
         }
-        names.sort_unstable();
+        names.compact_sort();
         names.dedup();
         let engine = self.engine.get();
         let state = &mut self.state;
@@ -97,16 +100,14 @@ impl Transaction<'_> {
         let engine = self.engine.get();
         let state = &mut self.state;
         let mut moved = std::mem::take(&mut state.rare().moved);
-        let names: Vec<_> = state.locks.from(0).map(Lock::name).collect();
+        let names: Vec<_> = state.locks.names().collect();
         for (key, token) in names {
             let location = engine.transactions().take_moved(key, token, state.owner);
             if location != Location::Here {
                 moved.push((key, token));
             }
-            if let Some(index) = state
-                .locks
-                .index_of(key)
-                .filter(|_| location == Location::Left)
+            if location == Location::Left
+                && let Some(index) = state.locks.index_of(key)
             {
                 state.forget(index);
             }
@@ -138,7 +139,11 @@ impl State {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn resumer(&self) -> Option<&TransactionCore> {
         let has_resumed = self.rare.as_ref().is_some_and(|rare| rare.has_resumed);
-        self.core.as_deref().filter(|_| has_resumed)
+        if has_resumed {
+            self.core.as_deref()
+        } else {
+            None
+        }
     }
 
     /// Until the result is dropped, no import brings a lock that it is not known to have forfeited
@@ -151,45 +156,50 @@ impl State {
 
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn has_forfeited(&self, lock: &Lock) -> bool {
-        let is_noted = |core: &TransactionCore| core.state.lock().forfeited.contains(&lock.name());
-        lock.is_resumed() && self.resumer().is_some_and(is_noted)
+        lock.is_resumed()
+            && self
+                .resumer()
+                .is_some_and(|core| core.state.lock().forfeited.contains(&lock.name()))
     }
 
     pub(super) fn check_forfeits(&self) -> Result<(), TransactionError> {
-        (self.resumer()).map_or(Ok(()), |core| core.state.lock().check_forfeits())
+        match self.resumer() {
+            Some(core) => core.state.lock().check_forfeits(),
+            None => Ok(()),
+        }
     }
 
-    /// The `names` are sorted. No other resumption is under way.
+    /// Makes these leases its locks, all or none. No other resumption is under way.
     fn resume(
         &mut self,
         engine: &Engine,
         names: &[(Key, FencingToken)],
     ) -> Result<(), TransactionError> {
+        debug_assert!(names.is_sorted(), "the tokens of one key are adjacent");
         let transactions = engine.transactions();
         // So that no shard leaves and returns with another record meanwhile.
         let _call = engine.shards().begin_call();
         self.note_resumption(engine);
         let core = Arc::clone(self.core(engine));
-        (self.rare().has_resumed, core.state.lock().has_resumed) = (true, true);
+        self.rare().has_resumed = true;
+        core.state.lock().has_resumed = true;
         let mut new = Vec::<Lock>::new();
         let mut parts = vec![];
         for &(key, token) in names {
             let seen = transactions.find_own(key, token.to_token(), self.owner);
             let seen = seen.map_err(|lost| self.explain(engine, lost))?;
-            match self.token_of(key).or(new
-                .last()
-                .filter(|lock| lock.key == key)
-                .map(|lock| lock.token))
-            {
+            let previous = new.last().filter(|lock| lock.key == key);
+            match self.locks.token_of(key).or(previous.map(|lock| lock.token)) {
                 Some(own) if own == token.to_token() => continue,
                 // One transaction can't have had both.
                 Some(_) => return Err(TransactionError::Lost { key, token }),
                 None => {}
             }
             let mut lock = Self::adopted(key, token.to_token(), seen.mode);
-            let recorded = || engine.records()?.holder_of(engine, self.owner, lock.name());
-            let former = transactions.publisher(self.owner, lock.name());
-            match former.or_else(recorded).filter(|other| other.id != core.id) {
+            let former = transactions
+                .publisher(self.owner, lock.name())
+                .or_else(|| engine.records()?.holder_of(engine, self.owner, lock.name()));
+            match former.filter(|other| other.id != core.id) {
                 Some(former) if former.state.lock().is_by_id => parts.push((former, lock.name())),
                 Some(_) => return Err(TransactionError::Lost { key, token }),
                 None => {}
@@ -200,10 +210,9 @@ impl State {
             new.push(lock);
         }
         self.check(engine)?;
-        let (first, remote) =
-            transactions.renew_all(new.iter().map(Lock::name), self.ttl, |_, _| true);
-        let first = first?.unwrap_or(Tick::ZERO);
-        if let Some(&(key, token)) = remote.first() {
+        let renewed = transactions.renew_all(new.iter().map(Lock::name), self.ttl, |_, _| true);
+        let first = renewed.first_deadline?.unwrap_or(Tick::ZERO);
+        if let Some(&(key, token)) = renewed.moved.first() {
             let token = FencingToken::granted(token);
             return Err(TransactionError::Moved { key, token });
         }
@@ -230,15 +239,15 @@ impl State {
         if is_renewed_longer {
             transactions.renew_now(&core);
         }
-        let is_resumed = |&(key, token): &(Key, Token)| {
-            names
-                .binary_search(&(key, FencingToken::granted(token)))
-                .is_ok()
-        };
-        self.rare().moved.retain(|lock| !is_resumed(lock));
+        self.rare().moved.retain(|&(key, token)| {
+            let name = (key, FencingToken::granted(token));
+            names.binary_search(&name).is_err()
+        });
         self.check(engine)?;
-        new.iter()
-            .try_for_each(|lock| self.prevent_waits_for(engine, lock.name()))
+        for lock in &new {
+            self.prevent_waits_for(engine, lock.name())?;
+        }
+        Ok(())
     }
 
     /// Takes over the age, the renewal and the prepared state that an import has brought. Returns

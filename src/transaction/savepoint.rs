@@ -1,9 +1,6 @@
 //! Savepoints: a transaction releases the locks that it has taken since.
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-
-use foldhash::fast::RandomState;
 
 use super::list::Lock;
 use super::state::State;
@@ -11,7 +8,7 @@ use super::{SavepointState, Transaction};
 use crate::engine::seam::Op;
 use crate::error::TransactionError;
 use crate::queue::Steps;
-use crate::types::{Key, Mode, Token};
+use crate::types::Mode;
 
 /// A point in a transaction, made by [`Transaction::savepoint`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,38 +29,31 @@ impl Savepoint {
 }
 
 impl State {
-    /// The steps of each lock, as the savepoints divide them.
-    pub(super) fn steps(&self) -> HashMap<Key, Steps, RandomState> {
+    /// The steps of each lock, as the savepoints divide them. They are at the index of their lock,
+    /// so the holes have some too.
+    pub(super) fn steps(&self) -> Vec<Steps> {
         let rare = self.rare.as_deref();
         let marks = rare.map_or(&[][..], |rare| &rare.savepoints);
-        let step_of =
-            |has_passed: &dyn Fn(&SavepointState) -> bool| marks.partition_point(has_passed) as u64;
-        let locks = self
-            .locks
-            .with_holes()
-            .iter()
-            .enumerate()
-            .filter(|(_, lock)| lock.token != Token::NONE);
-        let first = |(at, lock): (usize, &Lock)| {
+        let strengthened = rare.map_or(&[][..], |rare| &rare.strengthened);
+        let mut all = Vec::with_capacity(self.locks.with_holes().len());
+        for (at, lock) in self.locks.with_holes().iter().enumerate() {
             let step = if lock.is_resumed() {
                 0
             } else {
-                step_of(&|mark| mark.locks <= at)
+                marks.partition_point(|mark| mark.locks <= at) as u64
             };
-            (lock.key, Steps::from_elem((step, lock.mode()), 1))
-        };
-        let mut all: HashMap<_, _, _> = locks.map(first).collect();
-        for (at, (key, before)) in rare
-            .iter()
-            .flat_map(|rare| rare.strengthened.iter().enumerate().rev())
-        {
-            if let Some(steps) = all.get_mut(key) {
-                let after = std::mem::replace(&mut steps[0].1, *before);
-                steps.push((
-                    step_of(&|mark| mark.strengthened <= at).max(steps[0].0),
-                    after,
-                ));
-            }
+            all.push(Steps::from_elem((step, lock.mode()), 1));
+        }
+        // From the last upgrade back, so that the first step ends with the first mode.
+        for (at, &(key, before)) in strengthened.iter().enumerate().rev() {
+            let Some(index) = self.locks.index_of(key) else {
+                continue;
+            };
+            let steps = &mut all[index];
+            let (first_step, after) = steps[0];
+            let step = marks.partition_point(|mark| mark.strengthened <= at) as u64;
+            steps[0] = (first_step, before);
+            steps.push((step.max(first_step), after));
         }
         all
     }
@@ -149,8 +139,10 @@ impl Transaction<'_> {
         let _ = state.release_from_but(engine, mark.locks, &resumed);
         let _call = state.hold_imports(engine);
         for (key, mode) in strengthened.into_iter().rev() {
-            let index = state.locks.index_of(key);
-            let Some(index) = index.filter(|_| !matches!(mode, Mode::Permit { .. })) else {
+            if matches!(mode, Mode::Permit { .. }) {
+                continue;
+            }
+            let Some(index) = state.locks.index_of(key) else {
                 continue;
             };
             let lock = *state.locks.at(index);
@@ -158,7 +150,7 @@ impl Transaction<'_> {
                 continue;
             }
             let name = lock.name();
-            match engine.transactions().weaken(key, name.1, mode) {
+            match engine.transactions().weaken(key, lock.token, mode) {
                 Ok(handle) => state.locks.at(index).handle = handle,
                 Err(TransactionError::Moved { .. }) if engine.forwarding().is_on() => {
                     // With an id, so that the next node can order it against later requests by that

@@ -111,6 +111,29 @@ impl Space {
         self.key_of(&bytes(&range))
     }
 
+    /// The key of a lock in this space, and the rest of its request.
+    pub(crate) fn target(&self, shape: Shape) -> (Key, Box<InSpace>) {
+        let is_backwards = matches!(shape, Shape::Backwards);
+        let is_numeric = !matches!(shape, Shape::String(_) | Shape::Strings(_));
+        let is_range = !matches!(shape, Shape::Number(_) | Shape::String(_));
+        let interval = match shape {
+            Shape::Number(position) => Interval::of_position(position),
+            Shape::Numbers(interval) | Shape::String(interval) | Shape::Strings(interval) => {
+                interval
+            }
+            Shape::Backwards => numbers(&(0..0)),
+        };
+        let key = self.key_of(&interval);
+        let asked = InSpace {
+            space: Arc::clone(&self.core),
+            interval,
+            is_numeric,
+            is_range,
+            is_backwards,
+        };
+        (key, Box::new(asked))
+    }
+
     fn key_of(&self, interval: &Interval) -> Key {
         match interval.as_numbers() {
             Some((first, last)) if first == last => Key::position(self.core.number, first),
@@ -203,29 +226,6 @@ impl Shape {
     }
 }
 
-impl Space {
-    /// The key of a lock in this space, and the rest of its request.
-    pub(crate) fn target(&self, shape: Shape) -> (Key, Box<InSpace>) {
-        let is_backwards = matches!(shape, Shape::Backwards);
-        let (interval, is_numeric, is_range) = match shape {
-            Shape::Number(position) => (Interval::of_position(position), true, false),
-            Shape::Numbers(interval) => (interval, true, true),
-            Shape::String(interval) => (interval, false, false),
-            Shape::Strings(interval) => (interval, false, true),
-            Shape::Backwards => (numbers(&(0..0)), true, true),
-        };
-        let key = self.key_of(&interval);
-        let asked = InSpace {
-            space: Arc::clone(&self.core),
-            interval,
-            is_numeric,
-            is_range,
-            is_backwards,
-        };
-        (key, Box::new(asked))
-    }
-}
-
 impl InSpace {
     /// The key and the rest of a request that a coordinator has sent.
     pub(crate) fn of(engine: &Engine, bounds: &Bounds) -> (Key, Box<Self>) {
@@ -265,18 +265,23 @@ impl Transaction<'_> {
     pub fn token_at(&self, space: &Space, position: impl AsRef<[u8]>) -> Option<FencingToken> {
         let engine = self.engine.get();
         let position = bytes(&(position.as_ref()..=position.as_ref()));
-        (space.core.engine == engine.id).then_some(())?;
+        if space.core.engine != engine.id {
+            return None;
+        }
         if let Some(holder) = self.state.coordinated() {
             return holder.token_at(space.core.name, &position);
         }
-        let covers = |&(key, token): &(Key, FencingToken)| {
-            engine
-                .spaces()
-                .covers(&space.core, (key, token.to_token()), &position)
-        };
-        self.tokens().filter(covers).map(|(_, token)| token).max()
+        let spaces = engine.spaces();
+        let mut newest = None;
+        for (key, token) in self.tokens() {
+            if spaces.covers(&space.core, (key, token.to_token()), &position) {
+                newest = newest.max(Some(token));
+            }
+        }
+        newest
     }
 
+    /// Makes the request for a lock in a space. No fast path grants one, so its callers skip those.
     fn ask_in(&mut self, space: &Space, shape: Shape, mode: Mode) -> LockRequest<'_> {
         let engine = self.engine.get();
         let (key, asked) = space.target(shape);
@@ -288,7 +293,8 @@ impl Transaction<'_> {
             self.state.share(engine);
         }
         LockRequest::new(
-            (engine, &mut self.state),
+            engine,
+            &mut self.state,
             key,
             mode,
             Some(Target::InSpace(asked)),
@@ -308,7 +314,7 @@ impl Transaction<'_> {
         mode: Mode,
     ) -> Result<FencingToken, AcquireError> {
         self.ask_in(space, Shape::Number(position), mode)
-            .answer_now()
+            .answer_now_slow()
     }
 
     /// Waits until a position of a space can be locked in that mode, and locks it.
@@ -337,7 +343,7 @@ impl Transaction<'_> {
         mode: Mode,
     ) -> Result<FencingToken, AcquireError> {
         self.ask_in(space, Shape::numbers(&range), mode)
-            .answer_now()
+            .answer_now_slow()
     }
 
     /// Waits until a range of positions can be locked in that mode, and locks it: against other
@@ -374,7 +380,7 @@ impl Transaction<'_> {
         mode: Mode,
     ) -> Result<FencingToken, AcquireError> {
         self.ask_in(space, Shape::string(position.as_ref()), mode)
-            .answer_now()
+            .answer_now_slow()
     }
 
     /// Like [`lock_at`](Self::lock_at), for a byte string.
@@ -399,7 +405,7 @@ impl Transaction<'_> {
         mode: Mode,
     ) -> Result<FencingToken, AcquireError> {
         self.ask_in(space, Shape::strings(&range), mode)
-            .answer_now()
+            .answer_now_slow()
     }
 
     /// Like [`lock_range`](Self::lock_range), for byte strings.
@@ -444,8 +450,8 @@ impl SpaceLock<'_> {
     /// # Errors
     ///
     /// See [`Transaction::lock_range`].
-    pub fn wait(self) -> Result<FencingToken, AcquireError> {
-        self.0.wait(None)
+    pub fn wait(mut self) -> Result<FencingToken, AcquireError> {
+        self.0.block(None)
     }
 
     /// Blocks the thread until the lock is granted, for `timeout` of real time at most.
@@ -453,8 +459,8 @@ impl SpaceLock<'_> {
     /// # Errors
     ///
     /// See [`Transaction::lock_range`], and [`AcquireError::TimedOut`].
-    pub fn wait_timeout(self, timeout: Duration) -> Result<FencingToken, AcquireError> {
-        self.0.wait(Some(timeout))
+    pub fn wait_timeout(mut self, timeout: Duration) -> Result<FencingToken, AcquireError> {
+        self.0.block(Some(timeout))
     }
 
     /// Like [`Transaction::try_lock_range`], but awaits the answers for locks that have

@@ -15,8 +15,6 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use scopeguard::ScopeGuard;
-
 use super::SavepointState;
 use super::checks::RemoteLocks;
 use super::list::{FEW, Lock, LockList};
@@ -24,7 +22,6 @@ use crate::engine::seam::coordination::CoordinatedHolder;
 use crate::engine::seam::{Member, Op};
 use crate::engine::{Engine, KeyWatch};
 use crate::error::TransactionError;
-use crate::manager::coordinated;
 use crate::manager::remote::{self, Sent, Wait};
 use crate::queue::{Acquired, Age, LockName, Phase, TransactionCore};
 use crate::sync::{Arc, MODELLED};
@@ -83,18 +80,34 @@ pub(super) struct Rare {
     pub(super) remote: RemoteLocks,
     /// See [`State::unlocking`].
     pub(super) unlocking: Vec<Sent>,
-    /// The key and the number of the wait that it has given up, until it waits again or gets that
-    /// key.
-    pub(super) given_up: Option<(Key, u64)>,
+    /// The wait that it has given up, until it waits again or gets that key.
+    pub(super) given_up: Option<GivenUp>,
     /// The number of ranges that it has locked. It may wrap.
     pub(super) ranges: u32,
+}
+
+impl Rare {
+    /// Not inlined: each call of [`State::rare`] would have a copy.
+    #[inline(never)]
+    fn boxed() -> Box<Self> {
+        Box::default()
+    }
+}
+
+/// A wait that was dropped. The next wait for its key gets its position in the queue.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct GivenUp {
+    pub(super) key: Key,
+    /// The number of its waiter.
+    pub(super) number: u64,
 }
 
 impl State {
     /// Begins a transaction in a state that is new, or whose transaction has ended.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn begin(&mut self, engine: &Engine, owner: OwnerId, ttl: Duration) {
-        // The end has left neither a shared part nor a rare one.
+        debug_assert!(self.has_ended(), "the last transaction has left nothing");
+        // Each field is named, so that a new one can't keep its old value by mistake.
         let Self {
             owner: own_owner,
             ttl: own_ttl,
@@ -129,7 +142,8 @@ impl State {
     #[inline(never)]
     fn begin_slow(&mut self, engine: &Engine) {
         let Some(coordinator) = engine.coordinator() else {
-            return self.rare().age.number = Some(engine.queues().take_number());
+            self.rare().age.number = Some(engine.queues().take_number());
+            return;
         };
         self.rare().coordinated = Some(coordinator.begin(self.owner, self.ttl));
         self.is_plain = false;
@@ -141,7 +155,7 @@ impl State {
     }
 
     pub(super) fn rare(&mut self) -> &mut Rare {
-        self.rare.get_or_insert_default()
+        self.rare.get_or_insert_with(Rare::boxed)
     }
 
     #[inline]
@@ -157,27 +171,39 @@ impl State {
         self.rare.as_ref().is_some_and(|rare| rare.is_prepared)
     }
 
+    /// Ends the time in which it takes locks and can be wounded, unless it was aborted.
+    pub(super) fn prepare(&mut self) -> Result<(), TransactionError> {
+        if let Some(core) = &self.core {
+            let mut published = core.state.lock();
+            if let Phase::Aborted(by) = published.phase {
+                return Err(TransactionError::Aborted { by });
+            }
+            published.phase = Phase::Prepared;
+        }
+        self.set_prepared();
+        Ok(())
+    }
+
     pub(super) fn set_prepared(&mut self) {
         self.rare().is_prepared = true;
         self.is_plain = false;
     }
 
     pub(super) fn set_given_up(&mut self, key: Key, number: u64) {
-        self.rare().given_up = Some((key, number));
+        self.rare().given_up = Some(GivenUp { key, number });
         self.is_plain = false;
     }
 
     /// The part that other threads see.
     pub(super) fn core(&mut self, engine: &Engine) -> &Arc<TransactionCore> {
-        let register = || {
+        self.core.get_or_insert_with(|| {
             engine
                 .transactions()
                 .register(self.owner, self.ttl, self.begun)
-        };
-        self.core.get_or_insert_with(register)
+        })
     }
 
-    /// The same, with all locks published from now on.
+    /// Returns the part that other threads see, with all locks published from now on.
     pub(super) fn share(&mut self, engine: &Engine) -> Arc<TransactionCore> {
         self.rare().is_shared = true;
         self.is_plain = false;
@@ -191,7 +217,7 @@ impl State {
         self.publish_and(engine, || ())
     }
 
-    /// The same, with a step before journals learn of them.
+    /// Publishes the locks that are new, and runs `before_note` before journals learn of them.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn publish_and(
         &mut self,
@@ -217,7 +243,9 @@ impl State {
 
     /// Takes a lock from those that other threads see, before it is released.
     fn unpublish(&self, index: usize) {
-        if let Some(core) = self.core.as_ref().filter(|_| index < self.published) {
+        if let Some(core) = &self.core
+            && index < self.published
+        {
             core.state
                 .lock()
                 .locks
@@ -228,7 +256,9 @@ impl State {
     /// Announces to other threads that the lock at that index may get another token at any moment,
     /// or with `None` that it has its last one.
     pub(super) fn announce_upgrade(&self, index: Option<usize>) {
-        if let Some(core) = self.core.as_ref().filter(|_| self.is_shared()) {
+        if let Some(core) = &self.core
+            && self.is_shared()
+        {
             core.state.lock().upgrading = index.map(|at| self.locks.with_holes()[at].key);
         }
     }
@@ -248,6 +278,10 @@ impl State {
 
     /// Fails if a lock is lost, or the transaction was aborted.
     pub(super) fn check(&mut self, engine: &Engine) -> Result<(), TransactionError> {
+        debug_assert!(
+            !(self.is_plain && (self.is_shared() || self.is_prepared())),
+            "a shared or prepared transaction takes no fast path"
+        );
         if self.is_shared() {
             self.publish(engine)?;
         }
@@ -259,6 +293,7 @@ impl State {
     }
 
     /// Fails if the transaction was aborted or has forfeited a lock, or the manager is closed.
+    #[inline(never)]
     pub(super) fn check_running(&self, engine: &Engine) -> Result<(), TransactionError> {
         match self.core.as_ref().map(|core| core.state.lock().phase) {
             _ if engine.is_closed() => Err(TransactionError::Closed),
@@ -317,7 +352,9 @@ impl State {
                 watch.covered = self.locks.with_holes().len();
             }
         }
-        if let Some(rare) = self.rare.as_mut().filter(|_| trusted == 0) {
+        if trusted == 0
+            && let Some(rare) = &mut self.rare
+        {
             rare.remote = RemoteLocks::default();
         }
         if !remote.is_empty() {
@@ -337,6 +374,7 @@ impl State {
 
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn push(&mut self, lock: Lock, deadline: Tick) {
+        debug_assert!(self.coordinated().is_none(), "a coordinator has all locks");
         self.locks.push(lock);
         self.valid_until = self.valid_until.min(deadline);
     }
@@ -357,25 +395,26 @@ impl State {
     pub(super) fn upgrade(
         &mut self,
         engine: &Engine,
-        (index, mode): (usize, Mode),
+        index: usize,
+        mode: Mode,
         acquired: &Acquired,
     ) -> Result<(), TransactionError> {
         let old = *self.locks.at(index);
+        debug_assert!(old.token != Token::NONE, "a hole is not upgraded");
         *self.locks.at(index) = Lock::new(old.key, old.mode().join(mode), acquired);
         self.locks.at(index).set_resumed(old.is_resumed());
-        if let Some(rare) = self
-            .rare
-            .as_mut()
-            .filter(|rare| !rare.savepoints.is_empty())
+        if let Some(rare) = &mut self.rare
+            && !rare.savepoints.is_empty()
         {
             rare.strengthened.push((old.key, old.mode()));
         }
-        if let Some(core) = self.core.as_ref().filter(|_| index < self.published) {
+        if let Some(core) = &self.core
+            && index < self.published
+        {
             let mut state = core.state.lock();
-            state
-                .locks
-                .entry(old.key)
-                .and_modify(|token| *token = acquired.token);
+            if let Some(token) = state.locks.get_mut(&old.key) {
+                *token = acquired.token;
+            }
             drop(state);
             engine
                 .transactions()
@@ -389,7 +428,7 @@ impl State {
     fn settle(&mut self, engine: &Engine, index: usize) -> Result<(), TransactionError> {
         let (key, token) = self.locks.at(index).name();
         if let Some(rare) = &mut self.rare {
-            rare.given_up.take_if(|(waited_for, _)| *waited_for == key);
+            rare.given_up.take_if(|given_up| given_up.key == key);
         }
         let checked = self.check(engine);
         if engine.shards().has_exported() {
@@ -441,8 +480,9 @@ impl State {
         if self.has_forfeited(lock) {
             return Err(lock.forfeited(engine));
         }
-        let intervene = || engine.interventions.begin(self.owner, lock.key);
-        let _intervention = self.may_be_resumed(engine).then(intervene);
+        let _intervention = self
+            .may_be_resumed(engine)
+            .then(|| engine.interventions.begin(self.owner, lock.key));
         // A transfer changes the bucket, so the fast path fails after it.
         if lock.handle.queued_code().is_none()
             && engine.release_fast(*now, (lock.handle, None), self.valid_until, lock.name())
@@ -472,27 +512,22 @@ impl State {
         index: usize,
         wait: Wait,
     ) -> Result<(), TransactionError> {
-        let lock = *self.locks.at(index);
-        let released = match self.release_one(engine, index) {
+        match self.release_one(engine, index) {
             Err(TransactionError::Moved { .. }) if engine.forwarding().is_on() => {
-                let sent = remote::send(engine, &[lock.name()], RELEASE, self.member());
-                // Cancelled or unanswered, the release continues. So no later request may be
-                // answered with this lock (I1).
-                let given_up = scopeguard::guard(&mut *self, |state| {
-                    state.forget(index);
-                    state.rare().unlocking.push(sent.clone());
-                });
-                let released = remote::confirm(engine, std::slice::from_ref(&sent), wait).await;
-                if let Err(TransactionError::Moved { .. } | TransactionError::Moving { .. }) =
-                    released
-                {
-                    return released;
-                }
-                ScopeGuard::into_inner(given_up);
-                released.inspect_err(|_| self.publish_lost(index))
+                self.unlock_moved(engine, index, wait).await
             }
-            released => released,
-        };
+            released => self.finish_unlock(engine, index, released),
+        }
+    }
+
+    /// Takes the lock at that index out of the list if it was `released` in force. Otherwise the
+    /// next check finds it lost.
+    pub(super) fn finish_unlock(
+        &mut self,
+        engine: &Engine,
+        index: usize,
+        released: Result<(), TransactionError>,
+    ) -> Result<(), TransactionError> {
         if let Err(lost) = released {
             self.valid_until = Tick::ZERO;
             return Err(self.explain(engine, lost));
@@ -501,7 +536,7 @@ impl State {
         Ok(())
     }
 
-    /// The part of that on this node. The lock stays published if it fails for good.
+    /// Releases the lock at that index on this node. It stays published if it fails for good.
     fn release_one(&mut self, engine: &Engine, index: usize) -> Result<(), TransactionError> {
         let lock = *self.locks.at(index);
         let forwards = engine.forwarding().is_on();
@@ -521,7 +556,9 @@ impl State {
     }
 
     fn publish_again(&self, index: usize) {
-        if let Some(core) = self.core.as_ref().filter(|_| index < self.published) {
+        if let Some(core) = &self.core
+            && index < self.published
+        {
             let lock = self.locks.with_holes()[index].name();
             core.state.lock().publish(lock);
         }
@@ -529,11 +566,14 @@ impl State {
 
     /// Lets its handle find the lock lost, too. One that was resumed may be live for another
     /// transaction.
-    fn publish_lost(&self, index: usize) {
+    pub(super) fn publish_lost(&self, index: usize) {
         let lock = self.locks.with_holes()[index];
-        match self.core.as_ref().filter(|_| lock.is_resumed()) {
-            Some(core) => _ = core.state.lock().forfeited.insert(lock.name()),
-            None => self.publish_again(index),
+        if let Some(core) = &self.core
+            && lock.is_resumed()
+        {
+            core.state.lock().forfeited.insert(lock.name());
+        } else {
+            self.publish_again(index);
         }
     }
 
@@ -541,8 +581,11 @@ impl State {
     pub(super) fn forget(&mut self, index: usize) {
         self.unpublish(index);
         self.locks.remove(index);
-        let savepoints = self.rare.iter_mut().flat_map(|rare| &mut rare.savepoints);
-        let marks = savepoints.map(|mark| &mut mark.locks);
+        let savepoints = match &mut self.rare {
+            Some(rare) => rare.savepoints.as_mut_slice(),
+            None => &mut [],
+        };
+        let marks = savepoints.iter_mut().map(|mark| &mut mark.locks);
         if self.locks.compact(marks) {
             self.rewind(0);
             // Their indexes are no longer known, so they are published anew.
@@ -572,17 +615,16 @@ impl State {
             }
         }
         let (released, moved) = self.release_locks(engine, first);
-        if !moved.is_empty() && engine.forwarding().is_on() {
-            engine.forwarding().ask(moved, RELEASE, self.member());
-        } else if !moved.is_empty() {
-            self.rare().moved.extend(moved);
+        if !moved.is_empty() {
+            self.release_moved(engine, moved);
         }
         self.locks.truncate(first);
         self.rewind(first);
         released
     }
 
-    /// The same, but these locks among them stay. They come after the others in the list.
+    /// Releases the locks from that index on, except those that are `kept`. These become the last
+    /// of the list.
     pub(super) fn release_from_but(
         &mut self,
         engine: &Engine,
@@ -679,6 +721,7 @@ impl State {
     /// caller blocks for other nodes, or skips that wait.
     #[inline]
     pub(super) fn end(&mut self, engine: &Engine, wait: Wait) -> Result<(), TransactionError> {
+        debug_assert!(!matches!(wait, Wait::Yield), "a task calls `end_with`");
         if self.core.is_some() || self.rare.is_some() || engine.is_closed() {
             return self.end_slow(engine, 0, wait);
         }
@@ -706,20 +749,8 @@ impl State {
         })
     }
 
-    #[cold]
-    #[inline(never)]
-    fn end_coordinated(&mut self, engine: &Engine, wait: Wait) -> Result<(), TransactionError> {
-        match (self.rare.take().and_then(|rare| rare.coordinated), wait) {
-            (Some(holder), Wait::Skip) => holder.abandon(),
-            (Some(holder), _) => {
-                remote::blocking(coordinated::answer(engine, wait, holder.commit()))?;
-            }
-            (None, _) => {}
-        }
-        Ok(())
-    }
-
-    /// The same with a function that takes the calls to other nodes, if there are any.
+    /// Ends the transaction, and releases the locks from that index on. `confirm` gets the calls to
+    /// other nodes, if there are any.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn end_with(
         &mut self,
@@ -727,8 +758,12 @@ impl State {
         first: usize,
         confirm: impl FnOnce(Vec<Sent>) -> Result<(), TransactionError>,
     ) -> Result<(), TransactionError> {
+        debug_assert!(self.coordinated().is_none(), "a coordinator ends its own");
         let call = self.hold_imports(engine);
-        let phase = (self.core.as_ref()).map(|core| engine.transactions().end(core));
+        let phase = self
+            .core
+            .as_ref()
+            .map(|core| engine.transactions().end(core));
         let (mut released, moved) = match first {
             0 => self.release_locks(engine, 0),
             _ => self.release_locks_slow(engine, first, engine.time.now()),

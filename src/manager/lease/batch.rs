@@ -2,11 +2,11 @@
 
 use std::{iter, mem, ptr};
 
-use super::confined::Release;
-use super::{Lease, unreleased};
+use super::Lease;
+use super::confined::{Release, unreleased};
 use crate::engine::CHUNK;
 use crate::error::ReleaseError;
-use crate::manager::remote::{Wait, blocking};
+use crate::manager::remote::Wait;
 use crate::types::{Tick, Timestamp};
 
 impl<'m> Lease<'m> {
@@ -118,7 +118,7 @@ impl<'m> Lease<'m> {
         }
         let mut wait = Wait::Block;
         for (index, release, lease) in forwarded {
-            answers[index] = blocking(release.result(lease.engine.get(), wait));
+            answers[index] = release.result_now(lease.engine.get(), wait);
             // The other calls have had as much time.
             if matches!(
                 answers[index],
@@ -160,22 +160,23 @@ impl<'m> Lease<'m> {
         answers.reserve(leases.len());
         let engine = first.engine.get();
         if !first.engine.is_closed() {
-            let same = |lease: &&Lease<'m>| ptr::eq(lease.engine.get(), engine);
-            let handles = leases.iter().flatten().filter(same).map(Lease::handle);
-            engine.fetch_leases(handles);
+            let of_engine = leases
+                .iter()
+                .flatten()
+                .filter(|lease| ptr::eq(lease.engine.get(), engine));
+            engine.fetch_leases(of_engine.map(Lease::handle));
         }
-        let (engine, mut now) = (ptr::from_ref(engine), engine.time.now());
+        let mut now = engine.time.now();
+        let engine = ptr::from_ref(engine);
         // In place, since moving a guard costs about as much as releasing its lease.
         for slot in leases {
             let Some(lease) = slot else { continue };
             answers.push(if ptr::eq(lease.engine.get(), engine) {
                 lease.release_in_chunk(&mut now)
             } else if lease.coordinated().is_some() {
-                blocking(
-                    lease
-                        .begin_release()
-                        .result(lease.engine.get(), Wait::Block),
-                )
+                lease
+                    .begin_release()
+                    .result_now(lease.engine.get(), Wait::Block)
             } else {
                 lease.release_in_chunk(&mut lease.engine.get().time.now())
             });

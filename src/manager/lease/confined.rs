@@ -52,6 +52,12 @@ impl Lease<'_> {
         }
     }
 
+    /// Checks the lease on its next node, for a caller that does not yield.
+    #[inline(never)]
+    fn check_elsewhere(&self, member: Member, wait: Wait) -> Option<Tick> {
+        blocking(self.ask(Op::Check, member, wait)).ok()
+    }
+
     /// The tick until which the lease is safe, if it is in force. `here` finds its deadline on this
     /// node.
     #[cold]
@@ -59,7 +65,7 @@ impl Lease<'_> {
         &self,
         member: Member,
         wait: Wait,
-        here: impl Fn() -> Option<Tick>,
+        here: &dyn Fn() -> Option<Tick>,
     ) -> Option<Tick> {
         let engine = self.engine.get();
         if let Some(entry) = self.coordinated() {
@@ -68,7 +74,7 @@ impl Lease<'_> {
         }
         match engine.shards().for_holder(self.key(), here) {
             Some(deadline) => engine.authority().confirm(self.lock_name(), deadline?),
-            None => blocking(self.ask(Op::Check, member, wait)).ok(),
+            None => self.check_elsewhere(member, wait),
         }
     }
 
@@ -78,20 +84,21 @@ impl Lease<'_> {
             return self.last_deadline();
         }
         let engine = self.engine.get();
-        let time = &self.engine.get().time;
-        // The deadline of a lease that has ended early promises nothing.
-        let over = || self.known_deadline().min(time.tick_of(time.now()));
-        let here = || {
+        let here = engine.shards().for_holder(self.key(), || {
             let term = engine.authority().term_end(self.key(), self.token);
-            self.current_deadline().unwrap_or_else(over).min(term)
-        };
+            let deadline = self.current_deadline().unwrap_or_else(|| self.ended_by());
+            deadline.min(term)
+        });
         // The term of this node says nothing about the next one.
-        let elsewhere =
-            || blocking(self.ask(Op::Check, self.member(), Wait::Block)).unwrap_or_else(|_| over());
-        engine
-            .shards()
-            .for_holder(self.key(), here)
-            .unwrap_or_else(elsewhere)
+        here.or_else(|| self.check_elsewhere(self.member(), Wait::Block))
+            .unwrap_or_else(|| self.ended_by())
+    }
+
+    /// The deadline to report for a lease that is over. If it has ended early, its own deadline
+    /// promises nothing.
+    fn ended_by(&self) -> Tick {
+        let time = &self.engine.get().time;
+        self.known_deadline().min(time.tick_of(time.now()))
     }
 
     /// Renews the lease on this node. `None` if it is exported: then only its copy is prolonged,
@@ -116,19 +123,20 @@ impl Lease<'_> {
                 deadline => deadline,
             };
             let deadline = deadline.map_err(|bad| bad_ttl(ttl, bad))?;
-            let is_quiet = !engine.observers.is_on();
-            let renewed = match is_quiet.then(|| engine.renew_fast(self.handle(), &name, &wanted)) {
-                Some(Some(renewed)) => {
-                    engine.note_renewal(self.key());
-                    Ok(renewed)
-                }
-                _ => engine.leases().renew_by_key(&name, deadline, now),
+            let renewed = if !engine.observers.is_on()
+                && let Some(renewed) = engine.renew_fast(self.handle(), &name, &wanted)
+            {
+                engine.note_renewal(self.key());
+                Ok(renewed)
+            } else {
+                engine.leases().renew_by_key(&name, deadline, now)
             };
             if renewed.is_err() {
                 engine.check_traceable(self.key(), self.known_deadline())?;
             }
-            let deadline =
-                self.note(renewed.map_err(|failure| renew_error(failure, self.token()))?);
+            let (deadline, handle) =
+                renewed.map_err(|failure| renew_error(failure, self.token()))?;
+            self.note(deadline, handle);
             let until = engine.authority().confirm(self.lock_name(), deadline);
             until.ok_or(RenewError::AuthorityLost)
         })
@@ -140,7 +148,7 @@ impl Lease<'_> {
         forward.ask([self.lock_name()], Op::Renew(ttl), self.member());
     }
 
-    /// Also for a TTL that is out of range.
+    /// Renews the lease on a node or under a term. Also for a TTL that is out of range.
     #[cold]
     #[inline(never)]
     pub(super) fn renew_confined(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
@@ -181,16 +189,18 @@ impl Lease<'_> {
             let downgraded = await_ending(engine, entry.downgrade(), wait).await;
             return downgraded.map_err(|error| coordinated::renew_error(error, self.token()));
         }
-        let change = || engine.leases().weaken(&self.name(), mode);
-        let Some(weaker) = engine.shards().for_holder(self.key(), change) else {
+        let here = engine
+            .shards()
+            .for_holder(self.key(), || engine.leases().weaken(&self.name(), mode));
+        let Some(weaker) = here else {
             // Before the call: cancelled or unanswered, it continues. So the guard must not rely on
             // its old mode (I1).
             let old = self.handle().mode::<Wide>();
             let new = if old.covers(mode) { mode } else { old };
-            self.note((
+            self.note(
                 self.known_deadline(),
                 Handle::queued(new.code(), self.entry()),
-            ));
+            );
             return self
                 .ask(Op::Weaken(mode), self.member(), wait)
                 .await
@@ -200,7 +210,7 @@ impl Lease<'_> {
             engine.check_traceable(self.key(), self.known_deadline())?;
         }
         let handle = weaker.map_err(|unchanged| renew_error(unchanged, self.token()))?;
-        self.note((self.known_deadline(), handle));
+        self.note(self.known_deadline(), handle);
         // The deadline has to be that of the new handle.
         self.current_deadline();
         Ok(())
@@ -278,9 +288,7 @@ impl Lease<'_> {
             .result(self.engine.get(), Wait::Yield)
             .await
     }
-}
 
-impl Lease<'_> {
     /// Waits until the lease is durable in the [journal](crate::node::Journal) of its shard, as it
     /// is now.
     ///
@@ -308,7 +316,8 @@ impl Lease<'_> {
             &[self.lock_name()],
             &[],
             deadline,
-            (self.member(), Losses::Fail),
+            self.member(),
+            Losses::Fail,
         )
     }
 }
@@ -331,6 +340,12 @@ impl Release {
                 return Self::Forwarded(remote::send(engine, &[lease], op, member));
             }
         }))
+    }
+
+    /// The [`result`](Self::result), for a caller that does not yield.
+    #[inline(never)]
+    pub(super) fn result_now(self, engine: &Engine, wait: Wait) -> Result<(), ReleaseError> {
+        blocking(self.result(engine, wait))
     }
 
     pub(super) async fn result(self, engine: &Engine, wait: Wait) -> Result<(), ReleaseError> {
@@ -389,7 +404,13 @@ pub(super) fn unreleased(
     why: ReleaseFailure,
     member: Member,
 ) -> Result<(), ReleaseError> {
-    blocking(Release::after(engine, lease, why, member).result(engine, Wait::Block))
+    Release::after(engine, lease, why, member).result_now(engine, Wait::Block)
+}
+
+/// Whether a lease with that deadline may have left with its shard. Only its holder could release
+/// it there.
+pub(super) fn may_be_in_export(engine: &Engine, key: Key, deadline: Tick) -> bool {
+    engine.shards().is_exported(key) && engine.time.is_before(engine.time.now(), deadline)
 }
 
 /// `None` unless a coordinator has the lease.
@@ -402,5 +423,5 @@ fn release_coordinated(
 ) -> Option<Result<(), ReleaseError>> {
     let entry = engine.coordinator()?.entry(handle.entry())?;
     let release = Release::Coordinated(entry.release(), FencingToken::granted(token));
-    Some(blocking(release.result(engine, Wait::Block)))
+    Some(release.result_now(engine, Wait::Block))
 }

@@ -1,26 +1,20 @@
 //! A lease as the lock of a leader or of an idempotent operation. Unlike a guard of the user's, a
 //! lock is lost by a transfer.
 
-use super::{Lease, unreleased};
+use super::Lease;
+use super::confined::unreleased;
 use crate::engine::ReleaseFailure;
 use crate::engine::seam::{Member, Op};
 use crate::error::ReleaseError;
 use crate::manager::Lost;
-use crate::manager::remote::{Wait, blocking};
-use crate::sync::Ordering;
+use crate::manager::remote::Wait;
 use crate::table::Ended;
 use crate::types::{Tick, Token};
 
 impl Lease<'_> {
-    /// The deadline in ticks, as this guard last saw it.
-    #[inline]
-    pub(crate) fn known_deadline(&self) -> Tick {
-        Tick(self.deadline.load(Ordering::Relaxed))
-    }
-
     /// A tick before which the lock does not expire. `None` if it is lost.
     pub(crate) fn owned_until(&self) -> Option<Tick> {
-        self.safe_until(Member::Owner, Wait::Block, || {
+        self.safe_until(Member::Owner, Wait::Block, &|| {
             self.engine.get().leases().owned_until(&self.name())
         })
     }
@@ -42,7 +36,9 @@ impl Lease<'_> {
             if dropped {
                 return Ok(());
             }
-            return blocking(self.begin_release().result(self.engine.get(), Wait::Block));
+            return self
+                .begin_release()
+                .result_now(self.engine.get(), Wait::Block);
         }
         let name = self.name();
         if std::mem::take(&mut self.token) == Token::NONE || self.engine.is_closed() {
@@ -51,13 +47,14 @@ impl Lease<'_> {
         let engine = self.engine.get();
         let leases = engine.leases();
         let lock = (name.key, name.token);
-        let release = || {
-            leases
-                .release_if_owned(&name, dropped)
-                .then_some(())
-                .ok_or(Ended::Expired)
-        };
-        match leases.release_here(name.key, release) {
+        let released = leases.release_here(name.key, || {
+            if leases.release_if_owned(&name, dropped) {
+                Ok(())
+            } else {
+                Err(Ended::Expired)
+            }
+        });
+        match released {
             Err(ReleaseFailure::Exported) if dropped => {
                 engine
                     .forwarding()

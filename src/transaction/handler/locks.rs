@@ -25,6 +25,19 @@ pub(crate) enum Location {
     Left,
 }
 
+/// The result of [`TransactionHandler::renew_all`].
+pub(crate) struct Renewed {
+    /// Of the locks on this node. `None` if there are none.
+    pub(crate) first_deadline: Result<Option<Tick>, TransactionError>,
+    /// The locks that have left this node.
+    pub(crate) moved: Vec<LockName>,
+}
+
+/// The earlier of a deadline and the first one so far.
+pub(crate) fn earlier(so_far: Option<Tick>, deadline: Tick) -> Tick {
+    so_far.map_or(deadline, |so_far| so_far.min(deadline))
+}
+
 pub(crate) fn lost(key: Key, token: Token) -> TransactionError {
     let token = FencingToken::granted(token);
     TransactionError::Lost { key, token }
@@ -40,6 +53,11 @@ fn gone(key: Key, token: Token) -> impl Fn(Gone) -> TransactionError {
         Gone::Ended(_) => lost(key, token),
         Gone::NotServed(_) => moved(key, token),
     }
+}
+
+/// Whether a shard that refuses a call has left. A frozen one may still thaw.
+fn has_left(refusal: NotServed) -> bool {
+    refusal.state != ShardState::Frozen
 }
 
 impl TransactionHandler<'_> {
@@ -82,15 +100,16 @@ impl TransactionHandler<'_> {
         self.confirm((key, token), self.lasts_until(key, token)?)
     }
 
-    /// The same whatever its term is.
+    /// A tick before which the lock does not expire, whatever its term is.
     fn lasts_until(self, key: Key, token: Token) -> Result<Tick, TransactionError> {
         let engine = self.engine;
         if let Some(space) = engine.spaces().of(key) {
             let owned = engine.spaces().owned(&space, (key, token), self.in_part);
             return Ok(owned.map_err(gone(key, token))?.contents.deadline);
         }
-        let until = || engine.leases().owned_until(&self.name(key, token));
-        let until = engine.shards().for_holder(key, until);
+        let until = engine
+            .shards()
+            .for_holder(key, || engine.leases().owned_until(&self.name(key, token)));
         until.ok_or(self.left(key, token))?.ok_or(lost(key, token))
     }
 
@@ -103,19 +122,11 @@ impl TransactionHandler<'_> {
         owner: OwnerId,
     ) -> Result<Seen, TransactionError> {
         let engine = self.engine;
-        let shards = self.engine.shards();
         if let Some(space) = engine.spaces().of(key) {
             let seen = engine.spaces().accept_part(&space, (key, token), owner);
             return seen.map_err(gone(key, token));
         }
-        // A long name is known only once its lease has arrived.
-        let is_elsewhere = |refusal: NotServed| match refusal.state {
-            ShardState::Unrouted => shards
-                .routes()
-                .is_some_and(|routes| !routes.serves_all_keys()),
-            state => state == ShardState::Closed,
-        };
-        if shards.check(key).is_err_and(is_elsewhere) {
+        if self.may_be_elsewhere(key) {
             return Err(moved(key, token));
         }
         self.lasts_until(key, token)?;
@@ -126,12 +137,26 @@ impl TransactionHandler<'_> {
         own.ok_or(lost(key, token))
     }
 
+    /// Whether another node may have the shard of the key.
+    fn may_be_elsewhere(self, key: Key) -> bool {
+        let shards = self.engine.shards();
+        let Err(refusal) = shards.check(key) else {
+            return false;
+        };
+        match refusal.state {
+            // A long name is known only once its lease has arrived.
+            ShardState::Unrouted => shards
+                .routes()
+                .is_some_and(|routes| !routes.serves_all_keys()),
+            state => state == ShardState::Closed,
+        }
+    }
+
     /// Finds out where a lock is. If a range has left in part, the transaction of that owner goes
     /// on with the rest.
     pub(crate) fn take_moved(self, key: Key, token: Token, owner: OwnerId) -> Location {
         let spaces = self.engine.spaces();
         let name = (key, token);
-        let has_left = |refusal: NotServed| refusal.state != ShardState::Frozen;
         let Some(space) = spaces.of(key) else {
             let shards = self.engine.shards();
             return if shards.refusal(key).is_some_and(has_left) && shards.is_exported(key) {
@@ -176,15 +201,14 @@ impl TransactionHandler<'_> {
         Some(self.find(key, token)?.mode)
     }
 
-    /// Makes each lock last for `ttl` from now at least. Returns the first deadline, and the locks
-    /// that have left. A lock that is lost comes before other errors. An error counts only if its
-    /// lock `is_selected` afterwards.
+    /// Makes each lock last for `ttl` from now at least. A lock that is lost comes before other
+    /// errors. An error counts only if its lock `is_selected` afterwards.
     pub(crate) fn renew_all(
         self,
         locks: impl IntoIterator<Item = LockName>,
         ttl: Duration,
         is_selected: impl Fn(LockName, &TransactionError) -> bool,
-    ) -> (Result<Option<Tick>, TransactionError>, Vec<LockName>) {
+    ) -> Renewed {
         let mut first = None;
         let mut kept = Ok(());
         let mut away = vec![];
@@ -196,14 +220,17 @@ impl TransactionHandler<'_> {
                 ttl,
                 now.unwrap_or_else(|| self.engine.time.now()),
             ) {
-                Ok(deadline) => first = first.into_iter().chain([deadline]).min(),
+                Ok(deadline) => first = Some(earlier(first, deadline)),
                 Err(error) if !is_selected((key, token), &error) => {}
                 Err(TransactionError::Moved { .. }) => away.push((key, token)),
                 Err(_) if matches!(kept, Err(TransactionError::Lost { .. })) => {}
                 Err(error) => kept = Err(error),
             }
         }
-        (kept.map(|()| first), away)
+        Renewed {
+            first_deadline: kept.map(|()| first),
+            moved: away,
+        }
     }
 
     /// Also prolongs a lock whose term has lapsed, or the copy of an exported one. They may be back
@@ -229,22 +256,23 @@ impl TransactionHandler<'_> {
         } else {
             // A lease that was transferred is in its key's queue, so the fast path does not find
             // it.
-            let renew = || match engine.renew_by_key_fast(&name, &wanted) {
-                Some(deadline) => {
-                    engine.note_renewal(key);
-                    Ok(deadline)
+            let renewed = engine.shards().for_holder(key, || {
+                match engine.renew_by_key_fast(&name, &wanted) {
+                    Some(deadline) => {
+                        engine.note_renewal(key);
+                        Ok(deadline)
+                    }
+                    None => self.renew_slow(&name, deadline, now),
                 }
-                None => self.renew_slow(&name, deadline, now),
-            };
-            let renewed = engine.shards().for_holder(key, renew);
+            });
             renewed.unwrap_or(Err(self.left(key, token)))
         };
         let until = self.confirm((key, token), renewed?)?;
         // A manager that has lost its reservation promises nothing new.
-        let has_authority = engine.time.has_authority(now);
-        has_authority
-            .then_some(until)
-            .ok_or(TransactionError::AuthorityLost)
+        if !engine.time.has_authority(now) {
+            return Err(TransactionError::AuthorityLost);
+        }
+        Ok(until)
     }
 
     fn renew_slow(
@@ -279,11 +307,10 @@ impl TransactionHandler<'_> {
             return Ok(Handle::queued(mode.code(), FIRST_ENTRY));
         }
         let name = self.name(key, token);
-        let change = || {
+        let weaker = engine.shards().for_holder(key, || {
             engine.leases().owned_until(&name)?;
             engine.leases().weaken(&name, mode).ok()
-        };
-        let weaker = engine.shards().for_holder(key, change);
+        });
         weaker.ok_or(self.left(key, token))?.ok_or(lost(key, token))
     }
 
@@ -299,7 +326,10 @@ impl TransactionHandler<'_> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn release_in(self, space: &SpaceCore, lock: LockName) -> Result<(), TransactionError> {
         let confirmed = self.confirm(lock, Tick::ENDLESS).map(drop);
-        let released = (self.engine.spaces()).release_owned(space, (lock, self.in_part));
+        let released = self
+            .engine
+            .spaces()
+            .release_owned(space, (lock, self.in_part));
         released.map_err(gone(lock.0, lock.1)).and(confirmed)
     }
 
@@ -314,14 +344,14 @@ impl TransactionHandler<'_> {
     }
 
     fn release_lease(self, key: Key, token: Token) -> Result<(), TransactionError> {
-        let engine = self.engine;
-        let release = || {
-            let is_released = engine
-                .leases()
-                .release_if_owned(&self.name(key, token), false);
-            is_released.then_some(()).ok_or(Ended::Expired)
-        };
-        let released = engine.leases().release_here(key, release);
+        let leases = self.engine.leases();
+        let released = leases.release_here(key, || {
+            if leases.release_if_owned(&self.name(key, token), false) {
+                Ok(())
+            } else {
+                Err(Ended::Expired)
+            }
+        });
         released.map_err(|unreleased| match unreleased {
             ReleaseFailure::Ended(_) => lost(key, token),
             ReleaseFailure::Lapsed => TransactionError::AuthorityLost,

@@ -20,7 +20,7 @@ use crate::queue::{LockName, Phase, Published, TransactionCore, Waiter};
 use crate::routing::ShardState;
 use crate::sync::{Arc, Ordering};
 use crate::table::Due;
-use crate::types::{OwnerId, Tick, Timestamp};
+use crate::types::{Key, OwnerId, Tick, Timestamp};
 
 /// See the head of this file.
 struct Renewal {
@@ -34,6 +34,15 @@ impl Wake for Renewal {
             engine.transactions().maintain(&self.core);
         }
     }
+}
+
+/// Whether the failed renewal of a lock counts: the transaction has not released or upgraded it
+/// meanwhile. It takes a lock out before it releases it, and says so before it upgrades one.
+fn is_real_failure(core: &TransactionCore, lock: LockName, error: &TransactionError) -> bool {
+    let (key, token) = lock;
+    let state = core.state.lock();
+    let is_lost = matches!(error, TransactionError::Lost { .. });
+    !(is_lost && state.upgrading == Some(key)) && state.locks.get(&key) == Some(&token)
 }
 
 impl TransactionHandler<'_> {
@@ -81,36 +90,36 @@ impl TransactionHandler<'_> {
         if self.engine.is_closed() {
             return Err(TransactionError::Closed);
         }
-        // The transaction takes a lock out before it releases it, and says so before it upgrades
-        // one.
-        let is_selected = |(key, token), error: &TransactionError| {
-            let state = core.state.lock();
-            let is_lost = matches!(error, TransactionError::Lost { .. });
-            !(is_lost && state.upgrading == Some(key)) && state.locks.get(&key) == Some(&token)
-        };
         // A grant that its task has not seen yet is not published. Read first, so that it is in one
         // of the two.
         let newest = core.state.lock().waiter.upgrade();
         let unseen = newest.and_then(|waiter| Some((waiter.key(), waiter.untaken()?.token)));
-        let renewed = self.renew_all(core.locks().into_iter().chain(unseen), ttl, is_selected);
+        let mut locks = core.locks();
+        if let Some(unseen) = unseen {
+            locks.push(unseen);
+        }
+        let mut renewed =
+            self.renew_all(locks, ttl, |lock, error| is_real_failure(core, lock, error));
         let state = core.state.lock();
         let phase = state.phase;
         let kept = state.check_forfeits();
         drop(state);
-        let (first, away) = match phase {
+        match phase {
             Phase::Aborted(by) => return Err(TransactionError::Aborted { by }),
             Phase::Ended => return Err(TransactionError::Ended),
-            Phase::Active | Phase::Prepared => renewed,
-        };
-        for &(key, _) in &away {
+            Phase::Active | Phase::Prepared => {}
+        }
+        for &(key, _) in &renewed.moved {
             self.engine.keep_name(key, ttl);
         }
-        let away = away.into_iter().filter(|_| forwards);
+        if !forwards {
+            renewed.moved.clear();
+        }
         let answers = self
             .engine
             .forwarding()
-            .ask(away, Op::Renew(ttl), core.member());
-        Ok((kept.and(first)?, answers))
+            .ask(renewed.moved, Op::Renew(ttl), core.member());
+        Ok((kept.and(renewed.first_deadline)?, answers))
     }
 
     /// Makes the manager renew the transaction's locks for `max_hold` from now.
@@ -189,11 +198,11 @@ impl TransactionHandler<'_> {
     }
 
     pub(crate) fn timer_fired(self, thread: &mut ThreadState, owner: OwnerId, id: u64) {
-        let found = self.engine.transactions.get(owner, id);
-        thread.wakes.extend(found.map(|core| {
+        if let Some(core) = self.engine.transactions.get(owner, id) {
             let engine = self.engine.weak_share();
-            Waker::from(Arc::new(Renewal { engine, core }))
-        }));
+            let renewal = Arc::new(Renewal { engine, core });
+            thread.wakes.push(Waker::from(renewal));
+        }
     }
 
     /// Renews the locks if that is due, and sets the timer for the next time.
@@ -235,17 +244,13 @@ impl TransactionHandler<'_> {
                 self.engine.forwarding().judge(&outcome)
             })
         });
-        let has_left = |key| {
-            self.engine
-                .shards()
-                .refusal(key)
-                .is_some_and(|refusal| refusal.state == ShardState::Closed)
-        };
         let lost = match known {
             Err(TransactionError::Lost { token, .. }) => Some(AcquireError::Lapsed { token }),
             Err(TransactionError::Aborted { by }) => Some(AcquireError::Aborted { by }),
             // By id, the locks that have left are up to the coordinator.
-            Err(TransactionError::Moved { key, token }) if has_left(key) && !is_by_id => {
+            Err(TransactionError::Moved { key, token })
+                if self.is_shard_closed(key) && !is_by_id =>
+            {
                 Some(AcquireError::Moved { token })
             }
             // The authority may be back in time.
@@ -258,6 +263,11 @@ impl TransactionHandler<'_> {
             }
             _ => {}
         }
+    }
+
+    fn is_shard_closed(self, key: Key) -> bool {
+        let refusal = self.engine.shards().refusal(key);
+        refusal.is_some_and(|refusal| refusal.state == ShardState::Closed)
     }
 
     /// Sets the timer, unless the transaction has ended. Without a cell for it, the locks end at
@@ -286,7 +296,9 @@ impl TransactionHandler<'_> {
 
     pub(super) fn stop_timer(self, timer: Option<u32>) {
         let engine = self.engine;
-        if let Some(cell) = timer.filter(|_| !engine.is_closed()) {
+        if let Some(cell) = timer
+            && !engine.is_closed()
+        {
             engine.with(engine.time.now(), |thread| {
                 engine.table.stop_timer(thread, cell);
             });

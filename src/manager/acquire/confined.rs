@@ -1,0 +1,72 @@
+//! An acquisition on a coordinating node, which asks the node of its key.
+
+use std::task::{Context, Poll, ready};
+
+use super::{Acquire, Answer, Extras, State};
+use crate::error::AcquireError;
+use crate::manager::coordinated::{self, Pending};
+use crate::queue::{Acquired, WaitPolicy};
+use crate::table::Given;
+
+impl Acquire<'_> {
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn is_coordinated(&self) -> bool {
+        self.engine.get().coordinator().is_some() && !self.is_for_this_node()
+    }
+
+    /// A session by id has a coordinator of its own.
+    #[cold]
+    fn is_for_this_node(&self) -> bool {
+        self.is_local
+            || self
+                .session
+                .as_ref()
+                .is_some_and(|session| session.book.lock().is_by_id)
+    }
+
+    /// Makes the request for the coordinator. Fails if it was made before.
+    pub(super) fn coordinate(&self, may_wait: bool) -> Result<Pending<Acquired>, AcquireError> {
+        let given = match (&*self.state, self.extras.as_deref()) {
+            (State::New, Some(Extras::Name(name))) => name.given(),
+            (State::New, Some(Extras::Request(_)) | None) => Given::Pinned,
+            _ => return Err(AcquireError::TimedOut),
+        };
+        let engine = self.engine.get();
+        let options = self.options.unwrap_or_default();
+        let mut request = coordinated::lease_request(&self.plain, self.mode);
+        request.conditions.lock_delay = options.lock_delay;
+        request.conditions.min_hold = options.min_hold;
+        request.max_hold = options.max_hold;
+        request.is_persistent = matches!(self.waits, WaitPolicy::Always);
+        request.session.clone_from(&self.session);
+        request.is_reentrant = self.reentrant;
+        request.may_wait = may_wait;
+        let coordinator = engine.coordinator().ok_or(AcquireError::Closed)?;
+        Ok(coordinated::acquire(
+            engine,
+            coordinator,
+            self.plain.key,
+            given,
+            request,
+        ))
+    }
+
+    #[cold]
+    #[inline(never)]
+    pub(super) fn try_coordinated(&self) -> Answer {
+        self.coordinate(false)?.block(self.engine.get())
+    }
+
+    #[cold]
+    #[inline(never)]
+    pub(super) fn poll_coordinated(&mut self, context: &Context<'_>) -> Poll<Answer> {
+        loop {
+            if let Some(Extras::Coordinated(pending)) = self.extras.as_deref_mut() {
+                let answer = ready!(pending.poll(context));
+                *self.state = State::Done;
+                return Poll::Ready(answer);
+            }
+            *self.extras = Some(Box::new(Extras::Coordinated(self.coordinate(true)?)));
+        }
+    }
+}

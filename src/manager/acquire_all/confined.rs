@@ -1,0 +1,95 @@
+//! An acquisition of several keys on a node: by the coordinator, or with journals and exports.
+
+use std::task::{Context, Poll, ready};
+
+use super::{AcquireAll, CoordinatedGrant, State};
+use crate::engine::Engine;
+use crate::engine::seam::coordination::Target;
+use crate::error::AcquireError;
+use crate::manager::coordinated::{self, Pending};
+use crate::manager::multi_lease::{Backing, CoordinatedSet};
+use crate::manager::{MultiLease, Session};
+use crate::table;
+use crate::types::{FencingToken, Key, Mode};
+
+impl<'m> AcquireAll<'m> {
+    #[cold]
+    fn coordinate(&self, may_wait: bool) -> Pending<CoordinatedGrant> {
+        let mut request =
+            coordinated::lease_request(&self.plain(Key::from_raw(0)), Mode::Exclusive);
+        request.may_wait = may_wait;
+        let targets = self.targets();
+        let asking = match self.engine.get().coordinator() {
+            Some(coordinator) => targets.map(|targets| coordinator.acquire_all(targets, request)),
+            None => Err(AcquireError::Closed),
+        };
+        Pending::new(async move {
+            let (holder, tokens) = asking?.await?;
+            Ok(CoordinatedGrant { holder, tokens })
+        })
+    }
+
+    /// The keys with their places among the shards. Fails for a TTL that no node would grant.
+    fn targets(&self) -> Result<Vec<Target>, AcquireError> {
+        let engine = self.engine.get();
+        coordinated::check(engine, self.ttl, Mode::Exclusive)?;
+        let mut targets = Vec::with_capacity(self.keys.len());
+        for &(key, _) in &self.keys {
+            targets.push(coordinated::target(engine, key, table::Given::Pinned)?);
+        }
+        Ok(targets)
+    }
+
+    #[cold]
+    pub(super) fn try_coordinated(&self) -> Result<MultiLease<'m>, AcquireError> {
+        let granted = self.coordinate(false).block(self.engine.get())?;
+        Ok(self.coordinated_guard(granted))
+    }
+
+    fn coordinated_guard(&self, granted: CoordinatedGrant) -> MultiLease<'m> {
+        let CoordinatedGrant { holder, tokens } = granted;
+        MultiLease {
+            backing: Backing::Coordinated(CoordinatedSet {
+                engine: self.engine.clone(),
+                holder,
+            }),
+            owner: self.owner,
+            held: self.keys.iter().map(|key| key.0).zip(tokens).collect(),
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    pub(super) fn poll_coordinated(
+        &mut self,
+        context: &Context<'_>,
+    ) -> Poll<Result<MultiLease<'m>, AcquireError>> {
+        if let State::NeedsSession = self.state {
+            self.state = State::Coordinated(self.coordinate(true));
+        }
+        let State::Coordinated(pending) = &mut self.state else {
+            return Poll::Pending;
+        };
+        let granted = ready!(pending.poll(context));
+        self.finish(granted.map(|granted| self.coordinated_guard(granted)))
+    }
+}
+
+/// Lets the journals know the leases of a set that has become complete. Returns `false` if an
+/// export has come first.
+pub(super) fn note_complete(
+    engine: &Engine,
+    session: &Session<'_>,
+    held: &[(Key, FencingToken)],
+) -> bool {
+    // A journal's delta has left them out until now.
+    for &(key, _) in held {
+        engine.note_renewal(key);
+    }
+    // An export leaves out the keys of an unfinished set. It records them before it reads the
+    // session.
+    let noted = session.core().moved();
+    !noted
+        .iter()
+        .any(|&(key, _)| engine.shards().is_exported(key))
+}

@@ -1,0 +1,333 @@
+//! The calls by key and token on a node or under a term.
+//!
+//! Such a call counts only while the shard of its key is open, and promises nothing beyond the
+//! term. A coordinating node also takes it to the node that has the lease.
+
+use std::time::Duration;
+
+use super::LockManager;
+use super::coordinated::{answer, release_error, renew_error, target};
+use super::lease::{self, bad_ttl};
+use super::remote::{Wait, blocking};
+use crate::engine::seam::coordination::{Coordination, TokenOp, TokenReply};
+use crate::engine::ticks::{BadTtl, Renewal};
+use crate::error::{ReleaseError, RenewError, TransactionError, ValidateError};
+use crate::routing::NotServed;
+use crate::snapshot::Holder;
+use crate::table::{Given, Name};
+use crate::types::{FencingToken, Key, Tick, Timestamp, ToKey};
+
+/// The TTL of a call that has none. It only sets the pause before a repeat.
+const ANY_TTL: Duration = Duration::from_secs(10);
+
+impl LockManager {
+    /// Renews a lease on a node or under a term. Also for a TTL that is out of range.
+    #[inline(never)]
+    pub(crate) fn renew_confined(
+        &self,
+        (key, named): (Key, &impl ToKey),
+        token: FencingToken,
+        ttl: Duration,
+    ) -> Result<Timestamp, RenewError> {
+        let engine = &*self.engine;
+        let name = engine.name(key, token.to_token());
+        match engine.renew_on_node_fast(&name, named.key_bytes(), ttl) {
+            Some(until) => Ok(engine.time.start_of(until)),
+            None => self.renew_confined_slow(named, name, ttl),
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn renew_confined_slow(
+        &self,
+        named: &impl ToKey,
+        name: Name,
+        ttl: Duration,
+    ) -> Result<Timestamp, RenewError> {
+        let engine = &*self.engine;
+        let shards = self.engine.shards();
+        let token = FencingToken::granted(name.token);
+        let now = engine.time.now();
+        let wanted = engine
+            .time
+            .renewal(now, ttl)
+            .map_err(|bad| bad_ttl(ttl, bad))?;
+        if let Some(renewed) = self.renew_elsewhere(&name, named.key_bytes(), ttl) {
+            return renewed;
+        }
+        let name = self.present_name(&name);
+        let lock = (name.key, name.token);
+        let space = self.in_space(name.key, token);
+        let deadline = self
+            .deadline_within_term(&name, now, ttl)
+            .map_err(|bad| self.ttl_error(named, ttl, bad))?;
+        let deadline = match space {
+            Some(space) => space.renew(deadline)?,
+            // A frozen lease is prolonged, too, although the call fails. So heartbeats keep it
+            // alive until a thaw.
+            None => shards
+                .while_open(name.key, named, || {
+                    self.renew_and_note(&name, &wanted, deadline, now)
+                })
+                .map_err(|error| self.unless_deposed(named, &name, error))?,
+        };
+        let until = engine.authority().confirm(lock, deadline);
+        Ok(engine
+            .time
+            .start_of(until.ok_or(RenewError::AuthorityLost)?))
+    }
+
+    /// The deadline that a renewal at `now` asks for. Fails if the term of the lease has lapsed.
+    #[inline(never)]
+    fn deadline_within_term(
+        &self,
+        name: &Name,
+        now: Timestamp,
+        ttl: Duration,
+    ) -> Result<Tick, BadTtl> {
+        let engine = &*self.engine;
+        let term = engine.authority().term_end(name.key, name.token);
+        let deadline = engine.terms().deadline_within(term, now, ttl);
+        if deadline == Err(BadTtl::NoAuthority)
+            && engine.shards().is_node()
+            && let Ok(beyond_term) = engine.time.deadline_of(now, ttl)
+        {
+            // The term may be renewed. Until then the renewals keep the lease, as those of a guard
+            // do.
+            let _ = self.renew_slow(name, beyond_term, now);
+        }
+        deadline
+    }
+
+    /// Renews a lease by its key, and notes that for the journal of its shard.
+    #[inline(never)]
+    fn renew_and_note(
+        &self,
+        name: &Name,
+        wanted: &Renewal<'_>,
+        deadline: Tick,
+        now: Timestamp,
+    ) -> Result<Tick, RenewError> {
+        if let Some(renewed) = self.engine.renew_by_key_fast(name, wanted) {
+            self.engine.note_renewal(name.key);
+            return Ok(renewed);
+        }
+        let (renewed, _) = lease::renew_by_key(&self.engine, name, deadline, now)?;
+        Ok(renewed)
+    }
+
+    /// The error for a TTL that was refused. `NotServed` takes precedence over a lapsed term.
+    pub(super) fn ttl_error(&self, named: &impl ToKey, ttl: Duration, bad: BadTtl) -> RenewError {
+        let shards = self.engine.shards();
+        let key = self.key(named);
+        let _pin = shards.pin(key, named);
+        match shards.refusal(key) {
+            Some(refusal) if bad == BadTtl::NoAuthority && key.space_of_lock().is_none() => {
+                refusal.into()
+            }
+            _ => bad_ttl(ttl, bad),
+        }
+    }
+
+    /// The error for a lease that was not found, unless a later leader has granted it.
+    #[cold]
+    pub(super) fn unless_deposed<E: From<NotServed>>(
+        &self,
+        named: &impl ToKey,
+        name: &Name,
+        error: E,
+    ) -> E {
+        let leader = self
+            .engine
+            .shards()
+            .check_leader(named, name.key, name.token);
+        leader.err().map_or(error, E::from)
+    }
+
+    #[inline(never)]
+    pub(super) fn release_confined(
+        &self,
+        name: &Name,
+        named: &impl ToKey,
+    ) -> Result<(), ReleaseError> {
+        if let Some(released) = self.release_elsewhere(name, named.key_bytes()) {
+            return released;
+        }
+        self.release_in_shard(name, named)
+    }
+
+    /// Like [`release`](Self::release), but only on this node. It never waits, so it suits a drop.
+    pub(crate) fn release_locally(
+        &self,
+        key: Key,
+        token: FencingToken,
+    ) -> Result<(), ReleaseError> {
+        let Some(coordinator) = self.engine.coordinator() else {
+            return self.release(key, token);
+        };
+        coordinator.end_only_guard(key, token);
+        self.release_in_shard(&self.engine.name(key, token.to_token()), &key)
+    }
+
+    #[inline(never)]
+    fn release_in_shard(&self, name: &Name, named: &impl ToKey) -> Result<(), ReleaseError> {
+        let confirmed = self
+            .engine
+            .authority()
+            .confirm((name.key, name.token), Tick::ZERO);
+        if self.engine.spaces().of(name.key).is_some() {
+            self.release_by_name(name)?;
+        } else {
+            self.in_shard(name.key, named, || {
+                if self.engine.leases().release_counted(name) {
+                    return Ok(());
+                }
+                self.release_by_name(name)
+            })
+            .map_err(|error| self.unless_deposed(named, name, error))?;
+        }
+        confirmed.map(drop).ok_or(ReleaseError::AuthorityLost)
+    }
+
+    /// Runs an operation on the leases of a key. On a node, it fails if the key's shard is not
+    /// open.
+    pub(super) fn in_shard<T, E: From<NotServed>>(
+        &self,
+        key: Key,
+        named: &impl ToKey,
+        operation: impl FnOnce() -> Result<T, E>,
+    ) -> Result<T, E> {
+        let _pin = self.engine.shards().pin_or_refuse(key, named)?;
+        self.engine.shards().in_shard(key, operation)
+    }
+
+    /// A live lease as it may be reported: capped at the end of its term. That end may have passed.
+    #[inline]
+    pub(super) fn capped(&self, holder: Holder) -> Holder {
+        let time = &self.engine.time;
+        if !time.is_confined() {
+            return holder;
+        }
+        let term_end = self
+            .engine
+            .authority()
+            .term_end(holder.key, holder.token.to_token());
+        let deadline = time.start_of(time.tick_of(holder.deadline).min(term_end));
+        let cut_off = holder.deadline.saturating_duration_since(deadline);
+        Holder {
+            deadline,
+            remaining: holder.remaining.saturating_sub(cut_off),
+            ..holder
+        }
+    }
+
+    /// The name of a lease in this node's table, also if its coordinator has upgraded it.
+    #[inline]
+    pub(super) fn present_name(&self, name: &Name) -> Name {
+        let present = self.engine.leases().counted_token(name.key, name.token);
+        Name {
+            token: present.unwrap_or(name.token),
+            ..*name
+        }
+    }
+}
+
+/// Each returns `None` if this node answers by itself: it has the shard without a journal, or does
+/// not coordinate, or the key does not tell its shard.
+impl LockManager {
+    #[cold]
+    fn ask_elsewhere(
+        &self,
+        op: TokenOp,
+        name: &Name,
+        bytes: Option<&[u8]>,
+        ttl: Duration,
+    ) -> Option<Result<TokenReply, TransactionError>> {
+        let engine = &*self.engine;
+        let coordinator = engine.coordinator()?;
+        if name.key.space_of_lock().is_some() {
+            return None;
+        }
+        let target = target(engine, name.key, bytes.map_or(Given::Pinned, Given::Bytes)).ok()?;
+        let shards = engine.shards();
+        let position = target.span.start();
+        // With a journal, this node may be deposed. Only a commit makes its answer true (I1).
+        if !shards.is_closed_at(position) && !shards.has_journal_at(position) {
+            return None;
+        }
+        let call = coordinator.by_token(op, target, FencingToken::granted(name.token), ttl);
+        Some(blocking(answer(engine, Wait::Block, call)))
+    }
+
+    #[inline]
+    fn renew_elsewhere(
+        &self,
+        name: &Name,
+        bytes: Option<&[u8]>,
+        ttl: Duration,
+    ) -> Option<Result<Timestamp, RenewError>> {
+        self.engine.coordinator()?;
+        let until = self
+            .ask_elsewhere(TokenOp::Renew, name, bytes, ttl)?
+            .map(|outcome| outcome.until);
+        Some(until.map_err(|error| renew_error(error, FencingToken::granted(name.token))))
+    }
+
+    #[inline]
+    fn release_elsewhere(
+        &self,
+        name: &Name,
+        bytes: Option<&[u8]>,
+    ) -> Option<Result<(), ReleaseError>> {
+        self.release_coordinated(self.engine.coordinator()?, name, bytes)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn release_coordinated(
+        &self,
+        coordinator: &dyn Coordination,
+        name: &Name,
+        bytes: Option<&[u8]>,
+    ) -> Option<Result<(), ReleaseError>> {
+        let token = FencingToken::granted(name.token);
+        coordinator.end_only_guard(name.key, token);
+        let released = self.ask_elsewhere(TokenOp::Release(None), name, bytes, ANY_TTL)?;
+        Some(released.map(drop).map_err(|error| match error {
+            TransactionError::Unanswered => ReleaseError::InDoubt,
+            error => release_error(error, token),
+        }))
+    }
+
+    #[inline]
+    pub(super) fn validate_elsewhere(
+        &self,
+        name: &Name,
+        bytes: Option<&[u8]>,
+    ) -> Option<Result<Holder, ValidateError>> {
+        self.engine.coordinator()?;
+        let key = name.key;
+        let token = FencingToken::granted(name.token);
+        Some(
+            match self.ask_elsewhere(TokenOp::Validate, name, bytes, ANY_TTL)? {
+                Ok(TokenReply {
+                    lease: Some((owner, mode)),
+                    until: deadline,
+                }) if deadline > self.now() => {
+                    let remaining = deadline.saturating_duration_since(self.now());
+                    Ok(Holder {
+                        key,
+                        owner,
+                        mode,
+                        token,
+                        deadline,
+                        remaining,
+                    })
+                }
+                Err(TransactionError::Lost { .. }) => Err(ValidateError::Expired { token }),
+                _ => Err(ValidateError::Unanswered),
+            },
+        )
+    }
+}

@@ -1,0 +1,69 @@
+//! The leases of an `acquire_all` on a node: with a coordinator, or after some have moved.
+
+use std::time::Duration;
+
+use super::{CoordinatedSet, lost_token};
+use crate::engine::seam::Op;
+use crate::error::{RenewError, SessionError};
+use crate::manager::durable::Durable;
+use crate::manager::lease::bad_ttl;
+use crate::manager::remote::Wait;
+use crate::manager::{Lost, Session, coordinated};
+use crate::types::{FencingToken, Timestamp};
+
+impl CoordinatedSet<'_> {
+    pub(super) fn deadline(&self) -> Timestamp {
+        self.holder
+            .deadline()
+            .unwrap_or_else(|| self.engine.get().time.precise_now())
+    }
+
+    pub(super) fn durable(&self) -> Durable {
+        Durable::coordinated(self.engine.get(), self.holder.spawn_confirm(None))
+    }
+
+    pub(super) fn is_live(&self) -> bool {
+        coordinated::live_until(self.engine.get(), &*self.holder, Wait::Block).is_some()
+    }
+
+    /// Renews all leases. The `token` is for the error.
+    pub(super) async fn renew(
+        &self,
+        token: FencingToken,
+        ttl: Duration,
+        wait: Wait,
+    ) -> Result<Timestamp, RenewError> {
+        let engine = self.engine.get();
+        engine
+            .time
+            .renewal(engine.time.now(), ttl)
+            .map_err(|bad| bad_ttl(ttl, bad))?;
+        coordinated::renew(engine, &*self.holder, token, ttl, wait).await
+    }
+
+    pub(super) fn lost(&self) -> Lost {
+        Lost::new(self.holder.signal()).of(self.engine.get())
+    }
+
+    pub(super) async fn release(&self, wait: Wait) -> Result<(), SessionError> {
+        let ended = coordinated::await_ending(self.engine.get(), self.holder.end(), wait).await;
+        ended.map_err(coordinated::session_error)
+    }
+}
+
+impl Drop for CoordinatedSet<'_> {
+    fn drop(&mut self) {
+        self.holder.abandon();
+    }
+}
+
+/// The latest deadline that the set of this session may report. On a node, the deadline says how
+/// long all keys are safe. So it is not in the future if one is lost, or is not confirmed.
+pub(super) fn limit_of_deadline(session: &Session<'_>) -> Timestamp {
+    let time = &session.engine_ref().get().time;
+    let limit = match session.ask_moved_now(Op::Check) {
+        Ok(until) if !time.is_confined() || lost_token(session).is_none() => until,
+        _ => time.tick_of(time.now()),
+    };
+    time.start_of(limit.min(time.last_tick()))
+}

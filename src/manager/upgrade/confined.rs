@@ -1,0 +1,77 @@
+//! An upgrade on a node: by the coordinator, or in a shard that has closed.
+
+use std::task::{Context, Poll};
+
+use super::Upgrading;
+use crate::engine::Engine;
+use crate::error::{AcquireError, Remedy};
+use crate::manager::Lease;
+use crate::manager::acquire::State;
+use crate::manager::coordinated::{self, Pending};
+use crate::queue::Acquired;
+use crate::types::Key;
+
+impl Upgrading {
+    /// Makes the request for the coordinator.
+    #[cold]
+    fn coordinate(&self, lease: &Lease<'_>, may_wait: bool) -> Pending<Acquired> {
+        let mode = self.mode;
+        let ttl = self.ttl;
+        let token = lease.token();
+        let entry = coordinated::check(lease.engine_ref().get(), ttl, mode)
+            .and(lease.coordinated().ok_or(AcquireError::Closed));
+        Pending::new(async move {
+            let entry = entry?;
+            match entry.upgrade(mode, ttl, may_wait).await {
+                Err(AcquireError::Aborted { .. }) => Err(AcquireError::Lapsed { token }),
+                upgraded => Ok(coordinated::acquired(&*entry, upgraded?)),
+            }
+        })
+    }
+
+    /// Asks the coordinator once, for a wait that has no time.
+    #[cold]
+    pub(super) fn try_coordinated(&mut self, lease: &mut Lease<'_>) -> Result<(), AcquireError> {
+        self.coordinated = None;
+        let upgraded = self
+            .coordinate(lease, false)
+            .block(lease.engine_ref().get());
+        lease.become_upgraded(&upgraded.map_err(coordinated::as_timeout)?);
+        Ok(())
+    }
+
+    #[cold]
+    #[inline(never)]
+    pub(super) fn poll_coordinated(
+        &mut self,
+        lease: &mut Lease<'_>,
+        context: &Context<'_>,
+    ) -> Poll<Result<(), AcquireError>> {
+        let pending = self
+            .coordinated
+            .take()
+            .unwrap_or_else(|| self.coordinate(lease, true));
+        let upgraded = std::task::ready!(self.coordinated.insert(pending).poll(context));
+        self.state = State::Done;
+        Poll::Ready(upgraded.map(|acquired| lease.become_upgraded(&acquired)))
+    }
+}
+
+/// A shard that was closed without an export has ended the lease, so no other node has it.
+pub(super) fn explain(lease: &Lease<'_>, error: AcquireError) -> AcquireError {
+    let engine = lease.engine_ref().get();
+    let key = lease.key();
+    if matches!(error, AcquireError::NotServed { .. })
+        && engine.shards().for_holder(key, || is_closed(engine, key)) == Some(true)
+    {
+        let token = lease.token();
+        return AcquireError::Lapsed { token };
+    }
+    error
+}
+
+/// Whether the shard of the key refuses calls, and a retry would not help.
+fn is_closed(engine: &Engine, key: Key) -> bool {
+    let served = engine.shards().check(key);
+    served.is_err_and(|refusal| refusal.remedy() != Remedy::Retry)
+}

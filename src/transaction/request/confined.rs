@@ -1,0 +1,136 @@
+//! A request on a node: the steps `Confirming` and `Coordinated` of `request.rs`.
+
+use std::task::{Context, Poll};
+
+use super::{Answer, InSpace, LockRequest, Step, Target};
+use crate::engine::Engine;
+use crate::engine::seam::Op;
+use crate::engine::seam::coordination::{self, Bounds, Detail};
+use crate::error::{AcquireError, TransactionError};
+use crate::manager::coordinated::{self, Pending};
+use crate::manager::remote::{Wait, blocking};
+use crate::sync::Arc;
+use crate::table::Given;
+use crate::types::{FencingToken, Key, Mode};
+
+impl LockRequest<'_> {
+    /// Takes a new lock back, unless the locks on other nodes are `confirmed`.
+    pub(super) fn confirm(
+        &mut self,
+        confirmed: Result<(), TransactionError>,
+        old_len: usize,
+    ) -> Result<(), AcquireError> {
+        if confirmed.is_err() {
+            // The caller gets the cause as the error.
+            let _ = self.state.release_from(self.engine, old_len);
+        }
+        Ok(confirmed?)
+    }
+
+    /// Blocks for the verdicts on the transaction's earlier locks.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn confirm_now(&mut self, old_len: usize) -> Result<(), AcquireError> {
+        let verdicts = self
+            .state
+            .confirm_remote(self.engine, Op::Check, Wait::Block);
+        let confirmed = blocking(verdicts);
+        self.confirm(confirmed, old_len)
+    }
+
+    /// Polls for the verdicts on the transaction's earlier locks.
+    #[cold]
+    pub(super) fn poll_confirming(&mut self, context: &Context<'_>) -> Poll<Answer> {
+        while let Step::Confirming(confirming) = &mut *self.step {
+            let outcome = std::task::ready!(confirming.asked.sent.answers.poll(context));
+            match self
+                .state
+                .take_verdicts(self.engine, &confirming.asked, &outcome)
+            {
+                Ok(Some(next)) => confirming.asked = next,
+                confirmed => {
+                    let token = confirming.token;
+                    let old_len = confirming.old_len;
+                    *self.step = Step::Done;
+                    return Poll::Ready(self.confirm(confirmed.map(drop), old_len).map(|()| token));
+                }
+            }
+        }
+        Poll::Pending
+    }
+
+    /// Makes the request for the coordinator.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn coordinate(&self, may_wait: bool) -> Pending<FencingToken> {
+        let engine = self.engine;
+        let key = self.key;
+        let mode = self.mode;
+        let target =
+            coordinated::check(engine, self.state.ttl, mode).and_then(|()| match &*self.target {
+                Some(Target::InSpace(place)) => place.target(engine, key, mode),
+                Some(Target::Buffered) => {
+                    coordinated::target(engine, key, Given::Bytes(&self.state.name))
+                }
+                Some(Target::Named(_)) | None => coordinated::target(engine, key, Given::Pinned),
+            });
+        let holder = self
+            .state
+            .coordinated()
+            .cloned()
+            .ok_or(AcquireError::Closed);
+        Pending::new(async move {
+            let mut tokens = holder?.lock(vec![(target?, mode)], may_wait).await?;
+            tokens.pop().ok_or(AcquireError::Unanswered)
+        })
+    }
+
+    #[cold]
+    #[inline(never)]
+    pub(super) fn poll_coordinated(&mut self, context: &Context<'_>) -> Poll<Answer> {
+        if self.is_new() {
+            *self.step = Step::Coordinated(self.coordinate(true));
+        }
+        let Step::Coordinated(pending) = &mut *self.step else {
+            return Poll::Pending;
+        };
+        let answer = std::task::ready!(pending.poll(context));
+        *self.step = Step::Done;
+        Poll::Ready(answer)
+    }
+}
+
+impl InSpace {
+    /// The position or range with its place among the shards, for a coordinator.
+    fn target(
+        &self,
+        engine: &Engine,
+        key: Key,
+        mode: Mode,
+    ) -> Result<coordination::Target, AcquireError> {
+        self.check(engine, mode)?;
+        let routing = engine
+            .shards()
+            .routes()
+            .ok_or(AcquireError::Unroutable)?
+            .routing;
+        let spaces = engine.spaces();
+        let span = match spaces.extent_of(&self.space, &self.interval) {
+            Some(extent) if !self.interval.is_empty() => extent,
+            _ => routing.span_at(&spaces.position_of(&self.space, &self.interval)),
+        };
+        if routing.check(&span).is_err() {
+            engine.shards().check_grant(self.space.name)?;
+        }
+        let bounds = Bounds {
+            space: self.space.name,
+            interval: self.interval.clone(),
+            is_numeric: self.is_numeric,
+        };
+        Ok(coordination::Target {
+            key,
+            span,
+            detail: Detail::InSpace(Arc::new(bounds)),
+        })
+    }
+}
