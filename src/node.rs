@@ -3,6 +3,37 @@
 //!
 //! The manual has [a page on shards](crate::manual::shards).
 
+// The modules, by subject. `seam` is the only way from the engine to any of them.
+//
+// The node
+//   builder       its options
+//   shard         the handle for the keys of one span
+//   terms         its authority lease, and those of its shards
+//   served        the wait until a key is served
+//   seam          the state that it adds to an engine, and the engine's calls into that
+//   handler       `NodeHandler`, whose methods change shards
+// Moves
+//   moves         open, split, merge, freeze, export, import and close
+//   exported      the content of an export
+//   export        the public `Export`, and its bytes
+// Calls of guards whose locks have left
+//   forward       the public methods that send and receive them
+//   outbox        sends, repeats and answers them, and carries out those of other nodes
+//   call          a call and its verdict
+//   message       their bytes
+// Holders on other machines
+//   by_id         the public API of transactions and sessions by id
+//   holders       their records, one for each holder and shard
+//   ends          the transactions by id that have ended
+//   coordinator   takes the locks of a guard on whichever nodes serve them
+//   coordination  serves the requests of coordinators
+// Replication
+//   journal       turns locks into deltas, deltas into images, and an image into an open shard
+//   log           `LogReplica`: a journal with a protocol that decides who leads
+//   cluster       nodes that share a map of shards in a store
+// Formats
+//   bytes         the frames, numbers and strings of exports, messages, deltas and entries
+
 mod builder;
 mod by_id;
 mod bytes;
@@ -171,8 +202,8 @@ impl Node {
         Ok(self.handler())
     }
 
-    /// The same for a call that opens a shard without a journal. Beside a log's shards, a
-    /// transaction would take its locks there for durable.
+    /// The handler for a call that opens a shard without a journal. It fails beside a log's shards,
+    /// since a transaction would take its locks in the new shard for durable.
     fn opener(&self) -> Result<NodeHandler<'_>, ShardError> {
         if !self.logs.is_empty() {
             return Err(ShardError::ManagedByLog);
@@ -185,7 +216,7 @@ impl Node {
         (1 << 63) / (self.max_epoch() + 1) / 4
     }
 
-    /// The same node for the user of a cluster. This handle and its clones change no shard.
+    /// A handle of this node for the user of a cluster. It and its clones change no shard.
     fn managed(&self) -> Self {
         Self {
             is_managed: true,
@@ -255,9 +286,10 @@ impl Node {
         if self.routing != Routing::Ranges {
             return self.slot_of(key).map(Span::from);
         }
-        let alone = |bytes: &[u8]| self.routing.span_at(bytes);
         let routes = self.handler().routes;
-        routes.at(self.key(&key), key.key_bytes(), alone)
+        routes.at(self.key(&key), key.key_bytes(), |position| {
+            self.routing.span_at(position)
+        })
     }
 
     fn info_at(&self, position: &[u8]) -> Option<ShardInfo> {
@@ -284,8 +316,8 @@ impl Node {
         here.map(|record| self.info(record)).collect()
     }
 
-    /// Returns the same with the statistics of each shard. Reads the table once, and takes a lock
-    /// for each key in it.
+    /// Returns the shards that are open or frozen, each with its statistics. Reads the table once,
+    /// and takes a lock for each key in it.
     #[must_use]
     pub fn shard_stats(&self) -> Vec<(ShardInfo, ShardStats)> {
         let shards = self.shards();
@@ -309,14 +341,15 @@ impl Node {
     ) -> Result<Lease<'_>, AcquireError> {
         let raw = self.key(&key);
         let gate = self.handler().routes.routes.fast_gate(raw);
-        self.acquire_through(gate, (raw, key), owner.into(), ttl)
+        self.acquire_through(gate, raw, key, owner.into(), ttl)
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn acquire_through(
         &self,
         gate: SlotGate<'_>,
-        (key, named): (Key, impl ToKey),
+        key: Key,
+        named: impl ToKey,
         owner: OwnerId,
         ttl: Duration,
     ) -> Result<Lease<'_>, AcquireError> {
@@ -364,19 +397,23 @@ impl Node {
         let shards = self.locks.engine().shards();
         let key = self.key(named);
         let _pin = shards.pin(key, named);
-        let spaces = self.locks.engine().spaces();
-        let check = || match spaces.of(key) {
-            Some(space) => spaces.check_known(&space, key),
-            None => self.locks.engine().terms().check_known(key),
-        };
         loop {
             let before = self.handler().routes.generation();
-            check()?;
+            self.check_known(key)?;
             let found = read();
-            check()?;
+            self.check_known(key)?;
             if self.handler().routes.generation() == before {
                 return Ok(found);
             }
+        }
+    }
+
+    /// Fails unless this node knows the holders of the key.
+    fn check_known(&self, key: Key) -> Result<(), NotServed> {
+        let engine = self.locks.engine();
+        match engine.spaces().of(key) {
+            Some(space) => engine.spaces().check_known(&space, key),
+            None => engine.terms().check_known(key),
         }
     }
 }

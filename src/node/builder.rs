@@ -177,6 +177,21 @@ impl NodeBuilder {
         self
     }
 
+    /// The advice for the first option that is out of range.
+    fn bad_option(&self) -> Option<&'static str> {
+        if !self.routing.is_valid() {
+            Some("choose from 1 to 16,777,216 slots")
+        } else if !EPOCH_BITS.contains(&self.epoch_bits) {
+            Some("choose from 8 to 24 `epoch_bits`")
+        } else if self.limit == Some(0) {
+            Some("`max_leases_per_shard` has to be 1 or more")
+        } else if self.locks.has_reservation() {
+            Some("its tokens come from epochs, so leave out the `reservation`")
+        } else {
+            None
+        }
+    }
+
     /// Builds the node, and starts its driver thread.
     ///
     /// # Errors
@@ -184,18 +199,8 @@ impl NodeBuilder {
     /// [`BuildError::Node`] if an option of the node is out of range, and the errors of
     /// [`Builder::build`].
     pub fn build(mut self) -> Result<Node, BuildError> {
-        let bad = |reason| Err(BuildError::Node { reason });
-        if !self.routing.is_valid() {
-            return bad("choose from 1 to 16,777,216 slots");
-        }
-        if !EPOCH_BITS.contains(&self.epoch_bits) {
-            return bad("choose from 8 to 24 `epoch_bits`");
-        }
-        if self.limit == Some(0) {
-            return bad("`max_leases_per_shard` has to be 1 or more");
-        }
-        if self.locks.has_reservation() {
-            return bad("its tokens come from epochs, so leave out the `reservation`");
+        if let Some(reason) = self.bad_option() {
+            return Err(BuildError::Node { reason });
         }
         // Exports store the fingerprint, and keys that were made under the seed. Neither may change
         // between versions.

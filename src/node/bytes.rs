@@ -1,4 +1,4 @@
-//! The parts of the bytes that nodes exchange: exports, and forwarded calls.
+//! The parts of the bytes that nodes exchange: exports, messages, deltas and entries of logs.
 //!
 //! Numbers are little-endian, and times are nanoseconds in a `u64`.
 //!
@@ -105,7 +105,7 @@ fn shared_start(one: &[u8], other: &[u8]) -> usize {
     (count + rest.take_while(|(one, other)| one == other).count()).min(u8::MAX.into())
 }
 
-/// The same for the last bytes. It may miss up to seven.
+/// The number of equal last bytes, up to the most that a `u8` can say. It may miss up to seven.
 #[inline]
 fn shared_end(one: &[u8], other: &[u8]) -> usize {
     let words = one
@@ -136,6 +136,10 @@ pub(super) struct Writer {
 impl Writer {
     /// Begins a frame.
     pub(super) fn new(frame: Frame, format: u32, capacity: usize) -> Self {
+        debug_assert!(
+            (1..=frame.known).contains(&format),
+            "no reader knows that format"
+        );
         let mut out = Self {
             bytes: Vec::with_capacity(capacity),
             is_compact: format >= frame.compact_from,
@@ -144,6 +148,11 @@ impl Writer {
         out.put(frame.magic);
         out.put(format.to_le_bytes());
         out
+    }
+
+    /// The number of bytes so far.
+    pub(super) fn written(&self) -> usize {
+        self.bytes.len()
     }
 
     pub(super) fn finish(mut self) -> Vec<u8> {
@@ -195,6 +204,10 @@ impl Writer {
             let first = shared_start(bytes, &self.last);
             let last = shared_end(&bytes[first..], &self.last[first..]);
             rest = &bytes[first..bytes.len() - last];
+            debug_assert!(
+                u8::try_from(first.max(last)).is_ok(),
+                "each count fits a byte"
+            );
             self.put([first as u8, last as u8]);
             self.last.clear();
             self.last.extend_from_slice(bytes);
@@ -338,7 +351,9 @@ impl<'b> Reader<'b> {
         for shift in (0..u64::BITS).step_by(7) {
             let [byte] = self.take()?;
             let bits = u64::from(byte & 0x7f);
-            (bits << shift >> shift == bits).then_some(())?;
+            if bits << shift >> shift != bits {
+                return None;
+            }
             number |= bits << shift;
             if byte < 0x80 {
                 return Some(number);
@@ -361,12 +376,11 @@ impl<'b> Reader<'b> {
     }
 
     pub(super) fn string(&mut self) -> Option<Cow<'b, [u8]>> {
-        let shared = self.is_compact.then(|| self.take::<2>());
+        if !self.is_compact {
+            return self.whole_string().map(Cow::Borrowed);
+        }
+        let [first, last] = self.take()?.map(usize::from);
         let rest = self.whole_string()?;
-        let Some(shared) = shared else {
-            return Some(Cow::Borrowed(rest));
-        };
-        let [first, last] = shared?.map(usize::from);
         let start = self.last.get(..first)?;
         let end = self.last.len().checked_sub(last)?;
         let string = [start, rest, &self.last[end..]].concat();
@@ -379,7 +393,11 @@ impl<'b> Reader<'b> {
         &mut self,
         mut read: impl FnMut(&mut Self) -> Option<T>,
     ) -> Option<Vec<T>> {
-        (0..self.number()?).map(|_| read(self)).collect()
+        let mut items = vec![];
+        for _ in 0..self.number()? {
+            items.push(read(self)?);
+        }
+        Some(items)
     }
 
     #[expect(clippy::option_option, reason = "the outer one is the error")]
@@ -429,15 +447,18 @@ impl<'b> Reader<'b> {
 
     pub(super) fn mode(&mut self) -> Option<Mode> {
         let [index] = self.take()?;
-        let is_valid =
-            |mode: &Mode| !matches!(mode, Mode::Permit { of } if !(1..=MAX_PERMITS).contains(of));
-        self.mode_at(index).filter(is_valid)
+        match self.mode_at(index)? {
+            Mode::Permit { of } if !(1..=MAX_PERMITS).contains(&of) => None,
+            mode => Some(mode),
+        }
     }
 
     pub(super) fn steps(&mut self) -> Option<Steps> {
-        let count = self.number()?;
-        let step = |_| Some((self.number()?, self.mode()?));
-        (0..count).map(step).collect()
+        let mut steps = Steps::new();
+        for _ in 0..self.number()? {
+            steps.push((self.number()?, self.mode()?));
+        }
+        Some(steps)
     }
 
     /// The rest of a mode whose index was read.

@@ -11,9 +11,13 @@ use crate::types::{HolderId, OwnerId, Timestamp};
 /// Identifies a lock within its transaction. Exports store it, so it is the same in every version.
 #[inline]
 pub(crate) fn fingerprint((key, token): LockName) -> u64 {
-    let mix = |word: u64| (word ^ word >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let raw = key.as_raw();
     mix(mix(mix(raw as u64) ^ (raw >> 64) as u64) ^ token.0)
+}
+
+#[inline]
+fn mix(word: u64) -> u64 {
+    (word ^ word >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
 /// How a transaction has ended.
@@ -142,6 +146,7 @@ impl Ends {
     pub(crate) fn last(&self, until: Timestamp) -> Option<&Arc<End>> {
         let at = self.0.partition_point(|(time, _)| *time <= until);
         let (_, ends) = self.0[..at].last().filter(|(time, _)| *time == until)?;
+        debug_assert!(!ends.is_empty(), "no list of a generation is empty");
         ends.last()
     }
 
@@ -165,8 +170,23 @@ impl Ends {
         other: &Self,
         convert: impl Fn(Timestamp) -> Timestamp,
     ) -> Vec<Arc<End>> {
-        let known = self.iter().map(|(until, end)| (Arc::as_ptr(end), until));
-        let known: foldhash::HashMap<_, _> = known.collect();
+        self.absorb_converted(other, &convert)
+    }
+
+    #[inline(never)]
+    fn absorb_converted(
+        &mut self,
+        other: &Self,
+        convert: &dyn Fn(Timestamp) -> Timestamp,
+    ) -> Vec<Arc<End>> {
+        debug_assert!(
+            self.0.is_sorted_by_key(|(until, _)| *until),
+            "the oldest generation is first"
+        );
+        let mut known = foldhash::HashMap::default();
+        for (until, end) in self.iter() {
+            known.insert(Arc::as_ptr(end), until);
+        }
         let mut repeated = vec![];
         for (until, end) in other.iter() {
             if known.get(&Arc::as_ptr(end)) >= Some(&convert(until)) {

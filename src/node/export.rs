@@ -41,7 +41,7 @@ use std::sync::Arc;
 use super::bytes::{Frame, MODES, Reader, Writer, index_of};
 use super::call::Receipt;
 use super::ends::Ends;
-use super::exported::{Exported, SavedHolders, SavedSession, SavedTransaction};
+use super::exported::{Epochs, Exported, SavedHolders, SavedSession, SavedTransaction};
 use super::{ShardError, Span};
 use crate::checkpoint::{Bounds, Content, Renewal, Saved, SavedDelay, SavedOptions, SavedRange};
 use crate::collections::SortedMap;
@@ -57,6 +57,7 @@ const FRAME: Frame = Frame {
 const PLAIN_BYTES: usize = 50;
 const TRANSFERRED: u8 = 128;
 const NUMERIC: u8 = 64;
+
 /// The locks of a frozen shard with their transactions and sessions, made by
 /// [`Node::export`](crate::Node::export) for [`Node::import`](crate::Node::import).
 ///
@@ -83,13 +84,13 @@ impl Export {
     /// Returns the epoch that it was made for.
     #[must_use]
     pub fn epoch(&self) -> u64 {
-        self.shard.epochs.1.0
+        self.shard.epochs.next.0
     }
 
     /// Returns the epoch that the shard had when it was frozen.
     #[must_use]
     pub fn source_epoch(&self) -> u64 {
-        self.shard.epochs.0.0
+        self.shard.epochs.source.0
     }
 
     /// Returns the number of leases.
@@ -109,9 +110,15 @@ impl Export {
     /// then continue by token.
     #[must_use]
     pub fn without_holders(&self) -> Self {
-        let mut export = self.clone();
-        export.shard.holders = SavedHolders::default();
-        export
+        let shard = Exported {
+            span: self.shard.span.clone(),
+            epochs: self.shard.epochs,
+            content: self.shard.content.clone(),
+            names: self.shard.names.clone(),
+            transferred: self.shard.transferred.clone(),
+            holders: SavedHolders::default(),
+        };
+        Self::new(self.fingerprint, shard)
     }
 
     /// Returns the export as bytes.
@@ -129,8 +136,8 @@ impl Export {
         let mut out = Writer::new(FRAME, format, 256 + PLAIN_BYTES * content.leases.len());
         out.put(self.fingerprint.to_le_bytes());
         out.span(span);
-        out.epoch(epochs.0);
-        out.epoch(epochs.1);
+        out.epoch(epochs.source);
+        out.epoch(epochs.next);
         out.list(&content.leases, |out, entry| {
             out.entry(entry, transferred.binary_search(&entry.name()).is_ok());
         });
@@ -149,7 +156,7 @@ impl Export {
     }
 
     fn format(&self) -> u32 {
-        if self.shard.holders != SavedHolders::default() {
+        if !self.shard.holders.is_empty() {
             return 3;
         }
         if self.shard.content.ranges.is_empty() {
@@ -208,7 +215,12 @@ impl Writer {
         self.string(name);
     }
 
+    #[cold]
     fn holders(&mut self, holders: &SavedHolders) {
+        debug_assert!(
+            holders.ends.is_empty() && holders.homes.is_empty(),
+            "only a takeover has ends and homes"
+        );
         self.list(&holders.labels, Self::name);
         self.list(&holders.transactions, Self::transaction);
         self.list(&holders.sessions, |out, session| {
@@ -263,7 +275,12 @@ impl Writer {
         }
     }
 
+    #[cold]
     fn transaction(&mut self, saved: &SavedTransaction) {
+        debug_assert!(
+            saved.earlier.is_empty(),
+            "an export has settled its upgrades"
+        );
         self.id(saved.id);
         self.time(saved.ttl);
         self.option(saved.age, Self::number);
@@ -329,14 +346,19 @@ impl Reader<'_> {
     fn export(&mut self, format: u32) -> Option<Export> {
         let fingerprint = u128::from_le_bytes(self.take()?);
         let span = self.span()?;
-        let epochs = (self.epoch()?, self.epoch()?);
+        let epochs = Epochs {
+            source: self.epoch()?,
+            next: self.epoch()?,
+        };
         let mut leases = Vec::<Saved>::with_capacity(self.len() / PLAIN_BYTES);
         let mut transferred = vec![];
         for _ in 0..self.number()? {
             let (entry, was_transferred) = self.entry()?;
             if leases.last().is_some_and(|last| last.is_of(&entry)) {
                 // All entries of a lease have to agree.
-                (was_transferred == (transferred.last() == Some(&entry.name()))).then_some(())?;
+                if was_transferred != (transferred.last() == Some(&entry.name())) {
+                    return None;
+                }
             } else if was_transferred {
                 transferred.push(entry.name());
             }
@@ -401,17 +423,18 @@ impl Reader<'_> {
     }
 
     pub(super) fn numbering(&mut self) -> Option<Numbering> {
-        let entry = |reader: &mut Self| {
-            Some(Numbered {
-                number: reader.number()?,
-                token: Token(reader.number()?),
-                is_guarded: reader.option(|_| Some(()))?.is_some(),
-                lapsed: reader.option(Self::mode)?,
-            })
-        };
         Some(Numbering {
             next: self.number()?,
-            entries: self.list(entry)?,
+            entries: self.list(Self::numbered_entry)?,
+        })
+    }
+
+    fn numbered_entry(&mut self) -> Option<Numbered> {
+        Some(Numbered {
+            number: self.number()?,
+            token: Token(self.number()?),
+            is_guarded: self.option(|_| Some(()))?.is_some(),
+            lapsed: self.option(Self::mode)?,
         })
     }
 
@@ -448,7 +471,7 @@ impl Reader<'_> {
         })
     }
 
-    /// With whether its lease was transferred.
+    /// An entry of a lease, and whether that lease was transferred.
     pub(super) fn entry(&mut self) -> Option<(Saved, bool)> {
         let key = self.key()?;
         let owner = OwnerId(self.number()?);

@@ -16,8 +16,7 @@ use crate::types::{Epoch, HolderId, Key, Token};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Exported {
     pub(crate) span: Span,
-    /// The epoch that the shard had, and the one that it gets.
-    pub(crate) epochs: (Epoch, Epoch),
+    pub(crate) epochs: Epochs,
     pub(crate) content: Content,
     /// The names of the keys that need one to be routed, sorted by key.
     pub(crate) names: Vec<(Key, Arc<[u8]>)>,
@@ -25,6 +24,13 @@ pub(crate) struct Exported {
     /// its transaction, that must still count it as lost.
     pub(crate) transferred: Vec<(Key, Token)>,
     pub(crate) holders: SavedHolders,
+}
+
+/// The epochs of a shard before and after its move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Epochs {
+    pub(crate) source: Epoch,
+    pub(crate) next: Epoch,
 }
 
 /// The holders of the leases in an export. Each list is sorted.
@@ -110,8 +116,9 @@ impl SavedTransaction {
     /// Counts the earlier tokens as released. Without a journal, no upgrade is undone.
     pub(super) fn settle_upgrades(&mut self) {
         for ((key, _), tokens) in std::mem::take(&mut self.earlier) {
-            let released = |token| (fingerprint((key, token)), vec![]);
-            self.released.extend(tokens.into_iter().map(released));
+            for token in tokens {
+                self.released.push((fingerprint((key, token)), vec![]));
+            }
         }
         self.released.compact_sort_by_key(|(lock, _)| *lock);
         self.released.dedup_by_key(|(lock, _)| *lock);
@@ -119,6 +126,25 @@ impl SavedTransaction {
 }
 
 impl SavedHolders {
+    pub(super) fn is_empty(&self) -> bool {
+        let Self {
+            labels,
+            transactions,
+            sessions,
+            entries,
+            receipts,
+            ends,
+            homes,
+        } = self;
+        labels.is_empty()
+            && transactions.is_empty()
+            && sessions.is_empty()
+            && entries.is_empty()
+            && receipts.is_empty()
+            && ends.is_empty()
+            && homes.is_empty()
+    }
+
     pub(crate) fn is_sorted(&self) -> bool {
         self.labels.is_sorted_by(|one, next| one.0 < next.0)
             && self.transactions.is_sorted_by(|one, next| one.id < next.id)
@@ -135,9 +161,7 @@ impl SavedHolders {
 
 impl Exported {
     pub(super) fn is_empty(&self) -> bool {
-        self.keys().next().is_none()
-            && self.content.ranges.is_empty()
-            && self.holders == SavedHolders::default()
+        self.keys().next().is_none() && self.content.ranges.is_empty() && self.holders.is_empty()
     }
 
     /// The keys that are held or under a lock-delay. One may come several times.

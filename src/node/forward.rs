@@ -1,4 +1,4 @@
-//! The methods of a node that let guards follow their locks. `node/outbox/` has the rules.
+//! The methods of a node that let guards follow their locks. `outbox.rs` has the rules.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Weak;
@@ -65,7 +65,7 @@ impl Forwarded {
         &self.bytes
     }
 
-    /// Returns the same without a copy.
+    /// Returns the [bytes](Self::bytes) of the call without a copy.
     #[must_use]
     pub fn into_bytes(self) -> Vec<u8> {
         self.bytes
@@ -256,14 +256,18 @@ fn receive_other(
         coordinator.receive(reply);
         return Ok(None);
     }
-    let forward = engine.outbox();
+    let outbox = engine.outbox();
     Ok(match message::read(fingerprint, bytes)? {
         Message::Call(call) => {
-            let verdict = forward.receive(&call);
+            let verdict = outbox.receive(&call);
             Some(message::write_answer(fingerprint, &call, &verdict))
         }
-        Message::Answer(origin, number, verdict) => {
-            forward.answer(origin, number, verdict);
+        Message::Answer {
+            origin,
+            number,
+            verdict,
+        } => {
+            outbox.answer(origin, number, verdict);
             None
         }
     })

@@ -68,12 +68,13 @@ mod takeover;
 mod waits;
 
 use std::collections::HashMap;
+use std::fmt;
 
 pub use self::api::{Journal, JournalShard, NextDelta};
 use self::cut::Round;
 pub(crate) use self::delta::{
     Base, Delta, FORMAT, Grant, Grantee, Header, Holder, HolderChange, Home, Listing, Section,
-    SessionState, Start, Version,
+    SessionState, Source, Start, Version,
 };
 use self::image::Image;
 use self::notes::Inbox;
@@ -92,7 +93,6 @@ use crate::table::HeldName;
 use crate::types::{Epoch, Key};
 
 /// One journal.
-#[derive(Debug)]
 pub(crate) struct Log {
     /// Distinguishes its deltas from those of all other journals.
     origin: u64,
@@ -106,7 +106,16 @@ pub(crate) struct Log {
     writes_format_1: AtomicBool,
 }
 
-#[derive(Debug, Default)]
+/// Omits the images, which may have millions of locks.
+impl fmt::Debug for Log {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Log")
+            .field("serial", &self.serial)
+            .finish_non_exhaustive()
+    }
+}
+
+#[derive(Default)]
 struct State {
     images: SpanMap<Image>,
     /// The spans that have left this log, with their last epochs here. Their late deltas are

@@ -28,7 +28,11 @@ const FRAME: Frame = Frame {
 pub(super) enum Message {
     Call(Call),
     /// With the origin and the number of its call.
-    Answer(u64, u64, Verdict),
+    Answer {
+        origin: u64,
+        number: u64,
+        verdict: Verdict,
+    },
 }
 
 fn begin(fingerprint: u128, origin: u64, number: u64) -> Writer {
@@ -87,7 +91,6 @@ pub(super) fn read_frame<'b, T>(
     bytes: &'b [u8],
     content: impl FnOnce(&mut Reader<'b>) -> Option<T>,
 ) -> Result<T, ShardError> {
-    let bad = |reason| ShardError::BadMessage { reason };
     let (_, mut reader) = Reader::new(bytes, frame).map_err(|error| match error {
         ShardError::Format { .. } => bad("it is of a later version: upgrade this node"),
         ShardError::Damaged => bad("it was cut off or changed on its way"),
@@ -98,8 +101,15 @@ pub(super) fn read_frame<'b, T>(
             "it is of a cluster with another name, routing, key hash, hash seed or number of epoch bits",
         ));
     }
-    let message = content(&mut reader).filter(|_| reader.len() == 0);
-    message.ok_or_else(|| bad("no node writes this content"))
+    match content(&mut reader) {
+        Some(message) if reader.len() == 0 => Ok(message),
+        _ => Err(bad("no node writes this content")),
+    }
+}
+
+#[inline]
+fn bad(reason: &'static str) -> ShardError {
+    ShardError::BadMessage { reason }
 }
 
 impl Writer {
@@ -172,16 +182,22 @@ impl Reader<'_> {
             [1] => Ok(self.nanos()?),
             [2] => Err(Failure::Over),
             [3] => Err(Failure::Aborted(self.owner()?)),
-            [4] => return Some(Message::Answer(origin, number, Verdict::Later)),
+            [4] => {
+                return Some(Message::Answer {
+                    origin,
+                    number,
+                    verdict: Verdict::Later,
+                });
+            }
             _ => return None,
         };
         let next = self.option(Self::string)?.map(Into::into);
         let stamp = self.option(|reader| Some((reader.number()?, reader.number()?)))?;
-        Some(Message::Answer(
+        Some(Message::Answer {
             origin,
             number,
-            Verdict::Done { left, next, stamp },
-        ))
+            verdict: Verdict::Done { left, next, stamp },
+        })
     }
 
     fn op(&mut self) -> Option<Op> {

@@ -11,6 +11,7 @@
 //! |---|---|
 //! | this file | changes that touch leases: freeze, thaw, export, import, close |
 //! | `api.rs` | the methods of `Node` |
+//! | `check.rs` | refuses exports that are stale or malformed |
 //! | `sessions.rs`, `transactions.rs`, `publishers.rs` | holders in exports and imports |
 //! | `epochs.rs` | changes that only rewrite gates: open, split, merge |
 //! | `journals.rs` | changes of shards with a journal: take over, hand over, depose |
@@ -18,7 +19,7 @@
 //!
 //! A freeze closes the gate, and sweeps the table. After that no grant succeeds, and it knows the
 //! keys of the shard (`table/sweep.rs`). An export marks the shard, and reads those keys. After the
-//! mark no other change of a lease counts here (`lease/holder.rs`).
+//! mark no other change of a lease counts here (`engine/lease/holder.rs`).
 //!
 //! One thread at a time changes shards, under a lock that comes before all others. No operation on
 //! a lease takes it. Wakers run after it is free again (I10).
@@ -31,6 +32,7 @@
 //! higher tokens.
 
 mod api;
+mod check;
 mod epochs;
 mod journals;
 mod publishers;
@@ -44,19 +46,17 @@ use std::time::Duration;
 use self::publishers::Publishers;
 pub(crate) use self::scan::ShardCounts;
 use super::ends::Ends;
-use super::exported::{Exported, SavedHolders, SavedTransaction};
+use super::exported::{Epochs, Exported, SavedHolders};
 use super::handler::NodeHandler;
 use super::holders::{Arrival, Departure, Leaving};
 use super::journal::Log;
-use crate::checkpoint::{Saved, SavedRange};
 use crate::collections::{CompactSort, SortedMap};
 use crate::engine::checkpoint::{Saver, import};
 use crate::engine::observe::Scanned;
-use crate::queue::{LockName, Numbering};
 use crate::routing::{Gate, NotServed, ShardError, ShardState, Span};
 use crate::sync::wake::postpone;
 use crate::sync::{Mutex, Ordering};
-use crate::types::{Epoch, Key, Loss, Nanos, OwnerId, Tick, Token};
+use crate::types::{Epoch, Key, Loss, Tick};
 
 /// The keys that the freeze of a shard has found. No other key of it can get a lease or a queue.
 #[derive(Debug, Default)]
@@ -99,11 +99,15 @@ impl NodeHandler<'_> {
         let mut shut = None;
         self.routes.change(span, |map| {
             map.update(span, |record| {
+                if state == ShardState::Closed {
+                    debug_assert_eq!(record.gate.state(), ShardState::Frozen, "it freezes first");
+                    record.journal = None;
+                }
                 record.gate = record.gate.with_state(state);
-                record.journal.take_if(|_| state == ShardState::Closed);
                 shut = Some(record.gate);
             });
         });
+        debug_assert!(shut.is_some(), "the span is a shard");
         shut.map_or(NotServed { state, epoch: 0 }, Gate::refusal)
     }
 
@@ -116,7 +120,8 @@ impl NodeHandler<'_> {
                     publishers: publishers.clone(),
                     ..Frozen::default()
                 };
-                all.insert(span.clone(), frozen);
+                let earlier = all.insert(span.clone(), frozen);
+                debug_assert!(earlier.is_none(), "an open shard has no frozen keys");
                 self.shut(span, ShardState::Frozen);
             }
             self.find_keys(all, &spans)
@@ -129,20 +134,18 @@ impl NodeHandler<'_> {
         all: &mut SortedMap<Span, Frozen>,
         spans: &[Span],
     ) -> Result<(), ShardError> {
-        for (span, mut keys) in spans.iter().zip(self.sweep(spans)?) {
+        if spans.is_empty() {
+            return Ok(());
+        }
+        debug_assert!(spans.is_sorted(), "the scan searches them");
+        for (span, mut keys) in spans.iter().zip(self.scan(spans, true)?) {
             keys.shrink_to_fit();
             let frozen = all.entry(span.clone()).or_default();
+            debug_assert!(!frozen.has_all_keys, "a freeze sweeps once");
             frozen.keys = keys;
             frozen.has_all_keys = true;
         }
         Ok(())
-    }
-
-    fn sweep(self, spans: &[Span]) -> Result<Vec<Vec<Key>>, ShardError> {
-        if spans.is_empty() {
-            return Ok(vec![]);
-        }
-        self.scan(spans, true)
     }
 
     pub(crate) fn thaw(self, span: &Span, epoch: Epoch) -> Result<(), ShardError> {
@@ -159,11 +162,12 @@ impl NodeHandler<'_> {
             }
             let frozen = all.remove(span).unwrap_or_default();
             if epoch == gate.epoch() {
+                debug_assert_eq!(exported_for, Epoch::NONE, "it thaws above its exports");
                 let open = gate.with_state(ShardState::Open);
                 self.routes
                     .change(span, |map| map.update(span, |record| record.gate = open));
             } else {
-                self.raise(span, [span], epoch, journal.as_ref());
+                self.raise(span, &[span], epoch, journal.as_ref());
             }
             self.engine.node_state().holders.thaw(span);
             self.engine.outbox().retry_now(span);
@@ -200,22 +204,27 @@ impl NodeHandler<'_> {
                 .epoch();
             self.check_epoch(epoch, source)?;
             let frozen = all.get_mut(span).filter(|frozen| frozen.has_all_keys);
-            Ok(self.mark_and_read(
-                span,
-                (source, epoch),
-                frozen.ok_or(ShardError::OutOfMemory)?,
-                Departure::Planned,
-            ))
+            let frozen = frozen.ok_or(ShardError::OutOfMemory)?;
+            let epochs = Epochs {
+                source,
+                next: epoch,
+            };
+            Ok(self.mark_and_read(span, epochs, frozen, Departure::Planned))
         })
     }
 
     fn mark_and_read(
         self,
         span: &Span,
-        epochs: (Epoch, Epoch),
+        epochs: Epochs,
         frozen: &mut Frozen,
         departure: Departure,
     ) -> Exported {
+        debug_assert!(frozen.has_all_keys, "the sweep has stopped all grants");
+        debug_assert!(
+            epochs.source < epochs.next,
+            "an export is for a higher epoch"
+        );
         // First: from now on, no call by id changes a lease here.
         let leaving = self
             .engine
@@ -230,7 +239,8 @@ impl NodeHandler<'_> {
             .store(true, Ordering::SeqCst);
         self.routes.change(span, |map| {
             map.update(span, |record| {
-                record.exported_for = record.exported_for.max(epochs.1);
+                debug_assert_eq!(record.gate.state(), ShardState::Frozen, "it freezes first");
+                record.exported_for = record.exported_for.max(epochs.next);
             });
         });
         self.routes.await_calls();
@@ -238,15 +248,13 @@ impl NodeHandler<'_> {
     }
 
     /// Reads a shard that is marked as exported.
-    fn read(
-        self,
-        span: &Span,
-        epochs: (Epoch, Epoch),
-        frozen: &mut Frozen,
-        leaving: Leaving,
-    ) -> Exported {
+    fn read(self, span: &Span, epochs: Epochs, frozen: &mut Frozen, leaving: Leaving) -> Exported {
         let engine = self.engine;
-        let time = &self.engine.time;
+        debug_assert!(
+            frozen.keys.is_sorted_by(|one, next| one < next),
+            "the lists of an export are sorted by key"
+        );
+        let time = &engine.time;
         let mut saver = Saver::new(engine, true);
         let mut names = vec![];
         let mut sessions = SortedMap::new();
@@ -256,35 +264,39 @@ impl NodeHandler<'_> {
             let name = self.routes.name_of(key);
             let before = saver.len();
             let mut last = Tick::ZERO;
-            let shown = name
-                .is_none()
-                .then(|| engine.table.shown_name(key))
-                .flatten();
-            let label = shown.map(|text| (key, text.as_bytes().into()));
-            let pin = engine.shards().pin(key, &key);
-            let add = |part: &Scanned<'_>, seen| {
-                match part {
-                    Scanned::Lease(lease) => last = last.max(lease.deadline),
-                    Scanned::Queue(_, queue) => {
-                        for holder in queue.holders.iter() {
-                            last = last.max(holder.may_last_until());
-                            sessions.extend(
-                                holder.session.clone().map(|session| (session.id, session)),
-                            );
+            let label = if name.is_none() {
+                engine.table.shown_name(key)
+            } else {
+                None
+            };
+            let _pin = engine.shards().pin(key, &key);
+            self.with_key(key, |locked| {
+                locked.export(|part, seen| {
+                    match part {
+                        Scanned::Lease(lease) => last = last.max(lease.deadline),
+                        Scanned::Queue(_, queue) => {
+                            for holder in queue.holders.iter() {
+                                last = last.max(holder.may_last_until());
+                                if let Some(session) = &holder.session {
+                                    sessions.insert(session.id, Arc::clone(session));
+                                }
+                            }
                         }
                     }
-                }
-                saver.add(part, seen);
-            };
-            self.with_key(key, |locked| locked.export(add));
-            if let Some(name) = name.filter(|_| saver.len() > before) {
+                    saver.add(part, seen);
+                });
+            });
+            if saver.len() == before {
+                continue;
+            }
+            if let Some(name) = name {
                 let lasting = time.until(last.min(time.last_tick()), saver.now);
                 engine.keep_name(key, lasting);
                 frozen.lasting.push((key, lasting));
                 names.push((key, name));
+            } else if let Some(label) = label {
+                labels.push((key, label.as_bytes().into()));
             }
-            labels.extend(label.filter(|_| saver.len() > before));
-            drop(pin);
         }
         saver.ranges = engine.spaces().export(span, saver.now);
         let transferred = std::mem::take(&mut saver.transferred);
@@ -321,7 +333,7 @@ impl NodeHandler<'_> {
         self.change(|all| self.close_within(all, spans))
     }
 
-    /// The same during a change of shards.
+    /// Closes shards that are open or frozen. Called during a change of shards.
     fn close_within(
         self,
         all: &mut SortedMap<Span, Frozen>,
@@ -354,8 +366,15 @@ impl NodeHandler<'_> {
             .map(|record| record.gate.epoch());
         drop(map);
         // Its locks may live on in the journal. So their holders are treated as after a move.
-        if let (Some(_), Some(epoch), Some(frozen)) = (&journal, unexported, all.get_mut(span)) {
-            self.mark_and_read(span, (epoch, epoch + 1), frozen, Departure::Deposed);
+        if journal.is_some()
+            && let Some(source) = unexported
+            && let Some(frozen) = all.get_mut(span)
+        {
+            let epochs = Epochs {
+                source,
+                next: source + 1,
+            };
+            self.mark_and_read(span, epochs, frozen, Departure::Deposed);
         }
         let refusal = self.shut(span, ShardState::Closed);
         if let Some(log) = &journal {
@@ -368,12 +387,17 @@ impl NodeHandler<'_> {
             .map()
             .find(span.start())
             .is_some_and(|record| record.exported_for > Epoch::NONE);
+        debug_assert!(
+            is_exported || journal.is_none(),
+            "the locks of a journal are not revoked"
+        );
         let loss = if is_exported {
             Loss::Moved
         } else {
             Loss::Revoked
         };
         let frozen = all.remove(span).unwrap_or_default();
+        debug_assert!(frozen.has_all_keys, "no lease stays in a closed shard");
         for &(key, lasting) in &frozen.lasting {
             self.engine.keep_name(key, lasting);
         }
@@ -424,32 +448,30 @@ impl NodeHandler<'_> {
             return Err(ShardError::NoAuthority);
         }
         engine.transactions().yield_to_records(export);
-        let pin = |(key, name): &(Key, Arc<[u8]>)| engine.table.pin(*key, Some(name));
+        let mut pins = vec![];
         // A takeover has pinned them.
-        let unpinned = export.names.iter().filter(|_| journal.is_none());
-        let _pins: Vec<_> = unpinned.chain(&export.holders.labels).map(pin).collect();
+        if journal.is_none() {
+            for (key, name) in &export.names {
+                pins.push(engine.table.pin(*key, Some(name)));
+            }
+        }
+        for (key, label) in &export.holders.labels {
+            pins.push(engine.table.pin(*key, Some(label)));
+        }
         // The leases are counted in a record of their own, which stays closed until all are there.
         // Until then it counts as exported, so that a guard of a lease that is coming back does not
         // take it for lost.
         engine.shards.has_exported.store(true, Ordering::SeqCst);
-        let (source, epoch) = export.epochs;
+        let Epochs { source, next } = export.epochs;
+        debug_assert!(source < next, "the content was checked");
         let closed = self.open_gate(source).with_state(ShardState::Closed);
-        self.put(span, [span], (closed, epoch), None);
+        self.put(span, &[span], closed, next, None);
         if self.routes.limit.is_some() {
             for lease in content.by_lease() {
                 self.routes.count_over(lease[0].key, usize::MAX);
             }
         }
-        let mark = |&(key, token): &(Key, Token)| {
-            self.with_key(key, |locked| locked.mark_transferred(token))
-        };
-        let number = |((key, token), numbering): &(LockName, Numbering)| {
-            self.with_key(*key, |locked| locked.number_entries(*token, numbering))
-        };
-        if import(engine, content).is_err()
-            || !export.transferred.iter().all(mark)
-            || !export.holders.entries.iter().all(number)
-        {
+        if !self.add_leases(export) {
             engine.spaces().evict(span, closed.refusal(), Loss::Moved);
             for key in export.keys() {
                 self.evict(key, Loss::Moved);
@@ -463,18 +485,40 @@ impl NodeHandler<'_> {
         Ok(())
     }
 
+    /// Adds the leases of an export behind a closed gate. False if memory has run out.
+    fn add_leases(self, export: &Exported) -> bool {
+        if import(self.engine, &export.content).is_err() {
+            return false;
+        }
+        for &(key, token) in &export.transferred {
+            if !self.with_key(key, |locked| locked.mark_transferred(token)) {
+                return false;
+            }
+        }
+        for ((key, token), numbering) in &export.holders.entries {
+            if !self.with_key(*key, |locked| locked.number_entries(*token, numbering)) {
+                return false;
+            }
+        }
+        true
+    }
+
     /// Gives the leases of an export their transactions and sessions, and opens the gate.
     fn open_imported(self, export: &Exported, journal: Option<&Arc<Log>>) {
         let engine = self.engine;
         let span = &export.span;
         let sessions = engine.sessions();
-        let join = |saved| Some((saved, sessions.import(saved, span, journal.is_some())?));
-        let joined: Vec<_> = export.holders.sessions.iter().filter_map(join).collect();
+        let mut joined = vec![];
+        for saved in &export.holders.sessions {
+            if let Some(core) = sessions.import(saved, span, journal.is_some()) {
+                joined.push((saved, core));
+            }
+        }
         // Any of these leases may be a transaction's on another node, which relies on the count
         // from now on.
         engine.interventions.begin_counting();
         engine.outbox().import_receipts(&export.holders.receipts);
-        let open = self.open_gate(export.epochs.1);
+        let open = self.open_gate(export.epochs.next);
         let ids: Vec<_> = joined.iter().map(|(saved, _)| saved.id).collect();
         let arrival = Arrival {
             span,
@@ -485,6 +529,11 @@ impl NodeHandler<'_> {
         self.open_records(arrival, &|| {
             self.routes.change(span, |map| {
                 map.update(span, |record| {
+                    debug_assert!(
+                        record.gate.state() == ShardState::Closed
+                            && record.exported_for == export.epochs.next,
+                        "the gate is closed until all leases are there"
+                    );
                     record.gate = open;
                     record.is_imported = true;
                     record.exported_for = Epoch::NONE;
@@ -504,130 +553,5 @@ impl NodeHandler<'_> {
             .node_state()
             .holders
             .open_shard(self.engine, arrival, open_gate);
-    }
-
-    /// Fails if this node has the export already, or knows of something later.
-    fn check_stale(self, export: &Exported) -> Result<(), ShardError> {
-        let span = &export.span;
-        let (source_epoch, epoch) = export.epochs;
-        let map = self.routes.map();
-        for record in map.overlapping(span) {
-            if record.is_imported && record.span == *span && record.gate.epoch() == epoch {
-                return Err(ShardError::RepeatedExport);
-            }
-            let known = match record.gate.epoch() {
-                later if later > source_epoch => later,
-                same if same == source_epoch && record.exported_for > epoch => record.exported_for,
-                _ => continue,
-            };
-            return Err(ShardError::StaleExport {
-                source_epoch: source_epoch.0,
-                known: known.0,
-            });
-        }
-        map.check_closed(span)
-    }
-
-    /// Fails unless a shard of this node could have had these leases.
-    pub(super) fn check_content(self, export: &Exported) -> Result<(), ShardError> {
-        let routes = self.routes;
-        let (source, epoch) = export.epochs;
-        routes.routing.check(&export.span)?;
-        self.check_epoch(source, Epoch::NONE)?;
-        self.check_epoch(epoch, source)?;
-        let last = routes.last_token(source);
-        let leases = &export.content.leases;
-        let ranges = &export.content.ranges;
-        if leases.iter().any(|lease| lease.token > last)
-            || ranges.iter().any(|range| range.token > last)
-        {
-            return Err(ShardError::malformed("a token is of a later epoch"));
-        }
-        let is_there = |key: &Key| {
-            let is_held = leases.binary_search_by_key(key, |lease| lease.key).is_ok();
-            is_held
-                || export
-                    .content
-                    .kept
-                    .binary_search_by_key(key, |delay| delay.key)
-                    .is_ok()
-        };
-        let is_named = |(key, name): &(Key, Arc<[u8]>)| {
-            routes.needs_name(*key) && !name.is_empty() && is_there(key)
-        };
-        if !export.names.iter().all(is_named)
-            || !export.holders.labels.iter().all(|label| is_there(&label.0))
-        {
-            return Err(ShardError::malformed(
-                "a key has a name that it does not need",
-            ));
-        }
-        let is_inside = |key| {
-            let name = export
-                .names
-                .binary_search_by_key(&key, |named| named.0)
-                .ok();
-            let name = name.map(|at| &*export.names[at].1);
-            // The gate goes by the name that this node has, if it has one.
-            let agrees = routes.name_of(key).is_none_or(|own| Some(&*own) == name);
-            let is_routed = agrees && name.is_some() == routes.needs_name(key);
-            is_routed && routes.at(key, name, |position| export.span.has(position)) == Some(true)
-        };
-        let fits = |range| self.engine.spaces().fits(&export.span, range);
-        if !export.keys().all(is_inside) || !ranges.iter().all(fits) {
-            return Err(ShardError::malformed("a key is outside of the span"));
-        }
-        // A lock that is missing or was transferred is lost.
-        let may_have = |owner: OwnerId, lock: &(Key, Token)| {
-            let lease = leases.binary_search_by_key(lock, Saved::name).ok();
-            let range = ranges.binary_search_by_key(lock, SavedRange::name).ok();
-            lease.is_none_or(|at| {
-                leases[at].owner == owner || export.transferred.binary_search(lock).is_ok()
-            }) && range.is_none_or(|at| ranges[at].owner == owner || ranges[at].was_transferred)
-        };
-        let is_held = |saved: &SavedTransaction| {
-            saved
-                .locks
-                .iter()
-                .all(|(lock, _)| may_have(saved.id.owner(), lock))
-        };
-        let is_leased = |lease| leases.binary_search_by_key(lease, Saved::name).is_ok();
-        if !export.holders.transactions.iter().all(is_held)
-            || !export
-                .holders
-                .sessions
-                .iter()
-                .flat_map(|saved| &saved.leases)
-                .all(is_leased)
-        {
-            return Err(ShardError::malformed(
-                "a transaction or a session has a lock that is not its own",
-            ));
-        }
-        let is_numbered = |(lease, numbering): &(LockName, Numbering)| {
-            let first = leases.partition_point(|entry| entry.name() < *lease);
-            numbering.fits(
-                lease.1,
-                leases[first..]
-                    .iter()
-                    .take_while(|entry| entry.name() == *lease)
-                    .count(),
-            )
-        };
-        if !export.holders.entries.iter().all(is_numbered) {
-            return Err(ShardError::malformed(
-                "a lease has other entries than its numbers say",
-            ));
-        }
-        let time = &self.engine.time;
-        let longest = leases
-            .iter()
-            .map(|lease| lease.remaining)
-            .chain(ranges.iter().map(|range| range.remaining))
-            .max();
-        let fits = time
-            .resumed(time.now(), longest.unwrap_or(Nanos::ZERO))
-            .map(drop);
-        fits.ok_or_else(|| ShardError::malformed("a lease lasts longer than this node can count"))
     }
 }

@@ -3,7 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | this file | the outbox: a call is sent, repeated and answered |
-//! | `../call.rs` | a call, its verdict, and the future of several verdicts |
+//! | `../call.rs` | a call, and its verdict |
 //! | `receive.rs`, `transactions.rs` | the node that serves the lock carries the call out |
 //! | `receipts.rs` | the releases that this node has carried out |
 //!
@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use self::receipts::Receipts;
 use super::call::{Call, Verdict};
-use crate::collections::{SortedMap, SortedSet};
+use crate::collections::{CompactSort, SortedMap, SortedSet};
 use crate::engine::Engine;
 use crate::engine::seam::{Answers, Failure, Member, Op, Route};
 use crate::queue::{IntervalIndex, LockName, Steps};
@@ -91,7 +91,7 @@ struct Calls {
 struct Pending {
     call: Call,
     /// The span of a range. The call goes through it from shard to shard.
-    end: Option<Span>,
+    range: Option<Span>,
     answers: Weak<Answers>,
     /// The clock reading before it was first sent. Its verdict counts from here.
     asked: Timestamp,
@@ -110,7 +110,9 @@ impl Outbox {
     /// Drops the courier, and gives up all calls.
     pub(super) fn close(&self) {
         let courier = self.courier.lock().take();
-        discard(courier.into_iter().collect());
+        if let Some(courier) = courier {
+            discard(vec![courier]);
+        }
         let calls = std::mem::take(&mut *self.calls.lock());
         for pending in calls.by_number.into_values() {
             pending.finish(Err(Failure::Unanswered));
@@ -121,10 +123,21 @@ impl Outbox {
 impl Pending {
     fn positions(&self) -> Interval {
         let first = Bound::Included(&self.call.position[..]);
-        let range = self.end.as_ref().filter(|range| !range.is_empty());
+        let range = self.range.as_ref().filter(|range| !range.is_empty());
         range.map_or_else(|| Interval::of_bytes(first, first), Span::positions)
     }
 
+    /// Whether the call goes on at `next`, where the shard that has answered ends.
+    fn continues_at(&self, next: &[u8], has_failed: bool) -> bool {
+        // The other parts of a range are released, whatever has become of this one.
+        if has_failed && matches!(self.call.op, Op::Check | Op::Prepare) {
+            return false;
+        }
+        next > self.call.position.as_slice()
+            && self.range.as_ref().is_some_and(|range| range.has(next))
+    }
+
+    #[inline(never)]
     fn finish(self, result: Result<Tick, Failure>) {
         if let Some(answers) = self.answers.upgrade() {
             answers.note(self.call.lock, result);
@@ -136,6 +149,11 @@ impl Pending {
 impl Calls {
     fn insert(&mut self, pending: Pending) {
         let number = pending.call.number;
+        debug_assert!(number <= self.count, "the number was given out here");
+        debug_assert!(
+            !self.by_number.contains_key(&number),
+            "no two calls have one number"
+        );
         self.due.insert((pending.due, number));
         (self.by_position).insert(Mode::Exclusive, &pending.positions(), number, number);
         self.by_number.insert(number, pending);
@@ -143,7 +161,8 @@ impl Calls {
 
     fn remove(&mut self, number: u64) -> Option<Pending> {
         let pending = self.by_number.remove(&number)?;
-        self.due.remove(&(pending.due, number));
+        let was_due = self.due.remove(&(pending.due, number));
+        debug_assert!(was_due, "each call is due at its tick");
         (self.by_position).remove(Mode::Exclusive, &pending.positions(), number);
         Some(pending)
     }
@@ -204,10 +223,20 @@ impl OutboxHandler<'_> {
         self.ask_routed(routed, op, member)
     }
 
-    /// The same for locks whose routes are known. One without a route is over.
+    /// Sends one call for each of these locks, whose routes are known. One without a route is over.
     pub(crate) fn ask_routed(
         self,
         locks: impl IntoIterator<Item = (LockName, Option<Route>, Steps)>,
+        op: Op,
+        member: Member,
+    ) -> Arc<Answers> {
+        self.begin_calls(&mut locks.into_iter(), op, member)
+    }
+
+    #[inline(never)]
+    fn begin_calls(
+        self,
+        locks: &mut dyn Iterator<Item = (LockName, Option<Route>, Steps)>,
         op: Op,
         member: Member,
     ) -> Arc<Answers> {
@@ -219,24 +248,22 @@ impl OutboxHandler<'_> {
         let mut numbers = vec![];
         let mut first = None;
         for (lock, route, steps) in locks {
-            let Some((position, end)) = route.filter(|_| is_on) else {
-                let failure = if is_on {
-                    Failure::Over
-                } else {
-                    Failure::Unanswered
-                };
-                answers.note(lock, Err(failure));
+            if !is_on {
+                answers.note(lock, Err(Failure::Unanswered));
+                continue;
+            }
+            let Some((position, range)) = route else {
+                answers.note(lock, Err(Failure::Over));
                 continue;
             };
             let mut calls = self.outbox.calls.lock();
-            let origin = engine.origin;
             let number = calls.next_number();
             answers.add_one();
             numbers.push(number);
             first.get_or_insert(lock);
             calls.insert(Pending {
                 call: Call {
-                    origin,
+                    origin: engine.origin,
                     number,
                     lock,
                     position,
@@ -244,7 +271,7 @@ impl OutboxHandler<'_> {
                     member,
                     steps,
                 },
-                end,
+                range,
                 answers: Arc::downgrade(&answers),
                 asked: now,
                 heard: tick,
@@ -298,27 +325,34 @@ impl OutboxHandler<'_> {
             let silence = pending.call.pause(silence) + busy;
             due.remove(&(pending.due, number));
             pending.due = time.after(tick, silence);
-            pending.tries = pending.tries + 1;
+            pending.tries += 1;
             sent.push((Arc::clone(&courier), pending.call.clone()));
             due.insert((pending.due, number));
         }
+        debug_assert_eq!(due.len(), by_number.len(), "each call is due once");
         drop(calls);
-        sent.retain(|(_, call)| {
-            let verdict = if self.is_taken_back(call) {
-                Some(Verdict::Done {
-                    left: Ok(Nanos::ZERO),
-                    next: None,
-                    stamp: None,
-                })
-            } else {
-                self.receive_if_here(call)
-            };
-            verdict
-                .map(|verdict| self.answer(call.origin, call.number, verdict))
-                .is_none()
-        });
+        sent.retain(|(_, call)| !self.answer_here(call));
         call_each(sent, |(courier, call)| (courier.send)(Parcel::Call(call)));
         self.set_alarm();
+    }
+
+    /// Answers a call that needs no other node. False if it has to be sent.
+    #[inline(never)]
+    fn answer_here(self, call: &Call) -> bool {
+        debug_assert_eq!(call.origin, self.engine.origin, "no node relays a call");
+        let verdict = if self.is_taken_back(call) {
+            Verdict::Done {
+                left: Ok(Nanos::ZERO),
+                next: None,
+                stamp: None,
+            }
+        } else if let Some(verdict) = self.receive_if_here(call) {
+            verdict
+        } else {
+            return false;
+        };
+        self.answer(call.origin, call.number, verdict);
+        true
     }
 
     /// Whether a call forwards a wound that has ended with the lead of its shards.
@@ -337,50 +371,60 @@ impl OutboxHandler<'_> {
         };
         calls.alarm = Some(due);
         drop(calls);
-        self.engine.expiry().alarm(due, move |engine| {
-            engine
-                .node_state()
-                .outbox
-                .calls
-                .lock()
-                .alarm
-                .take_if(|alarm| *alarm == due);
-            let tick = engine.time.tick_of(engine.time.precise_now());
-            engine.outbox().repeat(|calls| {
-                calls
-                    .due
-                    .range(..=(tick, u64::MAX))
-                    .map(|entry| entry.1)
-                    .collect()
-            });
+        self.engine
+            .expiry()
+            .alarm(due, move |engine| engine.outbox().repeat_due(due));
+    }
+
+    /// Runs at the alarm for that tick.
+    fn repeat_due(self, alarm: Tick) {
+        self.outbox.calls.lock().alarm.take_if(|set| *set == alarm);
+        let time = &self.engine.time;
+        let tick = time.tick_of(time.precise_now());
+        self.repeat(&|calls| {
+            let due = calls.due.range(..=(tick, u64::MAX));
+            due.map(|&(_, number)| number).collect()
         });
     }
 
     /// Retries the calls for a shard that has just thawed, arrived or left.
     pub(crate) fn retry_now(self, span: &Span) {
-        self.repeat(|calls| {
+        self.repeat(&|calls| {
             let mut numbers = calls.by_position.overlapping(&span.positions());
-            numbers.sort_unstable();
+            numbers.compact_sort();
             numbers
         });
     }
 
-    fn repeat(self, due: impl FnOnce(&Calls) -> Vec<u64>) {
+    /// Whether a call is given up at that tick.
+    fn is_useless(self, pending: &Pending, tick: Tick) -> bool {
         let time = &self.engine.time;
-        let tick = time.tick_of(time.precise_now());
-        let mut calls = self.outbox.calls.lock();
-        let is_useless = |pending: &Pending| match pending.call.op {
-            _ if time.after(pending.heard, PATIENCE) <= tick => true,
+        if time.after(pending.heard, PATIENCE) <= tick {
+            return true;
+        }
+        match pending.call.op {
             Op::Check | Op::Prepare | Op::Durable => pending.answers.strong_count() == 0,
             Op::Renew(ttl) => time.after(time.tick_of(pending.asked), ttl) <= tick,
             _ => false,
-        };
-        let is_useless = |number: &u64| calls.by_number.get(number).is_some_and(is_useless);
-        let (useless, numbers): (Vec<_>, Vec<_>) = due(&calls).into_iter().partition(is_useless);
-        let useless: Vec<_> = useless
-            .into_iter()
-            .filter_map(|number| calls.remove(number))
-            .collect();
+        }
+    }
+
+    /// Sends the calls with the selected numbers again, or gives them up.
+    #[inline(never)]
+    fn repeat(self, select: &dyn Fn(&Calls) -> Vec<u64>) {
+        let time = &self.engine.time;
+        let tick = time.tick_of(time.precise_now());
+        let mut calls = self.outbox.calls.lock();
+        let mut numbers = vec![];
+        let mut useless = vec![];
+        for number in select(&calls) {
+            let pending = calls.by_number.get(&number);
+            if !pending.is_some_and(|pending| self.is_useless(pending, tick)) {
+                numbers.push(number);
+            } else if let Some(pending) = calls.remove(number) {
+                useless.push(pending);
+            }
+        }
         drop(calls);
         for pending in useless {
             pending.finish(Err(Failure::Unanswered));
@@ -392,14 +436,13 @@ impl OutboxHandler<'_> {
     /// Takes the verdict for the call with that number. One for another node, or for no call, is
     /// dropped.
     pub(crate) fn answer(self, origin: u64, number: u64, verdict: Verdict) {
-        let outbox = self.outbox;
         let time = &self.engine.time;
         let tick = time.tick_of(time.now());
-        let mut calls = outbox.calls.lock();
-        let Some(mut pending) = (origin == self.engine.origin)
-            .then(|| calls.remove(number))
-            .flatten()
-        else {
+        let mut calls = self.outbox.calls.lock();
+        if origin != self.engine.origin {
+            return;
+        }
+        let Some(mut pending) = calls.remove(number) else {
             return;
         };
         let (left, next, stamp) = match verdict {
@@ -427,14 +470,7 @@ impl OutboxHandler<'_> {
         {
             answers.note_check(pending.call.lock, until, stamp);
         }
-        // The other parts of a range are released, whatever has become of this one.
-        let next =
-            next.filter(|_| until.is_ok() || !matches!(pending.call.op, Op::Check | Op::Prepare));
-        let is_rest = |next: &Vec<u8>| {
-            *next > pending.call.position
-                && pending.end.as_ref().is_some_and(|range| range.has(next))
-        };
-        let Some(next) = next.filter(is_rest) else {
+        let Some(next) = next.filter(|next| pending.continues_at(next, until.is_err())) else {
             drop(calls);
             return pending.finish(until);
         };

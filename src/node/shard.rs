@@ -239,8 +239,7 @@ impl<'n> Shard<'n> {
         ttl: Duration,
     ) -> Result<Lease<'n>, AcquireError> {
         let (raw, gate) = self.route(&key);
-        self.node
-            .acquire_through(gate, (raw, key), owner.into(), ttl)
+        self.node.acquire_through(gate, raw, key, owner.into(), ttl)
     }
 
     /// Waits for a lease, in any mode and with any option, like

@@ -40,7 +40,7 @@ impl Node {
         }
     }
 
-    /// The same for one shard, open or frozen, of a node
+    /// Lets one shard, open or frozen, grant until that time, on a node
     /// [with shard terms](super::NodeBuilder::with_shard_terms). Call it each time that the leader
     /// lease of the shard's Raft group is renewed.
     ///

@@ -19,8 +19,8 @@ use crate::types::{Epoch, FencingToken, Nanos, Tick, ToKey};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The part of a [`LogReplica`](crate::node::LogReplica) that turns locks into deltas, for an embedder
-/// that runs the log's protocol by itself.
+/// The part of a [`LogReplica`](crate::node::LogReplica) that turns locks into deltas, for an
+/// embedder that runs the log's protocol by itself.
 ///
 /// **Use a `LogReplica` instead**, as [the manual](crate::manual::replication) teaches. It keeps
 /// all of the [duties](#duties) below, and carries on with the logs of a `Journal`.
@@ -39,7 +39,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// The journal can't check these. A mistake may give a lock two holders.
 ///
-/// - Lead only after applying all that has committed, and at a higher [epoch](RaftEpochs) than any
+/// - Lead only after applying all that has committed, and at a higher [epoch] than any
 ///   earlier leader, split or merge. Only a later delta can show that an entry is missing: for a
 ///   `snapshot_of`, or one of two deltas that were in flight together, only one of the same shard.
 /// - Propose each delta until it has committed, and resign when you are deposed.
@@ -55,6 +55,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 ///   lead the span in its old log: it would open without its locks.
 /// - Confirm a leader's answers as you confirm a read. One that is cut off does not know it, and a
 ///   `flush` with nothing to write succeeds there.
+///
+/// [epoch]: super::RaftEpochs
 ///
 /// # Cost
 ///
@@ -181,8 +183,8 @@ impl Journal {
         self.apply_aged(bytes, Nanos::ZERO)
     }
 
-    /// The same for bytes that were made at least `age` nanoseconds ago. That time is taken off
-    /// their locks.
+    /// Applies a delta or snapshot that was made at least `age` ago. That time is taken off its
+    /// locks.
     pub(in crate::node) fn apply_aged(&self, bytes: &[u8], age: Nanos) -> Result<(), ShardError> {
         let delta = self.read(bytes).inspect_err(|error| {
             if *error != ShardError::NotADelta {
@@ -348,7 +350,8 @@ impl Journal {
     /// It freezes the shard, and its guards forward their calls from now on. The result resolves
     /// when the last delta is applied. Then [close](Node::close) the shard, and let the next node
     /// [lead](Self::lead) it. To cancel the move, [thaw](Node::thaw) it two epochs higher. With
-    /// [`RaftEpochs`], first commit an entry that counts two [reshapes](RaftEpochs::reshaped).
+    /// [`RaftEpochs`](super::RaftEpochs), first commit an entry that counts two
+    /// [reshapes](super::RaftEpochs::reshaped).
     ///
     /// # Errors
     ///
@@ -445,9 +448,9 @@ impl Node {
     /// The span may have any part of any shards that journals lead here. To flush one key, pass its
     /// [`span_of`](Self::span_of).
     ///
-    /// With a [`LogReplica`](crate::node::LogReplica) it always takes a commit. So it also confirms the
-    /// answers that this node has given in the span: no other node had taken over, and no failover
-    /// brings a lock back that had expired.
+    /// With a [`LogReplica`](crate::node::LogReplica) it always takes a commit. So it also confirms
+    /// the answers that this node has given in the span: no other node had taken over, and no
+    /// failover brings a lock back that had expired.
     pub fn flush(&self, span: impl Into<Span>) -> Flush {
         Flush::new(self.locks.engine(), span.into())
     }

@@ -15,13 +15,14 @@ use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use super::delta::{Delta, FORMAT, Section, Start, Version};
+use super::delta::{Delta, FORMAT, Section, Source, Start, Version};
 use super::image::{Image, of_key, range_within};
 use super::reading::{Reading, SIZE};
 use super::records::ShardCut;
 use super::row::{FullRow, Row};
 use super::{InFlight, JournalHandler, Led, Log, Pins, State};
-use crate::collections::{SortedMap, SortedSet};
+use crate::checkpoint::SavedRange;
+use crate::collections::{CompactSort, SortedMap, SortedSet};
 use crate::engine::checkpoint::Saver;
 use crate::engine::observe::Scanned;
 use crate::engine::seam::Core;
@@ -41,11 +42,24 @@ fn size_of_head(span: &Span) -> usize {
     70 + span.start().len() + span.end().len()
 }
 
+/// The bytes of the bounds of a lock in a space, and of those of its parts.
+fn size_of_bounds(range: &SavedRange) -> usize {
+    let all = range.parts.iter().chain([&range.bounds]);
+    all.map(|bounds| bounds.start.len() + bounds.end.as_ref().map_or(0, Vec::len))
+        .sum()
+}
+
 /// Puts the spans that are led at the end, the lowest last. Neighbors in a delta share the bytes of
 /// their bounds.
 fn sort_downwards(spans: &mut Vec<Span>, led: &SpanMap<Led>) {
     let mut ranks = Vec::with_capacity(spans.len());
-    spans.retain(|span| led.rank_of(span).map(|rank| ranks.push(rank)).is_none());
+    spans.retain(|span| {
+        let Some(rank) = led.rank_of(span) else {
+            return true;
+        };
+        ranks.push(rank);
+        false
+    });
     ranks.sort_unstable();
     spans.extend(ranks.iter().rev().map(|&rank| led.span(rank).clone()));
 }
@@ -116,7 +130,10 @@ impl JournalHandler<'_> {
         while sections.is_empty() {
             self.end_round_if_done(log, state);
             if state.round.is_none() {
-                std::mem::take(&mut may_begin).then_some(())?;
+                if !may_begin {
+                    return None;
+                }
+                may_begin = false;
                 state.round = Some(self.begin_round(log, &state.led));
             }
             sections = self.read_next(log, state);
@@ -140,7 +157,10 @@ impl JournalHandler<'_> {
         });
         Some(Delta {
             format: state.format(),
-            source: (log.origin, state.cuts),
+            source: Source {
+                origin: log.origin,
+                cut: state.cuts,
+            },
             index: state.sequence.next(),
             sections,
         })
@@ -155,17 +175,21 @@ impl JournalHandler<'_> {
         while size < SIZE
             && let Some(span) = state.new.pop_first()
         {
-            let Some(&Led { epoch, .. }) = state.led.get(&span) else {
+            let led = state.led.get(&span);
+            debug_assert!(led.is_some(), "each new shard is led");
+            let Some(&Led { epoch, .. }) = led else {
                 continue;
             };
             let bases = state.bases(&span);
             let version = Version { epoch, number: 1 };
-            let spans = bases.iter().map(|base| &base.span).chain([&span]);
-            size += spans.map(size_of_head).sum::<usize>();
+            size += size_of_head(&span);
+            for base in &bases {
+                size += size_of_head(&base.span);
+            }
             sections.push(Section::new(span, version, now, Start::Bases(bases)));
         }
         if state.new.is_empty() {
-            // A tree that has become empty keeps its root.
+            // A set that has become empty may keep some memory.
             state.new = SortedSet::new();
         }
         sections
@@ -196,6 +220,10 @@ impl JournalHandler<'_> {
 
     /// Ends the waits of a round that has nothing left to read. No delta is in flight.
     pub(super) fn end_round_if_done(self, log: &Log, state: &mut State) {
+        debug_assert!(
+            state.in_flight.is_none(),
+            "no wait ends before its delta is applied"
+        );
         if let Some(round) = state
             .round
             .take_if(|round| round.is_read() && !round.needs_commit)
@@ -222,6 +250,12 @@ impl JournalHandler<'_> {
     }
 
     fn read_round(self, log: &Log, state: &mut State, round: &mut Round) -> Vec<Section> {
+        debug_assert!(
+            state.in_flight.is_none(),
+            "the images have all earlier deltas"
+        );
+        debug_assert!(state.new.is_empty(), "an epoch is named before its changes");
+        debug_assert_eq!(state.takeovers, 0, "keys look free during an import");
         let mut readings = Readings::default();
         while readings.size < SIZE {
             if let Some(core) = round.sessions.pop() {
@@ -251,6 +285,10 @@ impl JournalHandler<'_> {
             && let Some(span) = round.records.pop()
         {
             if state.led.get(&span).is_some() {
+                debug_assert!(
+                    reading.is_plain() && reading.grants.is_empty() && reading.ends.is_empty(),
+                    "nothing is left of the shard before"
+                );
                 output.size += size_of_head(&span);
                 self.finish(state, span, &mut reading, &mut output);
             } else {
@@ -273,6 +311,10 @@ impl JournalHandler<'_> {
         if std::mem::replace(&mut led.reading, state.readings) == state.readings {
             return;
         }
+        debug_assert!(
+            reading.rows.is_sorted_by(|one, next| one.0 < next.0),
+            "a round reads each key once, in order"
+        );
         reading.sorted = reading.rows.len();
         let mut cut = ShardCut {
             journals: self,
@@ -286,7 +328,9 @@ impl JournalHandler<'_> {
             is_unfinished: false,
         };
         self.engine.node_state().holders.cut(self.engine, &mut cut);
-        output.left.extend(cut.is_unfinished.then(|| span.clone()));
+        if cut.is_unfinished {
+            output.left.push(span.clone());
+        }
         let version = Version {
             number: image.version.number + 1,
             ..image.version
@@ -320,25 +364,29 @@ impl JournalHandler<'_> {
             if inbox.keys.is_empty() && inbox.spaces.is_empty() {
                 return;
             }
-            let of_rows = reading
-                .rows
-                .iter()
-                .filter_map(|(key, _)| Some((*key, inbox.keys.get(key)?)));
-            let of_ranges = reading.ranges.iter().filter_map(|(lock, range)| {
-                let note = inbox.spaces.get(&range.as_ref()?.space)?.get(lock)?;
-                Some((lock.0, &note.cores))
-            });
-            let noted = of_rows
-                .chain(of_ranges)
-                .filter(|(_, cores)| !cores.is_empty());
-            let noted: Vec<_> = noted.map(|(key, cores)| (key, cores.clone())).collect();
+            let mut noted = vec![];
+            for (key, _) in &reading.rows {
+                if let Some(cores) = inbox.keys.get(key)
+                    && !cores.is_empty()
+                {
+                    noted.push((*key, cores.clone()));
+                }
+            }
+            for (lock, range) in &reading.ranges {
+                if let Some(range) = range
+                    && let Some(notes) = inbox.spaces.get(&range.space)
+                    && let Some(note) = notes.get(lock)
+                    && !note.cores.is_empty()
+                {
+                    noted.push((lock.0, note.cores.clone()));
+                }
+            }
             drop(inbox);
             let Some(image) = state.images.get(span) else {
                 continue;
             };
             for (key, cores) in noted {
-                let cores = cores.into_iter().map(|core| self.identify(core));
-                reading.touch(key, image, cores.collect());
+                reading.touch(key, image, self.identify_all(&cores));
             }
         }
     }
@@ -415,7 +463,9 @@ impl JournalHandler<'_> {
             return;
         }
         if let Some(name) = row.shared_name() {
-            pins.extend(table.hold_name(key, name).map(|held| (key, held)));
+            if let Some(held) = table.hold_name(key, name) {
+                pins.insert(key, held);
+            }
         } else if pins.remove(&key).is_some() {
             shrink(pins);
         }
@@ -433,10 +483,11 @@ impl JournalHandler<'_> {
         let mut sessions = vec![];
         engine.queues().read_for_journal(key, &mut |part, seen| {
             if let Scanned::Queue(_, queue) = &part {
-                let holders = queue.holders.iter();
-                sessions.extend(
-                    holders.filter_map(|holder| Some((holder.token, holder.session.clone()?))),
-                );
+                for holder in queue.holders.iter() {
+                    if let Some(session) = &holder.session {
+                        sessions.push((holder.token, Arc::clone(session)));
+                    }
+                }
             }
             saver.add(&part, seen);
         });
@@ -459,17 +510,20 @@ impl JournalHandler<'_> {
                 .map(|((_, token), entries)| (token, entries))
                 .collect(),
         };
-        row.transferred.sort_unstable();
-        row.numberings.sort_unstable_by_key(|(token, _)| *token);
+        row.transferred.compact_sort();
+        row.numberings.compact_sort_by_key(|(token, _)| *token);
         let mut row = Row::from(row);
         // So far, its times count from `now`.
         row.convert_times(|time| now.saturating_plus(time.since_origin()));
         (row, sessions)
     }
 
+    #[inline(never)]
     fn read_space(self, log: &Log, state: &State, readings: &mut Readings, space: Key) {
-        let take = || log.inbox.lock().spaces.remove(&space).unwrap_or_default();
-        for (lock, note, range) in self.engine.spaces().read_for_journal(space, take) {
+        let noted = self.engine.spaces().read_for_journal(space, || {
+            log.inbox.lock().spaces.remove(&space).unwrap_or_default()
+        });
+        for (lock, note, range) in noted {
             for (span, _) in state.led.overlapping(&note.span) {
                 let Some(image) = state.images.get(span) else {
                     continue;
@@ -477,18 +531,9 @@ impl JournalHandler<'_> {
                 let part = range
                     .as_ref()
                     .and_then(|range| range_within(range, span, self.node.routes));
-                let bounds = part
-                    .iter()
-                    .flat_map(|part| part.parts.iter().chain([&part.bounds]));
-                let bytes: usize = bounds
-                    .map(|bounds| bounds.start.len() + bounds.end.as_ref().map_or(0, Vec::len))
-                    .sum();
+                let bytes = part.as_ref().map_or(0, size_of_bounds);
                 let (reading, size) = readings.of(span.clone());
-                let cores = note
-                    .cores
-                    .iter()
-                    .map(|core| self.identify(core.clone()))
-                    .collect();
+                let cores = self.identify_all(&note.cores);
                 *size += RANGE_SIZE + bytes + HOLDER_SIZE * reading.touch(lock.0, image, cores);
                 reading.ranges.insert(lock, part);
             }
@@ -501,13 +546,13 @@ impl JournalHandler<'_> {
         // The locks that were read, and that a heartbeat in this section prolongs.
         let mut prolonged = SortedMap::new();
         for (holder, touched) in std::mem::take(&mut reading.holders) {
-            let changed = self.compare_holder(&section.span, (holder, touched), image, &reading);
+            let changed = self.compare_holder(&section.span, holder, touched, image, &reading);
             if let Some((change, locks)) = changed {
-                prolonged.extend(
-                    locks
-                        .into_iter()
-                        .filter_map(|lock| Some((lock, change.prolonged?))),
-                );
+                if let Some(until) = change.prolonged {
+                    for lock in locks {
+                        prolonged.insert(lock, until);
+                    }
+                }
                 section.holders.push(change);
             }
         }
@@ -531,7 +576,9 @@ impl JournalHandler<'_> {
 
         for (lock, range) in reading.ranges {
             let mut old = image.ranges.get(&lock).cloned();
-            if let Some((old, &until)) = old.as_mut().zip(prolonged.get(&lock)) {
+            if let Some(old) = &mut old
+                && let Some(until) = prolonged.get(&lock)
+            {
                 old.remaining = old.remaining.max(until.since_origin());
             }
             if range != old {

@@ -1,6 +1,6 @@
 //! The content of deltas and snapshots. `node/journal/format.rs` has their bytes.
 //!
-//! Times are readings of the leader's clock, in nanoseconds. That holds for the fields of [`Saved`]
+//! Times are readings of the leader's clock, in nanoseconds. That holds for the fields of `Saved`
 //! and [`SavedRange`] too, which count from the moment of saving elsewhere.
 
 use std::ops::Range;
@@ -24,16 +24,24 @@ pub(crate) const FORMAT: u32 = 2;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Delta {
     pub(crate) format: u32,
-    /// The journal that has cut it, and the count of its cuts. Zeros in a snapshot.
-    pub(crate) source: (u64, u64),
+    pub(crate) source: Source,
     /// Its position in the log: see `sequence.rs`. Zero in the snapshot of a span.
     pub(crate) index: u64,
     pub(crate) sections: Vec<Section>,
 }
 
+/// The cut that has made a delta. Zeros in a snapshot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Source {
+    /// Identifies the journal.
+    pub(crate) origin: u64,
+    /// The count of its cuts.
+    pub(crate) cut: u64,
+}
+
 impl Delta {
     pub(super) fn is_snapshot(&self) -> bool {
-        self.source == (0, 0)
+        self.source == Source::default()
     }
 }
 
@@ -115,6 +123,16 @@ pub(crate) struct Base {
 pub(crate) struct Holder {
     pub(crate) id: HolderId,
     pub(crate) is_session: bool,
+}
+
+impl Holder {
+    #[inline]
+    pub(super) fn of_transaction(id: HolderId) -> Self {
+        Self {
+            id,
+            is_session: false,
+        }
+    }
 }
 
 /// The state of a holder besides its locks.
@@ -215,22 +233,19 @@ impl HolderChange {
 
     /// An end, in format 1. That needs a TTL, which matters only for a record with live locks.
     pub(super) fn of_end(end: &End, until: Timestamp, ttl: Duration) -> Self {
-        let holder = Holder {
-            id: end.id,
-            is_session: false,
-        };
+        let holder = Holder::of_transaction(end.id);
         let header = Header::Transaction {
             age: None,
             phase: end.phase(),
             renewed_until: Timestamp::ZERO,
             undone: vec![],
         };
-        let lost = end.lost().map(|lock| (lock, Listing::default()));
-        Self {
-            listed: lost.into_iter().collect(),
-            released: end.released.iter().map(|&lock| (lock, vec![])).collect(),
-            ..Self::new(holder, ttl, until, header)
+        let mut change = Self::new(holder, ttl, until, header);
+        if let Some(lock) = end.lost() {
+            change.listed.push((lock, Listing::default()));
         }
+        change.released = end.released.iter().map(|&lock| (lock, vec![])).collect();
+        change
     }
 }
 
@@ -348,7 +363,10 @@ impl Header {
                     has_id: other_has_id,
                     state: other_state,
                 },
-            ) => (*has_id, *state) = (*has_id || other_has_id, other_state.max(*state)),
+            ) => {
+                *has_id |= other_has_id;
+                *state = other_state.max(*state);
+            }
             _ => {}
         }
     }

@@ -49,8 +49,9 @@ use foldhash::fast::RandomState;
 
 use super::{
     Base, Delta, FORMAT, FullRow, Grant, Grantee, Header, Holder, HolderChange, Home, Listing, Row,
-    Section, SessionState, Start, Version,
+    Section, SessionState, Source, Start, Version,
 };
+use crate::checkpoint::SavedRange;
 use crate::node::ShardError;
 use crate::node::bytes::{Frame, Reader, Writer};
 use crate::node::ends::{End, Ending};
@@ -77,7 +78,7 @@ struct Written<'d> {
     ends: HashMap<*const End, u64, RandomState>,
 }
 
-/// Those that were read. The heads have no locks.
+/// The shared parts that were read. The heads have no locks.
 #[derive(Default)]
 struct Known {
     heads: Vec<HolderChange>,
@@ -100,9 +101,10 @@ pub(super) fn write(fingerprint: u128, delta: &Delta) -> Vec<u8> {
         .sum();
     let mut out = Writer::new(FRAME, delta.format, 256 + 80 * rows);
     out.put(fingerprint.to_le_bytes());
-    for number in [delta.source.0, delta.source.1, delta.index] {
+    for number in [delta.source.origin, delta.source.cut, delta.index] {
         out.put(number.to_le_bytes());
     }
+    debug_assert_eq!(out.written(), HEAD, "the head identifies a delta");
     let mut written = Written::default();
     out.number(delta.sections.len() as u64);
     for section in &delta.sections {
@@ -124,8 +126,10 @@ pub(super) fn read(fingerprint: u128, bytes: &[u8]) -> Result<Delta, ShardError>
     {
         return Err(ShardError::ForeignExport);
     }
-    let delta = reader.delta(format).filter(|_| reader.len() == 0);
-    delta.ok_or_else(|| ShardError::malformed("its fields do not fill its bytes"))
+    match reader.delta(format) {
+        Some(delta) if reader.len() == 0 => Ok(delta),
+        _ => Err(ShardError::malformed("its fields do not fill its bytes")),
+    }
 }
 
 /// Whether these bytes are a delta but for their magic. Unlike an entry of another kind, the
@@ -364,7 +368,10 @@ impl Reader<'_> {
         let mut known = Known::default();
         Some(Delta {
             format,
-            source: (self.hash()?, self.hash()?),
+            source: Source {
+                origin: self.hash()?,
+                cut: self.hash()?,
+            },
             index: self.hash()?,
             sections: self.list(|reader| reader.section(&mut known))?,
         })
@@ -385,11 +392,15 @@ impl Reader<'_> {
         })
     }
 
-    fn section(&mut self, known: &mut Known) -> Option<Section> {
-        let range = |reader: &mut Self| match reader.option(Self::range)? {
+    /// A lock in a space, with `None` if it is over.
+    fn range_change(&mut self) -> Option<(LockName, Option<SavedRange>)> {
+        match self.option(Self::range)? {
             Some(range) => Some((range.name(), Some(range))),
-            None => Some((reader.lock()?, None)),
-        };
+            None => Some((self.lock()?, None)),
+        }
+    }
+
+    fn section(&mut self, known: &mut Known) -> Option<Section> {
         let mut section = Section {
             span: self.span()?,
             version: self.version()?,
@@ -402,7 +413,7 @@ impl Reader<'_> {
                 _ => return None,
             },
             rows: self.list(Self::row)?,
-            ranges: self.list(range)?,
+            ranges: self.list(Self::range_change)?,
             holders: vec![],
             grants: vec![],
             ends: vec![],
@@ -428,9 +439,7 @@ impl Reader<'_> {
         Some(Grant {
             lock: (
                 self.key()?,
-                self.hash()
-                    .filter(|&token| FencingToken::new(token).is_ok())
-                    .map(Token)?,
+                FencingToken::new(self.hash()?).ok()?.to_token(),
             ),
             deadline: Timestamp::from_nanos(self.hash()?),
             step: self.number()?,
@@ -486,12 +495,17 @@ impl Reader<'_> {
     fn full_row(&mut self) -> Option<(Key, Row)> {
         let key = self.key()?;
         let entries = self.list(Self::entry)?;
-        let transferred = entries
-            .iter()
-            .filter(|(_, was_transferred)| *was_transferred);
+        let mut leases = Vec::with_capacity(entries.len());
+        let mut transferred = vec![];
+        for (entry, was_transferred) in entries {
+            if was_transferred {
+                transferred.push(entry.token);
+            }
+            leases.push(entry);
+        }
         let mut row = FullRow {
-            transferred: transferred.map(|(entry, _)| entry.token).collect(),
-            leases: entries.iter().map(|(entry, _)| *entry).collect(),
+            transferred,
+            leases,
             kept: self.option(Self::timestamp)?,
             name: self.option(Self::string)?.map(Into::into),
             numberings: self.list(|reader| Some((Token(reader.number()?), reader.numbering()?)))?,

@@ -34,6 +34,16 @@ struct Present {
     locks: SortedSet<LockName>,
 }
 
+impl Present {
+    /// A holder that the node does not know: it keeps the header of its record.
+    fn unknown(holder: Holder, old: &Record) -> Self {
+        Self {
+            change: HolderChange::new(holder, old.ttl, old.kept_until, old.header.clone()),
+            locks: SortedSet::new(),
+        }
+    }
+}
+
 impl JournalHandler<'_> {
     /// The name of a holder in images. A session without an id has the one that it would get.
     pub(super) fn identify(self, core: Core) -> (Holder, Core) {
@@ -42,6 +52,14 @@ impl JournalHandler<'_> {
             Core::Session(core) => (self.engine.sessions().future_id(core), true),
         };
         (Holder { id, is_session }, core)
+    }
+
+    #[inline(never)]
+    pub(super) fn identify_all(self, cores: &[Core]) -> Vec<(Holder, Core)> {
+        cores
+            .iter()
+            .map(|core| self.identify(core.clone()))
+            .collect()
     }
 
     fn find(self, Holder { id, is_session }: Holder) -> Option<Core> {
@@ -60,10 +78,16 @@ impl JournalHandler<'_> {
     pub(super) fn compare_holder(
         self,
         span: &Span,
-        (holder, mut touched): (Holder, Touched),
+        holder: Holder,
+        mut touched: Touched,
         image: &Image,
         reading: &Reading,
     ) -> Option<(HolderChange, Vec<LockName>)> {
+        debug_assert_eq!(
+            reading.sorted,
+            reading.rows.len(),
+            "a search finds each row"
+        );
         touched.keys.sort_unstable();
         touched.keys.dedup();
         let old = image.record(holder);
@@ -76,22 +100,25 @@ impl JournalHandler<'_> {
             None => None,
         };
         let is_known = present.is_some();
-        let unchanged = |old: &Record| Present {
-            change: HolderChange::new(holder, old.ttl, old.kept_until, old.header.clone()),
-            locks: SortedSet::new(),
+        let mut present = match present {
+            Some(present) => present,
+            None => Present::unknown(holder, old?),
         };
-        let mut present = present.or_else(|| old.map(unchanged))?;
         let change = &mut present.change;
         let no_locks = Listings::default();
         let listed = old.map_or(&no_locks, |old| &old.locks);
         let mut read = vec![];
         let mut has_lost = false;
         for &key in &touched.keys {
-            let own = present
+            let mut own = vec![];
+            for &lock in present
                 .locks
                 .range((key, Token::NONE)..=(key, Token::ABOVE_ALL))
-                .copied();
-            let own: Vec<_> = own.filter(|&lock| reading.is_live(lock, image)).collect();
+            {
+                if reading.is_live(lock, image) {
+                    own.push(lock);
+                }
+            }
             for (&lock, _) in listed.of_key(key) {
                 let is_live = reading.is_live(lock, image);
                 let is_own = present.locks.contains(&lock);
@@ -102,16 +129,24 @@ impl JournalHandler<'_> {
                 } else {
                     is_own
                 };
-                change.unlisted.extend((!stays).then_some(lock));
+                if !stays {
+                    change.unlisted.push(lock);
+                }
                 has_lost |= stays && !is_live && image.deadline(lock).is_some();
             }
-            let new = own.iter().filter(|lock| !listed.contains(**lock));
-            change
-                .listed
-                .extend(new.map(|&lock| (lock, Listing::default())));
-            read.extend(own);
+            for lock in own {
+                if !listed.contains(lock) {
+                    change.listed.push((lock, Listing::default()));
+                }
+                read.push(lock);
+            }
         }
+        debug_assert!(
+            change.unlisted.len() <= listed.len(),
+            "no lock is unlisted twice"
+        );
         let count = listed.len() + change.listed.len() - change.unlisted.len();
+        debug_assert!(read.len() <= count, "the holder's live locks stay listed");
         // The next leader has to know a session with a record, so that a late call revives nothing.
         if count == 0 && old.is_none() && !touched.is_recorded {
             return None;
@@ -152,7 +187,9 @@ impl JournalHandler<'_> {
     ) -> Option<Present> {
         let time = &self.engine.time;
         let state = core.state.lock();
-        (state.number == holder.id.number()).then_some(())?;
+        if state.number != holder.id.number() {
+            return None;
+        }
         let header = Header::Transaction {
             age: state.age,
             phase: state.phase,
@@ -160,11 +197,17 @@ impl JournalHandler<'_> {
             undone: vec![],
         };
         // The guard of an ended transaction releases its locks without updating this state.
-        let keys = touched.keys.iter().filter(|_| state.phase != Phase::Ended);
-        let locks = keys.filter_map(|key| Some((*key, *state.locks.get(key)?)));
+        let mut locks = SortedSet::new();
+        if state.phase != Phase::Ended {
+            for key in &touched.keys {
+                if let Some(&token) = state.locks.get(key) {
+                    locks.insert((*key, token));
+                }
+            }
+        }
         Some(Present {
             change: HolderChange::new(holder, core.ttl, Timestamp::ZERO, header),
-            locks: locks.collect(),
+            locks,
         })
     }
 
@@ -180,11 +223,18 @@ impl JournalHandler<'_> {
         if !touched.leases.is_empty() {
             book.spans.insert(span.clone());
         }
-        let imported = touched.keys.iter().flat_map(|&key| {
-            book.moved
+        let mut locks = SortedSet::new();
+        for &key in &touched.keys {
+            for &lock in book
+                .moved
                 .range((key, Token::NONE)..=(key, Token::ABOVE_ALL))
-        });
-        let locks = imported.chain(&touched.leases).copied().collect();
+            {
+                locks.insert(lock);
+            }
+        }
+        for &lock in &touched.leases {
+            locks.insert(lock);
+        }
         let has_id = book.number.is_some();
         let is_closed = book.closed_late.is_some();
         drop(book);
@@ -210,20 +260,24 @@ impl JournalHandler<'_> {
 
 /// The deadline of a session, if the image has an earlier one.
 fn heartbeat_of_session(state: SessionState, old: Option<&Record>) -> Option<Timestamp> {
-    let is_known =
-        |old: &Record| matches!(old.header, Header::Session { state: known, .. } if known >= state);
-    match state {
-        SessionState::Live(deadline) if !old.is_some_and(is_known) => Some(deadline),
-        _ => None,
+    let SessionState::Live(deadline) = state else {
+        return None;
+    };
+    match old.map(|old| &old.header) {
+        Some(&Header::Session { state: known, .. }) if known >= state => None,
+        _ => Some(deadline),
     }
 }
 
 /// The first deadline of all locks of a transaction, if the cut has read each, and several were
 /// renewed to that one or beyond.
 fn heartbeat_of(locks: &[LockName], image: &Image, reading: &Reading) -> Option<Timestamp> {
-    let deadlines: Option<Vec<Timestamp>> =
-        locks.iter().map(|&lock| reading.deadline(lock)?).collect();
-    let first = deadlines?.into_iter().min()?;
-    let was_renewed = |lock: &&LockName| image.deadline(**lock).is_some_and(|old| old < first);
-    (locks.iter().filter(was_renewed).count() > 1).then_some(first)
+    let mut first = Timestamp::MAX;
+    for &lock in locks {
+        first = first.min(reading.deadline(lock)??);
+    }
+    let renewed = locks
+        .iter()
+        .filter(|&&lock| image.deadline(lock).is_some_and(|old| old < first));
+    (renewed.count() > 1).then_some(first)
 }

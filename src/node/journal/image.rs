@@ -90,12 +90,22 @@ impl Record {
     }
 
     pub(super) fn released(&self) -> Vec<(u64, Vec<Bounds>)> {
-        self.released
-            .as_deref()
-            .cloned()
-            .into_iter()
-            .flatten()
-            .collect()
+        let mut all = vec![];
+        if let Some(released) = self.released.as_deref() {
+            for (&lock, rest) in released {
+                all.push((lock, rest.clone()));
+            }
+        }
+        all
+    }
+
+    /// When a purge has to look at it again.
+    fn next_check(&self, now: Timestamp) -> Timestamp {
+        if self.kept_until > now {
+            self.kept_until
+        } else {
+            self.remembered_until()
+        }
     }
 
     fn add_released(&mut self, locks: impl IntoIterator<Item = (u64, Vec<Bounds>)>) {
@@ -114,6 +124,12 @@ pub(super) fn of_key<T>(
     later.take_while(move |((own, _), _)| *own == key)
 }
 
+/// Whether the key has a position, and that is in the span.
+#[inline(never)]
+pub(super) fn has_key(span: &Span, key: Key, name: Option<&[u8]>, routes: Router<'_>) -> bool {
+    routes.at(key, name, |position| span.has(position)) == Some(true)
+}
+
 /// The part of a lock that is in the span, if there is one.
 pub(super) fn range_within(
     range: &SavedRange,
@@ -126,12 +142,21 @@ pub(super) fn range_within(
     }
     let positions = span.positions();
     let whole = range.bounds.interval();
-    let intervals = range.intervals().into_iter();
-    let mut parts: Vec<_> = intervals.filter_map(|own| own.within(&positions)).collect();
-    parts.first()?;
-    parts.retain(|part| *part != whole);
+    let mut is_inside = false;
+    let mut parts = vec![];
+    for interval in range.intervals() {
+        if let Some(part) = interval.within(&positions) {
+            is_inside = true;
+            if part != whole {
+                parts.push(Bounds::of(&part));
+            }
+        }
+    }
+    if !is_inside {
+        return None;
+    }
     Some(SavedRange {
-        parts: parts.iter().map(Bounds::of).collect(),
+        parts,
         ..range.clone()
     })
 }
@@ -147,7 +172,8 @@ fn extent_of(range: &SavedRange, routing: Routing) -> Span {
 /// Adds the part of the same lock that a neighboring shard has. Its holder was promised the
 /// deadline and the mode of each.
 fn join_range(range: &mut SavedRange, other: &SavedRange) {
-    let mut parts = [range.intervals(), other.intervals()].concat();
+    let mut parts = range.intervals();
+    parts.append(&mut other.intervals());
     parts.compact_sort();
     parts.dedup_by(|next, before| {
         let meets = next.start <= before.end;
@@ -187,6 +213,10 @@ impl Image {
     /// In the order of their keys.
     pub(super) fn rows(&self) -> impl Iterator<Item = (Key, &Row)> {
         debug_assert!(self.is_filed());
+        debug_assert!(
+            !self.rows.values().any(Row::is_free),
+            "a free key has no row"
+        );
         let mut rows: Vec<_> = self.rows.iter().map(|(&key, row)| (key, row)).collect();
         rows.compact_sort_by_key(|(key, _)| *key);
         rows.into_iter()
@@ -209,13 +239,27 @@ impl Image {
     /// The deadline of the upgrade that has replaced a lock of a transaction by id.
     #[cold]
     pub(super) fn deadline_of_upgrade(&self, (key, token): LockName) -> Option<Timestamp> {
-        let records = self
-            .holders_of(key)
-            .filter_map(|holder| self.records.get(&holder));
-        let (&upgrade, _) = records
-            .flat_map(|record| record.locks.of_key(key))
-            .find(|(_, listing)| listing.earlier.binary_search(&token).is_ok())?;
-        self.deadline(upgrade)
+        for holder in self.holders_of(key) {
+            let Some(record) = self.records.get(&holder) else {
+                continue;
+            };
+            for (&upgrade, listing) in record.locks.of_key(key) {
+                if listing.earlier.binary_search(&token).is_ok() {
+                    return self.deadline(upgrade);
+                }
+            }
+        }
+        None
+    }
+
+    /// The latest deadline among the locks of a record, if the image has any of them.
+    #[inline(never)]
+    pub(super) fn last_deadline_of(&self, record: &Record) -> Option<Timestamp> {
+        let mut last = None;
+        for &lock in record.locks.keys() {
+            last = last.max(self.deadline(lock));
+        }
+        last
     }
 
     /// The holders that list a lock of that key.
@@ -254,7 +298,7 @@ impl Image {
         self.purge(section.time);
     }
 
-    /// The same for all but its grants and ends.
+    /// Takes the rows, ranges and holders out of a section, and applies them.
     fn apply_changes(&mut self, section: &mut Section, routing: Routing) {
         self.file_recent();
         for (key, row) in std::mem::take(&mut section.rows) {
@@ -270,7 +314,7 @@ impl Image {
                 None => self.ranges.remove(&lock),
             };
         }
-        // A tree that has become empty keeps its root.
+        // A map that has become empty may keep some memory.
         if self.ranges.is_empty() {
             self.ranges = SortedMap::new();
         }
@@ -285,12 +329,17 @@ impl Image {
         listing: &Listing,
         routes: Router<'_>,
     ) -> Option<Span> {
-        let is_routed = !routes.needs_name(key) && key.space_of_lock().is_none();
-        let of_key = || routes.at(key, None, |at| routes.routing.span_at(at));
-        (listing.home.as_ref().map(Home::to_span)).or_else(|| is_routed.then(of_key)?)
+        if let Some(home) = &listing.home {
+            return Some(home.to_span());
+        }
+        if routes.needs_name(key) || key.space_of_lock().is_some() {
+            return None;
+        }
+        routes.at(key, None, |at| routes.routing.span_at(at))
     }
 
     fn change_holder(&mut self, change: HolderChange, routing: Routing) {
+        debug_assert!(self.is_filed(), "a holder changes after its grants");
         let holder = change.holder;
         self.purge_by(change.kept_until);
         let record = self.records.entry(holder).or_insert_with(Record::empty);
@@ -336,10 +385,7 @@ impl Image {
     #[inline(never)]
     fn end(&mut self, end: &End, freed: &mut dyn FnMut(Key)) {
         self.file_recent();
-        let holder = Holder {
-            id: end.id,
-            is_session: false,
-        };
+        let holder = Holder::of_transaction(end.id);
         let hash_map::Entry::Occupied(mut record) = self.records.entry(holder) else {
             return;
         };
@@ -405,8 +451,7 @@ impl Image {
             if record.kept_until > now {
                 return true;
             }
-            let deadlines = record.locks.keys().filter_map(|&lock| self.deadline(lock));
-            if let Some(last) = deadlines.max() {
+            if let Some(last) = self.last_deadline_of(record) {
                 record.kept_until = last
                     .max(now)
                     .saturating_plus(nanos(record.ttl).max(Nanos(1)));
@@ -421,11 +466,7 @@ impl Image {
             false
         });
         let earliest = now.saturating_plus(PURGE_PAUSE * records.len() as u64);
-        let next_check = |record: &Record| match record.kept_until {
-            later if later > now => later,
-            _ => record.remembered_until(),
-        };
-        let first = records.values().map(next_check).min();
+        let first = records.values().map(|record| record.next_check(now)).min();
         self.purge_at = first.map(|first| first.max(earliest));
         if records.is_empty() {
             self.listed = Listed::default();
@@ -446,7 +487,6 @@ impl Image {
     /// A copy of the part within the span.
     pub(super) fn within(&self, span: &Span, routes: Router<'_>) -> Self {
         debug_assert!(self.is_filed());
-        let is_inside = |key, name| routes.at(key, name, |position| span.has(position));
         let mut part = Self {
             version: self.version,
             offset: self.offset,
@@ -454,13 +494,16 @@ impl Image {
             ends: self.ends.clone(),
             ..Self::default()
         };
-        let rows = self.rows.iter();
-        let rows = rows.filter(|(key, row)| is_inside(**key, row.name()) == Some(true));
-        part.rows = rows.map(|(key, row)| (*key, row.clone())).collect();
-        let ranges = self.ranges.iter();
-        part.ranges = ranges
-            .filter_map(|(lock, range)| Some((*lock, range_within(range, span, routes)?)))
-            .collect();
+        for (&key, row) in &self.rows {
+            if has_key(span, key, row.name(), routes) {
+                part.rows.insert(key, row.clone());
+            }
+        }
+        for (&lock, range) in &self.ranges {
+            if let Some(range) = range_within(range, span, routes) {
+                part.ranges.insert(lock, range);
+            }
+        }
         for (&holder, record) in &self.records {
             let mut record = record.clone();
             let had_locks = !record.locks.is_empty();
@@ -505,24 +548,25 @@ impl Image {
     /// Adds the image of a neighboring span, whose times change by `shift`.
     pub(super) fn absorb(&mut self, mut other: Self, shift: i128) {
         debug_assert!(self.is_filed() && other.is_filed());
-        let convert = |time| shifted(time, shift);
-        for row in other.rows.values_mut().filter(|_| shift != 0) {
-            row.convert_times(convert);
+        if shift != 0 {
+            for row in other.rows.values_mut() {
+                row.convert_times(|time| shifted(time, shift));
+            }
         }
         if self.rows.len() < other.rows.len() {
             std::mem::swap(&mut self.rows, &mut other.rows);
         }
         self.rows.extend(other.rows);
-        self.ends.absorb(&other.ends, convert);
+        self.ends.absorb(&other.ends, |until| shifted(until, shift));
         for (lock, mut range) in other.ranges {
-            range.remaining = convert(range.remaining.after_origin()).since_origin();
+            range.remaining = shifted(range.remaining.after_origin(), shift).since_origin();
             match self.ranges.entry(lock) {
                 map::Entry::Vacant(vacant) => _ = vacant.insert(range),
                 map::Entry::Occupied(known) => join_range(known, &range),
             }
         }
         for (holder, mut record) in other.records {
-            record.kept_until = convert(record.kept_until);
+            record.kept_until = shifted(record.kept_until, shift);
             record.header.shift(shift);
             self.add_record(holder, record);
         }
@@ -530,35 +574,35 @@ impl Image {
 
     /// The whole image, at that reading of this node's clock.
     pub(super) fn snapshot(&self, span: Span, now: Timestamp) -> Section {
-        let time = self.time_at(now);
-        let listed = |(&lock, listing): (&LockName, &Listing)| {
-            let mut listing = listing.clone();
-            listing.home.take_if(|_| self.deadline(lock).is_some());
-            (lock, listing)
-        };
-        let change = |(&holder, record): (&Holder, &Record)| HolderChange {
-            holder,
-            ttl: record.ttl,
-            kept_until: record.kept_until,
-            header: record.header.clone(),
-            unlisted: vec![],
-            listed: record.locks.iter().map(listed).collect(),
-            released: record.released(),
-            prolonged: None,
-        };
-        let ranges = self.ranges.iter();
-        Section {
-            rows: self.rows().map(|(key, row)| (key, row.clone())).collect(),
-            ranges: ranges
-                .map(|(lock, range)| (*lock, Some(range.clone())))
-                .collect(),
-            holders: self.sorted_records().into_iter().map(change).collect(),
-            ends: self
-                .ends
-                .iter()
-                .map(|(until, end)| (until, Arc::clone(end)))
-                .collect(),
-            ..Section::new(span, self.version, time, Start::Empty)
+        let mut section = Section::new(span, self.version, self.time_at(now), Start::Empty);
+        section.rows = self.rows().map(|(key, row)| (key, row.clone())).collect();
+        for (&lock, range) in &self.ranges {
+            section.ranges.push((lock, Some(range.clone())));
         }
+        section.holders.reserve_exact(self.records.len());
+        for (&holder, record) in self.sorted_records() {
+            section
+                .holders
+                .push(self.snapshot_of_holder(holder, record));
+        }
+        for (until, end) in self.ends.iter() {
+            section.ends.push((until, Arc::clone(end)));
+        }
+        section
+    }
+
+    /// The change that makes this record in an image without it.
+    fn snapshot_of_holder(&self, holder: Holder, record: &Record) -> HolderChange {
+        let mut change =
+            HolderChange::new(holder, record.ttl, record.kept_until, record.header.clone());
+        for (&lock, listing) in record.locks.iter() {
+            let mut listing = listing.clone();
+            if self.deadline(lock).is_some() {
+                listing.home = None;
+            }
+            change.listed.push((lock, listing));
+        }
+        change.released = record.released();
+        change
     }
 }

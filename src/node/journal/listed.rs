@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use foldhash::fast::RandomState;
 
 use super::delta::{Holder, Listing};
-use crate::collections::{SortedMap, SortedSet};
+use crate::collections::{SortedMap, SortedSet, map};
 use crate::queue::LockName;
 use crate::sync::shrink::shrink;
 use crate::types::{HolderId, Key, Token};
@@ -14,12 +14,26 @@ use crate::types::{HolderId, Key, Token};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Listings {
     only: Option<(LockName, Listing)>,
-    /// `None` while there is an `only` one.
-    #[expect(
-        clippy::box_collection,
-        reason = "an empty map is larger, and slower to drop"
-    )]
+    /// `None` while there is an `only` one. An empty map is larger, and slower to drop.
     all: Option<Box<SortedMap<LockName, Listing>>>,
+}
+
+/// Entries of [`Listings`], in their order.
+pub(super) enum Entries<'l> {
+    Only(Option<&'l (LockName, Listing)>),
+    All(map::Iter<'l, LockName, Listing>),
+}
+
+impl<'l> Iterator for Entries<'l> {
+    type Item = (&'l LockName, &'l Listing);
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        match self {
+            Self::Only(only) => only.take().map(|(lock, listing)| (lock, listing)),
+            Self::All(all) => all.next(),
+        }
+    }
 }
 
 impl Listings {
@@ -33,16 +47,23 @@ impl Listings {
 
     /// Its entries from that lock on.
     #[inline]
-    fn from(&self, first: LockName) -> impl DoubleEndedIterator<Item = (&LockName, &Listing)> {
-        let only = self.only.iter().map(|(lock, listing)| (lock, listing));
-        let all = self.all.as_ref().map(|all| all.range(first..));
-        only.filter(move |(lock, _)| **lock >= first)
-            .chain(all.into_iter().flatten())
+    fn starting_at(&self, first: LockName) -> Entries<'_> {
+        match &self.all {
+            Some(all) => Entries::All(all.range(first..)),
+            None => Entries::Only(self.only.as_ref().filter(|only| only.0 >= first)),
+        }
     }
 
     #[inline]
-    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = (&LockName, &Listing)> {
-        self.from((Key::from_raw(0), Token::NONE))
+    pub(super) fn iter(&self) -> Entries<'_> {
+        debug_assert!(
+            self.only.is_none() || self.all.is_none(),
+            "one field has all entries"
+        );
+        match &self.all {
+            Some(all) => Entries::All(all.iter()),
+            None => Entries::Only(self.only.as_ref()),
+        }
     }
 
     #[inline]
@@ -52,13 +73,15 @@ impl Listings {
 
     #[inline]
     pub(super) fn of_key(&self, key: Key) -> impl Iterator<Item = (&LockName, &Listing)> {
-        self.from((key, Token::NONE))
+        self.starting_at((key, Token::NONE))
             .take_while(move |(lock, _)| lock.0 == key)
     }
 
     pub(super) fn get(&self, lock: LockName) -> Option<&Listing> {
-        let (own, listing) = self.from(lock).next()?;
-        (*own == lock).then_some(listing)
+        match &self.only {
+            Some((own, listing)) => (*own == lock).then_some(listing),
+            None => self.all.as_ref()?.get(&lock),
+        }
     }
 
     pub(super) fn contains(&self, lock: LockName) -> bool {
@@ -67,11 +90,14 @@ impl Listings {
 
     #[inline]
     pub(super) fn insert(&mut self, lock: LockName, listing: Listing) {
+        debug_assert_eq!(listing.kept_steps, 0, "an image has all steps of a lock");
         if self.all.is_none() && self.only.as_ref().is_none_or(|only| only.0 == lock) {
             self.only = Some((lock, listing));
         } else {
             let all = self.all.get_or_insert_default();
-            all.extend(self.only.take());
+            if let Some((first, its_listing)) = self.only.take() {
+                all.insert(first, its_listing);
+            }
             all.insert(lock, listing);
         }
     }
@@ -139,10 +165,7 @@ impl Listed {
     }
 
     pub(super) fn holders_of(&self, key: Key) -> impl Iterator<Item = Holder> {
-        let lowest = Holder {
-            id: HolderId::new(0, 0),
-            is_session: false,
-        };
+        let lowest = Holder::of_transaction(HolderId::new(0, 0));
         let later = self.others.range((key, lowest)..);
         let others = later.map_while(move |&(own, holder)| (own == key).then_some(holder));
         self.first.get(&key).copied().into_iter().chain(others)

@@ -16,11 +16,10 @@ use std::sync::{Arc, atomic};
 use std::time::Duration;
 
 use super::delta::{Base, Delta, FORMAT, Section, Start, Version};
-use super::image::{Image, range_within};
+use super::image::{Image, has_key, range_within};
 use super::notes::Inbox;
-use super::row::Row;
-use super::sequence::Edges;
-use super::{JournalHandler, Led, Log, State};
+use super::sequence::{Edges, Sequence};
+use super::{JournalHandler, Led, Log, Pins, State};
 use crate::routing::{Record, Router, ShardError, ShardJournal, Span, SpanMap};
 use crate::sync::wake::postpone;
 use crate::sync::{AtomicBool, Mutex, Ordering};
@@ -74,13 +73,16 @@ impl Log {
 
     pub(crate) fn summaries(&self) -> Vec<Summary> {
         let state = self.state.lock();
-        let summary = |(span, image): &(Span, Image)| Summary {
-            span: span.clone(),
-            version: image.version,
-            locks: image.count(),
-            is_led: state.led.overlapping(span).next().is_some(),
-        };
-        state.images.iter().map(summary).collect()
+        let mut summaries = vec![];
+        for (span, image) in state.images.iter() {
+            summaries.push(Summary {
+                span: span.clone(),
+                version: image.version,
+                locks: image.count(),
+                is_led: state.led.overlaps(span),
+            });
+        }
+        summaries
     }
 
     pub(crate) fn known_spans(&self) -> SpanMap<KnownSpan> {
@@ -145,6 +147,10 @@ impl Log {
     }
 
     pub(crate) fn choose_format(&self, format: u32) {
+        debug_assert!(
+            (1..=FORMAT).contains(&format),
+            "no reader knows that format"
+        );
         let mut state = self.state.lock();
         state.chosen_format = Some(format);
         self.note_format(&state);
@@ -161,14 +167,17 @@ impl Log {
         state.stop_leading(span);
         let leads_others = state.led.iter().next().is_some();
         self.inbox.lock().forget(leads_others);
-        state.round.take_if(|_| !leads_others);
+        if !leads_others {
+            debug_assert!(state.new.is_empty(), "each new shard is led");
+            state.round = None;
+        }
         drop(state);
         self.wake_cutters();
     }
 
     /// Whether it leads a part of the span.
     pub(crate) fn leads(&self, span: &Span) -> bool {
-        self.state.lock().led.overlapping(span).next().is_some()
+        self.state.lock().led.overlaps(span)
     }
 }
 
@@ -191,14 +200,44 @@ impl State {
 
     /// The parts of the images in the span. `shift` turns their times into those of this node.
     pub(super) fn bases(&self, span: &Span) -> Vec<Base> {
-        let base = |(own, image): &(Span, Image)| {
-            Some(Base {
-                span: own.within(span)?,
-                version: image.version,
-                shift: image.offset,
-            })
-        };
-        self.images.overlapping(span).filter_map(base).collect()
+        let mut bases = vec![];
+        for (own, image) in self.images.overlapping(span) {
+            if let Some(span) = own.within(span) {
+                bases.push(Base {
+                    span,
+                    version: image.version,
+                    shift: image.offset,
+                });
+            }
+        }
+        bases
+    }
+
+    /// The parts of the span that have no image of that version or a later one.
+    fn older_than(&self, span: &Span, version: Version) -> Vec<Span> {
+        let images = self.images.overlapping(span);
+        let current = images.filter(|(_, image)| image.version >= version);
+        span.without_all(current.map(|(own, _)| own))
+    }
+
+    /// Notes that the delta with that version could not be applied.
+    #[cold]
+    fn note_gap(&mut self, span: &Span, version: Version) {
+        let mut newest = version;
+        for (_, known) in self.take_gaps(span) {
+            newest = newest.max(known);
+        }
+        self.gaps.insert(span.clone(), newest);
+    }
+
+    #[inline(never)]
+    fn take_gaps(&mut self, span: &Span) -> Vec<(Span, Version)> {
+        self.gaps.take(span, |version, _| *version)
+    }
+
+    #[inline(never)]
+    fn take_forgotten(&mut self, span: &Span) -> Vec<(Span, Epoch)> {
+        self.forgotten.take(span, |epoch, _| *epoch)
     }
 
     /// Fails if a delta for the span was missed, and nothing has made up for it.
@@ -206,9 +245,7 @@ impl State {
         self.sequence.check_gap()?;
         for (gap, version) in self.gaps.overlapping(span) {
             let wanted = gap.within(span).unwrap_or_else(|| gap.clone());
-            let images = self.images.overlapping(&wanted);
-            let current = images.filter(|(_, image)| image.version >= *version);
-            if !wanted.without_all(current.map(|(own, _)| own)).is_empty() {
+            if !self.older_than(&wanted, *version).is_empty() {
                 return Err(gap_at(gap, *version));
             }
         }
@@ -231,14 +268,14 @@ impl State {
     }
 
     fn put(&mut self, span: Span, image: Image) {
-        self.forgotten.take(&span, |epoch, _| *epoch);
+        self.take_forgotten(&span);
         self.images.insert(span, image);
     }
 
     /// The span has no image. Its parts that are forgotten already keep their epochs, if those are
     /// higher.
     fn forget(&mut self, span: &Span, epoch: Epoch) {
-        let known = self.forgotten.take(span, |epoch, _| *epoch);
+        let known = self.take_forgotten(span);
         for rest in span.without_all(known.iter().map(|(own, _)| own)) {
             self.forgotten.insert(rest, epoch);
         }
@@ -331,26 +368,28 @@ impl State {
         routes: Router<'_>,
     ) -> Outcome {
         // A part may have left this log since the cut.
-        let has_left = |(span, last): &&(Span, Epoch)| {
-            let is_continued =
-                |base: &Base| base.span.overlaps(span) && base.version.epoch <= *last;
-            *last >= section.version.epoch || bases.iter().any(is_continued)
-        };
-        let left = self.forgotten.overlapping(&section.span).filter(has_left);
+        let left = self
+            .forgotten
+            .overlapping(&section.span)
+            .filter(|(span, last)| {
+                *last >= section.version.epoch
+                    || bases
+                        .iter()
+                        .any(|base| base.span.overlaps(span) && base.version.epoch <= *last)
+            });
         let mut outcome = Outcome::Ignored;
         for span in section.span.without_all(left.map(|(span, _)| span)) {
-            let within = |base: &Base| {
-                Some(Base {
-                    span: base.span.within(&span)?,
-                    ..*base
-                })
-            };
-            let bases: Vec<_> = bases.iter().filter_map(within).collect();
+            let mut own_bases = vec![];
+            for base in bases {
+                if let Some(span) = base.span.within(&span) {
+                    own_bases.push(Base { span, ..*base });
+                }
+            }
             let part = Section {
                 span,
                 ..section.clone()
             };
-            outcome = outcome.max(self.begin_epoch(part, &bases, offset, routes));
+            outcome = outcome.max(self.begin_epoch(part, &own_bases, offset, routes));
         }
         outcome
     }
@@ -370,27 +409,19 @@ impl State {
             return Outcome::Ignored;
         }
         // The spans may be cut differently: a replica may have got a part by a snapshot of its own.
-        let compare = |ours: &Base, theirs: &[Base], fits: fn(&Version, &Version) -> bool| {
-            let fitting = theirs
-                .iter()
-                .filter(|other| fits(&ours.version, &other.version));
-            ours.span.without_all(fitting.map(|other| &other.span))
-        };
-        if parts
-            .iter()
-            .any(|part| !compare(part, bases, Version::le).is_empty())
-        {
+        if !are_covered(&parts, bases, Version::le) {
             return Outcome::Ignored;
         }
-        if bases
-            .iter()
-            .any(|base| !compare(base, &parts, Version::eq).is_empty())
-        {
+        if !are_covered(bases, &parts, Version::eq) {
             return Outcome::Gap;
         }
         let mut image = Image::default();
         for base in bases {
             for (_, part) in self.take(&base.span, routes) {
+                debug_assert!(
+                    part.version.epoch < section.version.epoch,
+                    "an epoch continues earlier ones only"
+                );
                 image.absorb(part, base.shift);
             }
         }
@@ -407,10 +438,7 @@ impl State {
         routes: Router<'_>,
     ) -> Outcome {
         let span = section.span.clone();
-        let version = section.version;
-        let images = self.images.overlapping(&span);
-        let current = images.filter(|(_, image)| image.version >= version);
-        let outdated = span.without_all(current.map(|(own, _)| own));
+        let outdated = self.older_than(&span, section.version);
         if outdated.is_empty() {
             return Outcome::Ignored;
         }
@@ -432,20 +460,18 @@ impl State {
 
     fn stop_leading_all(&mut self) -> Vec<Span> {
         let spans = self.led.iter().map(|(span, _)| span.clone()).collect();
-        (self.led, self.new, self.in_flight) = Default::default();
+        self.led = SpanMap::default();
+        self.new.clear();
+        self.in_flight = None;
         spans
     }
 
     /// Stops leading the shards that overlap the span, and returns them.
     pub(super) fn stop_leading(&mut self, span: &Span) -> Vec<Span> {
-        let spans: Vec<_> = self
-            .led
-            .remove(span)
-            .into_iter()
-            .map(|(own, _)| own)
-            .collect();
-        for span in &spans {
-            self.new.remove(span);
+        let mut spans = vec![];
+        for (own, _) in self.led.remove(span) {
+            self.new.remove(&own);
+            spans.push(own);
         }
         if let Some(delta) = &mut self.in_flight {
             for span in spans.iter().chain([span]) {
@@ -464,18 +490,39 @@ impl State {
     /// The shards that the journal leads in a span, and that have not got the outcome of a section
     /// that they expect. Only the section that is `awaited` may change them.
     fn deposed_by(&self, span: &Span, outcome: Outcome, is_awaited: bool) -> Vec<Span> {
-        let awaited = self.in_flight.as_ref().filter(|_| is_awaited);
-        let expected = |own: &Span| match own.within(span).zip(awaited) {
-            Some((part, delta)) if delta.interrupted.overlapping(&part).next().is_none() => {
+        debug_assert!(
+            !is_awaited || self.in_flight.is_some(),
+            "the awaited delta is in flight"
+        );
+        let mut deposed = vec![];
+        for (own, _) in self.led.overlapping(span) {
+            let expected = if is_awaited
+                && let Some(delta) = &self.in_flight
+                && let Some(part) = own.within(span)
+                && !delta.interrupted.overlaps(&part)
+            {
                 Outcome::Applied
+            } else {
+                Outcome::Ignored
+            };
+            if outcome != expected {
+                deposed.push(own.clone());
             }
-            _ => Outcome::Ignored,
-        };
-        let led = self.led.overlapping(span).map(|(own, _)| own);
-        led.filter(|own| expected(own) != outcome)
-            .cloned()
-            .collect()
+        }
+        deposed
     }
+}
+
+/// Whether each of `ours` is covered by those of `theirs` whose versions fit its own.
+fn are_covered(ours: &[Base], theirs: &[Base], fits: fn(&Version, &Version) -> bool) -> bool {
+    ours.iter().all(|own| {
+        let fitting = theirs
+            .iter()
+            .filter(|other| fits(&own.version, &other.version));
+        own.span
+            .without_all(fitting.map(|other| &other.span))
+            .is_empty()
+    })
 }
 
 fn gap_at(span: &Span, Version { epoch, number }: Version) -> ShardError {
@@ -513,8 +560,8 @@ impl JournalHandler<'_> {
         log.note_format(&state);
         // A reading that lags would take time off the locks.
         let made = self.engine.time.precise_now().signed() - i128::from(age.0);
-        let is_own = delta.source.0 == log.origin;
-        let is_awaited = is_own && delta.source.1 == state.cuts && state.in_flight.is_some();
+        let is_own = delta.source.origin == log.origin;
+        let is_awaited = is_own && delta.source.cut == state.cuts && state.in_flight.is_some();
         let is_undisturbed = is_awaited
             && (state.in_flight.iter()).all(|delta| delta.interrupted.iter().next().is_none());
         let mut result = Ok(());
@@ -529,9 +576,7 @@ impl JournalHandler<'_> {
             let span = &section.span;
             let version = section.version;
             if outcome == Outcome::Gap {
-                let later = state.gaps.take(span, |known, _| *known).into_iter();
-                let newest = later.map(|(_, known)| known).fold(version, Version::max);
-                state.gaps.insert(span.clone(), newest);
+                state.note_gap(span, version);
                 result = result.and(Err(gap_at(span, version)));
             }
             if !is_undisturbed || outcome != Outcome::Applied {
@@ -539,10 +584,10 @@ impl JournalHandler<'_> {
             }
             self.purge_later(log, &mut state, Some(span));
         }
-        let deposed: Vec<_> = deposed
-            .iter()
-            .flat_map(|span| state.stop_leading(span))
-            .collect();
+        let mut closing = vec![];
+        for span in &deposed {
+            closing.append(&mut state.stop_leading(span));
+        }
         if is_awaited {
             state.in_flight = None;
             if let Some(round) = &mut state.round {
@@ -552,10 +597,10 @@ impl JournalHandler<'_> {
             self.end_round_if_done(log, &mut state);
         }
         drop(state);
-        if is_awaited || !deposed.is_empty() {
+        if is_awaited || !closing.is_empty() {
             log.wake_cutters();
         }
-        result.and(self.node.close_led(log, &deposed))
+        result.and(self.node.close_led(log, &closing))
     }
 
     /// Checks a section that was read from bytes, before it is applied or installed.
@@ -563,17 +608,7 @@ impl JournalHandler<'_> {
         let routes = self.node.routes;
         let span = &section.span;
         routes.routing.check(span).map_err(ShardError::malformed)?;
-        let has_key = |key: Key, name: Option<&[u8]>| {
-            // Without a name, the key would be routed by whatever name this replica has.
-            let is_named = name.is_some() || !routes.needs_name(key);
-            is_named && routes.at(key, name, |at| span.has(at)) == Some(true)
-        };
-        let is_inside = |(key, row): &(Key, Row)| row.is_free() || has_key(*key, row.name());
-        let mut ranges = section.ranges.iter().filter_map(|change| change.1.as_ref());
-        if !section.rows.iter().all(is_inside)
-            || !(section.grants.iter()).all(|grant| has_key(grant.lock.0, grant.name.as_deref()))
-            || !ranges.all(|range| range_within(range, span, routes).is_some())
-        {
+        if !self.has_only_own_locks(section) {
             return Err(ShardError::malformed("a lock is outside of its shard"));
         }
         let Start::Bases(bases) = &section.start else {
@@ -581,9 +616,30 @@ impl JournalHandler<'_> {
         };
         let are_apart =
             bases.is_sorted_by(|one, next| one.span < next.span && !one.span.overlaps(&next.span));
-        (are_apart && bases.iter().all(|base| span.contains(&base.span)))
-            .then_some(())
-            .ok_or_else(|| ShardError::malformed("it continues shards that are not its parts"))
+        if !are_apart || !bases.iter().all(|base| span.contains(&base.span)) {
+            return Err(ShardError::malformed(
+                "it continues shards that are not its parts",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Whether each lock of a section is in its span.
+    fn has_only_own_locks(self, section: &Section) -> bool {
+        let span = &section.span;
+        let mut rows = section.rows.iter().filter(|(_, row)| !row.is_free());
+        let mut grants = section.grants.iter();
+        let mut ranges = section.ranges.iter().filter_map(|change| change.1.as_ref());
+        rows.all(|(key, row)| self.is_routed_to(span, *key, row.name()))
+            && grants.all(|grant| self.is_routed_to(span, grant.lock.0, grant.name.as_deref()))
+            && ranges.all(|range| range_within(range, span, self.node.routes).is_some())
+    }
+
+    fn is_routed_to(self, span: &Span, key: Key, name: Option<&[u8]>) -> bool {
+        let routes = self.node.routes;
+        // Without a name, the key would be routed by whatever name this replica has.
+        let is_named = name.is_some() || !routes.needs_name(key);
+        is_named && has_key(span, key, name, routes)
     }
 
     /// Sets the alarm that forgets holders, if an image in that span or in any has some.
@@ -591,12 +647,17 @@ impl JournalHandler<'_> {
         if state.is_purging {
             return;
         }
-        let due = |(_, image): &(Span, Image)| image.next_purge();
-        let has_holders = match span {
-            Some(span) => state.images.overlapping(span).find_map(due),
-            None => state.images.iter().find_map(due),
+        let due = match span {
+            Some(span) => state
+                .images
+                .overlapping(span)
+                .find_map(|(_, image)| image.next_purge()),
+            None => state
+                .images
+                .iter()
+                .find_map(|(_, image)| image.next_purge()),
         };
-        if has_holders.is_some() {
+        if due.is_some() {
             state.is_purging = true;
             self.set_purge_alarm(log);
         }
@@ -616,6 +677,7 @@ impl JournalHandler<'_> {
             let Some(mut state) = log.state.try_lock() else {
                 return node.journals().set_purge_alarm(&log);
             };
+            debug_assert!(state.is_purging, "one alarm at a time purges");
             state.is_purging = false;
             for image in state.images.values_mut() {
                 image.purge(image.time_at(engine.time.now()));
@@ -635,16 +697,23 @@ impl JournalHandler<'_> {
             state.check_gaps(span)?;
         }
         state.images.values_mut().for_each(Image::file_recent);
-        let images = state.images.iter();
-        let images = images.map(|(own, image)| image.snapshot(own.clone(), now));
-        let forgotten = state.forgotten.iter().map(|&(ref own, epoch)| {
+        let mut sections = vec![];
+        for (own, image) in state.images.iter() {
+            sections.push(image.snapshot(own.clone(), now));
+        }
+        for &(ref own, epoch) in state.forgotten.iter() {
             let version = Version { epoch, number: 0 };
-            Section::new(own.clone(), version, Timestamp::ZERO, Start::Forgotten)
-        });
+            sections.push(Section::new(
+                own.clone(),
+                version,
+                Timestamp::ZERO,
+                Start::Forgotten,
+            ));
+        }
         Ok(Delta {
             format: state.format(),
             index: state.sequence.applied(),
-            sections: images.chain(forgotten).collect(),
+            sections,
             ..Delta::default()
         })
     }
@@ -656,15 +725,20 @@ impl JournalHandler<'_> {
         let now = self.engine.time.now();
         state.check_gaps(span)?;
         state.sequence.check_last_entry()?;
-        let part = |(own, image): &(Span, Image)| {
-            Some(match own.within(span)? {
-                part if part == *own => image.snapshot(part, now),
-                part => image.within(&part, self.node.routes).snapshot(part, now),
-            })
-        };
+        let mut sections = vec![];
+        for (own, image) in state.filed_images(span) {
+            let Some(part) = own.within(span) else {
+                continue;
+            };
+            sections.push(if part == *own {
+                image.snapshot(part, now)
+            } else {
+                image.within(&part, self.node.routes).snapshot(part, now)
+            });
+        }
         Ok(Delta {
             format: state.format(),
-            sections: state.filed_images(span).filter_map(part).collect(),
+            sections,
             ..Delta::default()
         })
     }
@@ -678,8 +752,7 @@ impl JournalHandler<'_> {
         for (own, image) in state.take(span, self.node.routes) {
             state.forget(&own, image.version.epoch);
         }
-        state.gaps.take(span, |known, _| *known);
-
+        state.take_gaps(span);
         drop(state);
         log.wake_cutters();
         self.node.close_led(log, &led)
@@ -687,14 +760,20 @@ impl JournalHandler<'_> {
 
     /// Replaces the journal's content by a snapshot, and closes the shards that it leads.
     pub(crate) fn install(self, log: &Arc<Log>, snapshot: Delta) -> Result<(), ShardError> {
-        let is_whole = |section: &Section| matches!(section.start, Start::Empty | Start::Forgotten);
-        if !snapshot.is_snapshot() || !snapshot.sections.iter().all(is_whole) {
+        let is_whole = snapshot
+            .sections
+            .iter()
+            .all(|section| matches!(section.start, Start::Empty | Start::Forgotten));
+        if !snapshot.is_snapshot() || !is_whole {
             return Err(ShardError::NotADelta);
         }
         let _postponed = postpone();
         let mut state = log.state.lock();
         let led = state.stop_leading_all();
-        (state.images, state.forgotten, state.gaps, state.sequence) = Default::default();
+        state.images = SpanMap::default();
+        state.forgotten = SpanMap::default();
+        state.gaps = SpanMap::default();
+        state.sequence = Sequence::default();
         state.sequence.advance(snapshot.index);
         state.format = snapshot.format;
         log.note_format(&state);
@@ -733,17 +812,20 @@ impl JournalHandler<'_> {
             return;
         }
 
-        let mut pins: Vec<_> = old.into_iter().flat_map(|(_, led)| led.pins).collect();
+        let mut pins = vec![];
+        for (_, led) in old {
+            pins.extend(led.pins);
+        }
         for &span in spans {
-            let is_inside = |key| {
-                self.node
-                    .routes
-                    .at(key, None, |position| span.has(position))
-            };
-            let own = pins.extract_if(.., |(key, _)| is_inside(*key) == Some(true));
+            let mut own = Pins::default();
+            for (key, name) in
+                pins.extract_if(.., |(key, _)| has_key(span, *key, None, self.node.routes))
+            {
+                own.insert(key, name);
+            }
             let led = Led {
                 epoch,
-                pins: own.collect(),
+                pins: own,
                 reading: 0,
             };
             state.led.insert(span.clone(), led);

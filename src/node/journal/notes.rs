@@ -16,6 +16,7 @@
 //! one, for a thread that has just missed its end. No wait depends on either.
 
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::slice;
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
@@ -251,7 +252,7 @@ impl JournalHandler<'_> {
         let Some(span) = self.engine.forwarding().span_of(lock) else {
             return;
         };
-        for log in logs_in(self.node.routes, [&span]) {
+        for log in logs_in(self.node.routes, slice::from_ref(&span)) {
             log.inbox
                 .lock()
                 .add_range(space, lock, &span, RangeChange::Changed);
@@ -291,11 +292,12 @@ impl JournalHandler<'_> {
                         own.push(key);
                     }
                 }
-                let deliver = |(log, keys): (Arc<Log>, Vec<Key>)| {
+                let mut logs = vec![];
+                for (log, keys) in by_log.into_values() {
                     log.inbox.lock().add_keys(keys);
-                    log
-                };
-                by_log.into_values().map(deliver).collect::<Vec<_>>()
+                    logs.push(log);
+                }
+                logs
             });
             for log in logs {
                 self.prune(&log, thread);
@@ -307,32 +309,36 @@ impl JournalHandler<'_> {
     /// Drops the notes of keys that are free, and that no delta has had. So a stalled log does not
     /// fill the inbox.
     pub(super) fn prune(self, log: &Log, thread: &ThreadState) {
-        let is_due = log.inbox.lock().needs_pruning();
+        if !log.inbox.lock().needs_pruning() {
+            return;
+        }
         // A cut that is under way empties the inbox anyway.
-        let Some(mut state) = is_due.then(|| log.state.try_lock()).flatten() else {
+        let Some(mut state) = log.state.try_lock() else {
             return;
         };
         if let Some(delta) = &mut state.in_flight {
             delta.keys.sort_unstable();
         }
         let inbox = &mut *log.inbox.lock();
-        let is_needed =
-            |key| self.engine.table.may_have(thread, key) || self.is_shipped(&state, key);
-        inbox.keys.retain(|&key, _| is_needed(key));
+        inbox.keys.retain(|&key, _| {
+            self.engine.table.may_have(thread, key) || self.is_shipped(&state, key)
+        });
         shrink(&mut inbox.keys);
         inbox.pruned = inbox.keys.len();
     }
 
+    /// Whether the delta in flight or an image has the key. The keys of that delta are sorted.
     fn is_shipped(self, state: &State, key: Key) -> bool {
-        let is_in_image = |position: &[u8]| {
-            state
-                .images
-                .find(position)
-                .is_some_and(|(_, image)| image.has_row(key))
-        };
-        let in_flight = state.in_flight.as_ref();
-        in_flight.is_some_and(|delta| delta.keys.binary_search(&key).is_ok())
-            || self.node.routes.at(key, None, is_in_image) == Some(true)
+        if let Some(delta) = &state.in_flight
+            && delta.keys.binary_search(&key).is_ok()
+        {
+            return true;
+        }
+        let found = self
+            .node
+            .routes
+            .at(key, None, |position| state.images.find(position));
+        found.flatten().is_some_and(|(_, image)| image.has_row(key))
     }
 }
 
@@ -345,7 +351,7 @@ fn collect(engine: &Engine) {
 
 /// Called under the lock of the space.
 pub(crate) fn note_range(routes: Router<'_>, thread: &mut ThreadState, note: &RangeNoted<'_>) {
-    for log in logs_in(routes, [&note.span]) {
+    for log in logs_in(routes, slice::from_ref(&note.span)) {
         let mut inbox = log.inbox.lock();
         inbox.add_range(note.space, note.lock, &note.span, note.change.clone());
         thread.wakes.extend(inbox.take_cutters());
@@ -353,10 +359,16 @@ pub(crate) fn note_range(routes: Router<'_>, thread: &mut ThreadState, note: &Ra
 }
 
 /// The journals of the shards that overlap these spans, each once.
-fn logs_in<'s>(routes: Router<'_>, spans: impl IntoIterator<Item = &'s Span>) -> Vec<Arc<Log>> {
+fn logs_in(routes: Router<'_>, spans: &[Span]) -> Vec<Arc<Log>> {
     let map = routes.map();
-    let records = spans.into_iter().flat_map(|span| map.overlapping(span));
-    let mut logs: Vec<_> = records.filter_map(Log::of).collect();
+    let mut logs = vec![];
+    for span in spans {
+        for record in map.overlapping(span) {
+            if let Some(log) = Log::of(record) {
+                logs.push(log);
+            }
+        }
+    }
     logs.compact_sort_by_key(|log| log.serial);
     logs.dedup_by_key(|log| log.serial);
     logs

@@ -67,6 +67,10 @@ impl Reading {
             self.rows.sort_by_key(|(key, _)| *key);
             self.rows.dedup_by_key(|(key, _)| *key);
         }
+        debug_assert!(
+            self.rows.is_sorted_by(|one, next| one.0 < next.0),
+            "each key has one row"
+        );
         self.sorted = self.rows.len();
     }
 
@@ -89,7 +93,8 @@ impl Reading {
         }
     }
 
-    /// Returns the number of holders.
+    /// Notes the key for the holders that the image lists for it, and for these `cores`. Returns
+    /// the number of those for which it is new.
     pub(super) fn touch(&mut self, key: Key, image: &Image, cores: Vec<(Holder, Core)>) -> usize {
         let known = image.holders_of(key).map(|holder| (holder, None));
         let named = cores.into_iter().map(|(holder, core)| (holder, Some(core)));

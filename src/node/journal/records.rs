@@ -42,13 +42,6 @@ pub(crate) struct Likely<'l> {
     pub(crate) name: Option<&'l Arc<[u8]>>,
 }
 
-fn transaction(id: HolderId) -> Holder {
-    Holder {
-        id,
-        is_session: false,
-    }
-}
-
 impl ShardCut<'_> {
     pub(crate) fn is_full(&self) -> bool {
         *self.size >= SIZE
@@ -88,12 +81,18 @@ impl ShardCut<'_> {
     pub(crate) fn locks_on(&self, key: Key) -> Vec<(OwnerId, Token)> {
         let last = self.reading.rows.last().filter(|(own, _)| *own == key);
         let row = last.map(|(_, row)| row).or_else(|| self.reading.row(key));
-        let leases = row.into_iter().flat_map(|row| row.to_full(key).leases);
-        let ranges = of_key(&self.reading.ranges, key).filter_map(|(_, range)| range.as_ref());
-        let leases = leases.map(|lease| (lease.owner, lease.token));
-        leases
-            .chain(ranges.map(|range| (range.owner, range.token)))
-            .collect()
+        let mut locks = vec![];
+        if let Some(row) = row {
+            for lease in row.to_full(key).leases {
+                locks.push((lease.owner, lease.token));
+            }
+        }
+        for (_, range) in of_key(&self.reading.ranges, key) {
+            if let Some(range) = range {
+                locks.push((range.owner, range.token));
+            }
+        }
+        locks
     }
 
     /// The owner and the deadline of the lease, if it is all that the row of its key has.
@@ -116,12 +115,13 @@ impl ShardCut<'_> {
         step: u64,
         to: Grantee,
     ) -> bool {
-        let Some((_, deadline)) = self
-            .alone(key, likely)
-            .filter(|_| !self.image.has_holders_of(key))
-        else {
+        debug_assert!(self.has_ends, "format 1 has no grants");
+        let Some((_, deadline)) = self.alone(key, likely) else {
             return false;
         };
+        if self.image.has_holders_of(key) {
+            return false;
+        }
         *self.size += CHANGE_SIZE + likely.name.map_or(0, |name| name.len());
         self.reading.grants.push(Grant {
             lock: (key, likely.token),
@@ -138,34 +138,26 @@ impl ShardCut<'_> {
     #[inline]
     pub(crate) fn read(&mut self, key: Key, likely: Option<Likely<'_>>) -> bool {
         let engine = self.journals.engine;
-        let routes = self.journals.node.routes;
         // After a split, both halves have all notes.
         let name = likely.and_then(|likely| likely.name).map(|name| &**name);
-        let is_foreign = || routes.at(key, name, |at| !self.span.has(at)) == Some(true);
-        if self.is_new && is_foreign() {
+        if self.is_new && self.is_foreign(key, name) {
             return false;
         }
-        let alone = |likely: Likely<'_>| {
-            let (owner, deadline) = self.alone(key, likely)?;
-            Some(Row::exclusive(
-                owner,
-                likely.token,
-                deadline,
-                likely.name.cloned(),
-            ))
-        };
-        let is_free = || engine.with_fast(|thread| Some(!engine.table.may_have(thread, key)));
-        let row = match likely.and_then(alone) {
-            Some(row) => row,
-            None if is_free() == Some(true) => Row::Free,
+        let row = if let Some(likely) = likely
+            && let Some((owner, deadline)) = self.alone(key, likely)
+        {
+            Row::exclusive(owner, likely.token, deadline, likely.name.cloned())
+        } else if engine.with_fast(|thread| Some(engine.table.may_have(thread, key))) == Some(false)
+        {
+            Row::Free
+        } else {
             // A record may have a lost lock whose position is forgotten.
-            None if is_foreign() => return false,
-            None => {
-                let journals = self.journals;
-                let image = &*self.image;
-                *self.size += journals.read_key_into(self.reading, image, self.pins, key, vec![]);
-                return false;
+            if !self.is_foreign(key, name) {
+                *self.size +=
+                    self.journals
+                        .read_key_into(self.reading, self.image, self.pins, key, vec![]);
             }
+            return false;
         };
         let is_alone = !row.is_free();
         if !is_alone {
@@ -177,6 +169,12 @@ impl ShardCut<'_> {
         }
         self.reading.rows.push((key, row));
         is_alone
+    }
+
+    /// Whether the key is known to be in another shard.
+    fn is_foreign(&self, key: Key, name: Option<&[u8]>) -> bool {
+        let routes = self.journals.node.routes;
+        routes.at(key, name, |at| self.span.has(at)) == Some(false)
     }
 
     /// Whether the image has the lock of a space once this cut is in it.
@@ -194,7 +192,7 @@ impl ShardCut<'_> {
     }
 
     fn record(&self, id: HolderId) -> Option<&Record> {
-        self.image.record(transaction(id))
+        self.image.record(Holder::of_transaction(id))
     }
 
     /// The locks on that key that the image lists for the transaction, each with its tokens from
@@ -211,16 +209,22 @@ impl ShardCut<'_> {
 
     /// The number of a lock's first steps that the change need not repeat.
     pub(crate) fn known_steps(&self, id: HolderId, lock: LockName, steps: &[(u64, Mode)]) -> usize {
-        let record = self.record(id).filter(|_| self.has_ends);
-        let listing = record.and_then(|record| record.locks.get(lock));
-        let pairs = listing.iter().flat_map(|known| &known.steps).zip(steps);
+        if !self.has_ends {
+            return 0;
+        }
+        let Some(listing) = self.record(id).and_then(|record| record.locks.get(lock)) else {
+            return 0;
+        };
+        let pairs = listing.steps.iter().zip(steps);
         pairs.take_while(|(known, own)| known == own).count()
     }
 
     /// Takes out the rollbacks that the change need not repeat.
     pub(crate) fn new_rollbacks(&self, id: HolderId, mut all: Vec<Range<u64>>) -> Vec<Range<u64>> {
-        let record = self.record(id).filter(|_| self.has_ends);
-        if let Some(Header::Transaction { undone, .. }) = record.map(|record| &record.header) {
+        if self.has_ends
+            && let Some(record) = self.record(id)
+            && let Header::Transaction { undone, .. } = &record.header
+        {
             all.retain(|steps| {
                 let found = undone.binary_search_by_key(&steps.start, |known| known.start);
                 !found.is_ok_and(|at| undone[at] == *steps)
@@ -234,7 +238,7 @@ impl ShardCut<'_> {
         let record = self.record(id)?;
         let header = record.header.clone();
         Some(HolderChange::new(
-            transaction(id),
+            Holder::of_transaction(id),
             record.ttl,
             record.kept_until,
             header,
@@ -297,6 +301,10 @@ impl ShardCut<'_> {
             vec![]
         };
         if self.has_ends {
+            debug_assert!(
+                self.reading.ends.is_empty(),
+                "a cut adds the ends of a shard once"
+            );
             self.reading.ends = ends;
             return rest;
         }

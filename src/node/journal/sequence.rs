@@ -56,12 +56,15 @@ impl Sequence {
 
     /// Counts a delta or a snapshot that is applied.
     pub(super) fn advance(&mut self, index: u64) {
-        self.unread.take_if(|_| index > self.applied);
-        self.applied = self.applied.max(index);
+        if index > self.applied {
+            self.unread = None;
+            self.applied = index;
+        }
         self.refused.take_if(|(last, _)| *last <= self.applied);
     }
 
     pub(super) fn refuse(&mut self, index: u64, gap: ShardError) {
+        debug_assert!(index > self.next(), "an entry is missing before it");
         if self.refused.as_ref().is_none_or(|(last, _)| *last < index) {
             self.refused = Some((index, gap));
         }
@@ -78,6 +81,12 @@ impl Sequence {
 
     /// Fails until each delta that was refused has been applied.
     pub(super) fn check_gap(&self) -> Result<(), ShardError> {
+        debug_assert!(
+            self.refused
+                .as_ref()
+                .is_none_or(|(index, _)| *index > self.applied),
+            "a gap is forgotten once it is filled"
+        );
         self.refused.clone().map_or(Ok(()), |(_, gap)| Err(gap))
     }
 

@@ -10,13 +10,15 @@ use std::time::Duration;
 use super::delta::{Header, SessionState};
 use super::image::{Image, Record};
 use super::row::{FullRow, convert_times};
-use super::{JournalHandler, Led, Log, Pins};
+use super::{JournalHandler, Led, Log, Pins, State};
 use crate::checkpoint::{Content, Saved, SavedDelay, SavedOptions, SavedRange};
 use crate::clock::limits::LONGEST_TTL;
 use crate::engine::seam::RangeChange;
 use crate::engine::ticks::nanos;
-use crate::node::exported::{EXPIRED, Exported, SavedHolders, SavedSession, SavedTransaction};
-use crate::queue::LockName;
+use crate::node::exported::{
+    EXPIRED, Epochs, Exported, SavedHolders, SavedSession, SavedTransaction,
+};
+use crate::queue::{LockName, Steps};
 use crate::routing::{Router, ShardError, Span};
 use crate::types::{Epoch, HolderId, Key, Nanos, Timestamp};
 
@@ -44,6 +46,21 @@ impl Log {
             .iter()
             .filter(|(_, image)| image.paused_at.is_some());
         paused.map(|(span, _)| span.clone()).collect()
+    }
+}
+
+impl State {
+    /// One image of all that the journal has in a span. It has the clock that is furthest ahead, so
+    /// that no time falls before its start.
+    fn join_images(&self, span: &Span, routes: Router<'_>) -> Image {
+        let mut joined = Image::default();
+        for (_, part) in self.images.overlapping(span) {
+            joined.offset = joined.offset.min(part.offset);
+        }
+        for (_, part) in self.images.overlapping(span) {
+            joined.absorb(part.within(span, routes), part.offset - joined.offset);
+        }
+        joined
     }
 }
 
@@ -97,7 +114,6 @@ impl JournalHandler<'_> {
             self.node.check_epoch(epoch, part.version.epoch)?;
         }
         let now = engine.time.now();
-        let mut joined = Image::default();
         state.images.change_in(span, |image| {
             image.file_recent();
             if let Some(time) = image.paused_at {
@@ -105,23 +121,16 @@ impl JournalHandler<'_> {
             }
         });
         // The image of just that span is read in place, by its own times.
-        let own_now = |image: &Image| Timestamp::from_signed(now.signed() - image.offset);
-        let whole = state
-            .images
-            .get(span)
-            .and_then(|image| Some((image, own_now(image)?)));
-        let (image, now) = whole.unwrap_or_else(|| {
-            // On the clock that is furthest ahead, so that no time falls before its start.
-            let parts = || state.images.overlapping(span).map(|(_, part)| part);
-            let ahead = parts().map(|part| -part.offset).fold(0, i128::max);
-            for part in parts() {
-                joined.absorb(part.within(span, routes), part.offset + ahead);
-            }
-            (
-                &joined,
-                Timestamp::from_signed(now.signed() + ahead).unwrap_or(Timestamp::MAX),
-            )
-        });
+        let joined;
+        let (image, now) = if let Some(image) = state.images.get(span)
+            && let Some(own_now) = Timestamp::from_signed(now.signed() - image.offset)
+        {
+            (image, own_now)
+        } else {
+            joined = state.join_images(span, routes);
+            let own_now = Timestamp::from_signed(now.signed() - joined.offset);
+            (&joined, own_now.unwrap_or(Timestamp::MAX))
+        };
         let mut pins = Pins::default();
         let mut parts = Parts {
             now,
@@ -141,7 +150,8 @@ impl JournalHandler<'_> {
             ..Led::default()
         };
         state.led.insert(span.clone(), led);
-        state.new.insert(span.clone());
+        let is_new = state.new.insert(span.clone());
+        debug_assert!(is_new, "a closed span is not led");
         state.takeovers += 1;
         drop(state);
 
@@ -164,13 +174,10 @@ impl JournalHandler<'_> {
         drop(state);
         // A piece of a range has joined those of other shards here, and all have the latest
         // deadline now.
-        for range in export
-            .content
-            .ranges
-            .iter()
-            .filter(|range| !range.parts.is_empty())
-        {
-            self.note_in_all_shards(range.space, range.name());
+        for range in &export.content.ranges {
+            if !range.parts.is_empty() {
+                self.note_in_all_shards(range.space, range.name());
+            }
         }
         log.wake_cutters();
         opened
@@ -198,51 +205,45 @@ impl Parts {
                 .iter()
                 .any(|entry| entry.remaining.after_origin() > self.now)
             {
-                let resumed: Vec<_> = entries.iter().map(|entry| self.resume(*entry)).collect();
-                self.leases.extend(resumed);
-                self.transferred.extend(
-                    row.transferred
-                        .binary_search(&token)
-                        .ok()
-                        .map(|_| (key, token)),
-                );
-                let numbering = row
-                    .numberings
-                    .binary_search_by_key(&token, |(own, _)| *own)
-                    .ok();
-                self.holders
-                    .entries
-                    .extend(numbering.map(|at| ((key, token), row.numberings[at].1.clone())));
+                for entry in entries {
+                    self.leases.push(self.resume(*entry));
+                }
+                if row.transferred.binary_search(&token).is_ok() {
+                    self.transferred.push((key, token));
+                }
+                if let Ok(at) = row.numberings.binary_search_by_key(&token, |(own, _)| *own) {
+                    let numbering = row.numberings[at].1.clone();
+                    self.holders.entries.push(((key, token), numbering));
+                }
                 continue;
             }
             // It has expired without a leader. Its lock-delay and its minimum hold follow.
             has_changed = true;
             for entry in entries {
                 let terms = entry.terms.unwrap_or_default();
-                kept = kept
-                    .max(
-                        entry
-                            .remaining
-                            .after_origin()
-                            .saturating_plus(terms.lock_delay),
-                    )
-                    .max(terms.min_hold.after_origin());
+                let deadline = entry.remaining.after_origin();
+                kept = kept.max(deadline.saturating_plus(terms.lock_delay));
+                kept = kept.max(terms.min_hold.after_origin());
             }
         }
-        let kept = self
-            .left(kept)
-            .map(|remaining| SavedDelay { key, remaining });
-        self.kept.extend(kept);
-        self.over.extend(has_changed.then_some(key));
-        if let Some(name) = row
-            .name
-            .filter(|_| kept.is_some() || self.leases.len() > before)
-        {
+        let mut is_in_use = self.leases.len() > before;
+        if let Some(remaining) = self.left(kept) {
+            self.kept.push(SavedDelay { key, remaining });
+            is_in_use = true;
+        }
+        if has_changed {
+            self.over.push(key);
+        }
+        if is_in_use && let Some(name) = row.name {
             let names = if needs_name {
                 &mut self.names
             } else {
                 &mut self.holders.labels
             };
+            debug_assert!(
+                names.last().is_none_or(|last| last.0 < key),
+                "rows come in order"
+            );
             names.push((key, name));
         }
     }
@@ -279,34 +280,34 @@ impl Parts {
             }
         }
         for (holder, record) in image.sorted_records() {
-            let deadlines = record.locks.keys().filter_map(|&lock| image.deadline(lock));
-            // A lock that has expired is remembered as lost for a TTL.
-            let last = deadlines
-                .max()
-                .map(|last| last.saturating_plus(nanos(record.ttl)));
-            let last = last.unwrap_or_else(|| record.remembered_until());
+            let last = match image.last_deadline_of(record) {
+                // A lock that has expired is remembered as lost for a TTL.
+                Some(last) => last.saturating_plus(nanos(record.ttl)),
+                None => record.remembered_until(),
+            };
             let kept_for = self.until(record.kept_until.max(last));
-            let now = self.now;
-            let is_live =
-                |lock: &LockName| image.deadline(*lock).is_some_and(|deadline| deadline > now);
-            if !kept_for.is_zero() {
-                self.add_holder(holder.id, record, kept_for, is_live);
-                let missing = record.locks.iter().filter(|(lock, _)| !is_live(lock));
-                let homes = missing.filter_map(|listed| {
-                    Some((*listed.0, Image::home_of(*listed.0, listed.1, routes)?))
-                });
-                self.holders.homes.extend(homes);
+            if kept_for.is_zero() {
+                continue;
+            }
+            self.add_holder(holder.id, record, kept_for, image);
+            for (&lock, listing) in record.locks.iter() {
+                if !self.is_live(lock, image)
+                    && let Some(home) = Image::home_of(lock, listing, routes)
+                {
+                    self.holders.homes.insert(lock, home);
+                }
             }
         }
     }
 
-    fn add_holder(
-        &mut self,
-        id: HolderId,
-        record: &Record,
-        kept_for: Duration,
-        is_live: impl Fn(&LockName) -> bool,
-    ) {
+    #[inline(never)]
+    fn is_live(&self, lock: LockName, image: &Image) -> bool {
+        image
+            .deadline(lock)
+            .is_some_and(|deadline| deadline > self.now)
+    }
+
+    fn add_holder(&mut self, id: HolderId, record: &Record, kept_for: Duration, image: &Image) {
         match record.header {
             Header::Transaction {
                 age,
@@ -314,15 +315,17 @@ impl Parts {
                 renewed_until,
                 ref undone,
             } => {
-                let listed = || record.locks.iter();
-                let upgraded = listed().filter(|(_, listing)| !listing.earlier.is_empty());
-                let mut locks: Vec<_> = listed()
-                    .rev()
-                    .map(|(&lock, listing)| (lock, listing.steps.clone()))
-                    .collect();
-                // Two shards that have merged may each have listed a lock of one key.
-                locks.dedup_by_key(|((key, _), _)| *key);
-                locks.reverse();
+                let mut locks: Vec<(LockName, Steps)> = Vec::with_capacity(record.locks.len());
+                let mut earlier = vec![];
+                for (&lock, listing) in record.locks.iter() {
+                    // Two shards that have merged may each have listed a lock of one key. The one
+                    // with the higher token counts.
+                    locks.pop_if(|(before, _)| before.0 == lock.0);
+                    locks.push((lock, listing.steps.clone()));
+                    if !listing.earlier.is_empty() {
+                        earlier.push((lock, listing.earlier.clone()));
+                    }
+                }
                 self.holders.transactions.push(SavedTransaction {
                     id,
                     ttl: record.ttl,
@@ -331,16 +334,19 @@ impl Parts {
                     renewed_for: self.until(renewed_until),
                     kept_for,
                     locks,
-                    earlier: upgraded
-                        .map(|(&lock, listing)| (lock, listing.earlier.clone()))
-                        .collect(),
+                    earlier,
                     undone: undone.clone(),
                     released: record.released(),
                 });
             }
             Header::Session { has_id: false, .. } => {}
             Header::Session { state, .. } => {
-                let leases = record.locks.keys().copied().filter(is_live).collect();
+                let mut leases = vec![];
+                for &lock in record.locks.keys() {
+                    if self.is_live(lock, image) {
+                        leases.push(lock);
+                    }
+                }
                 let (ttl, remaining, leases) = match state {
                     SessionState::Live(deadline) if deadline > self.now => {
                         (record.ttl, self.until(deadline), leases)
@@ -361,9 +367,16 @@ impl Parts {
     fn finish(self, span: &Span, epoch: Epoch) -> Result<Exported, ShardError> {
         let content = Content::of_leases(self.leases, self.kept, self.ranges);
         content.check().map_err(ShardError::malformed)?;
+        debug_assert!(
+            self.holders.transactions.is_sorted_by_key(|saved| saved.id),
+            "an import searches them by id"
+        );
         Ok(Exported {
             span: span.clone(),
-            epochs: (epoch - 1, epoch),
+            epochs: Epochs {
+                source: epoch - 1,
+                next: epoch,
+            },
             content,
             names: self.names,
             transferred: self.transferred,

@@ -24,7 +24,7 @@ use super::delta::{Header, Holder, shifted};
 use super::image::Image;
 use super::{JournalHandler, Log, State};
 use crate::engine::seam::{Commit, CommitFailure, Op};
-use crate::queue::{LockName, Phase, TransactionCore};
+use crate::queue::{LockName, Phase};
 use crate::routing::{NotServed, Record, ShardMap, ShardState, Span};
 use crate::sync::wake::{discard, postpone, wake_all};
 use crate::types::{Epoch, HolderId, Key, Tick, Timestamp};
@@ -92,6 +92,15 @@ impl Wanted {
 }
 
 impl Wait {
+    /// The first deadline of its locks in the images.
+    fn outcome(&self, state: &State, now: Timestamp) -> Result<Timestamp, CommitFailure> {
+        let mut until = Timestamp::MAX;
+        for wanted in &self.wanted {
+            until = until.min(durable_until(state, wanted, now)?);
+        }
+        Ok(until)
+    }
+
     /// The caller wakes the result.
     fn answer(&self, result: Result<Timestamp, CommitFailure>) -> Option<Waker> {
         let commit = self.commit.upgrade()?;
@@ -127,10 +136,14 @@ impl Log {
         let mut inbox = self.inbox.lock();
         inbox.is_stalled = false;
         inbox.waits.retain(|wait| {
-            let closed = wait.wanted.iter().find(|wanted| wanted.overlaps(span));
-            let failure = closed.map(|wanted| CommitFailure::NotServed(refusal, wanted.lock()));
-            wakers.extend(failure.and_then(|why| wait.answer(Err(why))));
-            failure.is_none()
+            let Some(closed) = wait.wanted.iter().find(|wanted| wanted.overlaps(span)) else {
+                return true;
+            };
+            let failure = CommitFailure::NotServed(refusal, closed.lock());
+            if let Some(waker) = wait.answer(Err(failure)) {
+                wakers.push(waker);
+            }
+            false
         });
         drop(inbox);
         wake_all(wakers);
@@ -146,33 +159,42 @@ impl JournalHandler<'_> {
         spans: &[Span],
         until: Timestamp,
     ) -> Arc<Commit> {
-        let unlocated = |lock: LockName| match self.engine.shards().check_token(lock.1) {
-            Err(refusal) if lock.0.space_of_lock().is_some() => {
-                CommitFailure::NotServed(refusal, Some(lock))
+        let mut required = Vec::with_capacity(locks.len());
+        for &lock in locks {
+            match self.locate_or_fail(lock) {
+                Ok(wanted) => required.push(wanted),
+                Err(why) => return Commit::failed(why),
             }
-            _ => CommitFailure::Lost(lock),
-        };
-        let upgraded = |lock: LockName| {
-            let span = self.engine.spaces().span_of_later(lock)?;
-            Some(Wanted::In(span, Some(lock)))
-        };
-        let locate = |&lock: &LockName| {
-            let wanted = self.locate(lock).or_else(|| upgraded(lock));
-            wanted.ok_or_else(|| unlocated(lock))
-        };
-        match locks.iter().map(locate).collect() {
-            Ok(wanted) => {
-                let changes = spans.iter().map(|span| Wanted::In(span.clone(), None));
-                self.wait(wanted, changes.collect(), until)
+        }
+        let changes = spans.iter().map(|span| Wanted::In(span.clone(), None));
+        self.wait(required, changes.collect(), until)
+    }
+
+    /// Finds the position of a lock, or that of the upgrade which has replaced it.
+    fn locate_or_fail(self, lock @ (key, token): LockName) -> Result<Wanted, CommitFailure> {
+        if let Some(wanted) = self.locate(lock) {
+            return Ok(wanted);
+        }
+        if let Some(span) = self.engine.spaces().span_of_later(lock) {
+            return Ok(Wanted::In(span, Some(lock)));
+        }
+        match self.engine.shards().check_token(token) {
+            Err(refusal) if key.space_of_lock().is_some() => {
+                Err(CommitFailure::NotServed(refusal, Some(lock)))
             }
-            Err(why) => Commit::failed(why),
+            _ => Err(CommitFailure::Lost(lock)),
         }
     }
 
     /// Waits for those of the locks that are in shards with a journal.
     pub(crate) fn wait_for_journaled(self, locks: &[LockName]) -> Arc<Commit> {
-        let wanted = locks.iter().filter_map(|&lock| self.locate(lock));
-        self.wait(vec![], wanted.collect(), Timestamp::MAX)
+        let mut optional = vec![];
+        for &lock in locks {
+            if let Some(wanted) = self.locate(lock) {
+                optional.push(wanted);
+            }
+        }
+        self.wait(vec![], optional, Timestamp::MAX)
     }
 
     /// `None` if the lock's position is forgotten.
@@ -188,25 +210,24 @@ impl JournalHandler<'_> {
     /// asks again.
     pub(crate) fn check_prepared(self, log: &Log, id: HolderId, key: Key, position: &[u8]) -> bool {
         let transactions = self.engine.transactions();
-        let live = |core: Arc<TransactionCore>| {
+        let live = transactions.find_by_id(id, key).and_then(|core| {
             let token = core.token_of(key)?;
             Some((core, (key, token), transactions.deadline(key, token)?))
-        };
-        let Some((core, lock, deadline)) = transactions.find_by_id(id, key).and_then(live) else {
+        });
+        let Some((core, lock, deadline)) = live else {
             // It has given the lock up, unless the shard has closed since the call was carried out.
             return !self.engine.shards().is_closed_at(position);
         };
         let deadline = self.engine.time.start_of(deadline);
-        let holder = Holder {
-            id,
-            is_session: false,
-        };
         let is_active = core.state.lock().phase == Phase::Active;
-        let is_durable = log.state.lock().confirmed_image(position).is_some_and(|image| {
-            let header = image.record(holder).map(|record| &record.header);
-            lasts(image, lock, deadline)
-                && matches!(header, Some(&Header::Transaction { phase, .. }) if is_active || phase != Phase::Active)
-        });
+        let is_durable = log
+            .state
+            .lock()
+            .confirmed_image(position)
+            .is_some_and(|image| {
+                lasts(image, lock, deadline)
+                    && phase_in(image, id).is_some_and(|phase| is_active || phase != Phase::Active)
+            });
         if !is_durable {
             // The lock too: a takeover has rounded its deadline up.
             let _postponed = postpone();
@@ -220,7 +241,8 @@ impl JournalHandler<'_> {
         is_durable
     }
 
-    /// The same for a lease that has to last until that tick.
+    /// Whether the image at that position has the lease until that tick. If not, the next cut reads
+    /// it. For a caller on another node, which asks again.
     pub(crate) fn check_lease(
         self,
         log: &Log,
@@ -266,48 +288,58 @@ impl JournalHandler<'_> {
         self.wait(vec![Wanted::In(span, None)], vec![], Timestamp::MAX)
     }
 
-    /// Passes each part of the target to `add`, with its journal. If it `is_strict`, all parts need
+    /// False for a token of a later epoch: this node has been deposed, and does not know it yet.
+    fn knows_epoch(self, record: &Record, lock: Option<LockName>) -> bool {
+        lock.is_none_or(|(_, token)| token <= self.node.routes.last_token(record.gate.epoch()))
+    }
+
+    /// Adds each part of the target to the list of its journal. If it `is_strict`, all parts need
     /// one.
+    #[inline(never)]
     fn divide(
         self,
         map: &ShardMap,
         wanted: Wanted,
         is_strict: bool,
-        mut add: impl FnMut(Arc<Log>, Wanted),
+        by_log: &mut ByLog,
     ) -> Result<(), CommitFailure> {
-        let routes = self.node.routes;
         let lock = wanted.lock();
-        let is_served = |record: &&Record| record.gate.state() != ShardState::Closed;
-        // With a token of a later epoch, this node has been deposed, and does not know it yet.
-        let is_current = |record: &&Record| {
-            lock.is_none_or(|(_, token)| token <= routes.last_token(record.gate.epoch()))
-        };
         let span = match wanted {
             Wanted::At(ref position, _) => {
-                let record = map.find(position).filter(is_served).filter(is_current);
-                if let Some(log) = record.and_then(Log::of) {
-                    add(log, wanted);
+                if let Some(record) = map.find(position)
+                    && is_here(record)
+                    && self.knows_epoch(record, lock)
+                    && let Some(log) = Log::of(record)
+                {
+                    by_log.of(&log).push(wanted);
                     return Ok(());
                 }
-                routes.routing.span_at(position)
+                self.node.routes.routing.span_at(position)
             }
             // An empty range excludes nothing, and is in no image.
             Wanted::In(span, _) if span.is_empty() => return Ok(()),
             Wanted::In(span, _) | Wanted::Recorded(span, _) => span,
         };
-        let records = || map.overlapping(&span).filter(is_served);
-        for record in records() {
-            match Log::of(record).zip(span.within(&record.span)) {
-                Some((log, part)) => add(log, Wanted::In(part, lock)),
-                None if is_strict => return Err(CommitFailure::NoJournal),
-                None => {}
+        let mut served = vec![];
+        for record in map.overlapping(&span) {
+            if !is_here(record) {
+                continue;
+            }
+            if let Some(log) = Log::of(record)
+                && let Some(part) = span.within(&record.span)
+            {
+                by_log.of(&log).push(Wanted::In(part, lock));
+            } else if is_strict {
+                return Err(CommitFailure::NoJournal);
+            }
+            if is_strict && self.knows_epoch(record, lock) {
+                served.push(&record.span);
             }
         }
-        let here = records().filter(is_current).map(|record| &record.span);
-        match is_strict.then(|| span.without_all(here).pop()).flatten() {
-            Some(rest) => Err(closed(map.epoch_of(&rest), lock)),
-            None => Ok(()),
+        if is_strict && let Some(rest) = span.without_all(served).pop() {
+            return Err(closed(map.epoch_of(&rest), lock));
         }
+        Ok(())
     }
 
     /// The `optional` targets count only as far as they are in shards with a journal.
@@ -316,12 +348,11 @@ impl JournalHandler<'_> {
         let map = self.node.routes.map();
         let mut by_log = ByLog::default();
         let is_flush = matches!(required[..], [Wanted::In(_, None)]);
-        let required = required.into_iter().map(|wanted| (wanted, true));
-        let optional = optional.into_iter().map(|wanted| (wanted, false));
-        for (wanted, is_strict) in required.chain(optional) {
-            let add = |log: Arc<Log>, part| by_log.of(&log).push(part);
-            if let Err(why) = self.divide(&map, wanted, is_strict, add) {
-                return Commit::failed(why);
+        for (targets, is_strict) in [(required, true), (optional, false)] {
+            for wanted in targets {
+                if let Err(why) = self.divide(&map, wanted, is_strict, &mut by_log) {
+                    return Commit::failed(why);
+                }
             }
         }
         for (log, wanted) in &by_log.0 {
@@ -336,6 +367,12 @@ impl JournalHandler<'_> {
 
     /// Puts the parts of a wait into their inboxes.
     fn enter(self, by_log: ByLog, until: Timestamp, is_flush: bool) -> (Arc<Commit>, Entered) {
+        debug_assert!(
+            by_log
+                .0
+                .is_sorted_by(|one, next| one.0.serial < next.0.serial),
+            "each journal answers once"
+        );
         let commit = Commit::new(by_log.0.len(), Ok(until));
         let since = self.engine.time.tick_of(self.engine.time.now());
         let mut logs = Entered::new();
@@ -345,6 +382,14 @@ impl JournalHandler<'_> {
                 commit.answer(Err(CommitFailure::Stalled));
             } else {
                 let round = inbox.rounds + 1;
+                debug_assert!(
+                    !wanted.is_empty(),
+                    "the close of a shard finds a wait by its targets"
+                );
+                debug_assert!(
+                    inbox.waits.back().is_none_or(|last| last.round <= round),
+                    "waits are in the order of their rounds"
+                );
                 let commit = Arc::downgrade(&commit);
                 if inbox.waits.len() == inbox.waits.capacity() {
                     inbox.waits.retain(|wait| wait.commit.strong_count() > 0);
@@ -384,15 +429,19 @@ impl JournalHandler<'_> {
         let mut wakers = vec![];
         let tick = time.tick_of(time.now());
         let mut inbox = log.inbox.lock();
-        let timeout = inbox.timeout;
-        let committed_at = inbox.committed_at;
-        let due = |wait: &Wait| time.after(wait.since.max(committed_at) + 1, timeout);
-        while inbox.waits.front().is_some_and(|wait| due(wait) <= tick) {
-            let wait = inbox.waits.pop_front();
-            wakers.extend(wait.and_then(|wait| wait.answer(Err(CommitFailure::Stalled))));
+        let mut next = None;
+        while let Some(oldest) = inbox.waits.front() {
+            let due = time.after(oldest.since.max(inbox.committed_at) + 1, inbox.timeout);
+            if due > tick {
+                next = Some(due);
+                break;
+            }
+            if let Some(waker) = oldest.answer(Err(CommitFailure::Stalled)) {
+                wakers.push(waker);
+            }
+            inbox.waits.pop_front();
             inbox.is_stalled = true;
         }
-        let next = inbox.waits.front().map(due);
         let next = next.filter(|&next| inbox.alarm.is_none_or(|set| next < set));
         inbox.alarm = next.or(inbox.alarm);
         drop(inbox);
@@ -400,7 +449,9 @@ impl JournalHandler<'_> {
         if let Some(next) = next {
             let log = Arc::downgrade(log);
             self.engine.expiry().alarm(next, move |engine| {
-                if let Some((log, journals)) = log.upgrade().zip(engine.journals()) {
+                if let Some(log) = log.upgrade()
+                    && let Some(journals) = engine.journals()
+                {
                     // So that a coarse clock is not behind the wheel.
                     engine.time.precise_now();
                     log.inbox.lock().alarm.take_if(|set| *set == next);
@@ -423,6 +474,7 @@ impl JournalHandler<'_> {
     pub(super) fn end_waits(self, log: &Log, state: &State, round: u64) {
         let mut inbox = log.inbox.lock();
         inbox.is_stalled = false;
+        debug_assert_eq!(round, inbox.rounds, "one round at a time is under way");
         let count = inbox.waits.partition_point(|wait| wait.round <= round);
         let waits: Vec<_> = inbox.waits.drain(..count).collect();
         if inbox.waits.is_empty() {
@@ -430,15 +482,27 @@ impl JournalHandler<'_> {
         }
         drop(inbox);
         let now = self.engine.time.now();
-        let answer = |wait: Wait| {
-            let mut wanted = wait.wanted.iter();
-            let result = wanted.try_fold(Timestamp::MAX, |until, wanted| {
-                Ok(until.min(durable_until(state, wanted, now)?))
-            });
-            wait.answer(result)
-        };
-        wake_all(waits.into_iter().filter_map(answer).collect());
+        let mut wakers = vec![];
+        for wait in waits {
+            if let Some(waker) = wait.answer(wait.outcome(state, now)) {
+                wakers.push(waker);
+            }
+        }
+        wake_all(wakers);
     }
+}
+
+/// The phase of a transaction, if the image has its record.
+fn phase_in(image: &Image, id: HolderId) -> Option<Phase> {
+    match image.record(Holder::of_transaction(id))?.header {
+        Header::Transaction { phase, .. } => Some(phase),
+        Header::Session { .. } => None,
+    }
+}
+
+/// Whether the shard is open or frozen.
+fn is_here(record: &Record) -> bool {
+    record.gate.state() != ShardState::Closed
 }
 
 fn lasts(image: &Image, lock: LockName, until: Timestamp) -> bool {
@@ -499,14 +563,24 @@ fn deciding_image<'s>(
         let epoch = images.map(|image| image.version.epoch).max();
         return Err(closed(epoch.unwrap_or(Epoch::NONE), wanted.lock()));
     }
-    let deadline = |image: &&Image| deadline_in(image, wanted.lock()?);
+    let Some(lock) = wanted.lock() else {
+        return Ok(None);
+    };
     let is_in_all = matches!(wanted, Wanted::In(..));
-    let relevant = images.filter(|image| is_in_all || deadline(image).is_some());
-    // `None` is the least.
-    Ok(relevant.min_by_key(deadline))
+    let mut first = None;
+    for image in images {
+        match deadline_in(image, lock) {
+            None if is_in_all => return Ok(Some(image)),
+            Some(deadline) if first.is_none_or(|(known, _)| deadline < known) => {
+                first = Some((deadline, image));
+            }
+            _ => {}
+        }
+    }
+    Ok(first.map(|(_, image)| image))
 }
 
-/// On this node's clock.
+/// The deadline of a lock in an image, on this node's clock.
 #[inline]
 fn deadline_in(image: &Image, lock: LockName) -> Option<Timestamp> {
     // A late copy of a request may have upgraded it, and no caller has got the new token.

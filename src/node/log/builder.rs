@@ -116,12 +116,10 @@ impl LogBuilder {
             self.node.routing.check(span)?;
         }
         self.spans.compact_sort();
-        if let Some([_, span]) = self
-            .spans
-            .windows(2)
-            .find(|pair| pair[0].overlaps(&pair[1]))
-        {
-            return Err(ShardError::bad_span(span, "it overlaps another one").into());
+        for pair in self.spans.windows(2) {
+            if pair[0].overlaps(&pair[1]) {
+                return Err(ShardError::bad_span(&pair[1], "it overlaps another one").into());
+            }
         }
         // Beside a replica, no such shard can have opened.
         if self.node.logs.is_empty() {

@@ -99,6 +99,7 @@ impl Candidate {
     }
 
     fn next_entry(&self, setup: &Setup, state: &State, timer: &mut Timer) -> Option<Body<'static>> {
+        debug_assert!(self.pending.is_none(), "one entry at a time is proposed");
         match self.stage {
             Stage::Quiet(since) if !state.has_yielded => {
                 let is_due = timer.has_passed(since, setup.patience);
@@ -127,8 +128,11 @@ impl Candidate {
 
     pub(super) fn check(&self, setup: &Setup, state: &State) -> Result<(), LogError> {
         new_shards(setup, state)?;
-        let has_timed_out = |pending: &Repeated| pending.has_timed_out(setup.patience);
-        if self.stage == Stage::TimedOut || self.pending.as_ref().is_some_and(has_timed_out) {
+        let is_overdue = self
+            .pending
+            .as_ref()
+            .is_some_and(|pending| pending.has_timed_out(setup.patience));
+        if self.stage == Stage::TimedOut || is_overdue {
             return Err(LogError::NotCommitted);
         }
         Ok(())
@@ -140,18 +144,21 @@ impl Candidate {
 /// Before the first claim, the log may have the deltas of a `Journal`. Their shards come first.
 fn new_shards(setup: &Setup, state: &State) -> Result<(Vec<Span>, Epoch), LogError> {
     let mut above = setup.above_epoch.unwrap_or(Epoch::NONE);
-    let mut spans: Vec<_> = setup
-        .spans
-        .iter()
-        .flat_map(|span| state.never_had(span))
-        .collect();
+    let mut spans = vec![];
+    for span in &setup.spans {
+        spans.append(&mut state.never_had(span));
+    }
     let mut continued = vec![];
     if state.leads == 0 {
         let known = setup.journal.log().known_spans();
-        spans = spans.iter().flat_map(|span| known.missing(span)).collect();
+        for span in std::mem::take(&mut spans) {
+            spans.append(&mut known.missing(&span));
+        }
         for (span, known) in known.iter().filter(|(_, known)| !known.has_left) {
             // A leader may have granted tokens in an epoch of which no delta has committed.
-            setup.above_epoch.ok_or(LogError::UnknownEpoch)?;
+            if setup.above_epoch.is_none() {
+                return Err(LogError::UnknownEpoch);
+            }
             above = above.max(known.epoch);
             continued.push(span.clone());
         }

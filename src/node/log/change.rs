@@ -45,7 +45,9 @@ impl Reply {
         outcome.result.get_or_insert(result);
         let waker = outcome.waker.take();
         drop(outcome);
-        wake_all(waker.into_iter().collect());
+        if let Some(waker) = waker {
+            wake_all(vec![waker]);
+        }
     }
 }
 

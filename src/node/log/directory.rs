@@ -36,11 +36,11 @@ impl Directory {
         if logs.leaders.contains_key(&log) {
             return Err(LogError::Duplicate { log });
         }
-        let mut taken = spans.iter().flat_map(|span| logs.given.overlapping(span));
-        if let Some((span, log)) = taken.next().cloned() {
-            return Err(LogError::OtherLog { span, log });
+        for span in spans {
+            if let Some((span, log)) = logs.given.overlapping(span).next().cloned() {
+                return Err(LogError::OtherLog { span, log });
+            }
         }
-        drop(taken);
         logs.leaders.insert(log, None);
         for span in spans {
             logs.given.insert(span.clone(), log);
@@ -51,7 +51,8 @@ impl Directory {
     /// The log's spans stay known: it may live on with other replicas.
     pub(super) fn remove(&self, log: u64, given: &[Span]) {
         let mut logs = self.0.lock();
-        logs.leaders.remove(&log);
+        let removed = logs.leaders.remove(&log);
+        debug_assert!(removed.is_some(), "a replica is removed once");
         for span in given {
             logs.given.remove(span);
         }
@@ -60,7 +61,8 @@ impl Directory {
     /// Notes the leader of a log, and what it knows about the span.
     pub(super) fn update(&self, log: u64, state: &State, span: &Span) {
         let mut logs = self.0.lock();
-        logs.leaders.insert(log, state.leader);
+        let before = logs.leaders.insert(log, state.leader);
+        debug_assert!(before.is_some(), "the log has a replica here");
         for &(ref span, epoch) in state.shards.overlapping(span) {
             logs.put(span, Owner { log, epoch });
         }
@@ -75,16 +77,15 @@ impl Directory {
     /// Fails if another log has a part of the span.
     pub(super) fn check_free(&self, log: u64, span: &Span) -> Result<(), LogError> {
         let logs = self.0.lock();
-        let other = logs
-            .owners
-            .overlapping(span)
-            .find(|(_, owner)| owner.log != log);
-        other.map_or(Ok(()), |(span, owner)| {
-            Err(LogError::OtherLog {
-                span: span.clone(),
-                log: owner.log,
-            })
-        })
+        for (span, owner) in logs.owners.overlapping(span) {
+            if owner.log != log {
+                return Err(LogError::OtherLog {
+                    span: span.clone(),
+                    log: owner.log,
+                });
+            }
+        }
+        Ok(())
     }
 
     pub(in crate::node) fn is_empty(&self) -> bool {
@@ -105,9 +106,13 @@ impl Directory {
     /// The shards that overlap the span, each with the leader of its log if that is known.
     pub(in crate::node) fn leaders_in(&self, span: &Span) -> Vec<(Span, u64)> {
         let logs = self.0.lock();
-        let led =
-            |(span, owner): &(Span, Owner)| Some((span.clone(), (*logs.leaders.get(&owner.log)?)?));
-        logs.owners.overlapping(span).filter_map(led).collect()
+        let mut leaders = vec![];
+        for (span, owner) in logs.owners.overlapping(span) {
+            if let Some(&Some(leader)) = logs.leaders.get(&owner.log) {
+                leaders.push((span.clone(), leader));
+            }
+        }
+        leaders
     }
 
     /// The leader of the log in which the span begins.

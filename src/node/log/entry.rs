@@ -46,6 +46,16 @@ pub(super) struct Claim {
     pub(super) above: Epoch,
 }
 
+impl Claim {
+    /// Whether its spans together have all of this one.
+    pub(super) fn covers(&self, span: &Span) -> bool {
+        let first = self
+            .spans
+            .partition_point(|own| own < span && !own.overlaps(span));
+        span.without_all(&self.spans[first..]).is_empty()
+    }
+}
+
 /// An entry of the leader. It has an effect only right after its `tip`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Step<'b> {

@@ -22,6 +22,7 @@ use super::entry::{Action, Attempt, Body, Claim, Entry, Message, Peer, Piece, Re
 use super::error::LogError;
 use super::state::{Left, State};
 use super::transit::{Arrival, Departure};
+use crate::collections::SortedMap;
 use crate::node::Node;
 use crate::node::bytes::{Frame, Reader, Writer};
 use crate::routing::{FIRST_LOG_FORMAT, Routing, ShardError, Span, SpanMap};
@@ -108,11 +109,13 @@ fn write_tip(out: &mut Writer, tip: Tip) {
     out.number(tip.digest);
 }
 
+#[inline(never)]
 fn write_peer(out: &mut Writer, peer: Peer) {
     out.number(peer.id);
     out.number(peer.identity);
 }
 
+#[inline(never)]
 fn write_attempt(out: &mut Writer, attempt: Attempt) {
     out.number(attempt.departure);
     out.number(attempt.lead);
@@ -189,36 +192,31 @@ pub(super) fn write_snapshot(node: &Node, log: u64, state: &State, locks: &[u8])
     out.option(state.leader, Writer::number);
     out.number(state.silent_leads);
     out.put([state.has_yielded.into()]);
-    out.list(
-        &state.shards.iter().collect::<Vec<_>>(),
-        |out, (span, epoch)| {
-            out.span(span);
-            out.epoch(*epoch);
-        },
-    );
-    out.list(
-        &state.left.iter().collect::<Vec<_>>(),
-        |out, (span, left)| {
-            out.span(span);
-            out.option(left.to, Writer::number);
-            out.epoch(left.epoch);
-        },
-    );
-    out.list(
-        &Vec::from_iter(&state.departures),
-        |out, (to, departure)| {
-            write_peer(out, **to);
-            out.number(departure.number);
-            out.span(&departure.span);
-            out.epoch(departure.epoch);
-            out.whole_string(&departure.locks);
-        },
-    );
-    out.list(&Vec::from_iter(&state.arrivals), |out, (from, arrival)| {
-        out.number(**from);
-        write_attempt(out, arrival.attempt);
+    out.number(state.shards.iter().count() as u64);
+    for (span, epoch) in state.shards.iter() {
+        out.span(span);
+        out.epoch(*epoch);
+    }
+    out.number(state.left.iter().count() as u64);
+    for (span, left) in state.left.iter() {
+        out.span(span);
+        out.option(left.to, Writer::number);
+        out.epoch(left.epoch);
+    }
+    out.number(state.departures.len() as u64);
+    for (to, departure) in &state.departures {
+        write_peer(&mut out, *to);
+        out.number(departure.number);
+        out.span(&departure.span);
+        out.epoch(departure.epoch);
+        out.whole_string(&departure.locks);
+    }
+    out.number(state.arrivals.len() as u64);
+    for (from, arrival) in &state.arrivals {
+        out.number(*from);
+        write_attempt(&mut out, arrival.attempt);
         out.option(arrival.pieces.as_deref(), Writer::whole_string);
-    });
+    }
     out.whole_string(locks);
     out.finish()
 }
@@ -260,8 +258,10 @@ impl<'b> Parser<'b> {
         if reader.take() != Some(node.fingerprint.to_le_bytes()) {
             return Err(ShardError::ForeignExport);
         }
-        let head = reader.number().zip(reader.take());
-        Ok(head.map(|(log, [kind])| Self {
+        let (Some(log), Some([kind])) = (reader.number(), reader.take()) else {
+            return Ok(None);
+        };
+        Ok(Some(Self {
             reader,
             routing: node.routing,
             log,
@@ -270,8 +270,10 @@ impl<'b> Parser<'b> {
     }
 
     fn finish<T>(&self, read: Option<T>) -> Result<T, ShardError> {
-        let read = read.filter(|_| self.reader.len() == 0);
-        read.ok_or_else(|| ShardError::malformed("no replica writes such fields"))
+        match read {
+            Some(content) if self.reader.len() == 0 => Ok(content),
+            _ => Err(ShardError::malformed("no replica writes such fields")),
+        }
     }
 
     fn epoch(&mut self) -> Option<Epoch> {
@@ -292,12 +294,23 @@ impl<'b> Parser<'b> {
             .filter(|span| self.routing.check(span).is_ok())
     }
 
-    fn list<T, C: FromIterator<T>>(&mut self, read: impl Fn(&mut Self) -> Option<T>) -> Option<C> {
-        (0..self.number()?).map(|_| read(self)).collect()
+    fn map<K: Ord, V>(
+        &mut self,
+        key: impl Fn(&mut Self) -> Option<K>,
+        value: impl Fn(&mut Self) -> Option<V>,
+    ) -> Option<SortedMap<K, V>> {
+        let mut map = SortedMap::new();
+        for _ in 0..self.number()? {
+            map.insert(key(self)?, value(self)?);
+        }
+        Some(map)
     }
 
     fn by_span<T>(&mut self, read: impl Fn(&mut Self) -> Option<T>) -> Option<SpanMap<T>> {
-        let pairs: Vec<_> = self.list(|parser| Some((parser.span()?, read(parser)?)))?;
+        let mut pairs = vec![];
+        for _ in 0..self.number()? {
+            pairs.push((self.span()?, read(self)?));
+        }
         SpanMap::of_sorted(pairs)
     }
 
@@ -428,12 +441,15 @@ impl<'b> Parser<'b> {
             has_yielded: self.flag()?,
             shards: self.by_span(Self::epoch)?,
             left: self.by_span(Self::left)?,
-            departures: self.list(|parser| Some((parser.peer()?, parser.departure()?)))?,
-            arrivals: self.list(|parser| Some((parser.number()?, parser.arrival()?)))?,
+            departures: self.map(Self::peer, Self::departure)?,
+            arrivals: self.map(Self::number, Self::arrival)?,
         };
         let has_spans = state.shards.iter().next().is_some() || state.left.iter().next().is_some();
-        let is_in_both = |(span, _): &(Span, Left)| state.shards.overlaps(span);
-        if state.leads == 0 && has_spans || state.left.iter().any(is_in_both) {
+        let is_in_both = state
+            .left
+            .iter()
+            .any(|(span, _)| state.shards.overlaps(span));
+        if state.leads == 0 && has_spans || is_in_both {
             return None;
         }
         Some(Snapshot {

@@ -26,6 +26,10 @@ pub(super) struct Lead {
 impl Lead {
     /// Opens the shards.
     pub(super) fn begin(setup: &Setup, state: &State, name: u64) -> Self {
+        debug_assert!(
+            state.leader == Some(name) && state.silent_leads > 0,
+            "its claim is the last entry with an effect"
+        );
         Self {
             name,
             serving: Serving::new(setup, state),
@@ -92,33 +96,25 @@ impl Lead {
         requests: &mut Requests,
         timer: &mut Timer,
     ) -> Option<Proposal> {
-        let step = |action: Action<'_>| {
-            let time = setup.node.now();
-            setup.proposal(Body::Step(Step {
-                tip: state.tip,
-                time,
-                action,
-            }))
-        };
-        let cut = || Some(step(Action::Delta(&setup.journal.cut()?)));
+        debug_assert!(self.step.is_none(), "one step at a time is proposed");
         if !self.has_cut
-            && let Some(delta) = cut()
+            && let Some(delta) = next_delta(setup, state)
         {
             return Some(delta);
         }
         if let Some(action) = self.next_change(setup, state, requests, timer) {
-            return Some(step(action));
+            return Some(step_of(setup, state, action));
         }
-        if let Some(delta) = cut() {
+        if let Some(delta) = next_delta(setup, state) {
             return Some(delta);
         }
         // A cut that finds nothing may end the flushes of frozen shards.
         if requests.has_frozen_shards()
             && let Some(action) = requests.step(setup, state, timer)
         {
-            return Some(step(action));
+            return Some(step_of(setup, state, action));
         }
-        self.is_probed.then(|| step(Action::Stay))
+        self.is_probed.then(|| step_of(setup, state, Action::Stay))
     }
 
     fn next_change(
@@ -136,4 +132,22 @@ impl Lead {
         }
         requests.step(setup, state, timer)
     }
+}
+
+/// The proposal of a step that follows the last one in the state.
+#[inline]
+fn step_of(setup: &Setup, state: &State, action: Action<'_>) -> Proposal {
+    let time = setup.node.now();
+    setup.proposal(Body::Step(Step {
+        tip: state.tip,
+        time,
+        action,
+    }))
+}
+
+/// The step with the journal's next delta, if anything has changed.
+#[inline]
+fn next_delta(setup: &Setup, state: &State) -> Option<Proposal> {
+    let delta = setup.journal.cut()?;
+    Some(step_of(setup, state, Action::Delta(&delta)))
 }

@@ -58,13 +58,8 @@ impl Future for NextProposal {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Proposal> {
         let Self { shared, number } = self.get_mut();
         // First, so that a change during the call wakes the task.
-        drop(
-            shared
-                .setup
-                .journal
-                .log()
-                .add_cutter(number, context.waker().clone()),
-        );
+        let log = shared.setup.journal.log();
+        drop(log.add_cutter(number, context.waker().clone()));
         shared.proposal().map_or(Poll::Pending, Poll::Ready)
     }
 }

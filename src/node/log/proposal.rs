@@ -36,7 +36,7 @@ impl Proposal {
         &self.bytes
     }
 
-    /// Returns the same without a copy.
+    /// Returns the [bytes](Self::bytes) of the entry without a copy.
     #[must_use]
     pub fn into_bytes(self) -> Vec<u8> {
         self.bytes
@@ -92,6 +92,7 @@ impl Repeated {
 
     /// A copy, if one is due. The pauses grow, so that a slow log is not flooded.
     pub(super) fn take(&mut self, timer: &mut Timer) -> Option<Proposal> {
+        debug_assert!(self.first <= self.last, "a copy comes after the first");
         let pause = timer.patience / 4 * self.copies.min(4);
         if !timer.has_passed(self.last, pause) {
             return None;

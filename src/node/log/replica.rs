@@ -68,6 +68,10 @@ impl Replica {
 
     /// Closes its shards, and fails its requests.
     fn step_down(&mut self, setup: &Setup, next: Role, why: &LogError) {
+        debug_assert!(
+            !matches!(next, Role::Leader(_)),
+            "only a claim makes a leader"
+        );
         if let Role::Leader(_) = std::mem::replace(&mut self.role, next) {
             setup.journal.resign();
         }
@@ -135,17 +139,16 @@ impl Replica {
         if self.state.leader.is_none() && !self.is_elected() {
             return Err(self.not_leader());
         }
-        let mut missing = setup
-            .spans
-            .iter()
-            .flat_map(|span| self.state.never_had(span));
-        match missing.next().filter(|_| self.state.leads > 0) {
-            Some(span) => {
-                setup.node.logs.check_free(setup.id, &span)?;
-                Err(LogError::NoSuchShard { span })
-            }
-            None => Ok(()),
+        if self.state.leads == 0 {
+            return Ok(());
         }
+        for given in &setup.spans {
+            if let Some(span) = self.state.never_had(given).first() {
+                setup.node.logs.check_free(setup.id, span)?;
+                return Err(LogError::NoSuchShard { span: span.clone() });
+            }
+        }
+        Ok(())
     }
 
     fn check_history(&self) -> Result<(), LogError> {

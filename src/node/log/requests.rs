@@ -15,7 +15,7 @@ use super::setup::Setup;
 use super::shipments::Shipments;
 use super::state::State;
 use crate::manager::Flush;
-use crate::routing::Span;
+use crate::routing::{ShardError, Span};
 use crate::types::{Epoch, Timestamp};
 
 /// A hand-over is taken back after so many times the patience without a claim.
@@ -36,7 +36,7 @@ pub(super) enum Request {
 #[derive(Default)]
 pub(super) struct Requests {
     queue: VecDeque<(Request, Reply)>,
-    /// That of the first one.
+    /// The stage of the first request.
     stage: Stage,
     pub(super) shipments: Shipments,
 }
@@ -71,6 +71,10 @@ enum Next {
 
 impl Requests {
     pub(super) fn push(&mut self, request: Request, reply: Reply) {
+        debug_assert!(
+            !self.queue.is_empty() || matches!(self.stage, Stage::New),
+            "no request inherits a stage"
+        );
         self.queue.push_back((request, reply));
     }
 
@@ -88,6 +92,10 @@ impl Requests {
         }
         self.shipments.fail(error);
         if self.has_frozen_shards() {
+            debug_assert!(
+                !self.queue.is_empty(),
+                "frozen shards have a request that thaws them"
+            );
             self.queue.truncate(1);
         } else {
             self.queue.clear();
@@ -134,7 +142,9 @@ impl Requests {
         }
     }
 
+    #[inline(never)]
     fn finish(&mut self, result: Result<(), LogError>) {
+        debug_assert!(!self.queue.is_empty(), "a request is under way");
         self.stage = Stage::New;
         if let Some((_, reply)) = self.queue.pop_front() {
             reply.send(result);
@@ -158,6 +168,7 @@ impl Requests {
     }
 
     fn await_arrival(&mut self, to: Peer) {
+        debug_assert!(!self.queue.is_empty(), "a request is under way");
         self.stage = Stage::New;
         if let Some((_, reply)) = self.queue.pop_front() {
             self.shipments.watch(to, reply);
@@ -176,7 +187,13 @@ impl Requests {
                 Ok(Next::Step(action)) => return Some(action),
                 Ok(Next::Again) => {}
                 Ok(Next::Wait) => break,
-                Err(error) => self.finish(Err(error)),
+                Err(error) => {
+                    debug_assert!(
+                        !self.has_frozen_shards(),
+                        "a failure leaves no shard frozen"
+                    );
+                    self.finish(Err(error));
+                }
             }
         }
         None
@@ -280,6 +297,10 @@ impl Requests {
         span: Span,
         to: Peer,
     ) -> Result<Next, LogError> {
+        debug_assert!(
+            matches!(self.stage, Stage::Accepted(peer) if peer == to),
+            "a span is served until its target has answered"
+        );
         if self.shipments.has_timed_out(setup, to) {
             return Err(unanswered(to.id));
         }
@@ -305,27 +326,23 @@ impl Requests {
         span: Span,
         then: Action<'static>,
     ) -> Result<Next, LogError> {
+        debug_assert!(
+            !self.has_frozen_shards(),
+            "one request at a time freezes shards"
+        );
         check_epochs(setup, state, &span)?;
         let shards = state.shards.spans_in(&span);
-        let hand_over = |()| {
-            shards
-                .iter()
-                .map(|shard| setup.journal.hand_over(shard))
-                .collect()
-        };
-        Ok(
-            match setup.node.handler().freeze(&shards).and_then(hand_over) {
-                Ok(flushes) => {
-                    self.stage = Stage::Flushing {
-                        span,
-                        flushes,
-                        then,
-                    };
-                    Next::Again
-                }
-                Err(error) => self.thaw(span, Err(error.into())),
-            },
-        )
+        match hand_over(setup, &shards) {
+            Ok(flushes) => {
+                self.stage = Stage::Flushing {
+                    span,
+                    flushes,
+                    then,
+                };
+                Ok(Next::Again)
+            }
+            Err(error) => Ok(self.thaw(span, Err(error.into()))),
+        }
     }
 
     fn after_flushes(&mut self) -> Next {
@@ -359,6 +376,16 @@ impl Requests {
     }
 }
 
+/// Freezes these shards, and begins a flush of each.
+fn hand_over(setup: &Setup, shards: &[Span]) -> Result<Vec<Flush>, ShardError> {
+    setup.node.handler().freeze(shards)?;
+    let mut flushes = vec![];
+    for shard in shards {
+        flushes.push(setup.journal.hand_over(shard)?);
+    }
+    Ok(flushes)
+}
+
 fn unanswered(log: u64) -> LogError {
     LogError::Unanswered {
         log,
@@ -367,6 +394,7 @@ fn unanswered(log: u64) -> LogError {
 }
 
 /// Fails unless the shards in the span could still thaw, and then be claimed.
+#[inline(never)]
 fn check_epochs(setup: &Setup, state: &State, span: &Span) -> Result<(), LogError> {
     let needed = state.epoch_of(span).saturating_add(3);
     Ok(setup.node.handler().check_epoch(needed, Epoch::NONE)?)

@@ -40,7 +40,11 @@ impl Serving {
     }
 
     pub(super) fn obstacle(&self) -> Option<&ShardError> {
-        self.obstacle.as_ref().filter(|_| !self.closed.is_empty())
+        if self.closed.is_empty() {
+            return None;
+        }
+        debug_assert!(self.obstacle.is_some(), "a shard stays closed for a reason");
+        self.obstacle.as_ref()
     }
 
     /// Opens the log's shards in a span that is closed.
@@ -107,20 +111,20 @@ impl Serving {
                 };
                 let epoch = state.epoch_of(whole);
                 if let Action::Split(..) = action {
-                    let split = || node.reshape([whole], [left, right], whole, epoch);
-                    self.change(setup, state, &[whole], whole, split);
+                    self.change(setup, state, &[whole], whole, &|| {
+                        node.reshape([whole], [left, right], whole, epoch)
+                    });
                 } else {
-                    let merge = || node.reshape([left, right], [whole], whole, epoch);
-                    self.change(setup, state, &[left, right], whole, merge);
+                    self.change(setup, state, &[left, right], whole, &|| {
+                        node.reshape([left, right], [whole], whole, epoch)
+                    });
                 }
             }
             Action::Raise { span, .. } => {
                 for &(ref span, epoch) in state.shards.overlapping(span) {
-                    let raise = || match node.reshape([span], [span], span, epoch) {
-                        Err(ShardError::NotInState { .. }) => node.thaw(span, epoch),
-                        result => result,
-                    };
-                    self.change(setup, state, &[span], span, raise);
+                    self.change(setup, state, &[span], span, &|| {
+                        raise_or_thaw(setup, span, epoch)
+                    });
                 }
             }
             // The journal has closed it.
@@ -130,13 +134,14 @@ impl Serving {
     }
 
     /// Replaces the `old` shards by those that the state has in `whole`.
+    #[inline(never)]
     fn change(
         &mut self,
         setup: &Setup,
         state: &State,
         old: &[&Span],
         whole: &Span,
-        in_place: impl FnOnce() -> Result<(), ShardError>,
+        in_place: &dyn Fn() -> Result<(), ShardError>,
     ) {
         if old.iter().all(|&span| !self.closed.contains(span)) && in_place().is_ok() {
             return;
@@ -148,5 +153,14 @@ impl Serving {
             }
         }
         self.open(setup, state, whole);
+    }
+}
+
+/// Gives a shard that is open or frozen a higher epoch, and leaves it open.
+fn raise_or_thaw(setup: &Setup, span: &Span, epoch: Epoch) -> Result<(), ShardError> {
+    let node = setup.node.handler();
+    match node.reshape([span], [span], span, epoch) {
+        Err(ShardError::NotInState { .. }) => node.thaw(span, epoch),
+        result => result,
     }
 }

@@ -25,6 +25,7 @@ pub(super) struct Setup {
 }
 
 impl Setup {
+    #[inline(never)]
     pub(super) fn whole(&self) -> Span {
         self.node.routing.whole()
     }

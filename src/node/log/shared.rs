@@ -36,12 +36,13 @@ impl Shared {
         Arc::new(Self { setup, locked })
     }
 
+    /// Runs the call under the replica's lock.
     pub(super) fn with<R>(&self, call: impl FnOnce(&mut Replica, &Setup) -> R) -> R {
         let _postponed = postpone();
         call(&mut self.locked.lock().replica, &self.setup)
     }
 
-    /// The same for a call after which there may be a proposal.
+    /// Runs the call under the replica's lock, and wakes the callers that wait for a proposal.
     pub(super) fn change<R>(&self, call: impl FnOnce(&mut Replica, &Setup) -> R) -> R {
         self.with(|replica, setup| {
             let result = call(replica, setup);
@@ -90,6 +91,7 @@ impl Shared {
             .saturating_add(self.setup.patience * INSPECTION);
         self.alarm(due, |shared| {
             if let Some(mut locked) = shared.locked.try_lock() {
+                debug_assert!(locked.is_inspected, "one alarm at a time inspects");
                 locked.is_inspected = locked.replica.is_elected();
                 if !locked.is_inspected {
                     return;

@@ -61,12 +61,10 @@ impl Shipments {
     }
 
     pub(super) fn fail(&mut self, error: &LogError) {
-        for caller in self
-            .0
-            .values_mut()
-            .flat_map(|shipment| shipment.callers.drain(..))
-        {
-            caller.send(Err(error.clone()));
+        for shipment in self.0.values_mut() {
+            for caller in shipment.callers.drain(..) {
+                caller.send(Err(error.clone()));
+            }
         }
     }
 

@@ -47,6 +47,7 @@ impl State {
     }
 
     pub(super) fn extend_chain(&mut self, checksum: u64) {
+        debug_assert!(self.leads > 0, "the chain begins with a claim");
         self.tip = Tip {
             count: self.tip.count.saturating_add(1),
             digest: xxh3_64_with_seed(&checksum.to_le_bytes(), self.tip.digest),
@@ -59,6 +60,7 @@ impl State {
     }
 
     pub(super) fn begin_lead(&mut self, claim: &Claim) {
+        debug_assert!(self.admits(claim), "one claim replaces each lead");
         if self.leads == 0 {
             self.identity = claim.nonce;
         }
@@ -78,25 +80,39 @@ impl State {
 
     /// The parts of the span that neither are in the log nor have left it.
     pub(super) fn never_had(&self, span: &Span) -> Vec<Span> {
-        let absent = self.shards.missing(span);
-        absent
-            .iter()
-            .flat_map(|part| self.left.missing(part))
-            .collect()
+        let mut parts = vec![];
+        for absent in self.shards.missing(span) {
+            parts.append(&mut self.left.missing(&absent));
+        }
+        parts
+    }
+
+    /// Whether a message for the log with that identity is meant for this one.
+    pub(super) fn has_identity(&self, identity: u64) -> bool {
+        self.leads > 0 && identity == self.identity
+    }
+
+    #[inline(never)]
+    fn has_shard(&self, span: &Span) -> bool {
+        self.shards.get(span).is_some()
     }
 
     /// Whether the log has the shards that the action changes.
     pub(super) fn allows(&self, action: &Action<'_>) -> bool {
-        let has = |span: &Span| self.shards.get(span).is_some();
         match action {
-            Action::Split(left, right) => left.join(right).is_some_and(|whole| has(&whole)),
-            Action::Merge(left, right) => left.join(right).is_some() && has(left) && has(right),
-            Action::Leave { span, to } => has(span) && !self.departures.contains_key(to),
+            Action::Split(left, right) => {
+                left.join(right).is_some_and(|whole| self.has_shard(&whole))
+            }
+            Action::Merge(left, right) => {
+                left.join(right).is_some() && self.has_shard(left) && self.has_shard(right)
+            }
+            Action::Leave { span, to } => self.has_shard(span) && !self.departures.contains_key(to),
             Action::Stay | Action::Delta(_) | Action::Raise { .. } | Action::Yield => true,
         }
     }
 
     /// The highest epoch in the span.
+    #[inline(never)]
     pub(super) fn epoch_of(&self, span: &Span) -> Epoch {
         let epochs = self.shards.overlapping(span).map(|(_, epoch)| *epoch);
         epochs.max().unwrap_or(Epoch::NONE)
@@ -105,7 +121,8 @@ impl State {
     /// Replaces the shards in `whole` by these, at the next epoch.
     pub(super) fn reshape(&mut self, whole: &Span, spans: &[&Span]) {
         let epoch = self.epoch_of(whole).saturating_add(1);
-        self.shards.remove(whole);
+        let old = self.shards.remove(whole);
+        debug_assert!(!old.is_empty(), "the log has the shards");
         for &span in spans {
             self.shards.insert(span.clone(), epoch);
         }
@@ -121,7 +138,15 @@ impl State {
 
     pub(super) fn leave(&mut self, span: &Span, to: Peer, locks: Vec<u8>) {
         let epoch = self.epoch_of(span);
-        self.shards.remove(span);
+        let old = self.shards.remove(span);
+        debug_assert!(
+            matches!(&old[..], [(own, _)] if own == span),
+            "one whole shard leaves"
+        );
+        debug_assert!(
+            !self.departures.contains_key(&to),
+            "a target has one departure at most"
+        );
         self.left.insert(
             span.clone(),
             Left {
@@ -140,6 +165,7 @@ impl State {
 
     /// Adds a shard that had that epoch in its former log.
     pub(super) fn arrive(&mut self, span: &Span, epoch: Epoch) {
+        debug_assert!(self.leads > 0, "a log has no spans before its first claim");
         self.left.take(span, |left, _| *left);
         self.shards.insert(span.clone(), epoch.saturating_add(1));
     }

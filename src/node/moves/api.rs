@@ -7,9 +7,9 @@ use crate::types::Epoch;
 
 /// # Changing shards
 ///
-/// Your consensus, or a [cluster](super::cluster), decides which node has a shard, and gives each
-/// decision an *epoch*. For each key, later decisions need higher epochs, and no two nodes may be
-/// given the same one. A shard's tokens are then above those of all its earlier epochs, on
+/// Your consensus, or a [cluster](crate::node::cluster), decides which node has a shard, and gives
+/// each decision an *epoch*. For each key, later decisions need higher epochs, and no two nodes may
+/// be given the same one. A shard's tokens are then above those of all its earlier epochs, on
 /// whichever node.
 ///
 /// A node remembers the epochs of its closed shards, until the process ends. One call at a time
@@ -20,17 +20,17 @@ use crate::types::Epoch;
 /// name a shard need its exact span, and fail with [`Overlaps`](ShardError::Overlaps) or
 /// [`NotInState`](ShardError::NotInState) otherwise.
 ///
-/// On [the node of a cluster](super::cluster::Cluster::node) they all fail with
+/// On [the node of a cluster](crate::node::cluster::Cluster::node) they all fail with
 /// [`Managed`](ShardError::Managed): ask the cluster for the change. For the shards of a
-/// [`LogReplica`](super::LogReplica) they fail with [`ManagedByLog`](ShardError::ManagedByLog), and
-/// so does any `open` or `import` on its node.
+/// [`LogReplica`](crate::node::LogReplica) they fail with
+/// [`ManagedByLog`](ShardError::ManagedByLog), and so does any `open` or `import` on its node.
 impl Node {
     /// Opens a shard without leases, at `epoch`. Takes time in its slots, and in the logarithm of
     /// the shards.
     ///
-    /// Only a [log](super::LogReplica) keeps the leases of a node that has crashed. Without one,
-    /// their holders are fenced by the higher tokens. To keep a key from two holders as well, wait
-    /// for the end of that node's [term](Self::extend_term), or for its longest TTL.
+    /// Only a [log](crate::node::LogReplica) keeps the leases of a node that has crashed. Without
+    /// one, their holders are fenced by the higher tokens. To keep a key from two holders as well,
+    /// wait for the end of that node's [term](Self::extend_term), or for its longest TTL.
     ///
     /// # Errors
     ///
@@ -41,10 +41,10 @@ impl Node {
     }
 
     /// Closes a shard that is open or frozen. Its waiters fail with `NotServed`. Its leases end,
-    /// unless it was exported or has a [journal](super::Journal).
+    /// unless it was exported or has a [journal](crate::node::Journal).
     ///
     /// Reads the whole table, unless the shard is frozen or the node has an
-    /// [index](super::NodeBuilder::index_shards).
+    /// [index](crate::node::NodeBuilder::index_shards).
     ///
     /// # Errors
     ///
@@ -65,12 +65,12 @@ impl Node {
     /// Gives an open shard a higher epoch, and so fresh tokens. Its leases, guards and waiters
     /// continue.
     ///
-    /// Call it before [`tokens_left`](super::ShardInfo::tokens_left) reaches zero.
+    /// Call it before [`tokens_left`](crate::node::ShardInfo::tokens_left) reaches zero.
     ///
     /// While the shard's [term](Self::extend_term) has lapsed, an epoch that skips one ends its
     /// leases: another node may have had that epoch. The same holds for a split and a merge. With a
-    /// [journal](super::Journal), the call fails with [`NoAuthority`](ShardError::NoAuthority)
-    /// instead: close the shard, and lead it again.
+    /// [journal](crate::node::Journal), the call fails with
+    /// [`NoAuthority`](ShardError::NoAuthority) instead: close the shard, and lead it again.
     ///
     /// # Errors
     ///
@@ -84,8 +84,8 @@ impl Node {
     /// Splits an open shard into these two parts, at a higher epoch. Its leases, guards and waiters
     /// continue, and no call is refused meanwhile.
     ///
-    /// Touches no lease, unless there is a [limit](super::NodeBuilder::max_leases_per_shard) on
-    /// them.
+    /// Touches no lease, unless there is a [limit](crate::node::NodeBuilder::max_leases_per_shard)
+    /// on them.
     ///
     /// # Errors
     ///
@@ -143,9 +143,9 @@ impl Node {
     /// Guards, transactions and sessions continue with their locks, and so does automatic renewal,
     /// however long the freeze lasts.
     ///
-    /// Reads the whole table, unless the node has an [index](super::NodeBuilder::index_shards).
-    /// Takes 16 bytes for each key of the shard. In async code, use a thread that may block if the
-    /// node has very many leases.
+    /// Reads the whole table, unless the node has an
+    /// [index](crate::node::NodeBuilder::index_shards). Takes 16 bytes for each key of the shard.
+    /// In async code, use a thread that may block if the node has very many leases.
     ///
     /// # Errors
     ///

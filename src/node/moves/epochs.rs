@@ -34,7 +34,7 @@ impl NodeHandler<'_> {
             holders: &SavedHolders::default(),
         };
         self.open_records(arrival, &|| {
-            self.put(span, [span], (self.open_gate(epoch), Epoch::NONE), journal);
+            self.put(span, &[span], self.open_gate(epoch), Epoch::NONE, journal);
         });
         self.engine.outbox().retry_now(span);
         self.wake_awaiting(Some(span));
@@ -48,6 +48,17 @@ impl NodeHandler<'_> {
         whole: &Span,
         epoch: Epoch,
     ) -> Result<(), ShardError> {
+        self.replace_shards(&old, &new, whole, epoch)
+    }
+
+    #[inline(never)]
+    fn replace_shards(
+        self,
+        old: &[&Span],
+        new: &[&Span],
+        whole: &Span,
+        epoch: Epoch,
+    ) -> Result<(), ShardError> {
         self.routes.routing.check(whole)?;
         self.change(|_| {
             let map = self.routes.map();
@@ -56,7 +67,7 @@ impl NodeHandler<'_> {
             }
             self.check_epoch(epoch, map.epoch_of(whole))?;
             drop(map);
-            let journal = self.common_journal(&old)?;
+            let journal = self.common_journal(old)?;
             for span in old {
                 self.end_if_superseded(span, epoch)?;
             }
@@ -66,19 +77,19 @@ impl NodeHandler<'_> {
     }
 
     /// Gives the shards in `whole` these spans and a higher epoch, and opens their gates.
-    pub(super) fn raise<const N: usize>(
+    pub(super) fn raise(
         self,
         whole: &Span,
-        spans: [&Span; N],
+        spans: &[&Span],
         epoch: Epoch,
         journal: Option<&Arc<Log>>,
     ) {
         // First, so that no delta of the old epoch has a token of the new one.
         match journal {
-            Some(log) => self.journals().reshaped(log, whole, &spans, epoch),
-            None => self.reshape_records(whole, &spans),
+            Some(log) => self.journals().reshaped(log, whole, spans, epoch),
+            None => self.reshape_records(whole, spans),
         }
-        self.put(whole, spans, (self.open_gate(epoch), Epoch::NONE), journal);
+        self.put(whole, spans, self.open_gate(epoch), Epoch::NONE, journal);
     }
 
     pub(crate) fn reshape_records(self, whole: &Span, spans: &[&Span]) {
@@ -90,22 +101,35 @@ impl NodeHandler<'_> {
 
     /// Gives the keys of `whole` to shards with these spans. They get the first term of the shards
     /// that were here, or none.
-    pub(super) fn put<const N: usize>(
+    pub(super) fn put(
         self,
         whole: &Span,
-        spans: [&Span; N],
-        (gate, exported_for): (Gate, Epoch),
+        spans: &[&Span],
+        gate: Gate,
+        exported_for: Epoch,
         journal: Option<&Arc<Log>>,
     ) {
         self.routes.change(whole, |map: &mut ShardMap| {
             let old = map.take(whole);
-            let here = || {
-                old.iter()
-                    .filter(|record| record.gate.state() != ShardState::Closed)
-            };
-            let term = here().map(Record::term).min();
-            let is_stopped = term.is_none() || here().any(|record| record.is_stopped);
-            for span in spans {
+            let mut term: Option<Tick> = None;
+            let mut is_stopped = false;
+            for record in &old {
+                debug_assert!(
+                    record.gate.epoch() < gate.epoch().max(exported_for),
+                    "the epoch of each key rises"
+                );
+                if record.gate.state() != ShardState::Closed {
+                    debug_assert_eq!(
+                        exported_for,
+                        Epoch::NONE,
+                        "an import replaces closed shards"
+                    );
+                    term = Some(term.unwrap_or(Tick::ENDLESS).min(record.term()));
+                    is_stopped |= record.is_stopped;
+                }
+            }
+            is_stopped |= term.is_none();
+            for &span in spans {
                 let mut record = Record::new(span.clone(), gate);
                 record.extend_term(term.unwrap_or(Tick::ZERO));
                 record.is_stopped = is_stopped && self.engine.time.has_shard_terms();

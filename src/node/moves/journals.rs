@@ -22,10 +22,10 @@ impl<'e> NodeHandler<'e> {
         })
     }
 
-    /// The second half of that.
+    /// Opens a closed span with the export that a takeover has made of the journal's images.
     pub(crate) fn open_for(self, log: &Arc<Log>, export: &Exported) -> Result<(), ShardError> {
         if export.is_empty() {
-            self.open_empty(&export.span, export.epochs.1, Some(log));
+            self.open_empty(&export.span, export.epochs.next, Some(log));
             return Ok(());
         }
         self.check_content(export)?;
@@ -58,9 +58,14 @@ impl<'e> NodeHandler<'e> {
         }
         self.change(|all| {
             let map = self.routes.map();
-            let records = spans.iter().flat_map(|span| map.overlapping(span));
-            let own = records.filter(|record| is_of(record, log));
-            let mut own: Vec<_> = own.map(|record| record.span.clone()).collect();
+            let mut own = vec![];
+            for span in spans {
+                for record in map.overlapping(span) {
+                    if is_of(record, log) {
+                        own.push(record.span.clone());
+                    }
+                }
+            }
             drop(map);
             own.retain(|span| !log.leads(span));
             self.close_within(all, &own)
@@ -71,16 +76,16 @@ impl<'e> NodeHandler<'e> {
     /// or none.
     pub(super) fn common_journal(self, spans: &[&Span]) -> Result<Option<Arc<Log>>, ShardError> {
         let map = self.routes.map();
-        let journal = |span: &Span| map.find(span.start()).and_then(Log::of);
-        let first = spans.first().and_then(|span| journal(span));
-        let address = |log: &Option<Arc<Log>>| log.as_ref().map(Arc::as_ptr);
-        match spans
-            .iter()
-            .find(|span| address(&journal(span)) != address(&first))
-        {
-            Some(&span) => Err(ShardError::OtherJournal { span: span.clone() }),
-            None => Ok(first),
+        let mut common = None;
+        for (index, &span) in spans.iter().enumerate() {
+            let journal = map.find(span.start()).and_then(Log::of);
+            if index == 0 {
+                common = journal;
+            } else if journal.as_ref().map(Arc::as_ptr) != common.as_ref().map(Arc::as_ptr) {
+                return Err(ShardError::OtherJournal { span: span.clone() });
+            }
         }
+        Ok(common)
     }
 }
 

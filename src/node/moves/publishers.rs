@@ -36,19 +36,24 @@ impl Transactions<Wide> {
             return self.of_owner(owner);
         };
         if let Some(ids) = hints.get(&owner) {
-            let find = |lock: &LockName| {
-                self.get(owner, *ids.get(lock)?)
-                    .filter(|core| core.state.lock().lists(*lock))
-            };
-            let found: Option<_> = locks.iter().map(find).collect();
-            return found.unwrap_or_else(|| self.of_owner(owner));
+            let mut found = vec![];
+            for lock in locks {
+                match ids.get(lock).and_then(|&id| self.get(owner, id)) {
+                    Some(core) if core.state.lock().lists(*lock) => found.push(core),
+                    _ => return self.of_owner(owner),
+                }
+            }
+            return found;
         }
         let all = self.of_owner(owner);
         if all.len() >= MANY {
-            let ids = all
-                .iter()
-                .flat_map(|core| core.locks().into_iter().map(|lock| (lock, core.id)));
-            hints.insert(owner, ids.collect());
+            let mut ids = HashMap::default();
+            for core in &all {
+                for lock in core.locks() {
+                    ids.insert(lock, core.id);
+                }
+            }
+            hints.insert(owner, ids);
         }
         all
     }

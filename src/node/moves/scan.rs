@@ -40,8 +40,9 @@ impl NodeHandler<'_> {
                 routes.at(key, name, |position| index_of(spans, position).is_some()) == Some(true)
             })
         } else {
-            let bound = |span: Option<&Span>| span.and_then(Span::as_slots).unwrap_or_default();
-            let slots = bound(spans.first()).start..bound(spans.last()).end;
+            let first = spans.first().and_then(Span::as_slots).unwrap_or_default();
+            let last = spans.last().and_then(Span::as_slots).unwrap_or_default();
+            let slots = first.start..last.end;
             self.scan_for(stops, |key, _| {
                 let slot = routes.routing.slot(key);
                 slots.contains(&slot) && index_of(spans, &slot.to_be_bytes()).is_some()
@@ -49,21 +50,27 @@ impl NodeHandler<'_> {
         }?;
         keys.sort_unstable();
         keys.dedup();
-        // A key that has lost its name since has no lease any more.
-        let span_of = |key| routes.at(key, None, |position| index_of(spans, position))?;
         if spans.len() == 1 {
             // One shard may have all keys of the node. A copy would double the memory of its
             // freeze.
-            keys.retain(|&key| span_of(key).is_some());
+            keys.retain(|&key| self.index_of_key(spans, key).is_some());
             return Ok(vec![keys]);
         }
         let mut by_span = vec![vec![]; spans.len()];
         for key in keys {
-            if let Some(at) = span_of(key) {
+            if let Some(at) = self.index_of_key(spans, key) {
                 by_span[at].push(key);
             }
         }
         Ok(by_span)
+    }
+
+    /// Which of these sorted spans has the key. One that has lost its name is in none: it has no
+    /// lease any more.
+    #[inline(never)]
+    fn index_of_key(self, spans: &[Span], key: Key) -> Option<usize> {
+        self.routes
+            .at(key, None, |position| index_of(spans, position))?
     }
 
     fn look_up(self, spans: &[Span], stops: bool) -> Result<Vec<Key>, ShardError> {
@@ -77,7 +84,10 @@ impl NodeHandler<'_> {
             engine.table.catch_up(thread);
             engine.table.indexed_keys(thread, spans)
         });
-        for keys in keys.chunks(STEP).filter(|_| stops) {
+        if !stops {
+            return Ok(keys);
+        }
+        for keys in keys.chunks(STEP) {
             let swept = engine.with(engine.time.now(), |thread| {
                 let mut keys = keys.iter();
                 keys.try_for_each(|&key| engine.table.sweep_key(thread, key))
@@ -92,8 +102,10 @@ impl NodeHandler<'_> {
         stops: bool,
         is_selected: impl Fn(Key, Option<&[u8]>) -> bool,
     ) -> Result<Vec<Key>, ShardError> {
-        let sweep = || if stops { self.sweep_all() } else { Ok(()) };
-        let mut keys = self.engine.table.scan_keys(sweep, &is_selected)?;
+        let mut keys = self.engine.table.scan_keys(
+            || if stops { self.sweep_all() } else { Ok(()) },
+            &is_selected,
+        )?;
         // After the cells: a lease gets its queue before it leaves the table, and never goes back.
         self.engine
             .queues
@@ -101,6 +113,7 @@ impl NodeHandler<'_> {
         Ok(keys)
     }
 
+    #[inline(never)]
     fn sweep_all(self) -> Result<(), ShardError> {
         let engine = self.engine;
         let bits = engine.scan().class_bits();
@@ -115,9 +128,20 @@ impl NodeHandler<'_> {
     }
 
     /// Runs `f` as an operation of its own, under the lock of the key.
-    pub(super) fn with_key<R>(self, key: Key, f: impl FnOnce(&mut LockedKey<'_, Wide>) -> R) -> R {
-        let engine = self.engine;
-        engine.queues().with_key(key, engine.table.hash(key), f)
+    pub(super) fn with_key<R: Default>(
+        self,
+        key: Key,
+        mut f: impl FnMut(&mut LockedKey<'_, Wide>) -> R,
+    ) -> R {
+        let mut result = R::default();
+        self.visit_key(key, &mut |locked| result = f(locked));
+        result
+    }
+
+    #[inline(never)]
+    fn visit_key(self, key: Key, visit: &mut dyn FnMut(&mut LockedKey<'_, Wide>)) {
+        let hash = self.engine.table.hash(key);
+        self.engine.queues().with_key(key, hash, visit);
     }
 
     /// The keys, prefetched one chunk ahead, so that their cache misses overlap.
@@ -126,6 +150,7 @@ impl NodeHandler<'_> {
         chunks.flatten().copied()
     }
 
+    #[inline(never)]
     fn fetch(self, keys: &[Key]) {
         let engine = self.engine;
         let mut hashes = [0; CHUNK];
@@ -140,32 +165,42 @@ impl NodeHandler<'_> {
     /// Counts the keys in use and the locks of spaces in each of these sorted spans. Unlike
     /// [`counts`](Self::counts), it locks no key, which would make a journal read that key again.
     pub(crate) fn sizes(self, spans: &[Span]) -> Vec<usize> {
-        let keys = self.change(|_| self.scan(spans, false)).unwrap_or_default();
-        let size =
-            |(keys, span): (&Vec<Key>, &Span)| keys.len() + self.engine.spaces().count(span).0;
-        keys.iter().zip(spans).map(size).collect()
+        let mut sizes = vec![];
+        for (keys, span) in self.keys_in_use(spans).iter().zip(spans) {
+            let (ranges, _) = self.engine.spaces().count(span);
+            sizes.push(keys.len() + ranges);
+        }
+        sizes
+    }
+
+    fn keys_in_use(self, spans: &[Span]) -> Vec<Vec<Key>> {
+        let keys = self.change(|_| self.scan(spans, false));
+        debug_assert!(keys.is_ok(), "only a scan that stops grants can fail");
+        keys.unwrap_or_default()
     }
 
     /// Counts the live leases and the waiters in each of these sorted spans.
     pub(crate) fn counts(self, spans: &[Span]) -> Vec<ShardCounts> {
-        let count = |(keys, span): (Vec<Key>, &Span)| {
+        let mut all = vec![];
+        for (keys, span) in self.keys_in_use(spans).iter().zip(spans) {
             let (leases, waiters) = self.engine.spaces().count(span);
             let mut counts = ShardCounts { leases, waiters };
-            let mut visit = |part: Scanned<'_>, now| match part {
-                Scanned::Lease(_) => counts.leases += 1,
-                Scanned::Queue(_, queue) => {
-                    let tick = self.engine.time.tick_of(now);
-                    counts.leases += queue.holders.len() - queue.holders.over(tick).len();
-                    counts.waiters += queue.waiters().count();
-                }
-            };
-            for key in keys {
-                self.with_key(key, |locked| locked.scan(&mut visit));
+            for &key in keys {
+                self.with_key(key, |locked| self.count_key(locked, &mut counts));
             }
-            counts
-        };
-        // Only a scan that stops grants can fail.
-        let keys = self.change(|_| self.scan(spans, false)).unwrap_or_default();
-        keys.into_iter().zip(spans).map(count).collect()
+            all.push(counts);
+        }
+        all
+    }
+
+    fn count_key(self, locked: &mut LockedKey<'_, Wide>, counts: &mut ShardCounts) {
+        locked.scan(&mut |part, now| match part {
+            Scanned::Lease(_) => counts.leases += 1,
+            Scanned::Queue(_, queue) => {
+                let tick = self.engine.time.tick_of(now);
+                counts.leases += queue.holders.len() - queue.holders.over(tick).len();
+                counts.waiters += queue.waiters().count();
+            }
+        });
     }
 }

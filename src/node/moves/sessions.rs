@@ -19,17 +19,26 @@ impl SessionCore {
     /// export's, whichever is lower.
     fn moved_among(&self, content: &Content) -> Vec<LockName> {
         let moved = &self.book.lock().moved;
+        let mut leases = vec![];
         if moved.len() < content.leases.len() {
-            let is_exported = |lease: &LockName| {
-                content
+            for lease in moved {
+                if content
                     .leases
                     .binary_search_by_key(lease, Saved::name)
                     .is_ok()
-            };
-            return moved.iter().copied().filter(is_exported).collect();
+                {
+                    leases.push(*lease);
+                }
+            }
+        } else {
+            for entries in content.by_lease() {
+                let lease = entries[0].name();
+                if moved.contains(&lease) {
+                    leases.push(lease);
+                }
+            }
         }
-        let exported = content.by_lease().map(|entries| entries[0].name());
-        exported.filter(|lease| moved.contains(lease)).collect()
+        leases
     }
 }
 
@@ -37,10 +46,9 @@ impl SessionHandler<'_, Wide> {
     /// The session that has that id, or would get it.
     pub(in crate::node) fn find(self, id: HolderId) -> Option<Arc<SessionCore>> {
         let sessions = &self.engine.sessions;
-        let unnamed = || sessions.get(id.number() ^ self.engine.origin);
         sessions
             .with_id(id)
-            .or_else(unnamed)
+            .or_else(|| sessions.get(id.number() ^ self.engine.origin))
             .filter(|core| core.owner == id.owner())
     }
 
@@ -48,7 +56,7 @@ impl SessionHandler<'_, Wide> {
     /// its leases.
     pub(in crate::node) fn follow(self, id: HolderId, op: Op) {
         let time = &self.engine.time;
-        let now = self.engine.time.now();
+        let now = time.now();
         match (self.engine.sessions.with_id(id), op) {
             (Some(core), Op::Renew(ttl)) => {
                 core.keep_alive(
@@ -74,16 +82,21 @@ impl SessionHandler<'_, Wide> {
         seen: impl Iterator<Item = Arc<SessionCore>>,
     ) -> Vec<SavedSession> {
         let time = &self.engine.time;
-        let now = self.engine.time.now();
-        let with_core = |&id: &HolderId| Some((id, self.engine.sessions.with_id(id)?));
-        let mut cores: SortedMap<_, _> = recorded.iter().filter_map(with_core).collect();
+        let now = time.now();
+        let mut cores = SortedMap::new();
+        for &id in recorded {
+            if let Some(core) = self.engine.sessions.with_id(id) {
+                cores.insert(id, core);
+            }
+        }
         for core in seen {
             self.engine.sessions.note_exported(&core);
             if let Member::Session(id) = core.member() {
                 cores.insert(id, core);
             }
         }
-        let save = |(id, core): (HolderId, Arc<SessionCore>)| {
+        let mut saved = Vec::with_capacity(cores.len());
+        for (id, core) in cores {
             let remaining = time.until(core.until(), now);
             let leases = core.moved_among(content);
             let kept_for = time.until(self.remembered_until(&core), now);
@@ -92,14 +105,14 @@ impl SessionHandler<'_, Wide> {
                 Duration::ZERO => (kept_for, EXPIRED, vec![]),
                 _ => (core.ttl, remaining, leases),
             };
-            SavedSession {
+            saved.push(SavedSession {
                 id,
                 ttl,
                 remaining,
                 leases,
-            }
-        };
-        cores.into_iter().map(save).collect()
+            });
+        }
+        saved
     }
 
     /// Joins a record to its session here. The leases are there, and the gate is still closed.
@@ -111,7 +124,7 @@ impl SessionHandler<'_, Wide> {
         is_takeover: bool,
     ) -> Option<Arc<SessionCore>> {
         let time = &self.engine.time;
-        let now = self.engine.time.now();
+        let now = time.now();
         // An id is remembered for a TTL after its deadline. So each takes half of the time that is
         // left of an ended one.
         let half = (saved.ttl / 2).max(time.shortest_ttl());
@@ -126,14 +139,18 @@ impl SessionHandler<'_, Wide> {
         // Without a lease in the shard, the session here has no reason to last longer.
         let is_only_known = saved.leases.is_empty() && !saved.remaining.is_zero();
         // A former leader has got no heartbeats, so its expiry says nothing against the journal.
-        let is_overruled = |core: &SessionCore| is_takeover && !has_expired && core.is_over(tick);
-        let stays = |core: &&Arc<SessionCore>| {
-            core.is_closed_by_id()
-                || self.is_served(core) && is_only_known && !is_overruled(core)
-                || !has_expired && core.keep_alive(tick, deadline).is_some()
-        };
+        let overrules_expiry = is_takeover && !has_expired;
         let known = self.engine.sessions.with_id(saved.id);
-        let core = known.as_ref().filter(stays).cloned().or_else(|| {
+        let staying = known.as_ref().filter(|core| {
+            core.is_closed_by_id()
+                || self.is_served(core)
+                    && is_only_known
+                    && !(overrules_expiry && core.is_over(tick))
+                || !has_expired && core.keep_alive(tick, deadline).is_some()
+        });
+        let core = if let Some(core) = staying {
+            Arc::clone(core)
+        } else {
             let new = self
                 .open_until(saved.id.owner(), ttl, deadline, false)
                 .ok()?;
@@ -146,8 +163,8 @@ impl SessionHandler<'_, Wide> {
                 // The shards in which it has expired stay without it.
                 self.forget_records(saved.id, expired);
             }
-            Some(self.give_id(saved.id, &new, known.as_ref()))
-        })?;
+            self.give_id(saved.id, &new, known.as_ref())
+        };
         // It lives on in other shards, and stays over in this one.
         if has_expired && !core.is_over(tick) {
             core.book.lock().spans.retain(|own| !span.contains(own));
@@ -171,7 +188,7 @@ impl SessionHandler<'_, Wide> {
     /// longer here.
     pub(in crate::node) fn settle_import(self, saved: &SavedSession, core: &Arc<SessionCore>) {
         let engine = self.engine;
-        let now = self.engine.time.now();
+        let now = engine.time.now();
         // Its journal has opened since the import.
         self.note(core);
         for &(key, token) in &saved.leases {

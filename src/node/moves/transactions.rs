@@ -10,7 +10,6 @@ use crate::checkpoint::Content;
 use crate::collections::{CompactSort, SortedMap};
 use crate::node::exported::{Exported, SavedTransaction};
 use crate::queue::{LockName, Phase, Published, Steps, TransactionCore};
-use crate::sync::Arc;
 use crate::transaction::handler::TransactionHandler;
 use crate::types::{HolderId, OwnerId, Timestamp};
 
@@ -27,20 +26,29 @@ impl TransactionHandler<'_> {
         }
         let mut cores = SortedMap::new();
         for (&owner, leases) in &by_owner {
-            let own = self.engine.transactions.publishers(owner, leases, hints);
-            cores.extend(own.into_iter().map(|core| (core.id, core)));
+            for core in self.engine.transactions.publishers(owner, leases, hints) {
+                cores.insert(core.id, core);
+            }
         }
         for range in &content.ranges {
             by_owner.entry(range.owner).or_default().push(range.name());
-            let own = self.publisher(range.owner, range.name());
-            cores.extend(own.map(|core| (core.id, core)));
+            if let Some(core) = self.publisher(range.owner, range.name()) {
+                cores.insert(core.id, core);
+            }
         }
         for locks in by_owner.values_mut() {
             locks.compact_sort();
         }
         let now = self.engine.time.now();
-        let save = |core: &Arc<TransactionCore>| self.save(core, by_owner.get(&core.owner)?, now);
-        cores.values().filter_map(save).collect()
+        let mut all = vec![];
+        for core in cores.values() {
+            if let Some(locks) = by_owner.get(&core.owner)
+                && let Some(saved) = self.save(core, locks, now)
+            {
+                all.push(saved);
+            }
+        }
+        all
     }
 
     /// Takes time in the number of the transaction's locks or of the sorted ones `in_shard`,
@@ -52,14 +60,20 @@ impl TransactionHandler<'_> {
         now: Timestamp,
     ) -> Option<SavedTransaction> {
         let state = core.state.lock();
-        let mut locks: Vec<LockName> = if state.locks.len() < in_shard.len() {
-            let own = state.locks.iter().map(|(&key, &token)| (key, token));
-            own.filter(|lock| in_shard.binary_search(lock).is_ok())
-                .collect()
+        let mut locks = vec![];
+        if state.locks.len() < in_shard.len() {
+            for (&key, &token) in &state.locks {
+                if in_shard.binary_search(&(key, token)).is_ok() {
+                    locks.push((key, token));
+                }
+            }
         } else {
-            let all = in_shard.iter().copied();
-            all.filter(|&lock| state.lists(lock)).collect()
-        };
+            for &lock in in_shard {
+                if state.lists(lock) {
+                    locks.push(lock);
+                }
+            }
+        }
         if locks.is_empty() || state.is_by_id {
             return None;
         }
@@ -102,22 +116,27 @@ impl Published {
     /// Takes time in the number of its locks or of the recorded ones, whichever is lower.
     fn yield_to(&mut self, recorded: &Recorded) {
         let number = self.number;
-        let is_of_another = |lock: &LockName| recorded.get(lock).is_some_and(|&of| of != number);
-        let mut locks: Vec<LockName> = if self.locks.len() < recorded.len() {
-            let own = self.locks.iter().map(|(&key, &token)| (key, token));
-            own.collect()
+        let mut locks = vec![];
+        if self.locks.len() < recorded.len() {
+            for (&key, &token) in &self.locks {
+                if recorded.get(&(key, token)).is_some_and(|&of| of != number) {
+                    locks.push((key, token));
+                }
+            }
         } else {
-            let all = recorded.keys().copied();
-            all.filter(|&lock| self.lists(lock)).collect()
-        };
-        locks.retain(is_of_another);
+            for (&lock, &of) in recorded {
+                if of != number && self.lists(lock) {
+                    locks.push(lock);
+                }
+            }
+        }
         for &lock in &locks {
             self.unlist(lock);
         }
         if matches!(self.phase, Phase::Aborted(_)) {
             // Its abort may not have committed. Then the guard releases them again.
-            let is_own = |lock: &LockName| recorded.get(lock) == Some(&number);
-            self.forfeited.retain(|lock| !is_own(lock));
+            self.forfeited
+                .retain(|lock| recorded.get(lock) != Some(&number));
         }
         self.forfeited.extend(locks);
     }
@@ -128,9 +147,10 @@ impl TransactionHandler<'_> {
     /// Whether an arriving piece of a range goes to another transaction, which has resumed a piece
     /// here.
     pub(crate) fn joins_resumed(self, core: &TransactionCore, lock: LockName) -> bool {
-        let is_range = self.engine.spaces().of(lock.0).is_some();
-        let other = is_range.then(|| self.publisher(core.owner, lock)).flatten();
-        other.is_some_and(|other| {
+        if self.engine.spaces().of(lock.0).is_none() {
+            return false;
+        }
+        self.publisher(core.owner, lock).is_some_and(|other| {
             let state = other.state.lock();
             other.id != core.id && state.has_resumed && state.lists(lock)
         })
@@ -155,22 +175,24 @@ impl TransactionHandler<'_> {
     /// Takes the locks in the records of an export from other guards here. Called before its
     /// leases are added.
     pub(crate) fn yield_to_records(self, export: &Exported) {
-        let all = &self.engine.transactions;
         let interventions = &self.engine.interventions;
         let records = export.holders.transactions.iter();
         let mut owners: Vec<_> = records.map(|saved| saved.id.owner()).collect();
+        debug_assert!(owners.is_sorted(), "the transactions are sorted by id");
         owners.dedup();
         owners.retain(|&owner| interventions.resumptions(owner) > 0);
         for &owner in &owners {
             let recorded = self.recorded(export, owner);
-            for core in all.of_owner(owner) {
+            for core in self.engine.transactions.of_owner(owner) {
                 let mut state = core.state.lock();
                 if state.has_resumed && !state.is_by_id {
                     state.yield_to(&recorded);
                 }
             }
         }
-        if let Some(routes) = self.engine.shards().routes().filter(|_| !owners.is_empty()) {
+        if !owners.is_empty()
+            && let Some(routes) = self.engine.shards().routes()
+        {
             interventions.count_for_all();
             routes.await_calls();
         }

@@ -50,6 +50,11 @@ impl OutboxHandler<'_> {
     }
 
     fn keep_receipt(self, receipts: &mut Receipts, receipt: Receipt, life: Duration) {
+        debug_assert_eq!(
+            receipts.all.len(),
+            receipts.by_tick.len(),
+            "each receipt has one tick"
+        );
         let time = &self.engine.time;
         let until = time.after(time.tick_of(time.now()), life.min(LIFE));
         if receipts.all.is_empty() {
@@ -70,7 +75,8 @@ impl OutboxHandler<'_> {
                     let next = engine.time.after(*until, Duration::from_secs(1));
                     return engine.outbox().drop_receipts_at(next);
                 }
-                receipts.all.remove(receipt);
+                let removed = receipts.all.remove(receipt);
+                debug_assert_eq!(removed, Some(*until), "both collections have the same tick");
                 receipts.by_tick.pop_first();
             }
         });
@@ -79,16 +85,24 @@ impl OutboxHandler<'_> {
     /// The receipts of a shard in their order, each with the time for which it is still needed.
     pub(crate) fn export_receipts(self, span: &Span) -> Vec<(Receipt, Duration)> {
         let time = &self.engine.time;
-        let now = self.engine.time.now();
+        let now = time.now();
         let first = Receipt {
             position: span.start().into(),
             origin: 0,
             number: 0,
         };
         let receipts = self.outbox.receipts.lock();
-        let own = (receipts.all.range(first..)).take_while(|entry| span.has(&entry.0.position));
-        let own = own.map(|(receipt, &until)| (receipt.clone(), time.until(until, now)));
-        own.filter(|entry| !entry.1.is_zero()).collect()
+        let mut saved = vec![];
+        for (receipt, &until) in receipts.all.range(first..) {
+            if !span.has(&receipt.position) {
+                break;
+            }
+            let life = time.until(until, now);
+            if !life.is_zero() {
+                saved.push((receipt.clone(), life));
+            }
+        }
+        saved
     }
 
     pub(crate) fn import_receipts(self, saved: &[(Receipt, Duration)]) {

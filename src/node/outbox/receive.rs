@@ -6,7 +6,6 @@
 //! [`ShardHandler::calling`]: crate::engine::seam::ShardHandler::calling
 
 use super::OutboxHandler;
-use crate::engine::Seen;
 use crate::engine::seam::{Failure, Member, Op, Stamp};
 use crate::engine::ticks::nanos;
 use crate::error::TransactionError;
@@ -14,8 +13,8 @@ use crate::node::call::{Call, Verdict};
 use crate::node::journal::Log;
 use crate::queue::LockName;
 use crate::routing::{Routing, ShardState};
-use crate::table::{BY_TOKEN, Name, RenewalFailure};
-use crate::types::{Epoch, Tick, Token};
+use crate::table::{BY_TOKEN, Ended, Name, RenewalFailure};
+use crate::types::{Epoch, Tick, Timestamp, Token};
 
 impl OutboxHandler<'_> {
     pub(crate) fn receive(self, call: &Call) -> Verdict {
@@ -29,7 +28,7 @@ impl OutboxHandler<'_> {
     /// has no term yet.
     fn prolong_unconfirmed(self, call: &Call) {
         let engine = self.engine;
-        let transactions = self.engine.transactions().in_part();
+        let transactions = engine.transactions().in_part();
         if !matches!(call.op, Op::Renew(_)) || engine.shards().is_closed_at(&call.position) {
             return;
         }
@@ -51,24 +50,25 @@ impl OutboxHandler<'_> {
     /// `None` unless the call's shard is open here, or is frozen and not exported.
     pub(super) fn receive_if_here(self, call: &Call) -> Option<Verdict> {
         let engine = self.engine;
-        let time = &self.engine.time;
+        let time = &engine.time;
         let routes = engine.node().routes;
         let mut journal = None;
         let mut lasts_until = Tick::ZERO;
         let verdict = engine.shards().calling(|| {
             let map = routes.map();
-            let is_here = |state| matches!(state, ShardState::Open | ShardState::Frozen);
-            let record = map.find(&call.position);
-            let record = record.filter(|record| {
-                is_here(record.gate.state()) && record.exported_for == Epoch::NONE
-            })?;
+            let record = map.find(&call.position)?;
+            let is_here = matches!(record.gate.state(), ShardState::Open | ShardState::Frozen);
+            if !is_here || record.exported_for > Epoch::NONE {
+                return None;
+            }
             // With a token of a later epoch, this node has been deposed, and does not know it yet.
             if record.journal.is_some() && call.lock.1 > routes.last_token(record.gate.epoch()) {
                 return None;
             }
-            journal = Log::of(record).filter(|_| matches!(call.op, Op::Prepare | Op::Durable));
-            let own = time.has_shard_terms().then(|| record.term());
-            let term = time.safe_tick().min(own.unwrap_or(Tick::ENDLESS));
+            if matches!(call.op, Op::Prepare | Op::Durable) {
+                journal = Log::of(record);
+            }
+            let term = engine.node().end_of_terms(record);
             let next = (routes.routing == Routing::Ranges && !record.span.end().is_empty())
                 .then(|| record.span.end().to_vec());
             drop(map);
@@ -85,23 +85,20 @@ impl OutboxHandler<'_> {
                 (Op::Durable, None) => Tick::ZERO,
                 _ => term.min(time.last_tick()),
             };
-            let left = |until: Tick| time.nanos_until(until.min(safe), now);
             let stamp = self.stamp(call);
-            let done = |until: Result<Tick, Failure>| Verdict::Done {
-                left: until.map(left),
-                next,
-                stamp,
+            let Some(until) = self.apply_once(call) else {
+                return Some(Verdict::Later);
             };
-            let applied = self.apply_once(call);
-            lasts_until = applied.and_then(Result::ok).unwrap_or(Tick::ZERO);
-            Some(applied.map_or(Verdict::Later, done))
+            lasts_until = until.unwrap_or(Tick::ZERO);
+            let left = until.map(|until| time.nanos_until(until.min(safe), now));
+            Some(Verdict::Done { left, next, stamp })
         })?;
-        let Some((log, journals)) = journal
-            .zip(engine.journals())
-            .filter(|_| lasts_until > Tick::ZERO)
-        else {
+        let (Some(log), Some(journals)) = (journal, engine.journals()) else {
             return Some(verdict);
         };
+        if lasts_until == Tick::ZERO {
+            return Some(verdict);
+        }
         // These two calls are answered when they are durable. Their senders ask again until then.
         let is_durable = match (call.op, call.member) {
             (Op::Prepare, Member::Transaction { id, .. }) => {
@@ -155,6 +152,11 @@ impl OutboxHandler<'_> {
         }
     }
 
+    fn deadline_of(self, name: &Name, now: Timestamp) -> Result<Tick, Ended> {
+        let seen = self.engine.leases().validate(name, now)?;
+        Ok(seen.contents.deadline)
+    }
+
     fn apply_to_lease(
         self,
         (key, token): LockName,
@@ -162,17 +164,12 @@ impl OutboxHandler<'_> {
         op: Op,
     ) -> Option<Result<Tick, Failure>> {
         let engine = self.engine;
-        let leases = self.engine.leases();
+        let leases = engine.leases();
         let name = Name {
             entry,
             ..engine.name(key, token)
         };
         let now = engine.time.now();
-        let deadline = || {
-            leases
-                .validate(&name, now)
-                .map(|seen| seen.contents.deadline)
-        };
         let until = match op {
             Op::Renew(ttl) => {
                 // The nodes may differ in their limits on TTLs.
@@ -181,22 +178,24 @@ impl OutboxHandler<'_> {
                     Ok((until, _)) => Ok(until),
                     Err(RenewalFailure::Ended(ended)) => Err(ended),
                     // The shard has thawed, and the session holds the lease again.
-                    Err(RenewalFailure::InSession) => deadline(),
+                    Err(RenewalFailure::InSession) => self.deadline_of(&name, now),
                     Err(RenewalFailure::NoMemory) => return None,
                 }
             }
             Op::Weaken(mode) => {
                 // A transaction may have resumed the lease since, and count on its mode (I1).
-                let resumer = |seen: Seen| {
+                let owner = leases.find(&name, now).map(|seen| seen.contents.owner);
+                let is_resumed = owner.is_some_and(|owner| {
                     engine
                         .transactions()
-                        .publisher(seen.contents.owner, (key, token))
-                };
-                if leases.find(&name, now).and_then(resumer).is_none() {
+                        .publisher(owner, (key, token))
+                        .is_some()
+                });
+                if !is_resumed {
                     // A lease that is over is found below.
                     let _ = leases.weaken(&name, mode);
                 }
-                deadline()
+                self.deadline_of(&name, now)
             }
             Op::Release { .. } if entry == BY_TOKEN && leases.release_counted(&name) => {
                 Ok(Tick::ENDLESS)
@@ -209,9 +208,9 @@ impl OutboxHandler<'_> {
                 .map(|()| Tick::ENDLESS),
             Op::Detach => {
                 engine.queues().unguard_entry(&name);
-                deadline()
+                self.deadline_of(&name, now)
             }
-            _ => deadline(),
+            _ => self.deadline_of(&name, now),
         };
         // An export that has just begun refuses the release of an entry.
         if until.is_err() && engine.shards().is_exported(key) {

@@ -14,9 +14,9 @@ impl TransactionHandler<'_> {
         let key = call.lock.0;
         let routes = self.engine.shards().routes();
         // A raw key may have the same form. Its call goes to the key's own position.
-        let is_own = |position: &[u8]| position == call.position;
         let in_space = key.space_of_lock().is_some()
-            && routes.and_then(|routes| routes.at(key, None, is_own)) != Some(true);
+            && routes.and_then(|routes| routes.at(key, None, |at| at == call.position))
+                != Some(true);
         Self {
             in_space,
             ..self.in_part()
@@ -26,13 +26,14 @@ impl TransactionHandler<'_> {
     /// The transaction with that id, if it has published a lock on the key. Takes time in the
     /// number of its owner's transactions, unless its guard is here.
     pub(crate) fn find_by_id(self, id: HolderId, key: Key) -> Option<Arc<TransactionCore>> {
-        let is_wanted = |core: &Arc<TransactionCore>| {
+        if let Some(core) = self.with_guard(id) {
+            return Some(core);
+        }
+        let all = self.engine.transactions.of_owner(id.owner());
+        all.into_iter().find(|core| {
             let state = core.state.lock();
             state.number == id.number() && state.locks.contains_key(&key)
-        };
-        let all = || self.engine.transactions.of_owner(id.owner());
-        self.with_guard(id)
-            .or_else(|| all().into_iter().find(is_wanted))
+        })
     }
 
     /// Carries out a call that another node has forwarded for one lock of a transaction. Returns

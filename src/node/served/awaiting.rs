@@ -57,13 +57,19 @@ impl NodeHandler<'_> {
     pub(crate) fn wake_awaiting(self, span: Option<&Span>) {
         let mut wakers = self.engine.node_state().awaiting.0.lock();
         let first: Awaited = (span.map_or(&[][..], Span::start).into(), 0);
-        let later = wakers.range(first..).map(|(awaited, _)| awaited);
-        let inside = later.take_while(|awaited| span.is_none_or(|span| span.has(&awaited.0)));
-        let inside: Vec<_> = inside.cloned().collect();
-        let woken = inside
-            .iter()
-            .filter_map(|awaited| wakers.remove(awaited))
-            .collect();
+        let mut inside = vec![];
+        for (awaited, _) in wakers.range(first..) {
+            if span.is_some_and(|span| !span.has(&awaited.0)) {
+                break;
+            }
+            inside.push(awaited.clone());
+        }
+        let mut woken = vec![];
+        for awaited in &inside {
+            if let Some(waker) = wakers.remove(awaited) {
+                woken.push(waker);
+            }
+        }
         drop(wakers);
         wake_all(woken);
     }

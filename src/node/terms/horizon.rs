@@ -18,7 +18,7 @@
 //! through that gate finds it after the grant.
 
 use crate::node::handler::NodeHandler;
-use crate::routing::{ShardError, ShardState, Span};
+use crate::routing::{Record, ShardError, ShardState, Span};
 use crate::types::{Epoch, Tick, Timestamp};
 
 impl NodeHandler<'_> {
@@ -26,7 +26,7 @@ impl NodeHandler<'_> {
     pub(crate) fn extend_term(self, span: &Span, until: Timestamp) -> Result<(), ShardError> {
         self.routes.routing.check(span)?;
         let engine = self.engine;
-        let time = &self.engine.time;
+        let time = &engine.time;
         let end = time.tick_of(until).min(time.last_tick());
         let map = self.routes.map();
         let record = map.get(span, &[ShardState::Open, ShardState::Frozen])?;
@@ -70,14 +70,24 @@ impl NodeHandler<'_> {
         })
     }
 
+    /// The end of the node's term or of the shard's own, whichever comes first.
+    pub(in crate::node) fn end_of_terms(self, record: &Record) -> Tick {
+        let time = &self.engine.time;
+        let own = if time.has_shard_terms() {
+            record.term()
+        } else {
+            Tick::ENDLESS
+        };
+        time.safe_tick().min(own)
+    }
+
     /// Ends the leases of a shard that gets this epoch during a lapse, unless it is the very next
     /// one. Another node may have had an epoch in between.
     pub(crate) fn end_if_superseded(self, span: &Span, epoch: Epoch) -> Result<(), ShardError> {
         let map = self.routes.map();
         let record = map.get(span, &[ShardState::Open])?;
         let time = &self.engine.time;
-        let own = time.has_shard_terms().then(|| record.term());
-        let end = time.safe_tick().min(own.unwrap_or(Tick::ENDLESS));
+        let end = self.end_of_terms(record);
         // A shard that has had no term yet has only imported leases.
         let is_superseded =
             (Tick(1)..=time.tick_of(time.now())).contains(&end) && epoch > record.gate.epoch() + 1;

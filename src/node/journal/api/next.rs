@@ -60,10 +60,9 @@ impl Future for NextDelta {
 
 impl Drop for NextDelta {
     fn drop(&mut self) {
-        drop(
-            self.number
-                .and_then(|number| self.journal.0.log.remove_cutter(number)),
-        );
+        if let Some(number) = self.number {
+            drop(self.journal.0.log.remove_cutter(number));
+        }
     }
 }
 

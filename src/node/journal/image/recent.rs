@@ -31,28 +31,30 @@ impl Image {
     #[inline]
     pub(super) fn add_grants(&mut self, grants: &mut Vec<Grant>) {
         let known = self.recent.len();
+        debug_assert!(known <= FEW, "more grants are filed");
         if known == 0 {
             std::mem::swap(&mut self.recent, grants);
         } else {
             self.recent.append(grants);
         }
-        let has_own_key = |at: usize| {
-            let key = self.recent[at].lock.0;
-            !self.rows.contains_key(&key) && self.recent[..at].iter().all(|own| own.lock.0 != key)
-        };
-        if self.recent.len() > FEW || !(known..self.recent.len()).all(has_own_key) {
+        let count = self.recent.len();
+        if count > FEW || !(known..count).all(|at| self.has_own_key(at)) {
             self.file_recent();
         }
+    }
+
+    /// Whether no row and no earlier grant has the key of the recent grant at that index.
+    #[inline]
+    fn has_own_key(&self, at: usize) -> bool {
+        let key = self.recent[at].lock.0;
+        !self.rows.contains_key(&key) && self.recent[..at].iter().all(|own| own.lock.0 != key)
     }
 
     /// Applies the end of a transaction that has only recent grants, if it frees them all.
     /// Otherwise it changes nothing.
     #[inline]
     pub(super) fn end_recent(&mut self, end: &End) -> bool {
-        let holder = Holder {
-            id: end.id,
-            is_session: false,
-        };
+        let holder = Holder::of_transaction(end.id);
         let mut own = self.recent.iter().filter(|grant| grant.to.id == end.id);
         if self.records.contains_key(&holder)
             || !own.all(|grant| end.stands_for_release(grant.lock))
@@ -92,10 +94,7 @@ impl Image {
             Row::exclusive(to.id.owner(), lock.1, deadline, name),
         );
         self.purge_by(to.kept_until);
-        let holder = Holder {
-            id: to.id,
-            is_session: false,
-        };
+        let holder = Holder::of_transaction(to.id);
         let record = self.records.entry(holder).or_insert_with(Record::empty);
         record.ttl = to.ttl.to_duration();
         record.kept_until = to.kept_until;

@@ -39,6 +39,7 @@ impl Replica {
         }
         self.refused = None;
         self.state.applied = index;
+        debug_assert!(self.recent.len() <= RECENT, "older checksums are dropped");
         if self.recent.len() == RECENT {
             self.recent.pop_back();
         }
@@ -80,6 +81,15 @@ impl Replica {
     }
 
     fn apply_next(&mut self, setup: &Setup, index: u64, bytes: &[u8]) -> Result<(), LogError> {
+        debug_assert_eq!(
+            index - 1,
+            self.state.applied,
+            "each index is applied in turn"
+        );
+        debug_assert!(
+            self.diverged.is_none(),
+            "only a snapshot mends a divergence"
+        );
         if bytes.is_empty() {
             return Ok(());
         }
@@ -151,15 +161,13 @@ impl Replica {
     /// Prepares for the first claim. False if that has overlooked a shard or an epoch of the
     /// journal's deltas: its replica makes another one.
     fn continue_journal(&mut self, setup: &Setup, claim: &Claim) -> bool {
+        debug_assert!(
+            self.state.shards.iter().next().is_none() && self.state.left.iter().next().is_none(),
+            "a log has no spans before its first claim"
+        );
         let known = setup.journal.log().known_spans();
-        let is_claimed = |span: &Span| {
-            let first = claim
-                .spans
-                .partition_point(|own| own < span && !own.overlaps(span));
-            span.without_all(&claim.spans[first..]).is_empty()
-        };
         let mut present = known.iter().filter(|(_, known)| !known.has_left);
-        if !present.all(|(span, known)| known.epoch <= claim.above && is_claimed(span)) {
+        if !present.all(|(span, known)| known.epoch <= claim.above && claim.covers(span)) {
             return false;
         }
         for (span, known) in known.iter().filter(|(_, known)| known.has_left) {
@@ -249,14 +257,13 @@ impl Replica {
         message: &Message<'_>,
     ) -> Result<(), ShardError> {
         self.misrouted.take_if(|log| *log == from.id);
-        let is_recipient = |identity| self.state.leads > 0 && identity == self.state.identity;
         match *message {
             Message::Offer { nonce } => self.answer(setup, from, Message::Accept { nonce }),
             Message::Accept { nonce } => self.requests.note_accept(from, nonce),
-            Message::Piece(ref piece) if is_recipient(piece.recipient) => {
+            Message::Piece(ref piece) if self.state.has_identity(piece.recipient) => {
                 self.apply_piece(setup, from, piece)?;
             }
-            Message::Receipt(ref receipt) if is_recipient(receipt.recipient) => {
+            Message::Receipt(ref receipt) if self.state.has_identity(receipt.recipient) => {
                 self.apply_receipt(from, receipt);
             }
             Message::Piece(_) | Message::Receipt(_) => {}
@@ -289,6 +296,10 @@ impl Replica {
             missing_from: arrival.pieces.as_ref().map(|pieces| pieces.len() as u64),
         };
         if has_arrived && let Some((span, epoch)) = &piece.shard {
+            debug_assert!(
+                receipt.missing_from.is_none(),
+                "the receipt confirms the arrival"
+            );
             self.state.arrive(span, *epoch);
             setup.publish(&self.state, span);
             if let Role::Leader(lead) = &mut self.role {
