@@ -392,6 +392,14 @@ impl Node {
         self.read(&key, || self.locks.holders(&key))
     }
 
+    /// Does nothing, since a node has no reservation. It hides [`LockManager::resign`], so that the
+    /// compiler warns of a call that is meant to step down.
+    #[deprecated(note = "does nothing on a node: call `LogReplica::deposed`, \
+                         `Journal::resign` or `Cluster::leave`")]
+    pub fn resign(&self) {
+        self.locks.resign();
+    }
+
     /// Returns what `read` has found while the key's shard was open throughout.
     fn read<T>(&self, named: &impl ToKey, read: impl Fn() -> T) -> Result<T, NotServed> {
         let shards = self.locks.engine().shards();
