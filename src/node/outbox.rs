@@ -113,7 +113,7 @@ impl Outbox {
         if let Some(courier) = courier {
             discard(vec![courier]);
         }
-        let calls = std::mem::take(&mut *self.calls.lock());
+        let calls = self.calls.lock().take_all();
         for pending in calls.by_number.into_values() {
             pending.finish(Err(Failure::Unanswered));
         }
@@ -165,6 +165,14 @@ impl Calls {
         debug_assert!(was_due, "each call is due at its tick");
         (self.by_position).remove(Mode::Exclusive, &pending.positions(), number);
         Some(pending)
+    }
+
+    /// Takes out all calls. Their numbers stay used: a late verdict or a receipt for one of them
+    /// must not count for a call through the next courier.
+    fn take_all(&mut self) -> Self {
+        let all = std::mem::take(self);
+        self.count = all.count;
+        all
     }
 
     fn next_number(&mut self) -> u64 {
