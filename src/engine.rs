@@ -3,7 +3,8 @@
 //! [`Engine`] has the fast paths, and wires its parts together. Each part keeps its state in
 //! private fields. An operation that needs several parts is a method of the part's *handler*. So
 //! the field `engine.queues` is the state, and `engine.queues()` gives the handler.
-//! `docs/architecture.md` lists the parts.
+//! `docs/architecture.md` lists the parts. Those that many programs never use are linked only by
+//! their first use (`hooks.rs`).
 //!
 //! There are two kinds of handlers:
 //!
@@ -28,12 +29,14 @@
 
 mod after_op;
 pub(crate) mod authority;
+mod background;
 mod base;
 mod capacity;
 pub(crate) mod checkpoint;
 mod deadlock;
 mod expiry;
 mod grant;
+mod hooks;
 mod identity;
 mod lease;
 mod lease_times;
@@ -71,6 +74,7 @@ use self::expiry::{Alarms, ExpiryHandler, Timers};
 pub(crate) use self::expiry::{block_on, driver};
 use self::grant::GrantHandler;
 pub(crate) use self::grant::{CHUNK, Conflict, Denied, Located, MAX_AT_LEAST};
+use self::hooks::{HookSlot, PartHooks};
 use self::lease::LeaseHandler;
 pub(crate) use self::lease::{Interventions, KeyWatch, RaiseFailure, ReleaseFailure};
 #[cfg(feature = "histograms")]
@@ -102,8 +106,10 @@ pub(crate) struct Engine<L: Layout = Wide> {
     alarms: Alarms<L>,
     pub(crate) queues: QueuedKeys,
     pub(crate) sessions: Sessions,
+    session_hooks: HookSlot<dyn PartHooks<L>>,
     pub(crate) transactions: Transactions<L>,
     spaces: Spaces,
+    space_hooks: HookSlot<dyn PartHooks<L>>,
     /// Distinguishes this engine from all others of a cluster, also from an earlier one at the same
     /// address.
     pub(crate) origin: u64,
@@ -183,6 +189,7 @@ impl Options {
 
 impl<L: Layout> Engine<L> {
     /// `None` if there is no memory for the table.
+    #[inline(never)]
     pub(crate) fn new(options: Options) -> Option<Arc<Self>> {
         let hasher = crate::types::BucketHasher::new(&options.table_seed);
         let table = Table::new(options.buckets, hasher)?.with_origin(options.origin)?;
@@ -221,8 +228,10 @@ impl<L: Layout> Engine<L> {
             alarms: Alarms::default(),
             queues: QueuedKeys::new(options.max_waiters_per_key, options.max_waiters),
             sessions: Sessions::new(),
+            session_hooks: HookSlot::new(),
             transactions: Transactions::new(),
             spaces: Spaces::new(),
+            space_hooks: HookSlot::new(),
             threads: Registry::default(),
             max_raise: options.max_raise,
             trimmed: AtomicUsize::new(0),
@@ -312,6 +321,29 @@ impl<L: Layout> Engine<L> {
         self.with_state(thread_state::take(self), now, f)
     }
 
+    /// Runs an operation like [`with`](Self::with), for a caller that is rare. It takes two calls
+    /// more, and saves some 400 bytes of code for each caller.
+    #[inline]
+    pub(crate) fn with_cold<R>(&self, now: Timestamp, f: impl FnOnce(&mut ThreadState) -> R) -> R {
+        let mut state = self.begin_cold(now);
+        let result = f(&mut state);
+        self.end_cold(state);
+        result
+    }
+
+    #[inline(never)]
+    fn begin_cold(&self, now: Timestamp) -> Box<ThreadState> {
+        let mut state = thread_state::take(self);
+        self.begin_operation(&mut state, now);
+        state
+    }
+
+    #[inline(never)]
+    fn end_cold(&self, state: Box<ThreadState>) {
+        self.end_operation(state);
+    }
+
+    /// Runs an operation like [`with`](Self::with), for a caller that has taken the state already.
     #[inline]
     fn with_state<R>(
         &self,
@@ -319,13 +351,25 @@ impl<L: Layout> Engine<L> {
         now: Timestamp,
         f: impl FnOnce(&mut ThreadState) -> R,
     ) -> R {
-        let thread = &mut *state;
+        self.begin_operation(&mut state, now);
+        let result = f(&mut state);
+        self.end_operation(state);
+        result
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn begin_operation(&self, thread: &mut ThreadState, now: Timestamp) {
+        debug_assert!(thread.is_of(self.id), "the state is of this engine");
         thread.tick = self.time.tick_of(now);
         thread.reading = now;
         thread.observed = self.observers.is_on();
         thread.last_end = None;
         thread.vacated = 0;
-        let result = f(thread);
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn end_operation(&self, mut state: Box<ThreadState>) {
+        let thread = &mut *state;
         if thread.has_deferred_work() {
             after_op::do_deferred_work(self, thread);
         }
@@ -333,7 +377,6 @@ impl<L: Layout> Engine<L> {
             after_op::hand_on_slots(self, thread);
         }
         after_op::put(state);
-        result
     }
 
     /// Puts back a state from [`take_fast`](Self::take_fast), after a short path that may have left
@@ -398,20 +441,30 @@ impl<L: Layout> Engine<L> {
     /// Locks each map by itself, for the time that it takes to move its content.
     #[cold]
     fn trim(&self) {
-        self.sessions.trim();
-        self.spaces.trim();
+        self.sessions.trim_deferred();
+        if let Some(sessions) = self.session_hooks.get() {
+            sessions.trim(self);
+        }
+        if let Some(spaces) = self.space_hooks.get() {
+            spaces.trim(self);
+        }
         self.detector.trim();
     }
 
     /// Refuses all waiters and all later acquisitions, and ends the threads of the engine.
+    #[inline(never)]
     pub(crate) fn close_down(&self) {
         self.closed.store(true, Ordering::Release);
         self.timers.wake_driver();
         self.authority.wake();
         let mut wakes = self.queues.close();
-        wakes.extend(self.spaces().close());
+        if let Some(spaces) = self.space_hooks.get_for_close() {
+            wakes.extend(spaces.close(self));
+        }
         wakes.extend(self.observers.close());
-        wakes.extend(self.sessions.close());
+        if let Some(sessions) = self.session_hooks.get_for_close() {
+            wakes.extend(sessions.close(self));
+        }
         if let Some(host) = self.host() {
             wakes.extend(host.close());
         }
@@ -455,7 +508,28 @@ impl<L: Layout> StateOwner for Engine<L> {
         self.threads.remove(&thread.counters);
     }
 
+    #[inline(never)]
     fn weak(&self) -> Weak<dyn StateOwner> {
         self.me.clone()
+    }
+}
+
+/// An array of default values, such as the stripes of a map.
+fn default_array<T: Default, const N: usize>() -> [T; N] {
+    // The compiler unrolls the loop, and would copy the constructor for each element.
+    #[inline(never)]
+    fn element<T: Default>(_index: usize) -> T {
+        T::default()
+    }
+    std::array::from_fn(element)
+}
+
+/// The earlier of two times, where `None` means never.
+#[inline]
+fn earlier<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
+    match (one, other) {
+        (Some(one), Some(other)) => Some(one.min(other)),
+        (one, None) => one,
+        (None, other) => other,
     }
 }

@@ -112,7 +112,11 @@ fn follow_timers<L: Layout>(engine: &Engine<L>, thread: &mut ThreadState) {
                 .transactions
                 .hooks()
                 .timer_fired(engine, thread, owner, id),
-            Due::Space(number) => engine.spaces().timer_fired(thread, number),
+            Due::Space(number) => {
+                if let Some(spaces) = engine.space_hooks.get() {
+                    spaces.timer_fired(engine, thread, number);
+                }
+            }
             Due::Alarm => engine.expiry().alarm_fired(thread),
             Due::Changes => {
                 if let Some(journals) = engine.journaling() {

@@ -40,7 +40,7 @@ mod term;
 
 use std::num::NonZeroU64;
 use std::sync::OnceLock;
-use std::thread::{self, Thread, ThreadId};
+use std::thread::{self, ThreadId};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -48,20 +48,23 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 pub(super) use self::handler::AuthorityHandler;
 #[cfg(feature = "tokio")]
 pub(crate) use self::keeper::step_within;
-pub(crate) use self::keeper::{Keeper, KeeperThread, end, maintain, step};
+use self::keeper::{Hooks, KeeperHooks};
+pub(crate) use self::keeper::{Keeper, KeeperThread, end, maintain, step_in_waker};
 pub(super) use self::term::TermHandler;
+use super::hooks::HookSlot;
 use crate::queue::{Request, WaitPolicy};
 use crate::reservation::{self, Block, ReservationError, Standing};
+use crate::sync::facade::thread::Thread;
 use crate::sync::task::TaskSlot;
 #[cfg(feature = "tracing")]
 use crate::sync::wake::call_each;
 use crate::sync::wake::{Postponed, postpone};
-use crate::sync::{AtomicBool, AtomicU64, Ordering};
+use crate::sync::{AtomicBool, AtomicU64, Ordering, facade};
 use crate::types::Tick;
 
 /// The state of an engine's reservation, if it has one.
-#[derive(Debug)]
 pub(crate) struct Authority {
+    hooks: HookSlot<dyn KeeperHooks>,
     /// There is a reservation. Never reset, so that a thread that only reads it needs no lock.
     exists: AtomicBool,
     /// Calls the backend. A thread holds this lock while it does the keeper's work.
@@ -98,6 +101,7 @@ pub(crate) struct Authority {
 impl Default for Authority {
     fn default() -> Self {
         Self {
+            hooks: HookSlot::new(),
             exists: AtomicBool::default(),
             keeper: Mutex::default(),
             maintained_by: Mutex::default(),
@@ -164,12 +168,14 @@ impl Drop for Maintenance<'_> {
 impl Authority {
     /// Takes on the reservation of an engine that is being built.
     pub(crate) fn install(&self, keeper: Keeper) {
+        self.hooks.install(&Hooks);
         *self.keeper.lock() = Some(keeper);
         self.exists.store(true, Ordering::Release);
     }
 
     /// Waits until no other thread uses the keeper. `None` if this thread uses it already: it is in
     /// a call of the backend, which has called the manager.
+    #[inline(never)]
     fn maintain(&self) -> Option<Maintenance<'_>> {
         let me = thread::current().id();
         if *self.maintained_by.lock() == Some(me) {
@@ -190,6 +196,7 @@ impl Authority {
     }
 
     /// Wakes the keeper's thread, so that it checks what there is to do.
+    #[inline(never)]
     pub(crate) fn wake(&self) {
         self.woken.store(true, Ordering::Release);
         if let Some(thread) = self.thread.get() {
@@ -200,11 +207,14 @@ impl Authority {
 
     /// Whether this is the keeper's thread, in a waker that it has called. If the waker blocks, the
     /// keeper goes on from there.
+    #[inline(never)]
     pub(super) fn is_keeper_thread(&self) -> bool {
-        let me = thread::current().id();
-        let is_keeper = self.thread.get().is_some_and(|thread| thread.id() == me);
+        let Some(keeper) = self.thread.get() else {
+            return false;
+        };
+        let is_keeper = keeper.id() == facade::thread::current().id();
         // In a call of the backend, the step is under way.
-        is_keeper && *self.maintained_by.lock() != Some(me)
+        is_keeper && *self.maintained_by.lock() != Some(thread::current().id())
     }
 
     /// Called by the keeper's thread before each step: the step sees all earlier requests.
@@ -228,6 +238,7 @@ impl Authority {
         self.wants_block.load(Ordering::Acquire)
     }
 
+    #[inline(never)]
     fn is_resigning(&self) -> bool {
         self.state.lock().resigns
     }
@@ -238,6 +249,7 @@ impl Authority {
     }
 
     /// Stores the result of the last call of the backend.
+    #[inline(never)]
     fn record_result(&self, error: Option<ReservationError>) {
         #[cfg(feature = "tracing")]
         call_each(error.iter().cloned().collect(), |error| {
@@ -248,12 +260,14 @@ impl Authority {
         self.state.lock().error = error;
     }
 
+    #[inline(never)]
     pub(crate) fn error(&self) -> Option<ReservationError> {
         self.state.lock().error.clone()
     }
 
     /// Notes that the tokens of one more block may be granted. They are allowed in the table
     /// already.
+    #[inline(never)]
     fn add(&self, block: Block, is_term: bool) {
         let mut state = self.state.lock();
         state.block = Some(block);

@@ -116,8 +116,9 @@ impl<L: Layout> Base<L> {
         thread: &mut ThreadState,
         ask: &Ask,
     ) -> Result<Granted, Refused> {
-        let grant = |thread: &mut ThreadState| self.table.grant(thread, ask);
-        let granted = self.shards().within_limit(thread, ask, grant)?;
+        let granted = self
+            .shards()
+            .within_limit(thread, ask, |thread| self.table.grant(thread, ask))?;
         self.schedule(granted.handle.cell(), granted.wheel, ask.deadline);
         Ok(granted)
     }
@@ -129,21 +130,28 @@ impl<L: Layout> Base<L> {
     pub(crate) fn check_traceable(&self, key: Key, deadline: Tick) -> Result<(), NotServed> {
         let time = &self.time;
         let shards = self.shards();
-        let is_late = || time.after(deadline, NAME_GRACE) <= time.tick_of(time.now());
-        if shards.has_exported() && is_late() && shards.has_forgotten(key) {
-            let state = ShardState::Closed;
-            let epoch = 0;
-            return Err(NotServed { state, epoch });
+        if shards.has_exported()
+            && time.after(deadline, NAME_GRACE) <= time.current_tick()
+            && shards.has_forgotten(key)
+        {
+            return Err(NotServed {
+                state: ShardState::Closed,
+                epoch: 0,
+            });
         }
         Ok(())
     }
 
     /// Keeps the name of a key whose lease may last for so long on another node, so that its
     /// holder's calls can be routed.
+    #[inline(never)]
     pub(crate) fn keep_name(&self, key: Key, lasting: Duration) {
+        if !self.table.needs_name(key) {
+            return;
+        }
         let time = &self.time;
-        let until = || time.after(time.tick_of(time.now()), lasting.saturating_add(NAME_GRACE));
-        if self.table.needs_name(key) && self.table.keep_name_until(key, until()) {
+        let until = time.after(time.current_tick(), lasting.saturating_add(NAME_GRACE));
+        if self.table.keep_name_until(key, until) {
             self.timers.wake_driver();
         }
     }
@@ -157,18 +165,20 @@ impl<L: Layout> Base<L> {
         (key, hash): (Key, u64),
         queue: Option<&KeyQueue>,
     ) -> (Vec<Found<L>>, bool, Timestamp) {
-        let over_in_queue = |now| queue.map_or(0, |queue| queue.holders.over(now).len());
         let mut now = thread.refresh_now(&self.time);
         loop {
             let before = thread.tick;
             let (found, marked) = self.table.all_live(thread, key, hash);
             now = now.max(thread.refresh_now(&self.time));
-            let is_over = |lease: &Found<L>| lease.contents.deadline <= thread.tick;
-            if !found.iter().any(is_over) && over_in_queue(before) == over_in_queue(thread.tick) {
+            let tick = thread.tick;
+            if found.iter().all(|lease| lease.contents.deadline > tick)
+                && count_over(queue, before) == count_over(queue, tick)
+            {
                 return (found, marked, now);
             }
         }
     }
+
     /// The error for a refusal of the table. `capacity` is the limit to report if no slot or cell
     /// is free.
     pub(super) fn denial(&self, refused: Refused, capacity: usize, now: Timestamp) -> Denied {
@@ -197,4 +207,9 @@ impl<L: Layout> Base<L> {
             Refused::Marked | Refused::NoCell => AcquireError::CapacityExceeded { capacity },
         })
     }
+}
+
+/// The number of the queue's leases that are over at that tick.
+fn count_over(queue: Option<&KeyQueue>, tick: Tick) -> usize {
+    queue.map_or(0, |queue| queue.holders.over(tick).len())
 }

@@ -131,11 +131,12 @@ impl Capacity {
     /// Whether all slots are taken. If an engine that is not full refuses with `CapacityExceeded`,
     /// it has no memory.
     pub(crate) fn is_full(&self) -> bool {
-        self.is_limited && {
-            let mut queue = self.queue.lock();
-            self.recall(&mut queue);
-            !self.has_free_slot(self.used.load(Ordering::Acquire))
+        if !self.is_limited {
+            return false;
         }
+        let mut queue = self.queue.lock();
+        self.recall(&mut queue);
+        !self.has_free_slot(self.used.load(Ordering::Acquire))
     }
 
     /// Adds the grants and ends of the thread's operation to the number of slots that are taken.
@@ -161,13 +162,7 @@ impl Capacity {
     /// Gives the thread a new loan in place of its old one, if there are free slots and no waiters.
     #[cold]
     fn lend(&self, thread: &Arc<Counters>) {
-        // A quarter, so that other threads can borrow too.
-        let share = |used: i64| {
-            let free = self.max.saturating_sub(usize::try_from(used).unwrap_or(0));
-            let free = if used < QUEUED / 2 { free as u64 } else { 0 };
-            free.div_ceil(4).min(LENT_AT_ONCE)
-        };
-        if share(self.used.load(Ordering::Relaxed)) == 0 {
+        if self.loan_size(self.used.load(Ordering::Relaxed)) == 0 {
             return;
         }
         let mut queue = self.queue.lock();
@@ -177,23 +172,40 @@ impl Capacity {
         if !self.end_loan(thread) {
             queue.borrowers.push(Arc::clone(thread));
         }
-        let lent = |used: i64| Some(used + share(used).cast_signed());
         let (Ok(used) | Err(used)) =
             self.used
-                .fetch_update(Ordering::AcqRel, Ordering::Acquire, lent);
-        thread.loan.start(share(used));
+                .fetch_update(Ordering::AcqRel, Ordering::Acquire, |used| {
+                    Some(used + self.loan_size(used).cast_signed())
+                });
+        thread.loan.start(self.loan_size(used));
+    }
+
+    /// The size of a new loan: a quarter of the free slots, so that other threads can borrow too.
+    fn loan_size(&self, used: i64) -> u64 {
+        if used >= QUEUED / 2 {
+            return 0;
+        }
+        let free = self.max.saturating_sub(usize::try_from(used).unwrap_or(0));
+        (free as u64).div_ceil(4).min(LENT_AT_ONCE)
     }
 
     /// False if the thread has no loan. The caller has locked the capacity queue. There is no
     /// waiter to hand the slots on to.
     fn end_loan(&self, thread: &Counters) -> bool {
-        let left = thread.loan.recall();
-        left.inspect(|left| _ = self.used.fetch_sub(left.cast_signed(), Ordering::AcqRel))
-            .is_some()
+        let Some(left) = thread.loan.recall() else {
+            return false;
+        };
+        self.used.fetch_sub(left.cast_signed(), Ordering::AcqRel);
+        true
     }
 
     /// Ends all loans. Until the lock is released, `used` counts only slots that are in use.
+    #[inline(never)]
     fn recall(&self, queue: &mut SlotQueue) {
+        debug_assert!(
+            queue.waiters.is_empty() || queue.borrowers.is_empty(),
+            "there is no loan while the capacity queue has waiters"
+        );
         for thread in queue.borrowers.drain(..) {
             self.end_loan(&thread);
         }
@@ -266,19 +278,23 @@ impl Capacity {
     }
 
     /// Takes a slot for a new acquisition: none while the capacity queue has a waiter.
+    #[inline(never)]
     pub(super) fn reserve(&self) -> bool {
-        let take = || self.take(|used| self.has_free_slot(used));
-        take() || {
-            let mut queue = self.queue.lock();
-            self.recall(&mut queue);
-            take()
+        if self.take_free(0) {
+            return true;
         }
+        let mut queue = self.queue.lock();
+        self.recall(&mut queue);
+        self.take_free(0)
     }
 
-    fn take(&self, may: impl Fn(i64) -> bool) -> bool {
-        let taken = |used: i64| may(used).then_some(used + 1);
+    /// Takes a slot if one is free. `ignored` is [`QUEUED`] if that is set and the caller is the
+    /// first waiter, and otherwise 0.
+    fn take_free(&self, ignored: i64) -> bool {
         self.used
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, taken)
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |used| {
+                self.has_free_slot(used - ignored).then_some(used + 1)
+            })
             .is_ok()
     }
 
@@ -323,14 +339,8 @@ impl Capacity {
                 .first_key_value()
                 .is_none_or(|(&first, _)| number <= first);
             if is_first {
-                let free = |used: i64| {
-                    self.has_free_slot(if queue.waiters.is_empty() {
-                        used
-                    } else {
-                        used - QUEUED
-                    })
-                };
-                if spare || self.take(free) {
+                let ignored = if queue.waiters.is_empty() { 0 } else { QUEUED };
+                if spare || self.take_free(ignored) {
                     self.remove(&mut queue, number);
                     *slot_ticket = None;
                     return Some(!spare);
@@ -353,6 +363,7 @@ impl Capacity {
 
     /// Puts the first waiter of a key in the capacity queue, or keeps it there, although it can't
     /// use a slot yet.
+    #[inline(never)]
     pub(super) fn stand_by(&self, number: u64, wanted: WantedKey, slot_ticket: &mut Option<u64>) {
         let mut queue = self.queue.lock();
         self.recall(&mut queue);
@@ -362,18 +373,22 @@ impl Capacity {
         }
         queue.waiters.insert(number, wanted);
         if was_empty {
-            self.used.fetch_add(QUEUED, Ordering::AcqRel);
+            let used = self.used.fetch_add(QUEUED, Ordering::AcqRel);
+            debug_assert!(used < QUEUED / 2, "the last waiter has cleared `QUEUED`");
         }
     }
 
     /// Takes out a waiter that needs no slot any more.
+    #[inline(never)]
     pub(super) fn leave(&self, number: u64) {
         self.remove(&mut self.queue.lock(), number);
     }
 
+    #[inline(never)]
     fn remove(&self, queue: &mut SlotQueue, number: u64) {
         if queue.waiters.remove(&number).is_some() && queue.waiters.is_empty() {
-            self.used.fetch_sub(QUEUED, Ordering::AcqRel);
+            let used = self.used.fetch_sub(QUEUED, Ordering::AcqRel);
+            debug_assert!(used >= QUEUED / 2, "the first waiter has set `QUEUED`");
         }
     }
 

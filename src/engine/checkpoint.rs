@@ -3,7 +3,5 @@
 mod restore;
 mod save;
 
-pub(crate) use self::restore::import;
-pub(crate) use self::restore::restore;
-pub(crate) use self::save::Saver;
-pub(crate) use self::save::save;
+pub(crate) use self::restore::{import, restore};
+pub(crate) use self::save::{Saver, save};

@@ -100,10 +100,22 @@ impl Blocker {
         }
     }
 
-    fn token(&self) -> Option<Token> {
+    /// Whether it is a lease that blocks the waiter only through an earlier one.
+    fn is_indirect(&self) -> bool {
+        matches!(
+            self,
+            Self::Lease {
+                behind: Some(_),
+                ..
+            }
+        )
+    }
+
+    /// [`Token::NONE`] for a waiter.
+    fn token(&self) -> Token {
         match self {
-            Self::Lease { token, .. } => Some(*token),
-            Self::Waiter(_) => None,
+            Self::Lease { token, .. } => *token,
+            Self::Waiter(_) => Token::NONE,
         }
     }
 
@@ -121,7 +133,7 @@ pub(super) enum BlockerQuery {
     /// Enough to find each cycle. A wait for a permit has none: any of the holders may release its
     /// permit.
     Cycles,
-    /// The same, with the holders of permits.
+    /// Enough to find each cycle, and also the holders of permits.
     Knots,
     /// The leases that exclude it, and the waiters right before it.
     Edges,
@@ -164,41 +176,34 @@ impl Detector {
 
     /// The index of the waiter that fails. The first one has closed the cycle.
     fn choose(&self, cycle: &[Arc<Waiter>]) -> usize {
-        let age = |waiter: &Waiter| {
-            waiter
-                .request
-                .work
-                .as_ref()
-                .map(|work| work.age)
-                .unwrap_or_default()
-        };
-        let youth = |waiter: &Waiter| {
-            let Age { given, number, .. } = age(waiter);
-
-            (
-                given.is_none(),
-                waiter.request.rank(),
-                number.unwrap_or_else(|| waiter.number()),
-            )
-        };
-        let locks = |waiter: &Waiter| waiter.request.work.as_ref().map_or(0, |work| work.locks);
-        // Without detection, other acquisitions do not expect to fail.
-        let may_fail =
-            |member: &(usize, &Arc<Waiter>)| self.is_on() || member.1.request.work.is_some();
-        let all = || cycle.iter().enumerate().filter(may_fail);
-        // A transaction that has an age of its own fails only in favour of older ones. So the
-        // oldest gets through.
-        let fresh =
-            || all().filter(|member| age(member.1).given.is_none() && !age(member.1).was_restarted);
-        let chosen = match self.policy.victim {
-            Victim::Youngest => None,
-            Victim::Requester => fresh().next(),
-            Victim::FewestLocks => {
-                fresh().min_by_key(|member| (locks(member.1), Reverse(youth(member.1))))
+        let mut youngest: Option<usize> = None;
+        let mut preferred: Option<usize> = None;
+        for (index, waiter) in cycle.iter().enumerate() {
+            // Without detection, other acquisitions do not expect to fail.
+            if !self.is_on() && waiter.request.work.is_none() {
+                continue;
             }
-        };
-        let chosen = chosen.or_else(|| all().max_by_key(|member| youth(member.1)));
-        chosen.map_or(0, |(index, _)| index)
+            if youngest.is_none_or(|other| youth(waiter) >= youth(&cycle[other])) {
+                youngest = Some(index);
+            }
+            // A transaction that has an age of its own fails only in favour of older ones. So the
+            // oldest gets through.
+            let age = age_of(waiter);
+            if age.given.is_some() || age.was_restarted {
+                continue;
+            }
+            let is_preferred = match self.policy.victim {
+                Victim::Youngest => false,
+                Victim::Requester => preferred.is_none(),
+                Victim::FewestLocks => {
+                    preferred.is_none_or(|other| cost_of(waiter) < cost_of(&cycle[other]))
+                }
+            };
+            if is_preferred {
+                preferred = Some(index);
+            }
+        }
+        preferred.or(youngest).unwrap_or(0)
     }
 
     /// Frees the memory of waiters that have ended.
@@ -239,7 +244,6 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     #[inline]
     pub(super) fn begin(self, waiter: Arc<Waiter>) -> Result<Entered, Denied> {
         // No cycle leads to a waiter at the end of a queue, unless it has a lease.
-        let has_nothing = |work: &Work| work.core.is_none() && work.position.is_none();
         if !self.engine.detector.is_on() && waiter.request.work.as_ref().is_none_or(has_nothing) {
             return Ok(Entered::Waiting(waiter));
         }
@@ -253,11 +257,8 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
             engine.detector.owners.lock().add(&waiter);
         }
         if let Some(core) = waiter.request.core() {
-            match engine
-                .transactions
-                .hooks()
-                .begin_wait(engine, core, &waiter)
-            {
+            let transactions = engine.transactions.hooks();
+            match transactions.begin_wait(engine, core, &waiter) {
                 Ok(()) => self.prevent(&waiter),
                 Err(error) => _ = self.fail(&waiter, error),
             }
@@ -308,13 +309,13 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         }
         let _confirming = self.confirming();
         // A cycle that the next search finds again existed as a whole between the two.
-        let mut last = None;
+        let mut last = vec![];
         while let Found::Cycle(waiters) = Search::new(self, waiter).find_cycle(usize::MAX) {
             let numbers: Vec<u64> = waiters.iter().map(|member| member.number()).collect();
-            if last.replace(numbers) != last {
-                continue;
+            if numbers == last {
+                self.break_cycle(&waiters);
             }
-            self.break_cycle(&waiters);
+            last = numbers;
         }
     }
 
@@ -323,24 +324,31 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         // With `deadlock_detection`, its owner's other leases count too.
         let work = waiter.request.work.as_ref();
         let work = work.filter(|work| work.position.is_none() && !self.engine.detector.is_on());
-        let is_awaited = || {
-            let mut locks = waiter
-                .request
-                .core()
-                .into_iter()
-                .flat_map(|core| core.locks());
-            locks.any(|lock| self.is_awaited(lock, waiter))
-        };
         let edges = match work {
-            Some(work) if work.locks <= FEW_LOCKS && !is_awaited() => return false,
+            Some(work) if work.locks <= FEW_LOCKS && !self.has_awaited_lock(waiter) => {
+                return false;
+            }
             Some(work) => SHORT_SEARCH + work.locks,
             None => usize::MAX,
         };
         match Search::new(self, waiter).find_cycle(edges) {
             Found::Nothing => false,
             Found::Cycle(_) => true,
-            Found::TooFar => is_awaited(),
+            Found::TooFar => self.has_awaited_lock(waiter),
         }
+    }
+
+    /// Whether another waiter may wait for a lock of this waiter's transaction.
+    fn has_awaited_lock(self, waiter: &Arc<Waiter>) -> bool {
+        let Some(core) = waiter.request.core() else {
+            return false;
+        };
+        for lock in core.locks() {
+            if self.is_awaited(lock, waiter) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Whether a waiter other than this one may wait for that lock.
@@ -359,14 +367,12 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     pub(crate) fn break_knot(self, waiter: &Arc<Waiter>) {
         let _postponed = postpone();
         let _confirming = self.confirming();
-        let knot = || Search::new(self, waiter).find_knot();
-        if let Some(waiters) = knot()
-            && knot().is_some_and(|again| {
-                again
-                    .iter()
-                    .map(Arc::as_ptr)
-                    .eq(waiters.iter().map(Arc::as_ptr))
-            })
+        if let Some(waiters) = Search::new(self, waiter).find_knot()
+            && let Some(again) = Search::new(self, waiter).find_knot()
+            && again
+                .iter()
+                .map(Arc::as_ptr)
+                .eq(waiters.iter().map(Arc::as_ptr))
         {
             self.break_cycle(&waiters);
         }
@@ -375,6 +381,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     /// Breaks the cycle of these waiters, of which each waits for the next; see the head of this
     /// file.
     fn break_cycle(self, waiters: &[Arc<Waiter>]) {
+        debug_assert!(!waiters.is_empty(), "a cycle has its first waiter");
         if self.prevent_in(waiters) || self.reorder(waiters) {
             return;
         }
@@ -388,15 +395,19 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     /// of its waits.
     fn reorder(self, cycle: &[Arc<Waiter>]) -> bool {
         let spaces = self.engine.spaces();
-        let is_behind = |(waiter, next): (&Arc<Waiter>, _)| {
-            waiter.request.is_in_space() && spaces.is_only_behind(waiter, next)
-        };
-        let is_behind: Vec<_> = waits_of(cycle).map(is_behind).collect();
+        let mut is_behind = vec![];
+        for (waiter, next) in waits_of(cycle) {
+            is_behind.push(waiter.request.is_in_space() && spaces.is_only_behind(waiter, next));
+        }
         // Of several such waiters in a row, this picks the one whose lock is awaited.
-        let is_first =
-            |&at: &usize| is_behind[at] && !is_behind[(at + cycle.len() - 1) % cycle.len()];
-        let first = (0..cycle.len()).find(is_first);
-        first.map(|at| spaces.let_pass(&cycle[at])).is_some()
+        for (at, waiter) in cycle.iter().enumerate() {
+            let previous = (at + cycle.len() - 1) % cycle.len();
+            if is_behind[at] && !is_behind[previous] {
+                spaces.let_pass(waiter);
+                return true;
+            }
+        }
+        false
     }
 
     /// Answers a waiter with `Deadlock`, unless it has its answer already.
@@ -444,15 +455,42 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
 
 /// Each waiter of a cycle with the next.
 fn waits_of(cycle: &[Arc<Waiter>]) -> impl Iterator<Item = (&Arc<Waiter>, &Arc<Waiter>)> {
-    cycle.iter().zip(cycle.iter().cycle().skip(1))
+    (0..cycle.len()).map(|at| (&cycle[at], &cycle[(at + 1) % cycle.len()]))
 }
 
 /// The owner and the key of each waiter.
 fn cycle_of(waiters: &[Arc<Waiter>]) -> Cycle {
-    let wait = |waiter: &Arc<Waiter>| (waiter.request.plain.owner, waiter.key());
-    Cycle {
-        waits: waiters.iter().map(wait).collect(),
-    }
+    let waits = waiters
+        .iter()
+        .map(|waiter| (waiter.request.plain.owner, waiter.key()))
+        .collect();
+    Cycle { waits }
+}
+
+/// The age of the waiter's transaction. Any other waiter has the default.
+fn age_of(waiter: &Waiter) -> Age {
+    let work = waiter.request.work.as_ref();
+    work.map(|work| work.age).unwrap_or_default()
+}
+
+/// A sort key that is greater for a younger waiter. Those that were given no age are the youngest.
+#[inline(never)]
+fn youth(waiter: &Waiter) -> impl Ord + use<> {
+    let Age { given, number, .. } = age_of(waiter);
+    let arrival = number.unwrap_or_else(|| waiter.number());
+    (given.is_none(), waiter.request.rank(), arrival)
+}
+
+/// A sort key for the work that a victim loses: the number of its locks, and then its age.
+fn cost_of(waiter: &Waiter) -> impl Ord + use<> {
+    let locks = waiter.request.work.as_ref().map_or(0, |work| work.locks);
+    (locks, Reverse(youth(waiter)))
+}
+
+/// Whether a transaction has neither a lock nor an earlier position in the queue.
+#[inline]
+fn has_nothing(work: &Work) -> bool {
+    work.core.is_none() && work.position.is_none()
 }
 
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]

@@ -86,8 +86,8 @@ impl Timers {
     }
 
     fn set_driver(&self, driver: Thread) {
-        // A second call would be a bug, and must not replace the driver that sleeps.
-        let _ = self.driver.set(driver);
+        let is_first = self.driver.set(driver).is_ok();
+        debug_assert!(is_first, "an engine has one driver");
     }
 
     pub(crate) fn has_driver(&self) -> bool {

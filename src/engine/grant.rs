@@ -35,7 +35,7 @@ use crate::queue::{Acquired, PlainRequest};
 use crate::routing::{KnownGate, SlotGate};
 pub(crate) use crate::table::CHUNK;
 use crate::table::{
-    Ask, Cell, ChainGrant, Checks, Found, Given, Granted, LastStamp, Layout, Local, Stamp,
+    Ask, Cell, ChainGrant, Checks, Given, Granted, LastStamp, Layout, Local, Stamp,
 };
 use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, Token};
 use crate::wheel::Wheel;
@@ -58,7 +58,7 @@ struct Unstamped {
 
 impl Unstamped {
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn with(&self, last: &LastStamp) -> PlainRequest {
+    fn to_request(&self, last: &LastStamp) -> PlainRequest {
         PlainRequest {
             key: self.key,
             owner: self.owner,
@@ -84,7 +84,7 @@ impl<L: Layout> Engine<L> {
         }
     }
 
-    /// The same with those checks.
+    /// Grants like [`grant_fast`](Self::grant_fast), with those checks of gates and limits.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn grant_by(
         &self,
@@ -100,7 +100,8 @@ impl<L: Layout> Engine<L> {
         Some(self.grant_stamped(state, self.table.hash(plain.key), plain, mode, checks))
     }
 
-    /// The same with a fallback. The caller holds the pin of the key's name, if it needs one.
+    /// Grants like [`grant_fast`](Self::grant_fast), and falls back on `slow`. The caller holds the
+    /// pin of the key's name, if it needs one.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_in_mode(
         &self,
@@ -168,12 +169,15 @@ impl<L: Layout> Engine<L> {
         mode: Mode,
         checks: Checks<'_>,
     ) -> Result<Located<'_>, AcquireError> {
+        debug_assert!(plain.at_least <= MAX_AT_LEAST, "`take_for` has checked it");
         let ask = plain.ask(hash, state.last.stamp.deadline, mode);
-        let stamp = |local: &Local| local.last.stamp.of_mode(mode);
-        let is_live = |local: &Local, deadline| self.time.is_before(local.last.now, deadline);
-        let answer = self
-            .table
-            .grant_fast(&mut state, &ask, checks, stamp, is_live);
+        let answer = self.table.grant_fast(
+            &mut state,
+            &ask,
+            checks,
+            |local: &Local| local.last.stamp.of_mode(mode),
+            |local: &Local, deadline| self.time.is_before(local.last.now, deadline),
+        );
         match self.conclude(state, answer, false) {
             Ok(answer) => answer,
             Err(state) => {
@@ -232,14 +236,17 @@ impl<L: Layout> Engine<L> {
         &self,
         thread: &mut ThreadState,
         hash: u64,
-        (plain, given): (&PlainRequest, Given<'_>),
+        plain: &PlainRequest,
+        given: Given<'_>,
     ) -> ChainGrant<'_> {
         let LastStamp { now, stamp, .. } = thread.last;
         let ask = plain.ask(hash, stamp.deadline, Mode::Exclusive);
-        let is_live = move |deadline| self.time.is_before(now, deadline);
-        let stamp = |local: &Local| local.last.stamp;
-        self.table
-            .grant_chain(thread, (&ask, given), stamp, is_live)
+        self.table.grant_chain(
+            thread,
+            (&ask, given),
+            |local: &Local| local.last.stamp,
+            move |deadline| self.time.is_before(now, deadline),
+        )
     }
 
     /// Grants the lease or refuses it, in a bucket with a few leases. Falls back on `grant_slow`.
@@ -253,20 +260,21 @@ impl<L: Layout> Engine<L> {
         hash: u64,
         rest: &Unstamped,
     ) -> Result<Acquired, AcquireError> {
-        let plain = rest.with(&state.last);
-        let answer = self.ask_chain(&mut state, hash, (&plain, Given::Pinned));
+        let plain = rest.to_request(&state.last);
+        let answer = self.ask_chain(&mut state, hash, &plain, Given::Pinned);
         match self.conclude(state, answer, true) {
             Ok(answer) => Ok(answer?.0),
             Err(state) => {
                 let now = state.last.now;
-                let plain = rest.with(&state.last);
+                let plain = rest.to_request(&state.last);
                 let grants = self.grants();
-                Ok(grants.grant_slow(state, (now, hash), &plain, Mode::Exclusive)?)
+                Ok(grants.grant_slow(state, now, hash, &plain, Mode::Exclusive)?)
             }
         }
     }
 
-    /// The same for a lease that is not exclusive.
+    /// Grants a lease that is not exclusive, in a bucket with a few leases. Falls back on
+    /// `grant_slow`.
     #[cold]
     #[inline(never)]
     fn grant_beside(
@@ -276,35 +284,41 @@ impl<L: Layout> Engine<L> {
         rest: &Unstamped,
         mode: Mode,
     ) -> Result<Acquired, AcquireError> {
+        debug_assert!(mode != Mode::Exclusive, "`grant_chain` grants that mode");
         let now = state.last.now;
-        let plain = &rest.with(&state.last);
-        match self.try_beside(&mut state, (plain, hash), (mode, Given::Pinned), || true) {
+        let plain = &rest.to_request(&state.last);
+        match self.try_beside(&mut state, plain, hash, mode, Given::Pinned, || true) {
             Some(acquired) => {
                 self.finish(state, now);
                 Ok(acquired)
             }
-            None => Ok(self.grants().grant_slow(state, (now, hash), plain, mode)?),
+            None => Ok(self.grants().grant_slow(state, now, hash, plain, mode)?),
         }
     }
 
-    /// Grants such a lease with the thread's stamp, by a short walk. It joins other leases of its
-    /// key only if it `may_join`.
+    /// Grants a lease that is not exclusive with the thread's stamp, by a short walk. It joins
+    /// other leases of its key only if it `may_join`.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn try_beside(
         &self,
         thread: &mut Local,
-        (plain, hash): (&PlainRequest, u64),
-        (mode, given): (Mode, Given<'_>),
+        plain: &PlainRequest,
+        hash: u64,
+        mode: Mode,
+        given: Given<'_>,
         may_join: impl FnOnce() -> bool,
     ) -> Option<Acquired> {
         let now = thread.last.now;
         let stamp = thread.last.stamp.of_mode(mode);
         let ask = plain.ask(hash, stamp.deadline, mode);
-        let is_live = |deadline| self.time.is_before(now, deadline);
         let asked = (&ask, Checks::All(given));
-        let granted = self
-            .table
-            .grant_beside(thread, asked, &stamp, is_live, may_join)?;
+        let granted = self.table.grant_beside(
+            thread,
+            asked,
+            &stamp,
+            |deadline| self.time.is_before(now, deadline),
+            may_join,
+        )?;
         self.schedule(granted.handle.cell(), granted.wheel, ask.deadline);
         Some(Acquired::new(&granted, ask.deadline))
     }
@@ -333,13 +347,18 @@ impl<L: Layout> Engine<L> {
         given: Given<'_>,
     ) -> Option<Result<Located<'_>, AcquireError>> {
         let mut state = self.take_for(plain, self.observers.fast_id())?;
-        let answer = self.ask_chain(&mut state, self.table.hash(plain.key), (plain, given));
-        let answer = self.conclude(state, answer, false);
-        answer.map_err(|state| self.give_up(state)).ok()
+        let answer = self.ask_chain(&mut state, self.table.hash(plain.key), plain, given);
+        match self.conclude(state, answer, false) {
+            Ok(answer) => Some(answer),
+            Err(state) => {
+                self.finish_stamped(state);
+                None
+            }
+        }
     }
 
-    /// The same for a lock by id, at that reading of the clock, and without the refusal. The caller
-    /// notes the key in its records.
+    /// Grants an exclusive lock by id at that reading of the clock, if its key is free and the case
+    /// is simple. The caller notes the key in its records.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_recorded(
         &self,
@@ -356,7 +375,7 @@ impl<L: Layout> Engine<L> {
         match self.conclude(state, answer, false) {
             Ok(answer) => Some(answer.ok()?.0),
             Err(state) => {
-                self.give_up(state);
+                self.finish_stamped(state);
                 // The most common reason. The caller's next attempt then needs no pin of the name.
                 self.with(now, |thread| self.table.restock(thread));
                 None
@@ -364,9 +383,9 @@ impl<L: Layout> Engine<L> {
         }
     }
 
-    /// Puts back the state after a short grant has failed.
+    /// Puts back the state after a short grant that may have left deferred work.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn give_up(&self, state: Box<ThreadState>) {
+    fn finish_stamped(&self, state: Box<ThreadState>) {
         let now = state.last.now;
         self.finish(state, now);
     }
@@ -377,26 +396,31 @@ impl<L: Layout> Engine<L> {
     pub(crate) fn grant_if_idle(&self, plain: PlainRequest, mode: Mode) -> Option<Located<'_>> {
         let mut state = self.take_for(&plain, self.observers.unlabelled_id())?;
         let ask = plain.ask(self.table.hash(plain.key), state.last.stamp.deadline, mode);
-        let stamp = |local: &Local| local.last.stamp.of_mode(mode);
         // No refusal is wanted.
-        let answer = self
-            .table
-            .grant_fast(&mut state, &ask, Checks::Inlined, stamp, |_, _| false);
+        let answer = self.table.grant_fast(
+            &mut state,
+            &ask,
+            Checks::Inlined,
+            |local: &Local| local.last.stamp.of_mode(mode),
+            |_, _| false,
+        );
         match self.conclude(state, answer, false) {
             Ok(answer) => answer.ok(),
             Err(state) => {
-                self.give_up(state);
+                self.finish_stamped(state);
                 None
             }
         }
     }
 
-    /// The same if the key has no name, and is open in the thread's lane.
+    /// Grants a lease on a key without a name, if the key is open in the thread's lane.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_if_open(&self, plain: &PlainRequest, mode: Mode) -> Option<Acquired> {
         let mut state = self.take_for(plain, self.observers.fast_id())?;
-        let asked = (plain, self.table.hash(plain.key));
-        let acquired = (self.queues()).grant_in_lane(&mut state, asked, mode, Checks::Inlined);
+        let hash = self.table.hash(plain.key);
+        let acquired =
+            self.queues()
+                .grant_in_lane(&mut state, (plain, hash), mode, Checks::Inlined);
         thread_state::put_back(state);
         acquired
     }
@@ -412,16 +436,17 @@ impl<L: Layout> Engine<L> {
             return self.grant_general(plain, Mode::Exclusive, given);
         };
         let hash = self.table.hash(plain.key);
-        let answer = self.ask_chain(&mut state, hash, (plain, given));
+        let answer = self.ask_chain(&mut state, hash, plain, given);
         match self.conclude(state, answer, false) {
             Ok(answer) => answer
                 .map(|(acquired, _)| acquired)
                 .map_err(|_| Conflict::Held),
-            Err(state) => self.explain(state, (plain, hash), Mode::Exclusive, given),
+            Err(state) => self.grant_unless_queued(state, plain, hash, Mode::Exclusive, given),
         }
     }
 
-    /// The same for a lease that is not exclusive, which the thread's lane may grant too.
+    /// Grants a lease that is not exclusive if the thread's lane or the table can, for an
+    /// acquisition that would wait.
     #[inline(never)]
     pub(super) fn grant_shared_or_wait(
         &self,
@@ -432,52 +457,54 @@ impl<L: Layout> Engine<L> {
         let Some(mut state) = self.take_for(plain, self.observers.fast_id()) else {
             return self.grant_general(plain, mode, given);
         };
-        let asked = (plain, self.table.hash(plain.key));
+        let hash = self.table.hash(plain.key);
         if let Some(acquired) =
             self.queues()
-                .grant_in_lane(&mut state, asked, mode, Checks::All(given))
+                .grant_in_lane(&mut state, (plain, hash), mode, Checks::All(given))
         {
             // A short grant leaves no deferred work, and an engine with lanes has no limit.
             thread_state::put_back(state);
             return Ok(acquired);
         }
-        self.share_in_table(state, asked, mode, given)
+        self.share_in_table(state, plain, hash, mode, given)
     }
 
     #[inline(never)]
     fn share_in_table(
         &self,
         mut state: Box<ThreadState>,
-        asked: (&PlainRequest, u64),
+        plain: &PlainRequest,
+        hash: u64,
         mode: Mode,
         given: Given<'_>,
     ) -> Result<Acquired, Conflict> {
         let thread = &mut *state;
         let mut wants_lanes = false;
-        let may_join = || {
+        let granted = self.try_beside(&mut thread.local, plain, hash, mode, given, || {
             wants_lanes = mode.is_intention() && !self.counts_leases() && thread.contention.count();
             !wants_lanes
-        };
-        let answer = match self.try_beside(&mut thread.local, asked, (mode, given), may_join) {
+        });
+        let answer = match granted {
             Some(acquired) => Ok(acquired),
             None if wants_lanes => Err(Conflict::Shared),
-            None => return self.explain(state, asked, mode, given),
+            None => return self.grant_unless_queued(state, plain, hash, mode, given),
         };
-        self.give_up(state);
+        self.finish_stamped(state);
         answer
     }
 
-    /// The rest of those two functions, if the short walk has no answer.
+    /// Goes on for an acquisition that would wait, if the short walk has no answer. A key with a
+    /// queue is left to that, and any other takes the slow grant.
     #[cold]
     #[inline(never)]
-    fn explain(
+    fn grant_unless_queued(
         &self,
         mut state: Box<ThreadState>,
-        (plain, hash): (&PlainRequest, u64),
+        plain: &PlainRequest,
+        hash: u64,
         mode: Mode,
         given: Given<'_>,
     ) -> Result<Acquired, Conflict> {
-        let has_reader = |found: Found<L>| found.contents.mode.get() == Mode::Shared;
         // Readers that overlap leave dead cells. In a timeless engine, a queue serves them faster.
         let is_queued = self.table.has_mark(&mut state, plain.key, hash)
             || self.time.is_timeless()
@@ -485,8 +512,8 @@ impl<L: Layout> Engine<L> {
                 && self
                     .table
                     .find(&mut state, plain.key, hash)
-                    .is_ok_and(has_reader);
-        self.give_up(state);
+                    .is_ok_and(|found| found.contents.mode.get() == Mode::Shared);
+        self.finish_stamped(state);
         match mode {
             _ if !is_queued => self.grant_general(plain, mode, given),
             Mode::Shared | Mode::IntentionShared | Mode::IntentionExclusive => {

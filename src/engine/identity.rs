@@ -34,6 +34,7 @@ impl Identity {
 }
 
 impl Drop for Identity {
+    #[inline(never)]
     fn drop(&mut self) {
         NUMBERS.free(self.0);
     }
@@ -118,7 +119,13 @@ impl Numbers {
     /// thread that holds it. The only harm is that a number is not reused.
     fn lock(&self) -> Option<MutexGuard<'_, Free>> {
         const ATTEMPTS: usize = 1_000;
-        (0..ATTEMPTS).find_map(|_| self.free.try_lock().map_err(|_| thread::yield_now()).ok())
+        for _ in 0..ATTEMPTS {
+            if let Ok(free) = self.free.try_lock() {
+                return Some(free);
+            }
+            thread::yield_now();
+        }
+        None
     }
 }
 

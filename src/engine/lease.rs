@@ -40,20 +40,16 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         now: Timestamp,
     ) -> Result<(Tick, Handle), RenewalFailure> {
         self.engine.with(now, |thread| {
-            let renewed =
-                self.engine
-                    .queues()
-                    .in_event_order(thread, (name.key, name.hash), |thread| {
-                        let renewed = self.engine.table.renew_by_key(thread, name, deadline);
-                        if let Ok((deadline, _)) = renewed {
-                            self.engine.events().emit_renewal(thread, name, deadline);
-                        }
-                        renewed
-                    });
-            match renewed {
-                Err(RenewalFailure::Ended(Ended::Queued)) => {
-                    self.engine.queues().renew(thread, name, deadline)
+            let queues = self.engine.queues();
+            let renewed = queues.in_event_order(thread, (name.key, name.hash), |thread| {
+                let renewed = self.engine.table.renew_by_key(thread, name, deadline);
+                if let Ok((deadline, _)) = renewed {
+                    self.engine.events().emit_renewal(thread, name, deadline);
                 }
+                renewed
+            });
+            match renewed {
+                Err(RenewalFailure::Ended(Ended::Queued)) => queues.renew(thread, name, deadline),
                 renewed => renewed,
             }
         })
@@ -85,13 +81,8 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         } else {
             now
         };
-        let in_table = || {
-            self.released_in_table(key, token)
-                .then_some(())
-                .ok_or(Ended::Expired)
-        };
-        if handle.is_in_session() && self.engine.sessions().release(handle, (key, token), now) {
-            return in_table();
+        if handle.is_in_session() && self.engine.sessions().release(handle, key, token, now) {
+            return self.confirm_release(key, token);
         }
         let mut state = thread_state::take(self.engine);
         if self.engine.observers.is_on()
@@ -101,7 +92,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
                 .release_observed(&mut state, handle, (key, token))
         {
             after_op::put(state);
-            return in_table();
+            return self.confirm_release(key, token);
         }
         let name = Name {
             entry: handle.entry(),
@@ -109,26 +100,37 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         };
         let mut was_in_table = false;
         let released = self.engine.with_state(state, now, |thread| {
-            let released =
-                self.engine
-                    .queues()
-                    .in_event_order(thread, (key, name.hash), |thread| {
-                        self.engine.table.release(thread, handle, &name)
-                    });
+            let queues = self.engine.queues();
+            let released = queues.in_event_order(thread, (key, name.hash), |thread| {
+                self.engine.table.release(thread, handle, &name)
+            });
             was_in_table = released.is_ok();
             self.or_queued(thread, &name, released, dropped)
         });
-        if was_in_table { in_table() } else { released }
+        if was_in_table {
+            self.confirm_release(key, token)
+        } else {
+            released
+        }
     }
 
+    /// The result of a release that the table has carried out. An export may have come before it.
+    #[inline]
+    fn confirm_release(self, key: Key, token: Token) -> Result<(), Ended> {
+        if self.released_in_table(key, token) {
+            Ok(())
+        } else {
+            Err(Ended::Expired)
+        }
+    }
+
+    #[inline(never)]
     pub(crate) fn release_by_key(self, name: &Name, now: Timestamp) -> Result<(), Ended> {
-        self.engine.with(now, |thread| {
-            let released =
-                self.engine
-                    .queues()
-                    .in_event_order(thread, (name.key, name.hash), |thread| {
-                        self.engine.table.release_by_key(thread, name)
-                    });
+        self.engine.with_cold(now, |thread| {
+            let queues = self.engine.queues();
+            let released = queues.in_event_order(thread, (name.key, name.hash), |thread| {
+                self.engine.table.release_by_key(thread, name)
+            });
             self.or_queued(thread, name, released, false)
         })
     }
@@ -149,16 +151,14 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
 
     pub(crate) fn validate(self, name: &Name, now: Timestamp) -> Result<Seen, Ended> {
         self.engine.with(now, |thread| {
-            let found =
-                self.engine
-                    .queues()
-                    .in_event_order(thread, (name.key, name.hash), |thread| {
-                        self.engine.table.validate(thread, name)
-                    });
+            let queues = self.engine.queues();
+            let found = queues.in_event_order(thread, (name.key, name.hash), |thread| {
+                self.engine.table.validate(thread, name)
+            });
             match found {
                 Ok(found) => Ok(Seen::in_table(&found)),
                 Err(Ended::Queued) => {
-                    let seen = self.engine.queues().find(thread, name);
+                    let seen = queues.find(thread, name);
                     seen.ok_or_else(|| self.engine.table.over(thread, name))
                 }
                 Err(ended) => Err(ended),
@@ -181,22 +181,22 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
     }
 
     /// Ends the leases of the key, and returns them.
+    #[inline(never)]
     pub(crate) fn revoke(self, key: Key, now: Timestamp) -> Vec<Seen> {
         let hash = self.engine.table.hash(key);
-        self.engine.with(now, |thread| {
-            let live = self
-                .engine
-                .queues()
-                .in_event_order(thread, (key, hash), |thread| {
-                    let announce = |owner| self.engine.interventions.begin(owner, key);
-                    self.engine
-                        .table
-                        .revoke_exclusive(thread, (key, hash), announce)
-                });
+        self.engine.with_cold(now, |thread| {
+            let queues = self.engine.queues();
+            let live = queues.in_event_order(thread, (key, hash), |thread| {
+                self.engine
+                    .table
+                    .revoke_exclusive(thread, (key, hash), |owner| {
+                        self.engine.interventions.begin(owner, key)
+                    })
+            });
             match live {
                 Ok(Some(found)) => vec![Seen::in_table(&found)],
-                Ok(None) => self.engine.queues().lock(thread, key, hash).revoke(),
-                Err(gone) if gone.marked => self.engine.queues().lock(thread, key, hash).revoke(),
+                Ok(None) => queues.lock(thread, key, hash).revoke(),
+                Err(gone) if gone.marked => queues.lock(thread, key, hash).revoke(),
                 Err(_) => vec![],
             }
         })
@@ -204,6 +204,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
 
     /// The live lease of the key; if there are several, the one that lasts longest. Ends leases
     /// that are over.
+    #[inline(never)]
     pub(crate) fn live(self, key: Key, now: Timestamp) -> Option<Seen> {
         let all = self.all_live(key, now);
         all.into_iter().max_by_key(|seen| seen.contents.deadline)
@@ -212,15 +213,13 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
     /// All live leases of the key, in the order of their tokens. Ends leases that are over.
     pub(crate) fn all_live(self, key: Key, now: Timestamp) -> Vec<Seen> {
         let hash = self.engine.table.hash(key);
-        self.engine.with(now, |thread| {
-            let (found, marked, _) =
-                self.engine
-                    .queues()
-                    .in_event_order(thread, (key, hash), |thread| {
-                        self.engine.all_in_table(thread, (key, hash), None)
-                    });
+        self.engine.with_cold(now, |thread| {
+            let queues = self.engine.queues();
+            let (found, marked, _) = queues.in_event_order(thread, (key, hash), |thread| {
+                self.engine.all_in_table(thread, (key, hash), None)
+            });
             if marked {
-                self.engine.queues().lock(thread, key, hash).all_live()
+                queues.lock(thread, key, hash).all_live()
             } else {
                 found.iter().map(Seen::in_table).collect()
             }
@@ -234,8 +233,9 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
     }
 
     /// The lease with that key and token, if it is still there, over or not.
+    #[inline(never)]
     pub(crate) fn find(self, name: &Name, now: Timestamp) -> Option<Seen> {
-        self.engine.with(now, |thread| {
+        self.engine.with_cold(now, |thread| {
             match self.engine.table.find_named(thread, name) {
                 Ok(found) => Some(Seen::in_table(&found)),
                 Err(gone) if gone.marked => self.engine.queues().find(thread, name),
@@ -252,12 +252,14 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
             return Some(seen.contents.deadline);
         }
         self.engine.queues().read_holder(name, |holder| {
-            let deadline = match name.entry {
+            if holder.was_transferred {
+                return None;
+            }
+            match name.entry {
                 BY_TOKEN => Some(holder.deadline()),
                 // Another entry may be left at any time, and then its deadline no longer counts.
                 entry => holder.entry_deadline(entry),
-            };
-            deadline.filter(|_| !holder.was_transferred)
+            }
         })
     }
 
@@ -267,17 +269,15 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
     pub(crate) fn release_if_owned(self, name: &Name, dropped: bool) -> bool {
         let mut was_in_table = false;
         let released = self.engine.with(self.engine.time.now(), |thread| {
-            let released =
-                self.engine
-                    .queues()
-                    .in_event_order(thread, (name.key, name.hash), |thread| {
-                        self.engine.table.release_by_key(thread, name)
-                    });
+            let queues = self.engine.queues();
+            let released = queues.in_event_order(thread, (name.key, name.hash), |thread| {
+                self.engine.table.release_by_key(thread, name)
+            });
             if released != Err(Ended::Queued) {
                 was_in_table = released.is_ok();
                 return was_in_table;
             }
-            self.engine.queues().release_if_owned(thread, name, dropped)
+            queues.release_if_owned(thread, name, dropped)
         });
         released && (!was_in_table || self.released_in_table(name.key, name.token))
     }
@@ -287,22 +287,18 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         let plain = &request.plain;
         let key = plain.key;
         let hash = self.engine.table.hash(plain.key);
-        let own =
-            |lease: &Contents| lease.owner == plain.owner && lease.mode.get().covers(request.mode);
-        self.engine.with(now, |thread| {
-            let live = self
-                .engine
-                .queues()
-                .in_event_order(thread, (key, hash), |thread| {
-                    self.engine.table.live_of(thread, (key, hash), own)
-                });
+        self.engine.with_cold(now, |thread| {
+            let queues = self.engine.queues();
+            let live = queues.in_event_order(thread, (key, hash), |thread| {
+                self.engine
+                    .table
+                    .live_of(thread, (key, hash), |lease: &Contents| {
+                        lease.owner == plain.owner && lease.mode.get().covers(request.mode)
+                    })
+            });
             match live {
                 Ok(_) => true,
-                Err(gone) if gone.marked => self
-                    .engine
-                    .queues()
-                    .lock(thread, key, hash)
-                    .is_entered_by(request),
+                Err(gone) if gone.marked => queues.lock(thread, key, hash).is_entered_by(request),
                 Err(_) => false,
             }
         })

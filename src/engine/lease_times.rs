@@ -24,7 +24,7 @@ pub(super) fn entry(time: &Timeline, tick: Tick, request: &Request, deadline: Ti
     entry
 }
 
-/// The same for an exclusive lease with a guard, outside of a session.
+/// The entry of an exclusive lease with a guard, outside of a session, counted from `tick`.
 #[inline]
 pub(super) fn entry_of(
     time: &Timeline,
@@ -33,17 +33,16 @@ pub(super) fn entry_of(
     options: &LeaseOptions,
     deadline: Tick,
 ) -> Entry {
-    let after = |length| time.after(tick + 1, length);
     let mut entry = Entry {
         lock_delay: options.lock_delay,
         unguarded: false,
         ..Entry::plain(deadline)
     };
     if !options.min_hold.is_zero() {
-        entry.min_until = after(options.min_hold);
+        entry.min_until = time.after(tick + 1, options.min_hold);
     }
     if let Some(max_hold) = options.max_hold {
-        entry.cap = after(max_hold);
+        entry.cap = time.after(tick + 1, max_hold);
         // Long enough for at least one tick between a renewal and the end.
         if deadline < tick + MIN_RENEWED_TICKS {
             entry.deadline = deadline.max((tick + MIN_RENEWED_TICKS).min(time.last_tick()));
@@ -110,14 +109,20 @@ pub(super) fn delayed_until(
         // Not this thread's time: the clock of the thread that found the session over may be ahead.
         _ => Some(holder.deadline()),
     };
-    let by_entry = |entry: &Entry| {
-        let lapsed = (entry.deadline <= current_tick).then_some(entry.deadline);
-        let after = |tick, length| time.after(tick, length);
-        let delayed = lapsed.or(end).map(|end| delayed(entry, end, after));
-        delayed.unwrap_or(Tick::ZERO).max(entry.min_until)
-    };
-    let until = holder.taken().map(by_entry).chain([holder.delayed_until]);
-    until.max().filter(|&until| until > current_tick)
+    let mut until = holder.delayed_until;
+    for entry in holder.taken() {
+        let has_lapsed = entry.deadline <= current_tick;
+        let entry_end = if has_lapsed {
+            Some(entry.deadline)
+        } else {
+            end
+        };
+        if let Some(end) = entry_end {
+            until = until.max(delayed(entry, end, |end, delay| time.after(end, delay)));
+        }
+        until = until.max(entry.min_until);
+    }
+    (until > current_tick).then_some(until)
 }
 
 /// The queue's leases that are over at that tick, swept or not, and the end of the key's
@@ -128,14 +133,14 @@ pub(super) fn over_and_delayed(
     tick: Tick,
 ) -> (SortedMap<Token, Loss>, Option<Tick>) {
     let over: SortedMap<Token, Loss> = queue.holders.over(tick).into_iter().collect();
-    let left_by = |(&token, &loss)| {
-        let holder = queue.holders.get(token)?;
-        delayed_until(time, holder, loss, tick)
-    };
+    let mut lock_delay_end = queue.delayed_until;
     // A lease that is not swept yet counts with the lock-delay that its sweep will begin.
-    let lock_delay_end = over.iter().filter_map(left_by).chain(queue.delayed_until);
-    let lock_delay_end = lock_delay_end.filter(|&until| until > tick).max();
-    (over, lock_delay_end)
+    for (&token, &loss) in &over {
+        if let Some(holder) = queue.holders.get(token) {
+            lock_delay_end = lock_delay_end.max(delayed_until(time, holder, loss, tick));
+        }
+    }
+    (over, lock_delay_end.filter(|&until| until > tick))
 }
 
 /// Whether the holder has ended the lease itself, by a release or by closing its session.

@@ -41,10 +41,11 @@ pub(crate) struct Observers {
     fast_id: AtomicU64,
     /// `fast_id` while the engine is not observed.
     unobserved_id: u64,
-    /// The same as `fast_id` for the grants that write no label. Under introspection, none takes
-    /// these paths.
+    /// Replaces `fast_id` for the grants that write no label. Under introspection, none takes these
+    /// paths.
     unlabelled_id: AtomicU64,
-    /// The same for those of them that pass no gate. A node never takes that path.
+    /// Replaces `fast_id` for the grants that write no label and pass no gate. A node never takes
+    /// that path.
     ungated_id: AtomicU64,
     is_node: bool,
     introspection: bool,
@@ -59,7 +60,10 @@ impl Observers {
             on: AtomicBool::new(is_on),
             has_streams: AtomicBool::new(false),
             fast_id: AtomicU64::new(NO_FAST_PATHS),
-            unobserved_id: fast_id.filter(|_| !is_on).unwrap_or(NO_FAST_PATHS),
+            unobserved_id: match fast_id {
+                Some(id) if !is_on => id,
+                _ => NO_FAST_PATHS,
+            },
             unlabelled_id: AtomicU64::new(NO_FAST_PATHS),
             ungated_id: AtomicU64::new(NO_FAST_PATHS),
             is_node,
@@ -136,20 +140,33 @@ impl Observers {
             }
         }
         if gone {
-            streams.retain(|stream| !stream.is_left());
-            self.has_streams
-                .store(!streams.is_empty(), Ordering::SeqCst);
-            if streams.is_empty() && !(self.introspection && REPORTS_ENDS) {
-                self.on.store(false, Ordering::SeqCst);
-                self.set_fast_id(self.unobserved_id);
-            }
+            self.drop_left(&mut streams);
+        }
+    }
+
+    /// Drops the streams whose readers have gone. The caller has locked them.
+    #[cold]
+    #[inline(never)]
+    fn drop_left(&self, streams: &mut Vec<Arc<Stream>>) {
+        streams.retain(|stream| !stream.is_left());
+        self.has_streams
+            .store(!streams.is_empty(), Ordering::SeqCst);
+        if streams.is_empty() && !(self.introspection && REPORTS_ENDS) {
+            self.on.store(false, Ordering::SeqCst);
+            self.set_fast_id(self.unobserved_id);
         }
     }
 
     /// Ends all streams. The caller wakes the returned wakers.
     pub(super) fn close(&self) -> Vec<Waker> {
         let streams = std::mem::take(&mut *self.streams.lock());
-        streams.iter().filter_map(|stream| stream.close()).collect()
+        let mut wakes = vec![];
+        for stream in &streams {
+            if let Some(waker) = stream.close() {
+                wakes.push(waker);
+            }
+        }
+        wakes
     }
 
     #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]

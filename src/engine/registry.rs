@@ -49,6 +49,7 @@ impl Registry {
         threads.live.retain(|other| !Arc::ptr_eq(other, counters));
     }
 
+    #[inline(never)]
     pub(crate) fn totals(&self) -> Totals {
         let threads = self.0.lock();
         let mut totals = threads.ended;

@@ -46,7 +46,7 @@ impl Seen {
         }
     }
 
-    /// The same with the deadline that is reported to other callers.
+    /// A lease that a queue holds, with the deadline that is reported to other callers.
     pub(in crate::engine) fn reported(time: &Timeline, key: Key, holder: &Holder) -> Self {
         Self::queued(key, holder, reported_deadline(time, holder))
     }

@@ -8,6 +8,7 @@ mod map;
 
 use std::collections::HashMap;
 use std::sync::Weak;
+use std::task::Waker;
 use std::time::Duration;
 
 use foldhash::fast::RandomState;
@@ -15,6 +16,7 @@ use scopeguard::{ScopeGuard, guard};
 
 use self::deferred::Deferred;
 pub(super) use self::leases::Backing;
+use super::hooks::PartHooks;
 use super::thread_state::ThreadState;
 use super::ticks::{BadTtl, nanos};
 use super::{Engine, after_op};
@@ -48,6 +50,22 @@ pub(crate) struct Sessions {
     is_used: AtomicBool,
 }
 
+struct Hooks;
+
+impl<L: Layout> PartHooks<L> for Hooks {
+    fn timer_fired(&self, engine: &Engine<L>, thread: &mut ThreadState, id: u64) {
+        engine.sessions().session_timer_fired(thread, id);
+    }
+
+    fn trim(&self, engine: &Engine<L>) {
+        engine.sessions.trim();
+    }
+
+    fn close(&self, engine: &Engine<L>) -> Vec<Waker> {
+        engine.sessions.close()
+    }
+}
+
 /// The operations on sessions and on their leases.
 #[derive(Clone, Copy)]
 pub(crate) struct SessionHandler<'e, L: Layout> {
@@ -58,6 +76,22 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
     #[inline]
     pub(super) fn new(engine: &'e Engine<L>) -> Self {
         Self { engine }
+    }
+
+    /// Called before a session is opened, and before a set is granted, which may get one.
+    #[inline]
+    fn install_hooks(self) {
+        if self.engine.session_hooks.get().is_none() {
+            self.install_hooks_slow();
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn install_hooks_slow(self) {
+        // First, so that a thread that finds the hooks need not do it.
+        self.engine.sessions.note_use();
+        self.engine.session_hooks.install(&Hooks);
     }
 
     /// Opens a session that lasts for `ttl` from now. If it `gathers` keys for an `acquire_all`, it
@@ -91,6 +125,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         deadline: Tick,
         gathers: bool,
     ) -> Result<Arc<SessionCore>, AcquireError> {
+        self.install_hooks();
         let id = self.engine.sessions.next_id();
         let now = self.engine.time.now();
         let core = if gathers {
@@ -101,14 +136,11 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
             SessionCore::new(id, owner, ttl, deadline)
         };
         let core = Arc::new(core);
-        if !self
-            .engine
-            .sessions
-            .insert(&core, || self.engine.is_closed())
-        {
+        let sessions = &self.engine.sessions;
+        if !sessions.insert(&core, || self.engine.is_closed()) {
             return Err(AcquireError::Closed);
         }
-        let untimed = guard(&self.engine.sessions, |sessions| sessions.remove(id));
+        let untimed = guard(sessions, |sessions| sessions.remove(id));
         failpoint!("session/opened");
         let timed = self.engine.with(now, |thread| {
             let mut book = core.book.lock();
@@ -133,16 +165,18 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         self.end(core, false)
     }
 
-    /// The same. If the session has `failed`, it ends uncleanly, as if it had expired.
+    /// Ends a session, and returns false if it was over before. If the session has `failed`, it
+    /// ends uncleanly, as if it had expired.
     pub(crate) fn end(self, core: &Arc<SessionCore>, failed: bool) -> bool {
         let now = self.engine.time.now();
         self.engine.with(now, |thread| {
-            let closed = !core.is_over(thread.tick)
-                && if failed {
-                    core.fail(thread.tick)
-                } else {
-                    core.close()
-                };
+            let closed = if core.is_over(thread.tick) {
+                false
+            } else if failed {
+                core.fail(thread.tick)
+            } else {
+                core.close()
+            };
             self.wind_up(thread, core);
             closed
         })
@@ -156,7 +190,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
             let holds = core.book.lock().leases() > 0;
             if holds && core.close_gathering() {
                 self.engine
-                    .with(self.engine.time.now(), |thread| self.wind_up(thread, &core));
+                    .with_cold(self.engine.time.now(), |thread| self.wind_up(thread, &core));
             }
         }
     }
@@ -164,14 +198,10 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
     /// Ends all sessions as if they had expired. An `acquire_all` that has no key yet keeps its
     /// position in the queue.
     pub(super) fn expire_all(self) {
-        for core in self
-            .engine
-            .sessions
-            .all()
-            .iter()
-            .filter(|core| !core.gathers())
-        {
-            self.end(core, true);
+        for core in &self.engine.sessions.all() {
+            if !core.gathers() {
+                self.end(core, true);
+            }
         }
     }
 
@@ -194,11 +224,16 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
             .min(last)
     }
 
-    /// Called when the session's timer has fired.
+    /// Called when the timer of a session, or of a list of deferred leases, has fired.
     pub(super) fn timer_fired(self, thread: &mut ThreadState, id: u64) {
         if deferred::is_list(id) {
-            return self.list_timer_fired(thread, id);
+            self.list_timer_fired(thread, id);
+        } else if let Some(sessions) = self.engine.session_hooks.get() {
+            sessions.timer_fired(self.engine, thread, id);
         }
+    }
+
+    fn session_timer_fired(self, thread: &mut ThreadState, id: u64) {
         let Some(core) = self.engine.sessions.get(id) else {
             return;
         };
@@ -210,7 +245,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
             self.inflate_waiter(thread, &core);
             let waiters = core.book.lock().waiters.clone();
             for waiter in waiters.iter().filter_map(Weak::upgrade) {
-                thread.wakes.extend(waiter.ask());
+                thread.wake_later(waiter.ask());
                 // The acquisition may be dropped meanwhile. Then this is the last reference to its
                 // waiter, which drops a waker and so must be kept until no lock is held.
                 thread.waiters.push(waiter);
@@ -227,7 +262,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
             // Set even if the session is over: the thread that has found it over may leave the rest
             // to the timer.
             let due = if core.gathers() {
-                self.next_poll(core, self.engine.time.tick_of(self.engine.time.now()))
+                self.next_poll(core, self.engine.time.current_tick())
             } else {
                 core.deadline()
             };
@@ -237,6 +272,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
     }
 
     /// The tick after `tick` at which the future of an `acquire_all` is woken.
+    #[inline(never)]
     fn next_poll(self, core: &SessionCore, tick: Tick) -> Tick {
         let until = core.until().max(tick + 1);
         self.engine.time.part(tick, core.ttl, 3).min(until)
@@ -273,6 +309,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
                 std::mem::take(&mut book.watches),
             )
         };
+        // If a panic interrupts the rest, all that is left goes back for another attempt.
         let mut left = guard(
             (&mut *thread, &mut held, &mut waiters, &mut watches),
             |(thread, held, waiters, watches)| {
@@ -288,7 +325,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         failpoint!("session/over");
         while let Some(waiter) = waiters.last() {
             if let Some(waiter) = waiter.upgrade() {
-                // Kept for the same reason as in `timer_fired`.
+                // Kept for the same reason as in `session_timer_fired`.
                 thread.waiters.push(Arc::clone(&waiter));
                 queues
                     .lock(thread, waiter.key(), waiter.hash)
@@ -297,17 +334,16 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
             waiters.pop();
         }
         while let Some(&((key, token), hash)) = held.last() {
-            if !self.end_in_table(thread, core, (key, token), hash) {
+            if !self.end_in_table(thread, core, key, token, hash) {
                 queues.lock(thread, key, hash).end_session_lease(token);
                 after_op::between_keys(self.engine, thread);
             }
             held.pop();
         }
         for signal in watches.drain(..) {
-            let signal = signal.upgrade();
-            thread
-                .wakes
-                .extend(signal.and_then(|signal| signal.set(Loss::SessionOver)));
+            if let Some(signal) = signal.upgrade() {
+                thread.wake_later(signal.set(Loss::SessionOver));
+            }
         }
         ScopeGuard::into_inner(left);
         self.engine.sessions.remove(core.id);

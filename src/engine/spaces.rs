@@ -13,7 +13,7 @@
 //! | `locks.rs` | operations on a lock by its key and token |
 //! | `regions.rs` | on a node: which spaces have locks in a shard |
 //! | `shards.rs` | on a node: which shards a lock is in; freeze and close |
-//! | `journal.rs` | on a node: notes changes for journals, and reads them for a cut |
+//! | `notes.rs` | on a node: notes changes for journals, and reads them for a cut |
 //! | `stored.rs` | snapshots, checkpoints and exports |
 //! | `waits.rs` | the queries of deadlock detection |
 
@@ -26,6 +26,7 @@ mod stored;
 mod waits;
 
 use std::collections::HashMap;
+use std::fmt;
 use std::task::Waker;
 
 use foldhash::fast::RandomState;
@@ -33,12 +34,13 @@ use foldhash::fast::RandomState;
 pub(crate) use self::grant::SpaceRequest;
 pub(crate) use self::locks::Gone;
 use self::regions::{RegionIndex, Regions};
+use super::hooks::PartHooks;
 use super::observe::{Change, kind_of};
 use super::queued::QueuedKeys;
 use super::seam::RangeChange;
-use super::thread_state::ThreadState;
-use super::{Base, Engine};
-use crate::collections::in_key_order;
+use super::thread_state::{ThreadState, set_signals};
+use super::{Base, Engine, default_array, earlier};
+use crate::collections::{CompactSort, in_key_order};
 use crate::error::AcquireError;
 use crate::events::EventKind;
 use crate::queue::{LockName, RangeLock, RangeTable, Timer};
@@ -69,6 +71,7 @@ struct Stripe {
 }
 
 impl Stripe {
+    #[inline(never)]
     fn drop_unused(&mut self, regions: &RegionIndex) {
         // Only this map could make another reference, so no thread has the lock of such a space.
         self.by_number.retain(|&number, space| {
@@ -89,7 +92,7 @@ impl Stripe {
 impl Spaces {
     pub(super) fn new() -> Self {
         Self {
-            stripes: std::array::from_fn(|_| Mutex::new(Stripe::default())),
+            stripes: default_array(),
             regions: RegionIndex::new(),
         }
     }
@@ -102,25 +105,43 @@ impl Spaces {
         self.stripe(number).by_number.get(&number).cloned()
     }
 
+    #[inline(never)]
     fn all(&self) -> Vec<Arc<SpaceCore>> {
         let mut all = vec![];
         for stripe in &self.stripes {
-            let stripe = stripe.lock();
-            let spaces = in_key_order(&stripe.by_number).into_iter();
-            all.extend(spaces.map(|(_, space)| Arc::clone(space)));
+            let start = all.len();
+            for space in stripe.lock().by_number.values() {
+                all.push(Arc::clone(space));
+            }
+            all[start..].compact_sort_by_key(|space| space.number);
         }
         all
     }
 
-    pub(super) fn trim(&self) {
+    fn trim(&self) {
         for stripe in &self.stripes {
             stripe.lock().drop_unused(&self.regions);
         }
     }
 }
 
+struct Hooks;
+
+impl<L: Layout> PartHooks<L> for Hooks {
+    fn timer_fired(&self, engine: &Engine<L>, thread: &mut ThreadState, number: u64) {
+        engine.spaces().timer_fired(thread, number);
+    }
+
+    fn trim(&self, engine: &Engine<L>) {
+        engine.spaces.trim();
+    }
+
+    fn close(&self, engine: &Engine<L>) -> Vec<Waker> {
+        engine.spaces().close()
+    }
+}
+
 /// One space.
-#[derive(Debug)]
 pub(crate) struct SpaceCore {
     /// A hash of its name. The keys of its locks have it.
     pub(crate) number: u64,
@@ -131,7 +152,15 @@ pub(crate) struct SpaceCore {
     state: Mutex<SpaceState>,
 }
 
-#[derive(Debug, Default)]
+impl fmt::Debug for SpaceCore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SpaceCore")
+            .field("name", &self.name)
+            .finish_non_exhaustive()
+    }
+}
+
+#[derive(Default)]
 struct SpaceState {
     table: RangeTable,
     timer: Option<Timer>,
@@ -159,11 +188,12 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
     /// The space of that name.
     pub(crate) fn open(self, name: Key) -> Arc<SpaceCore> {
         let engine = self.engine;
-        let number = Key::space(name, &self.engine.seed);
+        let number = Key::space(name, &engine.seed);
         let mut stripe = engine.spaces.stripe(number);
         if let Some(known) = stripe.by_number.get(&number) {
             return Arc::clone(known);
         }
+        engine.space_hooks.install(&Hooks);
         let regions = &engine.spaces.regions;
         let routes = engine.shards().routes();
         if stripe.by_number.len() > 2 * stripe.kept {
@@ -199,13 +229,28 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
 
     /// Runs `f` as an operation of its own, under the lock of the space.
     fn with<R>(self, space: &SpaceCore, f: impl FnOnce(&mut LockedSpace<'_, L>) -> R) -> R {
+        let mut f = Some(f);
+        let mut result = None;
+        self.with_dyn(space, &mut |locked| result = f.take().map(|f| f(locked)));
+        result.expect("the operation has run")
+    }
+
+    /// The body of [`with`](Self::with), compiled once for all its callers.
+    #[inline(never)]
+    fn with_dyn(self, space: &SpaceCore, f: &mut dyn FnMut(&mut LockedSpace<'_, L>)) {
+        self.with_inlined(space, f);
+    }
+
+    /// Like [`with`](Self::with), for the hot paths: a request, its cancellation and a release.
+    /// Each caller gets a copy of over a kilobyte.
+    fn with_inlined<R>(self, space: &SpaceCore, f: impl FnOnce(&mut LockedSpace<'_, L>) -> R) -> R {
         let now = self.engine.time.now();
         self.engine
             .with(now, |thread| self.within(thread, space, f))
     }
 
-    /// The same within an operation. `f` finds no lock that is over, and no waiter that could go
-    /// on.
+    /// Runs `f` under the lock of the space, within an operation. `f` finds no lock that is over,
+    /// and no waiter that could go on.
     fn within<R>(
         self,
         thread: &mut ThreadState,
@@ -217,19 +262,18 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
         let state = space.state.lock();
         let has_strays = !state.strays.is_empty();
         _postponed = has_strays.then(postpone);
-        let has_transaction = |owner, number| self.engine.transactions.has(owner, number);
         let mut locked = LockedSpace {
             now: thread.refresh_now(&self.engine.time),
             base: self.engine,
             queues: &self.engine.queues,
             spaces: &self.engine.spaces,
-            has_transaction: &has_transaction,
+            has_transaction: &|owner, number| self.engine.transactions.has(owner, number),
             thread,
             space,
             state,
         };
         if has_strays {
-            locked.adopt_strays(|key, now| self.engine.leases().revoke(key, now));
+            self.adopt_strays(&mut locked);
         }
         locked.sweep();
         locked.serve();
@@ -239,14 +283,15 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
         result
     }
 
-    fn with_each(self, mut f: impl FnMut(&mut LockedSpace<'_, L>)) {
+    #[inline(never)]
+    fn with_each(self, f: &mut dyn FnMut(&mut LockedSpace<'_, L>)) {
         for space in self.engine.spaces.all() {
-            self.with(&space, &mut f);
+            self.with_dyn(&space, f);
         }
     }
 
     /// Called when the space's timer has fired.
-    pub(super) fn timer_fired(self, thread: &mut ThreadState, number: u64) {
+    fn timer_fired(self, thread: &mut ThreadState, number: u64) {
         if let Some(space) = self.engine.spaces.get(number) {
             self.within(thread, &space, |_| ());
         }
@@ -257,13 +302,13 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
     fn in_span_or_all(
         self,
         span: Option<&Span>,
-        mut f: impl FnMut(&mut LockedSpace<'_, L>, Vec<LockName>),
+        f: &mut dyn FnMut(&mut LockedSpace<'_, L>, Vec<LockName>),
     ) {
         match span {
             Some(span) => self.in_span(span, f),
-            None => self.with_each(|locked| {
-                let mut names: Vec<_> = locked.state.table.locks().map(|entry| entry.0).collect();
-                names.sort_unstable();
+            None => self.with_each(&mut |locked| {
+                let mut names: Vec<_> = locked.state.table.locks().map(|(name, _)| name).collect();
+                names.compact_sort();
                 f(locked, names);
             }),
         }
@@ -272,22 +317,18 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
     /// Serves the waiters that wait for the authority, for tokens or for a thaw: in that span, or
     /// all.
     pub(crate) fn serve_in(self, span: Option<&Span>) {
-        let retry = |locked: &mut LockedSpace<'_, L>| {
-            locked.state.retry = None;
-            locked.state.table.retry_all();
-        };
         match span {
-            Some(span) => self.in_span(span, |locked, _| retry(locked)),
-            None => self.with_each(retry),
+            Some(span) => self.in_span(span, &mut |locked, _| locked.retry_all()),
+            None => self.with_each(&mut |locked| locked.retry_all()),
         }
     }
 
     /// Lets the locks in the span, or all, expire at that tick, which has passed.
     pub(super) fn expire(self, span: Option<&Span>, end: Tick) {
-        self.in_span_or_all(span, |locked, names| {
+        self.in_span_or_all(span, &mut |locked, names| {
             locked.thread.tick = locked.thread.tick.max(end);
             for name in names {
-                if let Some(lock) = locked.state.table.get(name) {
+                if let Some(lock) = locked.get(name) {
                     drop(self.engine.interventions.begin(lock.owner, name.0));
                     locked.state.table.set_deadline(name, end);
                 }
@@ -296,34 +337,38 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
         });
     }
 
-    /// Sets the signals of the locks whose terms are over. The locks stay.
-    pub(super) fn signal_lapsed(self, is_over: impl Fn(Tick) -> bool) {
-        self.with_each(|locked| {
-            let watched = locked
-                .state
-                .table
-                .locks()
-                .filter(|entry| !entry.1.watches.is_empty());
-            let lapsed = watched.filter(|(_, lock)| is_over(locked.term_over(lock.intervals())));
-            let signals: Vec<_> = lapsed.flat_map(|(_, lock)| lock.watches.clone()).collect();
+    /// Sets the signals of the locks whose terms are over at that tick. The locks stay.
+    pub(super) fn signal_lapsed(self, tick: Tick) {
+        self.with_each(&mut |locked| {
+            let terms = self.engine.terms();
+            let mut signals = vec![];
+            for (_, lock) in locked.state.table.locks() {
+                if !lock.watches.is_empty()
+                    && terms.is_over_at(locked.term_over(lock.intervals()), tick)
+                {
+                    signals.extend_from_slice(&lock.watches);
+                }
+            }
             locked.thread.signal_loss(&signals, Loss::Expired);
         });
     }
 
     /// Refuses all waiters, and sets the signals of all locks. The engine is closed. The caller
     /// wakes the returned wakers.
-    pub(super) fn close(self) -> Vec<Waker> {
+    fn close(self) -> Vec<Waker> {
         let mut wakes = vec![];
         for space in self.engine.spaces.all() {
             let table = std::mem::take(&mut space.state.lock().table);
             let waiters = table.waiters().map(|(waiter, _)| (waiter.number(), waiter));
             for (_, waiter) in in_key_order(waiters) {
                 self.engine.queues.uncount_waiter();
-                wakes.extend(waiter.answer(Err(AcquireError::Closed)));
+                if let Some(waker) = waiter.answer(Err(AcquireError::Closed)) {
+                    wakes.push(waker);
+                }
             }
-            let locks = in_key_order(table.locks());
-            let signals = locks.iter().flat_map(|(_, lock)| &lock.watches);
-            wakes.extend(signals.filter_map(|signal| signal.upgrade()?.set(Loss::Closed)));
+            for (_, lock) in in_key_order(table.locks()) {
+                set_signals(&lock.watches, Loss::Closed, &mut wakes);
+            }
         }
         wakes
     }
@@ -344,7 +389,8 @@ struct LockedSpace<'a, L: Layout> {
 }
 
 /// A lock as the rest of the engine describes a lease.
-fn contents((key, token): LockName, lock: &RangeLock) -> Contents {
+fn contents(name: LockName, lock: &RangeLock) -> Contents {
+    let (key, token) = name;
     Contents {
         key,
         token,
@@ -355,6 +401,20 @@ fn contents((key, token): LockName, lock: &RangeLock) -> Contents {
 }
 
 impl<L: Layout> LockedSpace<'_, L> {
+    /// The lock with that name, also if it has left. Not for hot paths.
+    #[inline(never)]
+    fn get(&self, name: LockName) -> Option<&RangeLock> {
+        self.state.table.get(name)
+    }
+
+    /// The locks that have a piece on this node.
+    fn local_locks(&self) -> impl Iterator<Item = (LockName, &RangeLock)> {
+        self.state
+            .table
+            .locks()
+            .filter(|(_, lock)| !lock.has_left())
+    }
+
     /// Ends the locks that are over.
     fn sweep(&mut self) {
         while let Some((deadline, name)) = self.state.table.first_due()
@@ -364,19 +424,17 @@ impl<L: Layout> LockedSpace<'_, L> {
                 self.end(name, Loss::Expired);
             }
         }
-        if self
-            .state
-            .retry
-            .is_some_and(|retry| retry <= self.thread.tick)
+        if let Some(retry) = self.state.retry
+            && retry <= self.thread.tick
         {
-            self.retry();
+            self.retry_all();
         }
     }
 
-    fn retry(&mut self) {
-        if self.state.retry.take().is_some() {
-            self.state.table.retry_all();
-        }
+    /// Lets all waiters be tried again.
+    fn retry_all(&mut self) {
+        self.state.retry = None;
+        self.state.table.retry_all();
     }
 
     /// Adds a lock, counts it, and emits its grant.
@@ -398,6 +456,10 @@ impl<L: Layout> LockedSpace<'_, L> {
 
     /// Counts the end of a lock that is out of the index, sets its signals, and emits its events.
     fn report_end(&mut self, name: LockName, lock: &mut RangeLock, loss: Loss) {
+        debug_assert!(
+            self.state.table.get(name).is_none(),
+            "the lock is out of the index"
+        );
         self.uncount(lock);
         self.note(name, lock, || RangeChange::Ended);
         // Only the copy has expired. Its next node may have renewed the lock.
@@ -438,29 +500,26 @@ impl<L: Layout> LockedSpace<'_, L> {
     fn set_timer(&mut self) {
         let base = self.base;
         let state = &mut *self.state;
-        let first = state.table.first_due().map(|first| first.0);
-        let due = first.into_iter().chain(state.retry).min();
-        let set = match (due, state.timer) {
-            (None, timer) => {
-                if let Some(timer) = timer {
-                    base.table.stop_timer(self.thread, timer.cell);
-                }
-                state.timer = None;
-                return;
+        let first = state.table.first_due().map(|(deadline, _)| deadline);
+        let Some(due) = earlier(first, state.retry) else {
+            if let Some(timer) = state.timer {
+                base.table.stop_timer(self.thread, timer.cell);
             }
+            state.timer = None;
+            return;
+        };
+        let set = match state.timer {
             // A timer that fires too early is set again then.
-            (Some(due), Some(timer)) if (self.thread.tick + 1..=due).contains(&timer.set_to) => {
-                return;
-            }
-            (Some(due), Some(Timer { cell, .. })) => Some((cell, base.table.set_timer(cell, due))),
+            Some(timer) if (self.thread.tick + 1..=due).contains(&timer.set_to) => return,
+            Some(Timer { cell, .. }) => Some((cell, base.table.set_timer(cell, due))),
             // Without a cell the space does without: each operation sweeps it, and tries again.
-            (Some(due), None) => base
+            None => base
                 .table
                 .timer(self.thread, Due::Space(self.space.number), due),
         };
-        if let Some(((cell, word), set_to)) = set.zip(due) {
-            base.schedule(cell, word, set_to);
-            state.timer = Some(Timer { cell, set_to });
+        if let Some((cell, word)) = set {
+            base.schedule(cell, word, due);
+            state.timer = Some(Timer { cell, set_to: due });
         }
     }
 }

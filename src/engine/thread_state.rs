@@ -104,15 +104,36 @@ impl ThreadState {
         watches: impl IntoIterator<Item = &'a Weak<Signal>>,
         loss: Loss,
     ) {
-        let signals = watches.into_iter().filter_map(Weak::upgrade);
-        self.wakes
-            .extend(signals.filter_map(|signal| signal.set(loss)));
+        set_signals(watches, loss, &mut self.wakes);
+    }
+
+    /// Wakes that task, if there is one, after the operation.
+    #[inline]
+    pub(crate) fn wake_later(&mut self, waker: Option<Waker>) {
+        if let Some(waker) = waker {
+            self.wakes.push(waker);
+        }
     }
 
     /// Whether the operation has left wakers to call, reports to deliver or waiters to drop.
     #[inline]
     pub(crate) fn has_notifications(&self) -> bool {
         !(self.wakes.is_empty() & self.reports.is_empty() & self.waiters.is_empty())
+    }
+}
+
+/// Sets the signals that still have a watcher, and adds the wakers of their tasks to `wakes`.
+pub(super) fn set_signals<'a>(
+    watches: impl IntoIterator<Item = &'a Weak<Signal>>,
+    loss: Loss,
+    wakes: &mut Vec<Waker>,
+) {
+    for watch in watches {
+        if let Some(signal) = watch.upgrade()
+            && let Some(waker) = signal.set(loss)
+        {
+            wakes.push(waker);
+        }
     }
 }
 
@@ -133,6 +154,7 @@ impl DerefMut for ThreadState {
 }
 
 impl Drop for ThreadState {
+    #[inline(never)]
     fn drop(&mut self) {
         let Some(engine) = self.engine.upgrade() else {
             return;
@@ -161,25 +183,24 @@ struct List {
 impl List {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn remove(&mut self, id: u64) -> Option<Box<ThreadState>> {
-        let take = |entry: &mut Entry| entry.take_if(|state| state.id == id);
-        with_near(number(id), take).unwrap_or_else(|| take(self.entries.get_mut(number(id))?))
+        let at = number(id);
+        if at < NEAR {
+            return with_near(at, |entry| entry.take_if(|state| state.id == id));
+        }
+        self.entries.get_mut(at)?.take_if(|state| state.id == id)
     }
 
     /// Returns a state that has to be dropped: a second one of the same engine, or one of an engine
     /// that is gone.
     fn insert(&mut self, state: Box<ThreadState>) -> Option<Box<ThreadState>> {
         let at = number(state.id);
-        let put = |entry: &mut Entry| match entry {
-            Some(there) if there.id >= state.id => Some(state),
-            entry => entry.replace(state),
-        };
         if at < NEAR {
-            return with_near(at, put).flatten();
+            return with_near(at, |entry| keep_newer(entry, state));
         }
         if at >= self.entries.len() {
             self.entries.resize_with(at + 1, || None);
         }
-        put(&mut self.entries[at])
+        keep_newer(&mut self.entries[at], state)
     }
 
     /// Takes out the states of engines that are gone. Checks the states only if an engine has gone
@@ -189,14 +210,34 @@ impl List {
         if mem::replace(&mut self.swept_at, gone) == gone {
             return Vec::new();
         }
-        let take = |entry: &mut Entry| entry.take_if(|state| state.engine.strong_count() == 0);
-        let near = (0..NEAR).filter_map(|at| with_near(at, take)?);
-        let dead = near.chain(self.entries.iter_mut().filter_map(take));
-        let dead = dead.map(|state| *state).collect();
+        let mut dead = Vec::new();
+        for at in 0..NEAR {
+            with_near(at, |entry| take_if_dead(entry, &mut dead));
+        }
+        for entry in &mut self.entries {
+            take_if_dead(entry, &mut dead);
+        }
         let used = self.entries.iter().rposition(Option::is_some);
         self.entries.truncate(used.map_or(0, |last| last + 1));
         self.entries.shrink_to(2 * self.entries.len());
         dead
+    }
+}
+
+/// Puts the state into the entry, unless that has one of the same engine or of a later one. Returns
+/// the state that is left over.
+fn keep_newer(entry: &mut Entry, state: Box<ThreadState>) -> Option<Box<ThreadState>> {
+    match entry {
+        Some(there) if there.id >= state.id => Some(state),
+        entry => entry.replace(state),
+    }
+}
+
+/// Moves the entry's state to `dead`, if its engine is gone.
+#[inline(never)]
+fn take_if_dead(entry: &mut Entry, dead: &mut Vec<ThreadState>) {
+    if let Some(state) = entry.take_if(|state| state.engine.strong_count() == 0) {
+        dead.push(*state);
     }
 }
 
@@ -244,14 +285,14 @@ fn with_last<R>(f: impl FnOnce(&Slot) -> R) -> R {
     )
 }
 
-/// Runs `f` on the entry of that number, if it is near.
-fn with_near<R>(at: usize, f: impl FnOnce(&mut Entry) -> R) -> Option<R> {
+/// Runs `f` on the entry of that number, which is near.
+fn with_near<R>(at: usize, f: impl FnOnce(&mut Entry) -> R) -> R {
     with_slots(|slots| {
-        let slot = slots.near.get(at)?;
+        let slot = &slots.near[at];
         let mut entry = slot.take().map(ManuallyDrop::into_inner);
         let result = f(&mut entry);
         slot.set(entry.map(ManuallyDrop::new));
-        Some(result)
+        result
     })
 }
 
@@ -385,6 +426,7 @@ pub(crate) fn put(state: Box<ThreadState>) {
 /// Moves a state from the slot to the list. If the slot or the list has one of the same engine
 /// already, gives this one back.
 #[cold]
+#[inline(never)]
 fn put_aside(other: Box<ThreadState>) {
     let mine = with_last(Cell::take).map(ManuallyDrop::into_inner);
     let same = mine.as_ref().is_some_and(|mine| mine.id == other.id);
@@ -400,6 +442,7 @@ fn put_aside(other: Box<ThreadState>) {
 }
 
 /// Gives back this thread's state of an engine that is closing down, and its memory.
+#[inline(never)]
 pub(crate) fn forget<E: StateOwner>(engine: &E) {
     let id = engine.id();
     let mut last = with_last(Cell::take).map(ManuallyDrop::into_inner);

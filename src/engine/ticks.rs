@@ -148,7 +148,7 @@ impl Timeline {
             min_nanos: Nanos(min_ttl.as_nanos() as u64),
             max_nanos: Nanos(max_ttl.as_nanos() as u64),
         };
-        time.start = time.tick_of(time.now());
+        time.start = time.current_tick();
         // To the end of that tick.
         let last = time.start.saturating_add(LAST_TICK);
         time.last_end =
@@ -158,7 +158,7 @@ impl Timeline {
         time
     }
 
-    /// The same, for a clock that goes on while the machine is suspended.
+    /// Notes that the clock goes on while the machine is suspended.
     pub(crate) fn counting_suspend(mut self) -> Self {
         self.counts_suspend = true;
         self
@@ -214,9 +214,9 @@ impl Timeline {
         }
     }
 
-    /// The same if one load is enough. If not, a number that is not below [`now`](Self::now), and
-    /// equals no reading that a deadline was made of. So a fast path compares it without another
-    /// test, and falls back if that fails.
+    /// The clock's reading, if one load is enough. If not, a number that is not below
+    /// [`now`](Self::now), and equals no reading that a deadline was made of. So a fast path
+    /// compares it without another test, and falls back if that fails.
     #[inline]
     pub(crate) fn now_at_most(&self) -> Timestamp {
         Timestamp::from_nanos(self.ticking.at_most())
@@ -243,7 +243,8 @@ impl Timeline {
         }
     }
 
-    /// The same, as fresh as the clock can be read.
+    /// The clock's reading, as fresh as it can be read, and never less than an earlier one.
+    #[inline(never)]
     pub(crate) fn precise_now(&self) -> Timestamp {
         match &self.source {
             Source::Coarse(clock) => clock.precise_now(),
@@ -264,6 +265,12 @@ impl Timeline {
     #[inline]
     pub(crate) fn tick_of(&self, reading: Timestamp) -> Tick {
         Tick(self.ticks_in(reading.since_origin()))
+    }
+
+    /// The tick of the clock's reading.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn current_tick(&self) -> Tick {
+        self.tick_of(self.now())
     }
 
     /// The number of whole ticks in a length of time.
@@ -307,12 +314,15 @@ impl Timeline {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn deadline(&self, now: Timestamp, ttl: Duration) -> Result<Tick, BadTtl> {
         let deadline = self.deadline_of(now, ttl)?;
-        self.grants_all(now)
-            .then_some(deadline)
-            .ok_or(BadTtl::NoAuthority)
+        if self.grants_all(now) {
+            Ok(deadline)
+        } else {
+            Err(BadTtl::NoAuthority)
+        }
     }
 
-    /// The same whatever the term is.
+    /// The tick at which a lease of `ttl` is over that is granted at the reading `now`, whatever
+    /// the term is.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn deadline_of(&self, now: Timestamp, ttl: Duration) -> Result<Tick, BadTtl> {
         Ok(self.tick_of(self.renewal(now, ttl)?.end))
@@ -339,12 +349,16 @@ impl Timeline {
         }
     }
 
-    /// The same if the TTL is in range, and the engine has neither a term nor shards.
+    /// The deadline of a renewal, if the TTL is in range and the engine has neither a term nor
+    /// shards.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn plain_renewal(&self, now: Timestamp, ttl: Duration) -> Option<Renewal<'_>> {
         let end = now.checked_plus(self.length(ttl).ok()?)?;
-        let time = self;
-        (end <= self.unconfined_end()).then_some(Renewal { time, now, end })
+        (end <= self.unconfined_end()).then_some(Renewal {
+            time: self,
+            now,
+            end,
+        })
     }
 
     pub(crate) fn shortest_ttl(&self) -> Duration {
@@ -378,7 +392,7 @@ impl Timeline {
         self.nanos_until(tick, now).to_duration()
     }
 
-    /// The same in nanoseconds.
+    /// The time from `now` to the start of `tick`, in nanoseconds.
     #[inline]
     pub(crate) fn nanos_until(&self, tick: Tick, now: Timestamp) -> Nanos {
         self.start_of(tick).nanos_since(now)

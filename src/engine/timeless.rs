@@ -19,7 +19,7 @@ impl<L: Layout> Engine<L> {
     /// Runs `f`, which calls no user code. `None` if the thread has no state yet.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn timeless<R>(&self, f: impl FnOnce(Timeless<'_, L>) -> Option<R>) -> Option<R> {
-        debug_assert!(self.time.is_timeless());
+        debug_assert!(self.time.is_timeless(), "the clock stands still");
         let mut state = thread_state::take_or_switch(self.id)?;
         let result = f(Timeless {
             engine: self,
@@ -36,7 +36,7 @@ impl<L: Layout> Engine<L> {
 }
 
 impl<L: Layout> Timeless<'_, L> {
-    /// The same if the thread has the stamp for that TTL, which any slower grant makes.
+    /// `None` unless the thread has the stamp for that TTL, which any slower grant makes.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn stamped(self, ttl: Duration) -> Option<Self> {
         self.thread.last.is_of(Timestamp::ZERO, ttl).then_some(self)

@@ -1,18 +1,17 @@
 //! The registry in which the search for deadlocks finds transactions. Their logic is in
 //! `src/transaction`, above the engine, which calls it only by [`Hooks`].
 
-use std::sync::OnceLock;
-
 use crossbeam_utils::CachePadded;
 
 use super::Engine;
+use super::hooks::HookSlot;
 use super::thread_state::ThreadState;
 use crate::collections::{CompactSort, SortedMap};
 use crate::error::AcquireError;
-use crate::queue::{HolderCache, TransactionCore, Waiter};
+use crate::queue::{HolderCache, LockName, TransactionCore, Waiter};
 use crate::sync::{Arc, AtomicBool, MODELLED, Mutex, MutexGuard};
 use crate::table::Layout;
-use crate::types::{Key, OwnerId, Token};
+use crate::types::OwnerId;
 
 /// The events of the engine that a transaction has to act on.
 pub(crate) trait Hooks<L: Layout>: Sync {
@@ -35,7 +34,7 @@ const STRIPE_BITS: u32 = if MODELLED { 1 } else { 6 };
 /// that of a transaction.
 pub(crate) struct Transactions<L: Layout> {
     /// Set before the first transaction gets its id.
-    hooks: OnceLock<&'static dyn Hooks<L>>,
+    hooks: HookSlot<dyn Hooks<L>>,
     stripes: Box<[CachePadded<Mutex<Stripe>>]>,
     /// Held from the check that a lock is of no other transaction until it is published. It comes
     /// before all other locks.
@@ -53,10 +52,11 @@ pub(crate) struct Stripe {
 
 impl<L: Layout> Transactions<L> {
     pub(crate) fn new() -> Self {
-        let stripe = |_| CachePadded::new(Mutex::new(Stripe::default()));
         Self {
-            stripes: (0..1 << STRIPE_BITS).map(stripe).collect(),
-            hooks: OnceLock::new(),
+            stripes: (0..1 << STRIPE_BITS)
+                .map(|_| CachePadded::default())
+                .collect(),
+            hooks: HookSlot::new(),
             resuming: Mutex::new(()),
             has_far_guards: AtomicBool::new(false),
         }
@@ -70,6 +70,7 @@ impl<L: Layout> Transactions<L> {
         self.stripes[Self::index(owner) as usize].lock()
     }
 
+    #[inline(never)]
     pub(crate) fn of_owner(&self, owner: OwnerId) -> Vec<Arc<TransactionCore>> {
         let stripe = self.stripe(owner);
         let own = stripe.cores.range((owner, 0)..=(owner, u64::MAX));
@@ -84,14 +85,14 @@ impl<L: Layout> Transactions<L> {
         owner: OwnerId,
         hooks: &'static dyn Hooks<L>,
     ) -> u64 {
-        self.hooks.get_or_init(|| hooks);
+        self.hooks.install(hooks);
         stripe.begun += 1;
         stripe.begun << STRIPE_BITS | Self::index(owner)
     }
 
     /// For a caller that has met a transaction.
     pub(super) fn hooks(&self) -> &dyn Hooks<L> {
-        *self.hooks.get().expect("a transaction has got its id")
+        self.hooks.get().expect("a transaction has got its id")
     }
 
     /// The caller may hold the lock of a space.
@@ -111,14 +112,19 @@ impl HolderCache {
         &mut self,
         all: &Transactions<impl Layout>,
         owner: OwnerId,
-        (key, token): (Key, Token),
+        lock: LockName,
     ) -> Option<Arc<TransactionCore>> {
-        if self.of.replace((owner, key)) != self.of {
+        let (key, token) = lock;
+        if self.of != Some((owner, key)) {
+            self.of = Some((owner, key));
             let stripe = all.stripe(owner);
             let own = stripe.cores.range((owner, 0)..=(owner, u64::MAX));
             self.holders.clear();
-            self.holders
-                .extend(own.filter_map(|(_, core)| Some((core.token_of(key)?, Arc::clone(core)))));
+            for (_, core) in own {
+                if let Some(held) = core.token_of(key) {
+                    self.holders.push((held, Arc::clone(core)));
+                }
+            }
             self.holders.compact_sort_by_key(|holder| holder.0);
         }
         let index = self

@@ -43,7 +43,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
             state.is_open = false;
             self.engine.time.stop_grants();
         }
-        let shut = self.in_steps(|thread, steps| self.engine.table.shut(thread, steps));
+        let shut = self.shut_table();
         // An `acquire_all` that has some of its keys must start again, because those leases are
         // from before. One that has none keeps its position in the queue. If a token was issued
         // before the table was shut, its lease is in the session's book by the time that the queue
@@ -62,6 +62,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
     /// Opens a closed engine: it grants tokens of `block` until the clock reading `limit`. No lease
     /// of an earlier term is left. False if the engine stays closed, because there is no memory or
     /// because it resigns.
+    #[inline(never)]
     pub(in crate::engine) fn open_to_grants(self, block: Block, limit: Timestamp) -> bool {
         if !self.open_table(block) {
             return false;
@@ -83,7 +84,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
     /// refused as it is when a block is late. False if there is no memory for it, or if the manager
     /// resigns.
     pub(in crate::engine) fn change_block(self, block: Block) -> bool {
-        let shut = self.in_steps(|thread, steps| self.engine.table.shut(thread, steps));
+        let shut = self.shut_table();
         if !shut || !self.open_table(block) {
             return false;
         }
@@ -93,6 +94,12 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
             self.close_to_grants();
         }
         !resigns
+    }
+
+    /// Shuts the table, so that it grants nothing. False if there is no memory for it.
+    #[inline(never)]
+    fn shut_table(self) -> bool {
+        self.in_steps(|thread, steps| self.engine.table.shut(thread, steps))
     }
 
     /// Opens a table that is shut, for the tokens of `block`. False if there is no memory for it.
@@ -128,19 +135,14 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
             if open || state.resigns {
                 return open;
             }
+            let changed = &self.engine.authority.changed;
             match until {
                 Some(until) => {
-                    if self
-                        .engine
-                        .authority
-                        .changed
-                        .wait_until(&mut state, until)
-                        .timed_out()
-                    {
+                    if changed.wait_until(&mut state, until).timed_out() {
                         return false;
                     }
                 }
-                None => self.engine.authority.changed.wait(&mut state),
+                None => changed.wait(&mut state),
             }
         }
     }
@@ -168,8 +170,8 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
         true
     }
 
-    /// The same for a node, whose embedder keeps the term. An earlier limit than the present one
-    /// changes nothing.
+    /// Moves the end of the term of a node, whose embedder keeps it, to `limit`. An earlier limit
+    /// than the present one changes nothing.
     pub(crate) fn extend_term(self, limit: Timestamp) {
         let time = &self.engine.time;
         let old = time.safe_tick();
@@ -181,6 +183,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
     }
 
     /// Serves all waiters for the term of a node, or of one of its shards.
+    #[inline(never)]
     pub(crate) fn serve_after_lapse(self, span: Option<&Span>) {
         let engine = self.engine;
         // A thread in `wait_until_open` reads the limit under this lock: it sees the new one, or
@@ -240,6 +243,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
     ///
     /// The limit is set before the queues are locked here. So this function sees a queue that was
     /// served before, and a queue that is served later sees the new limit.
+    #[inline(never)]
     pub(in crate::engine) fn serve_waiters(self) {
         let is_back = &self.engine.authority.is_back;
         if !is_back.swap(false, Ordering::AcqRel) {
@@ -268,10 +272,11 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
     pub(crate) fn standing(self) -> Option<Standing> {
         let authority = &self.engine.authority;
         let time = &self.engine.time;
-        authority.exists.load(Ordering::Acquire).then(|| {
-            let remaining = time.authority(time.now());
-            authority.state.lock().standing(remaining)
-        })
+        if !authority.exists.load(Ordering::Acquire) {
+            return None;
+        }
+        let remaining = time.authority(time.now());
+        Some(authority.state.lock().standing(remaining))
     }
 
     /// Runs an operation of several steps, with its deferred work after each step: some steps move
@@ -281,7 +286,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
         loop {
             let done = self
                 .engine
-                .with(self.engine.time.now(), |thread| step(thread, &mut steps));
+                .with_cold(self.engine.time.now(), |thread| step(thread, &mut steps));
             if let Some(done) = done {
                 return done;
             }

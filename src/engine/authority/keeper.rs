@@ -26,12 +26,12 @@ use std::panic::{self, AssertUnwindSafe};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::engine::Engine;
+use crate::engine::background::{BackgroundThread, park};
 use crate::engine::ticks::nanos;
+use crate::engine::{Engine, earlier};
 use crate::reservation::{Block, Reservation, ReservationError};
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
-use crate::sync::process::Process;
 use crate::sync::wake::{has_postponed, wake_before_blocking};
 use crate::types::{Nanos, Timestamp};
 
@@ -179,10 +179,9 @@ impl Keeper {
     fn keep(
         &mut self,
         engine: &Engine,
-        term: Option<Term>,
+        mut term: Option<Term>,
         open: bool,
     ) -> Result<Option<Duration>, ReservationError> {
-        let mut term = term;
         let now = engine.time.precise_now();
         if let Some(known) = &mut term {
             if now >= known.ends {
@@ -224,27 +223,25 @@ impl Keeper {
             }
             self.open(engine, term)?;
         }
-        let renew = term.map(|term| term.renew);
-        let waits = [
-            renew,
+        let mut next = term.map(|term| term.renew);
+        if !self.is_open() {
             // Leases of an earlier term may still be live: check again soon.
-            (!self.is_open()).then_some(now.saturating_plus(nanos(RESIGNING))),
-            (self.is_open() && engine.authority.wants_block()).then_some(self.next_block),
-        ];
-        let next = waits.into_iter().flatten().min();
+            next = earlier(next, Some(now.saturating_plus(nanos(RESIGNING))));
+        } else if engine.authority.wants_block() {
+            next = earlier(next, Some(self.next_block));
+        }
         let now = engine.time.precise_now();
         Ok(next.map(|next| next.saturating_duration_since(now)))
     }
 
     /// Reserves another block, if one is wanted.
     fn keep_supplied(&mut self, engine: &Engine, now: Timestamp) -> Result<(), ReservationError> {
+        debug_assert!(self.is_open(), "a term has its first block already");
         if !engine.authority.wants_block() || now < self.next_block {
             return Ok(());
         }
-        match self
-            .backend
-            .reserve(engine.authority().tokens_of_next_block(self.tokens))
-        {
+        let tokens = engine.authority().tokens_of_next_block(self.tokens);
+        match self.backend.reserve(tokens) {
             Ok(block) if engine.authority().follows(block) => {
                 failpoint!("reservation/reserved");
                 engine.authority.record_result(None);
@@ -270,6 +267,7 @@ impl Keeper {
 
     /// Starts to grant. No lease of an earlier term is live.
     fn open(&mut self, engine: &Engine, term: Option<Term>) -> Result<(), ReservationError> {
+        debug_assert!(!self.is_open(), "a term opens once");
         let mut block = self.backend.reserve(self.tokens)?;
         // The manager may have been restored from a checkpoint with tokens from another source.
         // Then the block has to reach above them.
@@ -372,40 +370,16 @@ impl fmt::Debug for Keeper {
 /// dropped.
 #[derive(Debug)]
 pub(crate) struct KeeperThread {
-    engine: Arc<Engine>,
-    process: Process,
-    thread: Option<thread::JoinHandle<()>>,
+    _thread: BackgroundThread,
 }
 
 impl KeeperThread {
     pub(crate) fn spawn(engine: &Arc<Engine>) -> std::io::Result<Self> {
-        let kept = Arc::clone(engine);
-        let thread = thread::Builder::new()
-            .name("tenure-reservation".to_owned())
-            .spawn(move || keep(&kept))?;
-        engine.authority.set_thread(thread.thread().clone());
-        Ok(Self {
-            engine: Arc::clone(engine),
-            process: Process::this(),
-            thread: Some(thread),
-        })
-    }
-}
-
-impl Drop for KeeperThread {
-    fn drop(&mut self) {
-        if !self.process.is_this() {
-            std::mem::forget(self.thread.take());
-            return;
-        }
-        self.engine.close_down();
-        if let Some(thread) = self.thread.take()
-            // The thread that drops this may be the keeper's: the backend may own the last handle.
-            && thread.thread().id() != thread::current().id()
-        {
-            wake_before_blocking();
-            let _ = thread.join();
-        }
+        let name = "tenure-reservation".to_owned();
+        let thread = BackgroundThread::spawn(engine, name, keep, |engine, thread| {
+            engine.authority.set_thread(thread);
+        })?;
+        Ok(Self { _thread: thread })
     }
 }
 
@@ -417,21 +391,18 @@ fn keep(engine: &Engine) {
             // wake-up.
             break;
         }
-        match next {
-            None => thread::park(),
-            Some(next) => thread::park_timeout(next),
-        }
+        park(next);
     }
     end(engine);
 }
 
 /// The work of the keeper's thread between two sleeps. Returns how long it may sleep; `None` for
 /// ever.
-pub(crate) fn step(engine: &Engine) -> Option<Duration> {
+fn step(engine: &Engine) -> Option<Duration> {
     step_within(engine, CAMPAIGN_TIMEOUT)
 }
 
-/// The same, if a campaign may block for `timeout`.
+/// Runs a [`step`] in which a campaign may block for `timeout`.
 pub(crate) fn step_within(engine: &Engine, timeout: Duration) -> Option<Duration> {
     let began = Instant::now();
     engine.authority.start_step();
@@ -479,12 +450,40 @@ pub(crate) fn maintain(engine: &Engine, timeout: Duration) -> thread::Result<Opt
 
 /// Drops the backend, and gives the authority up if no lease is held.
 pub(crate) fn end(engine: &Engine) {
-    let keeper = engine
-        .authority
-        .maintain()
-        .and_then(|mut maintenance| maintenance.keeper.take());
-    if let Some(keeper) = keeper {
-        let _ = panic::catch_unwind(AssertUnwindSafe(|| keeper.finish(engine)));
+    if let Some(keeper) = engine.authority.hooks.get() {
+        keeper.end(engine);
+    }
+}
+
+/// Runs a [`step`] for the keeper's thread, while a waker blocks it.
+pub(crate) fn step_in_waker(engine: &Engine) -> Option<Duration> {
+    engine.authority.hooks.get()?.step(engine)
+}
+
+/// The calls into the keeper from code that every manager has (`engine/hooks.rs`).
+pub(super) trait KeeperHooks: Sync {
+    /// See [`step_in_waker`].
+    fn step(&self, engine: &Engine) -> Option<Duration>;
+    /// See [`end`].
+    fn end(&self, engine: &Engine);
+}
+
+pub(super) struct Hooks;
+
+impl KeeperHooks for Hooks {
+    fn step(&self, engine: &Engine) -> Option<Duration> {
+        step(engine)
+    }
+
+    fn end(&self, engine: &Engine) {
+        let Some(mut maintenance) = engine.authority.maintain() else {
+            return;
+        };
+        let keeper = maintenance.keeper.take();
+        drop(maintenance);
+        if let Some(keeper) = keeper {
+            let _ = panic::catch_unwind(AssertUnwindSafe(|| keeper.finish(engine)));
+        }
     }
 }
 

@@ -27,7 +27,7 @@
 
 use super::AuthorityHandler;
 use crate::engine::observe::Scanned;
-use crate::queue::SessionCore;
+use crate::queue::{LockName, SessionCore};
 use crate::routing::Span;
 use crate::sync::Ordering;
 use crate::sync::wake::postpone;
@@ -49,27 +49,32 @@ impl<L: Layout> AuthorityHandler<'_, L> {
         })
     }
 
-    /// The same for all leases of a session. Takes time in their number if shards have terms.
+    /// The tick until which no other manager grants any key of a session. Takes time in the number
+    /// of its keys if shards have terms.
     pub(crate) fn term_end_of(self, session: &SessionCore) -> Tick {
         let time = &self.engine.time;
-        let keys = time.has_shard_terms().then(|| session.book.lock().keys());
-        let is_here = |key: &Key| !self.engine.shards().is_exported(*key);
-        let terms = keys
-            .into_iter()
-            .flatten()
-            .filter(is_here)
-            .map(|key| self.engine.terms().shard_term(key));
-        terms.fold(time.safe_tick(), Tick::min)
+        if !time.has_shard_terms() {
+            return time.safe_tick();
+        }
+        let keys = session.book.lock().keys();
+        let mut end = time.safe_tick();
+        for key in keys {
+            if !self.engine.shards().is_exported(key) {
+                end = end.min(self.engine.terms().shard_term(key));
+            }
+        }
+        end
     }
 
     /// How much of a deadline the holder of that lock may count on. `None` if its term has lapsed.
-    pub(crate) fn confirm(self, (key, token): (Key, Token), deadline: Tick) -> Option<Tick> {
-        self.engine
-            .terms()
-            .confirm_within(self.term_end(key, token), deadline)
+    pub(crate) fn confirm(self, lock: LockName, deadline: Tick) -> Option<Tick> {
+        let (key, token) = lock;
+        let term_end = self.term_end(key, token);
+        self.engine.terms().confirm_within(term_end, deadline)
     }
 
     /// Makes sure that an alarm fires by that tick, at which a term ends.
+    #[inline(never)]
     pub(crate) fn watch_term(self, end: Tick) {
         let alarm = &self.engine.authority.alarm;
         if end != Tick::ENDLESS && Tick(alarm.fetch_min(end.0, Ordering::SeqCst)) > end {
@@ -90,7 +95,7 @@ impl<L: Layout> AuthorityHandler<'_, L> {
     /// Notifies the watchers of the leases whose terms have lapsed, and sets the next alarm.
     fn check_terms(self) {
         let engine = self.engine;
-        let time = &self.engine.time;
+        let time = &engine.time;
         let tick = time.tick_of(time.precise_now());
         let safe = time.safe_tick();
         let (has_lapsed, next) = match engine.host() {
@@ -110,20 +115,15 @@ impl<L: Layout> AuthorityHandler<'_, L> {
         let engine = self.engine;
         // So that the coarse clock, which the checks below read, is not behind the wheel.
         let tick = engine.time.tick_of(engine.time.precise_now());
-        let is_over = |end: Tick| end.min(engine.time.safe_tick()) <= tick;
-        let by_shard = |key| {
-            engine
-                .time
-                .has_shard_terms()
-                .then(|| self.engine.terms().shard_term(key))
-        };
+        let terms = engine.terms();
         engine.queues().signal_all(
-            |key| is_over(by_shard(key).unwrap_or(Tick::ENDLESS)),
+            |key| terms.is_over_at(terms.own_term(key), tick),
             Loss::Expired,
         );
-        engine.spaces().signal_lapsed(is_over);
+        engine.spaces().signal_lapsed(tick);
         for session in engine.sessions.all() {
-            if !session.book.lock().watches.is_empty() && is_over(self.term_end_of(&session)) {
+            let is_watched = !session.book.lock().watches.is_empty();
+            if is_watched && terms.is_over_at(self.term_end_of(&session), tick) {
                 session.signal(Loss::SessionOver);
             }
         }
@@ -132,7 +132,7 @@ impl<L: Layout> AuthorityHandler<'_, L> {
     /// Ends all leases and sessions, if the reservation is lost and its last term is over.
     pub(super) fn end_if_lost(self) {
         let engine = self.engine;
-        let time = &self.engine.time;
+        let time = &engine.time;
         if !engine.authority.exists.load(Ordering::Acquire) {
             return;
         }
@@ -143,7 +143,7 @@ impl<L: Layout> AuthorityHandler<'_, L> {
             return;
         }
         let mut keys = vec![];
-        engine.scan().all(|part, _| match part {
+        engine.scan().all(&mut |part, _| match part {
             Scanned::Lease(lease) => keys.push(lease.key),
             Scanned::Queue(key, _) => keys.push(key),
         });

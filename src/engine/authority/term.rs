@@ -41,7 +41,7 @@ impl<'e, L: Layout> TermHandler<'e, L> {
         self.time.deadline(now, ttl)
     }
 
-    /// The same in a shard whose own term ends at that tick.
+    /// The deadline of a grant or renewal in a shard whose own term ends at the tick `end`.
     #[inline(never)]
     pub(crate) fn deadline_within(
         self,
@@ -51,8 +51,11 @@ impl<'e, L: Layout> TermHandler<'e, L> {
     ) -> Result<Tick, BadTtl> {
         let time = self.time;
         let deadline = time.deadline_of(now, ttl)?;
-        let stands = time.has_authority(now) && time.tick_of(now) < end;
-        stands.then_some(deadline).ok_or(BadTtl::NoAuthority)
+        if time.has_authority(now) && time.tick_of(now) < end {
+            Ok(deadline)
+        } else {
+            Err(BadTtl::NoAuthority)
+        }
     }
 
     /// The tick at which the own term of the key's shard ends. A shard that is not here has none:
@@ -65,34 +68,50 @@ impl<'e, L: Layout> TermHandler<'e, L> {
             .unwrap_or(Tick::ENDLESS)
     }
 
+    /// The tick at which the own term of the key's shard ends, if shards have terms.
+    #[inline]
+    pub(super) fn own_term(self, key: Key) -> Tick {
+        if self.time.has_shard_terms() {
+            self.shard_term(key)
+        } else {
+            Tick::ENDLESS
+        }
+    }
+
+    /// Whether the term of the engine, or a shard's own term with that end, is over at `tick`.
+    pub(in crate::engine) fn is_over_at(self, own_term: Tick, tick: Tick) -> bool {
+        own_term.min(self.time.safe_tick()) <= tick
+    }
+
+    /// How much of a deadline a holder may count on in that term. `None` if the term has lapsed.
     pub(crate) fn confirm_within(self, term_end: Tick, deadline: Tick) -> Option<Tick> {
         let time = self.time;
-        let stands = term_end == Tick::ENDLESS || time.tick_of(time.now()) < term_end;
+        let stands = term_end == Tick::ENDLESS || time.current_tick() < term_end;
         stands.then_some(deadline.min(term_end))
     }
 
     /// Whether the key's term has lapsed. The caller may hold the lock of its queue.
     pub(in crate::engine) fn has_lapsed(self, key: Key) -> bool {
-        let time = self.time;
-        let own = time.has_shard_terms().then(|| self.shard_term(key));
-        let end = time.safe_tick().min(own.unwrap_or(Tick::ENDLESS));
+        let end = self.own_term(key).min(self.time.safe_tick());
         self.confirm_within(end, Tick::ENDLESS).is_none()
     }
 
     /// Fails unless this node knows the holders of a key: its shard is open, and has a term.
     pub(crate) fn check_known(self, key: Key) -> Result<(), NotServed> {
-        let gate = self.table.router().map(|routes| routes.gate(key));
-        let own = self.time.has_shard_terms().then(|| self.shard_term(key));
-        gate.map_or(Ok(()), |gate| {
-            self.check_read(gate, own.unwrap_or(Tick::ENDLESS))
-        })
+        match self.table.router() {
+            Some(routes) => self.check_read(routes.gate(key), self.own_term(key)),
+            None => Ok(()),
+        }
     }
 
-    /// The same for a shard with that gate, whose own term ends at that tick.
+    /// Fails unless this node knows the holders in a shard with that gate, whose own term ends at
+    /// the tick `end`.
     pub(in crate::engine) fn check_read(self, gate: Gate, end: Tick) -> Result<(), NotServed> {
         gate.check()?;
-        let confirmed = self.confirm_within(end.min(self.time.safe_tick()), Tick::ENDLESS);
-        confirmed.map(drop).ok_or(gate.refusal())
+        match self.confirm_within(end.min(self.time.safe_tick()), Tick::ENDLESS) {
+            Some(_) => Ok(()),
+            None => Err(gate.refusal()),
+        }
     }
 
     /// Why a table that is shut does not grant the token `wanted`.

@@ -56,27 +56,24 @@ pub(crate) fn import<L: Layout>(engine: &Engine<L>, content: &Content) -> Result
 }
 
 fn put_all<L: Layout>(restorer: Restorer<'_, L>, content: &Content) -> Result<(), RestoreError> {
-    let delay_of = |key: Key| {
-        let found = content.kept.binary_search_by_key(&key, |kept| kept.key);
-        found.ok().map(|at| content.kept[at].remaining)
-    };
     for leases in content.by_key() {
         let key = leases[0].key;
         if !restorer.is_import {
             restorer.engine.spaces().note_stray(key);
         }
-        match (leases, delay_of(key)) {
-            (leases, None) if Saved::fit_table(leases) => {
-                for lease in leases {
-                    restorer.restore_plain(lease)?;
-                }
+        let found = content.kept.binary_search_by_key(&key, |kept| kept.key);
+        let delay = found.ok().map(|at| content.kept[at].remaining);
+        if delay.is_none() && Saved::fit_table(leases) {
+            for lease in leases {
+                restorer.restore_plain(lease)?;
             }
-            (_, kept) => restorer.restore_queue(key, leases, kept)?,
+        } else {
+            restorer.restore_queue(key, leases, delay)?;
         }
     }
-    let held = |key| content.leases.binary_search_by_key(&key, |lease| lease.key);
     for &SavedDelay { key, remaining } in &content.kept {
-        if held(key).is_err() {
+        let held = content.leases.binary_search_by_key(&key, |lease| lease.key);
+        if held.is_err() {
             restorer.restore_queue(key, &[], Some(remaining))?;
         }
     }
@@ -108,6 +105,7 @@ impl<L: Layout> Restorer<'_, L> {
 
     /// The tick that is `left` nanoseconds away, or the last one. After a restart a lock-delay is
     /// rather too long than too short.
+    #[inline(never)]
     fn after(self, left: Nanos) -> Tick {
         let time = &self.engine.time;
         time.resumed(self.now, left).unwrap_or(time.last_tick())
@@ -122,9 +120,9 @@ impl<L: Layout> Restorer<'_, L> {
             deadline: self.resumed(key, lease.remaining)?,
             mode: lease.mode.into(),
         };
-        self.engine.with(self.now, |thread| {
+        self.engine.with_cold(self.now, |thread| {
             let engine = self.engine;
-            let hash = self.engine.table.hash(key);
+            let hash = engine.table.hash(key);
             engine
                 .queues()
                 .in_event_order(thread, (key, hash), |thread| {
@@ -148,13 +146,13 @@ impl<L: Layout> Restorer<'_, L> {
         kept: Option<Nanos>,
     ) -> Result<(), RestoreError> {
         let engine = self.engine;
-        let hash = self.engine.table.hash(key);
-        let holders = leases
-            .chunk_by(Saved::is_of)
-            .map(|entries| self.holder(entries));
-        let holders = holders.collect::<Result<Vec<_>, _>>()?;
+        let hash = engine.table.hash(key);
+        let mut holders = vec![];
+        for entries in leases.chunk_by(Saved::is_of) {
+            holders.push(self.holder(entries)?);
+        }
         let kept = kept.map(|left| self.after(left));
-        let restored = engine.with(self.now, |thread| {
+        let restored = engine.with_cold(self.now, |thread| {
             engine
                 .queues()
                 .lock(thread, key, hash)
@@ -197,7 +195,9 @@ impl<L: Layout> Restorer<'_, L> {
                 .after(left.saturating_add(nanos(self.grace)))
                 .max(deadline);
         }
-        if let Some(renewal) = terms.renewal.filter(|_| self.is_import) {
+        if self.is_import
+            && let Some(renewal) = terms.renewal
+        {
             let ttl = renewal.ttl.to_duration();
             let next = self.after(renewal.due);
             entry.auto_renewal = Some(AutoRenewal { ttl, next });

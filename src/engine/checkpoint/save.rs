@@ -21,7 +21,7 @@ use crate::types::{Key, Nanos, Tick, Timestamp, Token};
 /// The content of a checkpoint of this moment; see the head of this file.
 pub(crate) fn save<L: Layout>(engine: &Engine<L>) -> Content {
     let mut saver = Saver::new(engine, false);
-    engine.scan().all(|part, seen| saver.add(&part, seen));
+    engine.scan().all(&mut |part, seen| saver.add(&part, seen));
     saver.ranges = engine.spaces().save(saver.now);
     let newest = engine.shards().highest_token();
     Content {
@@ -79,10 +79,12 @@ impl<'e, L: Layout> Saver<'e, L> {
             Scanned::Queue(key, queue) => {
                 let tick = time.tick_of(seen);
                 let (over, until) = over_and_delayed(time, queue, tick);
-                self.kept.extend(until.map(|until| SavedDelay {
-                    key,
-                    remaining: remaining(time, until, now),
-                }));
+                if let Some(until) = until {
+                    self.kept.push(SavedDelay {
+                        key,
+                        remaining: remaining(time, until, now),
+                    });
+                }
                 let holders = queue.holders.iter();
                 for holder in holders.filter(|holder| !over.contains_key(&holder.token)) {
                     let before = self.leases.len();
@@ -97,10 +99,7 @@ impl<'e, L: Layout> Saver<'e, L> {
 
     /// Adds the entries of a lease, unless the checkpoint leaves it out.
     fn save_holder(&mut self, key: Key, holder: &Holder, tick: Tick) {
-        let engine = self.engine;
-        let now = self.now;
-        let is_export = self.is_export;
-        let time = &engine.time;
+        let time = &self.engine.time;
         // Read once, because another thread may change it. Read even if the session is over: the
         // lease was live when the queue was read.
         let ends = holder.session.as_ref().map(|session| session.deadline());
@@ -110,51 +109,63 @@ impl<'e, L: Layout> Saver<'e, L> {
         if ends <= tick || holder.session.is_some() && ends >= time.last_tick() {
             return;
         }
-        let left = |tick| time.nanos_until(tick, now);
-        let lasting = holder
-            .numbered()
-            .filter(|numbered| numbered.1.deadline > tick);
-        let lapsed = holder.entries().filter(|entry| entry.deadline <= tick);
         // The lock-delays and minimum holds of lapsed entries are saved with the first entry that
         // lasts.
-        let after = |tick, length| time.after(tick, length);
-        let kept = |entry: &Entry| delayed(entry, entry.deadline, after).max(entry.min_until);
-        let mut kept = lapsed.map(kept).fold(holder.delayed_until, Tick::max);
-        let save = |(number, entry): (u64, &Entry)| {
-            let is_untaken = holder.is_offered(number)
-                || entry
-                    .auto_renewal
-                    .is_some_and(|renewal| renewal.next == Tick::ENDLESS);
+        let mut kept_until = holder.delayed_until;
+        for entry in holder.entries() {
+            if entry.deadline <= tick {
+                let delay_end = delayed(entry, entry.deadline, |end, delay| time.after(end, delay));
+                kept_until = kept_until.max(delay_end).max(entry.min_until);
+            }
+        }
+        for (number, entry) in holder.numbered() {
+            if entry.deadline <= tick {
+                continue;
+            }
+            let min_until = entry.min_until.max(std::mem::take(&mut kept_until));
             let terms = SavedOptions {
                 lock_delay: nanos(entry.lock_delay),
-                min_hold: left(entry.min_until.max(std::mem::take(&mut kept))),
-                max_hold: (entry.cap < Tick::ENDLESS).then(|| left(entry.cap)),
-                renewal: entry
-                    .auto_renewal
-                    .filter(|_| is_export)
-                    .map(|renewal| Renewal {
-                        ttl: nanos(renewal.ttl),
-                        due: if is_untaken {
-                            Renewal::UNTAKEN
-                        } else {
-                            left(renewal.next.min(entry.deadline))
-                        },
-                    }),
+                min_hold: self.left(min_until),
+                max_hold: (entry.cap < Tick::ENDLESS).then(|| self.left(entry.cap)),
+                renewal: self.renewal_of(entry, holder.is_offered(number)),
             };
-            Saved {
+            self.leases.push(Saved {
                 key,
                 owner: holder.owner,
                 token: holder.token,
                 mode: entry.mode,
                 entries: entry.times,
-                remaining: remaining(time, entry.deadline.min(ends), now),
+                remaining: remaining(time, entry.deadline.min(ends), self.now),
                 terms: (terms != SavedOptions::default()).then_some(terms),
-            }
+            });
+        }
+        if self.is_export
+            && let Some(numbering) = holder.numbering(tick)
+        {
+            self.numberings.push(((key, holder.token), numbering));
+        }
+    }
+
+    /// The automatic renewal of an entry. Only an export has it.
+    fn renewal_of(&self, entry: &Entry, is_offered: bool) -> Option<Renewal> {
+        if !self.is_export {
+            return None;
+        }
+        let renewal = entry.auto_renewal?;
+        let due = if is_offered || renewal.next == Tick::ENDLESS {
+            Renewal::UNTAKEN
+        } else {
+            self.left(renewal.next.min(entry.deadline))
         };
-        self.leases.extend(lasting.map(save));
-        let numbering = is_export.then(|| holder.numbering(tick)).flatten();
-        self.numberings
-            .extend(numbering.map(|numbering| ((key, holder.token), numbering)));
+        Some(Renewal {
+            ttl: nanos(renewal.ttl),
+            due,
+        })
+    }
+
+    /// The time from the start of the checkpoint to that tick.
+    fn left(&self, tick: Tick) -> Nanos {
+        self.engine.time.nanos_until(tick, self.now)
     }
 
     /// The number of entries and lock-delays so far.
@@ -179,13 +190,12 @@ fn remaining(time: &Timeline, tick: Tick, now: Timestamp) -> Nanos {
 /// An upper bound of all tokens that were granted before the call.
 fn newest_token<L: Layout>(engine: &Engine<L>) -> Token {
     let bits = engine.scan().class_bits();
-    let newest = |class| {
-        engine.with(engine.time.now(), |thread| {
+    let mut newest = Token::NONE;
+    for class in 0..1_usize << bits {
+        let of_class = engine.with_cold(engine.time.now(), |thread| {
             engine.table.newest_token(thread, class, bits)
-        })
-    };
-    (0..1_usize << bits)
-        .map(newest)
-        .max()
-        .unwrap_or(Token::NONE)
+        });
+        newest = newest.max(of_class);
+    }
+    newest
 }

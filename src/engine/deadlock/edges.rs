@@ -21,17 +21,22 @@ impl<L: Layout> WaitHandler<'_, L> {
         let now = self.engine.time.now();
         for waiter in &waiters {
             let blockers = self.blockers(waiter, BlockerQuery::Edges, usize::MAX);
-            let mut owners: Vec<_> = blockers.iter().flatten().map(Blocker::owner).collect();
-            owners.sort_unstable();
+            let mut owners = vec![];
+            for blocker in &blockers.unwrap_or_default() {
+                owners.push(blocker.owner());
+            }
+            owners.compact_sort();
             owners.dedup();
-            edges.extend(owners.into_iter().map(|owner| WaitEdge {
-                waiter: waiter.request.plain.owner,
-                waits_for: owner,
-                key: waiter.key(),
-                mode: waiter.request.mode,
-                number: waiter.number(),
-                age: now.saturating_duration_since(waiter.since),
-            }));
+            for owner in owners {
+                edges.push(WaitEdge {
+                    waiter: waiter.request.plain.owner,
+                    waits_for: owner,
+                    key: waiter.key(),
+                    mode: waiter.request.mode,
+                    number: waiter.number(),
+                    age: now.saturating_duration_since(waiter.since),
+                });
+            }
         }
         edges
     }
@@ -44,19 +49,21 @@ impl<L: Layout> WaitHandler<'_, L> {
         let mut open = vec![waiter];
         let mut seen = SortedSet::new();
         while let Some(waiter) = open.pop() {
-            for blocker in self
-                .blockers(&waiter, BlockerQuery::Cycles, usize::MAX)
-                .unwrap_or_default()
-            {
+            let blockers = self.blockers(&waiter, BlockerQuery::Cycles, usize::MAX);
+            for blocker in blockers.unwrap_or_default() {
                 match blocker {
                     Blocker::Lease {
                         owner, key, token, ..
                     } => {
                         let core = holders.get(&self.engine.transactions, owner, (key, token));
-                        ids.extend(core.map(|core| core.id_in(&core.state.lock())));
+                        if let Some(core) = core {
+                            ids.push(core.id_in(&core.state.lock()));
+                        }
                     }
                     Blocker::Waiter(ahead) => {
-                        open.extend(seen.insert(ahead.number()).then_some(ahead));
+                        if seen.insert(ahead.number()) {
+                            open.push(ahead);
+                        }
                     }
                 }
             }

@@ -59,11 +59,21 @@ impl Owners {
         self.several.shrink_to_fit();
     }
 
-    /// Those that have no answer yet.
+    /// The waiters of that owner that have no answer yet.
+    #[inline(never)]
     pub(super) fn of(&self, owner: OwnerId) -> Vec<Arc<Waiter>> {
-        let waiters = self.waiters.get(&owner).into_iter().flatten();
-        let waiters = waiters.filter_map(Weak::upgrade);
-        waiters.filter(|waiter| !waiter.is_answered()).collect()
+        let mut waiting = vec![];
+        let Some(waiters) = self.waiters.get(&owner) else {
+            return waiting;
+        };
+        for waiter in waiters {
+            if let Some(waiter) = waiter.upgrade()
+                && !waiter.is_answered()
+            {
+                waiting.push(waiter);
+            }
+        }
+        waiting
     }
 
     /// The other waiters of each owner that comes before this waiter in its key's queue, outside of
@@ -74,22 +84,17 @@ impl Owners {
         if request.upgrade.is_some() {
             return others;
         }
-        let is_ahead = |other: &Arc<Waiter>| {
-            let is_earlier = other.request.upgrade.is_some() || other.number() < waiter.number();
-            other.request.work.is_none() && other.key() == waiter.key() && is_earlier
-        };
         let mut several = std::mem::take(&mut self.several);
         several.retain(|&owner| {
             let waiters = self.of(owner);
             // A reentrant acquisition enters its owner's lease.
             let enters = request.reentrant && request.plain.owner == owner;
-            if let Some(ahead) = waiters.iter().find(|other| !enters && is_ahead(other)) {
-                others.extend(
-                    waiters
-                        .iter()
-                        .filter(|other| !Arc::ptr_eq(other, ahead))
-                        .cloned(),
-                );
+            if !enters && let Some(ahead) = waiters.iter().find(|other| is_ahead(other, waiter)) {
+                for other in &waiters {
+                    if !Arc::ptr_eq(other, ahead) {
+                        others.push(Arc::clone(other));
+                    }
+                }
             }
             waiters.len() > 1 && waiters.iter().any(|other| other.request.work.is_none())
         });
@@ -98,6 +103,12 @@ impl Owners {
         others.compact_sort_by_key(|other| other.number());
         others
     }
+}
+
+/// Whether `other` is outside of a transaction, and comes before `waiter` in the same queue.
+fn is_ahead(other: &Waiter, waiter: &Waiter) -> bool {
+    let is_earlier = other.request.upgrade.is_some() || other.number() < waiter.number();
+    other.request.work.is_none() && other.key() == waiter.key() && is_earlier
 }
 
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]

@@ -30,24 +30,12 @@ impl<L: Layout> WaitHandler<'_, L> {
         let (Some(rule), Some(rank), Some(core)) = (rule, request.rank(), request.core()) else {
             return;
         };
-        let is_indirect = |blocker: &Blocker| {
-            matches!(
-                blocker,
-                Blocker::Lease {
-                    behind: Some(_),
-                    ..
-                }
-            )
-        };
-        let rivals = || {
-            self.blockers(waiter, BlockerQuery::Rivals(rule), usize::MAX)
-                .unwrap_or_default()
-        };
-        let (indirect, direct): (Vec<_>, _) = rivals().into_iter().partition(is_indirect);
+        let rivals = self.rivals(rule, waiter).into_iter();
+        let (indirect, direct): (Vec<_>, _) = rivals.partition(Blocker::is_indirect);
         // The waiters before it may be gone after the first step, and with them the wait for their
         // blockers.
         let may_wait = self.allow_waits(rule, waiter, direct)
-            && (indirect.is_empty() || self.allow_waits(rule, waiter, rivals()));
+            && (indirect.is_empty() || self.allow_waits(rule, waiter, self.rivals(rule, waiter)));
         if !may_wait {
             return;
         }
@@ -65,16 +53,30 @@ impl<L: Layout> WaitHandler<'_, L> {
         }
     }
 
+    /// The blockers that the rule checks a waiter against.
+    fn rivals(self, rule: Prevention, waiter: &Arc<Waiter>) -> Vec<Blocker> {
+        self.blockers(waiter, BlockerQuery::Rivals(rule), usize::MAX)
+            .unwrap_or_default()
+    }
+
     /// False if the waiter has failed.
+    #[inline(never)]
     fn allow_waits(self, rule: Prevention, waiter: &Arc<Waiter>, blockers: Vec<Blocker>) -> bool {
         let mut holders = HolderCache::default();
-        let mut others = blockers.into_iter().filter_map(|blocker| match blocker {
-            Blocker::Lease {
-                owner, key, token, ..
-            } => holders.get(&self.engine.transactions, owner, (key, token)),
-            Blocker::Waiter(ahead) => ahead.request.core().cloned(),
-        });
-        others.all(|other| self.allow(rule, waiter, &other))
+        for blocker in blockers {
+            let other = match blocker {
+                Blocker::Lease {
+                    owner, key, token, ..
+                } => holders.get(&self.engine.transactions, owner, (key, token)),
+                Blocker::Waiter(ahead) => ahead.request.core().cloned(),
+            };
+            if let Some(other) = other
+                && !self.allow(rule, waiter, &other)
+            {
+                return false;
+            }
+        }
+        true
     }
 
     /// Checks the waits for a lock that the transaction has just published.
@@ -122,7 +124,7 @@ impl<L: Layout> WaitHandler<'_, L> {
 
     /// Applies the rule to the wait of one transaction for another. False if the waiter has failed.
     fn allow(self, rule: Prevention, waiter: &Arc<Waiter>, other: &Arc<TransactionCore>) -> bool {
-        let Some((own, others)) = waiter.request.rank().zip(other.rank()) else {
+        let (Some(own), Some(others)) = (waiter.request.rank(), other.rank()) else {
             return true;
         };
         match rule {

@@ -25,7 +25,7 @@ use std::collections::{HashMap, HashSet};
 use foldhash::fast::RandomState;
 
 use super::{Blocker, BlockerQuery, WaitHandler};
-use crate::queue::{HolderCache, TransactionCore, Waiter};
+use crate::queue::{HolderCache, Waiter};
 use crate::sync::Arc;
 use crate::table::Layout;
 
@@ -49,6 +49,48 @@ struct Step {
     depth: usize,
 }
 
+/// The waiters that may be stuck, by their numbers.
+type Stuck = HashMap<u64, Edges, RandomState>;
+
+/// The waiters that the blockers of one waiter lead to.
+#[derive(Default)]
+struct Edges {
+    /// From the blockers that exclude it.
+    excluding: Vec<Arc<Waiter>>,
+    /// From each of the permits that it waits for.
+    permits: Vec<Vec<Arc<Waiter>>>,
+}
+
+impl Edges {
+    fn is_stuck(&self, stuck: &Stuck) -> bool {
+        any_stuck(&self.excluding, stuck) || self.are_permits_stuck(stuck)
+    }
+
+    /// Whether it waits for a permit, and no holder can release one.
+    fn are_permits_stuck(&self, stuck: &Stuck) -> bool {
+        !self.permits.is_empty() && self.permits.iter().all(|next| any_stuck(next, stuck))
+    }
+
+    /// The stuck waiters that keep this one from going on.
+    fn to_stuck(&self, stuck: &Stuck) -> Vec<Arc<Waiter>> {
+        let mut next = self.excluding.clone();
+        if self.are_permits_stuck(stuck) {
+            for of_permit in &self.permits {
+                next.extend_from_slice(of_permit);
+            }
+        }
+        next.retain(|waiter| stuck.contains_key(&waiter.number()));
+        next
+    }
+}
+
+#[inline(never)]
+fn any_stuck(waiters: &[Arc<Waiter>], stuck: &Stuck) -> bool {
+    waiters
+        .iter()
+        .any(|waiter| stuck.contains_key(&waiter.number()))
+}
+
 pub(super) struct Search<'e, L: Layout> {
     waits: WaitHandler<'e, L>,
     steps: Vec<Step>,
@@ -60,6 +102,7 @@ pub(super) struct Search<'e, L: Layout> {
 }
 
 impl<'e, L: Layout> Search<'e, L> {
+    #[inline(never)]
     pub(super) fn new(waits: WaitHandler<'e, L>, start: &Arc<Waiter>) -> Self {
         let first = Step {
             waiter: Arc::clone(start),
@@ -87,9 +130,7 @@ impl<'e, L: Layout> Search<'e, L> {
         while let Some(step) = self.steps.get(at) {
             let waiter = Arc::clone(&step.waiter);
             let depth = step.depth;
-            let blockers = self
-                .blockers(&waiter, BlockerQuery::Cycles, edges)
-                .unwrap_or_default();
+            let blockers = self.blockers(&waiter, BlockerQuery::Cycles, edges);
             if blockers.len() >= edges {
                 return Found::TooFar;
             }
@@ -104,7 +145,11 @@ impl<'e, L: Layout> Search<'e, L> {
                 }
                 let depth = depth + usize::from(through.is_some());
                 if depth <= max_depth && next.iter().any(|other| Arc::ptr_eq(other, &start)) {
-                    return Found::Cycle(self.path(at).into_iter().chain(through).collect());
+                    let mut cycle = self.path(at);
+                    if let Some(through) = through {
+                        cycle.push(through);
+                    }
+                    return Found::Cycle(cycle);
                 }
                 if depth < max_depth {
                     self.add(next, at, through.as_ref(), depth + 1);
@@ -117,64 +162,22 @@ impl<'e, L: Layout> Search<'e, L> {
 
     /// A cycle through the first waiter among those that can never go on. A waiter is *stuck* if a
     /// lease that excludes it leads to a stuck one, or if all the permits that it waits for do.
+    #[inline(never)]
     pub(super) fn find_knot(mut self) -> Option<Vec<Arc<Waiter>>> {
         let start = &self.steps[0].waiter;
         let time = &self.waits.engine.time;
         let lasts = time.part(time.tick_of(start.since), start.request.plain.ttl, 3);
         // Ages rule out such a cycle.
         let is_prevented = self.waits.engine.detector.prevents();
-        self.joins_guards = !is_prevented && time.tick_of(time.now()) >= lasts;
+        self.joins_guards = !is_prevented && time.current_tick() >= lasts;
         let first = start.number();
         self.seen.insert(first);
-        // By the number of a waiter: the waiters that exclude it, and those that each permit leads
-        // to.
-        let mut stuck: HashMap<u64, [Vec<Vec<Arc<Waiter>>>; 2]> = HashMap::new();
-        while let Some(step) = self.steps.get(stuck.len()) {
-            let waiter = Arc::clone(&step.waiter);
-            let mut edges = [vec![], vec![]];
-            let blockers = |what| self.blockers(&waiter, what, usize::MAX).unwrap_or_default();
-            let excluding = blockers(BlockerQuery::Cycles);
-            let all = blockers(BlockerQuery::Knots);
-            let tokens: HashSet<_> = excluding.iter().map(Blocker::token).collect();
-            for blocker in all {
-                let is_permit = !tokens.contains(&blocker.token());
-                let (_, next) = self.follow(&waiter, blocker);
-                edges[usize::from(is_permit)].push(next.clone());
-                self.add(next, 0, None, 0);
-            }
-            stuck.insert(waiter.number(), edges);
-        }
-        loop {
-            let leads_on = |next: &Vec<Arc<Waiter>>| {
-                next.iter().any(|other| stuck.contains_key(&other.number()))
-            };
-            let is_stuck = |[excluding, permits]: &[Vec<_>; 2]| {
-                excluding.iter().any(leads_on)
-                    || !permits.is_empty() && permits.iter().all(leads_on)
-            };
-            let free: Vec<u64> = stuck
-                .iter()
-                .filter(|entry| !is_stuck(entry.1))
-                .map(|entry| *entry.0)
-                .collect();
-            if free.is_empty() {
-                break;
-            }
-            for number in free {
-                stuck.remove(&number);
-            }
-        }
+        let stuck = self.stuck_waiters();
         self.steps.truncate(1);
         self.seen.clear();
         let mut at = 0;
         while let Some(step) = self.steps.get(at) {
-            let [excluding, permits] = stuck.get(&step.waiter.number())?;
-            let is_stuck = |waiter: &&Arc<Waiter>| stuck.contains_key(&waiter.number());
-            let is_full = permits
-                .iter()
-                .all(|next| next.iter().any(|waiter| is_stuck(&waiter)));
-            let edges = excluding.iter().chain(permits.iter().filter(|_| is_full));
-            let next: Vec<_> = edges.flatten().filter(is_stuck).cloned().collect();
+            let next = stuck.get(&step.waiter.number())?.to_stuck(&stuck);
             if next.iter().any(|waiter| waiter.number() == first) {
                 return Some(self.path(at));
             }
@@ -184,6 +187,54 @@ impl<'e, L: Layout> Search<'e, L> {
         None
     }
 
+    /// Follows all edges from the first waiter. Then drops the waiters that can go on, until only
+    /// stuck ones are left.
+    fn stuck_waiters(&mut self) -> Stuck {
+        let mut stuck = Stuck::default();
+        while let Some(step) = self.steps.get(stuck.len()) {
+            let waiter = Arc::clone(&step.waiter);
+            let edges = self.explore(&waiter);
+            stuck.insert(waiter.number(), edges);
+        }
+        loop {
+            let mut free = vec![];
+            for (&number, edges) in &stuck {
+                if !edges.is_stuck(&stuck) {
+                    free.push(number);
+                }
+            }
+            if free.is_empty() {
+                return stuck;
+            }
+            for number in free {
+                stuck.remove(&number);
+            }
+        }
+    }
+
+    /// The edges of a waiter. Adds the waiters that they lead to as further steps.
+    fn explore(&mut self, waiter: &Arc<Waiter>) -> Edges {
+        let excluding = self.blockers(waiter, BlockerQuery::Cycles, usize::MAX);
+        let all = self.blockers(waiter, BlockerQuery::Knots, usize::MAX);
+        let mut tokens: HashSet<u64, RandomState> = HashSet::default();
+        for blocker in &excluding {
+            tokens.insert(blocker.token().0);
+        }
+        let mut edges = Edges::default();
+        for blocker in all {
+            let is_permit = !tokens.contains(&blocker.token().0);
+            let (_, next) = self.follow(waiter, blocker);
+            if is_permit {
+                edges.permits.push(next.clone());
+            } else {
+                edges.excluding.extend_from_slice(&next);
+            }
+            self.add(next, 0, None, 0);
+        }
+        edges
+    }
+
+    #[inline(never)]
     fn add(
         &mut self,
         next: Vec<Arc<Waiter>>,
@@ -191,30 +242,30 @@ impl<'e, L: Layout> Search<'e, L> {
         through: Option<&Arc<Waiter>>,
         depth: usize,
     ) {
-        let new = next
-            .into_iter()
-            .filter(|waiter| self.seen.insert(waiter.number()));
-        self.steps.extend(new.map(|waiter| Step {
-            waiter,
-            from: Some(from),
-            through: through.cloned(),
-            depth,
-        }));
+        debug_assert!(from < self.steps.len(), "a step follows an earlier one");
+        for waiter in next {
+            if self.seen.insert(waiter.number()) {
+                self.steps.push(Step {
+                    waiter,
+                    from: Some(from),
+                    through: through.cloned(),
+                    depth,
+                });
+            }
+        }
     }
 
-    fn blockers(
-        &self,
-        waiter: &Arc<Waiter>,
-        what: BlockerQuery,
-        most: usize,
-    ) -> Option<Vec<Blocker>> {
-        let mut blockers = self.waits.blockers(waiter, what, most)?;
+    #[inline(never)]
+    fn blockers(&self, waiter: &Arc<Waiter>, what: BlockerQuery, most: usize) -> Vec<Blocker> {
+        let Some(mut blockers) = self.waits.blockers(waiter, what, most) else {
+            return vec![];
+        };
         let detector = &self.waits.engine.detector;
         if detector.is_on() && !waiter.request.is_in_space() {
             let others = detector.owners.lock().other_waits_ahead_of(waiter);
             blockers.extend(others.into_iter().map(Blocker::Waiter));
         }
-        Some(blockers)
+        blockers
     }
 
     /// The waiters that a blocker of that waiter leads to, and the earlier waiter through which it
@@ -242,16 +293,24 @@ impl<'e, L: Layout> Search<'e, L> {
             next = engine.detector.owners.lock().of(owner);
             next.retain(|waiter| transaction.is_none() || waiter.request.work.is_none());
         }
-        let has_left_guard = |core: &Arc<TransactionCore>| core.state.lock().has_guard_elsewhere;
         if self.joins_guards
             && owner != from.request.plain.owner
-            && transaction.as_ref().is_some_and(has_left_guard)
+            && transaction
+                .as_ref()
+                .is_some_and(|core| core.state.lock().has_guard_elsewhere)
         {
-            let others = engine.transactions.of_owner(owner);
-            let guards = others.iter().filter(|core| !core.state.lock().is_by_id);
-            next.extend(guards.filter_map(|core| core.waiter()));
+            for other in &engine.transactions.of_owner(owner) {
+                let is_by_id = other.state.lock().is_by_id;
+                if !is_by_id && let Some(waiter) = other.waiter() {
+                    next.push(waiter);
+                }
+            }
         }
-        next.extend(transaction.and_then(|core| core.waiter()));
+        if let Some(core) = transaction
+            && let Some(waiter) = core.waiter()
+        {
+            next.push(waiter);
+        }
         (behind, next)
     }
 
@@ -261,7 +320,9 @@ impl<'e, L: Layout> Search<'e, L> {
         let mut at = Some(to);
         while let Some(step) = at.map(|at| &self.steps[at]) {
             path.push(Arc::clone(&step.waiter));
-            path.extend(step.through.clone());
+            if let Some(through) = &step.through {
+                path.push(Arc::clone(through));
+            }
             at = step.from;
         }
         path.reverse();

@@ -14,7 +14,7 @@
 use scopeguard::guard;
 
 use crate::engine::thread_state::ThreadState;
-use crate::engine::{Engine, after_op};
+use crate::engine::{Engine, after_op, earlier};
 use crate::sync::Ordering;
 use crate::table::{GROUPS_A_STEP, Layout, Visit};
 use crate::types::Tick;
@@ -69,24 +69,20 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
         let current_tick = thread.tick;
         let turned = self.engine.table.turned_by(thread);
         let mut visits = VISITS_PER_READING;
-        let advanced = self
-            .engine
-            .timers
-            .wheel
-            .advance_to(&turned, current_tick, |cell, tick| {
-                // Another thread has asked this turn to go on to a later tick, and left the rest to
-                // it.
-                thread.tick = thread.tick.max(tick);
-                visits -= 1;
-                if visits == 0 {
-                    visits = VISITS_PER_READING;
-                    self.read_clock(thread);
-                }
-                match self.engine.table.visit(thread, cell) {
-                    Visit::Nothing => None,
-                    Visit::At(tick) => Some(tick),
-                }
-            });
+        let wheel = &self.engine.timers.wheel;
+        let advanced = wheel.advance_to(&turned, current_tick, |cell, tick| {
+            // Another thread has asked this turn to go on to a later tick, and left the rest to it.
+            thread.tick = thread.tick.max(tick);
+            visits -= 1;
+            if visits == 0 {
+                visits = VISITS_PER_READING;
+                self.read_clock(thread);
+            }
+            match self.engine.table.visit(thread, cell) {
+                Visit::Nothing => None,
+                Visit::At(tick) => Some(tick),
+            }
+        });
         if advanced.is_some_and(|advanced| advanced.wake) {
             self.engine.timers.wake_driver();
         }
@@ -108,18 +104,15 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
         }
         let trim = self.trim_due();
         let turn = self.engine.timers.wheel.next_due();
-        turn.into_iter().chain(trim).min()
+        earlier(turn, trim)
     }
 
-    /// The same for a caller that is not woken when an earlier tick is registered. While another
-    /// thread is turning the wheel, the answer is "now": the cells that it is visiting are in no
-    /// list.
+    /// Like [`next_due`](Self::next_due), for a caller that is not woken when an earlier tick is
+    /// registered. While another thread is turning the wheel, the answer is "now": the cells that
+    /// it is visiting are in no list.
     pub(crate) fn next_wakeup(self) -> Option<Tick> {
-        let due = self
-            .engine
-            .timers
-            .advances
-            .unless_under_way(|| self.next_due());
-        due.unwrap_or_else(|| Some(self.engine.time.tick_of(self.engine.time.now())))
+        let advances = &self.engine.timers.advances;
+        let due = advances.unless_under_way(|| self.next_due());
+        due.unwrap_or_else(|| Some(self.engine.time.current_tick()))
     }
 }

@@ -3,7 +3,6 @@
 //! A job runs as a waker does: when the operation that has found it due is over, and no lock is
 //! held.
 
-use std::fmt;
 use std::sync::Weak;
 use std::task::{Wake, Waker};
 
@@ -38,12 +37,6 @@ impl<L: Layout> Default for Alarms<L> {
     }
 }
 
-impl<L: Layout> fmt::Debug for Alarms<L> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Alarms").finish_non_exhaustive()
-    }
-}
-
 struct DueJob<L: Layout> {
     engine: Weak<Engine<L>>,
     job: Mutex<Option<Job<L>>>,
@@ -52,11 +45,9 @@ struct DueJob<L: Layout> {
 impl<L: Layout> Wake for DueJob<L> {
     fn wake(self: Arc<Self>) {
         let job = self.job.lock().take();
-        if let Some((engine, job)) = self
-            .engine
-            .upgrade()
-            .filter(|engine| !engine.is_closed())
-            .zip(job)
+        if let Some(engine) = self.engine.upgrade()
+            && !engine.is_closed()
+            && let Some(job) = job
         {
             job(&engine);
         }
@@ -67,26 +58,36 @@ impl<L: Layout> ExpiryHandler<'_, L> {
     /// Runs the job when the wheel has come to that tick. Without a cell for the timer, it waits
     /// for the next alarm.
     pub(crate) fn alarm(self, tick: Tick, job: impl FnOnce(&Engine<L>) + Send + 'static) {
+        self.alarm_boxed(tick, Box::new(job));
+    }
+
+    #[inline(never)]
+    fn alarm_boxed(self, tick: Tick, job: Job<L>) {
         let engine = self.engine;
         if engine.is_closed() {
             return;
         }
-        engine.with(engine.time.now(), |thread| {
-            self.alarm_within(thread, tick, job);
+        engine.with_cold(engine.time.now(), |thread| {
+            self.add_alarm(thread, tick, job);
         });
     }
 
-    /// The same within an operation.
+    /// Sets an [`alarm`](Self::alarm) within an operation.
     pub(crate) fn alarm_within(
         self,
         thread: &mut ThreadState,
         tick: Tick,
         job: impl FnOnce(&Engine<L>) + Send + 'static,
     ) {
+        self.add_alarm(thread, tick, Box::new(job));
+    }
+
+    #[inline(never)]
+    fn add_alarm(self, thread: &mut ThreadState, tick: Tick, job: Job<L>) {
         let mut state = self.engine.alarms.0.lock();
         state.count += 1;
         let order = (tick.min(self.engine.time.last_tick()), state.count);
-        state.jobs.insert(order, Box::new(job));
+        state.jobs.insert(order, job);
         self.set_alarm_timer(thread, &mut state);
     }
 
@@ -99,6 +100,7 @@ impl<L: Layout> ExpiryHandler<'_, L> {
         thread.wakes.push(self.waker_of(Box::new(job)));
     }
 
+    #[inline(never)]
     fn waker_of(self, job: Job<L>) -> Waker {
         Waker::from(Arc::new(DueJob {
             engine: self.engine.weak_share(),
@@ -117,9 +119,10 @@ impl<L: Layout> ExpiryHandler<'_, L> {
         self.set_alarm_timer(thread, &mut state);
     }
 
+    #[inline(never)]
     fn set_alarm_timer(self, thread: &mut ThreadState, state: &mut State<L>) {
-        let (table, Some((&(due, _), _))) = (&self.engine.table, state.jobs.first_key_value())
-        else {
+        let table = &self.engine.table;
+        let Some((&(due, _), _)) = state.jobs.first_key_value() else {
             return;
         };
         let set = match state.timer {

@@ -49,9 +49,9 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use super::driver::turn;
-use crate::engine::Engine;
-use crate::engine::authority::step;
-
+use crate::engine::authority::step_in_waker;
+use crate::engine::background::park;
+use crate::engine::{Engine, earlier};
 use crate::sync::facade::AtomicBool;
 use crate::sync::facade::thread::{self, Thread};
 use crate::sync::failpoint::failpoint;
@@ -77,19 +77,16 @@ pub(crate) fn block_on<F: Future>(
     let mut future = pin!(future);
     // Taken only when the thread has to wait.
     let mut role = None;
+    let mut has_timed_out = false;
     loop {
         if let Poll::Ready(output) = future.as_mut().poll(&mut context) {
             return Some(output);
         }
-        let role = role.get_or_insert_with(|| Role::take(engine, &parker));
-        failpoint!("wait/parking");
-        if !parker.park(deadline, role) {
-            // The future may have become ready at the last moment.
-            return match future.as_mut().poll(&mut context) {
-                Poll::Ready(output) => Some(output),
-                Poll::Pending => None,
-            };
+        if has_timed_out {
+            return None;
         }
+        // After the deadline, one more poll follows: the future may be ready at the last moment.
+        has_timed_out = !parker.park(deadline, engine, &mut role);
     }
 }
 
@@ -102,12 +99,19 @@ struct Parker {
 
 impl Parker {
     /// Blocks until woken. False once the deadline has passed.
-    fn park(&self, deadline: Option<Instant>, role: &Role<'_>) -> bool {
-        let left = || deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+    #[inline(never)]
+    fn park<'e>(
+        self: &'e Arc<Self>,
+        deadline: Option<Instant>,
+        engine: Option<&'e Engine>,
+        role: &mut Option<Role<'e>>,
+    ) -> bool {
+        let role = role.get_or_insert_with(|| Role::take(engine, self));
+        failpoint!("wait/parking");
         let mut slept = false;
         // Other code of this thread may use `unpark` too, so the flag decides.
         while !self.woken.swap(false, Ordering::Acquire) {
-            if left() == Some(Duration::ZERO) {
+            if time_left(deadline) == Some(Duration::ZERO) {
                 if slept {
                     role.advance_once_more();
                 }
@@ -115,14 +119,14 @@ impl Parker {
             }
             slept = true;
             wake_before_blocking();
-            match role.turns() {
+            match role.engine_to_turn() {
                 Some(engine) if engine.timers.task.is_used() => {
                     engine.expiry().advance();
                     wake_before_blocking();
-                    self.sleep(earlier(Some(BESIDE_TASK), left()));
+                    self.sleep(earlier(Some(BESIDE_TASK), time_left(deadline)));
                 }
-                Some(engine) => turn(engine, |due| self.sleep(earlier(due, left()))),
-                None => self.sleep(earlier(role.keeps(), left())),
+                Some(engine) => turn(engine, &|due| self.sleep(earlier(due, time_left(deadline)))),
+                None => self.sleep(earlier(role.step_keeper(), time_left(deadline))),
             }
         }
         true
@@ -131,18 +135,14 @@ impl Parker {
     /// Sleeps for that time at most. Does not sleep if the waker was called: other code may have
     /// used up the unpark, but not the flag.
     fn sleep(&self, left: Option<Duration>) {
-        if self.woken.load(Ordering::Acquire) {
-            return;
-        }
-        match left {
-            None => thread::park(),
-            Some(left) => thread::park_timeout(left),
+        if !self.woken.load(Ordering::Acquire) {
+            park(left);
         }
     }
 }
 
-fn earlier(one: Option<Duration>, other: Option<Duration>) -> Option<Duration> {
-    one.into_iter().chain(other).min()
+fn time_left(deadline: Option<Instant>) -> Option<Duration> {
+    Some(deadline?.saturating_duration_since(Instant::now()))
 }
 
 impl Wake for Parker {
@@ -179,6 +179,7 @@ impl Blocked {
         first.is_some_and(|first| first.thread.id() == parker.thread.id())
     }
 
+    #[inline(never)]
     fn leave(&self, parker: &Arc<Parker>) {
         let mut blocked = self.0.lock();
         let index = blocked.iter().position(|other| Arc::ptr_eq(other, parker));
@@ -230,7 +231,7 @@ impl<'e> Role<'e> {
 
     /// The engine, if this thread has to turn its wheel. A closed engine has answered all waiters,
     /// and its wheel stands still.
-    fn turns(&self) -> Option<&'e Engine> {
+    fn engine_to_turn(&self) -> Option<&'e Engine> {
         match *self {
             Self::Listed(engine, parker) => {
                 let turns = !engine.is_closed() && engine.timers.blocked.is_first(parker);
@@ -242,9 +243,9 @@ impl<'e> Role<'e> {
     }
 
     /// Runs a step of the reservation, if this thread has to. Returns how long it may sleep.
-    fn keeps(&self) -> Option<Duration> {
+    fn step_keeper(&self) -> Option<Duration> {
         match *self {
-            Self::Keeper(engine) if !engine.is_closed() => step(engine),
+            Self::Keeper(engine) if !engine.is_closed() => step_in_waker(engine),
             _ => None,
         }
     }

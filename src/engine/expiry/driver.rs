@@ -14,9 +14,9 @@ use std::time::Duration;
 use scopeguard::guard;
 
 use crate::engine::Engine;
-use crate::sync::facade::thread::{self, JoinHandle};
+use crate::engine::background::{BackgroundThread, park};
+use crate::sync::facade::thread;
 use crate::sync::failpoint::failpoint;
-use crate::sync::process::Process;
 use crate::sync::wake::wake_before_blocking;
 use crate::sync::{Arc, MODELLED};
 use crate::types::Tick;
@@ -28,9 +28,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// A running driver. When this is dropped, the thread ends and is joined.
 #[derive(Debug)]
 pub(crate) struct Driver {
-    engine: Arc<Engine>,
-    process: Process,
-    thread: Option<JoinHandle<()>>,
+    _thread: BackgroundThread,
 }
 
 impl Driver {
@@ -39,53 +37,22 @@ impl Driver {
             let reason = "its name contains a null character";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
         }
-        let driven = Arc::clone(engine);
-        let thread = thread::Builder::new()
-            .name(name)
-            .spawn(move || drive(&driven))?;
-        engine.timers.set_driver(thread.thread().clone());
-        Ok(Self {
-            engine: Arc::clone(engine),
-            process: Process::this(),
-            thread: Some(thread),
-        })
-    }
-}
-
-impl Drop for Driver {
-    fn drop(&mut self) {
-        if !self.process.is_this() {
-            // This is a forked process, which has no such thread: it can be neither joined nor
-            // detached.
-            std::mem::forget(self.thread.take());
-            return;
-        }
-        self.engine.close_down();
-        if let Some(driver) = self.thread.take()
-            // The thread that drops this may be the driver: a waker that it has called may own the
-            // last handle.
-            && driver.thread().id() != thread::current().id()
-        {
-            wake_before_blocking();
-            // The driver catches all panics, so there is no error.
-            let _ = driver.join();
-        }
+        let thread = BackgroundThread::spawn(engine, name, drive, |engine, thread| {
+            engine.timers.set_driver(thread);
+        })?;
+        Ok(Self { _thread: thread })
     }
 }
 
 fn drive(engine: &Engine) {
-    let sleep = |left: Option<Duration>| match left {
-        None => thread::park(),
-        Some(left) => thread::park_timeout(left),
-    };
     while !engine.is_closed() {
         if MODELLED {
-            turn(engine, sleep);
+            turn(engine, &park);
             continue;
         }
         // As far as known, only the user's clock can panic here. Even then, waiters must not wait
         // for ever. The panic hook reports the panic.
-        let turned = panic::catch_unwind(AssertUnwindSafe(|| turn(engine, sleep)));
+        let turned = panic::catch_unwind(AssertUnwindSafe(|| turn(engine, &park)));
         if turned.is_err() && !engine.is_closed() {
             thread::park_timeout(PAUSE);
         }
@@ -97,7 +64,8 @@ fn drive(engine: &Engine) {
 ///
 /// Only one thread of a manager does this at a time. No user code runs between the check of the
 /// wheel and the sleep: it could use up an unpark.
-pub(super) fn turn(engine: &Engine, sleep: impl FnOnce(Option<Duration>)) {
+#[inline(never)]
+pub(super) fn turn(engine: &Engine, sleep: &dyn Fn(Option<Duration>)) {
     failpoint!("driver/turning");
     engine.expiry().advance();
     // If this runs within a waker, the turn has only noted which tasks to wake.

@@ -25,18 +25,20 @@ impl<L: Layout> ExpiryHandler<'_, L> {
 
     /// The tick at which [`trim_some`](Self::trim_some) next has something to do.
     pub(in crate::engine) fn trim_due(self) -> Option<Tick> {
-        let at_once = self.engine.table.wants_index_trim().then_some(Tick::ZERO);
-        at_once.or_else(|| self.engine.table.names_due())
+        if self.engine.table.wants_index_trim() {
+            return Some(Tick::ZERO);
+        }
+        self.engine.table.names_due()
     }
 
     /// Does a share of the work that is due at the clock reading `now`. False if there is none.
     pub(in crate::engine) fn trim_some(self, now: Timestamp) -> bool {
         let engine = self.engine;
-        let tick = self.engine.time.tick_of(now);
+        let tick = engine.time.tick_of(now);
         if self.trim_due().is_none_or(|due| due > tick) {
             return false;
         }
-        engine.with(now, |thread| {
+        engine.with_cold(now, |thread| {
             if !engine.table.help_resize(thread, GROUPS_A_STEP) {
                 engine.table.catch_up(thread);
                 engine.table.trim_names(tick);

@@ -42,7 +42,7 @@ impl<L: Layout> Engine<L> {
             let plain = plain(*key);
             let simple = match self.take_stamped(now, plain.ttl) {
                 Some(mut state) => {
-                    let answer = self.ask_chain(&mut state, *hash, (&plain, Given::Pinned));
+                    let answer = self.ask_chain(&mut state, *hash, &plain, Given::Pinned);
                     self.conclude(state, answer, false)
                 }
                 None => Err(thread_state::take(self)),
@@ -50,7 +50,7 @@ impl<L: Layout> Engine<L> {
             let granted = simple.unwrap_or_else(|state| {
                 let granted =
                     self.grants()
-                        .grant_slow(state, (now, *hash), &{ plain }, Mode::Exclusive);
+                        .grant_slow(state, now, *hash, &{ plain }, Mode::Exclusive);
                 // The slow path may have taken a while, or have run user code.
                 now = self.time.now();
                 Ok(self.locate(granted?))

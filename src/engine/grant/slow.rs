@@ -31,24 +31,24 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
         }
         let now = self.engine.time.now();
         let hash = self.engine.table.hash(plain.key);
-        Ok(self.grant_slow(thread_state::take(self.engine), (now, hash), plain, mode)?)
+        Ok(self.grant_slow(thread_state::take(self.engine), now, hash, plain, mode)?)
     }
 
     #[inline(never)]
     pub(super) fn grant_slow(
         self,
-        state: Box<ThreadState>,
-        (now, hash): (Timestamp, u64),
+        mut state: Box<ThreadState>,
+        now: Timestamp,
+        hash: u64,
         plain: &PlainRequest,
         mode: Mode,
     ) -> Result<Acquired, Denied> {
         // A short grant that has failed may have left its slot.
-        let state = if self.engine.table.settle(&state) {
-            state
-        } else {
-            self.engine.with_state(state, now, |_| ());
-            thread_state::take(self.engine)
-        };
+        if !self.engine.table.settle(&state) {
+            self.engine.begin_operation(&mut state, now);
+            self.engine.end_cold(state);
+            state = thread_state::take(self.engine);
+        }
         let deadline = match self.engine.terms().deadline(plain.key, now, plain.ttl) {
             Ok(deadline) if plain.at_least <= MAX_AT_LEAST => deadline,
             refused => {
@@ -58,7 +58,6 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
             }
         };
         if self.engine.observers.is_on() {
-            let mut state = state;
             let granted = self.engine.queues().grant_observed(
                 &mut state,
                 (plain, mode, Given::Pinned),
@@ -68,10 +67,7 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
             after_op::put(state);
             return match granted {
                 Some(acquired) => Ok(acquired),
-                None => self
-                    .engine
-                    .requests()
-                    .enter_now(&Request::in_mode(*plain, mode)),
+                None => self.ask_queue(plain, mode),
             };
         }
 
@@ -87,17 +83,22 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
         match granted {
             Ok(Some(granted)) => Ok(Acquired::new(&granted, deadline)),
             // The key has a queue, which decides.
-            Ok(None) => self
-                .engine
-                .requests()
-                .enter_now(&Request::in_mode(*plain, mode)),
+            Ok(None) => self.ask_queue(plain, mode),
             // The table finds a lease before it reads the gate: see `Table::is_served`.
             Err(held @ Denied::Held { .. }) => {
                 let served = self.engine.shards().check_grant(plain.key);
-                Err(served.map_or_else(Denied::Other, |()| held))
+                served.map_err(Denied::Other)?;
+                Err(held)
             }
             Err(denied) => Err(denied),
         }
+    }
+
+    /// Leaves the decision to the queue of the key.
+    #[inline(never)]
+    fn ask_queue(self, plain: &PlainRequest, mode: Mode) -> Result<Acquired, Denied> {
+        let request = Request::in_mode(*plain, mode);
+        self.engine.requests().enter_now(&request)
     }
 
     /// Grants the lease in the table. `None` if the key has a queue: then the queue has to be
@@ -126,7 +127,7 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
             self.engine.expiry().advance();
             match self
                 .engine
-                .with(now, |thread| self.grant_or_mark(thread, ask))
+                .with_cold(now, |thread| self.grant_or_mark(thread, ask))
             {
                 Ok(granted) => return Ok(granted),
                 Err(again) => refused = again,
@@ -143,13 +144,12 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
         let mut swept = false;
         loop {
             if capacity.reserve() {
-                let granted = self.engine.with(now, |thread| {
+                let granted = self.engine.with_cold(now, |thread| {
                     thread.reserved += 1;
                     self.grant_or_mark(thread, ask)
                 });
-                if matches!(granted, Err(Refused::ShardFull(_)))
-                    && !std::mem::replace(&mut swept, true)
-                {
+                if matches!(granted, Err(Refused::ShardFull(_))) && !swept {
+                    swept = true;
                     self.engine.expiry().advance();
                     continue;
                 }
@@ -160,20 +160,21 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
                 .check_grant(ask.key)
                 .map_err(Denied::Other)?;
             // Ends the key's own leases if they have expired, which frees slots.
-            let held = self.engine.with(now, |thread| {
+            let (held, marked) = self.engine.with_cold(now, |thread| {
                 let held = self.engine.table.conflicting_lease(thread, ask);
                 let marked = held.is_none()
                     && (self.engine.table.has_mark(thread, ask.key, ask.hash)
                         || self.engine.table.check_admissible(thread, ask)
                             == Err(Refused::InSession));
-                held.map(Some).or_else(|| marked.then_some(None))
+                (held, marked)
             });
-            match held {
-                Some(Some(held)) => return Err(Denied::held(&self.engine.time, &held, now)),
+            if let Some(held) = held {
+                return Err(Denied::held(&self.engine.time, &held, now));
+            }
+            if marked {
                 // The key has a queue, which may have a slot for this caller, or a lease that only
                 // a queue can name.
-                Some(None) => return Ok(None),
-                None => {}
+                return Ok(None);
             }
             if swept {
                 return Err(self.engine.denial(Refused::NoCell, capacity.max(), now));

@@ -23,23 +23,19 @@ impl<L: Layout> LeaseHandler<'_, L> {
     /// that one, it stays as it is. No other owner has held the key in between.
     pub(crate) fn weaken(self, name: &Name, mode: Mode) -> Result<Handle, RenewalFailure> {
         self.engine.with(self.engine.time.now(), |thread| {
-            let weaker =
-                self.engine
-                    .queues()
-                    .in_event_order(thread, (name.key, name.hash), |thread| {
-                        let weaker = self.engine.table.weaken(thread, name, mode);
-                        if let Ok((found, true)) = &weaker {
-                            self.engine.events().emit_renewal(
-                                thread,
-                                name,
-                                found.contents.deadline,
-                            );
-                        }
-                        weaker
-                    });
+            let queues = self.engine.queues();
+            let weaker = queues.in_event_order(thread, (name.key, name.hash), |thread| {
+                let weaker = self.engine.table.weaken(thread, name, mode);
+                if let Ok((found, true)) = &weaker {
+                    self.engine
+                        .events()
+                        .emit_renewal(thread, name, found.contents.deadline);
+                }
+                weaker
+            });
             match weaker {
                 Ok((found, _)) => Ok(found.handle()),
-                Err(Ended::Queued) => self.engine.queues().weaken(thread, name, mode),
+                Err(Ended::Queued) => queues.weaken(thread, name, mode),
                 Err(ended) => Err(RenewalFailure::Ended(ended)),
             }
         })
@@ -64,10 +60,12 @@ impl<L: Layout> LeaseHandler<'_, L> {
         if self.engine.observers.is_on() || !name.fits_plain() {
             return None;
         }
-        let tick = || self.engine.time.tick_of(self.engine.time.now());
         self.engine.with(now, |thread| {
             let wanted = (request.mode, deadline);
-            let (lease, handle) = self.engine.table.upgrade(thread, &name, wanted, tick)?;
+            let (lease, handle) = self
+                .engine
+                .table
+                .upgrade(thread, &name, wanted, || self.engine.time.current_tick())?;
             self.engine.table.note_change(thread, plain.key);
             Some(Acquired {
                 handle,
@@ -81,24 +79,24 @@ impl<L: Layout> LeaseHandler<'_, L> {
     pub(crate) fn set_deadline(self, name: &Name, deadline: Tick) -> Result<Tick, RenewalFailure> {
         let engine = self.engine;
         let _intervention = self.intervene(name);
-        engine.with(engine.time.now(), |thread| {
-            let tick = || engine.time.tick_of(engine.time.now());
-            let changed = engine
-                .queues()
-                .in_event_order(thread, (name.key, name.hash), |thread| {
-                    let changed = engine.table.set_deadline(thread, name, deadline, tick);
-                    if changed.is_some() {
-                        engine.table.note_change(thread, name.key);
-                        engine.events().emit_renewal(thread, name, deadline);
-                    }
-                    changed
-                });
+        engine.with_cold(engine.time.now(), |thread| {
+            let queues = engine.queues();
+            let changed = queues.in_event_order(thread, (name.key, name.hash), |thread| {
+                let changed = engine
+                    .table
+                    .set_deadline(thread, name, deadline, || engine.time.current_tick());
+                if changed.is_some() {
+                    engine.table.note_change(thread, name.key);
+                    engine.events().emit_renewal(thread, name, deadline);
+                }
+                changed
+            });
             if changed.is_some() {
                 return Ok(deadline);
             }
             // The queue holds it, its bucket is too long, or other threads keep changing the
             // bucket.
-            engine.queues().set_deadline(thread, name, deadline)
+            queues.set_deadline(thread, name, deadline)
         })
     }
 
@@ -114,14 +112,18 @@ impl<L: Layout> LeaseHandler<'_, L> {
             // shards.
             let wanted = FencingToken::granted(to);
             let too_far = RaiseFailure::Other(RenewError::RaiseTooFar { wanted, most: 0 });
-            return (to <= name.token).then_some(()).ok_or(too_far);
+            return if to <= name.token {
+                Ok(())
+            } else {
+                Err(too_far)
+            };
         }
         let most = if to > MAX_AT_LEAST {
             0
         } else {
             self.engine.max_raise
         };
-        let raised = self.engine.with(now, |thread| {
+        let raised = self.engine.with_cold(now, |thread| {
             self.engine.table.raise(thread, name.hash, to, most)
         });
         raised.map_err(|refused| {

@@ -51,9 +51,9 @@ impl<L: Layout> Engine<L> {
         )
     }
 
-    /// The same on a node, if the key's shard is open throughout, and has neither a journal nor a
-    /// term of its own. `bytes` are those of the key's name. Returns the tick until which the lease
-    /// is safe.
+    /// Renews by token on a node, if the key's shard is open throughout, and has neither a journal
+    /// nor a term of its own. `bytes` are those of the key's name. Returns the tick until which the
+    /// lease is safe.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn renew_on_node_fast(
         &self,
@@ -92,13 +92,16 @@ impl<L: Layout> Engine<L> {
 
     /// Releases by token, if that is simple. If this returns false, `release_by_key`
     /// decides.
-    #[inline]
+    #[inline(never)]
     pub(crate) fn release_by_key_fast(&self, name: &Name, now: Timestamp) -> bool {
-        let is_live = |deadline| self.time.is_before(now, deadline);
         let Some(mut state) = self.take_fast() else {
             return false;
         };
-        let released = self.table.release_by_key_fast(&mut state, name, is_live);
+        let released = self
+            .table
+            .release_by_key_fast(&mut state, name, |deadline| {
+                self.time.is_before(now, deadline)
+            });
         self.finish(state, now);
         released
     }
@@ -107,10 +110,13 @@ impl<L: Layout> Engine<L> {
     /// returns `None`, `live` decides.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn live_fast(&self, key: Key, hash: u64, now: Timestamp) -> Option<Contents> {
-        let is_live = |deadline| self.time.is_before(now, deadline);
         self.with_fast(
             #[inline(always)]
-            |thread| self.table.live_fast(thread, (key, hash), FEW, is_live),
+            |thread| {
+                self.table.live_fast(thread, (key, hash), FEW, |deadline| {
+                    self.time.is_before(now, deadline)
+                })
+            },
         )
     }
 
@@ -125,8 +131,9 @@ impl<L: Layout> Engine<L> {
         deadline: Tick,
         token: Token,
     ) -> bool {
+        let (handle, cell) = located;
         let now = self.time.now_at_most();
-        self.time.vouches_for_all(now) && self.release_by_word(now, located, deadline, token)
+        self.time.vouches_for_all(now) && self.release_by_word(now, handle, cell, deadline, token)
     }
 
     /// All other releases of a guard that is not dropped. The caller is not inlined.
@@ -142,7 +149,7 @@ impl<L: Layout> Engine<L> {
         if !handle.is_in_session() && handle.queued_code().is_none() {
             if !self.time.is_coarse()
                 && self.time.vouches_for_all(now)
-                && self.release_by_word(now, (handle, None), deadline, token)
+                && self.release_by_word(now, handle, None, deadline, token)
             {
                 return Ok(());
             }
@@ -150,8 +157,10 @@ impl<L: Layout> Engine<L> {
                 && self.leases().is_sure(key, now)
                 && self.release_in_place(handle, token, now)
             {
-                let is_released = self.leases().released_in_table(key, token);
-                return is_released.then_some(()).ok_or(ReleaseFailure::Exported);
+                if self.leases().released_in_table(key, token) {
+                    return Ok(());
+                }
+                return Err(ReleaseFailure::Exported);
             }
         }
         self.release_any(handle, key, token, now, false)
@@ -182,7 +191,7 @@ impl<L: Layout> Engine<L> {
         token: Token,
     ) {
         let now = self.time.now_for(deadline);
-        if !self.release_by_word(now, (handle, cell), deadline, token) {
+        if !self.release_by_word(now, handle, cell, deadline, token) {
             self.drop_changed(handle, key, token, now);
         }
     }
@@ -198,11 +207,12 @@ impl<L: Layout> Engine<L> {
         deadline: Tick,
         (key, token): (Key, Token),
     ) -> bool {
-        self.release_by_word(now, (handle, cell), deadline, token)
+        self.release_by_word(now, handle, cell, deadline, token)
             || self.release_in_place_only(handle, key, token, now)
     }
 
-    /// The same for a caller that knows that the shard is not exported.
+    /// Releases like [`release_fast`](Self::release_fast), for a caller that knows that the shard
+    /// is not exported.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn release_recorded(
         &self,
@@ -211,7 +221,7 @@ impl<L: Layout> Engine<L> {
         deadline: Tick,
         token: Token,
     ) -> bool {
-        self.release_by_word(now, (handle, None), deadline, token)
+        self.release_by_word(now, handle, None, deadline, token)
             || self.release_in_place(handle, token, now)
     }
 
@@ -233,7 +243,8 @@ impl<L: Layout> Engine<L> {
                 let is_released = token != Token::NONE
                     && (Table::<L>::release_by_grant_word(&mut state, handle, token, cell) || {
                         unlikely();
-                        (self.queues()).release_in_lane(&mut state, handle, (*key, token), |_| true)
+                        self.queues()
+                            .release_in_lane(&mut state, handle, (*key, token), |_| true)
                     });
                 if !is_released {
                     break;
@@ -260,7 +271,8 @@ impl<L: Layout> Engine<L> {
     fn release_by_word(
         &self,
         now: Timestamp,
-        (handle, cell): (Handle, Option<Cell<'_>>),
+        handle: Handle,
+        cell: Option<Cell<'_>>,
         deadline: Tick,
         token: Token,
     ) -> bool {
@@ -365,7 +377,7 @@ impl<L: Layout> Engine<L> {
                 released => return released.map_err(ReleaseFailure::Ended),
             }
         }
-        leases.release_in_doubt(handle, (key, token), dropped)
+        leases.release_in_doubt(handle, key, token, dropped)
     }
 
     #[cold]
@@ -389,10 +401,11 @@ impl<L: Layout> Engine<L> {
         let Some(mut state) = self.take_fast() else {
             return false;
         };
-        let is_live = |deadline| self.time.is_before(now, deadline);
         let released = self
             .table
-            .release_in_place(&mut state, handle, token, is_live);
+            .release_in_place(&mut state, handle, token, |deadline| {
+                self.time.is_before(now, deadline)
+            });
         self.finish_release(state);
         released
     }

@@ -79,7 +79,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
         release: impl Fn() -> Result<(), Ended>,
     ) -> Result<(), ReleaseFailure> {
         let engine = self.engine;
-        let shards = self.engine.shards();
+        let shards = engine.shards();
         loop {
             let before = shards.generation();
             if shards.is_exported(key) {
@@ -105,12 +105,14 @@ impl<L: Layout> LeaseHandler<'_, L> {
     pub(super) fn release_in_doubt(
         self,
         handle: Handle,
-        (key, token): (Key, Token),
+        key: Key,
+        token: Token,
         dropped: bool,
     ) -> Result<(), ReleaseFailure> {
-        let release = || self.release_slow(handle, key, token, self.engine.time.now(), dropped);
         let _pin = self.engine.shards().pin(key, &key);
-        let released = self.release_here(key, release);
+        let released = self.release_here(key, || {
+            self.release_slow(handle, key, token, self.engine.time.now(), dropped)
+        });
         if dropped && released == Err(ReleaseFailure::Exported)
             || released == Err(ReleaseFailure::Lapsed) && self.engine.forwarding().repeats_lapsed()
         {
@@ -147,7 +149,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
         self.release_by_key(name, self.engine.time.now())
     }
 
-    /// The same for the entries of a session that has ended.
+    /// Leaves the entries of a session that has ended on another node.
     pub(crate) fn release_session_entries(self, name: &Name, unclean: bool) -> Result<(), Ended> {
         if self.owned_until(name).is_none() {
             return Err(Ended::Expired);
@@ -161,7 +163,9 @@ impl<L: Layout> LeaseHandler<'_, L> {
             let _ = self.release_remote(&Name { entry, ..*name }, unclean);
         }
         // An export that has just begun refuses the release of an entry.
-        let is_exported = self.engine.shards().is_exported(name.key);
-        (!is_exported).then_some(()).ok_or(Ended::Expired)
+        if self.engine.shards().is_exported(name.key) {
+            return Err(Ended::Expired);
+        }
+        Ok(())
     }
 }

@@ -32,6 +32,7 @@
 //! the watch *covers* their locks. Covered locks are validated only if the watch's counter changes.
 
 use std::collections::{HashMap, HashSet};
+use std::fmt;
 use std::sync::OnceLock;
 
 use foldhash::fast::RandomState;
@@ -80,7 +81,6 @@ pub(crate) struct Intervention<'e> {
 }
 
 /// Counts the interventions in some keys of one owner, until [`Interventions::unwatch`].
-#[derive(Debug)]
 pub(crate) struct KeyWatch {
     owner: OwnerId,
     watched: Arc<WatchedKeys>,
@@ -103,9 +103,8 @@ impl Interventions {
 
     #[inline]
     fn slot(&self, owner: OwnerId) -> &Slot {
-        let new = || Box::new(std::array::from_fn(|_| Slot::default()));
         let at = owner.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - COUNTER_BITS);
-        &self.slots.get_or_init(new)[at as usize]
+        &self.slots.get_or_init(new_slots)[at as usize]
     }
 
     /// Begins an intervention in a lease of that owner, which the caller has found.
@@ -114,8 +113,10 @@ impl Interventions {
         let slot = self.slot(owner);
         slot.counter.begin();
         let mut watches = vec![];
-        if slot.watches.load(Ordering::SeqCst) > 0 {
-            for watched in self.watches.lock().get(&owner).into_iter().flatten() {
+        if slot.watches.load(Ordering::SeqCst) > 0
+            && let Some(of_owner) = self.watches.lock().get(&owner)
+        {
+            for watched in of_owner {
                 if watched.keys.lock().contains(&key) {
                     watched.counter.begin();
                     watches.push(Arc::clone(watched));
@@ -129,8 +130,12 @@ impl Interventions {
     }
 
     /// Makes every transaction validate at its next grant.
+    #[inline(never)]
     pub(crate) fn count_for_all(&self) {
-        for slot in self.slots.get().into_iter().flat_map(|slots| &**slots) {
+        let Some(slots) = self.slots.get() else {
+            return;
+        };
+        for slot in slots.iter() {
             slot.counter.0.fetch_add(FINISHED, Ordering::SeqCst);
         }
     }
@@ -174,6 +179,18 @@ impl Interventions {
     }
 }
 
+fn new_slots() -> Box<[Slot; 1 << COUNTER_BITS]> {
+    Box::new(std::array::from_fn(|_| Slot::default()))
+}
+
+impl fmt::Debug for KeyWatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KeyWatch")
+            .field("owner", &self.owner)
+            .finish_non_exhaustive()
+    }
+}
+
 impl KeyWatch {
     pub(crate) fn add(&self, keys: impl Iterator<Item = Key>) {
         self.watched.keys.lock().extend(keys);
@@ -208,6 +225,7 @@ impl InterventionCounter {
 }
 
 impl Drop for Intervention<'_> {
+    #[inline(never)]
     fn drop(&mut self) {
         for watched in &self.watches {
             watched.counter.finish();

@@ -99,7 +99,9 @@ impl<'e, L: Layout> EventHandler<'e, L> {
         }
     }
 
+    #[inline(never)]
     fn emit_slow(self, thread: &mut ThreadState, change: &Change) {
+        debug_assert!(thread.observed, "only an observed operation emits events");
         let Change {
             mut kind, contents, ..
         } = *change;
@@ -112,9 +114,9 @@ impl<'e, L: Layout> EventHandler<'e, L> {
             kind,
             EventKind::Released | EventKind::Expired | EventKind::Revoked | EventKind::Moved
         );
-        if let Some(granted) = change
-            .granted
-            .filter(|_| ends && self.shards.table.labels_all())
+        if let Some(granted) = change.granted
+            && ends
+            && self.shards.table.labels_all()
         {
             let held = now.nanos_since(granted);
             self.metrics.held(thread, held);
@@ -139,7 +141,10 @@ impl<'e, L: Layout> EventHandler<'e, L> {
     pub(in crate::engine) fn name_of(self, key: Key) -> Option<Arc<str>> {
         let is_shown =
             self.shards.table.labels_all() && (HAS_REPORTERS || self.observers.has_streams());
-        is_shown.then(|| self.shards.table.shown_name(key))?
+        if !is_shown {
+            return None;
+        }
+        self.shards.table.shown_name(key)
     }
 
     /// Emits the grant of a lease in the table, whose key was not in use.
@@ -148,7 +153,7 @@ impl<'e, L: Layout> EventHandler<'e, L> {
         // Read under the lock, so that the times rise with the order of events.
         let now = self.time.now();
         let name = self.name_of(lease.key);
-        self.emit_plain(thread, &[EventKind::Granted], (lease, name), now);
+        self.emit_plain(thread, &[EventKind::Granted], lease, name.as_ref(), now);
     }
 
     /// Emits the release of a lease in the table, after which its key is not in use. The caller has
@@ -166,7 +171,7 @@ impl<'e, L: Layout> EventHandler<'e, L> {
             self.metrics.held(thread, held);
         }
         let kinds = &[EventKind::Released, EventKind::Reclaimed];
-        self.emit_plain(thread, kinds, (lease, name), now);
+        self.emit_plain(thread, kinds, lease, name.as_ref(), now);
     }
 
     #[inline]
@@ -174,14 +179,15 @@ impl<'e, L: Layout> EventHandler<'e, L> {
         self,
         thread: &mut ThreadState,
         kinds: &[EventKind],
-        (lease, name): (&Contents, Option<Arc<str>>),
+        lease: &Contents,
+        name: Option<&Arc<str>>,
         now: Timestamp,
     ) {
-        let event = |&kind| Event {
-            name: name.clone(),
+        let events = kinds.iter().map(|&kind| Event {
+            name: name.cloned(),
             ..self.event(kind, now, lease)
-        };
-        self.write(thread, &kinds.iter().map(event));
+        });
+        self.write(thread, &events);
     }
 
     /// Emits the end of a plain lease, unless that was done before.
@@ -195,7 +201,7 @@ impl<'e, L: Layout> EventHandler<'e, L> {
                 mode: end.mode,
             };
             let change = Change {
-                granted: Some(end.granted).filter(|&time| time != UNKNOWN_TIME),
+                granted: (end.granted != UNKNOWN_TIME).then_some(end.granted),
                 ..Change::of_plain(kind_of(end.loss), contents)
             };
             self.emit_slow(thread, &change);
@@ -211,6 +217,7 @@ impl<'e, L: Layout> EventHandler<'e, L> {
         }
     }
 
+    #[inline(never)]
     fn emit_ends_slow(self, thread: &mut ThreadState) {
         let mut lease_ends = std::mem::take(&mut thread.lease_ends);
         // Ends that were emitted already come first. The search starts behind them: when many

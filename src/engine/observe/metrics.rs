@@ -61,12 +61,12 @@ impl Metrics {
         let _ = self;
     }
 
+    /// The numbers of waits that were answered, of waits that were given up, and of deadlocks.
     pub(crate) fn totals(&self) -> (u64, u64, u64) {
-        let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
         (
-            load(&self.waited),
-            load(&self.gave_up),
-            load(&self.deadlocks),
+            self.waited.load(Ordering::Relaxed),
+            self.gave_up.load(Ordering::Relaxed),
+            self.deadlocks.load(Ordering::Relaxed),
         )
     }
 

@@ -49,20 +49,23 @@ impl<'e, L: Layout> Scan<'e, L> {
     }
 
     /// Calls `visit` for all keys, each with the clock reading at which it was seen.
-    pub(in crate::engine) fn all(self, mut visit: impl FnMut(Scanned<'_>, Timestamp)) {
+    #[inline(never)]
+    pub(in crate::engine) fn all(self, visit: &mut dyn FnMut(Scanned<'_>, Timestamp)) {
         let bits = self.class_bits();
         let mut collected = Collected::default();
         for class in 0..1 << bits {
-            self.class((class, bits), &mut collected, &mut visit);
+            self.class(class, bits, &mut collected, visit);
         }
     }
 
-    /// The same for one class of keys. `collected` is a buffer.
+    /// Calls `visit` for the keys of one of the 2^`bits` classes. `collected` is a buffer.
+    #[inline(never)]
     fn class(
         self,
-        (class, bits): (usize, u32),
+        class: usize,
+        bits: u32,
         collected: &mut Collected,
-        mut visit: impl FnMut(Scanned<'_>, Timestamp),
+        mut visit: &mut dyn FnMut(Scanned<'_>, Timestamp),
     ) {
         let engine = self.engine;
         let now = engine.time.now();
@@ -70,9 +73,11 @@ impl<'e, L: Layout> Scan<'e, L> {
             engine.table.collect(thread, class, bits, collected);
             thread.refresh_now(&engine.time);
             let Collected { leases, marked } = &mut *collected;
-            let over = leases.iter().filter(|lease| lease.deadline <= thread.tick);
-            let over = over.filter(|lease| lease.mode != Mode::Exclusive.into());
-            marked.extend(over.map(|lease| lease.key));
+            for lease in &*leases {
+                if lease.deadline <= thread.tick && lease.mode != Mode::Exclusive.into() {
+                    marked.push(lease.key);
+                }
+            }
             marked.compact_sort();
             marked.dedup();
             let Collected { leases, marked } = &*collected;
@@ -97,12 +102,10 @@ impl<'e, L: Layout> Scan<'e, L> {
             return Some(*lease);
         }
         let name = self.engine.name(lease.key, lease.token);
-        let live = self
-            .engine
-            .queues()
-            .in_event_order(thread, (name.key, name.hash), |thread| {
-                self.engine.table.validate(thread, &name)
-            });
+        let queues = self.engine.queues();
+        let live = queues.in_event_order(thread, (name.key, name.hash), |thread| {
+            self.engine.table.validate(thread, &name)
+        });
         // It may have been renewed.
         live.ok().map(|found| found.contents)
     }
@@ -111,22 +114,23 @@ impl<'e, L: Layout> Scan<'e, L> {
     pub(crate) fn collect(self, class: usize, bits: u32) -> Vec<Seen> {
         let mut seen = vec![];
         self.class(
-            (class, bits),
+            class,
+            bits,
             &mut Collected::default(),
-            |part, now| match part {
+            &mut |part, now| match part {
                 Scanned::Lease(lease) => seen.push(Seen::plain(*lease)),
                 Scanned::Queue(key, queue) => {
                     let tick = self.engine.time.tick_of(now);
                     // This ends a session whose deadline has passed, so that no late keep-alive
                     // revives the lease (I4).
-                    let holders = queue
-                        .holders
-                        .iter()
-                        .filter(|holder| holder.over(tick).is_none());
-                    seen.extend(holders.map(|holder| Seen {
-                        mode: holder.mode_at(tick),
-                        ..Seen::reported(&self.engine.time, key, holder)
-                    }));
+                    for holder in queue.holders.iter() {
+                        if holder.over(tick).is_none() {
+                            seen.push(Seen {
+                                mode: holder.mode_at(tick),
+                                ..Seen::reported(&self.engine.time, key, holder)
+                            });
+                        }
+                    }
                 }
             },
         );

@@ -13,7 +13,7 @@ impl<L: Layout> Scan<'_, L> {
     /// Snapshots of all keys that are held, waited for or under a lock-delay, in their order.
     pub(crate) fn snapshot(self) -> Vec<KeySnapshot> {
         let mut keys: SortedMap<Key, KeySnapshot> = SortedMap::new();
-        self.all(|part, now| {
+        self.all(&mut |part, now| {
             let found = match part {
                 Scanned::Lease(lease) => self.plain_snapshot(lease, now),
                 Scanned::Queue(key, queue) => self.queue_snapshot(key, queue, now),
@@ -38,31 +38,39 @@ impl<L: Layout> Scan<'_, L> {
 
     fn queue_snapshot(self, key: Key, queue: &KeyQueue, now: Timestamp) -> KeySnapshot {
         let tick = self.engine.time.tick_of(now);
-        let age = |since: Timestamp| now.saturating_duration_since(since);
         let (over, lock_delay_end) = lease_times::over_and_delayed(&self.engine.time, queue, tick);
-        let holders = queue.holders.iter();
-        let holders = holders.filter(|holder| !over.contains_key(&holder.token));
-        let holders = holders.map(|holder| HolderSnapshot {
-            owner: holder.owner,
-            token: FencingToken::granted(holder.token),
-            mode: holder.mode_at(tick),
-            entries: holder.count(tick),
-            age: holder.granted.map(age),
-            remaining: lease_times::remaining(&self.engine.time, holder, now).to_duration(),
-            in_session: holder.session.is_some(),
-        });
-        let waiters = queue.waiters().map(|waiter| WaiterSnapshot {
-            owner: waiter.request.plain.owner,
-            mode: waiter.request.mode,
-            age: age(waiter.since),
-            upgrades: waiter.request.upgrade.is_some(),
-        });
+        let mut holders = vec![];
+        for holder in queue.holders.iter() {
+            if over.contains_key(&holder.token) {
+                continue;
+            }
+            holders.push(HolderSnapshot {
+                owner: holder.owner,
+                token: FencingToken::granted(holder.token),
+                mode: holder.mode_at(tick),
+                entries: holder.count(tick),
+                age: holder
+                    .granted
+                    .map(|granted| now.saturating_duration_since(granted)),
+                remaining: lease_times::remaining(&self.engine.time, holder, now).to_duration(),
+                in_session: holder.session.is_some(),
+            });
+        }
+        let mut waiters = vec![];
+        for waiter in queue.waiters() {
+            waiters.push(WaiterSnapshot {
+                owner: waiter.request.plain.owner,
+                mode: waiter.request.mode,
+                age: now.saturating_duration_since(waiter.since),
+                upgrades: waiter.request.upgrade.is_some(),
+            });
+        }
         KeySnapshot {
             key,
             name: self.engine.table.shown_name(key),
             range: None,
-            holders: holders.collect(),
-            waiters: waiters.collect(),
+            holders,
+            waiters,
             delayed: lock_delay_end.map(|until| self.engine.time.until(until, now)),
         }
     }

@@ -1,5 +1,6 @@
 //! The calls of a holder whose lock has left, and the *verdicts* (the replies) that it waits for.
 
+use std::fmt;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -63,13 +64,24 @@ pub(crate) enum Failure {
     Unanswered,
 }
 
+impl Failure {
+    /// Of several failures, the one with the lowest number is reported.
+    fn precedence(self) -> u8 {
+        match self {
+            Self::Aborted(_) => 0,
+            Self::Over => 1,
+            Self::Unanswered => 2,
+        }
+    }
+}
+
 /// The combined result of several calls.
 #[derive(Clone, Debug)]
 pub(crate) struct Outcome {
     /// The first tick at which one of the locks that are in force may end.
     pub(crate) until: Tick,
     pub(crate) failed: Vec<(LockName, Failure)>,
-    /// A receiver has said [`Verdict::Later`]. So the calls get through, and the holder is to try
+    /// A receiver has said `Verdict::Later`. So the calls get through, and the holder is to try
     /// again, not to go elsewhere.
     pub(crate) was_put_off: bool,
     /// The locks of checks, each with the tick until which it is safe. It has a stamp if all its
@@ -79,22 +91,28 @@ pub(crate) struct Outcome {
 
 impl Outcome {
     /// The most significant failure, if there is one.
+    #[inline(never)]
     pub(crate) fn result(&self) -> Result<Tick, (LockName, Failure)> {
-        let weight = |(_, failure): &&(LockName, Failure)| match failure {
-            Failure::Aborted(_) => 0,
-            Failure::Over => 1,
-            Failure::Unanswered => 2,
-        };
-        let worst = self.failed.iter().min_by_key(weight);
-        worst.map_or(Ok(self.until), |failed| Err(*failed))
+        match self
+            .failed
+            .iter()
+            .min_by_key(|(_, failure)| failure.precedence())
+        {
+            Some(&worst) => Err(worst),
+            None => Ok(self.until),
+        }
     }
 }
 
 /// The verdicts for the calls of one request. No other lock is taken under its mutex.
-#[derive(Debug)]
 pub(crate) struct Answers(Mutex<State>);
 
-#[derive(Debug)]
+impl fmt::Debug for Answers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Answers").finish_non_exhaustive()
+    }
+}
+
 struct State {
     /// The calls without a verdict, and one more while calls are added.
     open: usize,
@@ -105,6 +123,7 @@ struct State {
 }
 
 impl Answers {
+    #[inline(never)]
     pub(crate) fn new() -> Arc<Self> {
         let outcome = Outcome {
             until: Tick::ENDLESS,
@@ -120,10 +139,12 @@ impl Answers {
         })))
     }
 
+    #[inline(never)]
     pub(crate) fn add_one(&self) {
         self.0.lock().open += 1;
     }
 
+    #[inline(never)]
     pub(crate) fn note(&self, lock: LockName, result: Result<Tick, Failure>) {
         let outcome = &mut self.0.lock().outcome;
         match result {
@@ -138,12 +159,17 @@ impl Answers {
 
     pub(crate) fn note_check(&self, lock: LockName, until: Tick, stamp: Option<Stamp>) {
         let checked = &mut self.0.lock().outcome.checked;
-        let known = checked.entry(lock).or_insert((until, stamp));
-        *known = (known.0.min(until), stamp.filter(|_| known.1 == stamp));
+        let (known_until, known_stamp) = checked.entry(lock).or_insert((until, stamp));
+        *known_until = until.min(*known_until);
+        if *known_stamp != stamp {
+            *known_stamp = None;
+        }
     }
 
+    #[inline(never)]
     pub(crate) fn finish_one(&self) {
         let mut state = self.0.lock();
+        debug_assert!(state.open > 0, "each call finishes once");
         state.open -= 1;
         let waker = if state.open == 0 {
             state.waker.take()
@@ -151,24 +177,28 @@ impl Answers {
             None
         };
         drop(state);
-        waker.into_iter().for_each(wake_one);
+        if let Some(waker) = waker {
+            wake_one(waker);
+        }
     }
 
     /// Counts the verdicts that are missing against that lock, and waits for them no longer.
+    #[inline(never)]
     pub(crate) fn give_up(&self, lock: LockName) {
         let mut state = self.0.lock();
         state.given_up = Some(lock);
         let waker = state.waker.take();
         drop(state);
-        waker.into_iter().for_each(wake_one);
+        if let Some(waker) = waker {
+            wake_one(waker);
+        }
     }
 
     /// `None` while a verdict is missing, unless the wait is given up.
     pub(crate) fn outcome(&self) -> Option<Outcome> {
         let state = self.0.lock();
-        let is_complete = state.open == 0;
         let given_up = state.given_up;
-        if is_complete {
+        if state.open == 0 {
             return Some(state.outcome.clone());
         }
         drop(state);
@@ -179,12 +209,13 @@ impl Answers {
     pub(crate) fn outcome_so_far(&self, lock: LockName) -> Outcome {
         let state = self.0.lock();
         let mut outcome = state.outcome.clone();
-        outcome
-            .failed
-            .extend((state.open > 0).then_some((lock, Failure::Unanswered)));
+        if state.open > 0 {
+            outcome.failed.push((lock, Failure::Unanswered));
+        }
         outcome
     }
 
+    #[inline(never)]
     pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<Outcome> {
         // Cloning and dropping a waker runs user code, which must not happen under the lock.
         let waker = context.waker().clone();

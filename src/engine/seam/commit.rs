@@ -55,7 +55,10 @@ impl Commit {
         } else {
             0
         };
-        answer.waker.take_if(|_| answer.missing == 0)
+        if answer.missing > 0 {
+            return None;
+        }
+        answer.waker.take()
     }
 
     pub(crate) fn now(&self) -> Option<Result<Timestamp, CommitFailure>> {

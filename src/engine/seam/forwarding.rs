@@ -67,6 +67,7 @@ impl<L: Layout> Forwarder<'_, L> {
     }
 
     /// Like [`ask`](Self::ask), with the steps at which a transaction has asked for each lock.
+    #[inline(never)]
     pub(crate) fn ask_with_steps(
         self,
         locks: &mut dyn Iterator<Item = (LockName, Steps)>,
@@ -92,12 +93,14 @@ impl<L: Layout> Forwarder<'_, L> {
     }
 
     /// The smallest span that has all of the lock. `None` if its position is forgotten.
+    #[inline(never)]
     pub(crate) fn span_of(self, lock: LockName) -> Option<Span> {
         let (first, range) = self.route_of(lock, Op::Check)?;
         range.or_else(|| Some(self.engine.shards().routes()?.routing.span_at(&first)))
     }
 
     /// Whether the shard in which the lock begins is known to be closed here.
+    #[inline(never)]
     pub(crate) fn is_elsewhere(self, lock: LockName) -> bool {
         let route = self.route_of(lock, Op::Check);
         route.is_some_and(|(position, _)| self.engine.shards().is_closed_at(&position))
@@ -105,10 +108,11 @@ impl<L: Layout> Forwarder<'_, L> {
 
     /// The result of the verdicts for a transaction: the first tick at which one of the locks may
     /// end.
+    #[inline(never)]
     pub(crate) fn judge(self, outcome: &Outcome) -> Result<Tick, TransactionError> {
         outcome.result().map_err(|(lock, failure)| {
-            let key = lock.0;
-            let token = FencingToken::granted(lock.1);
+            let (key, token) = lock;
+            let token = FencingToken::granted(token);
             match failure {
                 Failure::Over => TransactionError::Lost { key, token },
                 Failure::Aborted(by) => TransactionError::Aborted { by },
@@ -123,6 +127,7 @@ impl<L: Layout> Forwarder<'_, L> {
     }
 
     /// The error for the holder of a lease whose call has no verdict.
+    #[inline(never)]
     pub(crate) fn refusal(self, outcome: &Outcome, key: Key) -> NotServed {
         let mut refusal = self.engine.shards().departure(key);
         if outcome.was_put_off && self.is_on() {
@@ -133,10 +138,11 @@ impl<L: Layout> Forwarder<'_, L> {
 
     /// Ends the wait for these verdicts after that time. Those that are missing then count against
     /// the lock.
+    #[inline(never)]
     pub(crate) fn give_up_after(self, patience: Duration, answers: &Arc<Answers>, lock: LockName) {
         let time = &self.engine.time;
         let answers = Arc::downgrade(answers);
-        let due = time.after(time.tick_of(time.now()), patience);
+        let due = time.after(time.current_tick(), patience);
         self.engine.expiry().alarm(due, move |_| {
             if let Some(answers) = answers.upgrade() {
                 answers.give_up(lock);
@@ -145,6 +151,7 @@ impl<L: Layout> Forwarder<'_, L> {
     }
 
     /// `None` if the position of the lock is forgotten.
+    #[inline(never)]
     pub(crate) fn route_of(self, lock: LockName, op: Op) -> Option<Route> {
         let engine = self.engine;
         let routes = engine.shards().routes()?;

@@ -58,7 +58,10 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
 
     /// The lead of the key's shard, if that has a journal.
     pub(crate) fn lead_of(self, key: Key) -> Option<Lead> {
-        let routes = self.routes().filter(|_| self.table.has_journals())?;
+        let routes = self.routes()?;
+        if !self.table.has_journals() {
+            return None;
+        }
         routes.record_of(key, |record| {
             Some(Lead {
                 epoch: record.gate.epoch(),
@@ -78,7 +81,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         self.routes().map_or(Ok(()), |routes| check(routes, key))
     }
 
-    /// The same for a grant.
+    /// Fails with the error of a grant unless the key's shard is open.
     #[inline]
     pub(crate) fn check_grant(self, key: Key) -> Result<(), AcquireError> {
         match self.check(key) {
@@ -90,6 +93,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     /// The error of a request that is refused before its key is read. A caller that should ask
     /// another node gets that error, whatever the term of this node is.
     #[cold]
+    #[inline(never)]
     pub(crate) fn refuse(self, plain: &PlainRequest, bad: Option<BadTtl>) -> AcquireError {
         match (bad, self.check(plain.key)) {
             (Some(BadTtl::NoAuthority), Err(refusal)) if refusal.state == ShardState::Closed => {
@@ -100,6 +104,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     }
 
     /// Whether the key needs a name, and that has ended with its last lease.
+    #[inline(never)]
     pub(crate) fn has_forgotten(self, key: Key) -> bool {
         self.check(key)
             .is_err_and(|refusal| self.is_nameless(key, refusal))
@@ -145,8 +150,10 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         key: Key,
         token: Token,
     ) -> Result<(), NotServed> {
-        let has_journal = self.table.has_journals() && key.space_of_lock().is_none();
-        let Some(routes) = self.routes().filter(|_| has_journal) else {
+        if !self.table.has_journals() || key.space_of_lock().is_some() {
+            return Ok(());
+        }
+        let Some(routes) = self.routes() else {
             return Ok(());
         };
         let _pin = self.pin(key, named);
@@ -167,13 +174,14 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         let Some(routes) = self.routes().filter(|routes| routes.has_ranges()) else {
             return Ok(());
         };
-        let may_have = |gate: Gate| {
+        let may_be_here = routes.map().iter().any(|record| {
+            let gate = record.gate;
             gate.state() != ShardState::Closed && token <= routes.last_token(gate.epoch())
-        };
-        if routes.map().iter().any(|record| may_have(record.gate)) || routes.serves_all_keys() {
+        });
+        if may_be_here || routes.serves_all_keys() {
             return Ok(());
         }
-        let epoch = routes.map().iter().map(|record| record.gate.epoch()).max();
+        let epoch = highest_epoch(routes);
         Err(NotServed {
             state: ShardState::Closed,
             epoch: epoch.unwrap_or(Epoch::NONE).0,
@@ -193,6 +201,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     }
 
     /// The error for the holder of an exported lease whose call is not answered.
+    #[inline(never)]
     pub(crate) fn departure(self, key: Key) -> NotServed {
         let state = ShardState::Frozen;
         // The shard may have thawed just now.
@@ -204,8 +213,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     /// The error for a call at that position whose shard is not served. It may have opened just
     /// now.
     pub(crate) fn refusal_at(self, position: &[u8]) -> NotServed {
-        let gate = || Some(self.routes()?.map().find(position)?.gate);
-        let (state, epoch) = match gate() {
+        let (state, epoch) = match self.gate_at(position) {
             Some(gate) if gate.is_open() => (ShardState::Frozen, 0),
             Some(gate) => (gate.state(), gate.epoch().0),
             None => (ShardState::Closed, 0),
@@ -215,14 +223,23 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
 
     /// Whether no shard at that position is open or frozen here.
     pub(crate) fn is_closed_at(self, position: &[u8]) -> bool {
-        let state = || Some(self.routes()?.map().find(position)?.gate.state());
-        state().is_none_or(|state| state == ShardState::Closed)
+        self.gate_at(position)
+            .is_none_or(|gate| gate.state() == ShardState::Closed)
+    }
+
+    #[inline(never)]
+    fn gate_at(self, position: &[u8]) -> Option<Gate> {
+        Some(self.routes()?.map().find(position)?.gate)
     }
 
     /// Whether the shard at that position has a journal.
     pub(crate) fn has_journal_at(self, position: &[u8]) -> bool {
-        let has_journal = || Some(self.routes()?.map().find(position)?.journal.is_some());
-        has_journal() == Some(true)
+        let Some(routes) = self.routes() else {
+            return false;
+        };
+        let map = routes.map();
+        map.find(position)
+            .is_some_and(|record| record.journal.is_some())
     }
 
     /// A number that is the same only as long as no shard has changed.
@@ -250,20 +267,29 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     /// Runs operations on leases so that no export comes between them. An export waits for them
     /// after it has marked its shard.
     pub(crate) fn calling<T>(self, operations: impl FnOnce() -> T) -> T {
-        let _call = self.begin_call();
+        let _call = self.begin_call_cold();
         operations()
     }
 
-    /// The same until the result is dropped.
+    /// Keeps exports waiting until the result is dropped, like [`calling`](Self::calling).
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn begin_call(self) -> Option<impl Sized + use<'e, L>> {
-        let outermost = self.routes().filter(|_| !IS_CALLING.with(Cell::get))?;
+        let router = self.routes()?;
+        if IS_CALLING.with(Cell::get) {
+            return None;
+        }
         let postponed = postpone();
-        let entered = outermost.routes.enter();
+        let entered = router.routes.enter();
         IS_CALLING.with(|is_calling| is_calling.set(true));
-        let leave = |()| IS_CALLING.with(|is_calling| is_calling.set(false));
+        let calling =
+            scopeguard::guard((), |()| IS_CALLING.with(|is_calling| is_calling.set(false)));
         // They are dropped in this order.
-        Some((scopeguard::guard((), leave), entered, postponed))
+        Some((calling, entered, postponed))
+    }
+
+    #[inline(never)]
+    fn begin_call_cold(self) -> Option<impl Sized + use<'e, L>> {
+        self.begin_call()
     }
 
     /// Runs a call by token, if the key's shard is open. It changes nothing if it fails.
@@ -273,13 +299,14 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         key: Key,
         operation: impl FnOnce() -> Result<T, E>,
     ) -> Result<T, E> {
-        if !self.is_node() {
-            return operation();
+        let _call;
+        if self.is_node() {
+            _call = self.begin_call_cold();
+            if let Some(refusal) = self.refusal(key) {
+                return Err(refusal.into());
+            }
         }
-        self.calling(|| {
-            self.refusal(key).map_or(Ok(()), Err)?;
-            operation()
-        })
+        operation()
     }
 
     /// Runs a call by token that may be repeated. Its result counts only if the key's shard has
@@ -295,11 +322,13 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
             let before = self.generation();
             let result = operation();
             // A lease that was found keeps its name.
-            let _pin = result
-                .is_err()
-                .then(|| self.pin_or_refuse(key, named))
-                .transpose()?;
-            self.refusal(key).map_or(Ok(()), Err)?;
+            let _pin = match result {
+                Ok(_) => None,
+                Err(_) => self.pin_or_refuse(key, named)?,
+            };
+            if let Some(refusal) = self.refusal(key) {
+                return Err(refusal.into());
+            }
             if self.generation() == before {
                 return result;
             }
@@ -314,8 +343,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         ask: &Ask,
         grant: impl FnOnce(&mut ThreadState) -> Result<T, Refused>,
     ) -> Result<T, Refused> {
-        let table = self.table;
-        if table.counts_leases {
+        if self.table.counts_leases {
             return self.grant_counted(thread, ask, grant);
         }
         grant(thread)
@@ -334,7 +362,6 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     }
 
     fn count(self, thread: &mut ThreadState, ask: &Ask) -> Result<(), Refused> {
-        let table = self.table;
         let Some((routes, limit)) = self.limit() else {
             return Ok(());
         };
@@ -343,19 +370,21 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         }
         // A caller that would not get the key anyway gets that refusal, or waits. This also ends
         // the key's expired leases.
-        table.check_admissible(thread, ask)?;
+        self.table.check_admissible(thread, ask)?;
         let gate = routes.gate(ask.key);
         if !gate.is_open() {
             return Err(Refused::Gate(gate.no_token()));
         }
-        let counted = routes.count(ask.key).then_some(());
-        counted.ok_or(Refused::ShardFull(limit))
+        if !routes.count(ask.key) {
+            return Err(Refused::ShardFull(limit));
+        }
+        Ok(())
     }
 
     /// On a node, a token that no lease is above.
     pub(crate) fn highest_token(self) -> Option<Token> {
         let routes = self.routes()?;
-        let epoch = routes.map().iter().map(|record| record.gate.epoch()).max();
+        let epoch = highest_epoch(routes);
         Some(epoch.map_or(Token::NONE, |epoch| routes.last_token(epoch)))
     }
 }
@@ -364,4 +393,10 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
 #[inline(never)]
 fn check(routes: Router<'_>, key: Key) -> Result<(), NotServed> {
     routes.gate(key).check()
+}
+
+/// The highest epoch of the shards that this node knows.
+#[inline(never)]
+fn highest_epoch(routes: Router<'_>) -> Option<Epoch> {
+    routes.map().iter().map(|record| record.gate.epoch()).max()
 }

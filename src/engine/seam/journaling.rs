@@ -81,13 +81,15 @@ impl<L: Layout> Engine<L> {
     #[inline]
     #[must_use = "its drop ends the effect"]
     pub(crate) fn record(&self, key: Key) -> impl Sized {
-        let set = move |recorded| {
-            let mut state = thread_state::take(self);
-            state.recorded = recorded;
-            thread_state::put(state);
-        };
-        set(Some(key));
-        scopeguard::guard((), move |()| set(None))
+        self.set_recorded(Some(key));
+        scopeguard::guard(self, |engine| engine.set_recorded(None))
+    }
+
+    #[inline]
+    fn set_recorded(&self, key: Option<Key>) {
+        let mut state = thread_state::take(self);
+        state.recorded = key;
+        thread_state::put(state);
     }
 
     /// Keeps the name of a key as long as the result lives.

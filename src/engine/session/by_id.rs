@@ -6,14 +6,16 @@
 //! session with an id in the same way.
 
 use std::ops::Bound;
+use std::sync::Weak;
 use std::time::Duration;
 
 use super::SessionHandler;
 use crate::engine::Engine;
 use crate::engine::seam::{Core, Member};
+use crate::engine::thread_state::set_signals;
 use crate::error::AcquireError;
-use crate::queue::{LockName, SessionCore};
-use crate::routing::{Router, Span};
+use crate::queue::{LockName, SessionCore, Signal};
+use crate::routing::Span;
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
 use crate::sync::wake::wake_all;
@@ -36,28 +38,20 @@ impl SessionCore {
     /// Sets the signals of a session that goes on.
     pub(in crate::engine) fn signal(&self, loss: Loss) {
         let watches = std::mem::take(&mut self.book.lock().watches);
-        wake_all(
-            watches
-                .iter()
-                .filter_map(|signal| signal.upgrade()?.set(loss))
-                .collect(),
-        );
+        signal_now(&watches, loss);
     }
 
     /// Takes out a lease that has moved, and is over.
-    pub(crate) fn lose_moved(&self, (key, token): LockName) {
+    pub(crate) fn lose_moved(&self, lease: LockName) {
+        let (key, token) = lease;
         let mut book = self.book.lock();
-        book.moved.remove(&(key, token));
+        book.moved.remove(&lease);
         let watches = book.lose_lease(key, token, Loss::Revoked);
         drop(book);
-        wake_all(
-            watches
-                .iter()
-                .filter_map(|signal| signal.upgrade()?.set(Loss::Revoked))
-                .collect(),
-        );
+        signal_now(&watches, Loss::Revoked);
     }
 
+    #[inline(never)]
     pub(crate) fn moved(&self) -> Vec<LockName> {
         self.book.lock().moved.iter().copied().collect()
     }
@@ -70,14 +64,13 @@ impl<L: Layout> SessionHandler<'_, L> {
         id: HolderId,
         ttl: Duration,
     ) -> Result<Arc<SessionCore>, AcquireError> {
-        let tick = self.engine.time.tick_of(self.engine.time.now());
+        let tick = self.engine.time.current_tick();
         let known = self.engine.sessions.with_id(id);
         // Its heartbeats go to the nodes that have its records. So without one, its expiry here
         // says nothing.
-        let is_stale = |core: &SessionCore| {
-            core.is_over(tick) && !core.is_closed_by_id() && !self.is_served(core)
-        };
-        if let Some(core) = known.as_ref().filter(|core| !is_stale(core)) {
+        if let Some(core) = &known
+            && (!core.is_over(tick) || core.is_closed_by_id() || self.is_served(core))
+        {
             if core.ttl < ttl {
                 core.book.lock().asked_ttl = ttl;
             }
@@ -91,7 +84,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// Whether the session has a guard here, or a record in a shard that this node serves.
     pub(crate) fn is_served(self, core: &SessionCore) -> bool {
         let book = core.book.lock();
-        let Some((records, number)) = self.engine.records().zip(book.number) else {
+        let (Some(records), Some(number)) = (self.engine.records(), book.number) else {
             return true;
         };
         if !book.is_by_id {
@@ -110,16 +103,10 @@ impl<L: Layout> SessionHandler<'_, L> {
         false
     }
 
-    /// The same for the shards of a span, or else for all. If the answer is no, it takes time in
-    /// the number of the session's leases.
+    /// Whether the session [is served](Self::is_served) in a shard of the span, or without a span
+    /// in any. If the answer is no, it takes time in the number of the session's leases.
     pub(crate) fn is_served_in(self, core: &Arc<SessionCore>, span: Option<&Span>) -> bool {
-        let has_record = || match (span, core.member(), self.engine.records()) {
-            (Some(span), Member::Session(id), Some(records)) if core.book.lock().is_by_id => {
-                records.serves_session(id, span)
-            }
-            _ => self.is_served(core),
-        };
-        if has_record() {
+        if self.has_record_in(core, span) {
             return true;
         }
         // A request that began before its shard opened has got its lease without a record.
@@ -130,7 +117,16 @@ impl<L: Layout> SessionHandler<'_, L> {
         for (key, _) in leases {
             self.record_at(core, key, None);
         }
-        has_record()
+        self.has_record_in(core, span)
+    }
+
+    fn has_record_in(self, core: &SessionCore, span: Option<&Span>) -> bool {
+        match (span, core.member(), self.engine.records()) {
+            (Some(span), Member::Session(id), Some(records)) if core.book.lock().is_by_id => {
+                records.serves_session(id, span)
+            }
+            _ => self.is_served(core),
+        }
     }
 
     /// Drops the records of a session in all shards.
@@ -153,7 +149,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         id
     }
 
-    /// The same without giving it one.
+    /// The id that a session has, or would get from [`id_of`](Self::id_of).
     pub(crate) fn future_id(self, core: &SessionCore) -> HolderId {
         let number = core.book.lock().number;
         HolderId::new(core.owner, number.unwrap_or(self.engine.origin ^ core.id))
@@ -205,6 +201,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         time.after(core.deadline(), core.ttl).max(after_close)
     }
 
+    #[inline(never)]
     fn forget_when_over(self, id: HolderId, core: Arc<SessionCore>) {
         let until = self.remembered_until(&core);
         self.engine
@@ -229,7 +226,9 @@ impl<L: Layout> SessionHandler<'_, L> {
             return;
         };
         let new = records.add_session(id, span);
-        if let Some(journals) = self.engine.journaling().filter(|_| !new.is_empty()) {
+        if let Some(journals) = self.engine.journaling()
+            && !new.is_empty()
+        {
             core.book.lock().spans.extend(new.iter().cloned());
             journals.note_session(self.engine, core, &new);
         } else {
@@ -237,11 +236,13 @@ impl<L: Layout> SessionHandler<'_, L> {
         }
     }
 
-    /// The same for the shard of one key, with the bytes of its name.
+    /// Gives a session with an id a record in the shard of one key. `name` has the bytes of its
+    /// name.
     #[cold]
     pub(crate) fn record_at(self, core: &Arc<SessionCore>, key: Key, name: Option<&[u8]>) {
-        let span_of = |routes: Router<'_>| routes.at(key, name, |at| routes.routing.span_at(at));
-        if let Some(span) = self.engine.shards().routes().and_then(span_of) {
+        if let Some(routes) = self.engine.shards().routes()
+            && let Some(span) = routes.at(key, name, |at| routes.routing.span_at(at))
+        {
             self.record_in(core, &span);
         }
     }
@@ -258,9 +259,19 @@ impl<L: Layout> SessionHandler<'_, L> {
             let mut book = core.book.lock();
             let had_lease = book.moved.remove(&old) && book.moved.insert((old.0, token));
             drop(book);
-            if let Some(journals) = self.engine.journaling().filter(|_| had_lease) {
+            if let Some(journals) = self.engine.journaling()
+                && had_lease
+            {
                 journals.note_holder(self.engine, Core::Session(core), (old.0, token));
             }
         }
     }
+}
+
+/// Sets the signals, and wakes their tasks. The caller holds no lock.
+#[inline(never)]
+fn signal_now(watches: &[Weak<Signal>], loss: Loss) {
+    let mut wakes = vec![];
+    set_signals(watches, loss, &mut wakes);
+    wake_all(wakes);
 }

@@ -47,8 +47,8 @@ use crossbeam_utils::CachePadded;
 use super::{SessionHandler, Sessions};
 use crate::engine::grant::MAX_AT_LEAST;
 use crate::engine::thread_state::{self, ThreadState};
-use crate::engine::{Base, lease_times};
-use crate::queue::{Acquired, Holder, LeaseOptions, PlainRequest, SessionCore, Timer};
+use crate::engine::{Base, default_array, lease_times};
+use crate::queue::{Acquired, Holder, LeaseOptions, LockName, PlainRequest, SessionCore, Timer};
 use crate::sync::{Arc, MODELLED, Mutex, MutexGuard};
 use crate::table::{Due, Handle, InSession, Layout, Table};
 use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, Token};
@@ -146,11 +146,12 @@ fn own_list() -> u64 {
 
 impl Deferred {
     pub(super) fn new() -> Self {
-        Self(Box::new(std::array::from_fn(|_| CachePadded::default())))
+        Self(Box::new(default_array()))
     }
 
     #[inline]
     fn lock(&self, number: u64) -> MutexGuard<'_, List> {
+        debug_assert!(is_list(number), "only a list has records");
         self.0[number as usize % LISTS].lock()
     }
 
@@ -176,20 +177,22 @@ impl List {
     #[cold]
     fn grow(&mut self) -> Option<u32> {
         let slot = self.records.len();
-        (slot < MOST_RECORDS).then(|| {
-            self.records.push(Record {
-                kind: Kind::Free,
-                due: NEVER,
-                owner: OwnerId(0),
-                leases: vec![],
-            });
-            slot as u32
-        })
+        if slot >= MOST_RECORDS {
+            return None;
+        }
+        self.records.push(Record {
+            kind: Kind::Free,
+            due: NEVER,
+            owner: OwnerId(0),
+            leases: vec![],
+        });
+        Some(slot as u32)
     }
 
     #[inline]
     fn free_slot(&mut self, slot: u32) {
         let record = &mut self.records[slot as usize];
+        debug_assert!(!matches!(record.kind, Kind::Free), "a record is freed once");
         record.kind = Kind::Free;
         record.due = NEVER;
         record.leases.clear();
@@ -201,7 +204,8 @@ impl List {
 
     /// The record in that slot, if it has the lease, and the lease's index there.
     #[inline]
-    fn find(&mut self, slot: u32, (key, token): (Key, Token)) -> Option<(&mut Record, usize)> {
+    fn find(&mut self, slot: u32, lease: LockName) -> Option<(&mut Record, usize)> {
+        let (key, token) = lease;
         let record = self.records.get_mut(slot as usize)?;
         let at = record
             .leases
@@ -246,10 +250,11 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         self.with_stamp(plain, |thread, now| {
             let deadline = thread.last.stamp.deadline;
             let due = lease_times::first_due(time, now, plain.ttl, options, deadline)?;
+            self.engine.sessions.note_use();
             let (mut list, name) = self.open_record(thread, own_list(), plain.owner, due)?;
             let record = &mut list.records[name.slot as usize];
             let mut lease = [(plain.key, FencingToken::MIN)];
-            if self.grant_recorded(thread, (record, name), (plain, mode), &mut lease) == 0 {
+            if self.grant_recorded(thread, record, name, plain, mode, &mut lease) == 0 {
                 self.take_back(thread, &mut list, name.slot);
                 return None;
             }
@@ -262,6 +267,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
                 unwinding: std::thread::panicking(),
                 is_read: false,
             };
+            debug_assert_eq!(record.leases.len(), 1, "only a set has several leases");
             let RecordedLease { handle, token, .. } = record.leases[0];
             Some(Acquired {
                 handle,
@@ -279,7 +285,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         grant: impl FnOnce(&mut ThreadState, Timestamp) -> Option<R>,
     ) -> Option<R> {
         let engine = self.engine;
-        let now = self.engine.time.now();
+        let now = engine.time.now();
         let mut state = thread_state::take_or_switch(engine.observers.fast_id())
             .or_else(|| self.take_first())?;
         // The manager must be able to grant a lease of that length now.
@@ -300,7 +306,8 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         self.engine.take_fast()
     }
 
-    /// Locks the list of that number, and adds an unfinished record.
+    /// Locks the list of that number, and adds an unfinished record. The caller has
+    /// [noted the use](Sessions::note_use) of sessions.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn open_record(
         self,
@@ -309,18 +316,21 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         owner: OwnerId,
         due: Tick,
     ) -> Option<(MutexGuard<'e, List>, InSession)> {
-        self.engine.sessions.note_use();
         let mut list = self.engine.sessions.deferred.lock(number);
         if list.timer.is_none_or(|timer| timer.set_to > due) {
-            self.set_list_timer(thread, (&mut list, number), due)?;
+            self.set_list_timer(thread, &mut list, number, due)?;
         }
         let slot = list.take_slot()?;
         let record = &mut list.records[slot as usize];
+        debug_assert!(record.leases.is_empty(), "a free record has no lease");
         record.kind = Kind::Unfinished;
         record.due = due;
         record.owner = owner;
-        let session = number;
-        Some((list, InSession { session, slot }))
+        let name = InSession {
+            session: number,
+            slot,
+        };
+        Some((list, name))
     }
 
     /// Grants the keys under that record, up to the first that is in use. Fills in their tokens,
@@ -329,8 +339,10 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
     fn grant_recorded(
         self,
         thread: &mut ThreadState,
-        (record, name): (&mut Record, InSession),
-        (plain, mode): (&PlainRequest, Mode),
+        record: &mut Record,
+        name: InSession,
+        plain: &PlainRequest,
+        mode: Mode,
         keys: &mut [(Key, FencingToken)],
     ) -> usize {
         let table = &self.engine.table;
@@ -363,7 +375,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
     #[cold]
     fn take_back(self, thread: &mut ThreadState, list: &mut List, slot: u32) {
         for lease in &list.records[slot as usize].leases {
-            self.take_out(thread, (lease.key, lease.token));
+            self.take_out(thread, lease.key, lease.token);
         }
         list.free_slot(slot);
     }
@@ -380,7 +392,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         if self.engine.counts_leases()
             || !Table::<L>::release_by_grant_word(thread, handle, lease.token, cell)
         {
-            self.take_out(thread, (lease.key, lease.token));
+            self.take_out(thread, lease.key, lease.token);
         }
     }
 
@@ -389,7 +401,8 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
     fn set_list_timer(
         self,
         thread: &mut ThreadState,
-        (list, number): (&mut List, u64),
+        list: &mut List,
+        number: u64,
         due: Tick,
     ) -> Option<()> {
         let table = &self.engine.table;
@@ -409,7 +422,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         self,
         thread: &mut ThreadState,
         name: InSession,
-        (key, token): (Key, Token),
+        lease: LockName,
         now: Timestamp,
     ) -> bool {
         let mut list = self.engine.sessions.deferred.lock(name.session);
@@ -428,7 +441,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
             return false;
         };
         // A panic may begin the lock-delay.
-        let releases = (leases[0].key, leases[0].token) == (key, token)
+        let releases = (leases[0].key, leases[0].token) == lease
             && self.engine.time.is_before(now, *deadline)
             && (options.lock_delay.is_zero() || !std::thread::panicking());
         if releases {
@@ -440,16 +453,13 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
 
     /// The deadline of a lease with options. It counts only if the lease is still in its cell
     /// afterwards.
-    pub(super) fn deadline_with_options(
-        self,
-        name: InSession,
-        lease: (Key, Token),
-    ) -> Option<Tick> {
+    pub(super) fn deadline_with_options(self, name: InSession, lease: LockName) -> Option<Tick> {
         let mut list = self.engine.sessions.deferred.lock(name.session);
         list.find(name.slot, lease)?.0.deadline()
     }
 
     /// Called when the timer of a list has fired.
+    #[inline(never)]
     pub(super) fn list_timer_fired(self, thread: &mut ThreadState, number: u64) {
         let engine = self.engine;
         let mut keys = vec![];
@@ -459,7 +469,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
             if record.due > thread.tick {
                 continue;
             }
-            match self.engine.sessions.session_of(self.engine, record) {
+            match engine.sessions.session_of(engine, record) {
                 Some(session) if session.is_over(thread.tick) => {
                     record.due = NEVER;
                     sets.push(Due::Session(session.id));
@@ -475,16 +485,16 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         drop(list);
         thread.due.append(&mut sets);
         for (slot, leases) in keys {
-            let is_timed = |lease: &RecordedLease| {
-                engine
-                    .queues()
-                    .lock(thread, lease.key, engine.table.hash(lease.key))
-                    .take_due()
-            };
-            if leases.iter().all(is_timed) {
-                let session = number;
-                self.engine.sessions.forget_options(
-                    InSession { session, slot },
+            let are_timed = leases.iter().all(|lease| {
+                let hash = engine.table.hash(lease.key);
+                engine.queues().lock(thread, lease.key, hash).take_due()
+            });
+            if are_timed {
+                engine.sessions.forget_options(
+                    InSession {
+                        session: number,
+                        slot,
+                    },
                     (leases[0].key, leases[0].token),
                 );
             }
@@ -494,7 +504,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
             // A queue that has got no timer is served at each tick.
             Some(due) if due != NEVER => {
                 let due = due.max(thread.tick + 1);
-                self.set_list_timer(thread, (&mut list, number), due);
+                self.set_list_timer(thread, &mut list, number, due);
             }
             _ => {
                 if let Some(timer) = list.timer.take() {
@@ -511,10 +521,10 @@ impl Sessions {
         &self,
         base: &Base<L>,
         name: InSession,
-        (key, token): (Key, Token),
+        lease: LockName,
     ) -> Option<Recorded> {
         let mut list = self.deferred.lock(name.session);
-        let (record, at) = list.find(name.slot, (key, token))?;
+        let (record, at) = list.find(name.slot, lease)?;
         if let Kind::WithOptions {
             ttl,
             deadline,
@@ -531,17 +541,19 @@ impl Sessions {
                 lease_times::entry_of(time, time.tick_of(granted), ttl, &options, deadline);
             entry.mode = mode;
             entry.unwinding = unwinding;
-            let holder = Holder::new(token, record.owner, Some(granted), entry);
+            let holder = Holder::new(record.leases[at].token, record.owner, Some(granted), entry);
             return Some(Recorded::WithOptions(Box::new(holder)));
         }
         Some(Recorded::InSet(self.session_of(base, record)?, at as u32))
     }
 
     /// Frees the record of a lease that a queue with a timer has taken over, or that has ended.
-    pub(in crate::engine) fn forget_options(&self, name: InSession, lease: (Key, Token)) {
+    #[inline(never)]
+    pub(in crate::engine) fn forget_options(&self, name: InSession, lease: LockName) {
         let mut list = self.deferred.lock(name.session);
-        let found = list.find(name.slot, lease);
-        if found.is_some_and(|found| !matches!(found.0.kind, Kind::Set { .. })) {
+        if let Some((record, _)) = list.find(name.slot, lease)
+            && !matches!(record.kind, Kind::Set { .. })
+        {
             list.free_slot(name.slot);
         }
     }

@@ -124,7 +124,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         let token = granted.token;
         // Also takes the lease back if the clock panics.
         let unconfirmed = guard(thread, move |thread| {
-            self.take_out(thread, (key, token));
+            self.take_out(thread, key, token);
         });
         let deadline = self.live_until(session)?;
         ScopeGuard::into_inner(unconfirmed);
@@ -154,13 +154,13 @@ impl<L: Layout> SessionHandler<'_, L> {
     #[inline(never)]
     fn live_until_slow(self, session: &SessionCore) -> Option<Tick> {
         let time = &self.engine.time;
-        (!session.is_over(time.tick_of(time.now()))).then(|| session.deadline())
+        (!session.is_over(time.current_tick())).then(|| session.deadline())
     }
 
     /// Ends a lease that no queue can take over, wherever its cell is by now.
     #[cold]
     #[inline(never)]
-    pub(super) fn take_out(self, thread: &mut ThreadState, (key, token): (Key, Token)) {
+    pub(super) fn take_out(self, thread: &mut ThreadState, key: Key, token: Token) {
         let table = &self.engine.table;
         let hash = table.hash(key);
         while let Some(found) = table.session_lease(thread, key, hash)
@@ -175,7 +175,8 @@ impl<L: Layout> SessionHandler<'_, L> {
     pub(in crate::engine) fn release(
         self,
         handle: Handle,
-        (key, token): (Key, Token),
+        key: Key,
+        token: Token,
         now: Timestamp,
     ) -> bool {
         let Some(holder) = self.engine.table.session_of(handle, key, token) else {
@@ -224,11 +225,9 @@ impl<L: Layout> SessionHandler<'_, L> {
         let noted = self.engine.with_fast(|thread| {
             self.remember(thread, holder.session);
             let mut book = thread.session.as_ref()?.book.lock();
-            book.in_table
-                .unguard(holder.slot, (key, token))
-                .then_some(())
+            Some(book.in_table.unguard(holder.slot, (key, token)))
         });
-        noted.is_some()
+        noted == Some(true)
     }
 
     /// The deadline of a session's lease that is still in the table. `None` if it is not there, or
@@ -251,7 +250,8 @@ impl<L: Layout> SessionHandler<'_, L> {
         self,
         thread: &mut ThreadState,
         session: &Arc<SessionCore>,
-        (key, token): (Key, Token),
+        key: Key,
+        token: Token,
         hash: u64,
     ) -> bool {
         if thread.observed {

@@ -2,14 +2,15 @@
 
 use std::collections::HashMap;
 use std::hash::BuildHasher;
-use std::sync::Weak;
 use std::task::Waker;
 
 use foldhash::fast::{FixedState, RandomState};
 
-use super::deferred::{Deferred, LISTS};
+use super::deferred::{Deferred, LISTS, is_list};
 use super::{SHARDS, Sessions, Shard};
-use crate::collections::{CompactSort, in_key_order};
+use crate::collections::CompactSort;
+use crate::engine::default_array;
+use crate::engine::thread_state::set_signals;
 use crate::queue::SessionCore;
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, MutexGuard, Ordering};
@@ -18,9 +19,9 @@ use crate::types::{HolderId, Loss, OwnerId};
 impl Sessions {
     pub(in crate::engine) fn new() -> Self {
         Self {
-            shards: std::array::from_fn(|_| Mutex::new(Shard::default())),
+            shards: default_array(),
             deferred: Deferred::new(),
-            by_id: std::array::from_fn(|_| Mutex::default()),
+            by_id: default_array(),
             exported: Mutex::default(),
             has_exported: AtomicBool::new(false),
             next_id: AtomicU64::new(LISTS as u64),
@@ -29,7 +30,6 @@ impl Sessions {
     }
 
     pub(super) fn next_id(&self) -> u64 {
-        self.note_use();
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
@@ -55,6 +55,7 @@ impl Sessions {
     /// Adds a session, unless the manager `is_closed`. So each one is added, and then found by
     /// [`close`](Self::close), or is not added.
     pub(super) fn insert(&self, core: &Arc<SessionCore>, is_closed: impl Fn() -> bool) -> bool {
+        debug_assert!(!is_list(core.id), "the lists have the lowest numbers");
         let mut shard = self.shard(core.id).lock();
         if is_closed() {
             return false;
@@ -82,9 +83,8 @@ impl Sessions {
     pub(super) fn remove(&self, id: u64) {
         // Dropped when the lock is free again.
         let removed = self.shard(id).lock().remove(&id);
-        if let Some(core) = removed
-            .as_ref()
-            .filter(|_| self.has_exported.load(Ordering::Relaxed))
+        if let Some(core) = &removed
+            && self.has_exported.load(Ordering::Relaxed)
         {
             self.exported.lock().remove(&(core.owner, id));
         }
@@ -100,41 +100,56 @@ impl Sessions {
         }
     }
 
+    #[inline(never)]
     pub(super) fn exported_of(&self, owner: OwnerId) -> Vec<Arc<SessionCore>> {
-        let exported = self.exported.lock();
-        let ids: Vec<_> = exported
-            .range((owner, 0)..=(owner, u64::MAX))
-            .copied()
-            .collect();
-        drop(exported);
-        ids.into_iter().filter_map(|(_, id)| self.get(id)).collect()
+        let mut ids = vec![];
+        for &(_, id) in self.exported.lock().range((owner, 0)..=(owner, u64::MAX)) {
+            ids.push(id);
+        }
+        let mut sessions = vec![];
+        for id in ids {
+            if let Some(session) = self.get(id) {
+                sessions.push(session);
+            }
+        }
+        sessions
     }
 
     /// All of them, oldest first.
+    #[inline(never)]
     pub(in crate::engine) fn all(&self) -> Vec<Arc<SessionCore>> {
-        let of_shard =
-            |shard: &Mutex<Shard>| -> Vec<_> { shard.lock().values().map(Arc::clone).collect() };
-        let mut all: Vec<_> = self.shards.iter().flat_map(of_shard).collect();
+        let mut all = vec![];
+        for shard in &self.shards {
+            for core in shard.lock().values() {
+                all.push(Arc::clone(core));
+            }
+        }
         all.compact_sort_by_key(|core| core.id);
         all
     }
 
     /// Ends all of them, with the manager. The caller wakes the returned wakers.
-    pub(in crate::engine) fn close(&self) -> Vec<Waker> {
-        let of_shard = |shard: &Mutex<Shard>| std::mem::take(&mut *shard.lock());
+    pub(super) fn close(&self) -> Vec<Waker> {
+        let mut all = vec![];
+        for shard in &self.shards {
+            let taken = std::mem::take(&mut *shard.lock());
+            all.extend(taken.into_values());
+        }
+        all.compact_sort_by_key(|core| core.id);
         let mut wakes = vec![];
-        for (_, session) in in_key_order(self.shards.iter().flat_map(of_shard)) {
+        for session in all {
             session.close();
             let watches = session.book.lock().close();
-            for signal in watches.iter().filter_map(Weak::upgrade) {
-                wakes.extend(signal.set(Loss::Closed));
-            }
+            set_signals(&watches, Loss::Closed, &mut wakes);
         }
         wakes
     }
 
-    pub(in crate::engine) fn trim(&self) {
+    pub(in crate::engine) fn trim_deferred(&self) {
         self.deferred.trim();
+    }
+
+    pub(super) fn trim(&self) {
         for shard in &self.shards {
             shrink(&mut shard.lock());
         }

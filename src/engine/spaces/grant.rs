@@ -50,15 +50,24 @@ impl<L: Layout> SpaceHandler<'_, L> {
         asked: &SpaceRequest,
         own: Option<&(impl ExactSizeIterator<Item = LockName> + Clone)>,
     ) -> Result<Entered, AcquireError> {
-        let enter = || self.with(space, |locked| locked.enter(asked, own.cloned()));
-        match enter() {
+        match self.enter_once(space, asked, own) {
             // Expired leases take slots until they are swept.
             Err(AcquireError::CapacityExceeded { .. } | AcquireError::ShardFull { .. }) => {
                 self.engine.expiry().advance();
-                enter()
+                self.enter_once(space, asked, own)
             }
             entered => entered,
         }
+    }
+
+    #[inline(never)]
+    fn enter_once(
+        self,
+        space: &SpaceCore,
+        asked: &SpaceRequest,
+        own: Option<&(impl ExactSizeIterator<Item = LockName> + Clone)>,
+    ) -> Result<Entered, AcquireError> {
+        self.with_inlined(space, |locked| locked.enter(asked, own.cloned()))
     }
 
     /// Takes a waiter out, and answers it with that error, if there is one. False if it has its
@@ -68,13 +77,20 @@ impl<L: Layout> SpaceHandler<'_, L> {
         waiter: &Arc<Waiter>,
         error: Option<AcquireError>,
     ) -> bool {
-        let left = self.with_waiter(waiter, |locked, _| {
+        let Some(space) = self.of(waiter.key()) else {
+            return false;
+        };
+        self.with_inlined(&space, |locked| {
+            if locked.ask_of(waiter).is_none() {
+                return false;
+            }
             locked.base.metrics.gave_up(locked.thread);
-            let wake = error.and_then(|error| waiter.answer(Err(error)));
-            locked.thread.wakes.extend(wake);
+            if let Some(error) = error {
+                locked.thread.wake_later(waiter.answer(Err(error)));
+            }
             locked.remove_waiter(waiter, false);
-        });
-        left.is_some()
+            true
+        })
     }
 
     /// Runs `f` under the lock of the waiter's space, if it still waits.
@@ -84,11 +100,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         f: impl FnOnce(&mut LockedSpace<'_, L>, &RangeAsk) -> R,
     ) -> Option<R> {
         self.with(&*self.of(waiter.key())?, |locked| {
-            let found = locked.state.table.waiter(waiter.number());
-            let ask = found
-                .filter(|entry| Arc::ptr_eq(&entry.0, waiter))?
-                .1
-                .clone();
+            let ask = locked.ask_of(waiter)?.clone();
             Some(f(locked, &ask))
         })
     }
@@ -97,13 +109,14 @@ impl<L: Layout> SpaceHandler<'_, L> {
 impl<L: Layout> LockedSpace<'_, L> {
     fn enter(
         &mut self,
-        SpaceRequest {
+        asked: &SpaceRequest,
+        own: Option<impl ExactSizeIterator<Item = LockName> + Clone>,
+    ) -> Result<Entered, AcquireError> {
+        let SpaceRequest {
             request,
             ask,
             may_wait,
-        }: &SpaceRequest,
-        own: Option<impl ExactSizeIterator<Item = LockName> + Clone>,
-    ) -> Result<Entered, AcquireError> {
+        } = asked;
         let base = self.base;
         let plain = &request.plain;
         if base.is_closed() {
@@ -160,6 +173,12 @@ impl<L: Layout> LockedSpace<'_, L> {
         self.state
             .retry
             .get_or_insert(self.thread.tick + RETRY_TICKS);
+    }
+
+    /// The request of a waiter, if it still waits here.
+    fn ask_of(&self, waiter: &Arc<Waiter>) -> Option<&RangeAsk> {
+        let (found, ask) = self.state.table.waiter(waiter.number())?;
+        Arc::ptr_eq(found, waiter).then_some(ask)
     }
 
     /// Grants a request that no lock and no waiter blocks.
@@ -238,9 +257,10 @@ impl<L: Layout> LockedSpace<'_, L> {
         }
     }
 
+    #[inline(never)]
     pub(super) fn answer(&mut self, waiter: &Arc<Waiter>, answer: Result<Acquired, AcquireError>) {
         let was_granted = answer.is_ok();
-        self.thread.wakes.extend(waiter.answer(answer));
+        self.thread.wake_later(waiter.answer(answer));
         self.remove_waiter(waiter, was_granted);
         let time = self.now.nanos_since(waiter.since);
         self.base.metrics.waited(self.thread, time);
@@ -249,7 +269,9 @@ impl<L: Layout> LockedSpace<'_, L> {
     fn remove_waiter(&mut self, waiter: &Waiter, was_granted: bool) {
         let gone = self.state.table.remove_waiter(waiter.number(), was_granted);
         // The last reference to a waiter may drop a waker, which must not happen under the lock.
-        self.thread.waiters.extend(gone);
+        if let Some(gone) = gone {
+            self.thread.waiters.push(gone);
+        }
         self.queues.uncount_waiter();
     }
 }

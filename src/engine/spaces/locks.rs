@@ -2,6 +2,7 @@
 //! that has the token.
 
 use super::{LockedSpace, SpaceCore, SpaceHandler, contents};
+use crate::collections::CompactSort;
 use crate::engine::Seen;
 use crate::engine::seam::RangeChange;
 use crate::events::EventKind;
@@ -34,11 +35,13 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
+    #[inline(never)]
     pub(crate) fn validate(self, space: &SpaceCore, name: LockName) -> Result<Seen, Gone> {
         self.with_lock(space, name, |_, seen| seen)
     }
 
     /// Returns the deadline. It is never shortened.
+    #[inline(never)]
     pub(crate) fn renew(
         self,
         space: &SpaceCore,
@@ -80,8 +83,6 @@ impl<L: Layout> SpaceHandler<'_, L> {
     ) -> Result<bool, Gone> {
         self.with_lock(space, name, |locked, seen| {
             let is_position = locked
-                .state
-                .table
                 .get(name)
                 .is_some_and(|lock| lock.whole.is_position());
             if is_position && seen.contents.owner != owner {
@@ -103,7 +104,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         self.with(space, |locked| locked.holders(key))
     }
 
-    /// Ends these, and returns them.
+    /// Ends the live locks with that key, and returns them.
     pub(crate) fn revoke(self, space: &SpaceCore, key: Key) -> Result<Vec<Seen>, NotServed> {
         self.with(space, |locked| {
             let holders = locked.holders(key)?;
@@ -119,16 +120,10 @@ impl<L: Layout> SpaceHandler<'_, L> {
     pub(crate) fn signal(self, space: &SpaceCore, name: LockName) -> Arc<Signal> {
         let signal = Signal::new();
         self.with(space, |locked| {
-            let terms = self.engine.terms();
-            let has_lapsed = |end: Tick| {
-                terms
-                    .confirm_within(end.min(self.engine.time.safe_tick()), Tick::ZERO)
-                    .is_none()
-            };
-            let loss = match locked.state.table.get(name) {
+            let loss = match locked.get(name) {
                 _ if self.engine.is_closed() => Some(Loss::Closed),
                 Some(lock) if locked.is_exported(lock) => Some(Loss::Moved),
-                Some(lock) if has_lapsed(locked.term_over(lock.intervals())) => Some(Loss::Expired),
+                Some(lock) if locked.has_lapsed(lock) => Some(Loss::Expired),
                 Some(lock) if !lock.has_left() => None,
                 _ => Some(Loss::Revoked),
             };
@@ -144,6 +139,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
 
     /// The lock, if its transaction can rely on it: on the whole, or `in_part` on the pieces on
     /// this node.
+    #[inline(never)]
     pub(crate) fn owned(
         self,
         space: &SpaceCore,
@@ -157,6 +153,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
 
     /// Gives the lock to the transaction with that id. If that is `in_part`, it answers only for
     /// the pieces on this node.
+    #[inline(never)]
     pub(crate) fn set_transaction(self, space: &SpaceCore, name: LockName, id: u64, in_part: bool) {
         self.with(space, |locked| {
             locked.state.table.change(name, |lock| {
@@ -167,17 +164,15 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// The id of the lock's transaction, or 0.
+    #[inline(never)]
     pub(crate) fn transaction_of(self, space: &SpaceCore, name: LockName) -> u64 {
         self.with(space, |locked| {
-            locked
-                .state
-                .table
-                .get(name)
-                .map_or(0, |lock| lock.transaction)
+            locked.get(name).map_or(0, |lock| lock.transaction)
         })
     }
 
     /// Whether its transaction knows of all parts of the lock that have left.
+    #[inline(never)]
     pub(crate) fn is_whole_for_holder(self, space: &SpaceCore, name: LockName) -> bool {
         self.with(space, |locked| locked.owned(name, false).is_ok())
     }
@@ -203,22 +198,27 @@ impl<L: Layout> SpaceHandler<'_, L> {
 
     /// Whether the lock has exactly these bounds, and is on this node as a whole. Also true if it
     /// is over.
+    #[inline(never)]
     pub(crate) fn has_bounds(self, space: &SpaceCore, name: LockName, interval: &Interval) -> bool {
-        let is_same = |lock: &RangeLock| lock.whole == *interval && lock.parts.is_none();
         self.with(space, |locked| {
-            locked.state.table.get(name).is_none_or(is_same)
+            locked
+                .get(name)
+                .is_none_or(|lock| lock.whole == *interval && lock.parts.is_none())
         })
     }
 
     /// Whether the space has that lock, and the position is within its bounds.
+    #[inline(never)]
     pub(crate) fn covers(self, space: &SpaceCore, name: LockName, position: &Interval) -> bool {
-        let has = |lock: &RangeLock| position.starts_in(&lock.whole);
         self.with(space, |locked| {
-            locked.state.table.get(name).is_some_and(has)
+            locked
+                .get(name)
+                .is_some_and(|lock| position.starts_in(&lock.whole))
         })
     }
 
     /// Renews the lock of a transaction. The local copy of an exported one is prolonged, too.
+    #[inline(never)]
     pub(crate) fn renew_owned(
         self,
         space: &SpaceCore,
@@ -241,7 +241,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         space: &SpaceCore,
         (name, in_part): (LockName, bool),
     ) -> Result<(), Gone> {
-        self.with(space, |locked| {
+        self.with_inlined(space, |locked| {
             let owned = locked.owned(name, in_part).map(drop);
             // The forwarded call goes through all its shards, also those here.
             if matches!(owned, Err(Gone::NotServed(_))) && self.engine.forwarding().is_on() {
@@ -268,32 +268,26 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// Whether this node has no part of the lock.
+    #[inline(never)]
     pub(crate) fn has_left(self, space: &SpaceCore, name: LockName) -> bool {
         self.with(space, |locked| {
-            locked
-                .state
-                .table
-                .get(name)
-                .is_some_and(RangeLock::has_left)
+            locked.get(name).is_some_and(RangeLock::has_left)
         })
     }
 
     /// Drops the name of a lock that has left. A lock that is on its way back stays: an import adds
     /// it before the shard opens.
+    #[inline(never)]
     pub(crate) fn forget_left(self, space: &SpaceCore, name: LockName) {
         self.with(space, |locked| {
-            if locked
-                .state
-                .table
-                .get(name)
-                .is_some_and(RangeLock::has_left)
-            {
+            if locked.get(name).is_some_and(RangeLock::has_left) {
                 locked.state.table.remove(name);
             }
         });
     }
 
     /// Gives the lock of a transaction a weaker mode, as far as it is here.
+    #[inline(never)]
     pub(crate) fn weaken(
         self,
         space: &SpaceCore,
@@ -317,6 +311,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
 
 impl<L: Layout> LockedSpace<'_, L> {
     /// The lock, if it is live and its shards here are open.
+    #[inline(never)]
     fn served(&mut self, name: LockName) -> Result<&RangeLock, Gone> {
         let Some(lock) = self.state.table.get(name) else {
             self.check_slot().map_err(Gone::NotServed)?;
@@ -331,7 +326,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         Ok(lock)
     }
 
-    /// The same if its transaction can rely on it: on the whole, or `in_part` on the pieces that
+    /// The lock, if its transaction can rely on it: on the whole, or `in_part` on the pieces that
     /// belong on this node.
     fn owned(&self, name: LockName, in_part: bool) -> Result<&RangeLock, Gone> {
         loop {
@@ -347,11 +342,10 @@ impl<L: Layout> LockedSpace<'_, L> {
 
     fn owned_now(&self, name: LockName, in_part: bool) -> Result<&RangeLock, Gone> {
         let Some(lock) = self.state.table.get(name) else {
-            let refusal = self
-                .check_slot()
-                .err()
-                .filter(|_| self.is_exported_in(&Interval::all()));
-            return Err(refusal.map_or(OVER, Gone::NotServed));
+            return Err(match self.check_slot() {
+                Err(refusal) if self.is_exported_in(&Interval::all()) => Gone::NotServed(refusal),
+                _ => OVER,
+            });
         };
         self.check_for_holder(lock)?;
         if lock.was_transferred {
@@ -363,20 +357,28 @@ impl<L: Layout> LockedSpace<'_, L> {
         }
     }
 
+    /// Whether the term of the engine, or of a shard of the lock, has lapsed.
+    fn has_lapsed(&self, lock: &RangeLock) -> bool {
+        let end = self
+            .term_over(lock.intervals())
+            .min(self.base.time.safe_tick());
+        self.base.terms().confirm_within(end, Tick::ZERO).is_none()
+    }
+
     pub(super) fn holders(&self, key: Key) -> Result<Vec<Seen>, NotServed> {
         self.check_slot()?;
         let table = &self.state.table;
         let mut names = match key.as_position() {
             Some(at) => table.overlapping(&Interval::of_position(at)),
-            None => table.locks().map(|entry| entry.0).collect(),
+            None => table.locks().map(|(name, _)| name).collect(),
         };
         names.retain(|name| name.0 == key);
-        names.sort_unstable();
+        names.compact_sort();
         let mut holders = vec![];
-        for (name, lock) in names
-            .into_iter()
-            .filter_map(|name| Some((name, table.get(name)?)))
-        {
+        for name in names {
+            let Some(lock) = self.get(name) else {
+                continue;
+            };
             match self.check_served(lock) {
                 Ok(()) => holders.push(Seen::plain(contents(name, lock))),
                 Err(Gone::NotServed(refusal)) => return Err(refusal),
@@ -387,6 +389,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     }
 
     /// Makes a lock last until that tick at least, and returns its deadline.
+    #[inline(never)]
     fn prolong(&mut self, name: LockName, deadline: Tick) -> Tick {
         let Some(lock) = self.state.table.get(name) else {
             return deadline;

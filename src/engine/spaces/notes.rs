@@ -11,6 +11,7 @@ use crate::table::Layout;
 use crate::types::{Interval, Key};
 
 impl<L: Layout> SpaceHandler<'_, L> {
+    #[inline(never)]
     pub(crate) fn note_holder(self, space: &SpaceCore, name: LockName, core: Core) {
         self.with(space, |locked| {
             locked.note_present(name, || RangeChange::Listed(core));
@@ -21,11 +22,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     pub(crate) fn is_present(self, name: LockName) -> bool {
         self.of(name.0).is_some_and(|space| {
             self.with(&space, |locked| {
-                locked
-                    .state
-                    .table
-                    .get(name)
-                    .is_some_and(|lock| !lock.has_left())
+                locked.get(name).is_some_and(|lock| !lock.has_left())
             })
         })
     }
@@ -38,15 +35,16 @@ impl<L: Layout> SpaceHandler<'_, L> {
         take: impl FnOnce() -> SortedMap<LockName, T>,
     ) -> Vec<(LockName, T, Option<SavedRange>)> {
         self.with(&self.open(space), |locked| {
-            let read = |(name, note)| {
-                let lock = locked.state.table.get(name).filter(|lock| !lock.has_left());
-                let save = |lock: &RangeLock| SavedRange {
+            let mut read = vec![];
+            for (name, note) in take() {
+                let lock = locked.get(name).filter(|lock| !lock.has_left());
+                let saved = lock.map(|lock| SavedRange {
                     remaining: self.engine.time.start_of(lock.deadline).since_origin(),
                     ..locked.save(name, lock, locked.now)
-                };
-                (name, note, lock.map(save))
-            };
-            take().into_iter().map(read).collect()
+                });
+                read.push((name, note, saved));
+            }
+            read
         })
     }
 }
@@ -65,7 +63,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         }
     }
 
-    /// The same for one that is, if there is one.
+    /// Notes a change of a lock, if the table has it.
     #[inline]
     pub(super) fn note_present(&mut self, name: LockName, change: impl FnOnce() -> RangeChange) {
         if self.base.table.has_journals() {
@@ -77,7 +75,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     #[inline(never)]
     fn note_slow(&mut self, name: LockName, whole: Option<&Interval>, change: &RangeChange) {
         let whole = whole.or_else(|| Some(&self.state.table.get(name)?.whole));
-        let Some((routes, whole)) = self.base.shards().routes().zip(whole) else {
+        let (Some(routes), Some(whole)) = (self.base.shards().routes(), whole) else {
             return;
         };
         let span = match routes.routing {

@@ -17,7 +17,8 @@
 //! That mutex is taken under the lock of the space, and no lock is taken inside it.
 
 use super::{LockedSpace, STRIPES};
-use crate::collections::SortedMap;
+use crate::collections::{CompactSort, SortedMap};
+use crate::engine::default_array;
 use crate::error::AcquireError;
 use crate::queue::{IntervalIndex, RangeTable};
 use crate::routing::{Router, Routing, Span};
@@ -33,7 +34,7 @@ const ANY: Mode = Mode::Exclusive;
 
 /// The regions of all spaces, each with the number of its space.
 #[derive(Debug)]
-pub(super) struct RegionIndex([Mutex<IntervalIndex<u64>>; STRIPES]);
+pub(super) struct RegionIndex(Box<[Mutex<IntervalIndex<u64>>]>);
 
 /// The regions of one space.
 #[derive(Debug, Default)]
@@ -46,7 +47,7 @@ pub(super) struct Regions {
 
 impl RegionIndex {
     pub(super) fn new() -> Self {
-        Self(std::array::from_fn(|_| Mutex::default()))
+        Self(Box::new(default_array::<_, STRIPES>()))
     }
 
     /// The numbers of the spaces with a region in the span, each once.
@@ -59,7 +60,7 @@ impl RegionIndex {
                 None::<()>
             });
         }
-        numbers.sort_unstable();
+        numbers.compact_sort();
         numbers.dedup();
         numbers
     }
@@ -69,7 +70,7 @@ impl RegionIndex {
         let mut regions = Regions::default();
         let slot = routing.slot(name);
         if slot < routing.slots() {
-            self.replace((number, &mut regions), &[], &[Span::from(slot).positions()]);
+            self.replace(number, &mut regions, &[], &[Span::from(slot).positions()]);
         }
         regions
     }
@@ -77,12 +78,12 @@ impl RegionIndex {
     pub(super) fn remove_space(&self, number: u64, regions: &mut Regions) {
         if !regions.ends.is_empty() {
             let all = regions.overlapping(&Interval::all());
-            self.replace((number, regions), &all, &[]);
+            self.replace(number, regions, &all, &[]);
         }
     }
 
     /// In one step, so that no search misses the space in between.
-    fn replace(&self, (number, regions): (u64, &mut Regions), old: &[Interval], new: &[Interval]) {
+    fn replace(&self, number: u64, regions: &mut Regions, old: &[Interval], new: &[Interval]) {
         let mut index = self.0[number as usize % STRIPES].lock();
         for region in old {
             index.remove(ANY, region, number);
@@ -103,14 +104,19 @@ impl Regions {
     }
 
     /// The last one first.
+    #[inline(never)]
     fn overlapping(&self, interval: &Interval) -> Vec<Interval> {
-        let before_its_end = self.ends.range(..&interval.end).rev();
-        let found = before_its_end.take_while(|(_, end)| **end > interval.start);
-        let region = |(start, end): (&Point, &Point)| Interval {
-            start: start.clone(),
-            end: end.clone(),
-        };
-        found.map(region).collect()
+        let mut found = vec![];
+        for (start, end) in self.ends.range(..&interval.end).rev() {
+            if *end <= interval.start {
+                break;
+            }
+            found.push(Interval {
+                start: start.clone(),
+                end: end.clone(),
+            });
+        }
+        found
     }
 }
 
@@ -134,13 +140,14 @@ fn hull(one: Interval, other: &Interval) -> Interval {
 
 /// A position in `part` that a lock or a waiter has.
 fn used_in(table: &RangeTable, part: &Interval) -> Option<Point> {
-    let start_in = |interval: &Interval| Some(interval.within(part)?.start);
-    let lock = table.any_overlapping(part);
-    let held = lock.and_then(|lock| lock.intervals().iter().find_map(start_in));
-    held.or_else(|| {
-        let mut waiters = table.waiters_against(part, Mode::Exclusive);
-        waiters.find_map(|waiter| start_in(&waiter.1.interval))
-    })
+    if let Some(lock) = table.any_overlapping(part)
+        && let Some(held) = lock.intervals().iter().find_map(|piece| piece.within(part))
+    {
+        return Some(held.start);
+    }
+    let mut waiters = table.waiters_against(part, Mode::Exclusive);
+    let awaited = waiters.find_map(|(_, ask)| ask.interval.within(part))?;
+    Some(awaited.start)
 }
 
 impl<L: Layout> LockedSpace<'_, L> {
@@ -194,7 +201,9 @@ impl<L: Layout> LockedSpace<'_, L> {
         while let Some(part) = parts.pop() {
             if let Some(used) = used_in(&self.state.table, &part) {
                 let shard = shard_at(routes, &used);
-                new.extend(shard.within(&part));
+                if let Some(region) = shard.within(&part) {
+                    new.push(region);
+                }
                 parts.extend(part.without(&shard));
             }
         }
@@ -204,8 +213,8 @@ impl<L: Layout> LockedSpace<'_, L> {
     }
 
     fn replace_regions(&mut self, old: &[Interval], new: &[Interval]) {
-        let space = (self.space.number, &mut self.state.regions);
-        self.spaces.regions.replace(space, old, new);
+        let index = &self.spaces.regions;
+        index.replace(self.space.number, &mut self.state.regions, old, new);
     }
 }
 

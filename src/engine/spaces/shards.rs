@@ -17,7 +17,7 @@ use super::{LockedSpace, SpaceCore, SpaceHandler};
 use crate::collections::CompactSort;
 use crate::error::AcquireError;
 use crate::queue::{LockName, RangeLock, Waiter};
-use crate::routing::{Gate, NotServed, Record, Router, Routing, ShardState, Span};
+use crate::routing::{Gate, NotServed, Router, Routing, ShardState, Span};
 use crate::sync::Arc;
 use crate::table::Layout;
 use crate::types::{Epoch, Interval, Key, Loss, OwnerId, Tick};
@@ -38,6 +38,7 @@ const UNROUTED: NotServed = NotServed {
 };
 
 /// The positions of a span of keys. A span of slots has all positions of its spaces.
+#[inline(never)]
 pub(super) fn positions_of(span: &Span) -> Interval {
     match span.as_keys() {
         Some(_) => span.positions(),
@@ -77,6 +78,7 @@ fn common_gate(routes: Router<'_>, interval: &Interval) -> Result<Gate, AcquireE
 
 /// Whether this node answers for a piece of the interval: its shard is open, or frozen and not
 /// exported.
+#[inline(never)]
 fn is_here(routes: Router<'_>, interval: &Interval) -> bool {
     let map = routes.map();
     let span = Span::of_positions(interval);
@@ -100,27 +102,33 @@ fn first_gate(routes: Router<'_>, interval: &Interval) -> Result<(Gate, bool), N
     Ok((record.gate, is_within))
 }
 
+/// Fails unless each shard with a part of the interval is open.
+fn check_open(routes: Router<'_>, interval: &Interval) -> Result<(), NotServed> {
+    let (first, is_within) = first_gate(routes, interval)?;
+    if is_within {
+        return first.check();
+    }
+    let (all, _) = gates(routes, interval);
+    all.into_iter().try_for_each(Gate::check)
+}
+
 impl<L: Layout> SpaceHandler<'_, L> {
     /// Runs `f` on each space that may have locks in the span, with their names.
+    #[inline(never)]
     pub(super) fn in_span(
         self,
         span: &Span,
-        mut f: impl FnMut(&mut LockedSpace<'_, L>, Vec<LockName>),
+        f: &mut dyn FnMut(&mut LockedSpace<'_, L>, Vec<LockName>),
     ) {
         let spaces = &self.engine.spaces;
         let positions = positions_of(span);
         let numbers = spaces.regions.spaces_in(span).into_iter();
         for space in numbers.filter_map(|number| spaces.get(number)) {
-            self.with(&space, |locked| {
+            self.with_dyn(&space, &mut |locked| {
                 let names = if span.as_keys().is_some() {
                     locked.state.table.overlapping(&positions)
                 } else {
-                    let here = locked
-                        .state
-                        .table
-                        .locks()
-                        .filter(|entry| !entry.1.has_left());
-                    here.map(|entry| entry.0).collect()
+                    locked.local_locks().map(|(name, _)| name).collect()
                 };
                 f(locked, names);
                 locked.narrow_regions(&positions);
@@ -131,7 +139,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     /// Refuses the waiters of a shard that is closed, and takes its part out of each lock.
     pub(crate) fn evict(self, span: &Span, refusal: NotServed, loss: Loss) {
         let positions = positions_of(span);
-        self.in_span(span, |locked, names| {
+        self.in_span(span, &mut |locked, names| {
             for waiter in locked.waiters_in(span) {
                 locked.answer(&waiter, Err(refusal.into()));
             }
@@ -140,11 +148,11 @@ impl<L: Layout> SpaceHandler<'_, L> {
                 let Some(mut lock) = locked.state.table.remove(name) else {
                     continue;
                 };
-                let rest = lock
-                    .intervals()
-                    .iter()
-                    .flat_map(|interval| interval.without(&positions));
-                lock.parts = Some(rest.collect());
+                let mut rest = vec![];
+                for interval in lock.intervals() {
+                    rest.extend(interval.without(&positions));
+                }
+                lock.parts = Some(rest);
                 lock.is_known_in_part = false;
                 if lock.has_left() {
                     locked.report_end(name, &mut lock, loss);
@@ -184,9 +192,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         if !is_by_range {
             return Some((self.position_of(space, &Interval::all()), None));
         }
-        let whole = self.with(space, |locked| {
-            Some(locked.state.table.get(name)?.whole.clone())
-        })?;
+        let whole = self.with(space, |locked| Some(locked.get(name)?.whole.clone()))?;
         Some((
             self.position_of(space, &whole),
             Some(Span::of_positions(&whole)),
@@ -196,19 +202,22 @@ impl<L: Layout> SpaceHandler<'_, L> {
     /// The bounds of a lock with the same key and a higher token: an upgrade may have replaced that
     /// one. Takes time in the number of the space's locks.
     #[cold]
-    pub(crate) fn span_of_later(self, (key, token): LockName) -> Option<Span> {
+    pub(crate) fn span_of_later(self, name: LockName) -> Option<Span> {
+        let (key, token) = name;
         let space = self.of(key)?;
         self.with(&space, |locked| {
-            let mut locks = locked.ranges().map(|_| locked.state.table.locks())?;
+            locked.ranges()?;
+            let mut locks = locked.state.table.locks();
             let (_, later) = locks.find(|((own, later), _)| *own == key && *later > token)?;
             Some(Span::of_positions(&later.whole))
         })
     }
 
     /// The tick at which the first own term of the lock's shards ends.
+    #[inline(never)]
     pub(in crate::engine) fn term_of(self, space: &SpaceCore, name: LockName) -> Tick {
         self.with(space, |locked| {
-            let lock = locked.state.table.get(name);
+            let lock = locked.get(name);
             locked.term_over(lock.map_or(&[], RangeLock::intervals))
         })
     }
@@ -232,8 +241,10 @@ impl<L: Layout> SpaceHandler<'_, L> {
     pub(crate) fn has_piece_of(self, name: LockName) -> bool {
         self.of(name.0).is_some_and(|space| {
             self.with(&space, |locked| {
-                let lock = locked.ranges().and(locked.state.table.get(name));
-                lock.is_some_and(|lock| self.answers_for(lock.intervals()))
+                locked.ranges().is_some()
+                    && locked
+                        .get(name)
+                        .is_some_and(|lock| self.answers_for(lock.intervals()))
             })
         })
     }
@@ -243,7 +254,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     pub(crate) fn is_lost_in_part(self, name: LockName, owner: OwnerId) -> bool {
         self.of(name.0).is_some_and(|space| {
             self.with(&space, |locked| {
-                locked.state.table.get(name).is_some_and(|lock| {
+                locked.get(name).is_some_and(|lock| {
                     lock.owner == owner && !lock.has_left() && locked.elsewhere(lock).is_err()
                 })
             })
@@ -251,6 +262,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// Fails unless this node can say which locks that key of the space has.
+    #[inline(never)]
     pub(crate) fn check_known(self, space: &SpaceCore, key: Key) -> Result<(), NotServed> {
         self.with(space, |locked| locked.check_known(key))
     }
@@ -268,7 +280,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     pub(crate) fn count(self, span: &Span) -> (usize, usize) {
         let mut locks = 0;
         let mut waiters = 0;
-        self.in_span(span, |locked, names| {
+        self.in_span(span, &mut |locked, names| {
             locks += names.len();
             waiters += locked.waiters_in(span).len();
         });
@@ -319,7 +331,9 @@ impl<L: Layout> LockedSpace<'_, L> {
     pub(super) fn gate(&self, interval: &Interval) -> Result<Option<Gate>, AcquireError> {
         let Some(routes) = self.ranges() else {
             let gate = self.routes().map(|routes| routes.gate(self.space.name));
-            gate.map(Gate::check).transpose()?;
+            if let Some(gate) = gate {
+                gate.check()?;
+            }
             return Ok(gate);
         };
         let (gate, is_within) = first_gate(routes, interval)?;
@@ -347,7 +361,9 @@ impl<L: Layout> LockedSpace<'_, L> {
     }
 
     pub(super) fn uncount(&self, lock: &mut RangeLock) {
-        if let Some((routes, position)) = self.routes().zip(lock.counted_at.take()) {
+        if let Some(position) = lock.counted_at.take()
+            && let Some(routes) = self.routes()
+        {
             routes.uncount_at(&position);
         }
     }
@@ -361,23 +377,20 @@ impl<L: Layout> LockedSpace<'_, L> {
         let Some(routes) = self.ranges() else {
             return Ok(());
         };
-        let check = |part| match first_gate(routes, part)? {
-            (gate, true) => gate.check(),
-            _ => gates(routes, part).0.into_iter().try_for_each(Gate::check),
-        };
-        let mut parts = lock
-            .intervals()
-            .iter()
-            .filter(|interval| !interval.is_empty());
-        parts.try_for_each(check).map_err(Gone::NotServed)
+        for part in lock.intervals() {
+            if !part.is_empty() {
+                check_open(routes, part).map_err(Gone::NotServed)?;
+            }
+        }
+        Ok(())
     }
 
-    /// The same for its holder, which is served until the export.
+    /// Fails unless the lock is here for its holder, which is served until the export.
     pub(super) fn check_for_holder(&self, lock: &RangeLock) -> Result<(), Gone> {
         match self.check_served(lock) {
             Err(Gone::NotServed(refusal)) if !self.is_exported(lock) => {
                 let is_here = refusal.state == ShardState::Frozen && !lock.has_left();
-                is_here.then_some(()).ok_or(OVER)
+                if is_here { Ok(()) } else { Err(OVER) }
             }
             checked => checked,
         }
@@ -385,6 +398,7 @@ impl<L: Layout> LockedSpace<'_, L> {
 
     /// Whether a shard with a local piece of the lock is marked as exported. If no piece is left,
     /// any shard of the lock counts.
+    #[inline(never)]
     pub(super) fn is_exported(&self, lock: &RangeLock) -> bool {
         if lock.has_left() {
             return self.is_exported_in(&lock.whole);
@@ -396,9 +410,12 @@ impl<L: Layout> LockedSpace<'_, L> {
 
     pub(super) fn is_exported_in(&self, interval: &Interval) -> bool {
         let shards = self.base.shards();
-        let Some(routes) = self.ranges().filter(|_| shards.has_exported()) else {
-            return shards.is_exported(self.space.name) && self.ranges().is_none();
+        let Some(routes) = self.ranges() else {
+            return shards.is_exported(self.space.name);
         };
+        if !shards.has_exported() {
+            return false;
+        }
         let map = routes.map();
         let span = Span::of_positions(interval);
         map.overlapping(&span)
@@ -415,6 +432,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         }
     }
 
+    #[inline(never)]
     fn term_over_slow(&self, intervals: &[Interval]) -> Tick {
         let Some(routes) = self.routes() else {
             return Tick::ENDLESS;
@@ -423,35 +441,48 @@ impl<L: Layout> LockedSpace<'_, L> {
             return routes.term_of(self.space.name).unwrap_or(Tick::ENDLESS);
         }
         let map = routes.map();
-        let spans = intervals.iter().map(Span::of_positions).collect::<Vec<_>>();
-        let records = spans.iter().flat_map(|span| map.overlapping(span));
-        let here = records.filter(|record| record.gate.state() != ShardState::Closed);
-        here.map(Record::term).min().unwrap_or(Tick::ENDLESS)
+        let mut end = Tick::ENDLESS;
+        for interval in intervals {
+            let span = Span::of_positions(interval);
+            for record in map.overlapping(&span) {
+                if record.gate.state() != ShardState::Closed {
+                    end = end.min(record.term());
+                }
+            }
+        }
+        end
     }
 
     /// Why a part of the lock is not on this node, if there is one. Fails if its shard is here:
     /// then that part has ended elsewhere, and another owner may have had it.
     pub(super) fn elsewhere(&self, lock: &RangeLock) -> Result<Option<NotServed>, Gone> {
-        let Some(routes) = self.ranges().filter(|_| lock.parts.is_some()) else {
+        let (Some(routes), Some(_)) = (self.ranges(), &lock.parts) else {
             return Ok(None);
         };
         let missing = lock.missing();
         if missing.iter().any(|part| is_here(routes, part)) {
             return Err(OVER);
         }
-        let gates = missing.iter().flat_map(|part| gates(routes, part).0);
-        let refusal = gates.filter_map(|gate| gate.check().err()).next_back();
-        Ok(Some(refusal.unwrap_or(UNKNOWN)))
+        for part in missing.iter().rev() {
+            let (gates, _) = gates(routes, part);
+            for gate in gates.iter().rev() {
+                if let Err(refusal) = gate.check() {
+                    return Ok(Some(refusal));
+                }
+            }
+        }
+        Ok(Some(UNKNOWN))
     }
 
     /// Keeps the bounds of an exported lock whose copy has expired, while its transaction is here.
     /// Its next node may have renewed it, and calls have to be routed. False for any other lock.
     pub(super) fn keep_route(&mut self, name: LockName) -> bool {
-        let is_needed = |lock: &RangeLock| {
-            self.is_exported(lock) && (self.has_transaction)(lock.owner, lock.transaction)
-        };
         let until = self.base.time.after(self.thread.tick, ROUTE_CHECK);
-        if until <= self.thread.tick || !self.state.table.get(name).is_some_and(is_needed) {
+        let is_needed = until > self.thread.tick
+            && self.get(name).is_some_and(|lock| {
+                self.is_exported(lock) && (self.has_transaction)(lock.owner, lock.transaction)
+            });
+        if !is_needed {
             return false;
         }
         self.leave_route(name, Loss::Expired, until);
@@ -459,6 +490,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     }
 
     /// Ends the local pieces of a lock, and keeps its bounds until that tick.
+    #[inline(never)]
     pub(super) fn leave_route(&mut self, name: LockName, loss: Loss, until: Tick) {
         let Some(mut lock) = self.state.table.remove(name) else {
             return;
@@ -471,17 +503,15 @@ impl<L: Layout> LockedSpace<'_, L> {
         self.state.table.insert(name, lock);
     }
 
+    #[inline(never)]
     fn waiters_in(&self, span: &Span) -> Vec<Arc<Waiter>> {
         let positions = positions_of(span);
-        let is_in = |interval: &Interval| {
-            interval.starts_in(&positions) || interval.within(&positions).is_some()
-        };
-        let waiters = self
-            .state
-            .table
-            .waiters()
-            .filter(|entry| is_in(&entry.1.interval));
-        let mut waiters: Vec<_> = waiters.map(|entry| entry.0.clone()).collect();
+        let mut waiters = vec![];
+        for (waiter, ask) in self.state.table.waiters() {
+            if ask.interval.starts_in(&positions) || ask.interval.within(&positions).is_some() {
+                waiters.push(Arc::clone(waiter));
+            }
+        }
         // In an order that is the same in each run.
         waiters.compact_sort_by_key(|waiter| waiter.number());
         waiters

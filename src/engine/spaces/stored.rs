@@ -24,53 +24,50 @@ impl<L: Layout> SpaceHandler<'_, L> {
     /// All live locks. Each space is read at one moment.
     pub(crate) fn all_live(self) -> Vec<Seen> {
         let mut all = vec![];
-        self.with_each(|locked| {
-            let here = locked
-                .state
-                .table
-                .locks()
-                .filter(|entry| !entry.1.has_left());
-            all.extend(here.map(|(name, lock)| Seen::plain(contents(name, lock))));
+        self.with_each(&mut |locked| {
+            for (name, lock) in locked.local_locks() {
+                all.push(Seen::plain(contents(name, lock)));
+            }
         });
         all
     }
 
     /// Adds a snapshot of each position and range that is locked or waited for.
     pub(in crate::engine) fn snapshot(self, keys: &mut SortedMap<Key, KeySnapshot>) {
-        self.with_each(|locked| locked.snapshot(keys));
+        self.with_each(&mut |locked| locked.snapshot(keys));
     }
 
     /// The locks for a checkpoint, sorted. Their times count from the clock reading `now`.
     pub(in crate::engine) fn save(self, now: Timestamp) -> Vec<SavedRange> {
         let mut saved = vec![];
-        self.with_each(|locked| {
-            let here = locked
-                .state
-                .table
-                .locks()
-                .filter(|entry| !entry.1.has_left());
-            saved.extend(here.map(|(name, lock)| locked.save(name, lock, now)));
+        self.with_each(&mut |locked| {
+            for (name, lock) in locked.local_locks() {
+                saved.push(locked.save(name, lock, now));
+            }
         });
         saved.compact_sort_by_key(SavedRange::name);
         saved
     }
 
-    /// The same for the export of a frozen shard, with the part of each lock that is in the shard.
+    /// The locks for the export of a frozen shard, sorted, each with its part that is in the shard.
     pub(crate) fn export(self, span: &Span, now: Timestamp) -> Vec<SavedRange> {
         let mut saved = vec![];
         let positions = positions_of(span);
-        self.in_span(span, |locked, names| {
+        self.in_span(span, &mut |locked, names| {
             locked.notify_holders(&names, Loss::Moved);
-            let locks = names.into_iter();
-            for (name, lock) in locks.filter_map(|name| Some((name, locked.state.table.get(name)?)))
-            {
+            for name in names {
+                let Some(lock) = locked.get(name) else {
+                    continue;
+                };
                 let mut range = locked.save(name, lock, now);
-                let parts = lock
-                    .intervals()
-                    .iter()
-                    .filter_map(|interval| interval.within(&positions));
-                let parts: Vec<_> = parts.filter(|part| *part != lock.whole).collect();
-                range.parts = parts.iter().map(Bounds::of).collect();
+                range.parts.clear();
+                for interval in lock.intervals() {
+                    if let Some(part) = interval.within(&positions)
+                        && part != lock.whole
+                    {
+                        range.parts.push(Bounds::of(&part));
+                    }
+                }
                 saved.push(range);
             }
         });
@@ -81,15 +78,17 @@ impl<L: Layout> SpaceHandler<'_, L> {
     /// Whether a shard with that span could have had the lock.
     pub(crate) fn fits(self, span: &Span, saved: &SavedRange) -> bool {
         let number = Key::space(saved.space, &self.engine.seed);
-        let is_inside =
-            if let Some((slots, routes)) = span.as_slots().zip(self.engine.shards().routes()) {
-                saved.parts.is_empty() && slots.contains(&routes.routing.slot(saved.space))
-            } else {
-                let is_inside = |interval: &Interval| {
-                    interval.within(&positions_of(span)).as_ref() == Some(interval)
-                };
-                saved.intervals().iter().all(is_inside)
-            };
+        let is_inside = if let Some(slots) = span.as_slots()
+            && let Some(routes) = self.engine.shards().routes()
+        {
+            saved.parts.is_empty() && slots.contains(&routes.routing.slot(saved.space))
+        } else {
+            let positions = positions_of(span);
+            saved
+                .intervals()
+                .iter()
+                .all(|part| part.within(&positions).as_ref() == Some(part))
+        };
         is_inside && saved.key.space_of_lock() == Some(number)
     }
 
@@ -126,6 +125,24 @@ impl<L: Layout> SpaceHandler<'_, L> {
             stripe.strays.entry(number).or_default().push(key);
         }
     }
+
+    /// Moves the strays of a space into it; see the head of this file. The caller has postponed
+    /// wakers.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn adopt_strays(self, locked: &mut LockedSpace<'_, L>) {
+        for key in std::mem::take(&mut locked.state.strays) {
+            let leases = self.engine.leases().revoke(key, locked.now);
+            let interval = key
+                .as_position()
+                .map_or_else(Interval::all, Interval::of_position);
+            for Seen { contents, mode, .. } in leases {
+                let lock =
+                    RangeLock::new(contents.owner, mode, interval.clone(), contents.deadline);
+                locked.begin((key, contents.token), lock);
+            }
+        }
+    }
 }
 
 /// Adds another part of the same lock. Its holder was promised the deadline and the mode of each.
@@ -142,12 +159,10 @@ fn join(lock: &mut RangeLock, other: &RangeLock) {
 }
 
 impl<L: Layout> LockedSpace<'_, L> {
-    pub(super) fn save(
-        &self,
-        (key, token): LockName,
-        lock: &RangeLock,
-        now: Timestamp,
-    ) -> SavedRange {
+    #[inline(never)]
+    pub(super) fn save(&self, name: LockName, lock: &RangeLock, now: Timestamp) -> SavedRange {
+        let (key, token) = name;
+        let parts = lock.parts.as_deref().unwrap_or_default();
         let remaining = self.base.time.nanos_until(lock.deadline, now);
         SavedRange {
             space: self.space.name,
@@ -159,29 +174,40 @@ impl<L: Layout> LockedSpace<'_, L> {
             is_numeric: lock.is_numeric,
             was_transferred: lock.was_transferred,
             bounds: Bounds::of(&lock.whole),
-            parts: lock.parts.iter().flatten().map(Bounds::of).collect(),
+            parts: parts.iter().map(Bounds::of).collect(),
         }
     }
 
-    fn snapshot(&self, keys: &mut SortedMap<Key, KeySnapshot>) {
-        let age = |since: Timestamp| self.now.saturating_duration_since(since);
-        let new = |key, interval: &Interval, is_numeric| KeySnapshot {
+    /// The snapshot of a position or range among `keys`, which is added if there is none.
+    #[inline(never)]
+    fn snapshot_of<'k>(
+        &self,
+        keys: &'k mut SortedMap<Key, KeySnapshot>,
+        key: Key,
+        interval: &Interval,
+        is_numeric: bool,
+    ) -> &'k mut KeySnapshot {
+        keys.entry(key).or_insert_with(|| KeySnapshot {
             key,
             name: None,
             range: Some(SpaceRange::new(self.space.name, interval, is_numeric)),
             holders: vec![],
             waiters: vec![],
             delayed: None,
-        };
-        for ((key, token), lock) in self.state.table.locks().filter(|entry| !entry.1.has_left()) {
-            let found = keys.entry(key);
-            let found = found.or_insert_with(|| new(key, &lock.whole, lock.is_numeric));
+        })
+    }
+
+    fn snapshot(&self, keys: &mut SortedMap<Key, KeySnapshot>) {
+        for ((key, token), lock) in self.local_locks() {
+            let found = self.snapshot_of(keys, key, &lock.whole, lock.is_numeric);
             found.holders.push(HolderSnapshot {
                 owner: lock.owner,
                 token: FencingToken::granted(token),
                 mode: lock.mode,
                 entries: 1,
-                age: lock.granted.map(age),
+                age: lock
+                    .granted
+                    .map(|granted| self.now.saturating_duration_since(granted)),
                 remaining: self.base.time.until(lock.deadline, self.now),
                 in_session: false,
             });
@@ -189,29 +215,13 @@ impl<L: Layout> LockedSpace<'_, L> {
         let mut waiters: Vec<_> = self.state.table.waiters().collect();
         waiters.compact_sort_by_key(|(waiter, ask)| (!ask.passes, waiter.number()));
         for (waiter, ask) in waiters {
-            let found = keys.entry(waiter.key());
-            let found = found.or_insert_with(|| new(waiter.key(), &ask.interval, ask.is_numeric));
+            let found = self.snapshot_of(keys, waiter.key(), &ask.interval, ask.is_numeric);
             found.waiters.push(WaiterSnapshot {
                 owner: waiter.request.plain.owner,
                 mode: ask.mode,
-                age: age(waiter.since),
+                age: self.now.saturating_duration_since(waiter.since),
                 upgrades: waiter.request.upgrade.is_some(),
             });
-        }
-    }
-
-    /// Moves the space's strays here; see the head of this file. The caller has postponed wakers.
-    pub(super) fn adopt_strays(&mut self, revoke: impl Fn(Key, Timestamp) -> Vec<Seen>) {
-        for key in std::mem::take(&mut self.state.strays) {
-            let leases = revoke(key, self.now);
-            let interval = key
-                .as_position()
-                .map_or_else(Interval::all, Interval::of_position);
-            for Seen { contents, mode, .. } in leases {
-                let lock =
-                    RangeLock::new(contents.owner, mode, interval.clone(), contents.deadline);
-                self.begin((key, contents.token), lock);
-            }
         }
     }
 }

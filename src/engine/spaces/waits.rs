@@ -2,7 +2,7 @@
 
 use super::{SpaceCore, SpaceHandler};
 use crate::engine::deadlock::{Blocker, BlockerQuery};
-use crate::queue::{LockName, RangeLock, Waiter};
+use crate::queue::{LockName, Waiter};
 use crate::sync::Arc;
 use crate::table::Layout;
 
@@ -22,24 +22,24 @@ impl<L: Layout> SpaceHandler<'_, L> {
                 found.push(Blocker::lease(lock.owner, key, token));
                 (found.len() >= most).then_some(())
             });
-            let ahead: Vec<&Arc<Waiter>> = match what {
-                BlockerQuery::Rivals(_) if ask.passes => vec![],
+            match what {
+                BlockerQuery::Rivals(_) if ask.passes => {}
                 BlockerQuery::Rivals(_) => {
-                    let against = table.waiters_against(&ask.interval, ask.mode);
-                    against
-                        .map(|entry| &entry.0)
-                        .filter(|other| other.number() < number)
-                        .collect()
+                    for (other, _) in table.waiters_against(&ask.interval, ask.mode) {
+                        if other.number() < number {
+                            found.push(Blocker::Waiter(Arc::clone(other)));
+                        }
+                    }
                 }
                 _ => {
-                    let nearest = table.nearest_ahead(ask, number).into_iter();
-                    // A waiter that asks for the same has no further blockers.
-                    let is_needed =
-                        |entry: &(_, bool)| !entry.1 || matches!(what, BlockerQuery::Edges);
-                    nearest.filter(is_needed).map(|entry| entry.0).collect()
+                    for (other, asks_the_same) in table.nearest_ahead(ask, number) {
+                        // A waiter that asks for the same has no further blockers.
+                        if !asks_the_same || matches!(what, BlockerQuery::Edges) {
+                            found.push(Blocker::Waiter(Arc::clone(other)));
+                        }
+                    }
                 }
-            };
-            found.extend(ahead.into_iter().cloned().map(Blocker::Waiter));
+            }
             found
         })
     }
@@ -55,10 +55,13 @@ impl<L: Layout> SpaceHandler<'_, L> {
             let table = &locked.state.table;
             let nearest = table.nearest_ahead(ask, waiter.number());
             let of_ahead = ahead.request.core().map(|core| core.id);
-            let is_of_ahead =
-                |_, lock: &RangeLock| (Some(lock.transaction) == of_ahead).then_some(());
-            nearest.iter().any(|entry| Arc::ptr_eq(entry.0, ahead))
-                && table.find_conflict(ask, is_of_ahead).is_none()
+            if !nearest.iter().any(|(other, _)| Arc::ptr_eq(other, ahead)) {
+                return false;
+            }
+            let conflict = table.find_conflict(ask, |_, lock| {
+                (Some(lock.transaction) == of_ahead).then_some(())
+            });
+            conflict.is_none()
         });
         is_only_behind == Some(true)
     }
@@ -71,37 +74,46 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// The later waiters that this one blocks.
+    #[inline(never)]
     pub(in crate::engine) fn behind(self, waiter: &Arc<Waiter>) -> Vec<Arc<Waiter>> {
         let behind = self.with_waiter(waiter, |locked, ask| {
-            let against = locked.state.table.waiters_against(&ask.interval, ask.mode);
-            let later =
-                against.filter(|entry| !entry.1.passes && entry.0.number() > waiter.number());
-            later.map(|entry| Arc::clone(&entry.0)).collect()
+            let mut later = vec![];
+            for (other, its_ask) in locked.state.table.waiters_against(&ask.interval, ask.mode) {
+                if !its_ask.passes && other.number() > waiter.number() {
+                    later.push(Arc::clone(other));
+                }
+            }
+            later
         });
         behind.unwrap_or_default()
     }
 
     /// Waiters of other transactions that the lock blocks, but no more than `most`.
+    #[inline(never)]
     pub(in crate::engine) fn blocked_by(
         self,
         space: &SpaceCore,
         name: LockName,
         most: usize,
     ) -> Vec<Arc<Waiter>> {
+        debug_assert!(most > 0, "the caller wants a waiter");
         self.with(space, |locked| {
             let table = &locked.state.table;
             let Some(lock) = table.get(name) else {
                 return vec![];
             };
-            let against = lock
-                .intervals()
-                .iter()
-                .flat_map(|interval| table.waiters_against(interval, lock.mode));
-            let others = against.filter(|(_, ask)| ask.transaction != lock.transaction);
-            others
-                .take(most)
-                .map(|entry| Arc::clone(&entry.0))
-                .collect()
+            let mut blocked = vec![];
+            for interval in lock.intervals() {
+                for (waiter, ask) in table.waiters_against(interval, lock.mode) {
+                    if ask.transaction != lock.transaction {
+                        blocked.push(Arc::clone(waiter));
+                        if blocked.len() == most {
+                            return blocked;
+                        }
+                    }
+                }
+            }
+            blocked
         })
     }
 
@@ -112,14 +124,10 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     pub(in crate::engine) fn all_waiters(self, all: &mut Vec<Arc<Waiter>>) {
-        self.with_each(|locked| {
-            all.extend(
-                locked
-                    .state
-                    .table
-                    .waiters()
-                    .map(|entry| Arc::clone(&entry.0)),
-            );
+        self.with_each(&mut |locked| {
+            for (waiter, _) in locked.state.table.waiters() {
+                all.push(Arc::clone(waiter));
+            }
         });
     }
 }

@@ -43,7 +43,8 @@ pub(super) struct Term {
     safe: AtomicU64,
     /// The first reading at which a grant has to check the term of its key.
     grants: AtomicReading,
-    /// The same for a release that says whether its lease was in force.
+    /// The first reading at which a release has to check the term of its key, if it says whether
+    /// its lease was in force.
     releases: AtomicReading,
     /// The last reading from which a deadline may be computed without a check of a term or a shard;
     /// 0 if there is a term or a shard.
@@ -71,7 +72,7 @@ impl Term {
 }
 
 impl Timeline {
-    /// The same for the engine of a node, whose shards may have terms of their own.
+    /// Notes that the engine is a node's, whose shards may have terms of their own.
     pub(crate) fn of_node(mut self, has_shard_terms: bool) -> Self {
         self.term.is_node = true;
         self.term.is_by_shard = has_shard_terms;
@@ -80,20 +81,25 @@ impl Timeline {
     }
 
     fn change_term(&self, change: impl FnOnce(&mut Timestamp)) {
-        let term = &self.term;
-        let mut horizon = term.horizon.lock();
+        let mut horizon = self.term.horizon.lock();
         change(&mut horizon);
+        self.derive_words(*horizon);
+    }
+
+    /// Stores the words that follow from the limit and the horizon. The caller holds the mutex.
+    #[inline(never)]
+    fn derive_words(&self, horizon: Timestamp) {
+        let term = &self.term;
         let limit = term.limit.load();
         let safe = self.safe_tick();
-        let start = |tick: Tick| Timestamp::from_nanos(tick.0.saturating_mul(self.tick.0));
-        let grants = match limit.min(*horizon) {
+        let grants = match limit.min(horizon) {
             ENDLESS => ENDLESS,
-            reading => start(self.tick_of(reading)),
+            reading => self.saturating_start_of(self.tick_of(reading)),
         };
         let releases = if term.is_by_shard {
             Timestamp::ZERO
         } else {
-            start(safe)
+            self.saturating_start_of(safe)
         };
         let is_confined = term.is_node || limit != ENDLESS;
         let unconfined = if is_confined {
@@ -104,6 +110,11 @@ impl Timeline {
         term.unconfined.store(unconfined);
         term.releases.store(releases);
         term.grants.store(grants);
+    }
+
+    /// When a tick begins, which may be [`Tick::ENDLESS`].
+    fn saturating_start_of(&self, tick: Tick) -> Timestamp {
+        Timestamp::from_nanos(tick.0.saturating_mul(self.tick.0))
     }
 
     /// Begins a term that ends at that reading, or never. No lease of an earlier term is left.
@@ -117,7 +128,7 @@ impl Timeline {
         self.change_term(|_| self.store_term(end, Tick::max));
     }
 
-    /// The same, but the term never gets shorter, and keeps an end.
+    /// Renews the term up to that reading. It never gets shorter, and keeps an end.
     pub(crate) fn extend_term(&self, end: Timestamp) {
         self.change_term(|_| {
             let old = self.term.limit.load();

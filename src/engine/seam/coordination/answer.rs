@@ -1,6 +1,5 @@
 //! The result of a coordinator's background task.
 
-use std::mem;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
@@ -8,14 +7,25 @@ use crate::sync::wake::wake_one;
 use crate::sync::{Arc, Mutex};
 
 /// The result of a task, which goes on if this is dropped.
-pub(crate) struct Answer<T>(Arc<Mutex<(Option<T>, Option<Waker>)>>);
+pub(crate) struct Answer<T>(Arc<Mutex<State<T>>>);
+
+struct State<T> {
+    result: Option<T>,
+    waker: Option<Waker>,
+}
 
 impl<T> Answer<T> {
     /// An answer that has yet to come, and the function that gives it.
     pub(crate) fn pending() -> (Self, impl FnOnce(T)) {
-        let shared = Arc::new(Mutex::new((None, None)));
+        let shared = Arc::new(Mutex::new(State {
+            result: None,
+            waker: None,
+        }));
         (Self(Arc::clone(&shared)), move |result| {
-            let (_, waker) = mem::replace(&mut *shared.lock(), (Some(result), None));
+            let mut state = shared.lock();
+            state.result = Some(result);
+            let waker = state.waker.take();
+            drop(state);
             if let Some(waker) = waker {
                 wake_one(waker);
             }
@@ -25,12 +35,12 @@ impl<T> Answer<T> {
 
 impl<T: Clone> Answer<T> {
     pub(crate) fn now(&self) -> Option<T> {
-        self.0.lock().0.clone()
+        self.0.lock().result.clone()
     }
 
     pub(crate) fn poll_ref(&self, context: &Context<'_>) -> Poll<T> {
         let waker = context.waker().clone();
-        let old = self.0.lock().1.replace(waker);
+        let old = self.0.lock().waker.replace(waker);
         drop(old);
         self.now().map_or(Poll::Pending, Poll::Ready)
     }

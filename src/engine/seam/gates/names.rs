@@ -33,13 +33,15 @@ impl<L: Layout> ShardHandler<'_, L> {
         named: &impl ToKey,
         f: impl FnOnce(Given<'_>) -> R,
     ) -> R {
-        let (table, text);
-        table = self.table;
+        let table = self.table;
+        let text;
         let bytes = if table.needs_name(key) || named.is_own_name() && table.labels_all() {
             named.key_bytes()
-        } else {
-            text = table.labels_all().then(|| named.name()).flatten();
+        } else if table.labels_all() {
+            text = named.name();
             text.as_deref().map(str::as_bytes)
+        } else {
+            None
         };
         f(bytes.map_or(Given::Nameless, Given::Bytes))
     }
@@ -47,7 +49,10 @@ impl<L: Layout> ShardHandler<'_, L> {
     /// The pin that a request for this key has to carry, if any.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn name_of(self, key: Key, named: &impl ToKey) -> Option<Pin> {
-        self.wants_names().then(|| self.name_of_slow(key, named))?
+        if !self.wants_names() {
+            return None;
+        }
+        self.name_of_slow(key, named)
     }
 
     #[cold]
@@ -56,7 +61,7 @@ impl<L: Layout> ShardHandler<'_, L> {
         self.with_name(key, named, |given| self.pin_given(key, given))
     }
 
-    /// The same for a name from [`with_name`](Self::with_name).
+    /// The pin that a request has to carry, for a name from [`with_name`](Self::with_name).
     pub(crate) fn pin_given(self, key: Key, given: Given<'_>) -> Option<Pin> {
         match given {
             Given::Bytes(name) => self.table.pin(key, Some(name)),
@@ -67,18 +72,22 @@ impl<L: Layout> ShardHandler<'_, L> {
     /// Lets the key be routed as long as the result lives.
     #[inline]
     pub(crate) fn pin(self, key: Key, named: &impl ToKey) -> Option<Pin> {
-        self.may_pin(named)
-            .then(|| self.pin_slow(key, named.key_bytes()))?
+        if !self.may_pin(named) {
+            return None;
+        }
+        self.pin_slow(key, named.key_bytes())
     }
 
     #[inline(never)]
     fn pin_slow(self, key: Key, bytes: Option<&[u8]>) -> Option<Pin> {
-        let table = self.table;
-        table.needs_name(key).then(|| table.pin(key, bytes))?
+        if !self.table.needs_name(key) {
+            return None;
+        }
+        self.table.pin(key, bytes)
     }
 
-    /// The same for a call by token. Without its name, this node can't tell whether another one has
-    /// the key's lease.
+    /// Pins the name for a call by token, or fails if the key needs a name and has none. Without
+    /// its name, this node can't tell whether another one has the key's lease.
     #[inline]
     pub(crate) fn pin_or_refuse(
         self,
@@ -86,13 +95,13 @@ impl<L: Layout> ShardHandler<'_, L> {
         named: &impl ToKey,
     ) -> Result<Option<Pin>, NotServed> {
         let pin = self.pin(key, named);
-        let could_be_elsewhere = || {
-            named.is_key_identity()
-                && self
-                    .routes()
-                    .is_some_and(|routes| !routes.serves_all_keys())
-        };
-        if pin.is_none() && self.wants_names() && could_be_elsewhere() {
+        if pin.is_none()
+            && self.wants_names()
+            && named.is_key_identity()
+            && self
+                .routes()
+                .is_some_and(|routes| !routes.serves_all_keys())
+        {
             self.check(key)?;
         }
         Ok(pin)

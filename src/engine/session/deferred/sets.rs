@@ -54,9 +54,10 @@ impl<L: Layout> SessionHandler<'_, L> {
         }
         self.with_stamp(plain, |thread, now| {
             let deadline = thread.last.stamp.deadline;
+            self.install_hooks();
             let (mut list, set) = self.open_record(thread, own_list(), plain.owner, deadline)?;
             let record = &mut list.records[set.slot as usize];
-            let held = self.grant_recorded(thread, (record, set), (plain, Mode::Exclusive), keys);
+            let held = self.grant_recorded(thread, record, set, plain, Mode::Exclusive, keys);
             record.kind = Kind::Set {
                 ttl: plain.ttl,
                 deadline,
@@ -68,7 +69,7 @@ impl<L: Layout> SessionHandler<'_, L> {
                     self.take_back(thread, &mut list, set.slot);
                     return None;
                 }
-                self.restart_set(thread, (&mut list, set), Some(awaited));
+                self.restart_set(thread, &mut list, set, Some(awaited));
             }
             Some((set, held))
         })
@@ -97,8 +98,8 @@ impl<L: Layout> SessionHandler<'_, L> {
             if !self.engine.time.is_before(now, record.deadline()?) || !self.may_gather(now) {
                 return None;
             }
-            let held = self.grant_recorded(thread, (record, set), (plain, Mode::Exclusive), rest);
-            self.restart_set(thread, (&mut list, set), rest.get(held).map(|next| next.0));
+            let held = self.grant_recorded(thread, record, set, plain, Mode::Exclusive, rest);
+            self.restart_set(thread, &mut list, set, rest.get(held).map(|next| next.0));
             Some(held)
         })
     }
@@ -108,7 +109,8 @@ impl<L: Layout> SessionHandler<'_, L> {
     fn restart_set(
         self,
         thread: &mut ThreadState,
-        (list, set): (&mut List, InSession),
+        list: &mut List,
+        set: InSession,
         next: Option<Key>,
     ) {
         let record = &mut list.records[set.slot as usize];
@@ -128,7 +130,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         }
         record.due = due;
         if list.timer.is_some_and(|timer| timer.set_to > due) {
-            self.set_list_timer(thread, (list, set.session), due);
+            self.set_list_timer(thread, list, set.session, due);
         }
     }
 
@@ -158,7 +160,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// again.
     pub(crate) fn release_set(self, guarded: &mut Option<InSession>) -> bool {
         let engine = self.engine;
-        let now = self.engine.time.now();
+        let now = engine.time.now();
         let Some(set) = *guarded else {
             return false;
         };
@@ -167,8 +169,10 @@ impl<L: Layout> SessionHandler<'_, L> {
         };
         let mut list = engine.sessions.deferred.lock(set.session);
         let record = &mut list.records[set.slot as usize];
-        let is_live = |deadline| engine.time.is_before(now, deadline);
-        let releases = record.deadline().is_some_and(is_live) && engine.time.vouches_for_all(now);
+        let releases = record
+            .deadline()
+            .is_some_and(|deadline| engine.time.is_before(now, deadline))
+            && engine.time.vouches_for_all(now);
         let mut queued = SmallVec::<[(Key, Token); 4]>::new();
         if releases {
             // The last key first: a waiter for an earlier one then finds the later ones free.
@@ -303,30 +307,31 @@ impl Sessions {
         else {
             return None;
         };
-        let open = || {
-            let id = self.next_id();
-            let mut core = if awaited.is_some() {
-                SessionCore::gathering(id, record.owner, *ttl, *deadline, base.time.last_tick())
-            } else {
-                SessionCore::new(id, record.owner, *ttl, *deadline)
-            };
-            let book = core.book.get_mut();
-            for &RecordedLease { key, token, .. } in &record.leases {
-                let slot = book.in_table.next();
-                book.in_table.add(key, token, base.table.hash(key));
-                book.in_table.unguard(slot, (key, token));
-            }
-            book.awaited = *awaited;
-            if awaited.is_none() {
-                book.seal(record.leases.len());
-            }
-            let core = Arc::new(core);
-            if !self.insert(&core, || base.is_closed()) {
-                core.close();
-                core.book.lock().close();
-            }
-            core
+        if let Some(core) = session {
+            return Some(Arc::clone(core));
+        }
+        let id = self.next_id();
+        let mut core = if awaited.is_some() {
+            SessionCore::gathering(id, record.owner, *ttl, *deadline, base.time.last_tick())
+        } else {
+            SessionCore::new(id, record.owner, *ttl, *deadline)
         };
-        Some(Arc::clone(session.get_or_insert_with(open)))
+        let book = core.book.get_mut();
+        for &RecordedLease { key, token, .. } in &record.leases {
+            let slot = book.in_table.next();
+            book.in_table.add(key, token, base.table.hash(key));
+            book.in_table.unguard(slot, (key, token));
+        }
+        book.awaited = *awaited;
+        if awaited.is_none() {
+            book.seal(record.leases.len());
+        }
+        let core = Arc::new(core);
+        if !self.insert(&core, || base.is_closed()) {
+            core.close();
+            core.book.lock().close();
+        }
+        *session = Some(Arc::clone(&core));
+        Some(core)
     }
 }
