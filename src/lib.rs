@@ -42,17 +42,29 @@
 //!
 //! | you need | use | read |
 //! |---|---|---|
-//! | a replacement for a map of `RwLock`s | [`Locks`] | [Plain locks](crate::manual::plain_locks) |
-//! | shared leases, semaphores, automatic renewal | [`Acquire`] | [Lock modes and options](crate::manual::guide#lock-modes-and-options) |
-//! | one heartbeat for many leases | [`Session`] | [Sessions](crate::manual::guide#sessions) |
-//! | row and range locks, with deadlock detection | [`Transaction`] | [Transactions](crate::manual::transactions) |
-//! | a database or file that checks tokens | [`resources`] | [Fencing](crate::manual::fencing) |
-//! | leader election, idempotency keys | [`recipes`] | [Recipes](crate::manual::recipes) |
-//! | tests in which a TTL passes at once | [`ManualClock`] | [Tests and simulations](crate::manual::testing) |
-//! | locks that move with their shard | [`Node`] | [Shards](crate::manual::shards) |
-//! | failover on your own replicated log | [`node::LogReplica`] | [Replication](crate::manual::replication) |
-//! | failover on etcd or PostgreSQL | [`node::cluster`] | [Coordination by a store](crate::manual::coordination) |
-//! | locks for programs in other languages | the feature `server` | [Lock server](crate::manual::server) |
+//! | a replacement for a map of `RwLock`s | [`Locks`] | [Plain locks] |
+//! | shared leases, semaphores, automatic renewal | [`Acquire`] | [Lock modes and options] |
+//! | one heartbeat for many leases | [`Session`] | [Sessions] |
+//! | row and range locks, with deadlock detection | [`Transaction`] | [Transactions] |
+//! | a database or file that checks tokens | [`resources`] | [Fencing] |
+//! | leader election, idempotency keys | [`recipes`] | [Recipes] |
+//! | tests in which a TTL passes at once | [`ManualClock`] | [Tests and simulations] |
+//! | locks that move with their shard | [`Node`] | [Shards] |
+//! | failover on your own replicated log | [`node::LogReplica`] | [Replication] |
+//! | failover on etcd or PostgreSQL | [`node::cluster`] | [Coordination by a store] |
+//! | locks for programs in other languages | the feature `server` | [Lock server] |
+//!
+//! [Plain locks]: crate::manual::plain_locks
+//! [Lock modes and options]: crate::manual::guide#lock-modes-and-options
+//! [Sessions]: crate::manual::guide#sessions
+//! [Transactions]: crate::manual::transactions
+//! [Fencing]: crate::manual::fencing
+//! [Recipes]: crate::manual::recipes
+//! [Tests and simulations]: crate::manual::testing
+//! [Shards]: crate::manual::shards
+//! [Replication]: crate::manual::replication
+//! [Coordination by a store]: crate::manual::coordination
+//! [Lock server]: crate::manual::server
 //!
 //! # Cargo features
 //!

@@ -289,7 +289,7 @@ impl LockManager {
         owner: impl Into<OwnerId>,
         ttl: Duration,
     ) -> Result<Lease<'_>, AcquireError> {
-        self.acquire_now((self.key(&key), key), owner.into(), ttl, Token::NONE, None)
+        self.acquire_now(self.key(&key), key, owner.into(), ttl, Token::NONE, None)
     }
 
     /// Acquires a lease like [`try_acquire`](Self::try_acquire), with a token of at least
@@ -319,7 +319,8 @@ impl LockManager {
         at_least: FencingToken,
     ) -> Result<Lease<'_>, AcquireError> {
         self.acquire_now(
-            (self.key(&key), key),
+            self.key(&key),
+            key,
             owner.into(),
             ttl,
             at_least.to_token(),
@@ -332,7 +333,8 @@ impl LockManager {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn acquire_now(
         &self,
-        (key, named): (Key, impl ToKey),
+        key: Key,
+        named: impl ToKey,
         owner: OwnerId,
         ttl: Duration,
         at_least: Token,
@@ -441,7 +443,7 @@ impl LockManager {
         let engine = &*self.engine;
         let now = engine.time.now();
         let Some(wanted) = engine.time.plain_renewal(now, ttl) else {
-            return self.renew_confined((self.key(&key), &key), token, ttl);
+            return self.renew_confined(self.key(&key), &key, token, ttl);
         };
         let name = engine.name(key.to_key(&engine.seed), token.to_token());
         if let Some(deadline) = engine.renew_by_key_fast(&name, &wanted) {

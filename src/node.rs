@@ -364,7 +364,7 @@ impl Node {
             return Ok(Lease::new(self.locks.engine(), key, owner, &located));
         }
         self.locks
-            .acquire_now((key, named), owner, ttl, Token::NONE, Some(gate))
+            .acquire_now(key, named, owner, ttl, Token::NONE, Some(gate))
     }
 
     /// Returns the live lease of `key`, like [`LockManager::holder`].

@@ -284,12 +284,6 @@ impl<K: Ord, V> SortedMap<K, V> {
         Some(self.remove_at(place).1)
     }
 
-    pub(crate) fn get_key_value(&self, key: &K) -> Option<(&K, &V)> {
-        let place = self.search(key).ok()?;
-        let (key, value) = &self.runs[place.run][place.index];
-        Some((key, value))
-    }
-
     pub(crate) fn remove_below(&mut self, end: &K) {
         while self.pop_first_if(|key| key < end).is_some() {}
     }

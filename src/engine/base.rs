@@ -162,7 +162,8 @@ impl<L: Layout> Base<L> {
     pub(super) fn all_in_table(
         &self,
         thread: &mut ThreadState,
-        (key, hash): (Key, u64),
+        key: Key,
+        hash: u64,
         queue: Option<&KeyQueue>,
     ) -> (Vec<Found<L>>, bool, Timestamp) {
         let mut now = thread.refresh_now(&self.time);

@@ -243,7 +243,8 @@ impl<L: Layout> Engine<L> {
         let ask = plain.ask(hash, stamp.deadline, Mode::Exclusive);
         self.table.grant_chain(
             thread,
-            (&ask, given),
+            &ask,
+            given,
             |local: &Local| local.last.stamp,
             move |deadline| self.time.is_before(now, deadline),
         )
@@ -418,9 +419,9 @@ impl<L: Layout> Engine<L> {
     pub(crate) fn grant_if_open(&self, plain: &PlainRequest, mode: Mode) -> Option<Acquired> {
         let mut state = self.take_for(plain, self.observers.fast_id())?;
         let hash = self.table.hash(plain.key);
-        let acquired =
-            self.queues()
-                .grant_in_lane(&mut state, (plain, hash), mode, Checks::Inlined);
+        let acquired = self
+            .queues()
+            .grant_in_lane(&mut state, plain, hash, mode, Checks::Inlined);
         thread_state::put_back(state);
         acquired
     }
@@ -460,7 +461,7 @@ impl<L: Layout> Engine<L> {
         let hash = self.table.hash(plain.key);
         if let Some(acquired) =
             self.queues()
-                .grant_in_lane(&mut state, (plain, hash), mode, Checks::All(given))
+                .grant_in_lane(&mut state, plain, hash, mode, Checks::All(given))
         {
             // A short grant leaves no deferred work, and an engine with lanes has no limit.
             thread_state::put_back(state);

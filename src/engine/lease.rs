@@ -41,7 +41,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
     ) -> Result<(Tick, Handle), RenewalFailure> {
         self.engine.with(now, |thread| {
             let queues = self.engine.queues();
-            let renewed = queues.in_event_order(thread, (name.key, name.hash), |thread| {
+            let renewed = queues.in_event_order(thread, name.key, name.hash, |thread| {
                 let renewed = self.engine.table.renew_by_key(thread, name, deadline);
                 if let Ok((deadline, _)) = renewed {
                     self.engine.events().emit_renewal(thread, name, deadline);
@@ -101,7 +101,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         let mut was_in_table = false;
         let released = self.engine.with_state(state, now, |thread| {
             let queues = self.engine.queues();
-            let released = queues.in_event_order(thread, (key, name.hash), |thread| {
+            let released = queues.in_event_order(thread, key, name.hash, |thread| {
                 self.engine.table.release(thread, handle, &name)
             });
             was_in_table = released.is_ok();
@@ -128,7 +128,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
     pub(crate) fn release_by_key(self, name: &Name, now: Timestamp) -> Result<(), Ended> {
         self.engine.with_cold(now, |thread| {
             let queues = self.engine.queues();
-            let released = queues.in_event_order(thread, (name.key, name.hash), |thread| {
+            let released = queues.in_event_order(thread, name.key, name.hash, |thread| {
                 self.engine.table.release_by_key(thread, name)
             });
             self.or_queued(thread, name, released, false)
@@ -152,7 +152,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
     pub(crate) fn validate(self, name: &Name, now: Timestamp) -> Result<Seen, Ended> {
         self.engine.with(now, |thread| {
             let queues = self.engine.queues();
-            let found = queues.in_event_order(thread, (name.key, name.hash), |thread| {
+            let found = queues.in_event_order(thread, name.key, name.hash, |thread| {
                 self.engine.table.validate(thread, name)
             });
             match found {
@@ -186,10 +186,10 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         let hash = self.engine.table.hash(key);
         self.engine.with_cold(now, |thread| {
             let queues = self.engine.queues();
-            let live = queues.in_event_order(thread, (key, hash), |thread| {
+            let live = queues.in_event_order(thread, key, hash, |thread| {
                 self.engine
                     .table
-                    .revoke_exclusive(thread, (key, hash), |owner| {
+                    .revoke_exclusive(thread, key, hash, |owner| {
                         self.engine.interventions.begin(owner, key)
                     })
             });
@@ -215,8 +215,8 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         let hash = self.engine.table.hash(key);
         self.engine.with_cold(now, |thread| {
             let queues = self.engine.queues();
-            let (found, marked, _) = queues.in_event_order(thread, (key, hash), |thread| {
-                self.engine.all_in_table(thread, (key, hash), None)
+            let (found, marked, _) = queues.in_event_order(thread, key, hash, |thread| {
+                self.engine.all_in_table(thread, key, hash, None)
             });
             if marked {
                 queues.lock(thread, key, hash).all_live()
@@ -270,7 +270,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         let mut was_in_table = false;
         let released = self.engine.with(self.engine.time.now(), |thread| {
             let queues = self.engine.queues();
-            let released = queues.in_event_order(thread, (name.key, name.hash), |thread| {
+            let released = queues.in_event_order(thread, name.key, name.hash, |thread| {
                 self.engine.table.release_by_key(thread, name)
             });
             if released != Err(Ended::Queued) {
@@ -289,7 +289,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         let hash = self.engine.table.hash(plain.key);
         self.engine.with_cold(now, |thread| {
             let queues = self.engine.queues();
-            let live = queues.in_event_order(thread, (key, hash), |thread| {
+            let live = queues.in_event_order(thread, key, hash, |thread| {
                 self.engine
                     .table
                     .live_of(thread, (key, hash), |lease: &Contents| {

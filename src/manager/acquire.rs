@@ -118,14 +118,15 @@ impl LockManager {
         owner: impl Into<OwnerId>,
         ttl: Duration,
     ) -> Acquire<'_> {
-        self.acquire_key((key.to_key(&self.engine.seed), key), owner.into(), ttl)
+        self.acquire_key(key.to_key(&self.engine.seed), key, owner.into(), ttl)
     }
 
     /// Like [`acquire`](Self::acquire), for a caller that has made the key of the name.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn acquire_key(
         &self,
-        (key, named): (Key, impl ToKey),
+        key: Key,
+        named: impl ToKey,
         owner: OwnerId,
         ttl: Duration,
     ) -> Acquire<'_> {

@@ -25,7 +25,8 @@ impl LockManager {
     #[inline(never)]
     pub(crate) fn renew_confined(
         &self,
-        (key, named): (Key, &impl ToKey),
+        key: Key,
+        named: &impl ToKey,
         token: FencingToken,
         ttl: Duration,
     ) -> Result<Timestamp, RenewError> {

@@ -252,7 +252,7 @@ impl<'n> Shard<'n> {
         ttl: Duration,
     ) -> Acquire<'n> {
         let (raw, _) = self.route(&key);
-        self.node.acquire_key((raw, key), owner.into(), ttl)
+        self.node.acquire_key(raw, key, owner.into(), ttl)
     }
 
     /// Returns the key of a name in this shard, and its gate. For the calls that are inlined.
@@ -289,7 +289,7 @@ impl<'n> Shard<'n> {
         ttl: Duration,
     ) -> Result<Timestamp, RenewError> {
         let raw = self.route(&key).0;
-        (self.node).renew_confined((raw, &self.inside(key)), token, ttl)
+        (self.node).renew_confined(raw, &self.inside(key), token, ttl)
     }
 
     /// Releases a lease by its token, like [`LockManager::release`](crate::LockManager::release).

@@ -194,7 +194,8 @@ impl<L: Layout> Table<L> {
     pub(crate) fn grant_if_empty(
         &self,
         local: &mut Local,
-        (ask, checks): (&Ask, Checks<'_>),
+        ask: &Ask,
+        checks: Checks<'_>,
         stamp: &Stamp,
     ) -> Option<Granted> {
         self.grant_with(
@@ -310,7 +311,8 @@ impl<L: Layout> Table<L> {
     pub(crate) fn grant_chain(
         &self,
         local: &mut Local,
-        (ask, given): (&Ask, Given<'_>),
+        ask: &Ask,
+        given: Given<'_>,
         stamp: impl Fn(&Local) -> Stamp,
         is_live: impl Fn(Tick) -> bool,
     ) -> ChainGrant<'_> {

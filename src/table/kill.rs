@@ -34,7 +34,8 @@ impl<L: Layout> Table<L> {
     pub(crate) fn revoke_exclusive<G>(
         &self,
         local: &mut Local,
-        (key, hash): (Key, u64),
+        key: Key,
+        hash: u64,
         announce: impl Fn(OwnerId) -> G,
     ) -> Result<Option<Found<L>>, NotFound> {
         loop {

@@ -198,7 +198,7 @@ impl Worker {
                 table.grant_fast(local, &ask, Checks::Ungated, |_| stamp, |_, at| is_live(at));
             let answer = match first {
                 ChainGrant::Neither => {
-                    table.grant_chain(local, (&ask, Given::Pinned), |_| stamp, is_live)
+                    table.grant_chain(local, &ask, Given::Pinned, |_| stamp, is_live)
                 }
                 answer => answer,
             };

@@ -120,7 +120,7 @@ impl<L: Layout> Table<L> {
         let unlabelled = if self.labels_all() {
             None
         } else {
-            self.grant_if_empty(local, (&alone, Checks::Unnoted), &stamp)
+            self.grant_if_empty(local, &alone, Checks::Unnoted, &stamp)
         };
         let granted = match unlabelled {
             Some(granted) => granted,

@@ -70,7 +70,7 @@ impl Bench {
     /// The fast path that walks a short chain.
     fn grant_chain(&mut self, ask: &Ask, is_live: fn(Tick) -> bool) -> ChainGrant<'_> {
         let (Self { table, local }, stamp) = (self, Stamp::new::<Narrow>(ask.deadline));
-        table.grant_chain(local, (ask, Given::Pinned), |_| stamp, is_live)
+        table.grant_chain(local, ask, Given::Pinned, |_| stamp, is_live)
     }
 
     /// Whether a request for the key is refused because of a lease.

@@ -485,7 +485,7 @@ impl State {
             .then(|| engine.interventions.begin(self.owner, lock.key));
         // A transfer changes the bucket, so the fast path fails after it.
         if lock.handle.queued_code().is_none()
-            && engine.release_fast(*now, (lock.handle, None), self.valid_until, lock.name())
+            && engine.release_fast(*now, lock.handle, None, self.valid_until, lock.name())
         {
             return Ok(());
         }

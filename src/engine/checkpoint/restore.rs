@@ -123,19 +123,17 @@ impl<L: Layout> Restorer<'_, L> {
         self.engine.with_cold(self.now, |thread| {
             let engine = self.engine;
             let hash = engine.table.hash(key);
-            engine
-                .queues()
-                .in_event_order(thread, (key, hash), |thread| {
-                    let put = engine.table.put(thread, &contents, hash);
-                    let put = put.map_err(|_| RestoreError::NoRoom { key })?;
-                    engine.schedule(put.handle.cell(), put.wheel, contents.deadline);
-                    if self.is_import {
-                        engine
-                            .events()
-                            .emit(thread, &Change::of_plain(EventKind::Granted, contents));
-                    }
-                    Ok(())
-                })
+            engine.queues().in_event_order(thread, key, hash, |thread| {
+                let put = engine.table.put(thread, &contents, hash);
+                let put = put.map_err(|_| RestoreError::NoRoom { key })?;
+                engine.schedule(put.handle.cell(), put.wheel, contents.deadline);
+                if self.is_import {
+                    engine
+                        .events()
+                        .emit(thread, &Change::of_plain(EventKind::Granted, contents));
+                }
+                Ok(())
+            })
         })
     }
 

@@ -60,7 +60,9 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
         if self.engine.observers.is_on() {
             let granted = self.engine.queues().grant_observed(
                 &mut state,
-                (plain, mode, Given::Pinned),
+                plain,
+                mode,
+                Given::Pinned,
                 hash,
                 (now, deadline),
             );

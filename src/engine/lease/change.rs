@@ -24,7 +24,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
     pub(crate) fn weaken(self, name: &Name, mode: Mode) -> Result<Handle, RenewalFailure> {
         self.engine.with(self.engine.time.now(), |thread| {
             let queues = self.engine.queues();
-            let weaker = queues.in_event_order(thread, (name.key, name.hash), |thread| {
+            let weaker = queues.in_event_order(thread, name.key, name.hash, |thread| {
                 let weaker = self.engine.table.weaken(thread, name, mode);
                 if let Ok((found, true)) = &weaker {
                     self.engine
@@ -81,7 +81,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
         let _intervention = self.intervene(name);
         engine.with_cold(engine.time.now(), |thread| {
             let queues = engine.queues();
-            let changed = queues.in_event_order(thread, (name.key, name.hash), |thread| {
+            let changed = queues.in_event_order(thread, name.key, name.hash, |thread| {
                 let changed = engine
                     .table
                     .set_deadline(thread, name, deadline, || engine.time.current_tick());

@@ -203,7 +203,8 @@ impl<L: Layout> Engine<L> {
     pub(crate) fn release_fast(
         &self,
         now: Timestamp,
-        (handle, cell): (Handle, Option<Cell<'_>>),
+        handle: Handle,
+        cell: Option<Cell<'_>>,
         deadline: Tick,
         (key, token): (Key, Token),
     ) -> bool {
@@ -423,13 +424,14 @@ impl<L: Layout> Engine<L> {
     pub(crate) fn release_in_chunk(
         &self,
         now: &mut Timestamp,
-        (handle, cell): (Handle, Option<Cell<'_>>),
+        handle: Handle,
+        cell: Option<Cell<'_>>,
         deadline: Tick,
         key: Key,
         token: Token,
     ) -> Result<(), ReleaseFailure> {
         if self.time.vouches_for_all(*now)
-            && self.release_fast(*now, (handle, cell), deadline, (key, token))
+            && self.release_fast(*now, handle, cell, deadline, (key, token))
         {
             return Ok(());
         }

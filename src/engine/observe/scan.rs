@@ -103,7 +103,7 @@ impl<'e, L: Layout> Scan<'e, L> {
         }
         let name = self.engine.name(lease.key, lease.token);
         let queues = self.engine.queues();
-        let live = queues.in_event_order(thread, (name.key, name.hash), |thread| {
+        let live = queues.in_event_order(thread, name.key, name.hash, |thread| {
             self.engine.table.validate(thread, &name)
         });
         // It may have been renewed.

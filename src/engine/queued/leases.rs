@@ -179,7 +179,7 @@ impl<L: Layout> LockedKey<'_, L> {
         let key = self.key;
         let found = loop {
             let queue = self.stripe.get(key).map(|queue| &*queue);
-            let (found, ..) = base.all_in_table(self.thread, (key, self.hash), queue);
+            let (found, ..) = base.all_in_table(self.thread, key, self.hash, queue);
             base.events().emit_ends(self.thread);
             if queue.is_none_or(|queue| queue.holders.over(self.thread.tick).is_empty()) {
                 break found;

@@ -20,7 +20,8 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(in crate::engine) fn in_event_order<R>(
         self,
         thread: &mut ThreadState,
-        (key, hash): (Key, u64),
+        key: Key,
+        hash: u64,
         f: impl FnOnce(&mut ThreadState) -> R,
     ) -> R {
         if !thread.observed {
@@ -48,7 +49,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             return None;
         }
         let mut state = thread_state::take(engine);
-        let granted = self.grant_observed(&mut state, (plain, mode, given), hash, (now, deadline));
+        let granted = self.grant_observed(&mut state, plain, mode, given, hash, (now, deadline));
         after_op::put(state);
         granted
     }
@@ -59,7 +60,9 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(in crate::engine) fn grant_observed(
         self,
         thread: &mut ThreadState,
-        (plain, mode, given): (&PlainRequest, Mode, Given<'_>),
+        plain: &PlainRequest,
+        mode: Mode,
+        given: Given<'_>,
         hash: u64,
         (now, deadline): (Timestamp, Tick),
     ) -> Option<Acquired> {
@@ -78,7 +81,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         let granted =
             engine
                 .table
-                .grant_if_empty(locked.thread, (&ask, Checks::All(given)), &stamp)?;
+                .grant_if_empty(locked.thread, &ask, Checks::All(given), &stamp)?;
         engine.schedule(granted.handle.cell(), granted.wheel, deadline);
         let lease = ask.contents(granted.token);
         engine.events().emit_first(locked.thread, &lease);
@@ -131,7 +134,7 @@ impl<L: Layout> LockedKey<'_, L> {
         let base = self.base;
         let key = self.key;
         let queue = self.stripe.get(key).map(|queue| &*queue);
-        let (found, _, now) = base.all_in_table(self.thread, (key, self.hash), queue);
+        let (found, _, now) = base.all_in_table(self.thread, key, self.hash, queue);
         base.events().emit_ends(self.thread);
         // Read after the others, so that it is the key's only lease if it is found.
         let in_session = if queue.is_none() && found.is_empty() {

@@ -22,7 +22,7 @@ impl<L: Layout> RequestHandler<'_, L> {
     /// Gives a live lease another owner. Its token and its deadline stay.
     pub(crate) fn transfer(self, name: &Name, owner: OwnerId) -> Result<(), RenewalFailure> {
         let _intervention = self.engine.leases().intervene(name);
-        self.engine.with(self.engine.time.now(), |thread| {
+        self.engine.with_cold(self.engine.time.now(), |thread| {
             self.queues().change_in_queue(thread, name, |queued| {
                 queued.change_owner(name, owner)?;
                 // Subscribers get the event of a renewal.
@@ -49,7 +49,7 @@ impl<L: Layout> RequestHandler<'_, L> {
         }
         let key = plain.key;
         let hash = engine.table.hash(plain.key);
-        let acquired = engine.with(engine.time.now(), |thread| {
+        let acquired = engine.with_cold(engine.time.now(), |thread| {
             let acquired = self.queues().lock(thread, key, hash).replace(request)?;
             if engine.table.has_mark(thread, key, hash) {
                 self.queues()
@@ -75,7 +75,7 @@ impl<L: Layout> RequestHandler<'_, L> {
         engine.shards().check_grant(plain.key)?;
         let _intervention = engine.leases().intervene(&name);
         let granted =
-            engine.with(now, |thread| {
+            engine.with_cold(now, |thread| {
                 self.queues()
                     .change_in_queue(thread, &name, |queued| Ok(queued.succeed(token, request)))
             });
@@ -130,7 +130,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     fn move_to_queue(self, thread: &mut ThreadState, name: &Name) -> Result<(), RenewalFailure> {
         loop {
             // If it is over, that event comes before any other of the key.
-            let in_table = self.in_event_order(thread, (name.key, name.hash), |thread| {
+            let in_table = self.in_event_order(thread, name.key, name.hash, |thread| {
                 self.engine.table.validate(thread, name)
             });
             match in_table {

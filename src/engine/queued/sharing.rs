@@ -25,7 +25,8 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(in crate::engine) fn grant_in_lane(
         self,
         thread: &mut ThreadState,
-        (plain, hash): (&PlainRequest, u64),
+        plain: &PlainRequest,
+        hash: u64,
         mode: Mode,
         checks: Checks<'_>,
     ) -> Option<Acquired> {

@@ -123,7 +123,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             self.serve_key(key);
         }
         // Waiters that lack only a slot may still be in the capacity queue.
-        engine.with(engine.time.now(), |thread| self.hand_on_slots(thread));
+        engine.with_cold(engine.time.now(), |thread| self.hand_on_slots(thread));
     }
 }
 

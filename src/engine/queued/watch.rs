@@ -25,7 +25,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// Has a transfer of the lease set the signal, too.
     pub(crate) fn watch_transfer(self, name: &Name, signal: &Arc<Signal>) {
-        self.engine.with(self.engine.time.now(), |thread| {
+        self.engine.with_cold(self.engine.time.now(), |thread| {
             let watched = self.change_in_queue(thread, name, |queued| {
                 let holders = &mut queued.queue.holders;
                 Ok(holders.change(name.token, |holder| holder.watch_transfer(signal)))

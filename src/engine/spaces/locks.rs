@@ -222,7 +222,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
     pub(crate) fn renew_owned(
         self,
         space: &SpaceCore,
-        (name, in_part): (LockName, bool),
+        name: LockName,
+        in_part: bool,
         deadline: Tick,
     ) -> Result<Tick, Gone> {
         self.with(space, |locked| {
@@ -239,7 +240,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
     pub(crate) fn release_owned(
         self,
         space: &SpaceCore,
-        (name, in_part): (LockName, bool),
+        name: LockName,
+        in_part: bool,
     ) -> Result<(), Gone> {
         self.with_inlined(space, |locked| {
             let owned = locked.owned(name, in_part).map(drop);

@@ -195,13 +195,8 @@ impl<'m> Lease<'m> {
         let token = mem::take(&mut self.token);
         let deadline = Tick(*self.deadline.get_mut());
         let engine = self.engine.get();
-        let released = engine.release_in_chunk(
-            now,
-            (handle, self.engine.cell()),
-            deadline,
-            self.key(),
-            token,
-        );
+        let released =
+            engine.release_in_chunk(now, handle, self.engine.cell(), deadline, self.key(), token);
         released.or_else(|why| unreleased(engine, (self.key(), token), why, self.member()))
     }
 }

@@ -415,7 +415,7 @@ impl JournalHandler<'_> {
         let engine = self.engine;
         for (log, needs_pruning) in logs {
             if needs_pruning {
-                engine.with(engine.time.now(), |thread| self.prune(&log, thread));
+                engine.with_cold(engine.time.now(), |thread| self.prune(&log, thread));
             }
             log.wake_cutters();
             self.watch_waits(&log);

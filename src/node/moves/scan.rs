@@ -80,7 +80,7 @@ impl NodeHandler<'_> {
             // Afterwards each queue of these spans has a mark, and so is in the index.
             engine.queues.synchronize();
         }
-        let keys = engine.with(engine.time.now(), |thread| {
+        let keys = engine.with_cold(engine.time.now(), |thread| {
             engine.table.catch_up(thread);
             engine.table.indexed_keys(thread, spans)
         });
@@ -88,7 +88,7 @@ impl NodeHandler<'_> {
             return Ok(keys);
         }
         for keys in keys.chunks(STEP) {
-            let swept = engine.with(engine.time.now(), |thread| {
+            let swept = engine.with_cold(engine.time.now(), |thread| {
                 let mut keys = keys.iter();
                 keys.try_for_each(|&key| engine.table.sweep_key(thread, key))
             });
@@ -119,7 +119,7 @@ impl NodeHandler<'_> {
         let bits = engine.scan().class_bits();
         for first in (0..1 << bits).step_by(STEP) {
             let classes = first..(first + STEP).min(1 << bits);
-            let swept = engine.with(engine.time.now(), |thread| {
+            let swept = engine.with_cold(engine.time.now(), |thread| {
                 engine.table.sweep(thread, classes, bits)
             });
             swept.map_err(|_| ShardError::OutOfMemory)?;
@@ -157,7 +157,7 @@ impl NodeHandler<'_> {
         for (hash, key) in hashes.iter_mut().zip(keys) {
             *hash = engine.table.hash(*key);
         }
-        engine.with(engine.time.now(), |thread| {
+        engine.with_cold(engine.time.now(), |thread| {
             engine.table.fetch_buckets(thread, &hashes);
         });
     }

@@ -35,7 +35,7 @@ impl Worker {
                 let gate = table.routes.as_ref()?.fast_gate(ask.key);
                 table.grant_fast(local, &ask, Checks::Gate(gate), |_| stamp, |_, _| true)
             }
-            Path::ByKey => table.grant_chain(local, (&ask, Given::Pinned), |_| stamp, |_| true),
+            Path::ByKey => table.grant_chain(local, &ask, Given::Pinned, |_| stamp, |_| true),
             Path::Slow => ChainGrant::Neither,
         };
         let granted = short.granted().or_else(|| table.grant(local, &ask).ok())?;

@@ -16,7 +16,7 @@ fn an_empty_bucket_is_granted_on_the_fast_path_up_to_its_last_version() {
     let grant = |bench: &mut Bench, at_least| {
         let ask = bench.ask(1, 10, at_least);
         let Bench { table, local } = bench;
-        table.grant_if_empty(local, (&ask, Checks::Unnoted), &stamp)
+        table.grant_if_empty(local, &ask, Checks::Unnoted, &stamp)
     };
     for token in 2..=limit {
         assert!(grant(&mut bench, Token(token + 1)).is_none());

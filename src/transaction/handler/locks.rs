@@ -248,10 +248,9 @@ impl TransactionHandler<'_> {
         };
         let deadline = wanted.ticks().1;
         let renewed = if let Some(space) = engine.spaces().of(key) {
-            let renewed =
-                engine
-                    .spaces()
-                    .renew_owned(&space, ((key, token), self.in_part), deadline);
+            let renewed = engine
+                .spaces()
+                .renew_owned(&space, (key, token), self.in_part, deadline);
             renewed.map_err(gone(key, token))
         } else {
             // A lease that was transferred is in its key's queue, so the fast path does not find
@@ -329,7 +328,7 @@ impl TransactionHandler<'_> {
         let released = self
             .engine
             .spaces()
-            .release_owned(space, (lock, self.in_part));
+            .release_owned(space, lock, self.in_part);
         released.map_err(gone(lock.0, lock.1)).and(confirmed)
     }
 

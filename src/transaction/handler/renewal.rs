@@ -276,7 +276,7 @@ impl TransactionHandler<'_> {
         let engine = self.engine;
         let owner = core.owner;
         let id = core.id;
-        engine.with(engine.time.now(), |thread| {
+        engine.with_cold(engine.time.now(), |thread| {
             let mut state = core.state.lock();
             // Tick 0 stands for "at once", and may be before the wheel's first one.
             let due = state.renew_at.max(engine.time.start());
@@ -299,7 +299,7 @@ impl TransactionHandler<'_> {
         if let Some(cell) = timer
             && !engine.is_closed()
         {
-            engine.with(engine.time.now(), |thread| {
+            engine.with_cold(engine.time.now(), |thread| {
                 engine.table.stop_timer(thread, cell);
             });
         }

@@ -476,3 +476,22 @@ fn a_deadlock_of_owners_with_guards_on_two_nodes_ends_once_it_is_on_one() {
         assert!(matches!(answers[..], [Err(AcquireError::Deadlock { .. })]));
     }
 }
+
+#[test]
+fn a_release_by_a_second_courier_is_not_taken_for_a_repeat() {
+    let (from, clock) = two_shards();
+    let to = node(BY_CALLER, &clock);
+    let shard = from.shard(0);
+    let leases = ["first", "second"].map(|key| shard.try_acquire(key, 1, TTL).unwrap());
+    from.freeze(0).unwrap();
+    to.import(&from.export(0, 2).unwrap(), 2).unwrap();
+    from.close(0).unwrap();
+    for (lease, left) in leases.into_iter().zip([1, 0]) {
+        let (network, calls) = std::sync::mpsc::channel();
+        from.forward_with(TTL, move |call| network.send(call).unwrap());
+        drop(lease);
+        to.receive(calls.try_recv().unwrap().bytes()).unwrap();
+        assert_eq!(to.len(), left);
+        from.stop_forwarding();
+    }
+}
