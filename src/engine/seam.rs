@@ -11,9 +11,11 @@
 //! | `journaling.rs`, `commit.rs` | Note this change. Say when it is durable. | `None` |
 //! | `records.rs` | Let the record of a holder by id follow. | `None` |
 //! | `coordination.rs` | Take the locks of this guard on any node. | `None` |
+//! | this file | A term has lapsed or is back. The engine closes. | `None` |
 //!
 //! The gates are data that the node writes, since each grant reads one. The others are traits,
-//! which no fast path calls. `node/seam.rs` implements them.
+//! which no fast path calls. `node/seam.rs`, `node/holders/seam.rs` and `node/coordinator/seam.rs`
+//! implement them.
 
 mod answers;
 mod commit;

@@ -621,7 +621,8 @@ impl<'t> LockRequest<'t> {
                 state.publish(engine)?;
             }
         } else if may_wait && engine.shards().is_node() {
-            // Its owner may have locks here by a guard on another node (`deadlock/search.rs`).
+            // Its owner may have locks here by a guard on another node
+            // (`engine/deadlock/search.rs`).
             state.core(engine);
         }
         if let Some(lock) = own.map(|at| *state.locks.at(at)) {

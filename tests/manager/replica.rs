@@ -1,5 +1,5 @@
 //! Replicas: the same log gives the same answers, tokens and checkpoints, whatever a replica has
-//! been through. `tests/simulation` checks that the answers are right.
+//! been through. `tests/simulation.rs` checks that the answers are right.
 
 #![cfg(feature = "serde")]
 

@@ -1,9 +1,10 @@
 //! The terms of single shards, on a node that was built with them.
 //!
 //! The record of a shard has the end of its term. Slow paths read that. Fast paths read only the
-//! *horizon*: the first end among the shards whose gates let grants through (`ticks/term.rs`). A
-//! renewal changes the record alone. At the horizon an alarm stops the gates of the shards that
-//! have lapsed, and moves the horizon on. Until then, all grants take the slow path.
+//! *horizon*: the first end among the shards whose gates let grants through
+//! (`engine/ticks/term.rs`). A renewal changes the record alone. At the horizon an alarm stops the
+//! gates of the shards that have lapsed, and moves the horizon on. Until then, all grants take the
+//! slow path.
 //!
 //! - The shard *has a term*, and its gate lets grants through. It lapses by the clock.
 //! - It *has lapsed*, and the alarm has not fired. The gate is the same, but the horizon has
