@@ -150,7 +150,7 @@ impl<K: ?Sized> Locks<K> {
     }
 
     /// Like [`read`](Self::read), with an [owned](Self::write_owned) guard.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn read_owned<Q: Hash + ?Sized>(&self, key: &Q) -> Lock<'static>
     where
         K: Borrow<Q>,
@@ -169,7 +169,7 @@ impl<K: ?Sized> Locks<K> {
     }
 
     /// Locks `key` for reading, unless a writer holds it or waits for it.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     #[must_use = "dropping the guard releases the lock"]
     pub fn try_read<Q: Hash + ?Sized>(&self, key: &Q) -> Option<Guard<'_>>
     where
@@ -208,7 +208,7 @@ impl<K: ?Sized> Locks<K> {
     }
 
     /// Like [`read`](Self::read), but blocks the thread; see [`Lock::wait`].
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn blocking_read<Q: Hash + ?Sized>(&self, key: &Q) -> Guard<'_>
     where
         K: Borrow<Q>,

@@ -310,7 +310,7 @@ impl LockManager {
     /// As [`try_acquire`](Self::try_acquire), and [`AcquireError::TokensExhausted`] if `at_least`
     /// is above 2^63 - 2^56. A jump raises the tokens of all keys, so the last tokens are kept for
     /// later grants.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn try_acquire_at_least(
         &self,
         key: impl ToKey,

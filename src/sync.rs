@@ -31,6 +31,11 @@ mod backend {
         bytemuck::allocation::try_zeroed_slice_box(count).ok()
     }
 
+    /// In a debug build, `array::from_fn` would take much of the time to make a manager.
+    pub(crate) fn zeroed_array<const N: usize>() -> [AtomicU32; N] {
+        [const { AtomicU32::new(0) }; N]
+    }
+
     /// An `Arc` that can be replaced while other threads read it.
     #[derive(Debug)]
     pub(crate) struct SharedArc<T>(arc_swap::ArcSwapOption<T>);
@@ -100,6 +105,10 @@ mod modelled_backend {
 
     pub(crate) fn zeroed_words(count: usize) -> Option<Box<[AtomicU64]>> {
         Some((0..count).map(|_| AtomicU64::new(0)).collect())
+    }
+
+    pub(crate) fn zeroed_array<const N: usize>() -> [AtomicU32; N] {
+        std::array::from_fn(|_| AtomicU32::new(0))
     }
 
     /// The model's mutex with `parking_lot`'s interface.

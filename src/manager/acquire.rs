@@ -768,7 +768,7 @@ impl<'m> Acquire<'m> {
     /// # Errors
     ///
     /// Those of [`wait`](Self::wait), and [`AcquireError::TimedOut`].
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn wait_until(self, deadline: Instant) -> Result<Lease<'m>, AcquireError> {
         self.grant_or(|this| this.block(Some(deadline)))
     }

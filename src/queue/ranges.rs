@@ -12,7 +12,7 @@
 mod index;
 mod waiters;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Weak;
 
 use foldhash::fast::RandomState;
@@ -22,7 +22,7 @@ pub(crate) use self::index::Index as IntervalIndex;
 pub(crate) use self::waiters::RangeAsk;
 use self::waiters::Waiters;
 use super::Signal;
-use crate::collections::{CompactSort, SortedSet};
+use crate::collections::CompactSort;
 use crate::sync::shrink::shrink;
 use crate::types::{Interval, Key, Mode, OwnerId, Tick, Timestamp, Token};
 
@@ -107,7 +107,8 @@ pub(crate) struct RangeTable {
     /// Each with its serial number in the index.
     locks: HashMap<LockName, (u64, RangeLock), RandomState>,
     held: Index<LockName>,
-    deadlines: SortedSet<(Tick, LockName)>,
+    /// With a `SortedSet`, the operation `crowd_position` takes 5 % more instructions.
+    deadlines: BTreeSet<(Tick, LockName)>,
     serial: u64,
     /// The transaction that has all locks, if that is known; or 0. It needs no search for a
     /// conflict.

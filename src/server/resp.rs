@@ -348,7 +348,7 @@ impl Replies {
         while number > 0 || at == MAX_DIGITS {
             at -= 1;
             line[at] = b'0' + (number % 10) as u8;
-            number = number / 10;
+            number /= 10;
         }
         self.bytes.extend_from_slice(&line[at..]);
     }

@@ -159,7 +159,7 @@ impl TransactionLock<'_, '_> {
     /// # Errors
     ///
     /// See [`Transaction::lock`], and [`AcquireError::TimedOut`].
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn wait_timeout(self, timeout: Duration) -> Result<FencingToken, AcquireError> {
         self.0.wait(Some(timeout))
     }

@@ -14,7 +14,7 @@ use scopeguard::{ScopeGuard, guard};
 use super::word::{EARLY_BITS, Word};
 use super::{BLOCK_BITS, Cells};
 use crate::sync::failpoint::failpoint;
-use crate::sync::{AtomicU32, AtomicU64, MODELLED, Ordering, fence, fence_after_rmw};
+use crate::sync::{AtomicU32, AtomicU64, MODELLED, Ordering, fence, fence_after_rmw, zeroed_array};
 
 /// A range of one level is `2^LEVEL_BITS` ranges of the level below. Models make do with few.
 const LEVEL_BITS: u32 = if MODELLED { 1 } else { 7 };
@@ -223,7 +223,7 @@ impl Shard {
             early_due: AtomicU64::new(u64::MAX),
             early: AtomicU32::new(0),
             overdue: array::from_fn(|_| AtomicU64::new(0)),
-            slots: array::from_fn(|_| Heads(array::from_fn(|_| AtomicU32::new(0)))),
+            slots: array::from_fn(|_| Heads(zeroed_array())),
             // Two blocks that are neighbours here share a list: the processor fetches them ahead by
             // itself.
             list_shift: BLOCK_BITS + shift + 1,

@@ -33,7 +33,7 @@ pub(super) const MOVES_PER_TICK: u64 = match () {
 };
 
 /// Cells that have their memory fetched together, ahead of their visits.
-const AHEAD: usize = 32;
+const AHEAD: usize = crate::table::CHUNK;
 
 /// The state of a shard that the advancing thread keeps from one turn to the next.
 #[derive(Debug, Default)]

@@ -7,9 +7,14 @@ use std::ops::{Add, Div};
 
 /// The number of seeds or rounds to run now, of a test that has `all` of them.
 pub fn sample<T: From<u8> + Add<Output = T> + Div<Output = T>>(all: T) -> T {
-    if cfg!(debug_assertions) && std::env::var_os("TENURE_TEST_FULL").is_none() {
+    if is_sample() {
         (all + T::from(9)) / T::from(10)
     } else {
         all
     }
+}
+
+/// Whether this run has only a sample, in which a rare event need not occur.
+pub fn is_sample() -> bool {
+    cfg!(debug_assertions) && std::env::var_os("TENURE_TEST_FULL").is_none()
 }
