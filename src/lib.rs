@@ -89,7 +89,7 @@
 // Marks each item with the features that it needs.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 // `--cfg tenure_without_node` compiles the core alone. Some of its functions serve only a node.
-#![cfg_attr(tenure_without_node, allow(dead_code, unused_imports))]
+#![cfg_attr(tenure_without_node, allow(dead_code, unreachable_pub, unused_imports))]
 
 mod checkpoint;
 mod clock;
@@ -138,9 +138,10 @@ pub use self::manager::{
     Session, Stats, Upgrade,
 };
 #[cfg(not(tenure_without_node))]
-pub use self::node::{Node, Shard, ShardState};
+pub use self::node::{Node, Shard};
 #[cfg(not(tenure_without_node))]
 pub use self::node::{confirmation::Confirmation, lock::PartLock, part::TransactionPart};
+pub use self::routing::ShardState;
 pub use self::snapshot::{
     Holder, HolderSnapshot, KeySnapshot, SpaceRange, WaitEdge, WaiterSnapshot,
 };

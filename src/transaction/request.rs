@@ -339,7 +339,7 @@ impl<'t> LockRequest<'t> {
     }
 
     /// The answer without a wait.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     #[expect(
         clippy::redundant_closure_for_method_calls,
         reason = "the method is for one lifetime only"

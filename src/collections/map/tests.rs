@@ -63,7 +63,7 @@ fn take_step(step: &Step, map: &mut SortedMap<u32, u32>, oracle: &mut BTreeMap<u
             oracle.retain(|key, _| *key >= end);
         }
         Step::SplitOff(first) => {
-            assert!(map.split_off(&first).iter().eq(&oracle.split_off(&first)))
+            assert!(map.split_off(&first).iter().eq(&oracle.split_off(&first)));
         }
         Step::KeepMultiplesOf(factor) => {
             map.retain(|key, _| key % factor == 0);

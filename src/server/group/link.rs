@@ -134,7 +134,7 @@ impl Links {
         let mut members = self.shared.members.lock();
         let member = members.entry(node).or_default();
         if member.address != address {
-            member.address = address.to_owned();
+            address.clone_into(&mut member.address);
             member.moved_to = None;
         }
     }

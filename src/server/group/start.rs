@@ -34,9 +34,10 @@ use crate::server::config::Config;
 use crate::server::error::{ErrorKind, ServerError};
 use crate::server::keyspace::{Capacity, Shards, random};
 use crate::server::lifecycle::Lifecycle;
-use crate::server::log::{Content, Entry, GroupState, Log, Members, Position, Write};
+use crate::server::log::{Content, Entry, GroupState, Log, Members, Position, Runs, Write};
 use crate::server::recovery;
 use crate::server::standalone::close_log;
+use crate::server::stats::Stats;
 
 /// A leader without pipes takes a connection for each client. Their handshakes must leave the
 /// leader time for commands.
@@ -112,12 +113,7 @@ pub(crate) async fn open(
     if last.is_some() {
         shards.channels.expect_resubscriptions(Duration::ZERO);
     }
-    let history = {
-        let store = store.clone();
-        let stats = Arc::clone(&shards.stats);
-        spawn_blocking(move || History::open(node, store, runs, stats))
-    };
-    let history = Arc::new(history.await.map_err(ServerError::task)??);
+    let history = open_history(node, store.clone(), runs, Arc::clone(&shards.stats)).await?;
     let timing = Arc::new(Timing::new(options.timeouts, Arc::clone(&log)));
     let dialer = Dialer {
         tls: keys.1,
@@ -190,6 +186,17 @@ pub(crate) async fn open(
         founding_error: parking_lot::Mutex::default(),
     });
     Ok((Arc::clone(&group), run(group, thread, lifecycle)))
+}
+
+/// Reads the disk, and so on a thread that may block.
+async fn open_history(
+    node: u64,
+    store: Store,
+    runs: Runs,
+    stats: Arc<Stats>,
+) -> Result<Arc<History>, ServerError> {
+    let opened = spawn_blocking(move || History::open(node, store, runs, stats));
+    Ok(Arc::new(opened.await.map_err(ServerError::task)??))
 }
 
 /// Returns the node's ID, which is random for a new node, and the last entry. A single server's log
