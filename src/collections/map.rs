@@ -18,7 +18,7 @@ use std::ops::{Bound, Index, RangeBounds};
 
 pub(crate) use self::entry::Entry;
 pub(crate) use self::iter::{IntoIter, Iter};
-use crate::sync::shrink::shrinks;
+use crate::sync::shrink::{SMALL, shrinks};
 
 /// A shorter run is joined with its neighbour.
 const MIN_RUN: usize = 8;
@@ -165,6 +165,8 @@ impl<K, V> SortedMap<K, V> {
         self.len -= 1;
         if self.runs.len() > 1 && self.runs[place.run].len() < MIN_RUN {
             self.join_with_next(place.run.saturating_sub(1));
+        } else if self.runs[place.run].capacity() > SMALL {
+            trim(&mut self.runs[place.run]);
         }
         entry
     }

@@ -8,7 +8,8 @@ use std::cmp::Ordering;
 /// Slices up to this length are sorted in place, without an allocation.
 const SHORT: usize = 12;
 
-/// Stable sorts of a slice, in O(n log n).
+/// Stable sorts of a slice, in O(n log n). They may panic if the order changes meanwhile: for keys
+/// that other threads write, use [`in_key_order`].
 pub(crate) trait CompactSort<T> {
     fn compact_sort_by(&mut self, compare: impl Fn(&T, &T) -> Ordering);
 
@@ -34,7 +35,7 @@ impl<T> CompactSort<T> for [T] {
     }
 }
 
-/// The entries of a hash map, in the order of their keys.
+/// Pairs, such as the entries of a hash map, in the order of their keys.
 pub(crate) fn in_key_order<K: Ord, V>(entries: impl IntoIterator<Item = (K, V)>) -> Vec<(K, V)> {
     let mut entries: Vec<_> = entries.into_iter().collect();
     entries.compact_sort_by(|one, other| one.0.cmp(&other.0));

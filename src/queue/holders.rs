@@ -10,7 +10,7 @@ use super::entries::{Entries, Entry};
 use super::light::{self, Light, Lights};
 use super::waiter::Waiter;
 use super::{Request, SessionCore, Signal};
-use crate::collections::{CompactSort, SortedMap, SortedSet};
+use crate::collections::{CompactSort, SortedMap, SortedSet, in_key_order};
 use crate::sync::Arc;
 use crate::table::{BY_TOKEN, FIRST_ENTRY, UNKNOWN_TIME};
 use crate::types::{KINDS, Loss, Mode, OwnerId, Tick, Timestamp, Token, are_compatible};
@@ -958,9 +958,13 @@ impl Holders {
                 holders.push(holder);
             }
         }
-        holders.compact_sort_by_key(|holder| holder.until());
-        holders.truncate(count);
-        holders
+        // A heartbeat takes no lock of a queue, so each deadline is read only once.
+        let by_end = in_key_order(holders.into_iter().map(|holder| (holder.until(), holder)));
+        by_end
+            .into_iter()
+            .take(count)
+            .map(|(_, holder)| holder)
+            .collect()
     }
 
     /// Of the leases in these kinds of modes, the one that lasts longest, or nearly so. Never that

@@ -148,7 +148,7 @@ impl TransactionHandle {
 impl fmt::Debug for TransactionHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TransactionHandle")
-            .field("owner", &self.owner())
+            .field("owner", &self.owner().0)
             .finish_non_exhaustive()
     }
 }

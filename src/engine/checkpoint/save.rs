@@ -175,7 +175,7 @@ impl<'e, L: Layout> Saver<'e, L> {
 
     pub(crate) fn finish(mut self) -> Content {
         // A stable sort, which keeps the entries of a lease in their order.
-        self.leases.compact_sort_by_key(Saved::name);
+        self.leases.sort_by_key(Saved::name);
         self.kept.compact_sort_by_key(|kept| kept.key);
         Content::of_leases(self.leases, self.kept, self.ranges)
     }

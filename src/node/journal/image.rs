@@ -218,7 +218,7 @@ impl Image {
             "a free key has no row"
         );
         let mut rows: Vec<_> = self.rows.iter().map(|(&key, row)| (key, row)).collect();
-        rows.compact_sort_by_key(|(key, _)| *key);
+        rows.sort_unstable_by_key(|(key, _)| *key);
         rows.into_iter()
     }
 

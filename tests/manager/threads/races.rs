@@ -270,3 +270,34 @@ fn a_reentrant_acquisition_is_never_refused_by_a_passing_lease_of_its_owner() {
         }
     });
 }
+
+/// A refusal sorts the holders by their deadlines, which heartbeats change meanwhile.
+#[test]
+fn a_permit_is_refused_while_the_sessions_of_its_holders_are_kept_alive() {
+    let (locks, clock) = manual();
+    let sessions: Vec<_> = (0..200)
+        .map(|owner| locks.session(owner, 24 * HOUR).unwrap())
+        .collect();
+    let _permits: Vec<_> = sessions
+        .iter()
+        .map(|session| session.acquire("pool").permit(200).try_now().unwrap())
+        .collect();
+    thread::scope(|scope| {
+        let refusals = scope.spawn(|| {
+            for _ in 0..sample(1_000) {
+                let refused = locks.acquire("pool", 200, HOUR).permit(10).try_now();
+                assert!(
+                    matches!(refused, Err(AcquireError::Held { .. })),
+                    "{refused:?}"
+                );
+            }
+        });
+        for session in sessions.iter().cycle().step_by(77) {
+            if refusals.is_finished() {
+                break;
+            }
+            clock.advance(ms(1));
+            session.keep_alive().unwrap();
+        }
+    });
+}
