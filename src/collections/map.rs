@@ -190,7 +190,7 @@ impl<K, V> SortedMap<K, V> {
     }
 }
 
-/// A binary search. That of `std` avoids branches, which takes twice the instructions for a key of
+/// A binary search. That of `std` avoids branches, which takes more instructions for a key of
 /// several words.
 fn bisect<T>(items: &[T], compare: impl Fn(&T) -> Ordering) -> Result<usize, usize> {
     let mut low = 0;

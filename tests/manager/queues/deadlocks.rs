@@ -3,7 +3,6 @@
 use std::thread;
 
 use tenure::{AcquireError, LockManager, Mode, OwnerId, Victim};
-use tenure_test_support::effort::sample;
 use tenure_test_support::patience::give_way;
 use tenure_test_support::setup::{hold, manual_with, ms, share};
 use tenure_test_support::task::Task;
@@ -252,15 +251,15 @@ fn a_shared_acquisition_waits_for_the_exclusive_holder() {
 /// I11: however long a chain of owners is, it takes no stack.
 #[test]
 fn a_long_chain_of_owners_overflows_no_stack() {
-    let length: u64 = sample(60_000);
+    const LENGTH: u64 = 60_000;
     let (manager, _) = manual_with(LockManager::builder().deadlock_detection(usize::MAX));
-    for key in 0..length {
+    for key in 0..LENGTH {
         hold(&manager, key, key, ms(3_600_000));
     }
-    let mut waiting: Vec<_> = (0..length - 1)
+    let mut waiting: Vec<_> = (0..LENGTH - 1)
         .map(|owner| Task::pending(manager.acquire(owner + 1, owner, ms(3_600_000))))
         .collect();
-    let mut closes = Task::new(manager.acquire(0_u64, length - 1, ms(3_600_000)));
+    let mut closes = Task::new(manager.acquire(0_u64, LENGTH - 1, ms(3_600_000)));
     let told = closes.poll().expect("a cycle").map(drop);
     assert!(matches!(told, Err(AcquireError::Deadlock { .. })));
     waiting.clear();

@@ -7,7 +7,6 @@ use tenure::Mode::Exclusive;
 use tenure::TransactionError;
 use tenure::node::cluster::{Cluster, Memory};
 use tenure::node::{Node, Routing};
-use tenure_test_support::effort::sample;
 
 const TTL: Duration = Duration::from_secs(60);
 
@@ -49,7 +48,7 @@ fn one_member_commits_a_thousand_transactions_of_ten_keys() {
         thread::scope(|scope| {
             for first in 0..10 {
                 scope.spawn(move || {
-                    for number in (first..sample(1000)).step_by(10) {
+                    for number in (first..1000).step_by(10) {
                         transfer(node, number, 10 * number..10 * number + 10);
                     }
                 });

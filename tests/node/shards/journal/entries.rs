@@ -1,7 +1,6 @@
 //! Leases that are entered again, around a takeover.
 
 use tenure::Lease;
-use tenure_test_support::effort::sample;
 
 use super::*;
 
@@ -148,7 +147,7 @@ fn a_lease_is_entered_again_under_any_number_of_leaders() {
 /// I1.
 #[test]
 fn no_count_of_entries_or_epochs_gives_a_lost_entry_the_number_of_a_new_one() {
-    for (entries, epoch) in [(sample(70_000), 2), (1, 4_094), (1, 1_000_000)] {
+    for (entries, epoch) in [(70_000, 2), (1, 4_094), (1, 1_000_000)] {
         let group = Group::new(HASHED, ALL);
         let _outer = enter(&group[0], TTL);
         group.commit(0);

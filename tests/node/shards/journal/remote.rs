@@ -2,7 +2,6 @@
 //! harmless.
 
 use tenure::{Confirmation, Session, SessionError, TransactionPart};
-use tenure_test_support::effort::sample;
 
 use super::*;
 
@@ -539,7 +538,7 @@ fn the_heartbeat_of_a_session_without_a_lease_becomes_durable() {
 /// From a few records and grants in a shard, which are kept in lists, to more than a delta takes.
 #[test]
 fn any_number_of_transactions_in_a_shard_keep_their_own_locks_through_a_failover() {
-    for count in [1, 8, 9, 64, 65, sample(3_000)] {
+    for count in [1, 8, 9, 64, 65, 3_000] {
         for group in groups() {
             let name = |owner: u64| format!("{LONG_NAME}/{owner}");
             let take = |owner, row| part(&group[0], owner).try_lock(name(row), Mode::Exclusive);
