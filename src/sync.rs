@@ -19,10 +19,10 @@ pub(crate) const MODELLED: bool = cfg!(any(tenure_loom, tenure_shuttle));
 
 #[cfg(not(any(tenure_loom, tenure_shuttle)))]
 mod backend {
-    pub(crate) use std::sync::Arc;
     pub(crate) use std::sync::atomic::{
         AtomicBool, AtomicI64, AtomicU32, AtomicU64, AtomicUsize, Ordering, fence,
     };
+    pub(crate) use std::sync::{Arc, OnceLock};
 
     pub(crate) use parking_lot::{Mutex, MutexGuard};
 
@@ -130,6 +130,37 @@ mod modelled_backend {
 
         pub(crate) fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
             self.0.try_lock().ok()
+        }
+    }
+
+    /// A cell that is set once. A reader may miss a value that is not ordered before it, as with
+    /// that of `std`.
+    pub(crate) struct OnceLock<T> {
+        value: std::sync::OnceLock<T>,
+        is_set: AtomicBool,
+    }
+
+    impl<T> OnceLock<T> {
+        pub(crate) fn new() -> Self {
+            Self {
+                value: std::sync::OnceLock::new(),
+                is_set: AtomicBool::new(false),
+            }
+        }
+
+        pub(crate) fn get(&self) -> Option<&T> {
+            if self.is_set.load(Ordering::Acquire) {
+                self.value.get()
+            } else {
+                None
+            }
+        }
+
+        /// `init` must not use anything that is modelled.
+        pub(crate) fn get_or_init(&self, init: impl FnOnce() -> T) -> &T {
+            let value = self.value.get_or_init(init);
+            self.is_set.store(true, Ordering::Release);
+            value
         }
     }
 

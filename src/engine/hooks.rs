@@ -10,14 +10,20 @@
 //! | spaces | [`PartHooks`] | `SpaceHandler::open` |
 //! | transactions | `transactions::Hooks` | `Transactions::next_id` |
 //! | the keeper | `KeeperHooks` | `Authority::install` |
+//!
+//! A slot is empty, and then installed for ever. The first use may race with the close of the
+//! engine: each writes, and then reads what the other writes. Both take the slot's mutex in
+//! between. If the first use has it first, the close finds the hooks. If the close has it first,
+//! that use finds the engine closed, and so does each later one: it has acquired the hooks.
 
-use std::sync::OnceLock;
+#[cfg(all(test, tenure_loom))]
+mod models;
+
 use std::task::Waker;
-
-use parking_lot::Mutex;
 
 use super::Engine;
 use super::thread_state::ThreadState;
+use crate::sync::{Mutex, OnceLock};
 use crate::table::Layout;
 
 /// The calls of the engine into its sessions, or into its spaces.
@@ -33,8 +39,7 @@ pub(super) trait PartHooks<L: Layout>: Sync {
 /// The hooks of one part, from its first use on.
 pub(super) struct HookSlot<H: ?Sized + 'static> {
     hooks: OnceLock<&'static H>,
-    /// Orders the first use against the close of the engine. It is not modelled: nothing else
-    /// happens under it.
+    /// Orders the first use against the close of the engine.
     installing: Mutex<()>,
 }
 
@@ -67,9 +72,7 @@ impl<H: ?Sized> HookSlot<H> {
         self.hooks.get().copied()
     }
 
-    /// The hooks, for a caller that has just marked the engine as closed. If the first use has the
-    /// lock first, this call finds its hooks. If this call has it first, each user of the part
-    /// finds the engine closed.
+    /// The hooks, for a caller that has just marked the engine as closed.
     pub(super) fn get_for_close(&self) -> Option<&'static H> {
         let _installing = self.installing.lock();
         self.get()
