@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::{Clock, CoarseClock, LockManager, ManualClock, SystemClock};
-use tenure_test_support::effort::is_sample;
+use tenure_test_support::effort::{is_sample, sample};
 
 use crate::check::Spec;
 use crate::history::{Answer, Ask, Op};
@@ -36,8 +36,11 @@ pub(crate) enum As {
 }
 
 const PROCESSES: usize = 4;
+
 /// Rounds of one manager, each on keys of its own.
-const ROUNDS: u64 = 10;
+fn rounds() -> u64 {
+    sample(10)
+}
 
 const OVERLAPS: (Kind, u64) = (Kind::Overlaps, 100);
 
@@ -181,7 +184,11 @@ impl Workload {
         } else {
             [self.wants, &[OVERLAPS]].concat()
         };
-        while counts.histories < histories || !counts.has(&wants, histories) {
+        while counts.histories < histories
+            || !counts.has(&wants, histories)
+            // That happens by chance among the few histories of a sample.
+            || is_sample() && counts.undecided * 2 > counts.histories
+        {
             assert!(
                 began.elapsed() < Duration::from_secs(120 + 5 * histories),
                 "{self}: there is not enough of {wants:?} in {counts:?}"
@@ -302,7 +309,7 @@ fn on_threads(shared: &Shared) -> Vec<Op> {
                 scope.spawn(move || {
                     let mut process = Process::new(number, shared);
                     let mut panicked = None;
-                    for round in 0..ROUNDS {
+                    for round in 0..rounds() {
                         if together.wait().is_leader() {
                             shared.clear_board();
                         }
@@ -342,7 +349,7 @@ fn as_tasks(shared: Shared) -> Vec<Op> {
             let (shared, together) = (Arc::clone(&shared), Arc::clone(&together));
             tasks.push(tokio::spawn(async move {
                 let mut process = Process::new(number, &shared);
-                for round in 0..ROUNDS {
+                for round in 0..rounds() {
                     if together.wait().await.is_leader() {
                         shared.clear_board();
                     }

@@ -18,3 +18,12 @@ pub fn sample<T: From<u8> + Add<Output = T> + Div<Output = T>>(all: T) -> T {
 pub fn is_sample() -> bool {
     cfg!(debug_assertions) && std::env::var_os("TENURE_TEST_FULL").is_none()
 }
+
+/// The variants of a scenario to run now: all, or in a sample a different one for each `turn`.
+pub fn variants<T>(all: &[T], turn: usize) -> &[T] {
+    if is_sample() {
+        std::slice::from_ref(&all[turn % all.len()])
+    } else {
+        all
+    }
+}

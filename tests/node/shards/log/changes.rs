@@ -1,6 +1,7 @@
 //! Splits, merges, hand-overs and moves between logs.
 
 use tenure::node::{Change, ShardError};
+use tenure_test_support::effort::variants;
 use tenure_test_support::task::Task;
 
 use super::*;
@@ -179,10 +180,11 @@ fn a_move_continues_when_its_target_returns() {
 /// entry, all hosts of that log crash.
 fn assert_survives_crashes(others: usize, ask: fn(&LogReplica) -> Change, lands_in_log: usize) {
     for steps in 0.. {
-        for (first, has_snapshot) in [(0, false), (0, true), (2, false), (2, true)] {
+        let crashes = [(0, false), (0, true), (2, false), (2, true)];
+        for &(first, has_snapshot) in variants(&crashes, steps) {
             let mut logs = Logs::new();
             for number in 0..others {
-                let name = format!("{number:0>4000}").replace('0', "n");
+                let name = "n".repeat(4000);
                 hold(&logs.node(0), format!("n{number}{name}"), 1, HOUR);
             }
             let token = logs.hold_durably(0);
