@@ -5,6 +5,7 @@
 //! | this file | the steps of a new wait, and the choice of a victim |
 //! | `search.rs` | the search for a cycle |
 //! | `owners.rs` | the waiters of each owner, for detection outside of transactions |
+//! | `sets.rs` | the waits of `acquire_all` beside transactions |
 //! | `prevention.rs` | wait-die and wound-wait |
 //! | `edges.rs` | the graph, for a detector of the embedder's |
 //!
@@ -33,6 +34,7 @@ mod edges;
 mod owners;
 mod prevention;
 mod search;
+mod sets;
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -244,7 +246,10 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     #[inline]
     pub(super) fn begin(self, waiter: Arc<Waiter>) -> Result<Entered, Denied> {
         // No cycle leads to a waiter at the end of a queue, unless it has a lease.
-        if !self.engine.detector.is_on() && waiter.request.work.as_ref().is_none_or(has_nothing) {
+        if !self.engine.detector.is_on()
+            && waiter.request.work.as_ref().is_none_or(has_nothing)
+            && self.set_of(&waiter).is_none()
+        {
             return Ok(Entered::Waiting(waiter));
         }
         self.begin_slow(waiter)
@@ -320,15 +325,17 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     }
 
     fn may_be_in_cycle(self, waiter: &Arc<Waiter>) -> bool {
-        // If a transaction is at the end of a queue, other waiters can wait only for its locks.
-        // With `deadlock_detection`, its owner's other leases count too.
-        let work = waiter.request.work.as_ref();
-        let work = work.filter(|work| work.position.is_none() && !self.engine.detector.is_on());
-        let edges = match work {
-            Some(work) if work.locks <= FEW_LOCKS && !self.has_awaited_lock(waiter) => {
-                return false;
-            }
-            Some(work) => SHORT_SEARCH + work.locks,
+        // If a transaction or a set is at the end of a queue, other waiters can wait only for its
+        // locks. With `deadlock_detection`, its owner's other leases count too.
+        let locks = match &waiter.request.work {
+            _ if self.engine.detector.is_on() => None,
+            Some(work) if work.position.is_some() => None,
+            Some(work) => Some(work.locks),
+            None => self.set_of(waiter).map(|set| set.book.lock().leases()),
+        };
+        let edges = match locks {
+            Some(locks) if locks <= FEW_LOCKS && !self.has_awaited_lock(waiter) => return false,
+            Some(locks) => SHORT_SEARCH + locks,
             None => usize::MAX,
         };
         match Search::new(self, waiter).find_cycle(edges) {
@@ -338,12 +345,16 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         }
     }
 
-    /// Whether another waiter may wait for a lock of this waiter's transaction.
+    /// Whether another waiter may wait for a lock of this waiter's transaction or set.
     fn has_awaited_lock(self, waiter: &Arc<Waiter>) -> bool {
-        let Some(core) = waiter.request.core() else {
+        let locks = if let Some(core) = waiter.request.core() {
+            core.locks()
+        } else if let Some(set) = self.set_of(waiter) {
+            set.book.lock().all_leases()
+        } else {
             return false;
         };
-        for lock in core.locks() {
+        for lock in locks {
             if self.is_awaited(lock, waiter) {
                 return true;
             }

@@ -90,6 +90,12 @@ impl<L: Layout> Transactions<L> {
         stripe.begun << STRIPE_BITS | Self::index(owner)
     }
 
+    /// Whether any transaction has ever had a shared part, as each has that waits with a lock.
+    #[inline]
+    pub(super) fn is_used(&self) -> bool {
+        self.hooks.get().is_some()
+    }
+
     /// For a caller that has met a transaction.
     pub(super) fn hooks(&self) -> &dyn Hooks<L> {
         self.hooks.get().expect("a transaction has got its id")

@@ -63,7 +63,9 @@ impl LockManager {
     /// for each key.
     ///
     /// Every call acquires its keys in the same internal order, whatever the order of `keys`. So
-    /// callers of this method never deadlock with each other.
+    /// callers of this method never deadlock with each other. In a cycle with a
+    /// [`Transaction`](crate::Transaction), the transaction fails with
+    /// [`Deadlock`](AcquireError::Deadlock).
     ///
     /// Keys that have been granted are held while others are missing, however long that takes, so
     /// bound the wait. Meanwhile the future is woken three times in a TTL. If it is not polled for
@@ -370,6 +372,9 @@ impl<'m> AcquireAll<'m> {
                     .join_light(&request, Some(context.waker()), ticket)
                     .is_some()
                 {
+                    if gathering.held > 0 {
+                        engine.waits().begin_light(set);
+                    }
                     return Poll::Pending;
                 }
                 // The key may have been released meanwhile.

@@ -178,7 +178,8 @@ impl Builder {
     /// [`Deadlock`](crate::AcquireError::Deadlock), and the others continue waiting.
     /// [`deadlock_victim`](Self::deadlock_victim) can choose another one to fail. Without
     /// detection, a deadlock lasts until one of its leases expires.
-    /// [Transactions](crate::Transaction) always look for deadlocks among themselves.
+    /// [Transactions](crate::Transaction) always look for deadlocks among themselves, and with
+    /// [`acquire_all`](crate::LockManager::acquire_all).
     ///
     /// An owner then counts as one thread of control: a lease that no waiting transaction has is
     /// taken to stay until all waits of its owner are over.

@@ -10,6 +10,7 @@ mod life;
 mod lost_locks;
 mod order;
 mod ranges;
+mod sets;
 mod shards;
 mod stored;
 

@@ -7,6 +7,7 @@
 //! | the lease | leads to |
 //! |---|---|
 //! | is a lock of a transaction that waits | that transaction's waiter |
+//! | is a key of an unfinished `acquire_all` | its waiter |
 //! | any, with `deadlock_detection` | the waiters of its owner outside of transactions |
 //! | is not known as a transaction's, with `deadlock_detection` | all waiters of its owner |
 //! | has left its guard, in the search for a *knot* | also the waits of its owner's transactions |
@@ -124,6 +125,7 @@ impl<'e, L: Layout> Search<'e, L> {
         let start = Arc::clone(&self.steps[0].waiter);
         let max_depth = match start.request.work {
             Some(_) => usize::MAX,
+            None if self.waits.set_of(&start).is_some() => usize::MAX,
             None => self.waits.engine.detector.policy.max_depth,
         };
         let mut at = 0;
@@ -292,6 +294,10 @@ impl<'e, L: Layout> Search<'e, L> {
         if engine.detector.is_on() && !enters {
             next = engine.detector.owners.lock().of(owner);
             next.retain(|waiter| transaction.is_none() || waiter.request.work.is_none());
+        } else if transaction.is_none()
+            && let Some(waiter) = self.waits.waiter_of_set_with(key, token)
+        {
+            next.push(waiter);
         }
         if self.joins_guards
             && owner != from.request.plain.owner

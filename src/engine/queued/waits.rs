@@ -5,7 +5,7 @@ use std::ops::Bound;
 use super::{LockedQueue, QueueHandler};
 use crate::engine::deadlock::{Blocker, BlockerQuery};
 use crate::error::{AcquireError, Cycle};
-use crate::queue::{KeyQueue, Rank, RankQuery, Request, Shortage, Waiter};
+use crate::queue::{KeyQueue, Rank, RankQuery, Request, SessionCore, Shortage, Waiter};
 use crate::sync::Arc;
 use crate::table::{Contents, Layout};
 use crate::types::{Key, Mode, OwnerId, Prevention, Token};
@@ -92,9 +92,19 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// Whether the key has another waiter than this one.
     pub(in crate::engine) fn is_awaited(self, key: Key, own: &Arc<Waiter>) -> bool {
         let has_other = self.read_queue(key, |queue| {
-            queue.waiters().any(|other| !Arc::ptr_eq(other, own))
+            !queue.line.is_empty() || queue.waiters().any(|other| !Arc::ptr_eq(other, own))
         });
         has_other == Some(true)
+    }
+
+    /// The session of a lease that [`blockers`](Self::blockers) has named.
+    pub(in crate::engine) fn session_of(self, key: Key, token: Token) -> Option<Arc<SessionCore>> {
+        self.read_queue(key, |queue| queue.holders.get(token)?.session.clone())?
+    }
+
+    /// Makes the light waiters of a key visible to a search. The caller has postponed wakers.
+    pub(in crate::engine) fn inflate_waiters(self, key: Key) {
+        self.with_queue(key, &mut |_| {});
     }
 
     /// Whether the waiter is behind one that waits for a slot within the limit on leases.

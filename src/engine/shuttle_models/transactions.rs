@@ -244,3 +244,29 @@ fn shuttle_a_transferred_lease_lives() {
         world.settle();
     });
 }
+
+/// Two sets and the manager's first transaction may close a cycle together
+/// (`engine/deadlock/sets.rs`).
+///
+/// Has found: a set that waits as a light waiter does not search.
+#[test]
+fn shuttle_a_cycle_of_sets_and_a_transaction_is_broken() {
+    check(|| {
+        let world = World::new();
+        let mut work = world.locks.transaction(9, LONG).into_owned();
+        work.try_lock(3_u64, Mode::Exclusive).expect("free");
+        let sets = [1_u64, 2].map(|first| {
+            world.spawn(move |world| {
+                let all = world.locks.acquire_all([first, first + 1], first, LONG);
+                assert_eq!(all.wait().expect("no set is a victim").release(), Ok(()));
+            })
+        });
+        let worker = world.spawn(move |_| {
+            let locked = work.lock(1_u64, Mode::Exclusive).wait();
+            assert_matches!(locked, Ok(_) | Err(AcquireError::Deadlock { .. }));
+        });
+        sets.into_iter().for_each(join);
+        join(worker);
+        world.settle();
+    });
+}

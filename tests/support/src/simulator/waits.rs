@@ -10,6 +10,7 @@ use tenure::{AcquireError, FencingToken, Mode, Prevention, Remedy};
 
 use super::layout::{KEYS, Target};
 use super::script::{Caller, Options};
+use super::sets::GATHERER;
 use super::spec::{Doubt, Kind, Lock, Member, Spec};
 use crate::lock_modes::{both, covers, may_be_beside};
 
@@ -201,9 +202,12 @@ impl Spec {
     /// Whether the request is that of the lock's holder.
     pub(crate) fn holds(&self, request: &Request, lock: &Lock) -> bool {
         request.upgrades.is_some_and(|(id, _)| id == lock.id)
-            || self
-                .transaction(request.group)
-                .is_some_and(|group| lock.group == Some(group))
+            || self.keeps_locks(request) && lock.group == request.group
+    }
+
+    /// Whether the locks of its group last as long as the request waits.
+    fn keeps_locks(&self, request: &Request) -> bool {
+        self.transaction(request.group).is_some() || request.caller == GATHERER
     }
 
     /// The locks that exclude a request (I1).
@@ -630,6 +634,7 @@ impl Spec {
                 .setting
                 .max_waiters_per_key
                 .is_some_and(|limit| self.waiters_of(request.target).count() > limit),
+            Answer::Deadlock if caller == GATHERER => false,
             Answer::Deadlock => self.may_be_victim(request) || self.is_barred(request),
             Answer::TooYoung => {
                 self.setting.prevention == Some(Prevention::WaitDie)
@@ -684,13 +689,12 @@ impl Spec {
     /// Why a request should not be waiting.
     pub(crate) fn fault_of(&self, request: &Request) -> Option<&'static str> {
         let node = |request: &Request| self.units_of(request.target)[0].node;
-        let is_seen = |other: &Request| match self.transaction(other.group) {
-            Some(_) => {
-                self.transaction(request.group).is_some()
+        let is_seen = |other: &Request| {
+            if self.keeps_locks(other) {
+                self.keeps_locks(request)
                     && node(other) == node(request)
                     && self.is_served(other.target)
-            }
-            None => {
+            } else {
                 other.upgrades.is_some()
                     && request.upgrades.is_some()
                     && other.target == request.target
