@@ -100,7 +100,7 @@ pub enum AcquireError {
     ///
     /// The holder of the key waits, directly or through others, for a key that this owner holds.
     /// The acquisition has left the queue. [Transactions](crate::Transaction) always detect
-    /// deadlocks among themselves, other acquisitions only with
+    /// deadlocks among themselves and with `acquire_all`, other acquisitions only with
     /// [`deadlock_detection`](crate::Builder::deadlock_detection). Two deadlocks are always
     /// detected: a [`reentrant`](crate::Acquire::reentrant) acquisition that would wait for a lease
     /// of its own owner, and two holders of a key whose upgrades exclude each other.

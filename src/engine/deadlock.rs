@@ -189,7 +189,7 @@ impl Detector {
                 youngest = Some(index);
             }
             // A transaction that has an age of its own fails only in favour of older ones. So the
-            // oldest gets through.
+            // oldest gets through, unless it is the only transaction of the cycle.
             let age = age_of(waiter);
             if age.given.is_some() || age.was_restarted {
                 continue;
@@ -246,10 +246,10 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     #[inline]
     pub(super) fn begin(self, waiter: Arc<Waiter>) -> Result<Entered, Denied> {
         // No cycle leads to a waiter at the end of a queue, unless it has a lease.
-        if !self.engine.detector.is_on()
-            && waiter.request.work.as_ref().is_none_or(has_nothing)
-            && self.set_of(&waiter).is_none()
-        {
+        if !self.engine.detector.is_on() && waiter.request.work.as_ref().is_none_or(has_nothing) {
+            if self.set_of(&waiter).is_some() {
+                self.break_cycles_of_set(&waiter);
+            }
             return Ok(Entered::Waiting(waiter));
         }
         self.begin_slow(waiter)

@@ -65,7 +65,8 @@ impl LockManager {
     /// Every call acquires its keys in the same internal order, whatever the order of `keys`. So
     /// callers of this method never deadlock with each other. In a cycle with a
     /// [`Transaction`](crate::Transaction), the transaction fails with
-    /// [`Deadlock`](AcquireError::Deadlock).
+    /// [`Deadlock`](AcquireError::Deadlock). With `deadlock_detection` or on a coordinating node,
+    /// either may fail.
     ///
     /// Keys that have been granted are held while others are missing, however long that takes, so
     /// bound the wait. Meanwhile the future is woken three times in a TTL. If it is not polled for
@@ -447,6 +448,9 @@ impl<'m> AcquireAll<'m> {
             if !begins && !engine.sessions().keep_gathering(underway.session.core()) {
                 self.state = State::NeedsSession;
                 continue;
+            }
+            if !underway.held.is_empty() {
+                engine.waits().refuse_slot_of_set(underway.session.core());
             }
             while underway.held.len() < self.keys.len() {
                 match underway.next.poll_out_of_line(context) {

@@ -98,6 +98,8 @@ pub(super) struct Search<'e, L: Layout> {
     /// The numbers of the waiters in `steps`, except the first.
     seen: HashSet<u64, RandomState>,
     holders: HolderCache,
+    /// The rows with `deadlock_detection` apply.
+    follows_owners: bool,
     /// The last row of the table applies.
     joins_guards: bool,
 }
@@ -116,18 +118,31 @@ impl<'e, L: Layout> Search<'e, L> {
             steps: vec![first],
             seen: HashSet::default(),
             holders: HolderCache::default(),
+            follows_owners: waits.engine.detector.is_on(),
             joins_guards: false,
         }
     }
 
     /// Follows this many edges at most.
-    pub(super) fn find_cycle(mut self, mut edges: usize) -> Found {
+    pub(super) fn find_cycle(self, edges: usize) -> Found {
+        let waits = self.waits;
         let start = Arc::clone(&self.steps[0].waiter);
-        let max_depth = match start.request.work {
-            Some(_) => usize::MAX,
-            None if self.waits.set_of(&start).is_some() => usize::MAX,
-            None => self.waits.engine.detector.policy.max_depth,
-        };
+        if start.request.work.is_some() || !self.follows_owners {
+            return self.find_cycle_within(usize::MAX, edges);
+        }
+        match self.find_cycle_within(waits.engine.detector.policy.max_depth, edges) {
+            // That depth limits the chains of owners, not those of sets and transactions.
+            Found::Nothing if waits.set_of(&start).is_some() => {
+                let mut search = Self::new(waits, &start);
+                search.follows_owners = false;
+                search.find_cycle_within(usize::MAX, edges)
+            }
+            found => found,
+        }
+    }
+
+    fn find_cycle_within(mut self, max_depth: usize, mut edges: usize) -> Found {
+        let start = Arc::clone(&self.steps[0].waiter);
         let mut at = 0;
         while let Some(step) = self.steps.get(at) {
             let waiter = Arc::clone(&step.waiter);
@@ -263,7 +278,7 @@ impl<'e, L: Layout> Search<'e, L> {
             return vec![];
         };
         let detector = &self.waits.engine.detector;
-        if detector.is_on() && !waiter.request.is_in_space() {
+        if self.follows_owners && !waiter.request.is_in_space() {
             let others = detector.owners.lock().other_waits_ahead_of(waiter);
             blockers.extend(others.into_iter().map(Blocker::Waiter));
         }
@@ -291,7 +306,7 @@ impl<'e, L: Layout> Search<'e, L> {
         let mut next = vec![];
         // A reentrant acquisition enters its owner's lease, or fails at once.
         let enters = from.request.reentrant && from.request.plain.owner == owner;
-        if engine.detector.is_on() && !enters {
+        if self.follows_owners && !enters {
             next = engine.detector.owners.lock().of(owner);
             next.retain(|waiter| transaction.is_none() || waiter.request.work.is_none());
         } else if transaction.is_none()

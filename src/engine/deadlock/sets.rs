@@ -28,6 +28,25 @@ impl<L: Layout> WaitHandler<'_, L> {
         (session.gathers() && self.engine.transactions.is_used()).then_some(session)
     }
 
+    /// Without `deadlock_detection`, where the set itself is no victim.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn break_cycles_of_set(self, waiter: &Arc<Waiter>) {
+        let _postponed = postpone();
+        self.break_cycles(waiter);
+    }
+
+    /// Fails a set that has a key, if its queue has come to wait for a slot. The slots may all be
+    /// those of callers that wait for the set.
+    pub(crate) fn refuse_slot_of_set(self, session: &SessionCore) {
+        if self.engine.capacity.is_limited() {
+            let _postponed = postpone();
+            if let Some(waiter) = self.waiter_of_set(session) {
+                self.refuse_slot(&waiter);
+            }
+        }
+    }
+
     /// Called when a set that has a key has joined a queue as a light waiter.
     #[inline]
     pub(crate) fn begin_light(self, set: InSession) {

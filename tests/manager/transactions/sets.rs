@@ -82,6 +82,24 @@ fn a_cycle_through_a_set_and_a_permit_is_found_within_a_third_of_the_ttl() {
 }
 
 #[test]
+fn a_set_with_a_key_does_not_wait_for_ever_behind_a_waiter_for_capacity() {
+    let (locks, clock) = manual_with(LockManager::builder().max_keys(3));
+    let mut work = locks.transaction(1, HOUR);
+    work.try_lock(9_u64, Exclusive).unwrap();
+    let writer = locks.try_acquire(2_u64, 7, HOUR).unwrap();
+    let _readers = [4, 5].map(|owner| Task::pending(locks.acquire(2_u64, owner, HOUR).shared()));
+    let mut set = Task::pending(locks.acquire_all([1_u64, 2], 2, SHORT));
+    let mut waits = Task::pending(work.lock(1_u64, Exclusive));
+    drop(writer);
+    pass(&locks, &clock, 11);
+    assert!(matches!(
+        set.poll(),
+        Some(Err(AcquireError::CapacityExceeded { .. }))
+    ));
+    waits.granted();
+}
+
+#[test]
 fn sets_and_transactions_on_threads_all_get_through() {
     let (locks, _) = manual();
     thread::scope(|scope| {
