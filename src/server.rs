@@ -33,7 +33,7 @@
 // - `handle`: `Server`, its start and its graceful shutdown
 // - `storage`: `Storage`, which opens a single server, a group's node or a cluster's node
 // - `net/`: listeners, TLS, connections, metrics and probes
-// - `dismissal`: lets the clients go when a node can't serve them
+// - `absence`, `dismissal`: lets the clients go when a node can't serve them
 // - `command/`: the command table, dispatch, and the handlers
 // - `node`: the state that all connections share
 // - `cluster/`: shards from `node::cluster`, and their logs in its store
@@ -50,6 +50,7 @@
 // - `budget`, `config`, `credentials`, `error`, `frames`, `glob`, `lifecycle`, `limits`,
 //   `refusals`, `resp`, `scheduler`, `stats`, `syntax/`, `topology`
 
+mod absence;
 mod budget;
 mod builder;
 mod check;

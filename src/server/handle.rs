@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
+use super::absence::absence_of;
 use super::config::Config;
 use super::dismissal::{dismiss_when_unfit, drain};
 use super::error::ServerError;
@@ -113,6 +114,8 @@ impl Server {
     /// waiting clients are disconnected. When this returns, the addresses and the data directory
     /// are free for another server.
     ///
+    /// A cluster's node that had clients may take 6 seconds, so that they notice that it has left.
+    ///
     /// # Errors
     ///
     /// No acknowledged lock is lost in any of these cases:
@@ -183,6 +186,7 @@ impl Supervisor {
             () = handed_over => None,
         };
         drop(self.listeners);
+        let absence = absence_of(&node).map(sleep);
         if let Some(group) = node.router.group().filter(|_| failed.is_none()) {
             tokio::select! {
                 never = announcer.run() => match never {},
@@ -209,6 +213,10 @@ impl Supervisor {
         spawn_blocking(move || drop(node))
             .await
             .map_err(ServerError::task)?;
-        ended.map_err(ServerError::task)?
+        ended.map_err(ServerError::task)??;
+        if let Some(absence) = absence {
+            absence.await;
+        }
+        Ok(())
     }
 }

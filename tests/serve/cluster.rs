@@ -87,6 +87,7 @@ fn locks_survive_moves_and_crashes(store: &str) {
 
     let count = client.ask("PUBSUB NUMSUB lock");
     assert_error_has(&count, "own subscribers only");
+    drop(client);
 
     let second = start();
     first.end();
@@ -141,6 +142,26 @@ fn a_lock_that_ends_within_the_term_moves_with_its_shard() {
     let second = start();
     first.end();
     assert_eq!(ask(&mut second.client(), "TENURE.TOKEN short a"), token);
+}
+
+/// Redisson has to see the cluster without the node, before a restart gives it other slots.
+#[test]
+fn a_node_with_an_unnamed_client_outlasts_a_scan_of_redisson_after_it_has_left() {
+    let (etcd, name) = (Etcd::shared(), unique("cluster"));
+    let start = || node(&name, &etcd.endpoint(), "--shards 2").start();
+    let first = start();
+    let mut client = first.client();
+    ask(&mut client, "SET a mine");
+    let second = start();
+    wait_until(|| {
+        ["GET a", "GET b"]
+            .iter()
+            .any(|get| matches!(client.ask(get), Error(_)))
+    });
+    let began = Instant::now();
+    first.end();
+    assert!(began.elapsed() > Duration::from_secs(5));
+    assert_eq!(ask(&mut second.client(), "GET a"), text("mine"));
 }
 
 #[test]
