@@ -33,7 +33,8 @@
 // - `handle`: `Server`, its start and its graceful shutdown
 // - `storage`: `Storage`, which opens a single server, a group's node or a cluster's node
 // - `net/`: listeners, TLS, connections, metrics and probes
-// - `absence`, `dismissal`: lets the clients go when a node can't serve them
+// - `absence`: delays the exit of a cluster's node
+// - `dismissal`: lets the clients go when a node can't serve them
 // - `command/`: the command table, dispatch, and the handlers
 // - `node`: the state that all connections share
 // - `cluster/`: shards from `node::cluster`, and their logs in its store
