@@ -93,12 +93,9 @@ impl Coordinator {
         distinct(steps.map(|step| Arc::clone(&step.node)))
     }
 
-    /// The locks that this node has granted.
-    fn granted_by(&self, node: &Arc<Node>, is_meant: impl Fn(&Step) -> bool) -> Vec<Grant> {
-        let steps = self
-            .steps
-            .iter()
-            .filter(|step| Arc::ptr_eq(&step.node, node) && is_meant(step));
+    /// The locks that this node has granted, and that were not rolled back.
+    fn granted_by(&self, node: &Arc<Node>) -> Vec<Grant> {
+        let steps = self.held().filter(|step| Arc::ptr_eq(&step.node, node));
         steps.filter_map(Step::lock).collect()
     }
 
@@ -117,12 +114,30 @@ impl Coordinator {
             }
             match confirmation.wait_timeout(STUCK) {
                 Some(Ok(())) => return Ok(()),
+                // The call names no shard, so this means that the node has no record.
+                Some(Err(error @ TransactionError::NotServed { .. })) => return Err(error.into()),
                 Some(Err(error)) if error.remedy() != Remedy::Over && begun.elapsed() < STUCK => {
                     thread::sleep(BACKOFF);
                 }
                 Some(Err(error)) => return Err(error.into()),
                 None => return Err(AcquireError::TimedOut),
             }
+        }
+    }
+
+    /// Makes a call that frees locks. A node without a record has none to free.
+    fn free(&self, node: &Node, call: impl Fn(TransactionPart<'_>) -> Confirmation) -> Outcome {
+        match self.call(node, call) {
+            Err(AcquireError::NotServed { .. }) => Ok(()),
+            outcome => outcome,
+        }
+    }
+
+    /// Makes a call that counts on the node's record.
+    fn confirm(&self, node: &Node, call: impl Fn(TransactionPart<'_>) -> Confirmation) -> Outcome {
+        match self.call(node, call) {
+            Err(AcquireError::NotServed { .. }) => Err(TransactionError::Unknown.into()),
+            outcome => outcome,
         }
     }
 
@@ -200,7 +215,7 @@ impl Locks for Coordinator {
     fn keep_alive(&mut self, tally: &mut Tally) -> Outcome<bool> {
         let renewal = Lifetime::from_now(self.cluster, self.ttl);
         for node in self.nodes(Step::is_held) {
-            self.call(&node, |part| part.keep_alive())?;
+            self.confirm(&node, |part| part.keep_alive())?;
         }
         if self.is_prepared {
             self.prepare()?;
@@ -222,9 +237,7 @@ impl Locks for Coordinator {
     fn prepare(&mut self) -> Outcome {
         self.is_prepared = true;
         for node in self.nodes(Step::is_held) {
-            self.call(&node, |part| {
-                part.prepare(self.granted_by(&node, Step::is_held))
-            })?;
+            self.confirm(&node, |part| part.prepare(self.granted_by(&node)))?;
         }
         Ok(())
     }
@@ -233,7 +246,7 @@ impl Locks for Coordinator {
         let is_meant = |step: &Step| step.key == key && !step.is_rolled_back;
         for node in self.nodes(is_meant) {
             for (number, _) in (0..).zip(&self.steps).filter(|(_, step)| is_meant(step)) {
-                self.call(&node, |part| part.rollback(number..number + 1))?;
+                self.free(&node, |part| part.rollback(number..number + 1))?;
             }
         }
         for step in self.steps.iter_mut().filter(|step| step.key == key) {
@@ -248,13 +261,11 @@ impl Locks for Coordinator {
         if self.id.number().is_multiple_of(2) {
             let rows = self.held().flat_map(|step| &step.rows);
             for node in distinct(rows.map(|row| self.cluster.home(row.key.number))) {
-                has_committed &= self.call(&node, |part| part.commit::<Key>([])).is_ok();
+                has_committed &= self.free(&node, |part| part.commit::<Key>([])).is_ok();
             }
         }
         for node in self.nodes(|_| true) {
-            // A node that has forgotten an abort or a lock says `Ok`, unless it is told of the
-            // locks from before.
-            let answer = self.call(&node, |part| part.commit(self.granted_by(&node, |_| true)));
+            let answer = self.free(&node, |part| part.commit(self.granted_by(&node)));
             has_committed &= answer.is_ok();
             match answer {
                 Ok(()) | Err(AcquireError::Aborted { .. }) => {}
@@ -263,6 +274,12 @@ impl Locks for Coordinator {
                 Err(error) => tally.violate(Violation::EarlyExpiry, format!("a commit: {error}")),
             }
         }
+        // A node that has forgotten an abort says `Ok`, unless it is told of a lock from before.
+        // One that was rolled back can't be named.
+        has_committed &= !self
+            .steps
+            .iter()
+            .any(|step| step.is_rolled_back && step.is_due());
         if has_committed {
             let is_live = |&(key, token): &Grant| {
                 (0..NODES).any(|node| self.cluster.node(node).validate(key, token).is_ok())
@@ -285,7 +302,7 @@ impl Locks for Coordinator {
     fn end(&mut self) {
         for node in self.nodes(|_| true) {
             // A lock that stays behind makes another worker stuck, or is found at the end.
-            let _ = self.call(&node, |part| part.abort());
+            let _ = self.free(&node, |part| part.abort());
         }
         self.next_id();
     }
