@@ -136,7 +136,14 @@ impl Coordinator {
     /// Makes a call that counts on the node's record.
     fn confirm(&self, node: &Node, call: impl Fn(TransactionPart<'_>) -> Confirmation) -> Outcome {
         match self.call(node, call) {
-            Err(AcquireError::NotServed { .. }) => Err(TransactionError::Unknown.into()),
+            Err(AcquireError::NotServed { .. }) if self.may_be_forgotten() => {
+                Err(TransactionError::Unknown.into())
+            }
+            // A shard that is opened empty after a crash has no records. The caller checks that.
+            Err(error @ AcquireError::NotServed { .. }) => {
+                let token = self.held().find_map(|step| step.token);
+                Err(token.map_or(error, |token| AcquireError::Lapsed { token }))
+            }
             outcome => outcome,
         }
     }
