@@ -26,6 +26,8 @@ pub enum Victim {
 /// Both are from Rosenkrantz, Stearns and Lewis, "System Level Concurrency Control for Distributed
 /// Database Systems", 1978. Under both the oldest transaction never gives way, so each one gets
 /// through in the end.
+///
+/// That holds among transactions. In a cycle with an `acquire_all`, the oldest may fail too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Prevention {

@@ -283,7 +283,7 @@ impl Locks for Coordinator {
         }
         // A node that has forgotten an abort says `Ok`, unless it is told of a lock from before.
         // One that was rolled back can't be named.
-        has_committed &= !self
+        let may_hide_abort = self
             .steps
             .iter()
             .any(|step| step.is_rolled_back && step.is_due());
@@ -299,7 +299,7 @@ impl Locks for Coordinator {
             }
             self.next_id();
         }
-        has_committed
+        has_committed && !may_hide_abort
     }
 
     fn restart(&mut self) {
