@@ -140,7 +140,7 @@ impl Stream {
 
     /// Adds events, and drops the oldest ones if the buffer is full. The caller wakes the returned
     /// waker, when it holds no lock.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn push(&self, events: impl Iterator<Item = Event>) -> Option<Waker> {
         let mut ring = self.ring.lock();
         for event in events {

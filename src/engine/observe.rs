@@ -128,7 +128,7 @@ impl Observers {
     }
 
     /// Writes events to all streams. Allows the fast paths again once the last observer has gone.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn write(&self, events: &(impl Iterator<Item = Event> + Clone), wakes: &mut Vec<Waker>) {
         let mut streams = self.streams.lock();
         let mut gone = false;

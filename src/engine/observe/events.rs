@@ -174,7 +174,7 @@ impl<'e, L: Layout> EventHandler<'e, L> {
         self.emit_plain(thread, kinds, lease, name.as_ref(), now);
     }
 
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn emit_plain(
         self,
         thread: &mut ThreadState,
@@ -262,7 +262,7 @@ impl<'e, L: Layout> EventHandler<'e, L> {
         }
     }
 
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn write(self, thread: &mut ThreadState, events: &(impl Iterator<Item = Event> + Clone)) {
         self.metrics.events(thread, events.clone());
         if self.observers.has_streams() {
