@@ -33,7 +33,7 @@ impl<'e, L: Layout> TermHandler<'e, L> {
     }
 
     /// The deadline of a grant or renewal of that key, at the clock reading `now`.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn deadline(self, key: Key, now: Timestamp, ttl: Duration) -> Result<Tick, BadTtl> {
         if self.time.has_shard_terms() {
             return self.deadline_within(self.shard_term(key), now, ttl);
