@@ -9,8 +9,8 @@
 //! call.
 //!
 //! A node forgets a transaction that has been idle for a TTL, and a later call or import begins it
-//! anew. A keep-alive then no longer covers the earlier locks. So after such a pause only
-//! `prepare`, which names the locks, confirms them.
+//! anew. A keep-alive then no longer covers the earlier locks, nor does it ever cover one that a
+//! crash has lost. So after a pause or a crash only `prepare` confirms them, since it names them.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -60,6 +60,11 @@ impl Step {
     /// Whether its TTL may be over.
     fn is_due(&self) -> bool {
         self.rows[0].lifetime.left().is_zero()
+    }
+
+    /// Whether its TTL may be over, or a crash may have lost it.
+    fn may_be_over(&self) -> bool {
+        self.rows.iter().any(Request::may_be_over)
     }
 
     fn is_held(&self) -> bool {
@@ -185,10 +190,11 @@ impl Locks for Coordinator {
 
     fn ask(&mut self, lock: &Lock, rows: &[Request], _: &mut Tally) -> Outcome<Option<Grant>> {
         let node = self.cluster.home(rows[0].key.number);
+        let number = self.steps.len() as u64;
         let part = node
             .transaction_by_id(self.id, self.ttl)
             .with_age(self.age)
-            .at_step(self.steps.len() as u64);
+            .at_step(number);
         let part = if self.is_renewed {
             part.auto_renew(MAX_HOLD)
         } else {
@@ -216,6 +222,13 @@ impl Locks for Coordinator {
             is_rolled_back: false,
             is_counted: false,
         });
+        if let Err(
+            AcquireError::NotServed { .. } | AcquireError::AuthorityLost | AcquireError::TimedOut,
+        ) = answer
+        {
+            // It may have been granted unseen. The next request would then get that older token.
+            self.free(&node, |part| part.rollback(number..number + 1))?;
+        }
         Ok(Some((key, answer?)).filter(|_| is_new))
     }
 
@@ -226,7 +239,7 @@ impl Locks for Coordinator {
         }
         if self.is_prepared {
             self.prepare()?;
-        } else if self.held().any(Step::is_due) {
+        } else if self.held().any(Step::may_be_over) {
             return Ok(false);
         }
         for step in self.steps.iter_mut().filter(|step| step.is_held()) {
@@ -316,8 +329,8 @@ impl Locks for Coordinator {
 
     fn may_have_lost_a_lock(&self) -> bool {
         // Also those that have failed: they may have been granted unseen.
-        let steps = self.steps.iter().filter(|step| !step.is_rolled_back);
-        steps.flat_map(|step| &step.rows).any(Request::may_be_over)
+        let mut steps = self.steps.iter().filter(|step| !step.is_rolled_back);
+        steps.any(Step::may_be_over)
     }
 
     fn may_be_forgotten(&self) -> bool {
