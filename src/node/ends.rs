@@ -38,7 +38,8 @@ pub(crate) struct End {
     pub(crate) ending: Ending,
     /// The [`fingerprint`]s of the locks that its commit has found in force.
     pub(crate) released: Box<[u64]>,
-    /// It is in no shard. It refuses late requests, and confirms nothing.
+    /// It is in no shard. It refuses late requests, and confirms nothing: a failover may have
+    /// undone its releases.
     pub(crate) is_stray: bool,
     /// The number of this node's lists that have it. Changed under a lock of the node's index.
     pub(crate) listings: AtomicU32,

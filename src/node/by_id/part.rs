@@ -323,7 +323,7 @@ impl<'n> TransactionPart<'n> {
     ///
     /// Those of that method. After [`AuthorityLost`](TransactionError::AuthorityLost),
     /// [`Moving`](TransactionError::Moving) and [`Moved`](TransactionError::Moved), repeat the
-    /// call.
+    /// call: after `Moved`, on the node that serves that key now.
     pub fn commit<K: ToKey>(
         &self,
         locks: impl IntoIterator<Item = (K, FencingToken)>,

@@ -783,7 +783,7 @@ impl<'c> Call<'c> {
             shards.push(Arc::clone(shard));
         });
         if shards.is_empty() && !self.is_aborted_by_coordinator() {
-            self.holders.ended.add_stray(self.id, &new.ending, until);
+            self.holders.ended.add_stray(&new, until);
         }
         if by.is_none() {
             self.holder.core.state.lock().renew_until = Tick::ZERO;

@@ -88,8 +88,8 @@ impl Ended {
     }
 
     /// Remembers that the coordinator has committed or aborted, until that time.
-    pub(super) fn add_stray(&self, id: HolderId, ending: &Ending, until: Timestamp) {
-        let ending = match ending {
+    pub(super) fn add_stray(&self, end: &End, until: Timestamp) {
+        let ending = match end.ending {
             Ending::Committed | Ending::Lost(_) => Ending::Committed,
             Ending::Aborted(None) => Ending::Aborted(None),
             // A wound is no word of the coordinator's.
@@ -97,7 +97,7 @@ impl Ended {
         };
         let end = Arc::new(End {
             is_stray: true,
-            ..End::new(id, ending, Box::default())
+            ..End::new(end.id, ending, end.released.clone())
         });
         self.strays.lock().push(until, self.list(&end, 1));
     }

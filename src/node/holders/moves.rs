@@ -303,7 +303,7 @@ impl Holders {
             shard.set_gone();
             for (until, end) in old.ends.iter() {
                 if self.ended.unlist(end) {
-                    self.ended.add_stray(end.id, &end.ending, until);
+                    self.ended.add_stray(end, until);
                 }
             }
             for (id, record) in old.records.iter() {

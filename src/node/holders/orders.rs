@@ -475,6 +475,7 @@ impl Call<'_> {
         let has_had_locks = !self.holder.shards.is_empty() || !self.ends.is_empty();
         let mut released_keys = None;
         let mut released_ranges = None;
+        let departed = self.released_in_departed_shards(scope);
         let mut elsewhere = None;
         let known = self.away.len();
         for (at, &lock @ (key, token)) in named.locks.iter().enumerate() {
@@ -510,6 +511,7 @@ impl Call<'_> {
                 let Location { position, is_here } = (named.locate)(at);
                 let is_outside = match (scope.span, &position) {
                     (Some(span), Some(position)) => !span.has(position),
+                    (None, None) => departed.contains(&fingerprint(lock)),
                     _ => false,
                 };
                 let has_piece = key.space_of_lock().is_some()
@@ -530,6 +532,20 @@ impl Call<'_> {
             }
         }
         elsewhere.map_or(Ok(()), Err)
+    }
+
+    /// The fingerprints of the locks whose commit has left this node with its shard. A range has no
+    /// position after its release, so only these tell it from one that a crash has lost here.
+    fn released_in_departed_shards(&self, scope: Scope<'_>) -> foldhash::HashSet<u64> {
+        let mut released = foldhash::HashSet::<u64>::default();
+        for end in self.ends.iter().filter(|end| end.is_stray) {
+            released.extend(&end.released);
+        }
+        // No other node can answer for the keys of this call.
+        if !released.is_empty() && self.shards_for_unknown(scope).is_ok() {
+            released.clear();
+        }
+        released
     }
 
     /// Whether a range that the coordinator names may have a piece in the span.
@@ -579,7 +595,7 @@ impl Call<'_> {
     /// says nothing about the pieces in another.
     fn released(&mut self, scope: Scope<'_>, op: Op, has_ranges: bool) -> foldhash::HashSet<u64> {
         let of_ends = if has_ranges { scope } else { Scope::default() };
-        let ends = self.ends_in(of_ends, &|_| op == Op::Commit);
+        let ends = self.ends_in(of_ends, &|end| op == Op::Commit && !end.is_stray);
         let mut released = foldhash::HashSet::<u64>::default();
         for end in &ends {
             released.extend(&end.released);
@@ -712,7 +728,8 @@ impl Call<'_> {
     /// Whether an end of the transaction has released the lock while it was in force.
     pub(super) fn is_released_by_end(&self, lock: LockName) -> bool {
         let lock = fingerprint(lock);
-        self.ends.iter().any(|end| end.released.contains(&lock))
+        let mut listed = self.ends.iter().filter(|end| !end.is_stray);
+        listed.any(|end| end.released.contains(&lock))
     }
 
     /// Whether the lock is a piece of a range that has arrived after the commit of its other
@@ -800,7 +817,8 @@ impl Call<'_> {
             }
         }
         if found.is_err() && self.ends.is_empty() {
-            (self.holders.ended).add_stray(self.id, &Ending::Committed, until);
+            let end = End::new(self.id, Ending::Committed, Box::default());
+            self.holders.ended.add_stray(&end, until);
         }
         self.ends = self.holders.ended.of(self.id);
         *shards = self.logged_shards(scope);

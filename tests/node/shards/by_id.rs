@@ -324,6 +324,24 @@ fn a_commit_reports_a_lost_piece_of_a_range_whose_other_piece_it_has_released() 
 }
 
 #[test]
+fn a_repeated_commit_of_a_range_reports_no_loss_after_its_shard_has_left() {
+    let (net, [left, _], _) = with_divided_range();
+    let space = net[0].space("index");
+    let key = space.key(1..5);
+    let token = part(&net[0], 2).try_lock_range(&space, 1..5, Mode::Exclusive);
+    let token = token.unwrap();
+    let commit = |at: usize| part(&net[at], 2).commit([(key, token)]).now();
+    assert_eq!(commit(0), Some(Ok(())));
+    net.hand_over(&left, 0, 1);
+    assert_eq!(commit(0), Some(Err(TransactionError::Moved { key, token })));
+    assert_eq!(commit(1), Some(Ok(())));
+    // A crash loses the commit. The first node then serves all keys, and sends no caller away.
+    net[1].close(&left).unwrap();
+    net[0].open(&left, 30).unwrap();
+    assert_eq!(commit(0), Some(Err(TransactionError::Lost { key, token })));
+}
+
+#[test]
 fn a_lost_piece_of_a_range_is_found_in_a_frozen_shard() {
     let (net, [_, right], (key, token)) = with_divided_range();
     net.hand_over(&right, 0, 1);
