@@ -247,10 +247,12 @@ impl Workload {
         }
     }
 
-    /// Waits behind its own lease. One wait times out, and one is dropped after the hand-over.
+    /// Waits behind its own lease. One wait times out at the head of the queue, one behind another,
+    /// and one is dropped after the hand-over.
     fn wait(&self) {
         for key in [DOOMED_KEY, PRIVATE_KEYS] {
             let lease = self.held(key, TTL);
+            let _ = self.locks.acquire(key, 101, TTL).wait_timeout(MS);
             let mut waiting = Task::new(self.locks.acquire(key, 100, TTL));
             let _ = waiting.poll();
             let _ = self.locks.acquire(key, 101, TTL).wait_timeout(MS);
