@@ -25,9 +25,12 @@
 //! 2. *The node keeps only what a coordinator has said*: age, TTL, automatic renewal, `prepare`,
 //!    rollbacks and ends. These are true whichever node leads, and any late copy of the call would
 //!    say the same. They are in the transaction's [`TransactionCore`], which its records share.
+//!    It also keeps the wound of a shard without a journal, since no failover undoes that.
 //! 3. *A lease by id and its record change together*, under the lock of the shard's book. So an
 //!    export or a cut finds both or neither. Only a hand-over and a wound come from other threads:
 //!    each reader of a record first lets it [catch up](book::Book::catch_up) with those.
+//!    A range may have records in several books. So its calls read `ranges`, and an export writes
+//!    that from before it stops its book until it has marked its shard.
 //! 4. *A record that has left is only an address.* Calls are forwarded to it, and the next node
 //!    answers from its own record.
 //! 5. Each record is in a shard that the transaction's [`Holder`] leads to.
@@ -96,7 +99,7 @@ pub(crate) struct Holders {
     /// Rises after each change of the directory, and when ends have arrived.
     generation: AtomicU64,
     /// Read by each call that may change a range. A range may have records in several shards, so
-    /// the lock of one book does not keep a cut out.
+    /// the lock of one book does not keep a cut or an export out.
     ranges: ShardedLock<()>,
     ended: Ended,
     entered: Entered,

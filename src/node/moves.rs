@@ -225,24 +225,20 @@ impl NodeHandler<'_> {
             epochs.source < epochs.next,
             "an export is for a higher epoch"
         );
-        // First: from now on, no call by id changes a lease here.
-        let leaving = self
-            .engine
-            .node_state()
-            .holders
-            .export_book(self.engine, span, departure);
         let journal = self.routes.map().find(span.start()).and_then(Log::of);
         frozen.lasting = journal.map_or(vec![], |log| self.journals().keep_names(&log, span));
-        self.engine
-            .shards
-            .has_exported
-            .store(true, Ordering::SeqCst);
-        self.routes.change(span, |map| {
-            map.update(span, |record| {
-                debug_assert_eq!(record.gate.state(), ShardState::Frozen, "it freezes first");
-                record.exported_for = record.exported_for.max(epochs.next);
+        let mark = || {
+            let shards = &self.engine.shards;
+            shards.has_exported.store(true, Ordering::SeqCst);
+            self.routes.change(span, |map| {
+                map.update(span, |record| {
+                    debug_assert_eq!(record.gate.state(), ShardState::Frozen, "it freezes first");
+                    record.exported_for = record.exported_for.max(epochs.next);
+                });
             });
-        });
+        };
+        let holders = &self.engine.node_state().holders;
+        let leaving = holders.export_book(self.engine, span, departure, &mark);
         self.routes.await_calls();
         self.read(span, epochs, frozen, leaving)
     }

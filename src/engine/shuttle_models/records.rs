@@ -57,6 +57,44 @@ fn shuttle_a_commit_is_in_an_export_or_says_that_the_lock_has_left() {
     });
 }
 
+/// The range lies in two shards, of which one moves. No piece is lost, so each shard has to confirm
+/// the repeat of the commit.
+///
+/// Fails if the export does not keep out the calls with ranges, or if the commit releases a range
+/// that it could not check.
+#[test]
+fn shuttle_the_commit_of_a_divided_range_finds_no_loss_in_a_move() {
+    check(|| {
+        let middle = 50_u64.to_be_bytes();
+        let spans = [Span::keys("", middle), Span::keys(middle, "")];
+        let [a, b] = [(); 2].map(|()| World::closed(Routes::new(Routing::Ranges, 20, None), false));
+        for span in &spans {
+            assert_eq!(a.shards().open(span, Epoch(1)), Ok(()));
+        }
+        let space = a.locks.space("index");
+        let token = a.by_id(1).try_lock_range(&space, 10..90, Mode::Exclusive);
+        let lock = (space.key(10..90), token.expect("free"));
+        let coordinator = a.spawn(move |a| a.by_id(1).commit([lock]).now());
+
+        let moved = either(0, 1);
+        assert_eq!(a.shards().freeze(&spans[moved..=moved]), Ok(()));
+        let export = a.shards().export(&spans[moved], Epoch(2)).expect("frozen");
+        assert_eq!(a.shards().close(&spans[moved..=moved]), Ok(()));
+        assert_eq!(b.shards().import(&export), Ok(()));
+
+        assert_matches!(
+            join(coordinator),
+            Some(Ok(()) | Err(Moved { .. } | Moving { .. }))
+        );
+        for (at, span) in spans.iter().enumerate() {
+            let node = if at == moved { &b } else { &a };
+            let repeat = node.by_id(1).within(span).commit([lock]);
+            assert_eq!(repeat.now(), Some(Ok(())));
+        }
+        assert!(a.locks.is_empty() && b.locks.is_empty());
+    });
+}
+
 /// Has found: a call does not follow a book to those that have replaced it.
 #[test]
 fn shuttle_an_end_finds_its_locks_through_a_split_and_a_merge() {

@@ -238,7 +238,8 @@ impl<'n> TransactionPart<'n> {
     /// `Moved`. The other locks were kept alive all the same.
     ///
     /// It knows nothing of locks that a crash has lost, or that had ended a TTL before the part's
-    /// latest lock. Only [`prepare`](Self::prepare) and [`commit`](Self::commit) find those.
+    /// latest lock. Nor does it know of a wound in a shard with a journal that has left the node.
+    /// Only [`prepare`](Self::prepare) and [`commit`](Self::commit) find those.
     ///
     /// # Errors
     ///

@@ -181,7 +181,7 @@ impl Holders {
         }
     }
 
-    /// Keeps out the cuts that read spaces.
+    /// Keeps out exports, and the cuts that read spaces.
     pub(super) fn hold_cuts(&self) -> impl Sized {
         self.ranges.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -237,7 +237,7 @@ impl<'c> Call<'c> {
     }
 
     /// Ends the records after the engine has aborted the transaction. From then on only their ends
-    /// say so, and a wound goes with its shards.
+    /// say so, and a failover of their shards may undo a wound.
     #[cold]
     pub(super) fn take_abort(&mut self, by: Option<OwnerId>) {
         self.abort_records(by, &[]);
@@ -733,15 +733,26 @@ impl<'c> Call<'c> {
     }
 
     /// Releases the locks of a serving book, and drops its record.
-    #[inline(never)]
     pub(super) fn end_record(&mut self, shard: &Shard, book: &mut Book) {
+        self.end_record_except(shard, book, &[]);
+    }
+
+    /// The same, but the `kept` locks stay in the record and are away, like any that has an
+    /// exported piece. They are sorted.
+    #[inline(never)]
+    pub(super) fn end_record_except(&mut self, shard: &Shard, book: &mut Book, kept: &[LockName]) {
         debug_assert!(book.is_serving(), "only a serving book ends a record");
         self.refuse_waiting(book, &|_| true);
         let Some(record) = book.records.remove(&self.id) else {
             return;
         };
         for lock in record.locks() {
-            if let Err(TransactionError::Moved { .. }) = self.release(shard, book, lock) {
+            let stays = kept.binary_search(&lock.id()).is_ok()
+                || matches!(
+                    self.release(shard, book, lock),
+                    Err(TransactionError::Moved { .. })
+                );
+            if stays {
                 self.note_away(shard, lock);
                 let rest = book
                     .records
@@ -782,7 +793,7 @@ impl<'c> Call<'c> {
             book.add_end(until, &call.holders.ended.list(&new, 1));
             shards.push(Arc::clone(shard));
         });
-        if shards.is_empty() && !self.is_aborted_by_coordinator() {
+        if shards.is_empty() && by.is_none() && !self.is_aborted_by_coordinator() {
             self.holders.ended.add_stray(&new, until);
         }
         if by.is_none() {

@@ -476,9 +476,9 @@ impl Holders {
         }
     }
 
-    /// Runs a cut that reads spaces, while no call by id changes a range.
-    pub(in crate::node) fn hold_ranges(&self, cut: &mut dyn FnMut()) {
+    /// Runs an export, or a cut that reads spaces, while no call by id changes a range.
+    pub(in crate::node) fn hold_ranges(&self, read: &mut dyn FnMut()) {
         let _ranges = self.ranges.write().unwrap_or_else(PoisonError::into_inner);
-        cut();
+        read();
     }
 }

@@ -1,5 +1,6 @@
 //! The index of the transactions that have ended. It has each [`End`] that a shard of this node
-//! lists, and the *strays*: ends that the coordinator has asked for, and that are in no shard here.
+//! lists, and the *strays*: ends that are in no shard here, and hold whichever node leads. These
+//! are those that the coordinator has asked for, and the wounds in shards without a journal.
 
 use std::hash::BuildHasher;
 use std::sync::atomic::Ordering::Relaxed;
@@ -87,13 +88,11 @@ impl Ended {
         true
     }
 
-    /// Remembers that the coordinator has committed or aborted, until that time.
+    /// Remembers an end outside of the shards, until that time.
     pub(super) fn add_stray(&self, end: &End, until: Timestamp) {
         let ending = match end.ending {
             Ending::Committed | Ending::Lost(_) => Ending::Committed,
-            Ending::Aborted(None) => Ending::Aborted(None),
-            // A wound is no word of the coordinator's.
-            Ending::Aborted(Some(_)) => return,
+            Ending::Aborted(by) => Ending::Aborted(by),
         };
         let end = Arc::new(End {
             is_stray: true,

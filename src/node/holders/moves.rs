@@ -228,13 +228,17 @@ impl Holders {
         });
     }
 
+    /// Stops the changes of a shard's records and reads them, *then* runs `mark`, which stops those
+    /// of its leases.
     pub(in crate::node) fn export_book(
         &self,
         engine: &Engine,
         span: &Span,
         departure: Departure,
+        mark: &dyn Fn(),
     ) -> Leaving {
         let Some(shard) = self.directory().get(span).cloned() else {
+            mark();
             return Leaving::default();
         };
         // The records take their wounds first.
@@ -248,6 +252,17 @@ impl Holders {
         for id in wounded {
             self.call_if_known(engine, id, |_| ());
         }
+        // Until the mark, the record in another shard could release a range that has a piece here.
+        // The export would then have a record without its lease, which is a loss.
+        let mut leaving = Leaving::default();
+        self.hold_ranges(&mut || {
+            leaving = Self::save_book(engine, &shard, departure);
+            mark();
+        });
+        leaving
+    }
+
+    fn save_book(engine: &Engine, shard: &Shard, departure: Departure) -> Leaving {
         let now = engine.time.now();
         let mut book = shard.lock();
         book.state = State::Exported;
@@ -302,7 +317,13 @@ impl Holders {
             book.state = State::Left;
             shard.set_gone();
             for (until, end) in old.ends.iter() {
-                if self.ended.unlist(end) {
+                let was_last = self.ended.unlist(end);
+                let stays = match end.ending {
+                    // Its locks have left no address. With a journal, a failover may undo a wound.
+                    Ending::Aborted(Some(_)) => shard.journal.is_none(),
+                    _ => was_last,
+                };
+                if stays {
                     self.ended.add_stray(end, until);
                 }
             }

@@ -105,6 +105,9 @@ struct Draft {
     shards: SmallVec<[Arc<Shard>; 16]>,
     released: Vec<u64>,
     lost: Option<LockName>,
+    /// The ranges that had a piece in an exported shard. The end does not cover them, even if that
+    /// shard has closed or thawed since.
+    unchecked: Vec<LockName>,
 }
 
 impl Draft {
@@ -516,8 +519,9 @@ impl Call<'_> {
                 };
                 let has_piece = key.space_of_lock().is_some()
                     && scope.span.is_some_and(|span| self.may_overlap(lock, span));
+                let is_missed = has_piece || is_here && !is_outside;
                 match position {
-                    _ if has_piece || is_here && !is_outside => {
+                    _ if is_missed && self.still_serves(scope, position.as_deref()) => {
                         return Err(self.missing(lock));
                     }
                     Some(position)
@@ -546,6 +550,15 @@ impl Call<'_> {
             released.clear();
         }
         released
+    }
+
+    /// False if a shard of the scope, or the one at that position, is exported. That may have
+    /// happened during this call, which has then read only a part of its record.
+    fn still_serves(&self, scope: Scope<'_>, position: Option<&[u8]>) -> bool {
+        let own = position.filter(|_| scope.span.is_none());
+        let own = own.and_then(|position| self.holders.shard_at(position));
+        Holders::check_stayed(self.engine, scope.shards).is_ok()
+            && Holders::check_stayed(self.engine, own.as_slice()).is_ok()
     }
 
     /// Whether a range that the coordinator names may have a piece in the span.
@@ -689,6 +702,7 @@ impl Call<'_> {
                 shards: SmallVec::new(),
                 released: Vec::with_capacity(End::FEW_LOCKS),
                 lost: None,
+                unchecked: vec![],
             });
             drafts.len() - 1
         });
@@ -701,8 +715,7 @@ impl Call<'_> {
             self.note_other_pieces(shard, lock);
             match self.check(lock) {
                 Ok(_) => draft.released.extend(lock.names().map(fingerprint)),
-                // It stays in its record.
-                Err(TransactionError::Moved { .. }) => {}
+                Err(TransactionError::Moved { .. }) => draft.unchecked.push(lock.id()),
                 Err(TransactionError::Lost { .. }) if self.is_rest_of_commit(lock) => {
                     draft.released.extend(lock.names().map(fingerprint));
                 }
@@ -748,7 +761,8 @@ impl Call<'_> {
         let ended = &self.holders.ended;
         let mut logged = vec![];
         let mut has_rest = scope.span.is_some() || !self.away.is_empty();
-        for draft in drafts {
+        for mut draft in drafts {
+            draft.unchecked.compact_sort();
             let ending = draft.lost.map(|lock| Ending::Lost(Box::new(lock)));
             let ending = ending.unwrap_or(Ending::Committed);
             let new = Arc::new(End::new(self.id, ending, draft.released[..].into()));
@@ -770,7 +784,7 @@ impl Call<'_> {
                         has_rest = true;
                         return;
                     }
-                    self.end_record(shard, book);
+                    self.end_record_except(shard, book, &draft.unchecked);
                     match counted.checked_sub(1) {
                         Some(left) => counted = left,
                         None => _ = ended.list(&end, 1),

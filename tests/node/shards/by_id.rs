@@ -106,6 +106,27 @@ fn the_age_and_the_prepared_state_move() {
     }
 }
 
+/// I1.
+#[test]
+fn a_heartbeat_reports_a_wound_whose_shard_has_left() {
+    let net = Net::with(Routing::Ranges, Span::keys("", ""), |locks| {
+        locks.deadlock_prevention(Prevention::WoundWait)
+    });
+    let (left, right) = (Span::keys("", "m"), Span::keys("m", ""));
+    net[0].split(&left, &right, 2).unwrap();
+    let younger = || part(&net[0], 1).with_age(9);
+    younger().try_lock("a", Mode::Exclusive).unwrap();
+    let older = part(&net[0], 2).with_age(1);
+    older.lock("a", Mode::Exclusive).wait().unwrap();
+    net.hand_over(&left, 0, 1);
+
+    let by = Some(2.into());
+    let further = younger().at_step(1).try_lock("z", Mode::Exclusive);
+    assert_eq!(further, Err(AcquireError::Aborted { by }));
+    let heartbeat = younger().keep_alive().now();
+    assert_eq!(heartbeat, Some(Err(TransactionError::Aborted { by })));
+}
+
 #[test]
 fn a_guard_that_is_detached_goes_on_by_id_with_its_savepoints_and_its_renewal() {
     let net = Net::new(HASHED, ALL);
