@@ -160,6 +160,29 @@ fn shuttle_an_abort_that_is_imported_is_no_loss() {
     });
 }
 
+/// The first node still asks for a lock that was rolled back on the second, while the third imports
+/// the shard.
+///
+/// Fails if the shard is served before the node knows the rollbacks of its records.
+#[test]
+fn shuttle_a_rollback_that_is_imported_is_no_loss() {
+    check(|| {
+        let (a, [b, c]) = (World::node(), [(); 2].map(|()| World::without_shards()));
+        a.forward_to([&b, &c]);
+        for (step, key) in [(1, KEY), (2, OTHER)] {
+            let part = a.by_id(1).at_step(step);
+            part.try_lock(key, Mode::Exclusive).expect("free");
+        }
+        a.hand_over(&b, 2);
+        assert_eq!(b.by_id(1).rollback(1..2).now(), Some(Ok(())));
+        let heartbeat = a.spawn(|a| a.by_id(1).keep_alive());
+        b.hand_over(&c, 3);
+        let heartbeat = join(heartbeat);
+        a.repeat_calls();
+        assert_eq!(heartbeat.now(), Some(Ok(())));
+    });
+}
+
 /// I1: a check during a revocation gives no stamp that hides it from later ones
 /// (`transaction/checks.rs`).
 #[test]

@@ -1,5 +1,6 @@
 //! Records move with their shards. Locks also pass from a guard to records, and back.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use smallvec::smallvec;
@@ -19,6 +20,14 @@ use crate::queue::{LockName, Phase, Steps, TransactionCore};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::types::{HolderId, Mode, OwnerId, Timestamp};
+
+/// The changes of a transaction that its record has brought to this node.
+#[derive(Default)]
+struct Imported {
+    locks: Vec<LockName>,
+    /// The rollbacks that the node did not know.
+    undone: Vec<Range<u64>>,
+}
 
 impl Holders {
     /// Builds the book of a shard from its bytes.
@@ -56,8 +65,8 @@ impl Holders {
             if let Some(core) = transactions.with_guard(saved.id) {
                 guards.push((transactions.return_to_guard(&core, saved), core));
             } else {
-                let locks = self.import(engine, &shard, saved, &arrival.holders.homes);
-                arrived.push((saved, locks));
+                let news = self.import(engine, &shard, saved, &arrival.holders.homes);
+                arrived.push((saved.id, news));
             }
         }
         let has_ends = !shard.lock().ends.is_empty();
@@ -80,9 +89,9 @@ impl Holders {
         for (locks, core) in guards {
             transactions.renew_arrived(&core, locks);
         }
-        for (saved, mut locks) in arrived {
-            self.call_if_known(engine, saved.id, |call| {
-                call.settle_import(&shard, saved, std::mem::take(&mut locks));
+        for (id, mut news) in arrived {
+            self.call_if_known(engine, id, |call| {
+                call.settle_import(&shard, std::mem::take(&mut news));
             });
         }
         for id in aborted {
@@ -113,14 +122,14 @@ impl Holders {
         self.stripe(id).get(&id).map(|holder| holder.core.ttl)
     }
 
-    /// Adds a record or an end to a book that arrives. Returns the locks of the record.
+    /// Adds a record or an end to a book that arrives.
     fn import(
         &self,
         engine: &Engine,
         shard: &Arc<Shard>,
         saved: &SavedTransaction,
         homes: &SortedMap<LockName, Span>,
-    ) -> Vec<LockName> {
+    ) -> Imported {
         let transactions = engine.transactions();
         let id = saved.id;
         let mut locks: Vec<_> = saved.locks.iter().collect();
@@ -142,14 +151,17 @@ impl Holders {
             shard.lock().ends.push(until, self.ended.list(&end, 1));
             locks.retain(|(lock, _)| is_live(engine, *lock));
             if locks.is_empty() {
-                return vec![];
+                return Imported::default();
             }
         }
+        let mut undone = saved.undone.clone();
         let new = NewCore::WithTtl(saved.ttl);
         self.call_with(engine, id, new, Some(saved.kept_for), &mut |call| {
             call.publish();
             call.join(saved);
             let core = Arc::clone(&call.holder.core);
+            // Before the book serves: only these steps tell a rolled-back lock from a lost one.
+            undone.retain(|steps| core.state.lock().undone.insert(steps.clone()));
             locks.retain(|(lock, _)| !transactions.joins_resumed(&core, *lock));
             if locks.iter().any(|(_, steps)| steps.is_empty()) {
                 transactions.note_far_guard(&core);
@@ -181,7 +193,8 @@ impl Holders {
                 call.add_lock(shard, &mut book, lock);
             }
         });
-        locks.iter().map(|(lock, _)| *lock).collect()
+        let locks = locks.iter().map(|(lock, _)| *lock).collect();
+        Imported { locks, undone }
     }
 
     /// Replaces the books in `whole` by books for these spans.
@@ -513,18 +526,12 @@ impl<'c> Call<'c> {
     ///
     /// The transaction may have locks in thousands of shards. So this handles only those that have
     /// arrived, or that the record rolls back.
-    fn settle_import(
-        &mut self,
-        shard: &Arc<Shard>,
-        saved: &SavedTransaction,
-        mut locks: Vec<LockName>,
-    ) {
+    fn settle_import(&mut self, shard: &Arc<Shard>, imported: Imported) {
+        let Imported { mut locks, undone } = imported;
         self.spread_abort();
-        for steps in &saved.undone {
-            if self.holder.core.state.lock().undone.insert(steps.clone()) {
-                self.undo(steps);
-                self.forward(Op::Rollback(steps.start, steps.end));
-            }
+        for steps in &undone {
+            self.undo(steps);
+            self.forward(Op::Rollback(steps.start, steps.end));
         }
         if !self.holder.core.state.lock().undone.is_empty() {
             shard.visit(|shard, book| {
