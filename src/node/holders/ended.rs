@@ -70,13 +70,13 @@ impl Ended {
         stripe.insert_unique(hash, Arc::clone(end), |own| self.hasher.hash_one(own.id));
     }
 
-    /// Counts one list less. True if that was the last.
-    pub(super) fn unlist(&self, end: &Arc<End>) -> bool {
+    /// Counts one list less.
+    pub(super) fn unlist(&self, end: &Arc<End>) {
         let mut stripe = self.stripes[stripe_of(end.id)].lock();
         let listings = end.listings.fetch_sub(1, Relaxed);
         debug_assert!(listings > 0, "it was listed");
         if listings > 1 {
-            return false;
+            return;
         }
         let hash = self.hasher.hash_one(end.id);
         let entry = stripe.find_entry(hash, |own| Arc::ptr_eq(own, end));
@@ -85,7 +85,6 @@ impl Ended {
         if let Some(capacity) = shrinks(stripe.len(), stripe.capacity()) {
             stripe.shrink_to(capacity, |own| self.hasher.hash_one(own.id));
         }
-        true
     }
 
     /// Remembers an end outside of the shards, until that time.

@@ -1,6 +1,7 @@
 //! Records move with their shards. Locks also pass from a guard to records, and back.
 
 use std::ops::Range;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use smallvec::smallvec;
@@ -330,15 +331,16 @@ impl Holders {
             book.state = State::Left;
             shard.set_gone();
             for (until, end) in old.ends.iter() {
-                let was_last = self.ended.unlist(end);
                 let stays = match end.ending {
                     // Its locks have left no address. With a journal, a failover may undo a wound.
                     Ending::Aborted(Some(_)) => shard.journal.is_none(),
-                    _ => was_last,
+                    _ => end.listings.load(Relaxed) == 1,
                 };
+                // In this order, so that a call finds the one or the other.
                 if stays {
                     self.ended.add_stray(end, until);
                 }
+                self.ended.unlist(end);
             }
             for (id, record) in old.records.iter() {
                 let mut address = Record::new(Arc::clone(&record.core));
