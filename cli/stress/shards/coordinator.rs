@@ -37,8 +37,16 @@ pub(super) struct Coordinator {
     is_prepared: bool,
     /// One for each request. Its position is its step.
     steps: Vec<Step>,
-    /// A commit has begun, so another worker's abort may find the id forgotten.
-    is_ending: Arc<AtomicBool>,
+    ends: Arc<Ends>,
+}
+
+/// The ends of a transaction that have begun. They may cross.
+#[derive(Default)]
+struct Ends {
+    /// Another worker's abort may then find the id forgotten.
+    is_committing: AtomicBool,
+    /// By another worker. A shard that has some other end already calls the freed locks lost.
+    is_aborting: AtomicBool,
 }
 
 struct Step {
@@ -75,7 +83,7 @@ impl Step {
 impl Coordinator {
     pub(super) fn new(cluster: &'static Cluster, owner: u64, ttl: Duration) -> Self {
         let id = HolderId::new(owner, 0);
-        let is_ending = Arc::default();
+        let ends = Arc::default();
         Self {
             cluster,
             id,
@@ -84,7 +92,7 @@ impl Coordinator {
             is_renewed: false,
             is_prepared: false,
             steps: vec![],
-            is_ending,
+            ends,
         }
     }
 
@@ -157,7 +165,7 @@ impl Coordinator {
         self.id = HolderId::new(self.id.owner(), self.id.number() + 1);
         self.steps.clear();
         self.is_prepared = false;
-        self.is_ending = Arc::default();
+        self.ends = Arc::default();
     }
 }
 
@@ -179,12 +187,12 @@ impl Locks for Coordinator {
 
     fn handle(&mut self) -> Option<Box<dyn Handle>> {
         let node = Arc::clone(&self.held().next()?.node);
-        let is_ending = Arc::clone(&self.is_ending);
+        let ends = Arc::clone(&self.ends);
         Some(Box::new(Remote {
             node,
             id: self.id,
             ttl: self.ttl,
-            is_ending,
+            ends,
         }))
     }
 
@@ -276,7 +284,7 @@ impl Locks for Coordinator {
     }
 
     fn commit(&mut self, tally: &mut Tally) -> bool {
-        self.is_ending.store(true, SeqCst);
+        self.ends.is_committing.store(true, SeqCst);
         let mut has_committed = true;
         if self.id.number().is_multiple_of(2) {
             let rows = self.held().flat_map(|step| &step.rows);
@@ -330,7 +338,7 @@ impl Locks for Coordinator {
     fn may_have_lost_a_lock(&self) -> bool {
         // Also those that have failed: they may have been granted unseen.
         let mut steps = self.steps.iter().filter(|step| !step.is_rolled_back);
-        steps.any(Step::may_be_over)
+        steps.any(Step::may_be_over) || self.ends.is_aborting.load(SeqCst)
     }
 
     fn may_be_forgotten(&self) -> bool {
@@ -343,7 +351,7 @@ struct Remote {
     node: Arc<Node>,
     id: HolderId,
     ttl: Duration,
-    is_ending: Arc<AtomicBool>,
+    ends: Arc<Ends>,
 }
 
 impl Handle for Remote {
@@ -352,7 +360,8 @@ impl Handle for Remote {
     }
 
     fn abort(&self) -> bool {
+        self.ends.is_aborting.store(true, SeqCst);
         let answer = self.node.transaction_by_id(self.id, self.ttl).abort().now();
-        answer != Some(Err(TransactionError::Ended)) && !self.is_ending.load(SeqCst)
+        answer != Some(Err(TransactionError::Ended)) && !self.ends.is_committing.load(SeqCst)
     }
 }
