@@ -183,6 +183,24 @@ fn shuttle_a_rollback_that_is_imported_is_no_loss() {
     });
 }
 
+/// Fails if the second node confirms a rollback that its export has missed.
+#[test]
+fn shuttle_a_forwarded_rollback_follows_its_lock_through_a_second_move() {
+    check(|| {
+        let (a, [b, c]) = (World::node(), [(); 2].map(|()| World::without_shards()));
+        a.forward_to([&b, &c]);
+        let part = a.by_id(1).at_step(1);
+        part.try_lock(KEY, Mode::Exclusive).expect("free");
+        a.hand_over(&b, 2);
+        let rollback = a.spawn(|a| a.by_id(1).rollback(1..2));
+        b.hand_over(&c, 3);
+        let rollback = join(rollback);
+        a.repeat_calls();
+        assert_eq!(rollback.now(), Some(Ok(())));
+        assert!(c.locks.is_empty());
+    });
+}
+
 /// I1: a check during a revocation gives no stamp that hides it from later ones
 /// (`transaction/checks.rs`).
 #[test]

@@ -95,6 +95,38 @@ fn shuttle_the_commit_of_a_divided_range_finds_no_loss_in_a_move() {
     });
 }
 
+/// The commit for one shard meets the merge with the other. That one's lock may be revoked, and its
+/// own commit has to say whether it was.
+///
+/// Fails if a commit ends the locks that a merge has brought since its check.
+#[test]
+fn shuttle_a_merge_during_a_commit_neither_hides_nor_makes_a_loss() {
+    check(|| {
+        let halves = [Span::from(0), Span::from(1)];
+        let whole = Span::from(0..2);
+        let (world, keys) = with_two_slots(&halves);
+        let part = world.by_id(1).at_step(1);
+        let locks = keys.map(|key| (key, part.try_lock(key, Mode::Exclusive).expect("free")));
+        // After a rollback, no call takes a fast path.
+        assert_eq!(part.rollback(2..3).now(), Some(Ok(())));
+        let is_revoked = toss() && world.locks.revoke(keys[1]).is_ok();
+        let first = world.spawn(move |world| {
+            drop(world.by_id(1).within(&Span::from(0)).commit([locks[0]]));
+        });
+        let merged = world
+            .shards()
+            .reshape(halves.each_ref(), [&whole], &whole, Epoch(2));
+        assert_eq!(merged, Ok(()));
+        join(first);
+
+        // Only its record knows of the revoked lock.
+        let named = (!is_revoked).then_some(locks[1]);
+        let second = world.by_id(1).within(&halves[1]).commit(named).now();
+        assert_eq!(second.expect("here").is_err(), is_revoked, "I1");
+        assert!(world.locks.is_empty());
+    });
+}
+
 /// Has found: a call does not follow a book to those that have replaced it.
 #[test]
 fn shuttle_an_end_finds_its_locks_through_a_split_and_a_merge() {

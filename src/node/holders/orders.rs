@@ -19,7 +19,7 @@ use smallvec::SmallVec;
 use super::Holders;
 use super::book::{Book, Shard, State};
 use super::call::{Away, Call};
-use super::record::Lock;
+use super::record::{Lock, Record};
 use crate::collections::CompactSort;
 use crate::engine::Engine;
 use crate::engine::seam::{Answers, Commit, Op};
@@ -105,8 +105,8 @@ struct Draft {
     shards: SmallVec<[Arc<Shard>; 16]>,
     released: Vec<u64>,
     lost: Option<LockName>,
-    /// The ranges that had a piece in an exported shard. The end does not cover them, even if that
-    /// shard has closed or thawed since.
+    /// The locks that the end does not cover. One is a range that had a piece in an exported shard,
+    /// even if that shard has closed or thawed since.
     unchecked: Vec<LockName>,
 }
 
@@ -116,6 +116,18 @@ impl Draft {
         self.shards[0].journal_id() == shard.journal_id()
             && self.released.len() + locks <= End::FEW_LOCKS
     }
+}
+
+/// The locks of a transaction in that book that are not among the `known` ones.
+#[cold]
+fn locks_besides(book: &Book, id: HolderId, known: &[LockName]) -> Vec<LockName> {
+    let mut known = known.to_vec();
+    known.compact_sort();
+    let locks = book.record(id).into_iter().flat_map(Record::locks);
+    let names = locks.map(Lock::id);
+    names
+        .filter(|lock| known.binary_search(lock).is_err())
+        .collect()
 }
 
 /// A transaction, and the span that a call is for.
@@ -662,7 +674,7 @@ impl Call<'_> {
         let losses = self.ends_in(scope, &|end| end.lost().is_some());
         let earlier = losses.iter().filter_map(|end| end.lost()).min();
         let is_new = !self.ends.iter().any(|end| !end.is_stray);
-        let mut shards = self.end_committed(scope, drafts);
+        let mut shards = self.end_committed(scope, drafts, &survey.locks);
         self.ends = self.holders.ended.of(self.id);
         let answers = self.forward_in(scope, Op::Commit);
         let mut unknown = Ok(());
@@ -755,7 +767,12 @@ impl Call<'_> {
     /// Releases the locks that were surveyed, and lists their ends. Returns the shards with a
     /// journal among them.
     #[inline]
-    fn end_committed(&mut self, scope: Scope<'_>, drafts: SmallVec<[Draft; 1]>) -> Vec<Arc<Shard>> {
+    fn end_committed(
+        &mut self,
+        scope: Scope<'_>,
+        drafts: SmallVec<[Draft; 1]>,
+        surveyed: &[LockName],
+    ) -> Vec<Arc<Shard>> {
         debug_assert!(self.is_prepared, "no wound can come during a commit");
         let until = self.generation_of_end();
         let ended = &self.holders.ended;
@@ -783,6 +800,13 @@ impl Call<'_> {
                         }
                         has_rest = true;
                         return;
+                    }
+                    if !Arc::ptr_eq(shard, listed) {
+                        // A merge since the survey may have brought further locks.
+                        draft
+                            .unchecked
+                            .extend(locks_besides(book, self.id, surveyed));
+                        draft.unchecked.compact_sort();
                     }
                     self.end_record_except(shard, book, &draft.unchecked);
                     match counted.checked_sub(1) {

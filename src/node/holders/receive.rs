@@ -104,7 +104,11 @@ impl Call<'_> {
         let lock = forwarded.lock;
         let op = forwarded.op;
         let was_running = self.ends.is_empty();
-        self.adopt(shard, lock, op == Op::Detach && was_running);
+        // A late question must not list a committed range again: it would be a lost lock then.
+        let only_asks = matches!(op, Op::Check | Op::Renew(_) | Op::Prepare);
+        if !(only_asks && self.is_released_by_end(lock)) {
+            self.adopt(shard, lock, op == Op::Detach && was_running);
+        }
         let is_superseded = self.is_superseded(shard, forwarded);
         let scope = Scope {
             span: Some(&shard.span),
@@ -148,7 +152,11 @@ impl Call<'_> {
                 self.keeps_tokens = forwarded.steps.is_empty();
                 self.record_in_all(scope.shards);
                 self.undo(&(first..end));
-                Ok(Tick::ENDLESS)
+                // An export may have come first, and taken the lock along.
+                match Holders::check_stayed(self.engine, scope.shards) {
+                    Ok(()) => Ok(Tick::ENDLESS),
+                    Err(_) => Err(moved(lock.0, lock.1)),
+                }
             }
             _ => {
                 let mut prepared = Ok(());

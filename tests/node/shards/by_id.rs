@@ -363,6 +363,20 @@ fn a_repeated_commit_of_a_range_reports_no_loss_after_its_shard_has_left() {
 }
 
 #[test]
+fn a_late_heartbeat_makes_no_loss_of_a_committed_piece_of_a_range() {
+    let (net, [left, right], lock) = with_divided_range();
+    net.hand_over(&left, 0, 1);
+    net.hand_over(&right, 0, 2);
+    let commit = |at: usize, span| part(&net[at], 1).within(span).commit([lock]).now();
+    assert_eq!(commit(2, &right), Some(Ok(())));
+    net.hand_over(&right, 2, 1);
+    drop(part(&net[0], 1).keep_alive());
+    net.hand_over(&right, 1, 2);
+    assert_eq!([commit(2, &right), commit(1, &left)], [Some(Ok(())); 2]);
+    assert_eq!(net.lens(), [0; 3]);
+}
+
+#[test]
 fn a_lost_piece_of_a_range_is_found_in_a_frozen_shard() {
     let (net, [_, right], (key, token)) = with_divided_range();
     net.hand_over(&right, 0, 1);
