@@ -225,6 +225,7 @@ impl NodeHandler<'_> {
             epochs.source < epochs.next,
             "an export is for a higher epoch"
         );
+        // Not in `mark`: this locks the journal's state, which comes before the holders' `ranges`.
         let journal = self.routes.map().find(span.start()).and_then(Log::of);
         frozen.lasting = journal.map_or(vec![], |log| self.journals().keep_names(&log, span));
         let mark = || {
