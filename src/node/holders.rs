@@ -30,8 +30,8 @@
 //!    export or a cut finds both or neither. Only a hand-over and a wound come from other threads:
 //!    each reader of a record first lets it [catch up](book::Book::catch_up) with those.
 //!    A range may have records in several books. So its calls read `ranges`, and an export writes
-//!    that from before it stops its book until it has marked its shard. An import and a thaw don't,
-//!    so a release during those can leave a record without its lease, which counts as a loss.
+//!    that from before it stops its book until it has marked its shard. An import and a thaw
+//!    write it from before they open their gate until their book serves.
 //! 4. *A record that has left is only an address.* Calls are forwarded to it, and the next node
 //!    answers from its own record.
 //! 5. Each record is in a shard that the transaction's [`Holder`] leads to.
@@ -100,7 +100,7 @@ pub(crate) struct Holders {
     /// Rises after each change of the directory, and when ends have arrived.
     generation: AtomicU64,
     /// Read by each call that may change a range. A range may have records in several shards, so
-    /// the lock of one book does not keep a cut or an export out.
+    /// the lock of one book does not keep a cut or a move out.
     ranges: ShardedLock<()>,
     ended: Ended,
     entered: Entered,

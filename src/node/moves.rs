@@ -161,15 +161,21 @@ impl NodeHandler<'_> {
                 self.check_epoch(epoch, gate.epoch().max(exported_for))?;
             }
             let frozen = all.remove(span).unwrap_or_default();
+            let holders = &self.engine.node_state().holders;
             if epoch == gate.epoch() {
                 debug_assert_eq!(exported_for, Epoch::NONE, "it thaws above its exports");
                 let open = gate.with_state(ShardState::Open);
-                self.routes
-                    .change(span, |map| map.update(span, |record| record.gate = open));
+                holders.thaw(span, &|| {
+                    self.routes
+                        .change(span, |map| map.update(span, |record| record.gate = open));
+                });
             } else {
-                self.raise(span, &[span], epoch, journal.as_ref());
+                let journal = journal.as_ref();
+                self.prepare_epoch(span, &[span], epoch, journal);
+                holders.thaw(span, &|| {
+                    self.put(span, &[span], self.open_gate(epoch), Epoch::NONE, journal);
+                });
             }
-            self.engine.node_state().holders.thaw(span);
             self.engine.outbox().retry_now(span);
             #[expect(
                 clippy::redundant_closure_for_method_calls,

@@ -1,9 +1,11 @@
 //! Calls by id against exports, splits, cuts and takeovers (`node/holders.rs`).
 
+use std::slice::from_ref;
+
 use super::journals::journaled;
 use super::*;
 use crate::TransactionError::{Moved, Moving};
-use crate::types::Epoch;
+use crate::types::{Epoch, FencingToken};
 
 /// A node with these shards of two slots, and a key of each slot.
 fn with_two_slots(spans: &[Span]) -> (Arc<World>, [u64; 2]) {
@@ -17,6 +19,20 @@ fn with_two_slots(spans: &[Span]) -> (Arc<World>, [u64; 2]) {
         (0..).find(is_there).expect("one of many")
     };
     (world, [key_in(0), key_in(1)])
+}
+
+/// Two nodes. The first has two shards, and transaction 1 has a range that lies in both.
+fn with_divided_range() -> ([Arc<World>; 2], [Span; 2], (Key, FencingToken)) {
+    let middle = 50_u64.to_be_bytes();
+    let spans = [Span::keys("", middle), Span::keys(middle, "")];
+    let [a, b] = [(); 2].map(|()| World::closed(Routes::new(Routing::Ranges, 20, None), false));
+    for span in &spans {
+        assert_eq!(a.shards().open(span, Epoch(1)), Ok(()));
+    }
+    let space = a.locks.space("index");
+    let token = a.by_id(1).try_lock_range(&space, 10..90, Mode::Exclusive);
+    let lock = (space.key(10..90), token.expect("free"));
+    ([a, b], spans, lock)
 }
 
 /// The export has the lock or its end. So the repeat of the commit succeeds on the next node, and a
@@ -65,15 +81,7 @@ fn shuttle_a_commit_is_in_an_export_or_says_that_the_lock_has_left() {
 #[test]
 fn shuttle_the_commit_of_a_divided_range_finds_no_loss_in_a_move() {
     check(|| {
-        let middle = 50_u64.to_be_bytes();
-        let spans = [Span::keys("", middle), Span::keys(middle, "")];
-        let [a, b] = [(); 2].map(|()| World::closed(Routes::new(Routing::Ranges, 20, None), false));
-        for span in &spans {
-            assert_eq!(a.shards().open(span, Epoch(1)), Ok(()));
-        }
-        let space = a.locks.space("index");
-        let token = a.by_id(1).try_lock_range(&space, 10..90, Mode::Exclusive);
-        let lock = (space.key(10..90), token.expect("free"));
+        let ([a, b], spans, lock) = with_divided_range();
         let coordinator = a.spawn(move |a| a.by_id(1).commit([lock]).now());
 
         let moved = either(0, 1);
@@ -88,6 +96,46 @@ fn shuttle_the_commit_of_a_divided_range_finds_no_loss_in_a_move() {
         );
         for (at, span) in spans.iter().enumerate() {
             let node = if at == moved { &b } else { &a };
+            let repeat = node.by_id(1).within(span).commit([lock]);
+            assert_eq!(repeat.now(), Some(Ok(())));
+        }
+        assert!(a.locks.is_empty() && b.locks.is_empty());
+    });
+}
+
+/// The commit for the first shard of a range meets the return of the second, which then moves on.
+///
+/// Fails if a thaw or an import opens its gate to a call with ranges before its book serves.
+#[test]
+fn shuttle_the_commit_of_a_divided_range_finds_no_loss_in_a_shard_that_returns() {
+    check(|| {
+        let ([a, b], [left, right], lock) = with_divided_range();
+        let export = |node: &World, epoch| {
+            assert_eq!(node.shards().freeze(from_ref(&right)), Ok(()));
+            node.shards().export(&right, Epoch(epoch)).expect("frozen")
+        };
+        let close = |node: &World| assert_eq!(node.shards().close(from_ref(&right)), Ok(()));
+        let there = export(&a, 2);
+        let back = toss().then(|| {
+            close(&a);
+            assert_eq!(b.shards().import(&there), Ok(()));
+            let back = export(&b, 3);
+            close(&b);
+            back
+        });
+        let first = left.clone();
+        let coordinator = a.spawn(move |a| drop(a.by_id(1).within(&first).commit([lock])));
+        let returned = match &back {
+            Some(back) => a.shards().import(back),
+            None => a.shards().thaw(&right, Epoch(3)),
+        };
+        assert_eq!(returned, Ok(()));
+        join(coordinator);
+
+        let onwards = export(&a, 4);
+        close(&a);
+        assert_eq!(b.shards().import(&onwards), Ok(()));
+        for (node, span) in [(&a, &left), (&b, &right)] {
             let repeat = node.by_id(1).within(span).commit([lock]);
             assert_eq!(repeat.now(), Some(Ok(())));
         }

@@ -15,7 +15,7 @@ use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::ends::{End, Ending, Ends, fingerprint};
 use crate::queue::{LockName, Phase, Steps, TransactionCore};
-use crate::routing::Span;
+use crate::routing::{ShardedLockReadGuard, Span};
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, Ordering};
 use crate::transaction::handler::lost;
@@ -87,6 +87,8 @@ pub(super) struct Call<'c> {
     pub(super) conditions: Option<Conditions>,
     /// The ranges that it has released, of which other records may have pieces.
     divided: Vec<LockName>,
+    /// Held from [`use_ranges`](Self::use_ranges) until the call ends.
+    ranges: Option<ShardedLockReadGuard<'c, ()>>,
 }
 
 impl Holder {
@@ -162,9 +164,10 @@ impl Holders {
                 vacant.insert_entry(Holder::new(self, core))
             }
         };
-        let has_ranges = entry.get().has_ranges;
-        let ranges = has_ranges.then(|| self.hold_cuts());
         let mut call = Call::new(engine, self, id, entry.get_mut());
+        if call.holder.has_ranges {
+            call.use_ranges();
+        }
         call.refresh_if_stale();
         // Before its ends are read: an import lists those, *then* raises the generation.
         let generation = call.holder.generation;
@@ -173,17 +176,12 @@ impl Holders {
         call.finish();
         call.holder.plain = call.find_plain(generation, kept_until);
         let is_needed = call.is_needed();
-        drop(ranges);
+        drop(call);
         if is_needed {
             self.sweep_at(engine, kept_until);
         } else {
             engine.transactions().end(&entry.remove().core);
         }
-    }
-
-    /// Keeps out exports, and the cuts that read spaces.
-    pub(super) fn hold_cuts(&self) -> impl Sized {
-        self.ranges.read().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -210,6 +208,18 @@ impl<'c> Call<'c> {
             is_repeated_by_sender: false,
             conditions: None,
             divided: vec![],
+            ranges: None,
+        }
+    }
+
+    /// Keeps out [`Holders::hold_ranges`] for the rest of this call, and during all later ones of
+    /// the transaction. The caller holds no book.
+    #[inline(never)]
+    pub(super) fn use_ranges(&mut self) {
+        self.holder.has_ranges = true;
+        if self.ranges.is_none() {
+            let ranges = self.holders.ranges.read();
+            self.ranges = Some(ranges.unwrap_or_else(PoisonError::into_inner));
         }
     }
 

@@ -476,9 +476,9 @@ impl Holders {
         }
     }
 
-    /// Runs an export, or a cut that reads spaces, while no call by id changes a range.
-    pub(in crate::node) fn hold_ranges(&self, read: &mut dyn FnMut()) {
+    /// Runs a step of a move, or a cut that reads spaces, while no call by id changes a range.
+    pub(in crate::node) fn hold_ranges(&self, step: &mut dyn FnMut()) {
         let _ranges = self.ranges.write().unwrap_or_else(PoisonError::into_inner);
-        read();
+        step();
     }
 }

@@ -74,16 +74,13 @@ impl Holders {
         if has_ends {
             self.await_calls();
         }
-        open_gate();
-        let mut book = shard.lock();
-        debug_assert!(
-            matches!(book.state, State::Arriving),
-            "no directory has the book yet"
-        );
-        book.state = State::Serving;
-        let first_due = book.ends.first_due();
-        drop(book);
-        self.change_directory(|directory| directory.insert(shard.span.clone(), Arc::clone(&shard)));
+        // Once the gate is open, the record in another shard can release a range with a piece here.
+        // This book has to serve by then, or it would keep a record without its lease.
+        let mut first_due = None;
+        self.hold_ranges(&mut || {
+            open_gate();
+            first_due = self.begin_serving(&shard);
+        });
         if let Some(due) = first_due {
             self.sweep_after(engine, due);
         }
@@ -98,6 +95,20 @@ impl Holders {
         for id in aborted {
             self.call_if_known(engine, id, |call| call.spread_abort());
         }
+    }
+
+    /// Lets calls find a book that has arrived. Returns the time at which its first end is due.
+    fn begin_serving(&self, shard: &Arc<Shard>) -> Option<Timestamp> {
+        let mut book = shard.lock();
+        debug_assert!(
+            matches!(book.state, State::Arriving),
+            "no directory has the book yet"
+        );
+        book.state = State::Serving;
+        let first_due = book.ends.first_due();
+        drop(book);
+        self.change_directory(|directory| directory.insert(shard.span.clone(), Arc::clone(shard)));
+        first_due
     }
 
     /// Runs a call that does not keep the transaction any longer.
@@ -312,11 +323,15 @@ impl Holders {
         }
     }
 
-    /// Lets the records of a frozen shard change again.
-    pub(in crate::node) fn thaw(&self, span: &Span) {
-        if let Some(shard) = self.directory().get(span) {
-            shard.lock().state = State::Serving;
-        }
+    /// Opens the gate of a frozen shard, *then* lets its records change again. Calls with ranges
+    /// find both or neither, as in [`open_shard`](Self::open_shard).
+    pub(in crate::node) fn thaw(&self, span: &Span, open_gate: &dyn Fn()) {
+        self.hold_ranges(&mut || {
+            open_gate();
+            if let Some(shard) = self.directory().get(span) {
+                shard.lock().state = State::Serving;
+            }
+        });
     }
 
     /// Keeps the addresses of the locks that may live on, and drops all else.
@@ -377,7 +392,9 @@ impl Holders {
             for (name, steps) in locks {
                 let mut lock = Lock::adopted(engine, *name, steps.clone());
                 lock.is_shipped = true;
-                let _ranges = call.note_range(&lock);
+                if lock.extent().is_some() {
+                    call.use_ranges();
+                }
                 // A lock whose position is forgotten is lost. Any shard may have had it.
                 let span = lock.span(engine);
                 let mut shards = self.shards_in(span.as_ref().unwrap_or(&left.span));
@@ -473,7 +490,7 @@ fn save(engine: &Engine, id: HolderId, record: &Record, now: Timestamp) -> Saved
     }
 }
 
-impl<'c> Call<'c> {
+impl Call<'_> {
     /// Adds what the coordinator has told another node.
     fn join(&mut self, saved: &SavedTransaction) {
         let time = &self.engine.time;
@@ -486,14 +503,6 @@ impl<'c> Call<'c> {
         if matches!(saved.phase, Phase::Prepared | Phase::Ended) && state.phase == Phase::Active {
             state.phase = Phase::Prepared;
         }
-    }
-
-    /// Keeps out the cuts that read spaces, if this is the transaction's first lock in one.
-    pub(super) fn note_range(&mut self, lock: &Lock) -> Option<impl Sized + use<'c>> {
-        let is_first = lock.extent().is_some() && !self.holder.has_ranges;
-        self.holder.has_ranges |= is_first;
-        let holders = self.holders;
-        is_first.then(|| holders.hold_cuts())
     }
 
     /// Adds a lock that was granted elsewhere, and publishes it.

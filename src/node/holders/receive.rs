@@ -115,7 +115,8 @@ impl Call<'_> {
             shards: slice::from_ref(shard),
         };
         let answer = match op {
-            Op::Abort(None) if was_running => {
+            // Also after a wound, which leaves a prepared transaction its locks.
+            Op::Abort(None) if !self.is_aborted_by_coordinator() && !self.has_committed() => {
                 self.abort_records(None, scope.shards);
                 self.forward(op);
                 Ok(Tick::ENDLESS)
@@ -220,7 +221,9 @@ impl Call<'_> {
         }
         let adopted = Lock::adopted(self.engine, lock, Steps::new());
         let span = adopted.span(self.engine);
-        let _ranges = self.note_range(&adopted);
+        if adopted.extent().is_some() {
+            self.use_ranges();
+        }
         // The end of a range releases all its pieces here, so each of their shards has to know it.
         let shards = match adopted.extent() {
             Some(extent) if !extent.is_empty() => self.holders.shards_in(extent),

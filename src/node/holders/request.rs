@@ -253,9 +253,9 @@ impl Call<'_> {
         if asked.age.is_some() || asked.max_hold.is_some() {
             self.take_options(asked);
         }
-        let is_new_in_space = matches!(asked.target, Target::InSpace(_)) && !self.holder.has_ranges;
-        let _ranges = is_new_in_space.then(|| self.holders.hold_cuts());
-        self.holder.has_ranges |= is_new_in_space;
+        if matches!(asked.target, Target::InSpace(_)) {
+            self.use_ranges();
+        }
         loop {
             let shard = self.shard_for(asked)?;
             let mut book = shard.lock();

@@ -71,25 +71,26 @@ impl NodeHandler<'_> {
             for span in old {
                 self.end_if_superseded(span, epoch)?;
             }
-            self.raise(whole, new, epoch, journal.as_ref());
+            let journal = journal.as_ref();
+            self.prepare_epoch(whole, new, epoch, journal);
+            self.put(whole, new, self.open_gate(epoch), Epoch::NONE, journal);
             Ok(())
         })
     }
 
-    /// Gives the shards in `whole` these spans and a higher epoch, and opens their gates.
-    pub(super) fn raise(
+    /// Gives the records and the journal of `whole` these spans and a higher epoch. The gates get
+    /// it afterwards, so that no delta of the old epoch has a token of the new one.
+    pub(super) fn prepare_epoch(
         self,
         whole: &Span,
         spans: &[&Span],
         epoch: Epoch,
         journal: Option<&Arc<Log>>,
     ) {
-        // First, so that no delta of the old epoch has a token of the new one.
         match journal {
             Some(log) => self.journals().reshaped(log, whole, spans, epoch),
             None => self.reshape_records(whole, spans),
         }
-        self.put(whole, spans, self.open_gate(epoch), Epoch::NONE, journal);
     }
 
     pub(crate) fn reshape_records(self, whole: &Span, spans: &[&Span]) {
