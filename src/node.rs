@@ -52,6 +52,7 @@ mod log;
 mod message;
 mod moves;
 pub(crate) mod outbox;
+mod released;
 pub(crate) mod seam;
 mod served;
 mod shard;

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
+use super::released::{Released, Rest};
+use crate::checkpoint::Bounds;
 use crate::engine::ticks::nanos;
 use crate::queue::{LockName, Phase};
 use crate::types::{HolderId, OwnerId, Timestamp};
@@ -24,10 +26,28 @@ fn mix(word: u64) -> u64 {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
     Committed,
+    /// By a commit, which has left pieces of these ranges to other nodes.
+    CommittedInPart(Box<Released>),
     /// By a commit, which has found this lock lost.
     Lost(Box<LockName>),
     /// By a wound of that owner, or else by its coordinator.
     Aborted(Option<OwnerId>),
+}
+
+impl Ending {
+    /// That of a commit. The notes need only have its ranges.
+    #[inline(never)]
+    pub(crate) fn of_commit(lost: Option<LockName>, notes: &Released) -> Self {
+        if let Some(lock) = lost {
+            return Self::Lost(Box::new(lock));
+        }
+        let partial = notes.partial();
+        if partial.is_empty() {
+            Self::Committed
+        } else {
+            Self::CommittedInPart(Box::new(partial))
+        }
+    }
 }
 
 /// All that stays of a transaction in some shards: the reply to a repeat of its end. The shards of
@@ -67,10 +87,34 @@ impl End {
         self.released.len() <= Self::FEW_LOCKS && self.released.contains(&fingerprint(lock))
     }
 
+    /// The rest of one of its released locks.
+    pub(crate) fn rest_of(&self, lock: u64) -> &[Bounds] {
+        match &self.ending {
+            Ending::CommittedInPart(ranges) => ranges.rest_of(lock).unwrap_or_default(),
+            _ => &[],
+        }
+    }
+
+    /// Its released locks, in the formats that have no ends.
+    #[inline(never)]
+    pub(crate) fn notes(&self) -> Vec<(u64, Rest)> {
+        let locks = self.released.iter();
+        locks
+            .map(|&lock| (lock, self.rest_of(lock).to_vec()))
+            .collect()
+    }
+
+    #[inline(never)]
+    pub(crate) fn add_to(&self, notes: &mut Released) {
+        for &lock in &self.released {
+            notes.add(lock, self.rest_of(lock));
+        }
+    }
+
     /// Its phase, in the formats that have no ends.
     pub(crate) fn phase(&self) -> Phase {
         match self.ending {
-            Ending::Committed | Ending::Lost(_) => Phase::Ended,
+            Ending::Committed | Ending::CommittedInPart(_) | Ending::Lost(_) => Phase::Ended,
             Ending::Aborted(by) => Phase::Aborted(by),
         }
     }
@@ -78,7 +122,7 @@ impl End {
     pub(crate) fn lost(&self) -> Option<LockName> {
         match &self.ending {
             Ending::Lost(lock) => Some(**lock),
-            Ending::Committed | Ending::Aborted(_) => None,
+            Ending::Committed | Ending::CommittedInPart(_) | Ending::Aborted(_) => None,
         }
     }
 }

@@ -467,7 +467,7 @@ impl Reader<'_> {
             kept_for: self.time()?,
             locks: self.list(|reader| Some((reader.lock()?, reader.steps()?)))?,
             undone: self.list(|reader| Some(reader.number()?..reader.number()?))?,
-            released: self.list(|reader| Some((reader.number()?, reader.list(Self::bounds)?)))?,
+            released: self.list(|reader| Some((reader.number()?, reader.pieces()?)))?,
         })
     }
 
@@ -492,6 +492,15 @@ impl Reader<'_> {
             terms: self.option(Self::options)?,
         };
         Some((entry, index >= TRANSFERRED))
+    }
+
+    /// The rest of a released range. `None` unless each piece lies before the next.
+    pub(super) fn pieces(&mut self) -> Option<Vec<Bounds>> {
+        let pieces = self.list(Self::bounds)?;
+        let is_sorted = pieces.is_sorted_by(|one, next| {
+            (one.end.as_ref()).is_some_and(|end| one.start < *end && *end <= next.start)
+        });
+        is_sorted.then_some(pieces)
     }
 
     pub(super) fn bounds(&mut self) -> Option<Bounds> {

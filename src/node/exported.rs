@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use super::call::Receipt;
 use super::ends::{End, Ends, fingerprint};
-use crate::checkpoint::{Bounds, Content};
-use crate::collections::{CompactSort, SortedMap};
+use super::released::{Released, Rest};
+use crate::checkpoint::Content;
+use crate::collections::SortedMap;
 use crate::queue::{LockName, Numbering, Phase, Steps};
 use crate::routing::Span;
 use crate::types::{Epoch, HolderId, Key, Token};
@@ -75,9 +76,8 @@ pub(crate) struct SavedTransaction {
     /// Its locks in the shard, sorted. Those that the export lacks are lost.
     pub(crate) locks: Vec<(LockName, Steps)>,
     pub(crate) undone: Vec<Range<u64>>,
-    /// The [`fingerprint`]s of the locks that it has given up in force, sorted. Release 0.2.0 adds
-    /// the pieces of a range that other shards may have.
-    pub(crate) released: Vec<(u64, Vec<Bounds>)>,
+    /// The [`fingerprint`]s of the locks that it has given up in force, sorted, each with its rest.
+    pub(crate) released: Vec<(u64, Rest)>,
     /// The tokens that its locks had before upgrades, sorted. The bytes of an export have them
     /// among the released ones.
     pub(crate) earlier: Vec<(LockName, Vec<Token>)>,
@@ -104,8 +104,7 @@ impl SavedTransaction {
     pub(crate) fn add_end(&mut self, end: &End, kept_for: Duration) {
         self.phase = self.phase.later(end.phase());
         self.kept_for = self.kept_for.max(kept_for);
-        self.released
-            .extend(end.released.iter().map(|&lock| (lock, vec![])));
+        self.released.extend(end.notes());
         if let Some(lost) = end.lost()
             && let Err(at) = (self.locks).binary_search_by_key(&lost.0, |((key, _), _)| *key)
         {
@@ -120,8 +119,7 @@ impl SavedTransaction {
                 self.released.push((fingerprint((key, token)), vec![]));
             }
         }
-        self.released.compact_sort_by_key(|(lock, _)| *lock);
-        self.released.dedup_by_key(|(lock, _)| *lock);
+        self.released = Released::from_slice(&self.released).to_vec();
     }
 }
 

@@ -10,6 +10,7 @@
 //! | `request.rs` | a request for a lock |
 //! | `request/across.rs` | a request for a range that lies in several shards |
 //! | `orders.rs` | heartbeat, rollback, prepare, commit and abort |
+//! | `pieces.rs` | whether an absent piece of a range was released or lost |
 //! | `fast.rs` | the same calls for a transaction that has never waited |
 //! | `receive.rs` | calls that another node has forwarded |
 //! | `coordinated.rs` | further calls for the requests of a coordinator |
@@ -52,6 +53,7 @@ mod entered;
 mod fast;
 mod moves;
 mod orders;
+mod pieces;
 mod receive;
 mod record;
 mod record_map;

@@ -15,6 +15,7 @@ mod log;
 mod losses;
 mod names;
 mod net;
+mod pieces;
 mod routing;
 mod spaces;
 mod terms;

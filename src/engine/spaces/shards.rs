@@ -14,6 +14,7 @@
 
 use super::locks::{Gone, OVER};
 use super::{LockedSpace, SpaceCore, SpaceHandler};
+use crate::checkpoint::Bounds;
 use crate::collections::CompactSort;
 use crate::error::AcquireError;
 use crate::queue::{LockName, RangeLock, Waiter};
@@ -231,7 +232,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// Whether this node answers for one of these pieces of a range.
-    fn answers_for(self, pieces: &[Interval]) -> bool {
+    pub(crate) fn answers_for(self, pieces: &[Interval]) -> bool {
         let routes = self.engine.shards().routes();
         routes.is_some_and(|routes| pieces.iter().any(|piece| is_here(routes, piece)))
     }
@@ -247,6 +248,13 @@ impl<L: Layout> SpaceHandler<'_, L> {
                         .is_some_and(|lock| self.answers_for(lock.intervals()))
             })
         })
+    }
+
+    /// The pieces of a range that are not on this node, in their order. `None` if it is over here.
+    pub(crate) fn missing_pieces(self, name: LockName) -> Option<Vec<Bounds>> {
+        let space = self.of(name.0)?;
+        let missing = self.with(&space, |locked| locked.get(name).map(RangeLock::missing))?;
+        Some(missing.iter().map(Bounds::of).collect())
     }
 
     /// Whether the lock is a range of that owner that has a piece here, and has lost another one in

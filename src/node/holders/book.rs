@@ -467,6 +467,7 @@ impl Book {
         for (id, record) in in_key_order(old.records.iter()) {
             let mut part = Record::new(Arc::clone(&record.core));
             part.absorb(engine, record, span);
+            part.drop_released_pieces(engine, ended, id, span);
             // Each part refuses the late requests of steps that were rolled back.
             if part.is_idle() && !record.is_idle() && !part.has_past() {
                 continue;

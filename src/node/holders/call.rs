@@ -13,7 +13,8 @@ use crate::engine::seam::coordination::Conditions;
 use crate::engine::seam::{Answers, Op, Route};
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
-use crate::node::ends::{End, Ending, Ends, fingerprint};
+use crate::node::ends::{End, Ending, Ends};
+use crate::node::released::{Released, Rest};
 use crate::queue::{LockName, Phase, Steps, TransactionCore};
 use crate::routing::{ShardedLockReadGuard, Span};
 use crate::sync::wake::postpone;
@@ -86,7 +87,11 @@ pub(super) struct Call<'c> {
     /// The options of the lease that a coordinator asks for.
     pub(super) conditions: Option<Conditions>,
     /// The ranges that it has released, of which other records may have pieces.
-    divided: Vec<LockName>,
+    divided: Vec<(LockName, Rest)>,
+    /// See [`find_remainders`](Self::find_remainders). Each has the rest that its release leaves.
+    pub(super) remainders: Released,
+    /// A forwarded call answers for a range from here on. Earlier pieces have calls of their own.
+    pub(super) first_position: Vec<u8>,
     /// Held from [`use_ranges`](Self::use_ranges) until the call ends.
     ranges: Option<ShardedLockReadGuard<'c, ()>>,
 }
@@ -208,6 +213,8 @@ impl<'c> Call<'c> {
             is_repeated_by_sender: false,
             conditions: None,
             divided: vec![],
+            remainders: Released::default(),
+            first_position: vec![],
             ranges: None,
         }
     }
@@ -275,12 +282,12 @@ impl<'c> Call<'c> {
             if !book.is_serving() {
                 return;
             }
-            for &lock in &divided {
+            for &(lock, ref rest) in &divided {
                 if let Some(record) = book.record_mut(id)
                     && record.find(lock).is_some()
                     && let Some(piece) = record.remove(lock.0)
                 {
-                    record.add_released(piece.names().map(fingerprint));
+                    record.add_released(&piece, rest);
                     book.note(id, lock.0);
                 }
             }
@@ -348,7 +355,7 @@ impl<'c> Call<'c> {
     pub(super) fn wounder(&self) -> Option<OwnerId> {
         let wounders = self.ends.iter().filter_map(|end| match end.ending {
             Ending::Aborted(by) => by,
-            Ending::Committed | Ending::Lost(_) => None,
+            Ending::Committed | Ending::CommittedInPart(_) | Ending::Lost(_) => None,
         });
         wounders.min()
     }
@@ -641,18 +648,22 @@ impl<'c> Call<'c> {
         if self.holder.is_published {
             self.holder.core.state.lock().unlist(lock.id());
         }
-        let is_rest = lock.extent().is_some() && self.is_rest_of_commit(lock);
-        let released = book.release(self.engine, self.id, lock, self.now);
-        if lock
+        if !lock
             .extent()
             .is_some_and(|extent| is_divided(shard, extent))
         {
-            match released {
-                Ok(()) => self.divided.push(lock.id()),
-                Err(TransactionError::Lost { .. }) if is_rest => self.divided.push(lock.id()),
-                Err(_) if self.divided.contains(&lock.id()) => return Ok(()),
-                Err(_) => {}
-            }
+            return book.release(self.engine, self.id, lock, self.now);
+        }
+        let name = lock.id();
+        let rest = self.rest_of(shard, lock);
+        let follows_commit = self.is_remainder(name)
+            || self.is_released_by_end(name) && self.engine.spaces().has_piece_of(name);
+        let released = book.release(self.engine, self.id, lock, self.now);
+        match released {
+            Ok(()) => self.divided.push((name, rest)),
+            Err(TransactionError::Lost { .. }) if follows_commit => self.divided.push((name, rest)),
+            Err(_) if self.divided.iter().any(|(own, _)| *own == name) => return Ok(()),
+            Err(_) => {}
         }
         released
     }
@@ -671,6 +682,7 @@ impl<'c> Call<'c> {
         else {
             return Ok(());
         };
+        let rest = self.rest_of(shard, &lock);
         let released = self.release(shard, book, &lock);
         // After a rollback, the step answers a forwarded call, unless that is for another piece of
         // a range. A coordinator that still names the token counts on an entry that was lost.
@@ -682,7 +694,7 @@ impl<'c> Call<'c> {
                 record.insert(lock);
             } else if !is_forgotten || lock.extent().is_some_and(|own| is_divided(shard, own)) {
                 // A lost lock too: it is no loss any more.
-                record.add_released(lock.names().map(fingerprint));
+                record.add_released(&lock, &rest);
             }
         }
         released

@@ -25,6 +25,7 @@ use crate::node::ends::fingerprint;
 use crate::node::journal::{
     Grantee, Header, Holder, HolderChange, Home, Likely, Listing, ShardCut,
 };
+use crate::node::released::Released;
 use crate::queue::{LockName, Phase};
 use crate::sync::shrink::shrink;
 use crate::types::{HolderId, Key, Mode, Tick};
@@ -290,10 +291,13 @@ impl Book {
             let token = record.get(key).map(|lock| lock.token);
             for (old, earlier) in cut.listed(id, key).filter(|(old, _)| Some(old.1) != token) {
                 change.unlisted.push(old);
-                let tokens = earlier.iter().chain([&old.1]);
-                let released = tokens.map(|&token| (key, token));
-                let released = released.filter(|&lock| record.has_released(lock));
-                (change.released).extend(released.map(|lock| (fingerprint(lock), vec![])));
+                for &token in earlier.iter().chain([&old.1]) {
+                    if let Some(rest) = record.rest_of((key, token)) {
+                        change
+                            .released
+                            .push((fingerprint((key, token)), rest.to_vec()));
+                    }
+                }
             }
             if let Some(lock) = record.get_mut(key) {
                 lock.is_shipped = true;
@@ -331,19 +335,21 @@ impl Book {
         let Some(mut change) = cut.no_change(id) else {
             return;
         };
-        let mut released = foldhash::HashSet::<u64>::default();
+        let mut released = Released::default();
         if !has_end && let Some(notes) = &self.notes {
             for (_, end) in notes.ends.iter().filter(|(_, end)| end.id == id) {
-                released.extend(&end.released);
+                end.add_to(&mut released);
             }
         }
         for key in keys {
             for (old, earlier) in cut.listed(id, key) {
                 change.unlisted.push(old);
-                let tokens = earlier.iter().chain([&old.1]);
-                let locks = tokens.map(|&token| fingerprint((key, token)));
-                let locks = locks.filter(|lock| released.contains(lock));
-                change.released.extend(locks.map(|lock| (lock, vec![])));
+                for &token in earlier.iter().chain([&old.1]) {
+                    let lock = fingerprint((key, token));
+                    if let Some(rest) = released.rest_of(lock) {
+                        change.released.push((lock, rest.to_vec()));
+                    }
+                }
             }
         }
         if !change.unlisted.is_empty() {

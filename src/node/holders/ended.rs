@@ -90,7 +90,7 @@ impl Ended {
     /// Remembers an end outside of the shards, until that time.
     pub(super) fn add_stray(&self, end: &End, until: Timestamp) {
         let ending = match end.ending {
-            Ending::Committed | Ending::Lost(_) => Ending::Committed,
+            Ending::Committed | Ending::CommittedInPart(_) | Ending::Lost(_) => Ending::Committed,
             Ending::Aborted(by) => Ending::Aborted(by),
         };
         let end = Arc::new(End {

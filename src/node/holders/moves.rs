@@ -17,6 +17,7 @@ use crate::engine::ticks::nanos;
 use crate::node::coordinator::tally;
 use crate::node::ends::{End, Ending};
 use crate::node::exported::SavedTransaction;
+use crate::node::released::Released;
 use crate::queue::{LockName, Phase, Steps, TransactionCore};
 use crate::routing::Span;
 use crate::sync::Arc;
@@ -145,7 +146,6 @@ impl Holders {
         let transactions = engine.transactions();
         let id = saved.id;
         let mut locks: Vec<_> = saved.locks.iter().collect();
-        let released = saved.released.iter().map(|(lock, _)| *lock);
         let ending = match saved.phase {
             Phase::Active | Phase::Prepared => None,
             Phase::Aborted(by) => Some(Ending::Aborted(by)),
@@ -154,12 +154,16 @@ impl Holders {
                     .iter()
                     .map(|(lock, _)| *lock)
                     .find(|lock| !is_live(engine, *lock));
-                Some(lost.map_or(Ending::Committed, |lock| Ending::Lost(Box::new(lock))))
+                Some(Ending::of_commit(
+                    lost,
+                    &Released::from_slice(&saved.released),
+                ))
             }
         };
         if let Some(ending) = ending {
             let until = engine.time.now().saturating_plus(nanos(saved.kept_for));
-            let end = Arc::new(End::new(id, ending, released.clone().collect()));
+            let released = saved.released.iter().map(|(lock, _)| *lock);
+            let end = Arc::new(End::new(id, ending, released.collect()));
             shard.lock().ends.push(until, self.ended.list(&end, 1));
             locks.retain(|(lock, _)| is_live(engine, *lock));
             if locks.is_empty() {
@@ -189,8 +193,11 @@ impl Holders {
                 matches!(book.state, State::Arriving),
                 "records arrive before their book serves"
             );
-            call.record_in(shard, &mut book)
-                .add_released(released.clone());
+            let record = call.record_in(shard, &mut book);
+            for (lock, rest) in &saved.released {
+                record.add_note(*lock, rest);
+                call.holder.has_ranges |= !rest.is_empty();
+            }
             for (name, steps) in &locks {
                 let mut lock = Lock::adopted(engine, *name, steps.clone());
                 lock.is_shipped = true;
@@ -482,7 +489,10 @@ fn save(engine: &Engine, id: HolderId, record: &Record, now: Timestamp) -> Saved
             .map(|lock| (lock.id(), lock.steps.clone()))
             .collect(),
         undone: state.undone.to_vec(),
-        released: record.released().map(|lock| (lock, vec![])).collect(),
+        released: record
+            .released()
+            .map(|(lock, rest)| (lock, rest.to_vec()))
+            .collect(),
         earlier: upgraded
             .map(|lock| (lock.id(), lock.earlier().to_vec()))
             .collect(),

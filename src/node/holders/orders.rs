@@ -20,12 +20,14 @@ use super::Holders;
 use super::book::{Book, Shard, State};
 use super::call::{Away, Call};
 use super::record::{Lock, Record};
+use crate::checkpoint::Bounds;
 use crate::collections::CompactSort;
 use crate::engine::Engine;
 use crate::engine::seam::{Answers, Commit, Op};
 use crate::error::TransactionError;
 use crate::node::coordinator::tally;
 use crate::node::ends::{End, Ending, fingerprint};
+use crate::node::released::Released;
 use crate::queue::LockName;
 use crate::routing::{NotServed, Routing, ShardState, Span};
 use crate::sync::Arc;
@@ -104,6 +106,8 @@ impl Survey {
 struct Draft {
     shards: SmallVec<[Arc<Shard>; 16]>,
     released: Vec<u64>,
+    /// The notes of those released locks that may have a rest.
+    notes: Released,
     lost: Option<LockName>,
     /// The locks that the end does not cover. One is a range that had a piece in an exported shard,
     /// even if that shard has closed or thawed since.
@@ -111,6 +115,16 @@ struct Draft {
 }
 
 impl Draft {
+    /// Adds a lock that is in force.
+    fn add(&mut self, lock: &Lock, rest: &[Bounds]) {
+        for name in lock.names().map(fingerprint) {
+            self.released.push(name);
+            if lock.extent().is_some() {
+                self.notes.add(name, rest);
+            }
+        }
+    }
+
     /// Whether a record of that shard, with so many locks, can share this end.
     fn has_room(&self, shard: &Shard, locks: usize) -> bool {
         self.shards[0].journal_id() == shard.journal_id()
@@ -512,7 +526,13 @@ impl Call<'_> {
                 &mut released_keys
             };
             let released = released.get_or_insert_with(|| self.released(scope, op, is_range));
-            let is_released = released.contains(&fingerprint(lock));
+            let rest = released.rest_of(fingerprint(lock));
+            if rest.is_some_and(|rest| self.has_lost_piece(lock, rest, scope.span))
+                && self.still_serves(scope, None)
+            {
+                return Err(self.missing(lock));
+            }
+            let is_released = rest.is_some();
             let is_lost = self
                 .ends
                 .iter()
@@ -616,18 +636,20 @@ impl Call<'_> {
         ends
     }
 
-    /// The fingerprints of the locks that were given up in force. Of a range, a commit in one shard
-    /// says nothing about the pieces in another.
-    fn released(&mut self, scope: Scope<'_>, op: Op, has_ranges: bool) -> foldhash::HashSet<u64> {
+    /// The locks that were given up in force. Of a range, a commit in one shard says nothing about
+    /// the pieces in another.
+    fn released(&mut self, scope: Scope<'_>, op: Op, has_ranges: bool) -> Released {
         let of_ends = if has_ranges { scope } else { Scope::default() };
         let ends = self.ends_in(of_ends, &|end| op == Op::Commit && !end.is_stray);
-        let mut released = foldhash::HashSet::<u64>::default();
+        let mut released = Released::default();
         for end in &ends {
-            released.extend(&end.released);
+            end.add_to(&mut released);
         }
         self.each_record(scope.span, |call, _, book| {
             if book.is_serving() {
-                released.extend(book.records[&call.id].released());
+                for (lock, rest) in book.records[&call.id].released() {
+                    released.add(lock, rest);
+                }
             }
         });
         released
@@ -636,7 +658,7 @@ impl Call<'_> {
     /// Whether a shard in the scope has a commit that found no loss in its record.
     fn has_committed_in(&self, scope: Scope<'_>) -> bool {
         let commits = self.ends_in(scope, &|end| {
-            end.ending == Ending::Committed && !end.is_stray
+            matches!(end.ending, Ending::Committed | Ending::CommittedInPart(_)) && !end.is_stray
         });
         !commits.is_empty()
     }
@@ -653,6 +675,11 @@ impl Call<'_> {
             return Err(aborted);
         }
         self.adopt_named(named);
+        let has_rests =
+            (self.ends.iter()).any(|end| matches!(end.ending, Ending::CommittedInPart(_)));
+        if has_rests || self.holder.has_ranges {
+            self.find_remainders(scope);
+        }
         let mut survey = Survey::default();
         let mut drafts = SmallVec::<[Draft; 1]>::new();
         self.each_record(scope.span, |call, shard, book| {
@@ -713,6 +740,7 @@ impl Call<'_> {
             drafts.push(Draft {
                 shards: SmallVec::new(),
                 released: Vec::with_capacity(End::FEW_LOCKS),
+                notes: Released::default(),
                 lost: None,
                 unchecked: vec![],
             });
@@ -720,16 +748,20 @@ impl Call<'_> {
         });
         let draft = &mut drafts[at];
         draft.shards.push(Arc::clone(shard));
-        draft.released.extend(record.released());
+        for (lock, rest) in record.released() {
+            draft.released.push(lock);
+            draft.notes.add(lock, rest);
+        }
         survey.has_record = true;
         for lock in record.locks() {
             survey.locks.extend(lock.names());
             self.note_other_pieces(shard, lock);
+            let rest = self.rest_of(shard, lock);
             match self.check(lock) {
-                Ok(_) => draft.released.extend(lock.names().map(fingerprint)),
+                Ok(_) => draft.add(lock, &rest),
                 Err(TransactionError::Moved { .. }) => draft.unchecked.push(lock.id()),
-                Err(TransactionError::Lost { .. }) if self.is_rest_of_commit(lock) => {
-                    draft.released.extend(lock.names().map(fingerprint));
+                Err(TransactionError::Lost { .. }) if self.is_remainder(lock.id()) => {
+                    draft.add(lock, &rest);
                 }
                 Err(error @ TransactionError::Lost { .. }) => {
                     draft.lost.get_or_insert(lock.id());
@@ -757,13 +789,6 @@ impl Call<'_> {
         listed.any(|end| end.released.contains(&lock))
     }
 
-    /// Whether the lock is a piece of a range that has arrived after the commit of its other
-    /// pieces.
-    #[cold]
-    pub(super) fn is_rest_of_commit(&self, lock: &Lock) -> bool {
-        self.is_released_by_end(lock.id()) && self.engine.spaces().has_piece_of(lock.id())
-    }
-
     /// Releases the locks that were surveyed, and lists their ends. Returns the shards with a
     /// journal among them.
     #[inline]
@@ -780,8 +805,7 @@ impl Call<'_> {
         let mut has_rest = scope.span.is_some() || !self.away.is_empty();
         for mut draft in drafts {
             draft.unchecked.compact_sort();
-            let ending = draft.lost.map(|lock| Ending::Lost(Box::new(lock)));
-            let ending = ending.unwrap_or(Ending::Committed);
+            let ending = Ending::of_commit(draft.lost, &draft.notes);
             let new = Arc::new(End::new(self.id, ending, draft.released[..].into()));
             // Counted in advance, and once more for as long as this call lists it.
             let mut counted = draft.shards.len() as u32;

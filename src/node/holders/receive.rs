@@ -91,7 +91,11 @@ impl Call<'_> {
         let book = shard.lock();
         match book.record(self.id) {
             Some(record) if record.find(forwarded.lock).is_some() => false,
-            None if self.has_committed() => self.ends.iter().all(|end| end.lost().is_none()),
+            // A grant that a commit has released is the one that counts, in each of its pieces.
+            None if self.has_committed() => {
+                self.ends.iter().all(|end| end.lost().is_none())
+                    && !self.is_released_by_end(forwarded.lock)
+            }
             _ => self.holder.core.state.lock().undone.contains(step),
         }
     }
@@ -103,6 +107,9 @@ impl Call<'_> {
         );
         let lock = forwarded.lock;
         let op = forwarded.op;
+        if lock.0.space_of_lock().is_some() {
+            self.first_position.clone_from(&forwarded.position);
+        }
         let was_running = self.ends.is_empty();
         // A late question must not list a committed range again: it would be a lost lock then.
         let only_asks = matches!(op, Op::Check | Op::Renew(_) | Op::Prepare);
@@ -283,6 +290,9 @@ impl Call<'_> {
         }
         let record = book.record(id);
         let Some(lock) = record.and_then(|record| record.find(named)) else {
+            if !is_superseded && self.has_lost_rest(named, shard, record) {
+                return Err(self.missing(named));
+            }
             let is_released =
                 is_superseded || record.is_some_and(|record| record.has_released(named));
             return match op {

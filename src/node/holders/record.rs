@@ -1,13 +1,15 @@
 //! The record of one transaction in one shard.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::ops::Range;
 
 use foldhash::fast::RandomState;
 
+use crate::checkpoint::Bounds;
 use crate::collections::{CompactSort, SortedSet};
 use crate::engine::Engine;
 use crate::node::ends::fingerprint;
+use crate::node::released::Released;
 use crate::queue::{Acquired, LockName, Steps, TransactionCore, Undone, Waiter};
 use crate::routing::Span;
 use crate::sync::Arc;
@@ -249,8 +251,8 @@ impl std::ops::DerefMut for Locks {
 #[derive(Debug, Default)]
 struct Rare {
     index: Option<Index>,
-    /// The fingerprints of the locks that it has given up while they were in force.
-    released: HashSet<u64, RandomState>,
+    /// The locks that it has given up while they were in force.
+    released: Released,
     waiting: Option<Arc<Waiting>>,
 }
 
@@ -453,8 +455,8 @@ impl Record {
         locks.into_iter().map(|lock| lock.key).collect()
     }
 
-    pub(super) fn released(&self) -> impl Iterator<Item = u64> {
-        self.rare.iter().flat_map(|rare| &rare.released).copied()
+    pub(super) fn released(&self) -> impl Iterator<Item = (u64, &[Bounds])> {
+        self.rare.iter().flat_map(|rare| rare.released.iter())
     }
 
     /// Whether it has given up a lock, or its transaction a step.
@@ -463,13 +465,24 @@ impl Record {
     }
 
     pub(super) fn has_released(&self, lock: LockName) -> bool {
-        let rare = self.rare.as_ref();
-        rare.is_some_and(|rare| rare.released.contains(&fingerprint(lock)))
+        self.rest_of(lock).is_some()
     }
 
-    pub(super) fn add_released(&mut self, locks: impl IntoIterator<Item = u64>) {
-        for lock in locks {
-            self.rare.get_or_insert_default().released.insert(lock);
+    /// `None` unless it has released that lock.
+    pub(super) fn rest_of(&self, lock: LockName) -> Option<&[Bounds]> {
+        self.rare.as_ref()?.released.rest_of(fingerprint(lock))
+    }
+
+    /// Notes the release of the lock with that fingerprint.
+    #[inline(never)]
+    pub(super) fn add_note(&mut self, lock: u64, rest: &[Bounds]) {
+        self.rare.get_or_insert_default().released.add(lock, rest);
+    }
+
+    /// Notes the release of a lock, under each token that it has had.
+    pub(super) fn add_released(&mut self, lock: &Lock, rest: &[Bounds]) {
+        for name in lock.names() {
+            self.add_note(fingerprint(name), rest);
         }
     }
 
@@ -506,7 +519,9 @@ impl Record {
                 self.insert(lock.clone());
             }
         }
-        self.add_released(other.released());
+        for (lock, rest) in other.released() {
+            self.add_note(lock, rest);
+        }
         if let Some(waiting) = other.waiting().filter(|own| own.span.overlaps(span)) {
             self.set_waiting(Some(Arc::clone(waiting)));
         }

@@ -244,7 +244,7 @@ impl HolderChange {
         if let Some(lock) = end.lost() {
             change.listed.push((lock, Listing::default()));
         }
-        change.released = end.released.iter().map(|&lock| (lock, vec![])).collect();
+        change.released = end.notes();
         change
     }
 }

@@ -32,8 +32,10 @@
 //!     shares no bytes; its transaction
 //!   - that transaction: id, TTL, time until which it is remembered, option of age `u64`, 1 if it
 //!     is prepared or else 0
-//!   - an end: id; 0 committed, 1 and the lock that its commit has found lost, or 2 aborted and an
-//!     option of the owner that did it; list of the fingerprints of its locks `u64`
+//!   - an end: id; its kind; list of the fingerprints of its locks `u64`
+//!   - that kind: 0 committed; 1 and the lock that its commit has found lost; 2 aborted and an
+//!     option of the owner that did it; or 3 committed, and a list of the released ranges that have
+//!     pieces left, as in a holder
 //! - An end is *shared*. So is the transaction of a grant, and the head of a holder: all up to its
 //!   header, and its heartbeat. A shared part is 0 and its bytes, or the number of an earlier one
 //!   of its kind, from 1. A head with steps that were rolled back gets no number.
@@ -55,6 +57,7 @@ use crate::checkpoint::SavedRange;
 use crate::node::ShardError;
 use crate::node::bytes::{Frame, Reader, Writer};
 use crate::node::ends::{End, Ending};
+use crate::node::released::{Released, Rest};
 use crate::queue::LockName;
 use crate::types::{FencingToken, HolderId, Key, Timestamp, Token};
 
@@ -239,8 +242,19 @@ impl Writer {
                 self.put([2]);
                 self.owner(*by);
             }
+            Ending::CommittedInPart(ranges) => {
+                self.put([3]);
+                self.released(&ranges.to_vec());
+            }
         }
         self.list(&end.released, |out, lock| out.put(lock.to_le_bytes()));
+    }
+
+    fn released(&mut self, notes: &[(u64, Rest)]) {
+        self.list(notes, |out, (lock, rest)| {
+            out.put(lock.to_le_bytes());
+            out.list(rest, Self::bounds);
+        });
     }
 
     fn row(&mut self, (key, row): &(Key, Row)) {
@@ -311,10 +325,7 @@ impl Writer {
                 out.option(listing.home.as_ref(), |out, home| out.span(&home.to_span()));
             }
         });
-        self.list(&change.released, |out, (lock, rest)| {
-            out.put(lock.to_le_bytes());
-            out.list(rest, Self::bounds);
-        });
+        self.released(&change.released);
         if !self.is_compact {
             self.option(change.prolonged, Self::timestamp);
         }
@@ -472,11 +483,16 @@ impl Reader<'_> {
             [0] => Ending::Committed,
             [1] => Ending::Lost(Box::new(self.lock()?)),
             [2] => Ending::Aborted(self.owner()?),
+            [3] => Ending::of_commit(None, &Released::from_slice(&self.released()?)),
             _ => return None,
         };
         let end = Arc::new(End::new(id, ending, self.list(Self::hash)?.into()));
         known.ends.push(Arc::clone(&end));
         Some(end)
+    }
+
+    fn released(&mut self) -> Option<Vec<(u64, Rest)>> {
+        self.list(|reader| Some((reader.hash()?, reader.pieces()?)))
     }
 
     fn row(&mut self) -> Option<(Key, Row)> {
@@ -542,7 +558,7 @@ impl Reader<'_> {
         for _ in 0..self.number()? {
             change.listed.push((self.listed(rows)?, self.listing()?));
         }
-        change.released = self.list(|reader| Some((reader.hash()?, reader.list(Self::bounds)?)))?;
+        change.released = self.released()?;
         if !self.is_compact {
             change.prolonged = self.option(Self::timestamp)?;
         }

@@ -19,6 +19,7 @@ use crate::checkpoint::{Bounds, SavedRange};
 use crate::collections::{CompactSort, SortedMap, map};
 use crate::engine::ticks::nanos;
 use crate::node::ends::{End, Ends};
+use crate::node::released::{Released, Rest};
 use crate::queue::LockName;
 use crate::routing::{Router, Routing, Span};
 use crate::sync::shrink::shrink;
@@ -59,8 +60,6 @@ pub(super) struct Record {
     released: Option<Box<Released>>,
 }
 
-type Released = SortedMap<u64, Vec<Bounds>>;
-
 impl Record {
     #[inline]
     fn empty() -> Self {
@@ -89,14 +88,8 @@ impl Record {
         self.kept_until.saturating_plus(nanos(self.ttl))
     }
 
-    pub(super) fn released(&self) -> Vec<(u64, Vec<Bounds>)> {
-        let mut all = vec![];
-        if let Some(released) = self.released.as_deref() {
-            for (&lock, rest) in released {
-                all.push((lock, rest.clone()));
-            }
-        }
-        all
+    pub(super) fn released(&self) -> Vec<(u64, Rest)> {
+        self.released.as_deref().map_or(vec![], Released::to_vec)
     }
 
     /// When a purge has to look at it again.
@@ -108,9 +101,9 @@ impl Record {
         }
     }
 
-    fn add_released(&mut self, locks: impl IntoIterator<Item = (u64, Vec<Bounds>)>) {
+    fn add_released(&mut self, locks: impl IntoIterator<Item = (u64, Rest)>) {
         for (lock, rest) in locks {
-            self.released.get_or_insert_default().insert(lock, rest);
+            self.released.get_or_insert_default().add(lock, &rest);
         }
     }
 }

@@ -8,7 +8,8 @@ use super::image::{Image, Record, of_key};
 use super::reading::{Reading, SIZE};
 use super::row::Row;
 use super::{JournalHandler, Pins};
-use crate::node::ends::End;
+use crate::checkpoint::Bounds;
+use crate::node::ends::{End, Ending};
 use crate::queue::LockName;
 use crate::routing::Span;
 use crate::table::Handle;
@@ -282,6 +283,9 @@ impl ShardCut<'_> {
 
     pub(crate) fn add_change(&mut self, change: HolderChange) {
         *self.size += CHANGE_SIZE + 60 * (change.listed.len() + change.unlisted.len());
+        for (_, rest) in &change.released {
+            *self.size += size_of_rest(rest);
+        }
         self.reading.changes.push(change);
     }
 
@@ -292,7 +296,13 @@ impl ShardCut<'_> {
     ) -> Vec<(Timestamp, Arc<End>)> {
         let mut count = 0;
         while count < ends.len() && (count == 0 || !self.is_overfull()) {
-            *self.size += CHANGE_SIZE + 16 * ends[count].1.released.len();
+            let end = &ends[count].1;
+            *self.size += CHANGE_SIZE + 16 * end.released.len();
+            if let Ending::CommittedInPart(ranges) = &end.ending {
+                for (_, rest) in ranges.iter() {
+                    *self.size += size_of_rest(rest);
+                }
+            }
             count += 1;
         }
         let rest = if count < ends.len() {
@@ -316,4 +326,11 @@ impl ShardCut<'_> {
         }
         rest
     }
+}
+
+/// About the bytes that the rest of a released range takes in a delta.
+#[inline(never)]
+fn size_of_rest(rest: &[Bounds]) -> usize {
+    let size = |piece: &Bounds| 24 + piece.start.len() + piece.end.as_ref().map_or(0, Vec::len);
+    rest.iter().map(size).sum()
 }

@@ -128,6 +128,29 @@ fn a_heartbeat_reports_a_wound_whose_shard_has_left() {
 }
 
 #[test]
+fn a_forwarded_abort_frees_a_prepared_transaction_whose_wound_has_arrived() {
+    let net = Net::with(Routing::Ranges, Span::keys("", ""), |locks| {
+        locks.deadlock_prevention(Prevention::WoundWait)
+    });
+    let (left, right) = (Span::keys("", "m"), Span::keys("m", ""));
+    net[0].split(&left, &right, 2).unwrap();
+    let younger = |at: usize| part(&net[at], 1).with_age(9);
+    younger(0).try_lock("a", Mode::Exclusive).unwrap();
+    let token = younger(0).at_step(1).try_lock("z", Mode::Exclusive);
+    net.hand_over(&left, 0, 1);
+    net.hand_over(&right, 0, 2);
+    let prepared = younger(2).within(&right).prepare([("z", token.unwrap())]);
+    assert!(matches!(prepared.now(), Some(Ok(_))));
+    let older = part(&net[1], 2).with_age(1);
+    older.lock("a", Mode::Exclusive).wait().unwrap();
+    net.hand_over(&left, 1, 2);
+    assert_eq!(net.lens(), [0, 0, 2]);
+
+    assert_eq!(younger(0).abort().now(), Some(Ok(())));
+    assert_eq!(net.lens(), [0, 0, 1]);
+}
+
+#[test]
 fn a_guard_that_is_detached_goes_on_by_id_with_its_savepoints_and_its_renewal() {
     let net = Net::new(HASHED, ALL);
     let mut transaction = net[0].transaction(1, TTL).auto_renew(100 * TTL);
@@ -373,6 +396,20 @@ fn a_late_heartbeat_makes_no_loss_of_a_committed_piece_of_a_range() {
     drop(part(&net[0], 1).keep_alive());
     net.hand_over(&right, 1, 2);
     assert_eq!([commit(2, &right), commit(1, &left)], [Some(Ok(())); 2]);
+    assert_eq!(net.lens(), [0; 3]);
+}
+
+#[test]
+fn a_range_in_three_shards_commits_while_its_middle_follows_its_end() {
+    let (net, [left, _], lock) = with_divided_range();
+    let [from, to] = [50_u64, 70].map(u64::to_be_bytes);
+    let (middle, right) = (Span::keys(from, to), Span::keys(to, ""));
+    net[0].split(&middle, &right, 3).unwrap();
+    net.hand_over(&right, 0, 1);
+    let commit = |at: usize, span| part(&net[at], 1).within(span).commit([lock]).now();
+    assert_eq!(commit(0, &left), Some(Ok(())));
+    net.hand_over(&middle, 0, 1);
+    assert_eq!([commit(1, &right), commit(1, &middle)], [Some(Ok(())); 2]);
     assert_eq!(net.lens(), [0; 3]);
 }
 

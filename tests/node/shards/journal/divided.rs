@@ -102,3 +102,37 @@ fn the_commit_of_an_upgrade_waits_for_a_half_that_is_exported() {
     assert_eq!(commit.poll(), Some(Ok(())));
     assert!(net[0].is_empty());
 }
+
+/// I1: the log has to say which pieces a commit has covered.
+#[test]
+fn a_takeover_of_both_halves_tells_a_committed_piece_from_a_lost_one() {
+    for (format, is_lost) in [(1, false), (1, true), (2, false), (2, true)] {
+        let net = Net::closed(Routing::Ranges, |locks| locks);
+        let group = Group::in_format(format, net, Span::keys("", ""));
+        let [(low, _), (high, _)] = halves();
+        group[0].split(&low, &high, 2).unwrap();
+        group.commit(0);
+        let key = group[0].space("names").byte_key("c".."t");
+        let token = lock(&group[0], READER, 1, Mode::Shared).try_now().unwrap();
+        if !is_lost {
+            group.commit(0);
+        }
+        group.journals[1].lead(&high, 3).unwrap();
+        group.commit(1);
+        group.commit(0);
+        let commit = |at: usize, half| {
+            let part = group[at].transaction_by_id(HolderId::new(READER, 1), TTL);
+            let answer = part.within(half).commit([(key, token)]).now();
+            group.commit(at);
+            answer
+        };
+        if !is_lost {
+            assert_eq!(commit(1, &high), Some(Ok(())));
+        }
+        assert_eq!(commit(0, &low), Some(Ok(())));
+
+        group.take_over(2, 4);
+        let lost = is_lost.then_some(TransactionError::Lost { key, token });
+        assert_eq!(commit(2, &high), Some(lost.map_or(Ok(()), Err)));
+    }
+}
