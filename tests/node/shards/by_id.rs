@@ -140,7 +140,7 @@ fn a_forwarded_abort_frees_a_prepared_transaction_whose_wound_has_arrived() {
     net.hand_over(&left, 0, 1);
     net.hand_over(&right, 0, 2);
     let prepared = younger(2).within(&right).prepare([("z", token.unwrap())]);
-    assert!(matches!(prepared.now(), Some(Ok(_))));
+    assert_eq!(prepared.now(), Some(Ok(())));
     let older = part(&net[1], 2).with_age(1);
     older.lock("a", Mode::Exclusive).wait().unwrap();
     net.hand_over(&left, 1, 2);
