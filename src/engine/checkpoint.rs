@@ -3,5 +3,5 @@
 mod restore;
 mod save;
 
-pub(crate) use self::restore::{import, restore};
+pub(crate) use self::restore::{import_keys, import_ranges, restore};
 pub(crate) use self::save::{Saver, save};

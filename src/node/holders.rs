@@ -32,7 +32,8 @@
 //!    each reader of a record first lets it [catch up](book::Book::catch_up) with those.
 //!    A range may have records in several books. So its calls read `ranges`, and an export writes
 //!    that from before it stops its book until it has marked its shard. An import and a thaw
-//!    write it from before they open their gate until their book serves.
+//!    write it from before they open their gate until their book serves. An import also writes it
+//!    while it adds its ranges.
 //! 4. *A record that has left is only an address.* Calls are forwarded to it, and the next node
 //!    answers from its own record.
 //! 5. Each record is in a shard that the transaction's [`Holder`] leads to.

@@ -51,7 +51,7 @@ use super::handler::NodeHandler;
 use super::holders::{Arrival, Departure, Leaving};
 use super::journal::Log;
 use crate::collections::{CompactSort, SortedMap};
-use crate::engine::checkpoint::{Saver, import};
+use crate::engine::checkpoint::{Saver, import_keys, import_ranges};
 use crate::engine::observe::Scanned;
 use crate::routing::{Gate, NotServed, ShardError, ShardState, Span};
 use crate::sync::wake::postpone;
@@ -490,7 +490,15 @@ impl NodeHandler<'_> {
 
     /// Adds the leases of an export behind a closed gate. False if memory has run out.
     fn add_leases(self, export: &Exported) -> bool {
-        if import(self.engine, &export.content).is_err() {
+        let engine = self.engine;
+        let mut added = import_keys(engine, &export.content);
+        if added.is_ok() && !export.content.ranges.is_empty() {
+            // A piece joins the others of its range here. A call by id that has just checked those
+            // would release it with them, before its record has arrived.
+            let holders = &engine.node_state().holders;
+            holders.hold_ranges(&mut || added = import_ranges(engine, &export.content));
+        }
+        if added.is_err() {
             return false;
         }
         for &(key, token) in &export.transferred {

@@ -40,22 +40,37 @@ pub(crate) fn restore<L: Layout>(
         grace,
         is_import: false,
     };
-    put_all(restorer, content)
+    put_keys(restorer, content)?;
+    put_ranges(restorer, content)
 }
 
-/// Adds the leases of a shard whose gate is closed, and which has none here.
-pub(crate) fn import<L: Layout>(engine: &Engine<L>, content: &Content) -> Result<(), RestoreError> {
-    let restorer = Restorer {
+/// Adds the leases on keys of a shard whose gate is closed, and which has none here.
+pub(crate) fn import_keys<L: Layout>(
+    engine: &Engine<L>,
+    content: &Content,
+) -> Result<(), RestoreError> {
+    put_keys(importer(engine), content)
+}
+
+/// The same for its locks in spaces.
+pub(crate) fn import_ranges<L: Layout>(
+    engine: &Engine<L>,
+    content: &Content,
+) -> Result<(), RestoreError> {
+    put_ranges(importer(engine), content)
+}
+
+fn importer<L: Layout>(engine: &Engine<L>) -> Restorer<'_, L> {
+    Restorer {
         engine,
         // A reading that lags would take time off the leases, whose holders know their deadlines.
         now: engine.time.precise_now(),
         grace: Duration::ZERO,
         is_import: true,
-    };
-    put_all(restorer, content)
+    }
 }
 
-fn put_all<L: Layout>(restorer: Restorer<'_, L>, content: &Content) -> Result<(), RestoreError> {
+fn put_keys<L: Layout>(restorer: Restorer<'_, L>, content: &Content) -> Result<(), RestoreError> {
     for leases in content.by_key() {
         let key = leases[0].key;
         if !restorer.is_import {
@@ -77,6 +92,10 @@ fn put_all<L: Layout>(restorer: Restorer<'_, L>, content: &Content) -> Result<()
             restorer.restore_queue(key, &[], Some(remaining))?;
         }
     }
+    Ok(())
+}
+
+fn put_ranges<L: Layout>(restorer: Restorer<'_, L>, content: &Content) -> Result<(), RestoreError> {
     for range in &content.ranges {
         let deadline = restorer.resumed(range.key, range.remaining)?;
         restorer.engine.spaces().restore(range, deadline);

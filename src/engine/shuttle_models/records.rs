@@ -105,7 +105,8 @@ fn shuttle_the_commit_of_a_divided_range_finds_no_loss_in_a_move() {
 
 /// The commit for the first shard of a range meets the return of the second, which then moves on.
 ///
-/// Fails if a thaw or an import opens its gate to a call with ranges before its book serves.
+/// Fails if a thaw or an import opens its gate to a call with ranges before its book serves, or
+/// if an import adds a piece during such a call.
 #[test]
 fn shuttle_the_commit_of_a_divided_range_finds_no_loss_in_a_shard_that_returns() {
     check(|| {
