@@ -150,7 +150,8 @@ impl State {
             // So that the prepared state moves with the locks.
             self.share(engine);
             self.check(engine)?;
-            if engine.shards().has_exported() {
+            // Without any export, a range is remote if one of its shards has closed.
+            if engine.shards().has_exported() || self.has_remote() {
                 // First a check that changes nothing: no call takes the prepared state back from
                 // another node.
                 remote::confirm(engine, self.unlocking(), wait).await?;
@@ -164,7 +165,7 @@ impl State {
             let commit = self.wait_for_journals(engine);
             // An export reads the phase after it has marked its shard. So it has the new one, or
             // this check finds the mark.
-            if engine.shards().has_exported() {
+            if engine.shards().has_exported() || self.has_remote() {
                 self.check(engine)?;
                 self.confirm_remote(engine, Op::Prepare, wait).await?;
             }

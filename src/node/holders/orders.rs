@@ -532,6 +532,9 @@ impl Call<'_> {
             {
                 return Err(self.missing(lock));
             }
+            if op == Op::Commit && scope.span.is_none() {
+                self.note_rest_away(lock, rest.unwrap_or_default());
+            }
             let is_released = rest.is_some();
             let is_lost = self
                 .ends

@@ -3,16 +3,19 @@
 //! To the engine both look alike: the piece's shard is served, and the piece is not there. The
 //! difference is in the notes of `node/released.rs`, which records and ends have.
 
+use std::slice;
+
 use super::book::Shard;
-use super::call::{Call, is_divided};
+use super::call::{Away, Call, is_divided};
 use super::ended::Ended;
 use super::orders::Scope;
 use super::record::{Lock, Record};
 use crate::checkpoint::Bounds;
 use crate::engine::Engine;
+use crate::engine::seam::Op;
 use crate::node::ends::fingerprint;
 use crate::node::released::{Released, Rest, in_both};
-use crate::queue::LockName;
+use crate::queue::{LockName, Steps};
 use crate::routing::Span;
 use crate::types::HolderId;
 
@@ -56,6 +59,57 @@ impl Call<'_> {
                     None => self.engine.spaces().answers_for(&[piece.positions()]),
                 }
         })
+    }
+
+    /// Notes that the repeat of a commit has to ask for the same other pieces as the first call.
+    pub(super) fn note_rest_away(&mut self, lock: LockName, rest: &[Bounds]) {
+        if self.engine.forwarding().is_on() {
+            for piece in rest.iter().map(span_of) {
+                self.away
+                    .push(Away::exactly(lock, (piece.start().to_vec(), Some(piece))));
+            }
+        }
+    }
+
+    /// Lists the ranges that a guard's call will release in each shard that has a piece of them, so
+    /// that each gets a note. A piece has no record if it has stayed until its guard has ended.
+    pub(super) fn list_pieces_for(&mut self, shard: &Shard, op: Op, named: LockName) {
+        let book = shard.lock();
+        let locks = match (op, book.record(self.id)) {
+            (Op::Commit, Some(record)) => record.locks(),
+            (Op::Release { .. }, Some(record)) => {
+                record.find(named).map_or(&[][..], slice::from_ref)
+            }
+            _ => return,
+        };
+        let mut ranges = vec![];
+        for lock in locks.iter().filter(|lock| lock.steps.is_empty()) {
+            if let Some(extent) = lock.extent().filter(|own| is_divided(shard, own)) {
+                ranges.push((lock.id(), extent.clone()));
+            }
+        }
+        drop(book);
+        for (name, extent) in ranges {
+            self.list_pieces(name, &extent);
+        }
+    }
+
+    fn list_pieces(&mut self, name: LockName, extent: &Span) {
+        let Some(missing) = self.engine.spaces().missing_pieces(name) else {
+            return;
+        };
+        let missing: Vec<_> = missing.iter().map(span_of).collect();
+        let lock = Lock::adopted(self.engine, name, Steps::new());
+        for piece in extent.without_all(&missing) {
+            for other in self.holders.shards_in(&piece) {
+                other.visit(|other, book| {
+                    if book.is_serving() && other.span.overlaps(&piece) {
+                        self.add_lock(other, book, lock.clone());
+                        book.note(self.id, name.0);
+                    }
+                });
+            }
+        }
     }
 
     /// The part of that rest that is not held on this node.

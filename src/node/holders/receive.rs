@@ -116,6 +116,9 @@ impl Call<'_> {
         if !(only_asks && self.is_released_by_end(lock)) {
             self.adopt(shard, lock, op == Op::Detach && was_running);
         }
+        if self.holder.has_ranges {
+            self.list_pieces_for(shard, op, lock);
+        }
         let is_superseded = self.is_superseded(shard, forwarded);
         let scope = Scope {
             span: Some(&shard.span),

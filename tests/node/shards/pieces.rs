@@ -1,7 +1,7 @@
 //! The commit of a range whose pieces move, merge and crash between its calls.
 
 use fastrand::Rng;
-use tenure::{FencingToken, HolderId, Key, TransactionError, TransactionPart};
+use tenure::{FencingToken, HolderId, Key, Transaction, TransactionError, TransactionPart};
 
 use super::*;
 
@@ -159,4 +159,65 @@ fn a_forwarded_commit_finds_a_lost_piece_that_its_coordinator_has_not_named() {
         commit.now(),
         Some(Err(TransactionError::Lost { key, token }))
     );
+}
+
+#[test]
+fn each_repeat_of_a_commit_finds_a_piece_that_has_closed_without_an_export() {
+    for at in [0, 2] {
+        let mut range = Divided::new();
+        range.net[0].close(shard(3)).unwrap();
+        range.net[1].open(shard(3), 2).unwrap();
+        range.move_to(0, at);
+        let (key, token) = range.lock;
+        for _ in 0..2 {
+            let commit = part(&range.net[at]).commit([range.lock]);
+            assert_eq!(
+                commit.now(),
+                Some(Err(TransactionError::Lost { key, token }))
+            );
+        }
+    }
+}
+
+/// A guard on the first node with a range in its first two shards.
+fn guard(net: &Net) -> Transaction<'_> {
+    for piece in 0..2 {
+        net[0].open(shard(piece), 1).unwrap();
+    }
+    let mut guard = net[0].transaction(1, TTL);
+    let space = net[0].space("names");
+    guard
+        .try_lock_byte_range(&space, "c".."k", Mode::Exclusive)
+        .unwrap();
+    guard
+}
+
+/// I1.
+#[test]
+fn a_guard_is_not_prepared_after_a_piece_has_closed_without_an_export() {
+    for piece in 0..2 {
+        let net = Net::closed(Routing::Ranges, |locks| locks);
+        let mut guard = guard(&net);
+        net[0].close(shard(piece)).unwrap();
+        net[1].open(shard(piece), 2).unwrap();
+        assert!(matches!(
+            guard.prepare(),
+            Err(TransactionError::Lost { .. })
+        ));
+    }
+}
+
+#[test]
+fn the_commit_of_a_guard_finds_no_loss_in_a_piece_that_returns_meanwhile() {
+    let net = Net::closed(Routing::Ranges, |locks| locks);
+    let mut guard = guard(&net);
+    net.hand_over(shard(0), 0, 1);
+    guard.prepare().unwrap();
+    // From now on, the node waits for its calls, and all are lost.
+    net[0].stop_forwarding();
+    net[0].forward_with(TTL, drop);
+    let mut commit = Task::pending(guard.commit_async());
+    net.hand_over(shard(0), 1, 0);
+    net.pass(2, || ());
+    assert_eq!((commit.poll(), net.lens()), (Some(Ok(())), [0; 3]));
 }
