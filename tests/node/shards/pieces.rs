@@ -1,4 +1,4 @@
-//! The commit of a range whose pieces move, merge and crash between its calls.
+//! The commit of a range whose pieces may have crashed, and move and merge between its calls.
 
 use fastrand::Rng;
 use tenure::{FencingToken, HolderId, Key, Transaction, TransactionError, TransactionPart};
@@ -99,7 +99,7 @@ impl Divided {
 
 /// I1.
 #[test]
-fn a_commit_says_lost_if_and_only_if_a_piece_was_lost() {
+fn some_commit_says_lost_if_and_only_if_a_piece_was_lost() {
     for seed in 0..300 {
         let mut rng = Rng::with_seed(seed);
         let mut range = Divided::new();
