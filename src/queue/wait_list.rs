@@ -4,11 +4,10 @@
 //! mode that it has. The same leases block all waiters of a class. So the first of a class stands
 //! for the others, and a long list is never scanned.
 
-use std::collections::{VecDeque, vec_deque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map, vec_deque};
 use std::ops::{Bound, RangeBounds};
 
 use super::{Rank, Waiter};
-use crate::collections::{SortedMap, SortedSet, map};
 use crate::sync::Arc;
 use crate::types::{Mode, Token};
 
@@ -44,14 +43,16 @@ struct ListItem {
     waiter: Arc<Waiter>,
 }
 
+/// These are the B-trees of `std`, despite their code. A hand-over removes the first waiter, and
+/// in a `SortedMap` that would shift more memory the longer the queue is (`.ci/hand-over`).
 #[derive(Debug, Default)]
 struct Many {
-    by_number: SortedMap<u64, ListItem>,
-    by_class: SortedSet<(Class, u64)>,
+    by_number: BTreeMap<u64, ListItem>,
+    by_class: BTreeSet<(Class, u64)>,
     /// The tokens of the leases that are to be upgraded, and the numbers of their waiters.
-    upgrades: SortedSet<(Token, u64)>,
+    upgrades: BTreeSet<(Token, u64)>,
     /// The numbers of the waiters whose transactions have an age.
-    by_rank: SortedSet<(Rank, u64)>,
+    by_rank: BTreeSet<(Rank, u64)>,
 }
 
 impl Many {
@@ -83,7 +84,7 @@ impl Many {
 /// The waiters of a list, in order.
 pub(super) struct Iter<'l> {
     few: vec_deque::Iter<'l, ListItem>,
-    many: Option<map::Iter<'l, u64, ListItem>>,
+    many: Option<btree_map::Iter<'l, u64, ListItem>>,
 }
 
 impl<'l> Iterator for Iter<'l> {
