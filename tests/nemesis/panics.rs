@@ -378,13 +378,24 @@ impl Workload {
             next.is_none_or(|next| next > locks.now().saturating_add(2 * MS))
         });
         assert!(locks.is_empty(), "{} leases out at last", locks.len());
+        self.check_cells(driver);
+    }
 
-        let cells_used = self.cells_used();
+    /// Checks that each cell of the idle manager can hold a lease.
+    fn check_cells(&self, driver: bool) {
+        let locks = &self.locks;
+        let mut cells_used = self.cells_used();
         let mut leases = vec![];
         let capacity = loop {
+            let buckets = locks.stats().buckets;
             match locks.try_acquire(100_000 + leases.len(), 1, HOUR) {
-                Ok(_) if self.options == Options::Plain && self.cells_used() > cells_used => {
-                    break cells_used;
+                Ok(lease) if self.options == Options::Plain && self.cells_used() > cells_used => {
+                    if locks.stats().buckets == buckets {
+                        break cells_used;
+                    }
+                    // A resize may have taken the fresh cells, for its copies. They count too.
+                    cells_used = self.cells_used();
+                    leases.push(lease);
                 }
                 Ok(lease) => leases.push(lease),
                 Err(full) => {
@@ -496,6 +507,23 @@ fn a_thread_that_dies_costs_nothing_but_its_own_leases_with_all_options() {
 #[test]
 fn a_driver_that_panics_goes_on() {
     die_at_each(&DRIVER_POINTS, Options::Plain, true);
+}
+
+/// A table of 2,048 buckets grows at 683 cells. Here that is when it takes the last free ones.
+#[test]
+fn the_copies_of_a_resize_do_not_count_as_lost_cells() {
+    let _scenario = FailScenario::setup();
+    for count in 673..=688 {
+        let workload = Workload::new(Options::Plain, None);
+        let locks = &workload.locks;
+        let mut leases = vec![];
+        let grant = |key| locks.try_acquire(key, 1, HOUR).unwrap();
+        // Each thread returns its free cells when it ends.
+        thread::scope(|scope| scope.spawn(|| leases.extend((0..count).map(grant))).join()).unwrap();
+        thread::scope(|scope| scope.spawn(|| drop(leases)).join()).unwrap();
+        workload.turn_until("a small table", || locks.stats().buckets <= 2_048);
+        workload.check_cells(false);
+    }
 }
 
 /// A thread that panicked in a queue leaves no waiter that would hold up others, and no lease that
