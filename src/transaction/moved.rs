@@ -150,13 +150,10 @@ impl State {
             // So that the prepared state moves with the locks.
             self.share(engine);
             self.check(engine)?;
-            // Without any export, a range is remote if one of its shards has closed.
-            if engine.shards().has_exported() || self.has_remote() {
-                // First a check that changes nothing: no call takes the prepared state back from
-                // another node.
-                remote::confirm(engine, self.unlocking(), wait).await?;
-                self.confirm_remote(engine, Op::Check, wait).await?;
-            }
+            // First a check that changes nothing: no call takes the prepared state back from
+            // another node.
+            remote::confirm(engine, self.unlocking(), wait).await?;
+            self.confirm_remote(engine, Op::Check, wait).await?;
             // It stays prepared if an error follows. A transaction that some node would not wound
             // must wait nowhere, or it could close a cycle.
             self.prepare()?;
@@ -164,7 +161,8 @@ impl State {
             // found below.
             let commit = self.wait_for_journals(engine);
             // An export reads the phase after it has marked its shard. So it has the new one, or
-            // this check finds the mark.
+            // this check finds the mark. Without any export, a range is remote if one of its shards
+            // has closed.
             if engine.shards().has_exported() || self.has_remote() {
                 self.check(engine)?;
                 self.confirm_remote(engine, Op::Prepare, wait).await?;
