@@ -705,12 +705,6 @@ impl Call<'_> {
         let earlier = losses.iter().filter_map(|end| end.lost()).min();
         let is_new = !self.ends.iter().any(|end| !end.is_stray);
         let mut shards = self.end_committed(scope, drafts, &survey.locks);
-        if self.is_repeated_by_sender
-            && earlier.is_none()
-            && let (Err(TransactionError::Lost { .. }), &[lock]) = (checked, named.locks)
-        {
-            self.list_loss(scope, lock);
-        }
         self.ends = self.holders.ended.of(self.id);
         let answers = self.forward_in(scope, Op::Commit);
         let mut unknown = Ok(());
@@ -730,21 +724,6 @@ impl Call<'_> {
             shards,
             ..Outcome::default()
         })
-    }
-
-    /// Remembers that the lock of a forwarded commit is in no record. Otherwise a repeat of that
-    /// call would find a commit without a loss, and take its grant for superseded (I1).
-    #[cold]
-    fn list_loss(&self, scope: Scope<'_>, lock: LockName) {
-        let until = self.generation_of_end();
-        for listed in scope.shards {
-            listed.visit(|_, book| {
-                if book.is_serving() {
-                    let ending = Ending::Lost(Box::new(lock));
-                    book.list_end(&self.holders.ended, until, self.id, ending);
-                }
-            });
-        }
     }
 
     /// Checks the locks of a record, and adds them to the end that it shares.

@@ -235,21 +235,3 @@ fn a_guard_is_not_prepared_before_the_verdict_on_a_piece_that_it_has_unlocked() 
     drop(Task::pending(guard.unlock_async(key)));
     assert_eq!(Task::new(guard.prepare_async()).poll(), None);
 }
-
-/// I1. The next node has to remember the loss: its commit alone would supersede the grant.
-#[test]
-fn each_repeat_of_a_forwarded_commit_finds_a_lost_key_that_is_not_named() {
-    let net = Net::closed(Routing::Ranges, |locks| locks);
-    net[0].open(shard(0), 1).unwrap();
-    part(&net[0]).try_lock("c", Mode::Exclusive).unwrap();
-    move_shard(&net[0], &net[1], shard(0), 2);
-    net[1].close(shard(0)).unwrap();
-    net[1].open(shard(0), 3).unwrap();
-    for repeat in 0..3 {
-        let answer = part(&net[0]).commit::<Key>([]).now();
-        assert!(
-            matches!(answer, Some(Err(TransactionError::Lost { .. }))),
-            "{repeat}: {answer:?}"
-        );
-    }
-}
