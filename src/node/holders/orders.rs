@@ -10,6 +10,9 @@
 //!
 //! The last row holds only if the call names a span, or the node serves all keys. Otherwise another
 //! node may have the transaction, and the answer is `NotServed`.
+//!
+//! A lock that a crash has lost is in no record. Only a call that names it is sure to find that, in
+//! each repeat too. A grant that is not named may be one whose reply never arrived.
 
 use std::ops::Range;
 use std::time::Duration;
