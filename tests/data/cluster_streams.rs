@@ -1,14 +1,14 @@
-//! The entries of format 2 and the streams that members of a `node::cluster` of 8bd0bbba left in
-//! each store when they crashed. Real time.
+//! The entries of format 2, the streams and the marks that members of a `node::cluster` of 8bd0bbba
+//! and d0c58f8f left in each store when they crashed. Real time.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::LockManager;
-use tenure::node::cluster::{Cluster, File, Route, Store};
+use tenure::node::cluster::{Cluster, ClusterError, File, Route, Store};
 use tenure::node::{Node, Routing};
 
-use crate::holders::{Holders, SECOND, Setup, Told, setups};
+use crate::holders::{Holders, SECOND, Setup, Told, V0_2, V0_3, setups_of};
 use crate::{copy_directory, json, path, token};
 
 /// That of the old members.
@@ -56,9 +56,31 @@ fn takes_over_the_vacant_shards(file: &str, store: impl Store) {
     wait_for_all_shards(&member);
     let pins: Vec<_> = member.routes().shards().map(|it| it.pinned_to).collect();
     assert_eq!(pins, [None, Some("a".to_owned())]);
-    let old = json(&format!("8bd0bbba/{file}-pinned.token.json"));
+    let old = json(&format!("{file}-pinned.token.json"));
     let next = member.node().try_acquire("alice", 2, SECOND).unwrap();
     assert!(next.token() > token(old.as_u64().unwrap()), "I2");
+}
+
+/// A recovery has skipped 1,000 epochs. A mark says that a second one has not ended.
+fn goes_on_after_a_recovery<S: Store>(is_marked: bool, store: impl Fn() -> S) {
+    let builder =
+        || Cluster::builder(Node::builder("bank", Routing::Ranges), store(), "new").term(TERM);
+    if is_marked {
+        let refused = builder().join().wait().unwrap_err();
+        assert!(
+            matches!(
+                refused,
+                ClusterError::RolledBack {
+                    highest_epoch: 1_001..
+                }
+            ),
+            "{refused}"
+        );
+        builder().recover(Duration::ZERO, 0).wait().unwrap();
+    }
+    let member = builder().join().wait().unwrap();
+    wait_for_all_shards(&member);
+    assert!(member.owner_of("alice").unwrap().epoch > 1_000, "I2");
 }
 
 fn wait_for_all_shards(member: &Cluster) {
@@ -72,11 +94,19 @@ fn wait_for_all_shards(member: &Cluster) {
 }
 
 /// All at once, since each waits for the term of the old members.
-fn takes_over<S: Store>(file: &str, store: impl Fn(&str) -> S) {
+fn takes_over<S: Store>(release: &'static str, file: &str, store: impl Fn(&str) -> S + Sync) {
+    let file = &format!("{release}/{file}");
     thread::scope(|scope| {
-        for setup in setups().into_iter().filter(|setup| setup.name != "hashed") {
+        for setup in setups_of(release)
+            .into_iter()
+            .filter(|setup| setup.name != "hashed")
+        {
             let store = store(setup.name);
             scope.spawn(move || takes_over_the_locks(file, &setup, store));
+        }
+        if release == V0_3 {
+            scope.spawn(|| goes_on_after_a_recovery(false, || store("recovered")));
+            scope.spawn(|| goes_on_after_a_recovery(true, || store("marked")));
         }
         takes_over_the_vacant_shards(file, store("pinned"));
     });
@@ -89,24 +119,37 @@ fn assert_value_is_kept(registry: tenure::node::cluster::Registry) {
     assert_eq!(value.unwrap().unwrap(), b"\x00\xffseven");
 }
 
+/// At once, since each waits for a term.
+fn for_both_releases(test: fn(&'static str)) {
+    thread::scope(|scope| {
+        scope.spawn(|| test(V0_2));
+        test(V0_3);
+    });
+}
+
 #[test]
 fn a_member_takes_over_the_locks_in_a_directory() {
-    let directory = tempfile::tempdir().unwrap();
-    copy_directory(&path("8bd0bbba/store-file"), directory.path());
-    takes_over("store-file", |cluster| {
-        File::new(directory.path().join(cluster))
+    for_both_releases(|release| {
+        let directory = tempfile::tempdir().unwrap();
+        copy_directory(&path(release).join("store-file"), directory.path());
+        takes_over(release, "store-file", |cluster| {
+            File::new(directory.path().join(cluster))
+        });
     });
 }
 
 #[cfg(feature = "etcd")]
 #[test]
 fn a_member_takes_over_the_locks_in_etcd() {
-    // A separate server: the keys have to keep their names.
-    let server = tenure_test_support::servers::Etcd::start();
-    server.load(include_str!("8bd0bbba/store-etcd.json"));
-    let store = |name: &str| tenure::node::cluster::Etcd::new([server.endpoint()], name).unwrap();
-    takes_over("store-etcd", store);
-    assert_value_is_kept(store("pinned").registry());
+    for_both_releases(|release| {
+        // A separate server: the keys have to keep their names.
+        let server = tenure_test_support::servers::Etcd::start();
+        server.load(&json(&format!("{release}/store-etcd.json")).to_string());
+        let store =
+            |name: &str| tenure::node::cluster::Etcd::new([server.endpoint()], name).unwrap();
+        takes_over(release, "store-etcd", store);
+        assert_value_is_kept(store("pinned").registry());
+    });
 }
 
 #[cfg(feature = "postgres")]
@@ -114,15 +157,21 @@ fn a_member_takes_over_the_locks_in_etcd() {
 fn a_member_takes_over_the_locks_in_postgresql() {
     use crate::postgres::{connect, with_the_dump};
 
-    with_the_dump("8bd0bbba/store-postgres.sql", |runtime, config| {
-        // As if the old members had died just now, whatever the date is.
-        runtime.block_on(async {
-            let died = "UPDATE tenure_cluster_sessions SET renewed = clock_timestamp()";
-            assert!(connect(config).await.execute(died, &[]).await.unwrap() > 0);
-        });
-        let store =
-            |name: &str| tenure::node::cluster::Postgres::new(config.clone(), name).unwrap();
-        takes_over("store-postgres", store);
-        assert_value_is_kept(store("pinned").registry());
+    for_both_releases(|release| {
+        with_the_dump(
+            &format!("{release}/store-postgres.sql"),
+            |runtime, config| {
+                // As if the old members had died just now, whatever the date is.
+                runtime.block_on(async {
+                    let died = "UPDATE tenure_cluster_sessions SET renewed = clock_timestamp()";
+                    assert!(connect(config).await.execute(died, &[]).await.unwrap() > 0);
+                });
+                let store = |name: &str| {
+                    tenure::node::cluster::Postgres::new(config.clone(), name).unwrap()
+                };
+                takes_over(release, "store-postgres", store);
+                assert_value_is_kept(store("pinned").registry());
+            },
+        );
     });
 }

@@ -1,4 +1,4 @@
-//! Forwarded calls and answers of format 1 under each routing, as 8bd0bbba wrote them.
+//! Forwarded calls and answers of format 1 under each routing, as 8bd0bbba and d0c58f8f wrote them.
 //!
 //! During an upgrade, a node gets the calls of older nodes, and their answers to its own.
 
@@ -35,7 +35,7 @@ struct Exchange {
 }
 
 fn exchanges(setup: &Setup) -> Vec<Exchange> {
-    serde_json::from_value(json(&format!("8bd0bbba/{}-forwarded.json", setup.name))).unwrap()
+    serde_json::from_value(json(&setup.file("-forwarded.json"))).unwrap()
 }
 
 fn decode(digits: &str) -> Vec<u8> {
@@ -44,7 +44,7 @@ fn decode(digits: &str) -> Vec<u8> {
 }
 
 fn import(setup: &Setup, kind: &str, clock: &ManualClock) -> Node {
-    let bytes = bytes(&format!("8bd0bbba/{}-forwarded.{kind}", setup.name));
+    let bytes = bytes(&setup.file(&format!("-forwarded.{kind}")));
     let (node, export) = (setup.node(clock), Export::from_bytes(&bytes).unwrap());
     node.import(&export, export.epoch()).unwrap();
     node

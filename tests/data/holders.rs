@@ -1,5 +1,7 @@
-//! The holders in the exports, journals and streams of 8bd0bbba, and what each of them has to find
-//! on its next node. `Scene` in `8bd0bbba/write.rs` has what they did before.
+//! The holders in the exports, logs and streams of 8bd0bbba and d0c58f8f, and what each of them has
+//! to find on its next node. `Scene` in `8bd0bbba/write.rs` has what they did before.
+
+mod since_0_3;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,22 +16,32 @@ use tenure_test_support::task::Task;
 
 use crate::{json, token};
 
+pub(crate) const V0_2: &str = "8bd0bbba";
+pub(crate) const V0_3: &str = "d0c58f8f";
+
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 const LONG_NAME: &str = "a name of more than fifteen bytes";
 
 /// The nodes of one cluster, and the shard that has the locks.
 pub(crate) struct Setup {
+    pub(crate) release: &'static str,
     pub(crate) name: &'static str,
     pub(crate) routing: Routing,
-    hash: KeyHash,
+    pub(crate) hash: KeyHash,
     pub(crate) span: Span,
     /// All slots or keys, and the same in two parts.
     pub(crate) all: Span,
     pub(crate) halves: [Span; 2],
 }
 
-pub(crate) fn setups() -> [Setup; 4] {
+/// Those of both releases.
+pub(crate) fn setups() -> impl Iterator<Item = Setup> {
+    [V0_2, V0_3].into_iter().flat_map(setups_of)
+}
+
+pub(crate) fn setups_of(release: &'static str) -> [Setup; 4] {
     let slots = |name, routing, hash, span| Setup {
+        release,
         name,
         routing,
         hash,
@@ -42,6 +54,7 @@ pub(crate) fn setups() -> [Setup; 4] {
         Routing::Caller { slots: 1024 },
     );
     let ranges = Setup {
+        release,
         name: "ranges",
         routing: Routing::Ranges,
         hash: KeyHash::default(),
@@ -58,6 +71,11 @@ pub(crate) fn setups() -> [Setup; 4] {
 }
 
 impl Setup {
+    /// The name of its file with that ending.
+    pub(crate) fn file(&self, ending: &str) -> String {
+        format!("{}/{}{ending}", self.release, self.name)
+    }
+
     pub(crate) fn builder(&self, locks: Builder) -> NodeBuilder {
         let locks = locks.key_hash(self.hash).introspection(true);
         let locks = locks.deadlock_prevention(Prevention::WoundWait);
@@ -87,13 +105,17 @@ pub(crate) struct Told {
 
 impl Told {
     pub(crate) fn read(name: &str) -> Self {
-        let file = json(&format!("8bd0bbba/{name}.holders.json"));
+        let file = json(&format!("{name}.holders.json"));
         let (numbers, locks) = file.as_array().unwrap().split_first().unwrap();
         Self {
             name: name.to_owned(),
             numbers: serde_json::from_value(numbers.clone()).unwrap(),
             locks: serde_json::from_value(Value::from(locks)).unwrap(),
         }
+    }
+
+    fn is_of_0_3(&self) -> bool {
+        self.name.starts_with(V0_3)
     }
 
     fn token(&self, label: &str) -> FencingToken {
@@ -103,8 +125,10 @@ impl Told {
     /// The node has these locks and no others. The time of each differs by `slack` at most.
     pub(crate) fn assert_listed_by(&self, node: &Node, slack: Duration) {
         let mut found: Vec<_> = node.iter().collect();
+        found.retain(|lock| !since_0_3::has_divided_range(lock.owner));
         found.sort_by_key(|lock| (lock.key, lock.token));
         let mut expected = self.locks.clone();
+        expected.retain(|row| !since_0_3::has_divided_range(row.1));
         expected.sort_by_key(|row| (row.0, row.2));
         assert_eq!(found.len(), expected.len(), "{}: {found:#?}", self.name);
         for (lock, (key, owner, token, mode, remaining)) in found.iter().zip(expected) {
@@ -149,6 +173,9 @@ impl Holders<'_> {
         self.assert_guards_have_left_their_locks();
         self.assert_sessions_go_on();
         self.assert_ended_holders_stay_ended();
+        if self.told.is_of_0_3() {
+            self.assert_those_of_0_3_go_on();
+        }
     }
 
     fn part(&self, owner: u64) -> TransactionPart<'_> {
@@ -386,7 +413,7 @@ impl Holders<'_> {
     /// send a heartbeat.
     fn assert_all_end_in_time(&self, clock: &ManualClock) {
         self.assert_session_is_over(42, "expired");
-        let names = [
+        let mut names = vec![
             ("kept free", 20),
             ("plain", 50),
             ("entries", 50),
@@ -400,6 +427,9 @@ impl Holders<'_> {
             ("renewed", 110),
             ("automatic", 110),
         ];
+        if self.told.is_of_0_3() {
+            names.extend(since_0_3::ENDS);
+        }
         for second in 1..=120 {
             clock.advance(SECOND);
             self.node.advance();
@@ -408,7 +438,7 @@ impl Holders<'_> {
                 let session = self.shard.session_by_id(id(40), self.ttl).unwrap();
                 session.keep_alive().unwrap();
             }
-            for (name, end) in names.into_iter().filter(|(_, end)| second != *end) {
+            for &(name, end) in names.iter().filter(|(_, end)| second != *end) {
                 let is_free = self.shard.try_acquire(name, 99, SECOND).is_ok();
                 let file = &self.told.name;
                 assert_eq!(is_free, second > end, "{file}: {name}: {second} s");

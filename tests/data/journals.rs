@@ -1,31 +1,24 @@
-//! Deltas and snapshots of format 1 under each routing, as 8bd0bbba wrote them.
+//! Deltas and snapshots under each routing: of format 1 by 8bd0bbba, and of format 2 by d0c58f8f.
 //!
 //! Each log has a split, a change of the leader to a node with another clock, and a merge at the
 //! epoch 4.
 
 use tenure::node::{Journal, LogReplica, Node, ShardError};
-use tenure::{Key, ManualClock};
+use tenure::{Key, ManualClock, Mode};
 
-use crate::bytes;
-use crate::holders::{Setup, Told, assert_opened_whole, setups};
+use crate::holders::{SECOND, Setup, Told, V0_3, assert_opened_whole, id, setups, setups_of};
+use crate::{bytes, json, token, unframed};
 
 fn file(setup: &Setup, kind: &str) -> Vec<u8> {
-    bytes(&format!("8bd0bbba/{}.{kind}", setup.name))
+    bytes(&setup.file(&format!(".{kind}")))
 }
 
 fn told(setup: &Setup) -> Told {
-    Told::read(&format!("{}-journal", setup.name))
+    Told::read(&setup.file("-journal"))
 }
 
 fn deltas(setup: &Setup) -> Vec<Vec<u8>> {
-    let file = file(setup, "deltas");
-    let (mut rest, mut deltas) = (&file[..], Vec::new());
-    while let Some((length, after)) = rest.split_first_chunk() {
-        let delta;
-        (delta, rest) = after.split_at(u32::from_le_bytes(*length) as usize);
-        deltas.push(delta.to_vec());
-    }
-    deltas
+    unframed(&file(setup, "deltas"))
 }
 
 fn apply_all(journal: &Journal, entries: &[Vec<u8>]) {
@@ -134,6 +127,42 @@ fn a_span_that_has_left_the_log_stays_away() {
         other.lead(left, 5).unwrap();
         assert!(!whole.is_empty());
         assert_eq!(keys(&node), keys(&whole));
+    }
+}
+
+/// The range "k".."p" was divided at "m", and its transaction has committed on the left side.
+#[test]
+fn a_commit_that_has_freed_one_piece_of_a_range_goes_on_with_the_other() {
+    let [.., setup] = setups_of(V0_3);
+    let old = token(json("d0c58f8f/half-committed.token.json").as_u64().unwrap());
+    for is_compacted in [false, true] {
+        for (half, position, is_held) in [(0, "k", false), (1, "o", true)] {
+            let (node, half) = (setup.node(&ManualClock::new()), &setup.halves[half]);
+            let journal = Journal::new(&node);
+            if is_compacted {
+                journal
+                    .install(&bytes("d0c58f8f/half-committed.snapshot"))
+                    .unwrap();
+            } else {
+                apply_all(
+                    &journal,
+                    &unframed(&bytes("d0c58f8f/half-committed.deltas")),
+                );
+            }
+            journal.lead(half, 3).unwrap();
+            let space = node.space("index");
+            let rival = || {
+                node.transaction(2, SECOND)
+                    .try_lock_bytes(&space, position, Mode::Shared)
+            };
+            assert_eq!(rival().is_err(), is_held, "{position}: I1");
+            let part = node.transaction_by_id(id(1), 60 * SECOND).within(half);
+            assert_eq!(
+                part.commit([(space.byte_key("k".."p"), old)]).wait(),
+                Ok(())
+            );
+            assert!(rival().unwrap() > old, "I2");
+        }
     }
 }
 

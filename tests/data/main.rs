@@ -1,14 +1,15 @@
 //! This version opens the stored data of each release, and continues from there.
 //!
-//! The files are in `format-1` (commit 80aec5f), `e1a60a7`, `475c954` and `8bd0bbba`, each beside
-//! the program that wrote them with that release. They are never rewritten: the files of users
-//! don't change either. A later version may store other bytes, so no test compares them.
+//! The files are in `format-1` (commit 80aec5f), `e1a60a7`, `475c954`, `8bd0bbba` and `d0c58f8f`,
+//! each beside the program that wrote them with that release. They are never rewritten: the files
+//! of users don't change either. A later version may store other bytes, so no test compares them.
 //! `tests/serve` opens the files of the lock server.
 
 mod checkpoint;
 mod checkpoint_formats;
 mod cluster_stores;
 mod cluster_streams;
+mod coordinator;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod exports;
@@ -16,6 +17,8 @@ mod forwarded;
 mod holder_exports;
 mod holders;
 mod journals;
+mod logs;
+mod messages;
 #[cfg(feature = "object-store")]
 mod object;
 mod once;
@@ -45,6 +48,17 @@ fn bytes(name: &str) -> Vec<u8> {
 
 fn json(name: &str) -> Value {
     serde_json::from_slice(&bytes(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
+}
+
+/// The records of a file that has each behind its length.
+fn unframed(mut rest: &[u8]) -> Vec<Vec<u8>> {
+    let mut records = Vec::new();
+    while let Some((length, after)) = rest.split_first_chunk() {
+        let record;
+        (record, rest) = after.split_at(u32::from_le_bytes(*length) as usize);
+        records.push(record.to_vec());
+    }
+    records
 }
 
 /// A directory with copies of these files, which may be written to.

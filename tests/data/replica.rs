@@ -2,8 +2,8 @@
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use tenure::replica::{Command, Outcome, Replica, ReplicaOptions};
-use tenure::{Checkpoint, HashSeed, Timestamp};
+use tenure::replica::{Command, Outcome, Replica, ReplicaError, ReplicaOptions};
+use tenure::{Checkpoint, HashSeed, KeyHash, Timestamp};
 
 use crate::checkpoint_formats::checkpoint;
 use crate::{bytes, json};
@@ -40,6 +40,11 @@ fn later_log() -> Vec<Entry> {
     serde_json::from_value(json("e1a60a7/replica.log.json")).unwrap()
 }
 
+/// The first entries of two logs, under `SipHash` and `Xxh3`.
+fn settings_checks() -> Vec<Entry> {
+    serde_json::from_value(json("d0c58f8f/replica.checks.json")).unwrap()
+}
+
 fn from_postcard<T: DeserializeOwned>(hexadecimal: &str) -> T {
     let byte = |at| u8::from_str_radix(&hexadecimal[at..at + 2], 16).unwrap();
     let bytes: Vec<u8> = (0..hexadecimal.len()).step_by(2).map(byte).collect();
@@ -60,7 +65,12 @@ fn apply(replica: &mut Replica, log: &[Entry], after: u64) {
 #[test]
 fn both_forms_of_commands_and_outcomes_are_read() {
     let log = log();
-    for entry in log.entries.iter().chain(&later_log()) {
+    for entry in log
+        .entries
+        .iter()
+        .chain(&later_log())
+        .chain(&settings_checks())
+    {
         assert_eq!(
             from_postcard::<Command>(&entry.command_postcard),
             entry.command
@@ -114,5 +124,16 @@ fn a_replica_goes_on_from_checkpoints_of_formats_2_and_3() {
             &later_log(),
             index,
         );
+    }
+}
+
+#[test]
+fn an_old_check_of_settings_stops_only_a_replica_that_differs() {
+    let checks = settings_checks();
+    for (own, hash) in [KeyHash::SipHash, KeyHash::Xxh3].into_iter().enumerate() {
+        let mut replica = Replica::new(HashSeed::new(7).with_key_hash(hash)).unwrap();
+        apply(&mut replica, &checks[own..=own], 0);
+        let other = replica.apply(&checks[1 - own].command, Timestamp::ZERO, 2);
+        assert!(matches!(other, Err(ReplicaError::Mismatch { .. })));
     }
 }

@@ -1,0 +1,104 @@
+//! The holders that only the data of d0c58f8f has. `add_holders` in `d0c58f8f/write.rs` has what
+//! they did before.
+
+use tenure::{AcquireError, Mode, OwnerId, TransactionError};
+
+use super::Holders;
+
+/// The locks of a coordinator that has crashed, with the seconds until each key is free.
+pub(super) const ENDS: [(&str, u32); 6] = [
+    ("remote/lease", 60),
+    ("remote/delayed", 90),
+    ("remote/entries", 60),
+    ("remote/guarded", 60),
+    ("remote/session", 60),
+    ("remote/row", 60),
+];
+
+/// A node may list such a range whole or in pieces.
+pub(super) fn has_divided_range(owner: OwnerId) -> bool {
+    matches!(owner.0, 70 | 71)
+}
+
+impl Holders<'_> {
+    pub(super) fn assert_those_of_0_3_go_on(&self) {
+        self.assert_a_lock_stays_with_its_successor();
+        self.assert_each_kind_of_end_is_known();
+        self.assert_divided_ranges_are_held();
+        self.assert_a_coordinators_entries_are_counted();
+    }
+
+    /// 51 has taken the lock of 50 over.
+    fn assert_a_lock_stays_with_its_successor(&self) {
+        self.part(50).abort().wait().unwrap();
+        self.finish(self.part(51), &["passed on"]);
+    }
+
+    fn assert_each_kind_of_end_is_known(&self) {
+        let commit = |owner, name| {
+            self.part(owner)
+                .commit([(name, self.told.token(name))])
+                .wait()
+        };
+        assert!(matches!(
+            commit(52, "lost at commit"),
+            Err(TransactionError::Lost { .. })
+        ));
+        assert_eq!(commit(53, "brief"), Ok(()));
+        for (owner, name) in [(52, "lost at commit"), (53, "brief"), (55, "overtaken")] {
+            let late = self.part(owner).try_lock(name, Mode::Exclusive);
+            assert!(
+                matches!(late, Err(AcquireError::Aborted { .. })),
+                "{name}: {late:?}"
+            );
+            self.assert_free(name);
+        }
+        self.assert_session_is_over(56, "overtaken");
+        let repeated = self.part(54).try_lock("quick", Mode::Exclusive);
+        assert_eq!(repeated, Ok(self.told.token("quick")));
+        self.finish(self.part(54), &["quick"]);
+    }
+
+    /// The letters around "k".."p" that a space has locked.
+    fn held_letters(&self, space: &str) -> String {
+        let space = self.shard.space(space);
+        let is_held = |letter: &char| {
+            let mut rival = self.shard.transaction(99, self.ttl);
+            match rival.try_lock_bytes(&space, letter.to_string(), Mode::Shared) {
+                Ok(_) => false,
+                Err(AcquireError::Held { .. }) => true,
+                Err(other) => panic!("{other}"),
+            }
+        };
+        ('j'..='p').filter(is_held).collect()
+    }
+
+    /// Under `Ranges`, a border at "m" has divided them.
+    fn assert_divided_ranges_are_held(&self) {
+        assert_eq!(self.held_letters("remote"), "klmno", "I1");
+        assert_eq!(self.held_letters("divided"), "klmno", "I1");
+        let key = self.shard.space("divided").byte_key("k".."p");
+        let committed = self.part(70).commit([(key, self.told.token("divided"))]);
+        assert_eq!(committed.wait(), Ok(()));
+        assert_eq!(self.held_letters("divided"), "");
+    }
+
+    /// Of three detached entries, one was released. Another lease has a guard and a detached entry.
+    fn assert_a_coordinators_entries_are_counted(&self) {
+        for (name, entries) in [
+            ("remote/lease", 1),
+            ("remote/entries", 2),
+            ("remote/guarded", 1),
+        ] {
+            let token = self.told.token(name);
+            self.shard.renew(name, token, self.ttl).expect(name);
+            for _ in 0..entries {
+                self.assert_held(name);
+                self.shard.release(name, token).expect(name);
+            }
+        }
+        self.assert_free("remote/lease");
+        self.assert_free("remote/entries");
+        self.assert_held("remote/guarded");
+    }
+}
