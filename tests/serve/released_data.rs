@@ -1,8 +1,8 @@
-//! A single server, a group and a cluster go on from what servers of 475c954 left after `kill -9`.
-//! Real time.
+//! A single server, a group and a cluster go on from what servers of 475c954 and d0c58f8f left
+//! after `kill -9`. Real time.
 //!
 //! `tests/data/475c954/write.rs` wrote it: locks of each kind, then a compaction or a graceful
-//! hand-over, then changes of each kind.
+//! hand-over, then changes of each kind. `tests/data/d0c58f8f/write.sh` ran the same program.
 
 use std::fs;
 use std::net::TcpListener;
@@ -14,21 +14,30 @@ use std::time::{Duration, Instant};
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
+use super::upgrade::{V0_1, V0_3};
 use super::{Array, Client, Nil, Number, Server, eventually, text};
 
 /// The TTL of the stored locks, in milliseconds: twenty years.
 const TTL: i64 = 630_720_000_000;
 
 fn fixture(name: &str) -> PathBuf {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/475c954");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data");
     directory.join(name)
+}
+
+/// At once, since most of the time is spent waiting.
+fn for_both_releases(test: fn(&str)) {
+    thread::scope(|scope| {
+        scope.spawn(|| test(V0_1));
+        test(V0_3);
+    });
 }
 
 fn json<T: DeserializeOwned>(name: &str) -> T {
     serde_json::from_slice(&fs::read(fixture(name)).expect("it is there")).expect("JSON")
 }
 
-/// Returns a directory that has the directory `name` in it.
+/// Returns a directory that has the content of that archive.
 fn unpack(name: &str) -> TempDir {
     let directory = tempfile::tempdir().expect("a directory");
     let mut tar = Command::new("tar");
@@ -149,7 +158,12 @@ fn assert_script_and_other_database(client: &mut Client) {
 
 #[test]
 fn a_server_has_the_locks_and_tokens_of_a_released_one_that_was_killed() {
-    let (directory, locks) = (unpack("server"), Locks::of("server"));
+    for_both_releases(open_server);
+}
+
+fn open_server(release: &str) {
+    let name = format!("{release}/server");
+    let (directory, locks) = (unpack(&name), Locks::of(&name));
     let data = directory.path().join("server");
     let first = Server::start(&data, &[]);
     locks.assert_held(&mut first.client());
@@ -160,17 +174,16 @@ fn a_server_has_the_locks_and_tokens_of_a_released_one_that_was_killed() {
     locks.assert_served(&mut second.client());
 }
 
-/// The log has these addresses. They are below the ports that other tests and outgoing connections
-/// take.
-const PEERS: [&str; 3] = ["127.0.0.1:14751", "127.0.0.1:14752", "127.0.0.1:14753"];
-
-/// Keeps other runs of this test on the machine from [`PEERS`], until it is dropped.
-fn reserve_peers() -> TcpListener {
+/// Returns the addresses that the group's log has. They are below the ports that other tests and
+/// outgoing connections take. The listener keeps other runs of this test from them.
+fn reserve_peers(release: &str) -> (TcpListener, [String; 3]) {
+    let port = if release == V0_1 { 14750 } else { 14770 };
+    let peers = [1, 2, 3].map(|node| format!("127.0.0.1:{}", port + node));
     let began = Instant::now();
     loop {
-        match TcpListener::bind("127.0.0.1:14750") {
-            Ok(reserved) => return reserved,
-            Err(error) => assert!(began.elapsed().as_secs() < 600, "port 14750: {error}"),
+        match TcpListener::bind(("127.0.0.1", port)) {
+            Ok(reserved) => return (reserved, peers),
+            Err(error) => assert!(began.elapsed().as_secs() < 600, "port {port}: {error}"),
         }
         thread::sleep(Duration::from_millis(100));
     }
@@ -186,26 +199,33 @@ fn served_by(node: &Server) -> Client {
 
 #[test]
 fn a_group_has_the_locks_and_tokens_of_a_released_one_that_was_killed() {
-    let _reserved = reserve_peers();
-    let (directory, locks) = (unpack("group"), Locks::of("group"));
+    for_both_releases(open_group);
+}
+
+fn open_group(release: &str) {
+    let (_reserved, peers) = reserve_peers(release);
+    let name = format!("{release}/group");
+    let (directory, locks) = (unpack(&name), Locks::of(&name));
     let start = |node: usize| {
         let options = format!(
             "--group orders --group-secret Zk3vQ8nT1xLw7RbY5cHs --peers {} --listen {}",
-            PEERS.join(","),
-            PEERS[node]
+            peers.join(","),
+            peers[node]
         );
         let data = directory.path().join(format!("group/{node}"));
         Server::start(&data, &options.split(' ').collect::<Vec<_>>())
     };
     // The last one was killed first, and lacks the last changes.
-    let [leader, follower, lagging]: [usize; 3] = json("group.roles.json");
+    let [leader, follower, lagging]: [usize; 3] = json(&format!("{name}.roles.json"));
 
-    // A majority without the old leader has all that was acknowledged.
     let (follower, lagging) = (start(follower), start(lagging));
-    locks.assert_held(&mut served_by(&lagging));
-
-    // The old leader still has a vote, and the node that lagged has caught up.
-    follower.kill();
+    // The nodes of later releases notice that their files are copies, and wait for all others.
+    if release == V0_1 {
+        // A majority without the old leader has all that was acknowledged.
+        locks.assert_held(&mut served_by(&lagging));
+        // The old leader still has a vote, and the node that lagged has caught up.
+        follower.kill();
+    }
     let leader = start(leader);
     let mut client = served_by(&leader);
     assert_script_and_other_database(&mut client);
@@ -229,12 +249,17 @@ fn a_node_serves_the_locks(name: &str, store: &str) {
 #[cfg(feature = "cluster")]
 #[test]
 fn a_node_has_the_locks_and_tokens_of_a_released_one_that_was_killed_in_etcd() {
+    for_both_releases(open_etcd);
+}
+
+#[cfg(feature = "cluster")]
+fn open_etcd(release: &str) {
     // A separate server: the keys have to keep their names.
     let server = tenure_test_support::servers::Etcd::start();
-    let dump = include_str!("../data/475c954/cluster-etcd.json");
-    server.load(dump);
+    let dump = fs::read_to_string(fixture(release).join("cluster-etcd.json"));
+    server.load(&dump.expect("it is there"));
     a_node_serves_the_locks(
-        "cluster-etcd",
+        &format!("{release}/cluster-etcd"),
         &server.endpoint().replace("http://", "etcd://"),
     );
 }
@@ -242,9 +267,18 @@ fn a_node_has_the_locks_and_tokens_of_a_released_one_that_was_killed_in_etcd() {
 #[cfg(feature = "cluster")]
 #[test]
 fn a_node_has_the_locks_and_tokens_of_a_released_one_that_was_killed_in_postgres() {
+    for_both_releases(open_postgres);
+}
+
+#[cfg(feature = "cluster")]
+fn open_postgres(release: &str) {
     let server = tenure_test_support::servers::Postgres::start();
-    server.psql(&[include_str!("../data/475c954/cluster-postgres.sql")]);
+    let dump = fs::read_to_string(fixture(release).join("cluster-postgres.sql"));
+    server.psql(&[&dump.expect("it is there")]);
     // As if the old node had died just now, whatever the date is.
     server.psql(&["UPDATE tenure_cluster_sessions SET renewed = clock_timestamp()"]);
-    a_node_serves_the_locks("cluster-postgres", &super::cluster::postgres_url(&server));
+    a_node_serves_the_locks(
+        &format!("{release}/cluster-postgres"),
+        &super::cluster::postgres_url(&server),
+    );
 }

@@ -1,5 +1,5 @@
 //! Nodes and directories of the releases beside those of this version, with each release's own
-//! program. Real time.
+//! program. A test's name has its release, as in `of_0_3`. Real time.
 
 use std::env;
 use std::process::Command;
@@ -7,11 +7,12 @@ use std::sync::Mutex;
 
 use super::group::Group;
 use super::options::flags;
-use super::{Nil, Number, PROGRAM, metric, text};
+use super::{Nil, Number, PROGRAM, Server, metric, text};
 
 /// The first release with groups.
 pub(super) const V0_1: &str = "475c954";
 pub(super) const V0_2: &str = "8bd0bbba";
+pub(super) const V0_3: &str = "d0c58f8f";
 
 /// The path of `tenure` of a release. It is in the directory `TENURE_TEST_RELEASED`, or else is
 /// built from the history.
@@ -49,6 +50,11 @@ fn a_group_of_0_1_upgrades_one_node_at_a_time_and_back_with_leaders_of_both_vers
 #[test]
 fn a_group_of_0_2_upgrades_one_node_at_a_time_and_back_with_leaders_of_both_versions() {
     upgrade_and_go_back(V0_2);
+}
+
+#[test]
+fn a_group_of_0_3_upgrades_one_node_at_a_time_and_back_with_leaders_of_both_versions() {
+    upgrade_and_go_back(V0_3);
 }
 
 fn upgrade_and_go_back(commit: &str) {
@@ -114,6 +120,11 @@ fn a_follower_of_0_2_takes_the_compacted_log_of_a_new_leader_and_then_leads() {
     follow_and_lead(V0_2);
 }
 
+#[test]
+fn a_follower_of_0_3_takes_the_compacted_log_of_a_new_leader_and_then_leads() {
+    follow_and_lead(V0_3);
+}
+
 fn follow_and_lead(commit: &str) {
     let mut group = Group::new();
     group.programs[2] = vec![released(commit)];
@@ -131,8 +142,24 @@ fn follow_and_lead(commit: &str) {
     assert_eq!(group.ask(2, "GET kept"), text("a"));
 }
 
+/// The directories in `tests/data` are copies. This one has the release's own `origin` and `run`.
 #[test]
-fn the_sample_secret_founds_no_group_but_one_that_has_it_starts_and_is_warned() {
+fn a_single_server_of_0_3_upgrades_in_its_directory() {
+    for stop in [Server::end, Server::kill] {
+        let data = tempfile::tempdir().expect("a directory");
+        let old = Server::start_by(Command::new(released(V0_3)), data.path(), &[]);
+        let token = old.client().token("TENURE.LOCK job a PX 3600000");
+        stop(old);
+        let new = Server::start(data.path(), &[]);
+        let mut client = new.client();
+        client.assert_reply("TENURE.TOKEN job a", token);
+        client.assert_reply("TENURE.UNLOCK job a", 1);
+        assert!(client.token("TENURE.LOCK job b PX 3600000") > token, "I2");
+    }
+}
+
+#[test]
+fn the_sample_secret_founds_no_group_but_one_of_0_1_that_has_it_starts_and_is_warned() {
     let sample = ["--group-secret", "16 or more random characters"];
     let mut group = released_group(V0_1);
     (0..3).for_each(|node| group.start(node, &sample));
