@@ -1,4 +1,4 @@
-//! `tenure serve` takes the flags and variables that it took in e1a60a7 and 475c954. Real time.
+//! `tenure serve` takes the flags and variables that it took in each release. Real time.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -126,6 +126,29 @@ fn serve_stores_its_data_in_the_same_directory_unless_it_is_in_memory() {
 }
 
 #[test]
+fn serve_takes_its_tokens_from_the_clock_if_it_is_told_to() {
+    for (flags, variable, is_on) in [
+        ("", "true", true),
+        ("--clock-tokens", "false", true),
+        ("--clock-tokens true", "false", true),
+        ("--clock-tokens=false", "true", false),
+        ("--config clock.toml", "", true),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let directory = directory.path();
+        fs::write(directory.join("clock.toml"), "clock-tokens = true").unwrap();
+        let flags = format!("--listen 127.0.0.1:0 {flags}");
+        let variable = (!variable.is_empty()).then_some(("TENURE_CLOCK_TOKENS", variable));
+        let (_server, address) = serve(directory, &flags, variable.as_slice());
+        let token = ask(
+            directory,
+            &format!("-u redis://{address} TENURE.LOCK a b PX 100"),
+        );
+        assert_eq!(token.parse::<u64>().unwrap() > 1 << 32, is_on, "{flags}");
+    }
+}
+
+#[test]
 fn serve_repairs_a_directory_that_has_lost_its_tokens() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
@@ -146,4 +169,17 @@ fn the_report_on_a_server_has_the_keys_that_programs_read() {
         "errors grants keys late_releases longest_outage_ms lost_locks lost_updates passed pauses refusals \
          rejected_writes releases renewals seconds server threads tokens ttl_ms violations",
     );
+}
+
+/// The programs for the library are built without the feature `server`.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_embedded_server_takes_its_tokens_from_the_clock_too() {
+    use tenure::server::{Server, Storage};
+
+    let directory = tempfile::tempdir().unwrap();
+    let builder = Server::builder(Storage::directory(directory.path())).listen(([127, 0, 0, 1], 0));
+    let server = builder.clock_tokens(true).start().await.unwrap();
+    let lock = format!("-u redis://{} TENURE.LOCK a b PX 100", server.local_addr());
+    assert!(ask(directory.path(), &lock).parse::<u64>().unwrap() > 1 << 32);
+    server.shutdown().await.unwrap();
 }
