@@ -336,5 +336,5 @@ impl<T> Fenced<T> {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;

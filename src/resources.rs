@@ -222,5 +222,5 @@ fn judge<E>(fence: Option<i64>, token: FencingToken) -> Result<Unchanged, Resour
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;

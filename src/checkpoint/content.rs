@@ -405,5 +405,5 @@ fn has_conflict(counts: &[usize; KINDS]) -> bool {
     false
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;

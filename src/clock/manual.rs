@@ -100,5 +100,5 @@ impl Clock for ManualClock {
     }
 }
 
-#[cfg(all(test, not(tenure_shuttle)))]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;

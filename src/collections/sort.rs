@@ -94,5 +94,5 @@ fn insertion_sort(items: &mut dyn Items, len: usize) {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;

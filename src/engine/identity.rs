@@ -129,5 +129,5 @@ impl Numbers {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;

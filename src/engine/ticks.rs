@@ -426,5 +426,5 @@ impl Timeline {
     }
 }
 
-#[cfg(all(test, not(tenure_shuttle)))]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;

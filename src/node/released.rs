@@ -91,7 +91,7 @@ pub(crate) fn in_both(mut one: &[Bounds], mut other: &[Bounds]) -> Rest {
     common
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests {
     use super::*;
 

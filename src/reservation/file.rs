@@ -11,7 +11,7 @@ pub(crate) mod disk;
 pub(crate) mod lock;
 mod mark;
 mod store;
-#[cfg(test)]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;
 
 use std::fs;

@@ -251,5 +251,5 @@ fn without_links(path: &Path) -> io::Result<PathBuf> {
     Err(about("lock", path, &io::Error::other(reason)))
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;

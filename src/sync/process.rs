@@ -16,7 +16,7 @@ impl Process {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests {
     use super::*;
 

@@ -68,5 +68,5 @@ impl Round {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;

@@ -221,5 +221,5 @@ fn load_short(bytes: &[u8]) -> u128 {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;

@@ -224,5 +224,5 @@ impl std::fmt::Debug for ModeBits {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;

@@ -255,5 +255,5 @@ impl fmt::Display for Timestamp {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;

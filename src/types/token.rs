@@ -242,5 +242,5 @@ impl fmt::Display for TokenError {
 
 impl std::error::Error for TokenError {}
 
-#[cfg(test)]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;

@@ -5,7 +5,7 @@
 //! search skips a subtree that ends before its interval, and stops at the first start behind it. A
 //! binary tree would miss the cache on most of its levels.
 
-#[cfg(test)]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;
 
 use crate::types::{Interval, KINDS, Mode};

@@ -209,5 +209,5 @@ fn is_at(_: &fs::File, path: &Path) -> io::Result<bool> {
     fs::metadata(path).map(|_| true)
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;

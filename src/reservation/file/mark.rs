@@ -63,5 +63,5 @@ fn excerpt(content: &[u8]) -> String {
     format!("\"{}{more}\"", shown.escape_ascii())
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;

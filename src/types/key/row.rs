@@ -62,5 +62,5 @@ impl ToKey for RowKey {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;

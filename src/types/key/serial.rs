@@ -77,5 +77,5 @@ impl<'de> Deserialize<'de> for HashSeed {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;

@@ -126,5 +126,5 @@ impl State {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;

@@ -265,5 +265,5 @@ macro_rules! parts_to_key {
 parts_to_key!(A 0, B 1);
 parts_to_key!(A 0, B 1, C 2);
 
-#[cfg(test)]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;
