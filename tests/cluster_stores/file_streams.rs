@@ -1,12 +1,16 @@
 //! The streams of the store in a directory: torn writes, damage, and a writer in another process.
 //! In real time.
 
-#[cfg(unix)]
-use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, Write};
+use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::{env, fs};
+#[cfg(unix)]
+use std::{
+    collections::BTreeSet,
+    env,
+    io::{BufRead, BufReader},
+    process::{Command, Stdio},
+};
 
 use tempfile::TempDir;
 use tenure::node::cluster::{File, SessionId, Store, StoreError};

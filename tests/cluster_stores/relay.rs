@@ -97,6 +97,7 @@ impl Relay {
     }
 
     /// Behaves like a store that does not check records.
+    #[cfg(unix)]
     pub(crate) fn take_any_record(&self) {
         self.0.lock().unwrap().misfits = Some(BTreeMap::new());
     }
