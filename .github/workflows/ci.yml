@@ -12,7 +12,7 @@ permissions:
   contents: read
 
 jobs:
-  # Each change runs `.ci/run`. Once a week and on request, each step of `.ci/long` runs too, as a job of its own.
+  # Each change runs `.ci/run`. Once a week and on request, each part of `.ci/long` runs too, as a job of its own.
   commands:
     runs-on: ubuntu-latest
     outputs:
@@ -25,8 +25,7 @@ jobs:
           {
             echo .ci/run
             if [[ $GITHUB_EVENT_NAME == schedule || $GITHUB_EVENT_NAME == workflow_dispatch ]]; then
-              # `mutants` has no bound on its time, and a hosted job has six hours.
-              bash .ci/long --list | sed '/^mutants$/d; s|^|.ci/long |'
+              bash .ci/long --list | sed 's|^|.ci/long |'
             fi
           } | jq --raw-input --slurp --raw-output '"list=" + (split("\n")[:-1] | tojson)' >>"$GITHUB_OUTPUT"
 
@@ -38,8 +37,8 @@ jobs:
       matrix:
         command: ${{ fromJSON(needs.commands.outputs.list) }}
     runs-on: ubuntu-latest
-    # `.ci/run` takes under an hour.
-    timeout-minutes: ${{ matrix.command == '.ci/run' && 90 || 360 }}
+    # Each is sized for at most an hour.
+    timeout-minutes: 90
     container:
       # The compiler of the budgets in benches/instructions.txt, on Debian, as root.
       image: rust:1.95.0-bookworm
@@ -56,3 +55,18 @@ jobs:
           cache: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: bash ${{ matrix.command }}
+
+  # The library, without the tests that need a server. `.ci/systems` compiles the same on any system.
+  systems:
+    name: ${{ matrix.system }}
+    strategy:
+      fail-fast: false
+      matrix:
+        system: [macos-latest, windows-latest]
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install 1.95.0 --profile minimal --no-self-update
+      - run: cargo +1.95.0 run --locked --features demo
+      - run: cargo +1.95.0 test --locked --no-fail-fast --features histograms,metrics,retry,tokio,tracing

@@ -39,8 +39,8 @@ pub(crate) fn is_broken(patch: &str) -> bool {
 }
 END
 
-patches=$(grep -E "${1:-.}" <<<"$patches")
 covered=$(head -qn1 $patches | sed -n 's/^\(I[0-9]*\) .*/\1/p' | sort -uV | tr '\n' ' ')
+patches=$(grep -E "${1:-.}" <<<"$patches")
 tests=$(sed -n 's/^Noticed by: //p' $patches | sort -u)
 # Of "--test NAME case" or "--lib case", all but the case.
 targets=$(sed 's/ [^ ]*$//' <<<"$tests" | sort -u | tr '\n' ' ')
@@ -89,8 +89,8 @@ for patch in $patches; do
         echo "PASS $name: $what; noticed by $test$(sed -n 's/^\(seed [0-9]*\) fails.*/, at \1/p' "$log")"
     fi
 done
-echo "Invariants broken: $covered"
-if [ -z "${1:-}" ] && [ "$covered" != "I1 I2 I3 I4 I5 I6 I7 I8 I9 I10 I11 " ]; then
+echo "Invariants that have a patch: $covered"
+if [ "$covered" != "I1 I2 I3 I4 I5 I6 I7 I8 I9 I10 I11 " ]; then
     echo 'FAIL some invariant is broken by no patch'
     surprises=1
 fi
