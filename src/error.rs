@@ -320,7 +320,7 @@ pub enum TransactionError {
     /// transaction is prepared, but not durable. Its locks are unchanged.
     Stalled,
     /// A call by id needs a shard that this node does not serve. It has named a span that is not
-    /// served, or the node has no record of the transaction, and another node may have one.
+    /// served, or it has named none, and only another node can answer for the transaction.
     NotServed {
         /// The state of that shard on this node.
         state: ShardState,

@@ -35,7 +35,7 @@ use self::coordination::Coordination;
 pub(crate) use self::forwarding::{Forwarding, Route};
 pub(crate) use self::gates::{ShardHandler, Shards};
 pub(crate) use self::journaling::{Core, Journaling, RangeChange, RangeNoted};
-pub(crate) use self::records::Records;
+pub(crate) use self::records::{Records, SessionEnd};
 use super::Engine;
 use crate::routing::Span;
 use crate::sync::{Arc, hint};

@@ -196,7 +196,7 @@ impl<'m> Session<'m> {
     }
 
     /// Returns `true` if the session is in force. It is `false` while the term of one of its leases
-    /// has lapsed, and for a session by id on a node that has no record of it.
+    /// has lapsed, and for a session by id where a heartbeat would not find it.
     #[must_use]
     pub fn is_live(&self) -> bool {
         let time = &self.engine.get().time;

@@ -23,13 +23,17 @@ impl Node {
         TransactionPart::new(self.locks.engine(), &self.holders, id, ttl, None)
     }
 
-    /// Returns the session with that id. Its first request for a lease opens it, with `ttl`.
+    /// Returns the session with that id. It is opened with `ttl` if this node does not know it.
     ///
     /// Dropping the result leaves the session open. It has a record in each shard where it has
     /// asked for a lease, which moves with that shard. Send its heartbeats, and its
     /// [`close`](Session::close), to each node that serves one of these shards, or that had it and
-    /// [forwards](Self::forward_with). [`within`](Session::within) names the shard. A node without
-    /// a record says `NotServed`, or `Over` if no other node can have one.
+    /// [forwards](Self::forward_with). [`within`](Session::within) names the shard.
+    ///
+    /// Without `within`, a node that serves some keys takes an unknown id for a new session, which
+    /// lives. So that `Ok` says nothing about leases that are on other nodes, or that a crash has
+    /// lost. The node knows the last 4,096 sessions that have expired on it, and as many closed
+    /// ones: their heartbeats fail. A node that serves no key says `NotServed`.
     ///
     /// A shard remembers the end of a session for its TTL, so a late call does not open it again.
     /// Never use that id again, not even later: another node may still know of the close, and would

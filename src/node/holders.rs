@@ -11,6 +11,9 @@
 //! | `request/across.rs` | a request for a range that lies in several shards |
 //! | `orders.rs` | heartbeat, rollback, prepare, commit and abort |
 //! | `pieces.rs` | whether an absent piece of a range was released or lost |
+//! | `inherited.rs` | locks of which a failover may have lost a step |
+//! | `missed.rs` | losses that only the names of a call have shown |
+//! | `absent.rs` | holders that have no record here, and yet are not new |
 //! | `fast.rs` | the same calls for a transaction that has never waited |
 //! | `receive.rs` | calls that another node has forwarded |
 //! | `coordinated.rs` | further calls for the requests of a coordinator |
@@ -45,6 +48,7 @@
 //! under its own state, and no stripe of holders. A thread holds one book at a time, but for a
 //! split, a merge, or a range in several shards. Wakers are postponed throughout.
 
+mod absent;
 mod book;
 mod call;
 mod coordinated;
@@ -52,6 +56,8 @@ mod cut;
 mod ended;
 mod entered;
 mod fast;
+mod inherited;
+mod missed;
 mod moves;
 mod orders;
 mod pieces;
@@ -71,6 +77,7 @@ use std::time::Duration;
 use crossbeam_utils::CachePadded;
 use foldhash::fast::{FixedState, RandomState};
 
+use self::absent::Absent;
 pub(super) use self::book::Shard;
 use self::book::State;
 use self::ended::Ended;
@@ -106,6 +113,7 @@ pub(crate) struct Holders {
     /// the lock of one book does not keep a cut or a move out.
     ranges: ShardedLock<()>,
     ended: Ended,
+    absent: Absent,
     entered: Entered,
     /// The tick of the alarm for the next sweep, or `u64::MAX`.
     next_sweep: AtomicU64,
@@ -113,6 +121,7 @@ pub(crate) struct Holders {
 
 /// A transaction in the index of the node.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct Holder {
     core: Arc<TransactionCore>,
     /// Those with its records, or those that they have replaced.
@@ -122,6 +131,10 @@ struct Holder {
     /// Its locks are in its core, where waiters and timers find them. Most transactions never wait.
     is_published: bool,
     has_ranges: bool,
+    /// A `prepare` without a span has found no record.
+    is_empty_part: bool,
+    /// It may have given up a lock since a `prepare`, whose late copy still names that lock.
+    has_stale_names: bool,
     /// One request at a time asks for a lock. While one waits, these wait for their turn.
     turn: Option<Vec<Waker>>,
     plain: Plain,
@@ -159,6 +172,7 @@ impl Holders {
             generation: AtomicU64::new(0),
             ranges: ShardedLock::default(),
             ended: Ended::new(),
+            absent: Absent::default(),
             entered: Entered::default(),
             next_sweep: AtomicU64::new(Tick::ENDLESS.0),
         }
@@ -179,6 +193,12 @@ impl Holders {
         let result = change(&mut directory);
         self.generation.fetch_add(1, Ordering::SeqCst);
         result
+    }
+
+    /// Changes when a shard opens, closes, splits or merges.
+    #[inline]
+    pub(super) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::SeqCst)
     }
 
     /// Waits for the calls under way. Later ones read the ends of their transaction again. So no
@@ -305,6 +325,7 @@ impl Holders {
         let shards = self.shards_in(&self.routing.whole());
         visited += shards.len();
         let mut first_end = self.ended.sweep_strays(now);
+        first_end = first_end.into_iter().chain(self.sweep_failures(now)).min();
         for shard in shards {
             shard.visit(|_, book| {
                 let due = book.sweep(&self.ended, now);

@@ -19,6 +19,7 @@ mod pieces;
 mod routing;
 mod spaces;
 mod terms;
+mod unknown;
 mod unseen;
 
 use std::time::Duration;

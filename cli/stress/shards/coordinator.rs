@@ -19,8 +19,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::{
-    AcquireError, Confirmation, FencingToken, HolderId, Key, Node, Remedy, TransactionError,
-    TransactionPart,
+    AcquireError, Confirmation, FencingToken, HolderId, Key, Node, Remedy, ShardState,
+    TransactionError, TransactionPart,
 };
 
 use super::cluster::{Cluster, NODES};
@@ -129,6 +129,11 @@ impl Coordinator {
                 Some(Ok(())) => return Ok(()),
                 // The call names no shard, so this means that the node has no record.
                 Some(Err(error @ TransactionError::NotServed { .. })) => return Err(error.into()),
+                // So does this, on a node that serves some keys.
+                Some(Err(TransactionError::Unknown)) => {
+                    let state = ShardState::Closed;
+                    return Err(AcquireError::NotServed { state, epoch: 0 });
+                }
                 Some(Err(error)) if error.remedy() != Remedy::Over && begun.elapsed() < STUCK => {
                     thread::sleep(BACKOFF);
                 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::SessionHandler;
 use crate::engine::Engine;
-use crate::engine::seam::{Core, Member};
+use crate::engine::seam::{Core, Member, SessionEnd};
 use crate::engine::thread_state::set_signals;
 use crate::error::AcquireError;
 use crate::queue::{LockName, SessionCore, Signal};
@@ -76,9 +76,27 @@ impl<L: Layout> SessionHandler<'_, L> {
             }
             return Ok(Arc::clone(core));
         }
+        if let Some(core) = &known {
+            self.note_end(id, core);
+        }
         let new = self.open(id.owner(), ttl, false)?;
         new.book.lock().is_by_id = true;
         Ok(self.give_id(id, &new, known.as_ref()))
+    }
+
+    /// Keeps a heartbeat from taking a session that is over for a new one.
+    fn note_end(self, id: HolderId, core: &SessionCore) {
+        let has_had_records = !core.book.lock().spans.is_empty();
+        let end = if core.is_closed_by_id() {
+            SessionEnd::Closed
+        } else if has_had_records && !self.is_served(core) {
+            SessionEnd::Left
+        } else {
+            SessionEnd::Expired
+        };
+        if let Some(records) = self.engine.records() {
+            records.note_session_end(id, end);
+        }
     }
 
     /// Whether the session has a guard here, or a record in a shard that this node serves.
@@ -214,6 +232,7 @@ impl<L: Layout> SessionHandler<'_, L> {
                 if !ids.get(&id).is_some_and(|known| Arc::ptr_eq(known, &core)) {
                     return;
                 }
+                engine.sessions().note_end(id, &core);
                 engine.sessions().forget_records(id, &core);
                 ids.remove(&id);
                 shrink(&mut ids);

@@ -136,7 +136,7 @@ impl Session<'_> {
     }
 
     /// Fails unless this node can answer for the session: it has a record, or a lease that has
-    /// left.
+    /// left. A session before its first lease lives on any node that serves some keys.
     pub(super) fn check_known(&self) -> Result<(), SessionError> {
         let engine = self.engine.get();
         let records = match engine.records() {
@@ -153,10 +153,15 @@ impl Session<'_> {
         {
             return Ok(());
         }
-        // The shard may have left just now.
-        if !self.core.was_closed() {
-            records.check_served(engine, self.span.as_deref())?;
+        if self.core.was_closed() {
+            return Err(SessionError::Over);
         }
+        if self.span.is_none() {
+            records.check_any_served(engine)?;
+            return records.check_new_session(engine, self.id());
+        }
+        // The shard may have left just now.
+        records.check_served(engine, self.span.as_deref())?;
         Err(SessionError::Over)
     }
 
@@ -365,7 +370,8 @@ impl Session<'_> {
         unanswered.map_or(Ok(outcome.until), |refusal| Err(refusal.into()))
     }
 
-    /// Lets the shards of a close remember it. Fails if another node may have the session.
+    /// Lets the shards of a close remember it. Without a span, a node that serves only some keys
+    /// remembers it by itself.
     pub(super) fn record_close(&self) -> Result<(), SessionError> {
         let engine = self.engine.get();
         let (Some(records), Some(routes)) = (engine.records(), engine.shards().routes()) else {
@@ -378,7 +384,13 @@ impl Session<'_> {
         {
             return Ok(());
         }
-        records.check_served(engine, self.span.as_deref())?;
+        match records.check_served(engine, self.span.as_deref()) {
+            Err(_) if self.span.is_none() => {
+                records.check_any_served(engine)?;
+                return records.check_new_session(engine, self.id());
+            }
+            served => served?,
+        }
         let whole = routes.routing.whole();
         engine
             .sessions()

@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use crate::engine::Engine;
 use crate::engine::block_on::block_on;
 use crate::engine::seam::{self, Answers, Commit, CommitFailure};
-use crate::error::TransactionError;
-use crate::node::holders::{CLOSED, Outcome, Shard};
+use crate::error::{Remedy, TransactionError};
+use crate::node::holders::{Address, CLOSED, Outcome, Shard};
+use crate::routing::Span;
 use crate::sync::Arc;
 use crate::types::{Tick, Timestamp};
 
@@ -32,6 +33,47 @@ pub struct Confirmation {
     outcome: Result<Outcome, TransactionError>,
     /// The call has given up locks.
     is_end: bool,
+    doubt: Option<Box<Doubt>>,
+}
+
+/// An error that may be the opinion of a deposed leader.
+struct Doubt {
+    span: Option<Span>,
+    /// That of the node's shards before the call.
+    generation: u64,
+    /// Set by `durable`. The error counts once all have succeeded.
+    flushes: Vec<Arc<Commit>>,
+}
+
+impl Doubt {
+    #[cold]
+    fn of(address: &Address<'_>, error: TransactionError, generation: u64) -> Option<Box<Self>> {
+        let is_verdict = error.remedy() == Remedy::Over && error != TransactionError::Closed;
+        (is_verdict && address.engine.journals().is_some()).then(|| {
+            Box::new(Self {
+                span: address.span.cloned(),
+                generation,
+                flushes: vec![],
+            })
+        })
+    }
+
+    /// Flushes the shards that the call may have read. Fails if their leads may have changed.
+    #[cold]
+    fn flush(&mut self, engine: &Engine) -> Result<(), TransactionError> {
+        let holders = &engine.node_state().holders;
+        let whole = engine.node().routes.routing.whole();
+        for shard in holders.shards_in(self.span.as_ref().unwrap_or(&whole)) {
+            if let (Some(journals), Some(_)) = (engine.journals(), shard.logged()) {
+                self.flushes.push(journals.flush(shard.span.clone()));
+            }
+        }
+        if holders.generation() != self.generation {
+            self.flushes.clear();
+            return Err(CLOSED);
+        }
+        Ok(())
+    }
 }
 
 impl Confirmation {
@@ -45,12 +87,31 @@ impl Confirmation {
             engine: engine.share(),
             outcome,
             is_end,
+            doubt: None,
         }
+    }
+
+    /// Makes a program's call. A coordinator's request flushes the journals by itself.
+    #[inline]
+    pub(super) fn of(
+        address: &Address<'_>,
+        is_end: bool,
+        call: impl FnOnce() -> Result<Outcome, TransactionError>,
+    ) -> Self {
+        let generation = address.holders.generation();
+        let mut this = Self::new(address.engine, call(), is_end);
+        if let Err(error) = this.outcome {
+            this.doubt = Doubt::of(address, error, generation);
+        }
+        this
     }
 
     /// Makes the result wait until the call is durable in each shard with a
     /// [journal](crate::node::Journal). No failover undoes it then. A `prepare` waits for that
-    /// anyway.
+    /// anyway, unless it fails.
+    ///
+    /// An error that says that the transaction is over waits too, for a
+    /// [flush](crate::Node::flush). A deposed leader says `NotServed` or `Stalled` instead.
     ///
     /// Only the node that serves a lock can say that its end is durable. So a commit, an abort or a
     /// rollback that had to be forwarded fails with [`NotServed`](TransactionError::NotServed), as
@@ -59,6 +120,12 @@ impl Confirmation {
     /// [`Stalled`](TransactionError::Stalled) says that the log commits nothing.
     pub fn durable(mut self) -> Self {
         let Ok(outcome) = &mut self.outcome else {
+            if let Some(doubt) = &mut self.doubt
+                && doubt.flushes.is_empty()
+                && let Err(error) = doubt.flush(&self.engine)
+            {
+                self.outcome = Err(error);
+            }
             return self;
         };
         let shards = std::mem::take(&mut outcome.shards);
@@ -159,9 +226,17 @@ impl Confirmation {
     fn answer(
         &self,
         elsewhere: impl FnOnce(&Answers) -> Poll<seam::Outcome>,
-        logged: impl FnOnce(&Commit) -> Poll<Result<Timestamp, CommitFailure>>,
+        logged: impl Fn(&Commit) -> Poll<Result<Timestamp, CommitFailure>>,
     ) -> Poll<SafeUntil> {
-        let outcome = self.outcome.as_ref().map_err(|error| *error)?;
+        let outcome = match &self.outcome {
+            Ok(outcome) => outcome,
+            Err(error) => {
+                for flush in self.doubt.iter().flat_map(|doubt| &doubt.flushes) {
+                    ready!(logged(flush)).map_err(CommitFailure::of_transaction)?;
+                }
+                return Poll::Ready(Err(*error));
+            }
+        };
         let mut tick = outcome.until.unwrap_or(Tick::ENDLESS);
         if let Some(answers) = &outcome.answers {
             tick = tick.min(

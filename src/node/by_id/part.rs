@@ -46,8 +46,8 @@ use crate::types::{FencingToken, HolderId, Mode, ToKey};
 ///   transaction in a shard, and shards merge.
 /// - Roll back the step of a request that was refused or that it gives up, if the transaction goes
 ///   on. A copy may still arrive.
-/// - With a journal, wait until a rollback is durable before it asks for one of its keys again. The
-///   request may get the old token, and then `prepare` can't tell that a failover has lost it.
+/// - With a journal, confirm a further request for a key by `prepare`, or on the leader that has
+///   granted it. It gets the old token, so no other call shows that a failover has lost it.
 /// - Let no call be delayed for longer than a TTL. A shard remembers the end of a transaction for
 ///   that long. A later repeat of a commit says `Lost`.
 /// - Name its tokens in `prepare` and `upgrading`. A crash can lose a grant together with its
@@ -58,8 +58,9 @@ use crate::types::{FencingToken, HolderId, Mode, ToKey};
 /// Without `within`, a call is for all records on the node, and the node forwards it for the locks
 /// that have left. That takes one call for each node, but its `Ok` says nothing about other nodes.
 /// Only the shards with a record remember it: so use `within` to end a request that has had no
-/// reply. A node without a record can't know whether another one has some. So it says `NotServed`,
-/// unless it serves all keys.
+/// reply. A node without a record answers as for a part without locks, even if another node has
+/// some. It says `NotServed` if it serves no key, or if a shard has left it in which the
+/// transaction was wounded or has lost a lock.
 ///
 /// A deposed leader can't know whether the reply of a grant has arrived. If the failover has lost
 /// that grant, a call without `within` may say `Lost` until the request was repeated or rolled back
@@ -184,8 +185,7 @@ impl<'n> TransactionPart<'n> {
     /// each shard, not for each key. An end or a rollback also visits the transaction's other
     /// shards on the node: for thousands of them, name one span that has many.
     ///
-    /// Without a span, a node that has no record of the transaction can't know whether another one
-    /// has. It says `NotServed`, unless it serves all keys.
+    /// Without a span, a node that serves other keys does not notice that a call is misrouted.
     #[inline]
     pub fn within(mut self, span: &'n Span) -> Self {
         self.address.span = Some(span);
@@ -238,8 +238,7 @@ impl<'n> TransactionPart<'n> {
     /// `Moved`. The other locks were kept alive all the same.
     ///
     /// It knows nothing of locks that a crash has lost, or that had ended a TTL before the part's
-    /// latest lock. Nor does it know of a wound in a shard with a journal that has left the node.
-    /// Only [`prepare`](Self::prepare) and [`commit`](Self::commit) find those.
+    /// latest lock. Only [`prepare`](Self::prepare) and [`commit`](Self::commit) find those.
     ///
     /// # Errors
     ///
@@ -247,7 +246,7 @@ impl<'n> TransactionPart<'n> {
     /// [`Ended`](TransactionError::Ended), [`Unknown`](TransactionError::Unknown) and
     /// [`NotServed`](TransactionError::NotServed).
     pub fn keep_alive(&self) -> Confirmation {
-        Confirmation::new(self.address.engine, self.address.keep_alive(), false)
+        Confirmation::of(&self.address, false, || self.address.keep_alive())
     }
 
     /// Undoes these steps: a lock is released, or gets the mode that its other steps have asked
@@ -257,12 +256,16 @@ impl<'n> TransactionPart<'n> {
     /// Later requests at these steps fail, and a late rollback leaves later steps alone. Send it to
     /// each shard that was asked at these steps.
     ///
+    /// A journal's new leader can't know whether a lost request counts on a lock that it has taken
+    /// over. So once `prepare` has confirmed such a lock, it keeps the mode of the takeover until
+    /// the transaction ends. If a rollback has weakened such a key before, `prepare` says `Lost`.
+    ///
     /// # Errors
     ///
     /// [`Aborted`](TransactionError::Aborted), [`Ended`](TransactionError::Ended),
     /// [`NotServed`](TransactionError::NotServed) and [`Moved`](TransactionError::Moved).
     pub fn rollback(&self, steps: Range<u64>) -> Confirmation {
-        Confirmation::new(self.address.engine, self.address.rollback(&steps), true)
+        Confirmation::of(&self.address, true, || self.address.rollback(&steps))
     }
 
     /// Makes a call with the locks on which the coordinator counts.
@@ -281,6 +284,7 @@ impl<'n> TransactionPart<'n> {
         }
         let named = Named {
             locks: &with_tokens,
+            is_by_id: true,
             locate: &|at| locate(engine, &keys[at], with_tokens[at]),
         };
         call(self.address, named)
@@ -310,15 +314,14 @@ impl<'n> TransactionPart<'n> {
         &self,
         locks: impl IntoIterator<Item = (K, FencingToken)>,
     ) -> Confirmation {
-        Confirmation::new(
-            self.address.engine,
-            self.naming(locks, Address::prepare),
-            false,
-        )
+        Confirmation::of(&self.address, false, || {
+            self.naming(locks, Address::prepare)
+        })
     }
 
     /// Releases all locks of the part, and reports whether each was in force until now. The `locks`
-    /// are as for [`prepare`](Self::prepare).
+    /// are as for [`prepare`](Self::prepare). Without any, it also reports a loss that a `prepare`
+    /// has found on this node, unless a rollback has followed.
     ///
     /// # Errors
     ///
@@ -329,11 +332,7 @@ impl<'n> TransactionPart<'n> {
         &self,
         locks: impl IntoIterator<Item = (K, FencingToken)>,
     ) -> Confirmation {
-        Confirmation::new(
-            self.address.engine,
-            self.naming(locks, Address::commit),
-            true,
-        )
+        Confirmation::of(&self.address, true, || self.naming(locks, Address::commit))
     }
 
     /// Releases all locks of the part, and fails its wait and its later calls with `Aborted`.
@@ -343,7 +342,7 @@ impl<'n> TransactionPart<'n> {
     /// [`Ended`](TransactionError::Ended) if a commit has come first, and has left no lock here,
     /// [`NotServed`](TransactionError::NotServed) and [`Moved`](TransactionError::Moved).
     pub fn abort(&self) -> Confirmation {
-        Confirmation::new(self.address.engine, self.address.abort(), true)
+        Confirmation::of(&self.address, true, || self.address.abort())
     }
 }
 

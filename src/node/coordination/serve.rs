@@ -591,6 +591,7 @@ impl Serving<'_> {
         }
         let named = Named {
             locks: &locks,
+            is_by_id: false,
             locate: &|at| Location {
                 position: Some(items[held[at]].target.span.start().to_vec()),
                 is_here: true,

@@ -105,6 +105,8 @@ impl Holder {
             generation: holders.generation.load(Ordering::SeqCst),
             is_published: false,
             has_ranges: false,
+            is_empty_part: false,
+            has_stale_names: false,
             turn: None,
             plain: Plain::default(),
         }
@@ -327,9 +329,9 @@ impl<'c> Call<'c> {
     }
 
     /// Whether the node knows something that no record says.
-    fn has_own_facts(&self) -> bool {
+    pub(super) fn has_own_facts(&self) -> bool {
         let state = self.holder.core.state.lock();
-        !state.undone.is_empty() || !state.forfeited.is_empty()
+        self.holder.is_empty_part || !state.undone.is_empty() || !state.forfeited.is_empty()
     }
 
     /// Fails if the coordinator has aborted the transaction, or a wound before it was prepared.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use smallvec::smallvec;
 
+use super::absent::Failure;
 use super::book::{Book, Shard, State};
 use super::call::{Call, NewCore};
 use super::record::{Lock, Record};
@@ -309,6 +310,7 @@ impl Holders {
                 for lock in record.locks_mut() {
                     lock.keep_name(engine);
                 }
+                record.mark_inherited();
                 saved.insert(id, save(engine, id, record, now));
             }
         }
@@ -352,6 +354,7 @@ impl Holders {
             );
             book.state = State::Left;
             shard.set_gone();
+            self.note_failures(engine, &shard, &old);
             for (until, end) in old.ends.iter() {
                 let stays = match end.ending {
                     // Its locks have left no address. With a journal, a failover may undo a wound.
@@ -378,6 +381,36 @@ impl Holders {
                 if !address.locks().is_empty() {
                     book.records.insert_with(id, || address);
                 }
+            }
+        }
+    }
+
+    /// Notes the wounds and losses of a book that closes, which no address or stray end will show.
+    fn note_failures(&self, engine: &Engine, shard: &Shard, book: &Book) {
+        let note = |id, until, is_end| {
+            let span = shard.span.clone();
+            self.absent.add_failure(
+                id,
+                Failure {
+                    span,
+                    until,
+                    is_end,
+                },
+            );
+        };
+        for (until, end) in book.ends.iter() {
+            let is_wound = matches!(end.ending, Ending::Aborted(Some(_)));
+            if is_wound && shard.journal.is_some() || end.lost().is_some() {
+                note(end.id, until, true);
+            }
+        }
+        for (id, record) in book.records.iter() {
+            if record.missed().is_some() || book.is_serving() && !record.locks().is_empty() {
+                note(
+                    id,
+                    engine.time.now().saturating_plus(nanos(record.core.ttl)),
+                    false,
+                );
             }
         }
     }
@@ -513,6 +546,7 @@ impl Call<'_> {
         if matches!(saved.phase, Phase::Prepared | Phase::Ended) && state.phase == Phase::Active {
             state.phase = Phase::Prepared;
         }
+        self.holder.has_stale_names |= saved.phase == Phase::Prepared && !saved.undone.is_empty();
     }
 
     /// Adds a lock that was granted elsewhere, and publishes it.
@@ -534,6 +568,7 @@ impl Call<'_> {
         record.insert(lock);
         transactions.link(&record.core, name);
         let mode = transactions.mode_of(name.0, name.1);
+        record.inherit(shard, name.0, mode);
         let mut state = record.core.state.lock();
         // The same key may be that of a lost range in another shard.
         if mode.is_some() || !state.locks.contains_key(&name.0) {

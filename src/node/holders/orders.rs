@@ -8,11 +8,12 @@
 //! | was aborted | `Aborted` | `Aborted` | `Aborted` | done |
 //! | is unknown | begins it | `Unknown` for a heartbeat | checks the named locks | done |
 //!
-//! The last row holds only if the call names a span, or the node serves all keys. Otherwise another
-//! node may have the transaction, and the answer is `NotServed`.
+//! Without a span, the last row says nothing about other nodes. A node that serves no key says
+//! `NotServed` instead. So does one that a wound or a loss has left with its shard (`absent.rs`).
 //!
-//! A lock that a crash has lost is in no record. Only a call that names it is sure to find that, in
-//! each repeat too. A grant that is not named may be one whose reply never arrived.
+//! A lock that a crash has lost is in no record. Only a call that names it is sure to find that.
+//! A grant that is not named may be one whose reply never arrived. So the shard remembers such a
+//! loss only if the coordinator has named the lock (`missed.rs`).
 
 use std::ops::Range;
 use std::time::Duration;
@@ -50,6 +51,8 @@ pub(in crate::node) const CLOSED: TransactionError = TransactionError::NotServed
 #[derive(Clone, Copy)]
 pub(in crate::node) struct Named<'n> {
     pub(in crate::node) locks: &'n [LockName],
+    /// The caller is a program: no coordinating node, and no node that forwards.
+    pub(in crate::node) is_by_id: bool,
     /// Finds the lock with that index.
     pub(in crate::node) locate: &'n dyn Fn(usize) -> Location,
 }
@@ -83,6 +86,8 @@ type Answer = Result<Outcome, TransactionError>;
 #[derive(Default)]
 struct Survey {
     has_record: bool,
+    /// The caller says on which locks it counts, whatever an earlier call has missed.
+    has_names: bool,
     /// Under each token that they have had.
     locks: Names,
     /// A loss comes before other errors.
@@ -92,6 +97,13 @@ struct Survey {
 }
 
 impl Survey {
+    fn of(named: Named<'_>) -> Self {
+        Self {
+            has_names: named.is_by_id && !named.locks.is_empty(),
+            ..Self::default()
+        }
+    }
+
     fn fail(&mut self, error: TransactionError) {
         if !matches!(self.error, Some(TransactionError::Lost { .. })) {
             self.error = Some(error);
@@ -184,7 +196,25 @@ impl Address<'_> {
         answer
     }
 
+    /// Whether a call that names these locks has to [check for failures](Self::call_checked).
+    #[inline]
+    fn may_miss_failure(self, named: &[LockName]) -> bool {
+        named.is_empty() && self.span.is_none() && self.holders.absent.has_failures()
+    }
+
+    /// Runs a call for all locks. It fails if the transaction has failed in a shard that has left.
+    #[cold]
+    fn call_checked(self, f: &dyn Fn(&mut Call<'_>, Scope<'_>) -> Answer) -> Answer {
+        let outcome = self.call(f)?;
+        self.holders
+            .check_failures(self.engine, self.id, |failure| failure.is_end)?;
+        Ok(outcome)
+    }
+
     pub(in crate::node) fn keep_alive(self) -> Answer {
+        if self.may_miss_failure(&[]) {
+            return self.call_checked(&|call, scope| call.keep_alive(scope));
+        }
         match self.renew_fast(None) {
             Some(outcome) => Ok(outcome),
             None => self.call(&|call, scope| call.keep_alive(scope)),
@@ -196,6 +226,9 @@ impl Address<'_> {
     }
 
     pub(in crate::node) fn prepare(self, named: Named<'_>) -> Answer {
+        if self.may_miss_failure(named.locks) {
+            return self.call_checked(&|call, scope| call.prepare(scope, named));
+        }
         match self.renew_fast(Some(named.locks)) {
             Some(outcome) => Ok(outcome),
             None => self.call(&|call, scope| call.prepare(scope, named)),
@@ -203,6 +236,9 @@ impl Address<'_> {
     }
 
     pub(in crate::node) fn commit(self, named: Named<'_>) -> Answer {
+        if self.may_miss_failure(named.locks) {
+            return self.call_checked(&|call, scope| call.commit(scope, named));
+        }
         match self.commit_fast(named.locks) {
             Some(outcome) => Ok(outcome),
             None => self.call(&|call, scope| call.commit(scope, named)),
@@ -233,6 +269,22 @@ impl Call<'_> {
         let mut seen = foldhash::HashSet::default();
         shards.retain(|shard| seen.insert(shard.journal_id()));
         Ok(shards)
+    }
+
+    /// Lets a node that serves only some keys answer for these. No journal has that answer.
+    fn answer_for_own_keys(&mut self, refusal: NotServed) -> Result<(), NotServed> {
+        self.why_not_durable = Some(refusal.into());
+        self.holders.check_serves_any(self.engine)
+    }
+
+    /// Fails unless a call that has found no record can say that there are no locks.
+    fn check_has_no_locks(&mut self, scope: Scope<'_>) -> Result<(), NotServed> {
+        if let Err(refusal) = self.shards_for_unknown(scope) {
+            self.answer_for_own_keys(refusal)?;
+            self.holders
+                .check_failures(self.engine, self.id, |_| true)?;
+        }
+        Ok(())
     }
 
     /// Forwards the call. The caller of one for a span sends another for each of the other spans.
@@ -276,7 +328,7 @@ impl Call<'_> {
     /// Like [`each_record`](Self::each_record), if `f` removes no record. With a span, its time
     /// does not depend on the transaction's other shards.
     #[inline]
-    fn read_records(
+    pub(super) fn read_records(
         &mut self,
         scope: Scope<'_>,
         mut f: impl FnMut(&mut Self, &Arc<Shard>, &mut Book),
@@ -331,6 +383,9 @@ impl Call<'_> {
         let Some(record) = book.record_mut(self.id) else {
             return Ok(None);
         };
+        if let Some((key, token)) = record.missed().filter(|_| !survey.has_names) {
+            survey.fail(lost(key, token));
+        }
         let ttl = record.core.ttl;
         let mut first = Tick::ENDLESS;
         let mut kept = Ok(());
@@ -399,8 +454,10 @@ impl Call<'_> {
         }
         self.holder.core.state.lock().check_forfeits()?;
         if !survey.has_record && answers.is_none() {
-            self.shards_for_unknown(scope)?;
-            return Err(TransactionError::Unknown);
+            self.check_has_no_locks(scope)?;
+            if scope.span.is_some() || !self.has_own_facts() {
+                return Err(TransactionError::Unknown);
+            }
         }
         Ok(Outcome {
             until,
@@ -427,10 +484,19 @@ impl Call<'_> {
         }
         self.set_prepared()?;
         self.adopt_named(named);
-        let mut survey = Survey::default();
+        let mut survey = Survey::of(named);
         let until = self.renew_all(scope, Op::Prepare, &mut survey);
         self.check_running(&survey)?;
-        self.check_named(scope, named, &mut survey.locks, Op::Prepare)?;
+        let mut checked = self.check_named(scope, named, &mut survey.locks, Op::Prepare);
+        if named.is_by_id && checked.is_ok() && survey.error.is_none() {
+            checked = self.keep_all_inherited(scope, named.locks);
+        }
+        if let Err(error) = checked {
+            if let Some((lock, shards)) = self.missed(scope, named, error) {
+                self.note_missed(lock, &shards);
+            }
+            return Err(error);
+        }
         let has_answer = survey.has_record || !self.away.is_empty();
         if !self.away.is_empty() {
             // So that they last as long as those here.
@@ -443,7 +509,8 @@ impl Call<'_> {
             return Err(error);
         }
         if !has_answer {
-            self.shards_for_unknown(scope)?;
+            self.check_has_no_locks(scope)?;
+            self.holder.is_empty_part |= scope.span.is_none();
         }
         let wanted = survey.logged.iter().filter_map(|(shard, lock)| {
             let (log, span) = shard.logged()?;
@@ -686,7 +753,7 @@ impl Call<'_> {
         if has_rests || self.holder.has_ranges {
             self.find_remainders(scope);
         }
-        let mut survey = Survey::default();
+        let mut survey = Survey::of(named);
         let mut drafts = SmallVec::<[Draft; 1]>::new();
         self.each_record(scope.span, |call, shard, book| {
             call.refuse_waiting(book, &|_| true);
@@ -708,6 +775,11 @@ impl Call<'_> {
         let earlier = losses.iter().filter_map(|end| end.lost()).min();
         let is_new = !self.ends.iter().any(|end| !end.is_stray);
         let mut shards = self.end_committed(scope, drafts, &survey.locks);
+        if let (Err(error), None) = (checked, earlier)
+            && let Some((lock, shards)) = self.missed(scope, named, error)
+        {
+            self.end_missed(lock, &shards);
+        }
         self.ends = self.holders.ended.of(self.id);
         let answers = self.forward_in(scope, Op::Commit);
         let mut unknown = Ok(());
@@ -759,6 +831,10 @@ impl Call<'_> {
             draft.notes.add(lock, rest);
         }
         survey.has_record = true;
+        if let Some(lock @ (key, token)) = record.missed().filter(|_| !survey.has_names) {
+            draft.lost.get_or_insert(lock);
+            survey.fail(lost(key, token));
+        }
         for lock in record.locks() {
             survey.locks.extend(lock.names());
             self.note_other_pieces(shard, lock);
@@ -890,8 +966,8 @@ impl Call<'_> {
         }
         self.ends = self.holders.ended.of(self.id);
         *shards = self.logged_shards(scope);
-        if !has_answer {
-            found?;
+        if !has_answer && found.is_err() {
+            self.check_has_no_locks(scope)?;
         }
         Ok(())
     }
@@ -919,10 +995,19 @@ impl Call<'_> {
             None if is_known => Ok(vec![]),
             _ => self.shards_for_unknown(scope),
         };
+        // No shard has the commit of a part without locks.
+        if further.is_err()
+            && self.holder.shards.is_empty()
+            && self.has_committed()
+            && !self.is_aborted_by_coordinator()
+            && self.check_has_no_locks(scope).is_ok()
+        {
+            return Err(TransactionError::Ended);
+        }
         let mut shards = self.abort_records(None, further.as_deref().unwrap_or_default());
         let answers = self.forward_in(scope, Op::Abort(None));
-        if answers.is_none() {
-            further?;
+        if let (None, Err(refusal)) = (&answers, further) {
+            self.answer_for_own_keys(refusal)?;
         }
         shards.retain(|shard| shard.journal.is_some());
         if !has_record || scope.span.is_some() {
@@ -958,8 +1043,8 @@ impl Call<'_> {
             });
         }
         let answers = self.forward_in(scope, Op::Rollback(steps.start, steps.end));
-        if answers.is_none() {
-            further?;
+        if let (None, Err(refusal)) = (&answers, further) {
+            self.answer_for_own_keys(refusal)?;
         }
         shards.retain(|shard| {
             shard.journal.is_some() && scope.span.is_none_or(|span| span.overlaps(&shard.span))
@@ -980,9 +1065,12 @@ impl Call<'_> {
         // and be asked for both after a further one.
         let until = time.after(time.tick_of(self.now) + 1, core.ttl.saturating_mul(3));
         let mut state = core.state.lock();
-        state.undone.insert(steps.clone());
+        let is_new = state.undone.insert(steps.clone());
         state.kept_until = state.kept_until.max(until);
         drop(state);
+        if is_new {
+            self.forget_missed();
+        }
         let mut shards = vec![];
         self.each_record(None, |call, shard, book| {
             call.refuse_waiting(book, &|step| steps.contains(&step));

@@ -145,6 +145,7 @@ impl Call<'_> {
                     } else {
                         slice::from_ref(&lock)
                     },
+                    is_by_id: false,
                     locate: &|_| Location {
                         position: None,
                         is_here: true,
@@ -180,6 +181,12 @@ impl Call<'_> {
                         answer = self.apply(shard, book, forwarded, is_superseded);
                     }
                 });
+                if op == Op::Prepare && answer.is_ok() {
+                    answer = self.check_kept_durably(shard, lock).and(answer);
+                }
+                if let Err(TransactionError::Lost { .. }) = answer {
+                    self.follow_loss(shard, forwarded);
+                }
                 prepared.and(answer)
             }
         };
@@ -197,6 +204,19 @@ impl Call<'_> {
         match (op, answer) {
             (_, Err(TransactionError::Moved { .. })) | (Op::Abort(_), _) => answer,
             _ => self.check_not_aborted().and(answer),
+        }
+    }
+
+    /// Notes the loss of a key that a `prepare` has named, until its guard gives it up.
+    fn follow_loss(&mut self, shard: &Arc<Shard>, forwarded: &Forwarded) {
+        let lock = forwarded.lock;
+        let is_named = forwarded.steps.is_empty() && lock.0.space_of_lock().is_none();
+        match forwarded.op {
+            Op::Prepare if is_named => {
+                self.note_missed(lock, slice::from_ref(shard));
+            }
+            Op::Release { .. } => self.forget_missed(),
+            _ => {}
         }
     }
 
@@ -334,6 +354,10 @@ impl Call<'_> {
             Op::Weaken(mode) => {
                 let mode = needed.map_or(mode, |needed| needed.join(mode));
                 transactions.weaken(key, token, mode)?;
+            }
+            // A coordinating node's `prepare` comes here too, for the pieces of a range.
+            Op::Prepare if needed.is_some() && lock.extent().is_none() => {
+                self.keep_inherited(book, named)?;
             }
             Op::Detach => {
                 self.take_steps(shard, book, forwarded);

@@ -8,6 +8,7 @@ use foldhash::fast::RandomState;
 use crate::checkpoint::Bounds;
 use crate::collections::{CompactSort, SortedSet};
 use crate::engine::Engine;
+use crate::engine::seam::Commit;
 use crate::node::ends::fingerprint;
 use crate::node::released::Released;
 use crate::queue::{Acquired, LockName, Steps, TransactionCore, Undone, Waiter};
@@ -52,6 +53,10 @@ pub(super) struct RareLock {
     pub(super) extent: Option<Span>,
     /// For one that was lost before it arrived: the smallest span that had it.
     pub(super) home: Option<Span>,
+    /// The mode in which it has come from an earlier lead (`inherited.rs`).
+    pub(super) inherited: Option<Mode>,
+    /// The wait of a forwarded `prepare` for the step that keeps this mode.
+    pub(super) preparing: Option<Arc<Commit>>,
 }
 
 impl Lock {
@@ -254,6 +259,8 @@ struct Rare {
     /// The locks that it has given up while they were in force.
     released: Released,
     waiting: Option<Arc<Waiting>>,
+    /// A lock that a `prepare` has named in vain. It is not exported or shipped.
+    missed: Option<LockName>,
 }
 
 #[derive(Debug, Default)]
@@ -422,10 +429,19 @@ impl Record {
         let steps = std::mem::take(&mut lock.steps).into_iter();
         let (dropped, standing): (Steps, Steps) = steps.partition(|step| undone.contains(step.0));
         lock.steps = standing;
+        // One stays if the lock loses its inherited mode, so that the next leader knows that mode.
+        let mode = lock.standing_mode(undone);
+        let lost_mode = lock
+            .inherited()
+            .filter(|&own| mode.is_some_and(|mode| !mode.covers(own)));
+        let witness = dropped.first().map(|step| step.0).zip(lost_mode);
         if let Some(index) = self.index() {
             for (step, _) in dropped {
                 index.by_step.remove(&(step, key));
             }
+        }
+        if let Some(step) = witness {
+            self.add_step(key, step);
         }
     }
 
@@ -506,6 +522,16 @@ impl Record {
         }
     }
 
+    pub(super) fn missed(&self) -> Option<LockName> {
+        self.rare.as_ref()?.missed
+    }
+
+    pub(super) fn set_missed(&mut self, lock: Option<LockName>) {
+        if lock.is_some() || self.rare.is_some() {
+            self.rare.get_or_insert_default().missed = lock;
+        }
+    }
+
     /// Adds the part of the same transaction's record that is in the span. A lock whose position is
     /// forgotten is lost, and counts for each part.
     pub(super) fn absorb(&mut self, engine: &Engine, other: &Self, span: &Span) {
@@ -525,6 +551,7 @@ impl Record {
         if let Some(waiting) = other.waiting().filter(|own| own.span.overlaps(span)) {
             self.set_waiting(Some(Arc::clone(waiting)));
         }
+        self.set_missed(self.missed().or(other.missed()));
         self.is_changed |= other.is_changed;
     }
 }

@@ -4,9 +4,10 @@ use super::Holders;
 use super::book::State;
 use super::orders::Scope;
 use crate::engine::Engine;
-use crate::engine::seam::{Op, Records};
+use crate::engine::seam::{Op, Records, SessionEnd};
+use crate::error::SessionError;
 use crate::queue::{LockName, Steps, TransactionCore};
-use crate::routing::Span;
+use crate::routing::{NotServed, Span};
 use crate::sync::Arc;
 use crate::table::Wide;
 use crate::types::{HolderId, OwnerId, Token};
@@ -92,11 +93,19 @@ impl Records<Wide> for Holders {
         }
     }
 
-    fn check_served(
-        &self,
-        engine: &Engine,
-        span: Option<&Span>,
-    ) -> Result<(), crate::routing::NotServed> {
+    fn note_session_end(&self, id: HolderId, end: SessionEnd) {
+        self.absent.add_session(id, end);
+    }
+
+    fn check_new_session(&self, engine: &Engine, id: HolderId) -> Result<(), SessionError> {
+        self.check_session_is_new(engine, id)
+    }
+
+    fn check_any_served(&self, engine: &Engine) -> Result<(), NotServed> {
+        self.check_serves_any(engine)
+    }
+
+    fn check_served(&self, engine: &Engine, span: Option<&Span>) -> Result<(), NotServed> {
         let whole = self.routing.whole();
         self.serving(engine, span.unwrap_or(&whole)).map(drop)
     }

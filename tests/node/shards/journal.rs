@@ -6,6 +6,7 @@ mod divided;
 mod elections;
 mod entries;
 mod holders;
+mod inherited;
 mod lapses;
 mod remote;
 mod reshaping;
@@ -14,6 +15,7 @@ mod snapshots;
 mod spans;
 mod threads;
 mod unfinished;
+mod verdicts;
 mod waits;
 
 use tenure::node::Journal;

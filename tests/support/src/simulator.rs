@@ -61,6 +61,8 @@
 //! - A lock that came and went between two cuts is in no delta. So after a failover the next leader
 //!   may grant a late call by id that the end of its transaction, or a rollback, should have
 //!   stopped.
+//! - A `prepare` by id may fail if a rollback has weakened a key after a takeover. The leader can't
+//!   know whether a lost request counts on the stronger mode.
 //! - After a timeout, any later wait may fail at once. A `prepare` without an answer is repeated
 //!   when the logs are at rest.
 //! - A wait for a journal may fail in any way if its holder was not in force, or was asked on a

@@ -68,16 +68,15 @@ fn a_follower_sends_each_call_of_a_transaction_elsewhere() {
 }
 
 #[test]
-fn the_leader_of_another_shard_sends_an_abort_elsewhere() {
+fn the_leader_of_another_shard_sends_an_abort_for_a_span_elsewhere() {
     let net = Net::closed(BY_CALLER, |locks| locks);
     net[0].open(0, 1).unwrap();
     net[1].open(1, 1).unwrap();
     let key = net[0].shard(0).key("a");
     part(&net[0], 1).try_lock(key, Mode::Exclusive).unwrap();
     let (own, other) = (Span::from(0), Span::from(1));
-    for part in [part(&net[1], 1), part(&net[1], 1).within(&own)] {
-        assert_eq!(part.abort().wait().unwrap_err().remedy(), Remedy::Elsewhere);
-    }
+    let misrouted = part(&net[1], 1).within(&own).abort().wait();
+    assert_eq!(misrouted.unwrap_err().remedy(), Remedy::Elsewhere);
     assert_eq!(part(&net[1], 1).within(&other).abort().wait(), Ok(()));
     assert_eq!(net.lens(), [1, 0, 0]);
 }

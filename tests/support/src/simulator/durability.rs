@@ -484,7 +484,8 @@ impl World {
                 };
                 let is_sound = trial.units.clone().all(is_current)
                     && !self.spec.is_over(client.group)
-                    && !group.may_be_over;
+                    && !group.may_be_over
+                    && !group.may_fail_prepare;
                 assert!(
                     if has_all {
                         !is_sound || answer == Some(Answer::Done)

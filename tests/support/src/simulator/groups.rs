@@ -110,6 +110,7 @@ impl World {
             is_aborted: false,
             has_ended: false,
             may_be_over: false,
+            may_fail_prepare: false,
         };
         self.spec.groups.insert(group, state);
         self.clients[at] = Some(Client {

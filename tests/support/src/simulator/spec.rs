@@ -100,6 +100,8 @@ pub(crate) struct Group {
     pub(crate) has_ended: bool,
     /// A lock that it has given up may have cost it its life: see "What a fault excuses".
     pub(crate) may_be_over: bool,
+    /// A rollback has weakened a key after a takeover: see "What a journal excuses".
+    pub(crate) may_fail_prepare: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]

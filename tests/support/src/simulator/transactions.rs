@@ -537,8 +537,13 @@ impl World {
                         prepared
                     }),
                 });
+                let may_fail = guard.is_none() && self.spec.groups[&id].may_fail_prepare;
                 drop(guard);
-                self.judge(answer, is_live, reach);
+                self.judge(
+                    answer,
+                    is_live.filter(|&is_live| !is_live || !may_fail),
+                    reach,
+                );
                 renew(self, answer);
                 self.spec.group(id).is_prepared = answer == Answer::Done;
                 self.note_if(answer == Answer::Done, "prepare");
@@ -652,6 +657,13 @@ impl World {
                 mode => Some(mode),
             }
         };
+        let weakens_moved_key = self.spec.locks_of(id).any(|lock| {
+            lock.has_moved
+                && lock.target.is_key()
+                && mode(lock.id).is_some_and(|mode| mode != lock.mode())
+        });
+        let may_fail_prepare = weakens_moved_key && self.spec.setting.has_journals;
+        self.spec.group(id).may_fail_prepare |= may_fail_prepare;
         for lock in self.spec.locks_of(id).filter(|lock| !lock.doubt.may_end) {
             match (
                 mode(lock.id),
