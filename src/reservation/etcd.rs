@@ -103,7 +103,8 @@ impl Etcd {
 
     /// Asks every server that was named for its version, concurrently.
     ///
-    /// Blocks for up to the timeout of a call. Servers that don't answer are skipped.
+    /// Blocks for up to the timeout of a call. Servers that don't answer are skipped. One that
+    /// tells its version only to root passes, since the old ones tell any user.
     ///
     /// # Errors
     ///

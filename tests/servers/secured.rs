@@ -2,6 +2,7 @@
 
 mod reservations;
 mod stores;
+mod unprivileged;
 
 use tenure::reservation::Tls;
 use tenure_test_support::secured::Certificates;

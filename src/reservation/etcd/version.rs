@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::redact::redact;
 use crate::reservation::ConnectError;
-use crate::reservation::remote::etcd::Servers;
+use crate::reservation::remote::etcd::{Servers, is_denied};
 use crate::reservation::remote::retry::unavailable;
 
 /// The first releases of the minor versions that were fixed; later minor versions always were.
@@ -28,9 +28,9 @@ pub(super) async fn ask(servers: Servers, limit: Duration) -> Vec<Result<(), Con
         let servers = Arc::clone(&servers);
         let server = redact(&endpoint);
         asked.spawn(async move {
-            let reason = match timeout(limit, status(&servers, &endpoint)).await {
-                Ok(Ok(version)) if keeps_renewed_leases(&version) => return Ok(()),
-                Ok(Ok(version)) => return Err(ConnectError::OldServer { server, version }),
+            let reason = match timeout(limit, version_if_old(&servers, &endpoint)).await {
+                Ok(Ok(None)) => return Ok(()),
+                Ok(Ok(Some(version))) => return Err(ConnectError::OldServer { server, version }),
                 Ok(Err(error)) => format!("{server}: {error}"),
                 Err(_) => format!("{server}: no answer within {limit:?}"),
             };
@@ -44,9 +44,15 @@ pub(super) async fn ask(servers: Servers, limit: Duration) -> Vec<Result<(), Con
     answers
 }
 
-async fn status(servers: &Servers, endpoint: &str) -> Result<String, Error> {
+async fn version_if_old(servers: &Servers, endpoint: &str) -> Result<Option<String>, Error> {
     let mut client = servers.connect(endpoint).await?;
-    Ok(client.status().await?.version().to_owned())
+    match client.status().await {
+        Ok(status) if keeps_renewed_leases(status.version()) => Ok(None),
+        Ok(status) => Ok(Some(status.version().to_owned())),
+        // Old servers tell any user. The need for root came long after the fix, with 3.5.28.
+        Err(error) if is_denied(&error) => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 fn keeps_renewed_leases(version: &str) -> bool {

@@ -214,9 +214,17 @@ impl Reconnect for Connection {
     }
 }
 
-/// Any user may ask for the members, and a server answers from its memory.
+/// A server lists its members from memory. Version 3.5.28 does so only for root, but its refusal
+/// also shows that the connection works.
 async fn ping(mut client: Client) -> bool {
-    client.member_list().await.is_ok()
+    let answer = client.member_list().await;
+    answer.err().is_none_or(|error| is_denied(&error))
+}
+
+/// Whether etcd itself has refused the call to this user. The code does not tell: a gateway's
+/// refusal has it too, and an error that etcd passes on unconverted has another one.
+pub(crate) fn is_denied(error: &Error) -> bool {
+    matches!(error, Error::GRpcStatus(status) if status.message().ends_with("permission denied"))
 }
 
 pub(crate) fn missing_header() -> Fault {
