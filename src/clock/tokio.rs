@@ -4,8 +4,14 @@
 //! one. In a simulation these are far apart, and one reading of the wrong clock would end leases
 //! early. So each reading is made within the runtime in which the manager was built. Its handle
 //! keeps that clock readable after a shutdown.
+//!
+//! A task of another runtime must not enter it. A `spawn` on a runtime that has shut down drops its
+//! task at once, with any guard in it, and `Handle::enter` panics within that call. Tokio does not
+//! tell such a task from others. So a short-lived thread reads a paused clock for them, and a clock
+//! that runs equals the system's.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::catch_unwind;
+use std::thread;
 use std::time::Duration;
 
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -27,7 +33,7 @@ impl TokioClock {
     pub(crate) fn current() -> Option<Self> {
         let runtime = Handle::try_current().ok()?;
         // Tokio has only a panic to say that timers are off. In the driver's task it would go
-        // unnoticed.
+        // unnoticed. No program with timers panics here.
         catch_unwind(|| drop(tokio::time::sleep(Duration::ZERO))).ok()?;
         let can_pause = runtime.runtime_flavor() != RuntimeFlavor::MultiThread;
         Some(Self {
@@ -37,7 +43,7 @@ impl TokioClock {
         })
     }
 
-    /// `None` if this thread can't enter the runtime.
+    /// `None` if the runtime can't be entered.
     fn read(&self) -> Option<Instant> {
         let Some(runtime) = &self.runtime else {
             return Some(system_now());
@@ -45,15 +51,24 @@ impl TokioClock {
         match Handle::try_current() {
             Ok(current) if current.id() == runtime.id() => Some(Instant::now()),
             Err(error) if error.is_thread_local_destroyed() => None,
-            // `enter` panics within a `spawn` on a runtime that has shut down. That call drops its
-            // future, which may own a guard.
-            _ => catch_unwind(AssertUnwindSafe(|| {
-                let _entered = runtime.enter();
-                Instant::now()
-            }))
-            .ok(),
+            Ok(_) if tokio::task::try_id().is_some() => {
+                self.began_paused.then(|| read_on_new_thread(runtime))?
+            }
+            _ => Some(read_within(runtime)),
         }
     }
+}
+
+fn read_within(runtime: &Handle) -> Instant {
+    let _entered = runtime.enter();
+    Instant::now()
+}
+
+#[cold]
+fn read_on_new_thread(runtime: &Handle) -> Option<Instant> {
+    let runtime = runtime.clone();
+    let reader = thread::Builder::new().spawn(move || read_within(&runtime));
+    reader.ok()?.join().ok()
 }
 
 fn system_now() -> Instant {

@@ -251,6 +251,31 @@ fn a_guard_is_released_by_a_thread_that_has_lost_its_context() {
     assert_eq!((locks.len(), locks.now()), (0, Timestamp::ZERO));
 }
 
+/// With `panic = "abort"`, even a panic that is caught would end the program.
+#[test]
+fn nothing_panics_when_a_runtime_that_has_shut_down_drops_a_guard() {
+    static PANICS: AtomicU64 = AtomicU64::new(0);
+    let name = "tokio_time::nothing_panics_when_a_runtime_that_has_shut_down_drops_a_guard";
+    tenure_test_support::process::in_own_process(name, || {
+        std::panic::set_hook(Box::new(|panic| {
+            eprintln!("{panic}");
+            PANICS.fetch_add(1, Ordering::SeqCst);
+        }));
+        for home in running().into_iter().chain([paused()]) {
+            let locks = manager_in(&home);
+            for runtime in running().into_iter().chain([paused(), home]) {
+                let gone = runtime.handle().clone();
+                drop(runtime);
+                let _entered = gone.enter();
+                let lease = locks.try_acquire("k", 1, TTL).expect("free").into_owned();
+                tokio::spawn(async move { drop(lease) });
+                assert!(locks.is_empty());
+            }
+        }
+        assert_eq!(PANICS.load(Ordering::SeqCst), 0);
+    });
+}
+
 #[test]
 fn a_paused_clock_stands_still_after_its_runtime() {
     let home = paused();
