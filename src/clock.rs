@@ -13,7 +13,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-pub(crate) use boot::counting_suspend;
+pub(crate) use boot::{Suspension, counting_suspend};
 pub use coarse::CoarseClock;
 pub use manual::ManualClock;
 pub use system::SystemClock;

@@ -33,9 +33,8 @@
 //!   or moved it to another host. Then two managers may grant at once until the next keep-alive,
 //!   and only the tokens protect the resource.
 //!
-//! The features `etcd` and `postgres` include this. A backend of your own needs the feature
-//! `boot-time`. Without it, and on systems that have no such clock, a manager that was suspended
-//! learns of its loss with its next keep-alive.
+//! On Windows, `Instant` itself continues. On a system without such a clock, a manager that was
+//! suspended learns of its loss with its next keep-alive.
 
 #[cfg(feature = "conformance")]
 pub mod conformance;

@@ -1,18 +1,18 @@
 //! A clock that also counts the time for which the machine is suspended.
 //!
-//! The term of an authority goes on while the machine of its holder is suspended.
-//! [`Instant`](std::time::Instant) may pause then, and with it the system clock and the
-//! coarse clock. So if its authority has a term, a manager reads another clock of the system:
+//! While a machine is suspended, the others go on counting its term and its locks.
+//! [`Instant`](std::time::Instant) may pause then, and with it the system clock and the coarse
+//! clock. So a node, or a manager whose authority has a term, reads another clock of the system:
 //!
 //! | system | `Instant` reads | read here |
 //! |---|---|---|
 //! | Linux, Android | `CLOCK_MONOTONIC`, which stops | `CLOCK_BOOTTIME` |
 //! | macOS and the like | `CLOCK_UPTIME_RAW`, which stops | `CLOCK_MONOTONIC`, which goes on |
+//! | Windows | `QueryPerformanceCounter`, which goes on | the same |
 //! | others | a clock that goes on, or the only one there is | the same |
 //!
 //! A virtual machine may have no clock that counts the time for which its host has paused it.
 
-#[cfg(test)]
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -35,6 +35,50 @@ pub(crate) fn counting_suspend(clock: Arc<dyn Clock>) -> Arc<dyn Clock> {
     })
 }
 
+/// Measures the time that `Instant` misses from now on, because the machine is suspended.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Suspension {
+    before: Duration,
+}
+
+impl Suspension {
+    pub(crate) fn from_now() -> Self {
+        Self {
+            before: total_suspension(),
+        }
+    }
+
+    /// It never falls, and stays zero while the machine runs.
+    pub(crate) fn length(self) -> Duration {
+        total_suspension().saturating_sub(self.before)
+    }
+
+    /// Returns the length, and measures anew from that same reading.
+    pub(crate) fn take(&mut self) -> Duration {
+        let length = self.length();
+        self.before += length;
+        length
+    }
+}
+
+/// How far the boot clock is ahead of `Instant`, in whole milliseconds, which hide the noise.
+fn total_suspension() -> Duration {
+    static MILLIS: AtomicU64 = AtomicU64::new(0);
+    let Some(boot) = BootClock::new() else {
+        return Duration::ZERO;
+    };
+    // In this order, a thread that is paused in between finds too little, not too much.
+    let with_suspension = boot.now().since_origin().to_duration();
+    let ahead = with_suspension.saturating_sub(super::origin().elapsed());
+    let millis = ahead.as_millis() as u64;
+    // Relaxed: it publishes nothing else.
+    let known = MILLIS.load(Ordering::Relaxed);
+    if millis > known {
+        MILLIS.fetch_max(millis, Ordering::Relaxed);
+    }
+    Duration::from_millis(millis.max(known))
+}
+
 /// The time from the boot to the origin of the other clocks of this process.
 fn measure_origin() -> Option<Duration> {
     let now = super::origin().elapsed();
@@ -45,7 +89,7 @@ fn measure_origin() -> Option<Duration> {
 /// [`SystemClock`](crate::SystemClock).
 #[derive(Clone, Debug)]
 pub(crate) struct BootClock {
-    /// The system's reading at the origin of the other clocks of this process.
+    /// The system's reading at this clock's zero.
     origin: Duration,
     /// The simulated suspended time, in tests.
     #[cfg(test)]
@@ -64,6 +108,14 @@ impl BootClock {
             #[cfg(test)]
             suspended: Arc::default(),
         })
+    }
+
+    /// Like [`new`](Self::new), but it counts from this call.
+    #[cfg(feature = "tokio")]
+    pub(super) fn from_zero() -> Option<Self> {
+        let mut clock = Self::new()?;
+        clock.origin = since_boot()?;
+        Some(clock)
     }
 
     /// Simulates a suspend: this clock and its clones advance by `time`, all others do not.
@@ -133,10 +185,7 @@ impl Clock for Corrected {
     }
 }
 
-#[cfg(all(
-    feature = "boot-time",
-    any(target_os = "linux", target_os = "android", target_vendor = "apple")
-))]
+#[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
 fn since_boot() -> Option<Duration> {
     use rustix::time::{ClockId, clock_gettime};
 
@@ -149,17 +198,13 @@ fn since_boot() -> Option<Duration> {
     Some(Duration::new(seconds, u32::try_from(now.tv_nsec).ok()?))
 }
 
-#[cfg(not(all(
-    feature = "boot-time",
-    any(target_os = "linux", target_os = "android", target_vendor = "apple")
-)))]
+#[cfg(not(any(target_os = "linux", target_os = "android", target_vendor = "apple")))]
 fn since_boot() -> Option<Duration> {
     None
 }
 
 #[cfg(all(
     test,
-    feature = "boot-time",
     any(target_os = "linux", target_os = "android", target_vendor = "apple"),
     not(any(tenure_loom, tenure_shuttle))
 ))]

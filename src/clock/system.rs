@@ -13,8 +13,8 @@ use crate::Timestamp;
 /// an acquisition. Changes of the date do not affect it.
 ///
 /// Whether the clock counts the time for which the machine is suspended depends on the system:
-/// Linux and macOS do not count it. So if its authority has a term, a manager uses another clock of
-/// the system; see [`reservation`](crate::reservation).
+/// Linux and macOS do not count it. So a node, or a manager whose authority has a term, uses
+/// another clock of the system; see [`reservation`](crate::reservation).
 ///
 /// All system clocks of a process share one origin: the first use of any clock of this crate. So
 /// their timestamps can be compared with each other, and with those of a [`CoarseClock`].

@@ -11,6 +11,7 @@
 //! that runs equals the system's.
 
 use std::panic::catch_unwind;
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::Instant;
 
 use super::Clock;
+use super::boot::{BootClock, Suspension};
 use crate::Timestamp;
 
 #[derive(Debug)]
@@ -26,6 +28,8 @@ pub(crate) struct TokioClock {
     runtime: Option<Handle>,
     origin: Instant,
     began_paused: bool,
+    /// Added to each reading.
+    suspension: Option<Suspension>,
 }
 
 impl TokioClock {
@@ -40,6 +44,7 @@ impl TokioClock {
             runtime: can_pause.then_some(runtime),
             origin: Instant::now(),
             began_paused: can_pause && is_paused(),
+            suspension: None,
         })
     }
 
@@ -95,7 +100,8 @@ impl Clock for TokioClock {
             None if self.began_paused => self.origin,
             None => system_now(),
         };
-        Timestamp::ZERO.saturating_add(now.saturating_duration_since(self.origin))
+        let suspended = self.suspension.map_or(Duration::ZERO, Suspension::length);
+        Timestamp::ZERO.saturating_add(now.saturating_duration_since(self.origin) + suspended)
     }
 
     fn is_real_time(&self) -> bool {
@@ -104,5 +110,17 @@ impl Clock for TokioClock {
 
     fn is_simulated(&self) -> bool {
         self.began_paused
+    }
+
+    fn counting_suspend(&self) -> Option<Arc<dyn Clock>> {
+        if self.runtime.is_none() {
+            return Some(Arc::new(BootClock::from_zero()?));
+        }
+        // A test may still pause it, so it must not follow the boot clock.
+        Some(Arc::new(Self {
+            runtime: self.runtime.clone(),
+            suspension: Some(Suspension::from_now()),
+            ..*self
+        }))
     }
 }

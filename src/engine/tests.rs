@@ -4,10 +4,7 @@ mod epochs;
 mod pauses;
 mod races;
 mod stress;
-#[cfg(all(
-    feature = "boot-time",
-    any(target_os = "linux", target_os = "android", target_vendor = "apple")
-))]
+#[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
 mod suspend;
 mod thread_state;
 mod trim;

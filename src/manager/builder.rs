@@ -477,7 +477,8 @@ impl Builder {
         self = self.key_seed(seed);
         self.routes = Some(routes);
         self.has_shard_terms = has_shard_terms;
-        self.counts_suspend = has_term || has_shard_terms;
+        // Even without a term: other nodes end the locks that are durable, remote or have moved.
+        self.counts_suspend = true;
         self.build_with(|engine| {
             if has_term {
                 engine.time.begin_term(Timestamp::ZERO);

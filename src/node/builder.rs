@@ -126,9 +126,6 @@ impl NodeBuilder {
 
     /// Lets the node grant only under an authority lease, its *term*, which [`Node::extend_term`]
     /// prolongs. It starts without one.
-    ///
-    /// With the feature `boot-time`, the node's clock then counts the time for which the machine is
-    /// suspended.
     pub fn with_term(mut self) -> Self {
         self.has_term = true;
         self

@@ -58,6 +58,7 @@ pub use self::node::{Claim, Node, NodeError};
 use self::round::{Answers, Grant, Timer, deadline, grace, granted};
 #[cfg(feature = "quorum-servers")]
 pub use self::server::Server;
+use crate::clock::Suspension;
 use crate::collections::CompactSort;
 use crate::engine::block_on::block_on;
 use crate::{FencingToken, HashSeed};
@@ -264,6 +265,7 @@ impl<N: Node> Quorum<N> {
         let mut straggler_wait = Duration::ZERO;
         loop {
             let claim = Claim::new(name.clone(), ttl);
+            let suspension = Suspension::from_now();
             let began = Instant::now();
             let end = began + claim.safe_ttl();
             let mut answers = self.request(&claim, began, end, straggler_wait).await;
@@ -276,7 +278,7 @@ impl<N: Node> Quorum<N> {
             straggler_wait = grace(end).max(4 * began.elapsed());
             let timeout = has_spare.then_some(straggler_wait);
             let error = match self.agree(&claim, &mut answers, timeout).await {
-                Some(token) => match QuorumLease::new(self, &claim, token, &answers) {
+                Some(token) => match QuorumLease::new(self, &claim, token, &answers, suspension) {
                     Some(lease) => return Ok(lease),
                     None => QuorumError::TooSlow,
                 },

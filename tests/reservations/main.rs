@@ -10,10 +10,7 @@ mod file;
 mod long_ttls;
 mod resigning;
 // Only there is a clock that goes on while the machine is suspended.
-#[cfg(all(
-    feature = "boot-time",
-    any(target_os = "linux", target_os = "android", target_vendor = "apple")
-))]
+#[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
 mod suspend;
 mod threads;
 mod wakers;

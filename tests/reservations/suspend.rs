@@ -4,6 +4,9 @@
 //! Real time. No test can suspend its machine, so the manager's clock is one that stands still when
 //! it is told to, as the system's does.
 
+#[cfg(all(target_os = "linux", target_env = "gnu", target_pointer_width = "64"))]
+mod system;
+
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};

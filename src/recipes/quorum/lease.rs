@@ -25,11 +25,12 @@
 //! counter, since a majority has the token forever. `tests/model/clusters/quorum_renewal.pml`
 //! checks both conditions.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::round::{Answers, Grant, Timer, deadline, grace};
 use super::{Asking, Claim, Node, NodeError, Quorum, QuorumError};
 use crate::FencingToken;
+use crate::clock::Suspension;
 
 /// A lock that a majority of nodes has granted.
 ///
@@ -44,6 +45,8 @@ pub struct QuorumLease<N> {
     /// One for each node.
     parts: Vec<Part>,
     until: Instant,
+    /// The nodes count this time too. It has yet to be taken off `until` and the parts.
+    suspension: Suspension,
 }
 
 impl<N: Node> QuorumLease<N> {
@@ -53,6 +56,7 @@ impl<N: Node> QuorumLease<N> {
         claim: &Claim,
         token: FencingToken,
         answers: &Answers<Grant>,
+        suspension: Suspension,
     ) -> Option<Self> {
         let parts = answers.iter().map(|answer| match answer {
             Some(Ok(grant)) => Part::Member(*grant),
@@ -66,6 +70,7 @@ impl<N: Node> QuorumLease<N> {
             token,
             parts: parts.collect(),
             until: deadline(answers, quorum.majority())?,
+            suspension,
         };
         lease.is_live().then_some(lease)
     }
@@ -80,19 +85,19 @@ impl<N: Node> QuorumLease<N> {
     /// The time until which the lock lasts if it isn't renewed.
     ///
     /// It is a little earlier than a majority has promised, as the nodes' clocks may be faster.
-    /// Managers with an authority lease may promise much less than the TTL.
+    /// Managers with an authority lease may promise much less than the TTL. It moves to an earlier
+    /// time if `Instant` has stood still while the machine was suspended.
     #[must_use]
     pub fn deadline(&self) -> Instant {
-        self.until
+        earlier_by(self.until, self.suspension.length())
     }
 
     /// Whether the deadline has not passed, and no renewal has found the lock lost.
     ///
-    /// While the machine is suspended, this clock is stopped. To protect a resource, let it check
-    /// the [`token`](Self::token).
+    /// To protect a resource, let it check the [`token`](Self::token).
     #[must_use]
     pub fn is_live(&self) -> bool {
-        Instant::now() < self.until
+        self.deadline() > Instant::now()
     }
 
     /// Asks all nodes to keep the lock for its TTL from now. Its token stays.
@@ -129,7 +134,19 @@ impl<N: Node> QuorumLease<N> {
         }))
     }
 
+    /// Makes its times comparable with those of a new round.
+    fn deduct_suspension(&mut self) {
+        let length = self.suspension.take();
+        self.until = earlier_by(self.until, length);
+        for part in &mut self.parts {
+            if let Part::Member(grant) = part {
+                grant.until = earlier_by(grant.until, length);
+            }
+        }
+    }
+
     async fn extend(&mut self) -> Result<(), QuorumError> {
+        self.deduct_suspension();
         if !self.is_live() {
             return Err(QuorumError::Lost);
         }
@@ -139,6 +156,7 @@ impl<N: Node> QuorumLease<N> {
             token: self.token,
             began: Instant::now(),
             until: self.until,
+            suspension: self.suspension,
         };
         let nodes = self.quorum.each(&self.claim).zip(&mut self.parts);
         let requests = nodes.map(|((node, claim), part)| renewal.ask(node, claim, part));
@@ -201,6 +219,11 @@ impl<N: Node> QuorumLease<N> {
     }
 }
 
+/// A time too early for an `Instant` has passed in any case.
+fn earlier_by(time: Instant, length: Duration) -> Instant {
+    time.checked_sub(length).unwrap_or_else(Instant::now)
+}
+
 /// The client's knowledge of its lease at one node.
 ///
 /// `lost_early`: the node was a member, and refused to renew a lease that should have lasted.
@@ -224,6 +247,7 @@ struct Renewal<'t> {
     token: FencingToken,
     began: Instant,
     until: Instant,
+    suspension: Suspension,
 }
 
 impl Renewal<'_> {
@@ -265,7 +289,7 @@ impl Renewal<'_> {
         part: &mut Part,
     ) -> Result<Grant, NodeError> {
         let own = self.prolong(node, &claim, part).await?;
-        if Instant::now() >= self.until {
+        if Instant::now() + self.suspension.length() >= self.until {
             return Err(NodeError::Over);
         }
         Ok(Grant::new(own, &claim, self.began))
