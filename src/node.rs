@@ -214,7 +214,7 @@ impl Node {
 
     /// A quarter of the tokens of an epoch. A shard with fewer left needs a higher epoch soon.
     fn token_reserve(&self) -> u64 {
-        (1 << 63) / (self.max_epoch() + 1) / 4
+        self.handler().routes.shortest_epoch() / 4
     }
 
     /// A handle of this node for the user of a cluster. It and its clones change no shard.
@@ -248,6 +248,21 @@ impl Node {
     #[must_use]
     pub fn max_epoch(&self) -> u64 {
         self.last_epoch().0
+    }
+
+    /// Warns if a shard that is open or frozen here is running out of epochs. Call it from your
+    /// monitoring. Takes time in the number of shards.
+    ///
+    /// # Errors
+    ///
+    /// [`FewEpochs`](ShardError::FewEpochs) for the first shard that has used three quarters of its
+    /// epochs, or half of the [spare ones](NodeBuilder::spare_epochs) if the node has those.
+    pub fn check_epochs(&self) -> Result<(), ShardError> {
+        let routes = self.handler().routes;
+        for shard in self.shards() {
+            routes.check_epochs_left(&shard.span, Epoch(shard.epoch))?;
+        }
+        Ok(())
     }
 
     /// The highest epoch that a shard can have.

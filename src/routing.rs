@@ -21,6 +21,7 @@
 //! quotas. All three may be taken under the lock of a queue, and none is held across a change of
 //! the table.
 
+mod epochs;
 mod error;
 mod gate;
 mod index;
@@ -39,9 +40,11 @@ pub(crate) use crossbeam_utils::sync::{ShardedLock, ShardedLockReadGuard};
 #[cfg(tenure_shuttle)]
 pub(crate) use shuttle::sync::{RwLock as ShardedLock, RwLockReadGuard as ShardedLockReadGuard};
 
+pub(crate) use self::epochs::EPOCH_BITS;
+use self::epochs::{SPARE_COUNTER_BITS, SPARE_EPOCHS};
 pub(crate) use self::error::FIRST_LOG_FORMAT;
 pub use self::error::{NotServed, ShardError, ShardState};
-pub(crate) use self::gate::{EPOCH_BITS, Gate, NoToken, SlotGate};
+pub(crate) use self::gate::{Gate, NoToken, SlotGate};
 use self::index::SharedIndex;
 pub(crate) use self::index::{KnownGate, LastIndex};
 pub(crate) use self::map::{Record, ShardJournal, ShardMap};
@@ -144,8 +147,9 @@ impl Routing {
 #[derive(Debug)]
 pub(crate) struct Routes {
     pub(crate) routing: Routing,
-    /// The low bits of a token, which count within an epoch.
+    /// The low bits of a token, which count within a regular epoch.
     pub(crate) counter_bits: u32,
+    pub(crate) has_spare_epochs: bool,
     /// A copy of each record's gate, for each of its slots. At most one of the two has any, so that
     /// the check of an index also checks the routing.
     hashed_gates: Box<[AtomicU64]>,
@@ -182,6 +186,7 @@ impl Routes {
         Some(Self {
             routing,
             counter_bits: i64::BITS - 1 - epoch_bits,
+            has_spare_epochs: false,
             hashed_gates: zeroed_words(hashed)?,
             caller_gates: zeroed_words(by_caller)?,
             slow_gates: Box::default(),
@@ -360,16 +365,47 @@ impl Routes {
 
     /// The highest epoch: its last token can still be the floor of a checkpoint.
     pub(crate) fn max_epoch(&self) -> Epoch {
-        Epoch(((1 << 63) - (1 << 56)) >> self.counter_bits) - 1
+        let spare = if self.has_spare_epochs {
+            SPARE_EPOCHS
+        } else {
+            0
+        };
+        epochs::first_spare(self.counter_bits) + spare - 1
+    }
+
+    /// Fails in the last quarter of the regular epochs, or in the last half of the spare ones.
+    pub(crate) fn check_epochs_left(&self, span: &Span, epoch: Epoch) -> Result<(), ShardError> {
+        let max = self.max_epoch().0;
+        let left = max.saturating_sub(epoch.0);
+        let are_spare = self.has_spare_epochs;
+        let enough = if are_spare { SPARE_EPOCHS / 2 } else { max / 4 };
+        if left >= enough {
+            return Ok(());
+        }
+        let span = span.clone();
+        Err(ShardError::FewEpochs {
+            span,
+            left,
+            are_spare,
+        })
     }
 
     /// The highest token of that epoch.
     pub(crate) fn last_token(&self, epoch: Epoch) -> Token {
-        Token((epoch.0 + 1) << self.counter_bits) - 1
+        epochs::first_token(epoch + 1, self.counter_bits) - 1
     }
 
     /// The bits in which a token equals the table's counter that it was made from.
     pub(crate) fn counter_mask(&self) -> u64 {
-        (1 << (self.counter_bits - 1)) - 1
+        self.shortest_epoch() / 2 - 1
+    }
+
+    /// The number of tokens in the shortest epoch that a shard can have here.
+    pub(crate) fn shortest_epoch(&self) -> u64 {
+        if self.has_spare_epochs {
+            1 << SPARE_COUNTER_BITS
+        } else {
+            1 << self.counter_bits
+        }
     }
 }

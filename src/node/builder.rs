@@ -30,6 +30,7 @@ pub struct NodeBuilder {
     routing: Routing,
     locks: Builder,
     epoch_bits: u32,
+    has_spare_epochs: bool,
     limit: Option<usize>,
     has_term: bool,
     has_shard_terms: bool,
@@ -46,6 +47,7 @@ impl NodeBuilder {
             routing,
             locks: Builder::default(),
             epoch_bits: 20,
+            has_spare_epochs: false,
             limit: None,
             has_term: false,
             has_shard_terms: false,
@@ -84,6 +86,26 @@ impl NodeBuilder {
     /// Each further bit halves that, and doubles the epochs.
     pub fn epoch_bits(mut self, bits: u32) -> Self {
         self.epoch_bits = bits;
+        self
+    }
+
+    /// Gives each shard 65,536 more epochs, with higher tokens. Default: they are held back.
+    ///
+    /// Set it when a [check](Node::check_epochs) warns, and restart the nodes one at a time. Locks
+    /// and stored data stay as they are. It also revives a shard that has run out of epochs. The
+    /// nodes may differ in this option, but only those that have it can serve a spare epoch.
+    ///
+    /// A spare epoch has 2^38 to 2^39 tokens, as with 24 [`epoch_bits`](Self::epoch_bits).
+    ///
+    /// ```
+    /// use tenure::node::{Node, Routing};
+    ///
+    /// let node = Node::builder("bank", Routing::Ranges).spare_epochs().build()?;
+    /// assert_eq!(node.max_epoch(), 1_040_383 + 65_536);
+    /// # Ok::<(), tenure::BuildError>(())
+    /// ```
+    pub fn spare_epochs(mut self) -> Self {
+        self.has_spare_epochs = true;
         self
     }
 
@@ -223,7 +245,8 @@ impl NodeBuilder {
         if self.indexes_shards {
             routes = routes.and_then(Routes::indexing_shards);
         }
-        let routes = routes.ok_or(BuildError::OutOfMemory)?;
+        let mut routes = routes.ok_or(BuildError::OutOfMemory)?;
+        routes.has_spare_epochs = self.has_spare_epochs;
         let terms = (self.has_term, self.has_shard_terms);
         self.locks.coordinates = self.coordinates;
         self.locks.tokio_time |= self.tokio_time;

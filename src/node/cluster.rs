@@ -95,7 +95,7 @@ pub use self::stores::postgres::Postgres;
 #[doc(hidden)]
 pub use self::stores::registry::{Registry, Swap};
 use crate::ToKey;
-use crate::node::{Node, NodeBuilder, Span};
+use crate::node::{Node, NodeBuilder, ShardError, Span};
 
 /// One member of a cluster. Clones are handles to the same member.
 ///
@@ -183,6 +183,19 @@ impl Cluster {
         }
     }
 
+    /// Warns if any shard of the cluster is running out of epochs. It asks no store.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Node::check_epochs`].
+    pub fn check_epochs(&self) -> Result<(), ShardError> {
+        let limits = self.node().handler().routes;
+        for record in self.routes().map().shards.iter() {
+            limits.check_epochs_left(&record.span, record.epoch)?;
+        }
+        Ok(())
+    }
+
     /// The last error of the store, even if later calls have worked.
     #[must_use]
     pub fn last_error(&self) -> Option<Arc<StoreError>> {
@@ -235,7 +248,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// [`ClusterError::OutOfEpochs`] if a shard can never be served again.
+    /// [`ClusterError::OutOfEpochs`] if a shard has no epoch left for its next owner.
     pub fn served(&self) -> Pending<()> {
         self.request(Goal::Served)
     }

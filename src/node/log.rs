@@ -334,7 +334,8 @@ impl LogReplica {
     /// # Errors
     ///
     /// Each [`LogError`] names the duty that was left out, or the obstacle. A follower is in order
-    /// once the log has had a leader.
+    /// once the log has had a leader. [`FewEpochs`](super::ShardError::FewEpochs) is an early
+    /// warning on all replicas, which still work.
     pub fn check(&self) -> Result<(), LogError> {
         self.0.with(|replica, setup| replica.check(setup))
     }

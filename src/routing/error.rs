@@ -148,6 +148,17 @@ pub enum ShardError {
     /// A [`LogReplica`](crate::node::LogReplica) alone changes these shards, and no shard opens
     /// without a journal on its node.
     ManagedByLog,
+    /// A warning of a health check: the shard is running out of epochs. It works as usual until
+    /// none is left. See [`spare_epochs`](crate::node::NodeBuilder::spare_epochs).
+    #[non_exhaustive]
+    FewEpochs {
+        /// The shard.
+        span: Span,
+        /// The number of epochs above its own.
+        left: u64,
+        /// Whether the node has its spare epochs already.
+        are_spare: bool,
+    },
 }
 
 /// The formats of a journal from this one on are those of a `LogReplica`.
@@ -224,7 +235,17 @@ impl fmt::Display for ShardError {
             Self::BadEpoch { epoch: 0, .. } => f.write_str("there is no epoch 0: count from 1"),
             Self::BadEpoch { epoch, max } => write!(
                 f,
-                "epoch {epoch} is out of range: choose from 1 to {max}, or give all nodes more `epoch_bits`"
+                "epoch {epoch} is out of range: choose from 1 to {max}, or restart the nodes with `spare_epochs` if they \
+                 lack that option"
+            ),
+            Self::FewEpochs { span, left, are_spare } => write!(
+                f,
+                "the shard of {span} has {left} epochs left, and each failover takes one: {}",
+                if *are_spare {
+                    "no higher tokens exist, so change to a new cluster, and reset the tokens in your resources"
+                } else {
+                    "restart the nodes one at a time with `spare_epochs`"
+                }
             ),
             Self::StaleEpoch { epoch, known } => write!(
                 f,

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | 63 | the shard is not open |
 //! | 62 to 32 | the first counter beyond the epoch, less 2^32; bit 32 is 1 unless *stopped* |
-//! | 31 to 27 | the number of a token's bits below the epoch, less 32 |
+//! | 31 to 27 | the number of a token's bits below a regular epoch, less 32 |
 //! | 26 | the shard is frozen |
 //! | 25 to 0 | the upper bits of the offset; its others are zero |
 //!
@@ -21,21 +21,17 @@
 //! All shards count in the buckets of one table, so a counter says nothing about one shard. If
 //! tokens were counters, a busy shard would raise the tokens of all others. A node that has lost a
 //! shard without knowing it could then grant higher tokens than its successor. So a token is
-//! `counter + offset`, and its upper bits are the shard's epoch.
+//! `counter + offset`, and its upper bits tell the shard's epoch (`epochs.rs`).
 //!
 //! The offset is the first token of the epoch less an *origin*: the table's lowest counter when the
 //! shard opened, rounded down to half of an epoch's tokens. So nearly half of them or more are
 //! left, and a token equals its counter in all lower bits. A release finds the bucket's version
 //! from those (rule G).
 
-use std::ops::RangeInclusive;
-
+use super::epochs::{EPOCH_BITS, epoch_of, first_token};
 use super::{NotServed, ShardState};
 use crate::sync::{AtomicU64, Ordering};
 use crate::types::{Epoch, Key, Token};
-
-/// With more, the bits that a token shares with its counter would be too few for rule G.
-pub(crate) const EPOCH_BITS: RangeInclusive<u32> = 8..=24;
 
 const NOT_OPEN: u64 = 1 << 63;
 const END: u64 = !NOT_OPEN & u64::MAX << 32;
@@ -82,9 +78,12 @@ impl Gate {
 
     /// An open gate. No counter of the table is below `lowest`.
     pub(crate) fn open(epoch: Epoch, lowest: Token, counter_bits: u32) -> Self {
-        let origin = lowest.0 >> (counter_bits - 1) << (counter_bits - 1);
-        let offset = (epoch.0 << counter_bits).wrapping_sub(origin);
-        let end = (origin + (1 << counter_bits) - (1 << 32)) & END;
+        let first = first_token(epoch, counter_bits).0;
+        let tokens = first_token(epoch + 1, counter_bits).0 - first;
+        debug_assert!(tokens.is_power_of_two(), "the epoch is in range");
+        let origin = lowest.0 & !(tokens / 2 - 1);
+        let offset = first.wrapping_sub(origin);
+        let end = (origin + tokens - (1 << 32)) & END;
         Self(end | u64::from(counter_bits - 32) << BITS_SHIFT | offset >> OFFSET_SHIFT)
     }
 
@@ -161,7 +160,8 @@ impl Gate {
 
     pub(crate) fn epoch(self) -> Epoch {
         let counter_bits = (self.0 as u32 >> BITS_SHIFT) + 32;
-        Epoch((self.0 & END).wrapping_add(self.0 << OFFSET_SHIFT) >> counter_bits)
+        let late_token = Token((self.0 & END).wrapping_add(self.0 << OFFSET_SHIFT));
+        epoch_of(late_token, counter_bits)
     }
 
     #[inline]

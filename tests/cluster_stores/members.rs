@@ -241,6 +241,32 @@ fn a_shard_without_epochs_stays_where_it_is() {
 }
 
 #[test]
+fn spare_epochs_revive_a_cluster_with_its_locks_and_higher_tokens() {
+    let store = Memory::new();
+    let node = || Node::builder("test", Routing::Ranges).epoch_bits(8);
+    let join = |node, address| {
+        let builder = Cluster::builder(node, store.connect(), address).term(LONG);
+        done(builder.with_journal().first_epoch(253).join())
+    };
+    let a = join(node(), "a");
+    done(a.served());
+    assert!(a.check_epochs().is_err());
+    let token = a.node().try_acquire("key", 1, LONG).unwrap().detach();
+    a.node().durable("key", token).wait().unwrap();
+    drop(a);
+    crate::end_sessions(&store, &[]);
+
+    let b = join(node().spare_epochs(), "b");
+    done(b.served());
+    let c = join(node().spare_epochs(), "c");
+    done(b.leave());
+    done(c.served());
+    assert_eq!(c.check_epochs(), Ok(()));
+    c.node().release("key", token).unwrap();
+    assert!(c.node().try_acquire("key", 2, LONG).unwrap().token() > token);
+}
+
+#[test]
 fn a_member_at_rest_only_reads_and_keeps_alive_however_many_shards_it_has() {
     for shards in [10, 10_000] {
         let relay = Relay::new(&Memory::new());

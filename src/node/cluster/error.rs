@@ -81,7 +81,8 @@ pub enum ClusterError {
         /// The shard.
         span: Span,
     },
-    /// The shard has used up its epochs.
+    /// The shard has used up its epochs. See
+    /// [`spare_epochs`](crate::node::NodeBuilder::spare_epochs).
     OutOfEpochs {
         /// The shard.
         span: Span,
@@ -149,7 +150,7 @@ impl fmt::Display for ClusterError {
             ),
             Self::OutOfEpochs { span } => write!(
                 f,
-                "the shard {span} has used up its epochs: start a cluster with more `epoch_bits`"
+                "the shard {span} has used up its epochs: restart all members with `spare_epochs` if they lack that option"
             ),
             Self::CalledOff => {
                 f.write_str("the move was called off or overtaken: look at `routes`, and ask again")

@@ -89,7 +89,8 @@ pub enum LogError {
     /// The log has the deltas of a [`Journal`](crate::node::Journal), and the replica was built
     /// without [`above_epoch`](crate::node::LogBuilder::above_epoch).
     UnknownEpoch,
-    /// The bytes are damaged or foreign, or the node has refused a change of its shards.
+    /// The bytes are damaged or foreign, the node has refused a change of its shards, or a shard
+    /// has few epochs left.
     Shard(ShardError),
 }
 

@@ -148,6 +148,10 @@ impl Replica {
                 return Err(LogError::NoSuchShard { span: span.clone() });
             }
         }
+        let routes = setup.node.handler().routes;
+        for (span, epoch) in self.state.shards.iter() {
+            routes.check_epochs_left(span, *epoch)?;
+        }
         Ok(())
     }
 

@@ -1,6 +1,7 @@
 //! Replicas of logs, which run their own protocol. A log is a vector here.
 
 mod changes;
+mod epochs;
 mod leads;
 mod mistakes;
 mod ranges;
