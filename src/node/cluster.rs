@@ -42,7 +42,8 @@
 //!
 //! Without a journal the store has no copy of the leases: when a member dies, they are lost. With
 //! one, a member has a third thread, and one append at a time for the changes of all its shards. It
-//! appends nothing at rest, and asks four times a term how far the journals of all members are.
+//! asks four times a term how far the journals of all members are. At rest it appends only the
+//! time, once a second at most, and nothing if it has no lock.
 //!
 //! A call of a guard whose lock has moved takes two blobs and three entries of the log. Calls at
 //! the same time share them.

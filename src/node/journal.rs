@@ -40,7 +40,7 @@
 //! 4. A delta has each key, and each space, as it was at one moment. So no image has two locks that
 //!    exclude each other.
 //! 5. A replica counts the leader's times from its own apply, which comes after the cut. So no lock
-//!    ends earlier there.
+//!    ends earlier there. `time_marks.rs` limits how much later it ends.
 //! 6. A lead takes its notes and its uncommitted changes with it when it ends. So do the records
 //!    of its shards.
 //!
@@ -65,6 +65,7 @@ mod records;
 mod row;
 mod sequence;
 mod takeover;
+mod time_marks;
 mod waits;
 
 use std::collections::HashMap;
@@ -84,6 +85,8 @@ pub(crate) use self::records::{Likely, ShardCut};
 pub(crate) use self::row::{FullRow, Row};
 pub(crate) use self::sequence::Edges;
 use self::sequence::Sequence;
+pub(super) use self::time_marks::LEAST_PAUSE;
+use self::time_marks::TimeMarks;
 use super::handler::NodeHandler;
 use crate::collections::SortedSet;
 use crate::engine::Engine;
@@ -140,6 +143,7 @@ struct State {
     round: Option<Round>,
     /// This many shards are being imported. They are led already, and their keys would look free.
     takeovers: usize,
+    time_marks: TimeMarks,
 }
 
 /// A shard that the journal leads.

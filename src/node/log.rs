@@ -90,9 +90,9 @@ use super::{Node, Span};
 /// # Cost
 ///
 /// A grant also writes its key to a list of its thread. One entry has the changes of all shards,
-/// and at rest there are none. A lock that comes and goes between two entries is in neither. Each
-/// replica keeps a copy of each lock in memory. A takeover takes one commit, and time in the number
-/// of locks.
+/// and an idle log gets [a few](crate::manual::guarantees#time-at-a-failover) while it has locks. A
+/// lock that comes and goes between two entries is in neither. Each replica keeps a copy of each
+/// lock in memory. A takeover takes one commit, and time in the number of locks.
 ///
 /// # Examples
 ///

@@ -318,3 +318,25 @@ fn the_last_member_gets_an_error_if_it_leaves_before_the_store_has_its_locks() {
     let _ = a.node().try_acquire("key", 1, LONG).unwrap().detach();
     assert_refused!(a.leave(), TermLost);
 }
+
+#[test]
+fn a_takeover_from_an_idle_member_gives_no_new_ttl() {
+    let store = Memory::new();
+    let a = done(journaled(store.connect(), "a").join());
+    let tokens = take_durably(&[&a], 1);
+    let deadline = |member: &Cluster| member.node().validate(0_u64, tokens[0]).unwrap().deadline;
+    let promised = deadline(&a);
+    let stream = store.streams().unwrap()[0];
+    let last_record = || store.records(stream, 0).unwrap().last().unwrap().0;
+    // Each record of an idle member comes a second or more after the one before.
+    let granted = last_record();
+    wait_until(|| last_record() >= granted + 2);
+    drop(a);
+    end_sessions(&store, &[]);
+
+    let b = done(journaled(store.connect(), "b").join());
+    assert_kept(&[&b], &tokens);
+    assert!(deadline(&b) >= promised, "I3");
+    let left = deadline(&b).saturating_duration_since(b.node().precise_now());
+    assert!(left + Duration::from_millis(900) < LONG, "{left:?}");
+}

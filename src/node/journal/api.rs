@@ -262,6 +262,9 @@ impl Journal {
     /// gather while the log is busy. Propose each delta until it has committed, again if need be,
     /// or else [`resign`](Self::resign).
     ///
+    /// The time counts as a change of a shard with locks, once a second at most. So a replay gives
+    /// them [no new TTL](crate::manual::guarantees#time-at-a-failover).
+    ///
     /// A delta stays below 512 KiB, unless one key, space or holder has more changes than that, or
     /// one shard replaces thousands.
     #[must_use = "no further delta comes until this one is applied"]

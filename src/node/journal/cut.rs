@@ -38,7 +38,7 @@ const RANGE_SIZE: usize = 120;
 const HOLDER_SIZE: usize = 150;
 
 /// About the bytes of an empty section for that span, or of a base.
-fn size_of_head(span: &Span) -> usize {
+pub(super) fn size_of_head(span: &Span) -> usize {
     70 + span.start().len() + span.end().len()
 }
 
@@ -115,8 +115,8 @@ impl Readings {
 }
 
 impl JournalHandler<'_> {
-    /// The next delta, unless nothing has changed or one is in flight.
-    pub(crate) fn cut(self, log: &Log) -> Option<Delta> {
+    /// The next delta, unless it would be empty or one is in flight.
+    pub(crate) fn cut(self, log: &Arc<Log>) -> Option<Delta> {
         let _postponed = postpone();
         let state = &mut *log.state.lock();
         if state.in_flight.is_some() || state.takeovers > 0 {
@@ -131,7 +131,7 @@ impl JournalHandler<'_> {
             self.end_round_if_done(log, state);
             if state.round.is_none() {
                 if !may_begin {
-                    return None;
+                    break;
                 }
                 may_begin = false;
                 state.round = Some(self.begin_round(log, &state.led));
@@ -140,6 +140,11 @@ impl JournalHandler<'_> {
             if (state.round.as_ref()).is_some_and(|round| round.needs_commit && round.is_read()) {
                 break;
             }
+        }
+        self.mark_time(log, state, &mut sections);
+        // A round that is left needs its commit, even of an empty delta.
+        if sections.is_empty() && state.round.is_none() {
+            return None;
         }
         state.cuts += 1;
         let mut keys = vec![];

@@ -28,10 +28,15 @@ use crate::types::{Key, Nanos, Timestamp, Token};
 /// The least time between two checks of the records, in nanoseconds for each of them.
 const PURGE_PAUSE: Nanos = Nanos(20_000);
 
+/// An image with more locks and holders is not searched for its next deadline.
+const MOST_SEARCHED: usize = 4096;
+
 /// See the head of this file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Image {
     pub(super) version: Version,
+    /// The time of its last section.
+    pub(super) cut_at: Timestamp,
     /// The offset from its times to readings of this node's clock.
     pub(super) offset: i128,
     /// Its time stands still at this one until the next epoch: the shard is on its way, and no
@@ -229,6 +234,39 @@ impl Image {
         of_lease.or_else(|| Some(self.ranges.get(&lock)?.remaining.after_origin()))
     }
 
+    /// The first end of a lock, a lock-delay or a session after that time. In a large image, one
+    /// counts as imminent.
+    pub(super) fn next_deadline(&self, after: Timestamp) -> Option<Timestamp> {
+        if self.rows.len() + self.ranges.len() + self.records.len() > MOST_SEARCHED {
+            return Some(after);
+        }
+        let mut next = None;
+        let mut note = |time: Timestamp| {
+            if time > after && next.is_none_or(|next| time < next) {
+                next = Some(time);
+            }
+        };
+        for row in self.rows.values() {
+            row.each_deadline(&mut note);
+        }
+        for grant in &self.recent {
+            note(grant.deadline);
+        }
+        for range in self.ranges.values() {
+            note(range.remaining.after_origin());
+        }
+        for record in self.records.values() {
+            if let Header::Session {
+                state: SessionState::Live(deadline),
+                ..
+            } = record.header
+            {
+                note(deadline);
+            }
+        }
+        next
+    }
+
     /// The deadline of the upgrade that has replaced a lock of a transaction by id.
     #[cold]
     pub(super) fn deadline_of_upgrade(&self, (key, token): LockName) -> Option<Timestamp> {
@@ -288,6 +326,7 @@ impl Image {
             }
         }
         self.version = section.version;
+        self.cut_at = section.time;
         self.purge(section.time);
     }
 
@@ -482,6 +521,7 @@ impl Image {
         debug_assert!(self.is_filed());
         let mut part = Self {
             version: self.version,
+            cut_at: self.cut_at,
             offset: self.offset,
             paused_at: self.paused_at,
             ends: self.ends.clone(),

@@ -559,7 +559,8 @@ impl JournalHandler<'_> {
         state.format = state.format.max(delta.format);
         log.note_format(&state);
         // A reading that lags would take time off the locks.
-        let made = self.engine.time.precise_now().signed() - i128::from(age.0);
+        let now = self.engine.time.precise_now();
+        let made = now.signed() - i128::from(age.0);
         let is_own = delta.source.origin == log.origin;
         let is_awaited = is_own && delta.source.cut == state.cuts && state.in_flight.is_some();
         let is_undisturbed = is_awaited
@@ -593,6 +594,7 @@ impl JournalHandler<'_> {
             if let Some(round) = &mut state.round {
                 round.needs_commit = false;
             }
+            state.time_marks.note_commit(now);
             self.note_commit(log);
             self.end_round_if_done(log, &mut state);
         }

@@ -151,6 +151,27 @@ impl Row {
         }
     }
 
+    /// Visits the ends of its entries, lock-delays and minimum holds.
+    pub(super) fn each_deadline(&self, visit: &mut dyn FnMut(Timestamp)) {
+        match self {
+            Self::Free => {}
+            Self::Plain(row) => visit(row.deadline),
+            Self::Full(row) => {
+                for entry in &row.leases {
+                    let deadline = entry.remaining.after_origin();
+                    visit(deadline);
+                    if let Some(terms) = &entry.terms {
+                        visit(deadline.saturating_plus(terms.lock_delay));
+                        visit(terms.min_hold.after_origin());
+                    }
+                }
+                if let Some(kept) = row.kept {
+                    visit(kept);
+                }
+            }
+        }
+    }
+
     /// The number of its leases.
     pub(super) fn count(&self) -> usize {
         match self {

@@ -114,6 +114,7 @@ impl JournalHandler<'_> {
             self.node.check_epoch(epoch, part.version.epoch)?;
         }
         let now = engine.time.now();
+        state.time_marks.led_since = now;
         state.images.change_in(span, |image| {
             image.file_recent();
             if let Some(time) = image.paused_at {

@@ -61,6 +61,7 @@ impl LogBuilder {
     /// | after so many times the patience | |
     /// |---|---|
     /// | a quarter, and then up to 1 | a proposal is repeated |
+    /// | 1 or more | an idle log with locks gets an entry with the time |
     /// | 2 | an [elected](LogReplica::elected) replica takes over from a silent leader |
     /// | 3 | a [hand-over](LogReplica::hand_over) is taken back |
     /// | 10 | waits fail, and a leader without a commit closes its shards |
@@ -138,6 +139,7 @@ impl LogBuilder {
         journal.set_format(self.delta_format)?;
         journal.set_timeout(self.patience * TIMEOUT);
         journal.log().let_flushes_commit();
+        journal.log().share_time_marks(self.patience);
         self.node.logs.add(self.id, &self.spans)?;
         let setup = Setup {
             node: self.node,

@@ -5,6 +5,7 @@ mod epochs;
 mod leads;
 mod mistakes;
 mod ranges;
+mod replays;
 mod threads;
 
 use std::time::Duration;

@@ -7,6 +7,7 @@ use std::task::Waker;
 use parking_lot::Mutex;
 
 use crate::node::cluster::SessionId;
+use crate::node::journal::LEAST_PAUSE;
 use crate::node::{Journal, Span};
 
 /// A member's journal, and the state that the worker and the writer share.
@@ -43,6 +44,7 @@ pub(crate) enum Command {
 
 impl Writer {
     pub(crate) fn new(journal: Journal) -> Self {
+        journal.log().share_time_marks(LEAST_PAUSE);
         Self {
             journal,
             control: Mutex::default(),

@@ -341,3 +341,34 @@ fn thousands_of_shards_are_taken_over_in_short_deltas() {
         ([6_000; 3], [0, 6_000, 0])
     );
 }
+
+#[test]
+fn a_replay_gives_no_new_ttl_in_an_idle_shard_beside_a_busy_one() {
+    for format in [1, 2] {
+        let clock = ManualClock::new();
+        let [old, new] = [(); 2].map(|()| node(BY_CALLER, &clock));
+        let leader = Journal::new(&old);
+        leader.set_format(format).unwrap();
+        leader.lead(0, 1).unwrap();
+        leader.lead(1, 1).unwrap();
+        let token = take(&old, old.shard(0).key("idle"));
+        let mut log = vec![];
+        for second in 0..28_u64 {
+            clock.advance(SECOND);
+            take(&old, old.shard(1).key(second));
+            let delta = leader.cut().unwrap();
+            leader.apply(&delta).unwrap();
+            log.push(delta);
+        }
+        let restarted = Journal::new(&new);
+        for delta in &log {
+            restarted.apply(delta).unwrap();
+        }
+        restarted.lead(0, 2).unwrap();
+        let is_live = || new.validate(new.shard(0).key("idle"), token).is_ok();
+        clock.advance(19 * SECOND / 10);
+        assert!(is_live(), "I3");
+        clock.advance(13 * SECOND / 10);
+        assert!(!is_live());
+    }
+}
