@@ -40,4 +40,3 @@ mod transaction;
 pub(super) use self::call::{Client, Forward, Next, Task, Waiting};
 pub(super) use self::dispatch::dispatch;
 pub(super) use self::forward::{Repetition, wait as forward_wait};
-pub(super) use self::info::WAIT_PROBE;

@@ -346,15 +346,25 @@ fn a_master_with_clients_is_replaced_if_it_hangs_or_is_killed() {
 }
 
 #[test]
-fn only_the_probe_of_redisson_finds_no_wait() {
+fn a_probe_for_wait_finds_none_however_it_arrives() {
     let server = Server::in_memory();
     let mut client = server.client();
-    client
-        .write(&(encoded("WAIT 0 0") + &encoded("WAITAOF 0 0 0")))
-        .expect("it is connected");
-    assert!(is_error(&client.read(), "ERR unknown command 'WAIT'"));
-    assert!(is_error(&client.read(), "ERR unknown command 'WAITAOF'"));
-    client.assert_reply("WAIT 0 0", 0);
+    let (wait, waitaof) = (encoded("WAIT 0 0"), encoded("WAITAOF 0 0 0"));
+    for cut in 0..=waitaof.len() {
+        let (first, second) = waitaof.split_at(cut);
+        let first = wait.clone() + first;
+        client.write(&first).expect("it is connected");
+        assert!(is_error(&client.read(), "ERR unknown command 'WAIT'"));
+        client.write(second).expect("it is connected");
+        assert!(is_error(&client.read(), "ERR unknown command 'WAITAOF'"));
+    }
+    let inline = client.pipeline(["wait 0 0"]);
+    assert!(is_error(&inline[0], "ERR unknown command 'WAIT'"));
+
+    client.assert_reply("WAIT 0 1", 0);
+    client.assert_reply("WAIT 1 0", 0);
+    client.pipeline(["MULTI", "WAIT 0 0"]);
+    client.assert_reply("EXEC", Array(vec![0.into()]));
 }
 
 #[test]

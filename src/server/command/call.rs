@@ -355,8 +355,6 @@ pub(crate) struct Client {
     /// Another node has commands of this client that are not answered yet. No command may run here
     /// before they are.
     pub(crate) is_forwarding: bool,
-    /// The present command begins the [probe](super::info::WAIT_PROBE) of Redisson.
-    pub(crate) is_probing: bool,
     pub(super) patience: Patience,
     pub(crate) share: Share,
     pub(crate) usage: Usage,
@@ -370,7 +368,6 @@ impl Client {
             subscriptions: Subscriptions::new(&node.shards, &profile),
             share: Share::new(Arc::clone(&node.scheduler)),
             usage: Usage::new(&node.stats, &profile.origin),
-            is_probing: false,
             patience: Patience::default(),
             profile,
             db: 0,

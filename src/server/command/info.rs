@@ -246,25 +246,23 @@ pub(super) fn role(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The two commands by which Redisson finds out whether a server has `WAIT`.
+/// The reply to `WAIT 0 0`, which waits for nothing, and so only asks whether there is a `WAIT`.
 ///
-/// If it has, Redisson sends each script of a lock in a batch with `WAIT`, and repeats a batch
+/// If there is, Redisson sends each script of a lock in a batch with `WAIT`, and repeats a batch
 /// whose reply is lost. A repeated release then adds a second permit to a semaphore. Without
-/// `WAIT`, it sends these scripts once. Here `WAIT` adds no safety, so this probe is told that
-/// there is none.
-pub(crate) const WAIT_PROBE: &[u8] =
-    b"*3\r\n$4\r\nWAIT\r\n$1\r\n0\r\n$1\r\n0\r\n*4\r\n$7\r\nWAITAOF\r\n";
-const NO_WAIT: &str = "ERR unknown command 'WAIT': each reply waits for a majority already";
+/// `WAIT`, it sends these scripts once. Here `WAIT` adds no safety.
+const NO_WAIT: &str = "ERR unknown command 'WAIT': each reply waits for a majority already, so leave it out, or give it a timeout";
 
 /// `WAIT replicas timeout`. A write has reached a majority before its reply. So there is nothing to
 /// wait for, and the reply is the number of other nodes in a majority.
 pub(super) fn wait(call: &mut Call<'_>) -> CommandResult {
-    if call.client.is_probing {
-        return Err(NO_WAIT.into());
-    }
-    integer(call.args[0])?;
-    if integer(call.args[1]).map_err(|_| "ERR timeout is not an integer or out of range")? < 0 {
+    let replicas = integer(call.args[0])?;
+    let timeout =
+        integer(call.args[1]).map_err(|_| "ERR timeout is not an integer or out of range")?;
+    if timeout < 0 {
         return Err("ERR timeout is negative".into());
+    } else if replicas == 0 && timeout == 0 && !call.is_queued {
+        return Err(NO_WAIT.into());
     }
     call.replies.count(
         call.node

@@ -21,7 +21,7 @@ use super::remote::Remote;
 use crate::server::budget::Account;
 use crate::server::clients::{Origin, Profile};
 use crate::server::command::{
-    Client, Forward, Next, Repetition, Task, WAIT_PROBE, Waiting, dispatch, forward_wait,
+    Client, Forward, Next, Repetition, Task, Waiting, dispatch, forward_wait,
 };
 use crate::server::dismissal::Dismissal;
 use crate::server::frames::{FRAME_HEAD, write_frame_head};
@@ -391,7 +391,6 @@ impl<'n> Session<'n> {
                     let ranges = parser.arguments.iter();
                     let words: SmallVec<[&[u8]; 8]> =
                         ranges.map(|range| &command[range.clone()]).collect();
-                    self.client.is_probing = input[done..].starts_with(WAIT_PROBE);
                     let progress = self.run(&words, since);
                     unheld += u64::from(progress == Progress::Answered);
                     if progress != Progress::Postponed {
