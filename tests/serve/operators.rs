@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 
 use super::options::flags;
 use super::scripts::load;
-use super::{Array, Client, Nil, Number, Reply, Server, Text, eventually, is_error, text};
+use super::{
+    Array, Client, Nil, Number, Reply, Server, Text, eventually, is_error, own_address, text,
+};
 
 /// The cursor and the entries of a page.
 pub(super) fn page(client: &mut Client, command: &str) -> (String, Vec<Reply>) {
@@ -215,4 +217,15 @@ fn an_optional_password_is_checked_only_if_a_client_sends_one() {
     client.assert_error("AUTH other", "WRONGPASS");
     client.assert_ok("AUTH app");
     client.assert_reply("GET job", "mine");
+}
+
+#[test]
+fn a_probe_is_answered_whatever_arrives_behind_its_head() {
+    let metrics = own_address();
+    let _server = Server::temporary(&["--in-memory", "--metrics", &metrics]);
+    let mut probe = Client::connect(metrics.parse().expect("an address"));
+    let request = "GET /livez HTTP/1.1\r\nContent-Length: 2\r\n\r\n{}";
+    probe.write(request).expect("it is connected");
+    let response = std::io::read_to_string(probe.replies).expect("text");
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
 }

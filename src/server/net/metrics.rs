@@ -56,7 +56,7 @@ pub(crate) async fn serve_metrics(listener: TcpListener, node: Arc<Node>, mut sh
 
 async fn respond(mut stream: TcpStream, node: &Node) -> io::Result<()> {
     let mut request = vec![];
-    while !request.ends_with(b"\r\n\r\n") && request.len() < MAX_REQUEST {
+    while memchr::memmem::find(&request, b"\r\n\r\n").is_none() && request.len() < MAX_REQUEST {
         if stream.read_buf(&mut request).await? == 0 {
             return Ok(());
         }
