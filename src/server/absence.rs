@@ -19,10 +19,6 @@ pub(super) fn absence_of(node: &Node) -> Option<Duration> {
     }
     let members = node.router.topology()?.members;
     let has_successor = members.iter().any(|member| !member.is_myself);
-    // Redisson connects to each node that has slots, and does not name its library.
-    let clients = node.clients.all();
-    let may_have_redisson = clients
-        .iter()
-        .any(|client| client.labels.lock().library.is_empty());
-    (has_successor && may_have_redisson).then_some(ABSENCE)
+    // Redisson connects to each node that has slots.
+    (has_successor && !node.clients.all().is_empty()).then_some(ABSENCE)
 }

@@ -242,3 +242,17 @@ fn a_redirect_to_an_ipv6_address_has_no_brackets() {
         matches!(second.client().ask("COMMAND INFO GET"), Array(all) if matches!(&all[..], [Array(fields)] if fields.len() == 10))
     );
 }
+
+/// Load can only make the node later.
+#[test]
+fn a_node_that_leaves_stays_away_for_a_scan_of_any_library() {
+    let (etcd, name) = (Etcd::shared(), unique("cluster"));
+    let store = etcd.endpoint();
+    let [leaving, _successor] = [(); 2].map(|()| node(&name, &store, "--shards 2").start());
+    let mut client = leaving.client();
+    client.assert_ok("CLIENT SETINFO lib-name Redisson");
+    wait_until(|| client.field("CLUSTER INFO", "cluster_known_nodes") == "2");
+    let began = Instant::now();
+    leaving.end();
+    assert!(began.elapsed() > Duration::from_secs(5));
+}
