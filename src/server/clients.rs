@@ -91,6 +91,11 @@ impl Usage {
         self.has_used_locks
     }
 
+    /// Whether the client has subscribed or asked about the nodes, and has used no locks.
+    pub(super) fn is_observer(&self) -> bool {
+        (self.has_inspected || self.has_subscribed) && !self.has_used_locks
+    }
+
     /// Whether the client has asked about the nodes, and for nothing that needs a leader.
     pub(super) fn is_monitor(&self) -> bool {
         self.has_inspected && !self.has_used_locks && !self.has_subscribed

@@ -2,11 +2,15 @@
 //!
 //! Clients look for another node only when their connection closes. But a command that crosses the
 //! close has an unknown outcome for its client. So a *dismissed* connection first gets all its
-//! replies, and closes at a moment when it is quiet. A command that has not run is refused:
+//! replies, and closes at a moment when it is quiet.
 //!
-//! - by the close, if the client's library will send it again. Some applications stop renewing a
-//!   lock after one error.
-//! - by an error otherwise, which says that it can be repeated.
+//! A node that shuts down runs the commands until then, since few clients repeat a release after an
+//! error. It makes a busy connection quiet by *withholding* its replies, and then sends them with
+//! the close. So the client learns of the close before it can send its next command.
+//!
+//! A command can't run if there is no leader, or if it would wait at a node that shuts down. It
+//! gets an error, which says that it can be repeated. Some applications stop renewing a lock after
+//! one error, so a library that is known to send the command again gets the close instead.
 //!
 //! A close within a transaction would make a client send the rest elsewhere, without its `MULTI`.
 //! One within a pipeline makes some send all of it again. So those run to their end, or get errors.
@@ -37,6 +41,11 @@ const ABSENCE: Duration = Duration::from_millis(2500);
 const QUIET: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(1);
 const MAX_PATIENCE: Duration = Duration::from_secs(4);
+/// Replies are withheld until the client has sent nothing for this time. It is above `QUIET`, so
+/// the idle connections of a pool have closed when its threads go on.
+const WITHHOLDING: Duration = Duration::from_millis(150);
+/// If a client goes on sending for this time, its connection closes once all commands have run.
+const MAX_WITHHOLDING: Duration = Duration::from_millis(400);
 /// For this time, a node that is cut off refuses commands by a close. Then all other nodes may be
 /// down too, and clients should report that.
 const SILENT_REFUSALS: Duration = Duration::from_secs(20);
@@ -63,6 +72,9 @@ fn resends_pipelines(client: &Client) -> bool {
 #[derive(Debug, Default)]
 pub(super) struct Dismissal {
     since: Option<Instant>,
+    /// The node shuts down.
+    is_final: bool,
+    is_withholding: bool,
     is_overdue: bool,
     /// The number of commands that have begun since the client last had all its replies.
     pub(super) pipelined: u64,
@@ -77,34 +89,54 @@ impl Dismissal {
         self.is_overdue
     }
 
+    /// Whether the replies wait for the close. A transaction needs them to go on.
+    pub(super) fn withholds(&self, client: &Client) -> bool {
+        self.is_withholding && !client.is_in_transaction()
+    }
+
     /// Call it at each poll of the connection. A dismissal ends if the node recovers first.
-    pub(super) fn review(&mut self, group: &Group, client: &Client) {
-        if !client.profile.inbox.take_dismissal() && !self.is_on() {
+    /// `has_input` if commands have arrived, at least in part, and have not begun.
+    pub(super) fn review(&mut self, group: &Group, client: &Client, has_input: bool) {
+        if !client.profile.inbox.take_dismissal() && !self.is_on() && !self.is_final {
             return;
         }
+        self.is_final = *group.has_left.borrow();
         // At a shutdown, the subscribers of Sentinel's events stay for the next master's name.
-        let must_go = if *group.has_left.borrow() {
-            client.usage.has_used_locks()
+        let must_go = if self.is_final {
+            !client.usage.is_observer()
         } else {
             group.isolation().is_some() && !client.usage.is_monitor()
         };
         self.since = must_go.then(|| self.since.unwrap_or_else(Instant::now));
-        let is_unfinished =
-            client.is_in_transaction() || self.pipelined > 0 && resends_pipelines(client);
-        let patience = if is_unfinished {
+        let elapsed = self.elapsed();
+        let is_unfinished = client.is_in_transaction() || has_input;
+        let patience = if is_unfinished && !self.is_overdue {
             MAX_PATIENCE
         } else {
             PATIENCE
         };
-        self.is_overdue = self.since.is_some_and(|since| since.elapsed() > patience);
+        self.is_overdue = elapsed > patience;
+        self.is_withholding = self.is_final && client.usage.has_used_locks() && elapsed < PATIENCE;
     }
 
-    /// For how long the connection has to be idle before it closes.
-    pub(super) fn quiet_time(&self, client: &Client) -> Duration {
-        if client.is_in_transaction() && !self.is_overdue {
-            MAX_PATIENCE
-        } else if self.is_overdue || client.usage.has_used_locks() && resends(client) {
+    fn elapsed(&self) -> Duration {
+        self.since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// For how long the connection has to be idle before it closes. `has_replies` if some are
+    /// withheld.
+    pub(super) fn quiet_time(
+        &self,
+        client: &Client,
+        has_input: bool,
+        has_replies: bool,
+    ) -> Duration {
+        if self.is_overdue {
             Duration::ZERO
+        } else if client.is_in_transaction() || has_input {
+            MAX_PATIENCE
+        } else if has_replies {
+            WITHHOLDING.min(MAX_WITHHOLDING.saturating_sub(self.elapsed()))
         } else {
             QUIET
         }

@@ -1,5 +1,6 @@
 //! The clients of a group's node that is cut off, or shuts down. Real time.
 
+use std::io::BufRead;
 use std::thread;
 
 use super::group::{Group, PATIENT};
@@ -79,6 +80,71 @@ fn a_node_that_shuts_down_tells_its_waiters_that_they_have_got_nothing() {
     }
     group.assert_reply(0, "DEL job", 1);
     group.assert_reply(0, "GET job", Nil);
+}
+
+/// Few libraries repeat a release after an error, so its lock would stay unused.
+#[test]
+fn a_node_that_shuts_down_runs_the_commands_of_any_library_until_it_closes() {
+    let mut group = Group::new().found_with(PATIENT);
+    (0..3).for_each(|node| group.wait_until_ready(node));
+    let [leader, leaving, _] = group.roles();
+    let libraries = ["", "node-redis", "ioredis", "redis-py"];
+    let count = |mut client: Client, library| {
+        let mut count = 0;
+        loop {
+            let _ = client.write(&format!("INCR count-{library}\r\n"));
+            if !matches!(client.replies.fill_buf(), Ok([_, ..])) {
+                return count;
+            }
+            count += 1;
+            assert_eq!(client.read(), Number(count), "{library}");
+        }
+    };
+    thread::scope(|scope| {
+        let counters = libraries.map(|library| {
+            let mut client = group.client(leaving);
+            client.assert_ok(&format!("CLIENT SETINFO lib-name {library}"));
+            client.assert_reply("GET none", Nil);
+            (library, scope.spawn(move || count(client, library)))
+        });
+        group.take(leaving).end();
+        for (library, counter) in counters {
+            let count = counter.join().expect("it gets no error");
+            group.assert_reply(leader, &format!("INCR count-{library}"), count + 1);
+        }
+    });
+}
+
+#[test]
+fn a_node_that_shuts_down_runs_a_release_that_is_behind_a_wait_or_has_arrived_in_part() {
+    let mut group = Group::new().found_with(PATIENT);
+    for role in 0..2 {
+        (0..3).for_each(|node| group.wait_until_ready(node));
+        let roles = group.roles();
+        let leaving = roles[role];
+        let [mut waiter, mut slow, mut idle] = [(); 3].map(|()| group.client(leaving));
+        let mut resending = ioredis(&group, leaving);
+        slow.assert_ok("MSET a me b me c me");
+        idle.assert_reply("GET a", "me");
+        for (client, bytes) in [
+            (&mut waiter, "BLPOP none 600\r\nDEL a\r\n"),
+            (&mut resending, "BLPOP none 600\r\nDEL b\r\n"),
+            (&mut slow, "DEL"),
+        ] {
+            client.write(bytes).expect("it is connected");
+        }
+        wait_until(|| group.metric(roles[0], "tenure_waiting") > 1.0);
+        thread::scope(|scope| {
+            scope.spawn(|| group.restart(leaving, PATIENT));
+            assert!(idle.is_closed());
+            slow.write(" c\r\n").expect("it is connected");
+            assert!(is_error(&waiter.read(), "TRYAGAIN"));
+            assert_eq!([waiter.read(), slow.read()], [Number(1), Number(1)]);
+            assert!(waiter.is_closed() && slow.is_closed() && resending.is_closed());
+        });
+        // Its client will send this release again.
+        group.assert_reply(roles[2], "GET b", "me");
+    }
 }
 
 #[test]

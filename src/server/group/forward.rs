@@ -11,8 +11,8 @@
 //! - If the log does not decide that in time, the request may have run: the client is disconnected.
 //!
 //! A request does not go to the next leader if its client has stopped sending: the client may have
-//! repeated it elsewhere. A node that shuts down sends no more requests, and withdraws those that
-//! wait for a lock. It closes their pipe, and so learns from the log whether they were granted.
+//! repeated it elsewhere. A node that shuts down goes on forwarding, but withdraws the requests
+//! that wait for a lock. It closes their pipe, and so learns from the log what they have got.
 //!
 //! A leader without pipes takes a connection for each client, and logs no replies.
 
@@ -28,7 +28,8 @@ use std::{fmt, io};
 use futures_util::FutureExt;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::node::{Group, Leader};
 use super::outcomes::Session;
@@ -44,6 +45,8 @@ use crate::server::stats;
 /// How long a former leader without pipes has to answer the requests that it has got.
 const LAST_ANSWERS: Duration = Duration::from_millis(300);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a node that shuts down tries to reach a leader. The other nodes may be ending too.
+const LAST_ATTEMPTS: Duration = Duration::from_secs(2);
 /// A leader that closes that many pipes of a client in a row has disconnected it on purpose.
 const MAX_CLOSINGS: u32 = 3;
 
@@ -178,12 +181,20 @@ struct Route {
 impl Relay {
     async fn run(&mut self) -> io::Result<()> {
         let group = Arc::clone(&self.group);
+        let mut last_attempt = None;
         loop {
             if self.queue.is_empty() {
                 let Some(request) = self.incoming.recv().await else {
                     return Ok(());
                 };
                 self.queue.push_back(request);
+            }
+            let is_wait = self.queue[0].waits_since.is_some();
+            if is_wait && *group.has_left.borrow() {
+                self.refuse_first(LEAVING);
+                // If the connection closes at this answer, its later requests must not have run.
+                yield_now().await;
+                continue;
             }
             let since = self
                 .attempts
@@ -198,7 +209,8 @@ impl Relay {
             let connect = within(since, || group.timing.leader(), Box::pin(self.connect()));
             let route = tokio::select! {
                 biased;
-                () = left(&group) => None,
+                () = left(&group), if is_wait => continue,
+                () = Box::pin(given_up(&group, &mut last_attempt)) => None,
                 route = connect => route.flatten(),
             };
             let is_given_up = is_late && self.shared.is_input_over.load(Ordering::Relaxed);
@@ -234,12 +246,16 @@ impl Relay {
         } else {
             self.group.unavailable(self.attempts.cause.as_ref())
         };
-        while let Some(request) = self.queue.front() {
-            if request.is_in_doubt {
-                self.answer_here();
-            } else {
-                self.pass_on(Answer::Refusal(error.clone()));
-            }
+        while !self.queue.is_empty() {
+            self.refuse_first(&error);
+        }
+    }
+
+    fn refuse_first(&mut self, error: &str) {
+        if self.queue[0].is_in_doubt {
+            self.answer_here();
+        } else {
+            self.pass_on(Answer::Refusal(error.to_owned()));
         }
     }
 
@@ -316,11 +332,15 @@ impl Relay {
         let mut has_left = false;
         let ended = loop {
             has_left |= *group.has_left.borrow();
-            if !has_left && self.is_led_by(leader) {
-                self.send_queued(&mut upstream);
-            } else if upstream.is_idle() {
+            let is_led = self.is_led_by(leader);
+            if is_led {
+                self.send_queued(&mut upstream, has_left);
+            }
+            let is_wait = |request: &Request| request.waits_since.is_some();
+            let must_withdraw = has_left && self.queue.front().is_some_and(is_wait);
+            if (must_withdraw || !is_led) && upstream.is_idle() {
                 return Ok(());
-            } else if has_left && self.queue[0].waits_since.is_some() {
+            } else if must_withdraw {
                 break Some(io::ErrorKind::UnexpectedEof.into());
             }
             is_flushed &= upstream.output.is_empty();
@@ -391,8 +411,11 @@ impl Relay {
         current.as_ref().is_some_and(|current| current.is(leader))
     }
 
-    fn send_queued(&mut self, upstream: &mut Upstream<'_>) {
+    fn send_queued(&mut self, upstream: &mut Upstream<'_>, has_left: bool) {
         while let Some(request) = self.queue.get(upstream.unanswered()) {
+            if has_left && request.waits_since.is_some() {
+                return;
+            }
             let lacks_watches = request.watching == Watching::Needed && !upstream.has_watches;
             if !lacks_watches && !request.is_in_doubt {
                 upstream.send(request);
@@ -412,6 +435,15 @@ async fn left(group: &Group) {
         .subscribe()
         .wait_for(|has_left| *has_left)
         .await;
+}
+
+/// Returns when this node shuts down, and stops looking for a leader. It keeps that time in
+/// `deadline`.
+async fn given_up(group: &Group, deadline: &mut Option<Instant>) {
+    left(group).await;
+    if group.follows() {
+        sleep_until(*deadline.get_or_insert_with(|| Instant::now() + LAST_ATTEMPTS)).await;
+    }
 }
 
 async fn open(group: &Group, leader: Leader, client: &str) -> io::Result<Route> {

@@ -55,9 +55,11 @@ fn poll_read(
     })
 }
 
-/// Serves a client until it disconnects, or the server shuts down.
-pub(super) async fn serve(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
+/// Serves a client until it disconnects, or the server shuts down. `cork` makes the stream send
+/// its last bytes and its end together, if it can.
+pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: S,
+    cork: fn(&S),
     node: &Arc<Node>,
     mut shutdown: Shutdown,
     origin: Origin,
@@ -65,6 +67,7 @@ pub(super) async fn serve(
     let idle_timeout = Some(node.config.idle_timeout).filter(|timeout| !timeout.is_zero());
     let mut connection = Connection {
         stream,
+        cork,
         session: Session::new(node, origin),
         is_reading: true,
         idle_timeout,
@@ -99,6 +102,7 @@ async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<(
 
 struct Connection<'n, S> {
     stream: S,
+    cork: fn(&S),
     session: Session<'n>,
     /// False after the end of the input, and at a shutdown. The commands that were read are still
     /// answered.
@@ -142,7 +146,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             }
             session.check_wait(self.is_reading);
             let was_full = session.output.is_full();
-            if session.output.poll_send(&mut self.stream, context)? {
+            let withholds = session.withholds() && self.is_reading;
+            if !withholds && session.output.poll_send(&mut self.stream, context)? {
                 self.timer = None;
                 if was_full {
                     continue;
@@ -198,6 +203,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 "closed a connection that does not read its replies",
             );
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        } else if expired.is_ready() && self.session.withholds() {
+            (self.cork)(&self.stream);
+            self.session.is_closing = true;
+            self.timer = None;
+            return self.poll(context);
         }
         expired.map(Ok)
     }

@@ -48,7 +48,7 @@ pub(super) async fn handshake(
 
 /// A socket, and the bytes that were read from it.
 pub(super) struct Counted {
-    stream: TcpStream,
+    pub(super) stream: TcpStream,
     read: usize,
 }
 

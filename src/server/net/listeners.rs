@@ -179,7 +179,7 @@ impl Listeners {
                                 remote: address[..].into(),
                                 local: address.into(),
                             };
-                            serve(stream, &node, shutdown, origin).await;
+                            serve(stream, |_| {}, &node, shutdown, origin).await;
                             drop(admission);
                         });
                     }
@@ -219,9 +219,25 @@ async fn serve_pipe(pipe: Opened, node: Arc<Node>, mut shutdown: Shutdown) {
     };
     if let Some((pipe, remote, receipts)) = accepted {
         let receipts = Some(Box::new(receipts));
-        serve(pipe, &node, shutdown, Origin::Peer { remote, receipts }).await;
+        serve(
+            pipe,
+            |_| {},
+            &node,
+            shutdown,
+            Origin::Peer { remote, receipts },
+        )
+        .await;
     }
 }
+
+/// Keeps the last segment back until the close, which then shares it.
+#[cfg(any(target_os = "linux", target_os = "android"))]
+fn cork(stream: &TcpStream) {
+    let _ = SockRef::from(stream).set_tcp_cork(true);
+}
+
+#[cfg(not(any(target_os = "linux", target_os = "android")))]
+fn cork(_: &TcpStream) {}
 
 async fn serve_tcp(
     stream: TcpStream,
@@ -261,6 +277,7 @@ async fn serve_tcp(
                 let receipts = None;
                 Box::pin(serve(
                     stream,
+                    |_| {},
                     &node,
                     shutdown,
                     Origin::Peer { remote, receipts },
@@ -280,12 +297,21 @@ async fn serve_tcp(
         local: local.to_string().into(),
     };
     let Some(tls) = tls else {
-        return serve(stream, &node, shutdown, origin).await;
+        return serve(stream, cork, &node, shutdown, origin).await;
     };
     // Boxed, so that TLS does not enlarge the future of a connection without it.
     Box::pin(async {
         match timeout(HANDSHAKE_TIMEOUT, handshake(&tls, stream, &node, peer)).await {
-            Ok(Ok(stream)) => serve(stream, &node, shutdown, origin).await,
+            Ok(Ok(stream)) => {
+                serve(
+                    stream,
+                    |tls| cork(&tls.get_ref().0.stream),
+                    &node,
+                    shutdown,
+                    origin,
+                )
+                .await
+            }
             Ok(Err(error)) => tracing::info!(from = %peer, %error, "TLS handshake failed"),
             Err(_) => {}
         }

@@ -108,6 +108,11 @@ impl<'n> Session<'n> {
         );
         if !is_peer {
             node.clients.add(&profile);
+            // The other clients may have been dismissed before this one's first byte.
+            let group = node.router.group();
+            if group.is_some_and(|group| *group.has_left.borrow()) {
+                profile.inbox.dismiss();
+            }
         }
         let mut client = Client::new(profile, node);
         client.authenticated |= is_peer;
@@ -139,15 +144,32 @@ impl<'n> Session<'n> {
         self.must_yield = false;
         self.apply_back_pressure();
         if let Some(group) = self.node.router.group() {
-            self.dismissal.review(group, &self.client);
+            self.dismissal.review(group, &self.client, self.has_input());
         }
     }
 
-    /// For a dismissed client that has all its replies: the time after which it is disconnected,
+    fn has_input(&self) -> bool {
+        !self.input.bytes.is_empty()
+    }
+
+    /// Whether the replies of a dismissed client wait for the close. The rest of a command may take
+    /// long to arrive, so they don't wait for that.
+    pub(super) fn withholds(&self) -> bool {
+        self.dismissal.withholds(&self.client)
+            && !self.is_closing
+            && !self.output.is_full()
+            && !(self.has_input() && self.is_idle())
+    }
+
+    /// For a dismissed client whose commands have all run: the time after which it is disconnected,
     /// unless it sends another command.
     pub(super) fn time_to_close(&self) -> Option<Duration> {
-        let is_answered = self.is_idle() && self.output.is_empty();
-        is_answered.then(|| self.dismissal.quiet_time(&self.client))
+        let has_replies = !self.output.is_empty();
+        let is_answered = self.is_idle() && (!has_replies || self.withholds());
+        is_answered.then(|| {
+            self.dismissal
+                .quiet_time(&self.client, self.has_input(), has_replies)
+        })
     }
 
     /// Within a turn, back-pressure only rises. Otherwise the turn could end with work left, and
