@@ -8,9 +8,13 @@
 //! A reply that is built between other commands has a second account, which is charged first. Any
 //! other reply is built and charged under the mutex of the shards. So at most one is not counted.
 //!
-//! - Above half of the budget (*tight*), connections stop reading ahead, and run a command only
-//!   when their replies are nearly sent.
-//! - Above the budget, the largest connections are dropped, until the rest fits.
+//! Memory is *unfinished* if it belongs to an incomplete request, an open transaction or a wait.
+//! Back-pressure does not free it, so it must not make other clients pause. The rest is *flowing*.
+//!
+//! - If over half of the budget is flowing (*tight*), connections stop reading ahead, and run a
+//!   command only when their replies are nearly sent.
+//! - Above the budget, connections are dropped until the rest fits. Those with the most unfinished
+//!   memory go first, while that is over its share. Then the largest go.
 //! - Above five quarters of it (*overdrawn*), connections yield, and neither read nor run commands.
 //!
 //! An account has three states:
@@ -30,9 +34,10 @@
 //! mutex. So it never returns to the ledger. No other mutex is taken under this one. The statistic
 //! is read without it: a stale value allows one more step on each thread.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
@@ -67,19 +72,80 @@ pub(super) struct Budget {
     /// In bytes.
     pub(super) limit: usize,
     pub(super) stats: Arc<Stats>,
+    /// The unfinished part of the statistic.
+    unfinished: AtomicUsize,
     ledger: Mutex<Ledger>,
+}
+
+/// The memory of an account in bytes: all of it, and the unfinished part.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Charge {
+    total: usize,
+    unfinished: usize,
+}
+
+/// Accounts in the order of a size.
+#[derive(Debug, Default)]
+struct Ranking {
+    /// The size in bytes, and the ID.
+    order: BTreeSet<(usize, u64)>,
+    sum: usize,
+}
+
+impl Ranking {
+    fn insert(&mut self, bytes: usize, id: u64) {
+        if bytes > 0 && self.order.insert((bytes, id)) {
+            self.sum += bytes;
+        }
+    }
+
+    fn remove(&mut self, bytes: usize, id: u64) {
+        if self.order.remove(&(bytes, id)) {
+            self.sum -= bytes;
+        }
+    }
+
+    /// Among accounts of equal size, the caller's `own` frees its memory soonest.
+    fn largest(&self, own: u64) -> Option<u64> {
+        let &(bytes, id) = self.order.last()?;
+        let is_own = self.order.contains(&(bytes, own));
+        Some(if is_own { own } else { id })
+    }
 }
 
 #[derive(Debug, Default)]
 struct Ledger {
-    /// Keyed by size in bytes, and client ID.
-    accounts: BTreeMap<(usize, u64), Arc<dyn Closable>>,
-    sum: usize,
+    accounts: BTreeMap<u64, (Charge, Arc<dyn Closable>)>,
+    total: Ranking,
+    unfinished: Ranking,
 }
 
 impl Ledger {
-    fn remove(&mut self, key: (usize, u64)) -> Option<Arc<dyn Closable>> {
-        self.accounts.remove(&key).inspect(|_| self.sum -= key.0)
+    fn insert(&mut self, id: u64, charge: Charge, inbox: Arc<dyn Closable>) {
+        self.total.insert(charge.total, id);
+        self.unfinished.insert(charge.unfinished, id);
+        self.accounts.insert(id, (charge, inbox));
+    }
+
+    fn remove(&mut self, id: u64) -> Option<(Charge, Arc<dyn Closable>)> {
+        self.accounts.remove(&id).inspect(|(charge, _)| {
+            self.total.remove(charge.total, id);
+            self.unfinished.remove(charge.unfinished, id);
+        })
+    }
+
+    /// The next account to drop, if they take more than `limit`.
+    fn victim(&self, limit: usize, own: u64) -> Option<u64> {
+        // By default, the largest request fits into this share. It leaves flowing memory its half,
+        // and the spare capacity of its buffers.
+        let share = limit / 8 * 3;
+        if self.total.sum <= limit {
+            None
+        } else if self.unfinished.sum > share {
+            self.unfinished.largest(own)
+        } else {
+            self.total.largest(own)
+        }
     }
 }
 
@@ -88,6 +154,7 @@ impl Budget {
         Self {
             limit,
             stats,
+            unfinished: AtomicUsize::new(0),
             ledger: Mutex::default(),
         }
     }
@@ -97,7 +164,7 @@ impl Budget {
     }
 
     pub(super) fn is_tight(&self) -> bool {
-        self.used() > self.limit / 2
+        self.used() > self.limit / 2 + self.unfinished.load(Ordering::Relaxed)
     }
 
     /// Whether clients that were dropped have yet to free their memory.
@@ -130,7 +197,7 @@ pub(super) struct Account {
     budget: Arc<Budget>,
     client: u64,
     inbox: Arc<dyn Closable>,
-    bytes: usize,
+    charge: Charge,
 }
 
 impl Account {
@@ -139,39 +206,48 @@ impl Account {
             budget,
             client,
             inbox,
-            bytes: 0,
+            charge: Charge::default(),
         }
+    }
+
+    /// As [`set_parts`](Self::set_parts), if all memory is flowing.
+    pub(super) fn set(&mut self, bytes: usize) {
+        self.set_parts(bytes, 0);
     }
 
     /// Records the memory of the connection. This may drop it, or others.
     #[inline]
-    pub(super) fn set(&mut self, bytes: usize) {
-        let bytes = bytes / UNIT * UNIT;
-        if bytes != self.bytes {
-            self.set_slow(bytes);
+    pub(super) fn set_parts(&mut self, flowing: usize, unfinished: usize) {
+        let charge = Charge {
+            total: (flowing + unfinished) / UNIT * UNIT,
+            unfinished: unfinished / UNIT * UNIT,
+        };
+        if charge != self.charge {
+            self.set_slow(charge);
         }
     }
 
     #[cold]
-    fn set_slow(&mut self, bytes: usize) {
+    fn set_slow(&mut self, charge: Charge) {
         let budget = &*self.budget;
-        let own = (bytes, self.client);
+        let mut before = std::mem::replace(&mut self.charge, charge);
         let mut ledger = budget.ledger.lock();
-        ledger.remove((self.bytes, self.client));
-        budget.stats.client_memory.update(&mut self.bytes, bytes);
-        if bytes > 0 && !self.inbox.is_closed() {
-            ledger.accounts.insert(own, Arc::clone(&self.inbox));
-            ledger.sum += bytes;
+        ledger.remove(self.client);
+        // In this order, the budget does not look tight in between.
+        let unfinished = &budget.unfinished;
+        unfinished.fetch_add(charge.unfinished, Ordering::Relaxed);
+        budget
+            .stats
+            .client_memory
+            .update(&mut before.total, charge.total);
+        unfinished.fetch_sub(before.unfinished, Ordering::Relaxed);
+        if charge.total > 0 && !self.inbox.is_closed() {
+            ledger.insert(self.client, charge, Arc::clone(&self.inbox));
         }
-        while ledger.sum > budget.limit
-            && let Some((&largest, _)) = ledger.accounts.last_key_value()
+        while let Some(victim) = ledger.victim(budget.limit, self.client)
+            && let Some((charge, inbox)) = ledger.remove(victim)
         {
-            // Among accounts of equal size, the caller's own frees its memory soonest.
-            let is_own = largest.0 == bytes && ledger.accounts.contains_key(&own);
-            let key = if is_own { own } else { largest };
-            if let Some(inbox) = ledger.remove(key) {
-                budget.drop_client(&*inbox, key.0);
-            }
+            budget.drop_client(&*inbox, charge.total);
         }
     }
 }

@@ -5,7 +5,7 @@ use super::glob;
 use super::legacy::format::{Manifest, Replay, Snapshot};
 use super::log::Entry;
 use super::lua::{self, Host, Interpreter};
-use super::resp::{ARGUMENT_OVERHEAD, Limits, Parsed, Parser, Replies, unquote};
+use super::resp::{ARGUMENT_OVERHEAD, Limits, Malformed, Parsed, Parser, Replies, unquote};
 use super::table::{BatchWriter, Header, Table};
 
 const LIMITS: Limits = Limits {
@@ -34,6 +34,7 @@ pub fn requests(data: &[u8]) {
             }
         };
         assert_eq!(stepwise, outcome);
+        assert_eq!(parse_with_skips(rest), outcome);
         match outcome {
             Ok(Parsed::Command(length)) => {
                 assert_eq!((end, &resumed.arguments), (length, &whole.arguments));
@@ -68,6 +69,27 @@ pub fn requests(data: &[u8]) {
                 return;
             }
         }
+    }
+}
+
+/// Parses step by step, like a connection that sets the complete arguments aside.
+fn parse_with_skips(data: &[u8]) -> Result<Parsed, Malformed> {
+    let mut parser = Parser::default();
+    let mut input = vec![];
+    let mut end = 0;
+    loop {
+        let skipped = end - input.len();
+        let needed = match parser.parse(&input, LIMITS)? {
+            Parsed::Command(length) => return Ok(Parsed::Command(skipped + length)),
+            Parsed::Incomplete(needed) => skipped + needed,
+        };
+        if end == data.len() {
+            return Ok(Parsed::Incomplete(needed));
+        }
+        input.drain(parser.skip());
+        let next = needed.min(data.len());
+        input.extend_from_slice(&data[end..next]);
+        end = next;
     }
 }
 

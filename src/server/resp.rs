@@ -74,6 +74,8 @@ pub(super) struct Parser {
     /// before its header.
     at: usize,
     count: usize,
+    /// The size of the arguments that were [skipped](Self::skip), as the limit of a command counts.
+    pub(super) skipped: usize,
 }
 
 impl Parser {
@@ -92,6 +94,19 @@ impl Parser {
         self.arguments.clear();
         self.at = 0;
         self.count = 0;
+        self.skipped = 0;
+    }
+
+    /// Forgets the part of an incomplete array that has been read, and returns its range. Later
+    /// inputs have to lack that range. The parser still finds the end of the command, or its error.
+    pub(super) fn skip(&mut self) -> Range<usize> {
+        // The first byte tells an array from an inline command.
+        let range = self.at.min(1)..self.at;
+        let count = std::mem::take(&mut self.arguments).len();
+        self.at = range.start;
+        self.count -= count;
+        self.skipped += range.len() + count * ARGUMENT_OVERHEAD;
+        range
     }
 
     fn parse_array(&mut self, input: &[u8], limits: Limits) -> Result<Parsed, Malformed> {
@@ -104,7 +119,7 @@ impl Parser {
             self.count = usize::try_from(count.max(0)).unwrap_or(usize::MAX);
             self.arguments.reserve(8);
         }
-        let max_bytes = max_bytes(self.count, limits)?;
+        let max_bytes = max_bytes(self.count, limits)?.saturating_sub(self.skipped);
         while self.arguments.len() < self.count {
             match input.get(self.at) {
                 Some(b'$') => {}

@@ -4,7 +4,7 @@
 //! commands are `encoded`, since a debug build takes long to parse them inline.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
@@ -231,6 +231,31 @@ fn clients_that_read_their_long_pipelines_are_slowed_down_and_not_dropped() {
     });
 }
 
+/// The client reads only when all its commands have run, so it must not be paused either.
+#[test]
+fn unfinished_work_is_dropped_before_a_client_with_a_long_pipeline() {
+    let queue = encoded(&format!("SET name {}", value())).repeat(120);
+    let request = unfinished(250, 60_000);
+    for (count, bytes) in [
+        (2, request.clone()),
+        (2, format!("BLPOP none 0\r\n{request}")),
+        (5, format!("MULTI\r\n{queue}")),
+    ] {
+        let capped = Capped::start(&[]);
+        let mut observer = capped.server.client();
+        observer.assert_ok(&format!("SET large {}", value()));
+        let mut offenders = capped.connect_many(count, &bytes);
+        offenders.extend(capped.connect_many(1, &unfinished(100, 60_000)));
+        wait_until(|| metric(&capped.metrics, MEMORY) > 36e6);
+        let pipeline = "GET large\r\n".repeat(340) + "SET done yes\r\n";
+        let mut client = capped.connect_many(1, &pipeline).remove(0);
+        wait_until(|| observer.ask("EXISTS done") == Number(1));
+        let expected = text(&value());
+        assert!((0..340).all(|_| client.read() == expected));
+        capped.wait_for_a_drop();
+    }
+}
+
 #[test]
 fn subscribers_that_read_nothing_share_the_budget() {
     let capped = Capped::start(&[]);
@@ -370,6 +395,28 @@ fn peak_resident(server: &Server) -> u64 {
         .parse::<u64>()
         .expect("a number")
         >> 10
+}
+
+/// Buffers that grow side by side leave holes in a heap, which later and larger ones can't use.
+#[test]
+fn unfinished_commands_stay_within_the_budget_as_resident_memory() {
+    // The limits of a container of 256 MiB.
+    let server = Server::temporary(&["--in-memory", "--max-memory", "128m"]);
+    let before = peak_resident(&server);
+    for (count, arguments) in [(4, 250), (300, 4), (40, 40), (12, 250)] {
+        let mut offenders = connect_many(&server, count, "");
+        for part in unfinished(arguments, 60_000).as_bytes().chunks(50_000) {
+            offenders.retain_mut(|client| client.replies.get_mut().write_all(part).is_ok());
+        }
+        for mut client in offenders {
+            // The server closes when it has read all.
+            let _ = client.replies.get_ref().shutdown(Shutdown::Write);
+            let _ = client.replies.read_to_end(&mut vec![]);
+        }
+    }
+    let growth = peak_resident(&server) - before;
+    // The budget of 48 MiB can be overdrawn to 60.
+    assert!(growth < 75, "{growth} MiB");
 }
 
 #[test]

@@ -15,7 +15,6 @@ use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep, timeout};
 
 use super::session::Session;
-use crate::server::budget::trim;
 use crate::server::clients::Origin;
 use crate::server::node::Node;
 use crate::server::refusals::Limit;
@@ -37,10 +36,10 @@ thread_local! {
     static READ_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_SIZE].into());
 }
 
-/// Appends the client's bytes to `input`, and returns their number; 0 if it has disconnected.
+/// Passes the client's bytes to `take`, and returns their number; 0 if it has disconnected.
 fn poll_read(
     stream: &mut (impl AsyncRead + Unpin),
-    input: &mut Vec<u8>,
+    take: impl FnOnce(&[u8]),
     context: &mut Context<'_>,
 ) -> Poll<io::Result<usize>> {
     READ_BUFFER.with_borrow_mut(|buffer| {
@@ -48,8 +47,7 @@ fn poll_read(
         Pin::new(stream)
             .poll_read(context, &mut buffer)
             .map_ok(|()| {
-                input.extend_from_slice(buffer.filled());
-                trim(input);
+                take(buffer.filled());
                 buffer.filled().len()
             })
     })
@@ -90,7 +88,7 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
 /// connection, and the client would lose the replies to commands that have run.
 async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
     stream.shutdown().await?;
-    let mut discard = |context: &mut Context<'_>| poll_read(&mut stream, &mut vec![], context);
+    let mut discard = |context: &mut Context<'_>| poll_read(&mut stream, |_| {}, context);
     // An idle client may never notice the end. One that sends reads replies too, finds the end, and
     // closes.
     let mut unread = timeout(LINGER_QUIET, poll_fn(&mut discard)).await??;
@@ -162,7 +160,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             if !session.can_read() {
                 break;
             }
-            match poll_read(&mut self.stream, &mut session.input.bytes, context)? {
+            match poll_read(&mut self.stream, |bytes| session.input.push(bytes), context)? {
                 Poll::Pending => break,
                 Poll::Ready(0) => self.is_reading = false,
                 // One client must not keep the others waiting.

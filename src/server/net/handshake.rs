@@ -35,7 +35,7 @@ pub(super) async fn handshake(
         if let Poll::Ready(accepted) = Pin::new(&mut accept).poll(context) {
             return Poll::Ready(accepted);
         }
-        account.set(accept.get_ref().map_or(0, |counted| counted.read));
+        account.set_parts(0, accept.get_ref().map_or(0, |counted| counted.read));
         let Some((limit, why)) = inbox.refusal.get() else {
             return Poll::Pending;
         };

@@ -149,7 +149,7 @@ impl<'n> Session<'n> {
     }
 
     fn has_input(&self) -> bool {
-        !self.input.bytes.is_empty()
+        !self.input.is_empty()
     }
 
     /// Whether the replies of a dismissed client wait for the close. The rest of a command may take
@@ -158,7 +158,7 @@ impl<'n> Session<'n> {
         self.dismissal.withholds(&self.client)
             && !self.is_closing
             && !self.output.is_full()
-            && !(self.has_input() && self.is_idle())
+            && !(self.input.is_unfinished() && self.is_idle())
     }
 
     /// For a dismissed client whose commands have all run: the time after which it is disconnected,
@@ -186,10 +186,16 @@ impl<'n> Session<'n> {
             Some(Blocked::Wait(waiting, _)) => self.blocked_words + waiting.memory,
             Some(Blocked::Task(..)) => self.blocked_words,
         };
-        let buffers = self.input.memory() + self.output.memory();
-        let client = self.client.memory() + self.client.profile.inbox.take_charge();
-        self.account
-            .set(buffers + client + blocked + self.forwarding_memory());
+        let mut unfinished = self.client.memory() + blocked;
+        let mut flowing = self.output.memory()
+            + self.client.profile.inbox.take_charge()
+            + self.forwarding_memory();
+        if self.input.is_unfinished() || self.is_waiting() {
+            unfinished += self.input.memory();
+        } else {
+            flowing += self.input.memory();
+        }
+        self.account.set_parts(flowing, unfinished);
     }
 
     /// The memory of the requests that are on their way to the leader, and of their answers, at
@@ -386,19 +392,24 @@ impl<'n> Session<'n> {
         !must_wait && !self.is_closing && !self.dismissal.is_overdue() && !self.output.is_full()
     }
 
-    /// Runs the commands that are complete. True if there was one, or a wait has begun.
+    /// Runs the commands that are complete. True if there was one, there may be more, or a wait has
+    /// begun.
     fn execute(&mut self) -> bool {
         if !self.input.may_be_complete() || !self.may_execute() {
             return false;
         }
         let since = Instant::now();
-        let (input, mut parser) = self.input.take();
+        let (mut input, mut parser) = self.input.take();
         let mut done = 0;
         let mut unheld = 0;
         self.output.replies.bytes.reserve(256);
         while input.len() - done >= self.input.needed && self.may_execute() {
             match parser.parse(&input[done..], self.input.limits(self.client.authenticated)) {
                 Ok(Parsed::Incomplete(needed)) => self.input.needed = needed,
+                Ok(Parsed::Command(_)) if parser.skipped > 0 => {
+                    debug_assert_eq!(done, 0);
+                    self.input.join(&mut input, &mut parser);
+                }
                 Ok(Parsed::Command(length)) => {
                     self.input.needed = 1;
                     // A command that is tried again is parsed again, so an inline one must not be
@@ -429,8 +440,11 @@ impl<'n> Session<'n> {
         if unheld > 0 {
             self.node.stats.request_time.record(since.elapsed(), unheld);
         }
-        let used = if self.is_closing { input.len() } else { done };
-        self.input.put_back(input, used, parser);
+        if self.is_closing {
+            self.input = Input::new(self.node);
+        } else if self.input.put_back(input, done, parser) {
+            return true;
+        }
         done > 0 || self.pause.is_some() || self.client.share.is_queued()
     }
 
