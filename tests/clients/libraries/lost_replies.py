@@ -33,7 +33,12 @@ class Relay:
 
     async def pass_commands(self, reader, writer):
         while commands := await reader.read(1 << 16):
-            writer.write(commands)
+            # The two commands of Redisson's probe arrive in segments of their own.
+            first, second, rest = commands.partition(b"*4\r\n$7\r\nWAITAOF")
+            writer.write(first)
+            if second:
+                await asyncio.sleep(1)
+                writer.write(second + rest)
         writer.close()
 
     async def pass_replies(self, reader, writer):
@@ -72,6 +77,9 @@ async def has_second_holder(case, port, server):
 async def main(work, mode="server"):
     # The lock of portalocker is a subscription, which no other connection can end.
     cases, failed = [case for case in CASES if case.client == "plain" and case.library != "portalocker"], 0
+    if mode == "server":
+        # With replicas, Redisson probes for `WAIT`. On a Redis it finds one, and then repeats a release.
+        cases += [case for case in CASES if case.client == "replicated" and case.kind == "semaphore"]
     async with running(mode, work) as servers, AsyncExitStack() as stack:
         ports = {language: await stack.enter_async_context(program(work, language)) for language in {case.program for case in cases}}
         for case in cases:

@@ -52,6 +52,8 @@ class Group(Demo):
     recipes = "redisson replicated spring shedlock go-redis ioredis redis-py any-node as-cluster run".split()
     # Lettuce without the recipe's options stays at a node that hangs, and may fail a renewal at a kill.
     defaults = ["spring-defaults", "shedlock-defaults"]
+    # It repeats no release after an error, which only a graceful shutdown spares it.
+    graceful = ["node-redis"]
     programs = HOLDERS.values()
 
     def put_locks_at_victim(self):
@@ -65,8 +67,8 @@ class Group(Demo):
 
 class Cluster(ClusterDemo):
     recipes = "redisson spring ioredis redis-py run".split()
-    defaults = []
-    programs = [program for language, program in HOLDERS.items() if language != "go"]
+    defaults = graceful = []
+    programs = [program for language, program in HOLDERS.items() if language not in ("go", "node-redis")]
 
     def put_locks_at_victim(self):
         wait_for_shards(*NODES)
@@ -102,7 +104,8 @@ def record(process, grants, faults):
 def run(fault):
     kind = {"group": Group, "cluster": Cluster}[sys.argv[2]]
     names = kind.recipes + (kind.defaults if fault in ("cut-off", "rolled-out") else [])
-    grants, faults = {name: [] for name in kind.recipes + kind.defaults}, {}
+    names += kind.graceful if fault == "rolled-out" else []
+    grants, faults = {name: [] for name in kind.recipes + kind.defaults + kind.graceful}, {}
     with kind(f"{sys.argv[2]}-{fault}") as demo, open(WORK / f"{demo.name}.log", "w") as log, ExitStack() as programs:
         demo.put_locks_at_victim()
         for program in kind.programs:

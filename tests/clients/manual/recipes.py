@@ -87,6 +87,7 @@ HOLDERS = {
     "js": Program(
         "holders/holders.mjs", "js", "node/holders.mjs", "node holders.mjs", sentinel=SENTINEL, redlock=REDLOCK, cluster=CLUSTER_CLIENTS
     ),
+    "node-redis": Program("holders/node-redis.mjs", "js", "node/node-redis.mjs", "node node-redis.mjs"),
     "python": Program(
         "holders/holders.py",
         "python",
