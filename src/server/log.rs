@@ -5,7 +5,7 @@
 //!   a checksum of its own
 //! - `log/synced`: how far the log was synced, so that a lost end is not taken for a torn one
 //! - `log/reserve`: space for renewals, releases and a rewrite on a full disk
-//! - `log/origin`, `log/run`: show whether the files are copies
+//! - `log/origin`, `log/run`, `log/witness-…`: show whether the files are copies
 //! - `log/skip`: says that the next keyspace has to skip the tokens of lost entries
 //! - `log/peers`: in a group, the progress of the other nodes
 //! - `tokens`: a line that keeps earlier versions from taking the directory for a new one
@@ -23,6 +23,7 @@ mod origin;
 mod peers;
 mod reserve;
 mod runs;
+mod witness;
 mod writer;
 
 pub(super) use self::database::{Database, Found, Write};

@@ -14,7 +14,7 @@ use super::table::{
 };
 
 /// The warning of a server that goes on from copied files. It can't tell a move from a restore.
-pub(super) const RESTORED: &str = "the data directory is a copy, or has changed since a crash, so the tokens jump ahead. If \
+pub(super) const RESTORED: &str = "the data directory is a copy, or may be one after a crash, so the tokens jump ahead. If \
                                    it is an old copy, clients may hold locks that it lacks: stop those clients, or stop \
                                    the server and run tenure serve --repair. The manual has the steps under Backups";
 
@@ -286,8 +286,7 @@ fn salvage(directory: &Directory) -> io::Result<(Table, Damage)> {
         Ok(entry.batch().map_or(Ok(()), |batch| table.apply(batch))?)
     })?;
     let mut damage = Damage::of_log(&found);
-    let origin = Origin::of(&directory.log());
-    origin.open()?;
+    let origin = Origin::inspect(&directory.log(), found.database.as_ref())?;
     let is_copy = origin.is_copy() || origin.must_skip_tokens();
     if is_copy {
         damage

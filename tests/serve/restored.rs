@@ -24,8 +24,39 @@ enum Backup {
     ChangedFiles,
     /// Into the present files.
     InPlace,
+    /// By a command of the shell, from the directory `$1` to the working directory.
+    Shell(&'static str),
     /// As a snapshot of the disk does: nothing in the directory shows it.
     Snapshot,
+}
+
+/// As `rsync -rc --inplace` does.
+const CHANGED_BYTES: Backup = Backup::Shell(
+    r#"for file in "$1"/log/*; do cmp -s "$file" "log/${file##*/}" || cp "$file" log; done"#,
+);
+/// As `rsync -rc --inplace --delete` does.
+const CHANGED_BYTES_AND_NAMES: Backup = Backup::Shell(
+    r#"for file in log/*; do [ -e "$1/$file" ] || rm "$file"; done
+    for file in "$1"/log/*; do cmp -s "$file" "log/${file##*/}" || cp "$file" log; done"#,
+);
+const WITH_NEW_PERMISSIONS: Backup = Backup::Shell(r#"cp -R "$1"/. . && chmod -R g+rw ."#);
+
+/// Commands that change the status of the files in the working directory, and none of their bytes.
+const STATUS_CHANGES: [&str; 6] = [
+    r#"chown -R "$(id -u):$(id -g)" ."#,
+    "chmod -R u+rw .",
+    "touch log/*",
+    "chmod u+rw log/synced",
+    r#"mkdir "$1" && ln log/* "$1""#,
+    // As Kubernetes does for `fsGroup`.
+    "chmod -R g+rw . && chmod g+s . log",
+];
+
+fn run_in(data: &Path, script: &str, argument: &Path) {
+    let mut shell = Command::new("sh");
+    shell.args(["-ec", script, "sh"]).arg(argument);
+    let status = shell.current_dir(data).status();
+    assert!(status.expect("a shell").success(), "{script}");
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -51,7 +82,9 @@ fn restore(group: &Group, node: usize, backup: &Path, kind: Backup) {
 }
 
 fn restore_directory(data: &Path, backup: &Path, kind: Backup) {
-    if kind == Backup::InPlace {
+    if let Backup::Shell(script) = kind {
+        return run_in(data, script, backup);
+    } else if kind == Backup::InPlace {
         if !backup.join("log/entries.db-wal").exists() {
             let _ = fs::remove_file(data.join("log/entries.db-wal"));
         }
@@ -360,6 +393,46 @@ fn a_node_that_is_restored_in_place_elects_no_leader_with_a_lagging_one() {
     a_restored_and_a_lagging_node_elect_no_leader(group, roles, Backup::InPlace, |_| {});
 }
 
+#[test]
+fn a_node_that_is_overwritten_with_a_copy_of_its_crashed_run_has_no_vote() {
+    for kind in [CHANGED_BYTES, WITH_NEW_PERMISSIONS] {
+        let mut group = Group::founded();
+        let roles @ [leader, restored, lagging] = group.roles();
+        settle(&group, &roles);
+        group.take(lagging).kill();
+        let backup = back_up(&group, restored);
+        let token = lock(&group, leader);
+        group.take(leader).kill();
+        group.take(restored).kill();
+        restore(&group, restored, &backup, kind);
+        group.start(restored, &[]);
+        group.start(lagging, &[]);
+        assert_no_service(&group, &[lagging]);
+        group.start(leader, &[]);
+        assert_held(&group, restored, token);
+    }
+}
+
+/// I2.
+#[test]
+fn a_group_that_is_overwritten_with_copies_of_its_crashed_runs_repeats_no_token() {
+    let mut group = Group::founded();
+    settle(&group, &[0, 1, 2]);
+    (0..3).for_each(|node| group.server(node).signal(Signal::STOP));
+    sleep(Duration::from_millis(100));
+    let backups = [0, 1, 2].map(|node| group.data(node).with_extension("backup"));
+    (0..3).for_each(|node| copy(&group.data(node), &backups[node]));
+    (0..3).for_each(|node| group.server(node).signal(Signal::CONT));
+    let last = lock(&group, 0);
+    (0..3).for_each(|node| group.take(node).kill());
+    for (node, backup) in backups.iter().enumerate() {
+        restore(&group, node, backup, CHANGED_BYTES);
+        group.start(node, &[]);
+    }
+    let token = lock(&group, 0);
+    assert!(token > last, "{token} after {last}");
+}
+
 /// I2. In the second case, the third node has been down since before the backup.
 #[test]
 fn a_group_repeats_no_token_however_often_it_is_restored() {
@@ -458,7 +531,14 @@ fn with_clock_tokens_a_single_server_repeats_no_token_whatever_it_has_lost() {
 /// I2.
 #[test]
 fn a_single_server_repeats_no_token_however_often_it_is_restored() {
-    let cases: [(_, _, fn(Server)); 4] = [
+    let only_the_log = Backup::Shell(r#"cp "$1"/log/entries.* "$1"/log/synced log"#);
+    let archive = Backup::Shell(r#"tar -cf - -C "$1" . | tar -xf -"#);
+    let cases: [(_, _, fn(Server)); 9] = [
+        (PROGRAM.to_owned(), CHANGED_BYTES, Server::kill),
+        (PROGRAM.to_owned(), CHANGED_BYTES_AND_NAMES, Server::kill),
+        (PROGRAM.to_owned(), only_the_log, Server::kill),
+        (PROGRAM.to_owned(), only_the_log, Server::end),
+        (PROGRAM.to_owned(), archive, Server::kill),
         (released(V0_2), Backup::Files, Server::kill),
         (PROGRAM.to_owned(), Backup::Files, Server::end),
         (PROGRAM.to_owned(), Backup::InPlace, Server::kill),
@@ -522,6 +602,36 @@ fn neither_a_crash_nor_new_permissions_after_a_shutdown_pass_for_a_restore() {
         } else {
             server.kill();
         }
+    }
+}
+
+#[test]
+fn no_change_of_the_status_of_files_after_a_crash_makes_tokens_jump() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let [data, links] = ["data", "links"].map(|name| directory.path().join(name));
+    let mut server = Server::start(&data, &[]);
+    for (change, token) in STATUS_CHANGES.into_iter().zip(1..) {
+        server.kill();
+        run_in(&data, change, &links);
+        server = Server::start(&data, &[]);
+        let lock = format!("TENURE.LOCK job{token} a PX 100");
+        assert_eq!(server.client().token(&lock), token, "{change}");
+    }
+}
+
+#[test]
+fn two_nodes_of_three_serve_after_a_crash_and_any_change_of_the_status_of_files() {
+    let mut group = Group::founded();
+    let token = lock(&group, 0);
+    settle(&group, &[0, 1, 2]);
+    group.take(2).kill();
+    for change in STATUS_CHANGES {
+        let node = 1 - group.leader();
+        group.take(node).kill();
+        run_in(&group.data(node), change, &group.data(3));
+        group.start(node, &[]);
+        assert!(!group.log(node).contains("It has no vote"), "{change}");
+        assert_held(&group, node, token);
     }
 }
 

@@ -132,6 +132,7 @@ pub(super) fn seal(index: u64, value: &impl Serialize) -> Vec<u8> {
     bytes
 }
 
+/// Ignores bytes after the value, so a later version may append fields.
 pub(super) fn unseal<T: DeserializeOwned>(index: u64, bytes: &[u8]) -> Option<T> {
     let (sum, rest) = bytes.split_first_chunk()?;
     (*sum == checksum(index, rest)).then(|| postcard::from_bytes(rest).ok())?

@@ -5,12 +5,16 @@
 //!   only the changed files replaces it too.
 //! - **Files that are overwritten in place** keep those times. So each start and each shutdown
 //!   creates the file `run` anew, with its own time of creation. An older content does not match.
-//! - **A copy of the last run, which has crashed**, has the right `run`. But overwriting changes
-//!   the status time of a file, which no program can set. So does `chown`. If the permissions have
-//!   changed too, the directory counts as the original, and only skips tokens.
+//! - **A copy of the last run, which has crashed**, has the right `run`. But the [`Witness`] is
+//!   then ahead of the log, or is not the file that `run` names.
 //!
-//! Where a file system has no times of creation, the numbers of inodes stand in for them. A
-//! snapshot of a whole disk keeps all of this, and passes for the original.
+//! `chown`, `chmod`, `touch` and hard links change none of this. Nor does a snapshot of a whole
+//! disk, which passes for the original.
+//!
+//! Two kinds of runs leave no such proof: those of 0.3, which have no witness, and those on a file
+//! system without times of creation. The numbers of inodes stand in there, and are often used
+//! again. After the crash of such a run, tokens are always skipped. The files count as copies if
+//! their status times have changed and their permissions have not.
 
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, Write};
@@ -21,9 +25,11 @@ use std::time::UNIX_EPOCH;
 
 use serde::{Deserialize, Serialize};
 
-use super::database::{ENTRIES, MARK};
+use super::database::{Database, ENTRIES, MARK};
 use super::directory::{about, create_file, sync_directory};
 use super::entry::{seal, unseal};
+use super::mark::Mark;
+use super::witness::Witness;
 
 const ORIGIN: &str = "origin";
 const RUN: &str = "run";
@@ -32,9 +38,13 @@ const SKIP: &str = "skip";
 
 /// The folder of a log.
 #[derive(Clone, Debug)]
-pub(crate) struct Origin(PathBuf);
+pub(crate) struct Origin {
+    folder: PathBuf,
+    /// The [`identity`] of this run's witness.
+    witness: Option<u128>,
+}
 
-/// The content of the file `run`.
+/// The content of the file `run`. The identity of the witness follows, except in a file of 0.3.
 #[derive(Serialize, Deserialize)]
 struct Run {
     identity: u128,
@@ -46,9 +56,9 @@ struct Run {
 
 /// What has happened to the files since the last run.
 enum Finding {
-    Untouched,
-    /// Their status has changed, most likely for another reason than a restore.
-    Touched,
+    Original,
+    /// Nothing shows a restore, and nothing rules it out.
+    Unproven,
     Overwritten,
 }
 
@@ -71,6 +81,10 @@ fn identity(file: &Metadata) -> io::Result<u128> {
         #[cfg(not(unix))]
         Err(error) => Err(error),
     }
+}
+
+fn identity_of_witness(witness: &Witness) -> Option<u128> {
+    identity(&witness.metadata().ok()?).ok()
 }
 
 /// When the file has last changed in any way, and whether that change was a write.
@@ -96,12 +110,57 @@ fn permissions(_: &Metadata) -> [u32; 3] {
 }
 
 impl Origin {
-    pub(crate) fn of(folder: &Path) -> Self {
-        Self(folder.to_owned())
+    /// Begins a run. Call it before the log is written. A directory without an intact `origin`
+    /// becomes the original. A full disk may have no room for a witness.
+    pub(super) fn open(database: &Database) -> io::Result<(Self, Option<Witness>)> {
+        let folder = database.folder();
+        let mut origin = Self::inspect(folder, Some(database))?;
+        let witness = Witness::reset(Witness::find(folder)?, folder, database.synced()).ok();
+        origin.witness = witness.as_ref().and_then(identity_of_witness);
+        if origin.claim().is_some() {
+            origin.write_run(None);
+        } else {
+            origin.adopt();
+        }
+        Ok((origin, witness))
+    }
+
+    /// Finds out what has happened to the files since the last run, and stores that. There is no
+    /// `database` if it is damaged.
+    pub(crate) fn inspect(folder: &Path, database: Option<&Database>) -> io::Result<Self> {
+        let mut origin = Self {
+            folder: folder.to_owned(),
+            witness: None,
+        };
+        if origin.claim().is_none() {
+            return Ok(origin);
+        }
+        let witness = Witness::find(folder)?;
+        origin.witness = witness.as_ref().and_then(identity_of_witness);
+        let reached = match database {
+            Some(database) => Some(database.synced()),
+            None => Mark::read(&folder.join(MARK))?.map(|mark| (mark.version, mark.next)),
+        };
+        let finding = match witness.zip(reached) {
+            Some((witness, reached)) if witness.synced > reached => Finding::Overwritten,
+            _ => origin.examine_run().unwrap_or(Finding::Original),
+        };
+        match finding {
+            Finding::Original => {}
+            Finding::Unproven => origin.set_must_skip_tokens(true)?,
+            Finding::Overwritten => {
+                // In place, which needs no space on a full disk. Then it matches no files.
+                let path = folder.join(ORIGIN);
+                let spoil = |mut file: File| file.write_all(b"-").and_then(|()| file.sync_all());
+                let file = OpenOptions::new().write(true).open(&path);
+                file.and_then(spoil).map_err(about(&path))?;
+            }
+        }
+        Ok(origin)
     }
 
     fn metadata(&self, name: &str) -> io::Result<Metadata> {
-        fs::metadata(self.0.join(name))
+        fs::metadata(self.folder.join(name))
     }
 
     fn creation(&self) -> io::Result<String> {
@@ -111,35 +170,13 @@ impl Origin {
 
     /// The content of the file `origin`, if that is intact.
     fn claim(&self) -> Option<String> {
-        let text = fs::read_to_string(self.0.join(ORIGIN)).ok()?;
+        let text = fs::read_to_string(self.folder.join(ORIGIN)).ok()?;
         text.ends_with('\n').then_some(text)
-    }
-
-    /// Begins a run. Call it before the log is written. A directory without an intact `origin`
-    /// becomes the original.
-    pub(crate) fn open(&self) -> io::Result<()> {
-        if self.claim().is_none() {
-            self.adopt();
-            return Ok(());
-        }
-        match self.examine().unwrap_or(Finding::Untouched) {
-            Finding::Untouched => {}
-            Finding::Touched => self.set_must_skip_tokens(true)?,
-            Finding::Overwritten => {
-                // In place, which needs no space on a full disk. Then it matches no files.
-                let path = self.0.join(ORIGIN);
-                let spoil = |mut file: File| file.write_all(b"-").and_then(|()| file.sync_all());
-                let file = OpenOptions::new().write(true).open(&path);
-                file.and_then(spoil).map_err(about(&path))?;
-            }
-        }
-        self.write_run(None);
-        Ok(())
     }
 
     /// Ends a run. Call it after the last write.
     pub(super) fn close(&self) {
-        self.write_run(fs::read(self.0.join(MARK)).ok());
+        self.write_run(fs::read(self.folder.join(MARK)).ok());
     }
 
     /// Whether the directory of this run is a copy.
@@ -148,35 +185,40 @@ impl Origin {
             .is_some_and(|claim| self.creation().is_ok_and(|creation| creation != claim))
     }
 
-    fn examine(&self) -> io::Result<Finding> {
-        let Some(run) = unseal::<Run>(0, &fs::read(self.0.join(RUN))?) else {
-            return Ok(Finding::Untouched);
+    fn examine_run(&self) -> io::Result<Finding> {
+        let bytes = fs::read(self.folder.join(RUN))?;
+        let without_witness = || Some((unseal(0, &bytes)?, None));
+        let Some((run, witness)) =
+            unseal::<(Run, Option<u128>)>(0, &bytes).or_else(without_witness)
+        else {
+            return Ok(Finding::Original);
         };
         let file = self.metadata(RUN)?;
-        let has_shut_down = run.last_mark == Some(fs::read(self.0.join(MARK))?);
-        if run.identity != identity(&file)? {
+        let has_shut_down = run.last_mark == Some(fs::read(self.folder.join(MARK))?);
+        let is_witnessed = witness.is_some() && run.last_mark.is_none();
+        if run.identity != identity(&file)? || is_witnessed && witness != self.witness {
             return Ok(Finding::Overwritten);
-        } else if has_shut_down && file.created().is_ok() {
-            // The number of an inode would prove nothing, since it is often used again.
-            return Ok(Finding::Untouched);
+        } else if (has_shut_down || is_witnessed) && file.created().is_ok() {
+            return Ok(Finding::Original);
         }
         let (origin_status, _) = last_change(&self.metadata(ORIGIN)?);
         let (run_status, was_run_written) = last_change(&file);
         let (mark_status, was_mark_written) = last_change(&self.metadata(MARK)?);
         // `rsync --inplace` leaves the unchanged files alone, and sets the times of the others.
         let is_mark_restored = was_run_written && !was_mark_written && mark_status > run_status;
-        Ok(if origin_status == run.origin_status && !is_mark_restored {
-            Finding::Untouched
-        } else if permissions(&file) == run.permissions {
+        let is_touched = origin_status != run.origin_status || is_mark_restored;
+        Ok(if is_touched && permissions(&file) == run.permissions {
             Finding::Overwritten
+        } else if is_touched || !has_shut_down {
+            Finding::Unproven
         } else {
-            Finding::Touched
+            Finding::Original
         })
     }
 
     /// A failure leaves no intact file, and so no claim.
     fn write_run(&self, last_mark: Option<Vec<u8>>) {
-        let path = self.0.join(RUN);
+        let path = self.folder.join(RUN);
         let _ = fs::remove_file(&path);
         let _ = create_file(&path).and_then(|mut file| {
             let run = Run {
@@ -185,16 +227,16 @@ impl Origin {
                 origin_status: last_change(&self.metadata(ORIGIN)?).0,
                 last_mark,
             };
-            file.write_all(&seal(0, &run))?;
+            file.write_all(&seal(0, &(run, self.witness)))?;
             file.sync_all()
         });
     }
 
     /// Makes this directory the original.
     pub(crate) fn adopt(&self) {
-        let _ = fs::remove_file(self.0.join(RUN));
+        let _ = fs::remove_file(self.folder.join(RUN));
         // A failure leaves no claim, or the old one. The next start tries again.
-        let _ = create_file(&self.0.join(ORIGIN)).and_then(|mut file| {
+        let _ = create_file(&self.folder.join(ORIGIN)).and_then(|mut file| {
             file.write_all(self.creation()?.as_bytes())?;
             file.sync_all()
         });
@@ -202,14 +244,14 @@ impl Origin {
     }
 
     pub(crate) fn must_skip_tokens(&self) -> bool {
-        self.0.join(SKIP).exists()
+        self.folder.join(SKIP).exists()
     }
 
     pub(crate) fn set_must_skip_tokens(&self, must_skip: bool) -> io::Result<()> {
-        let path = self.0.join(SKIP);
+        let path = self.folder.join(SKIP);
         if must_skip {
             create_file(&path)?;
-            sync_directory(&self.0)
+            sync_directory(&self.folder)
         } else {
             fs::remove_file(&path).map_err(about(&path))
         }

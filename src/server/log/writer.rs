@@ -19,6 +19,7 @@ use super::entry::{Entry, State};
 use super::origin::Origin;
 use super::peers::PeersFile;
 use super::runs::Synced;
+use super::witness::Witness;
 use crate::server::keyspace::Capacity;
 use crate::server::stats::Stats;
 
@@ -78,10 +79,11 @@ impl Log {
         if let Some(needed) = needed {
             gauges.set_needed(needed);
         }
-        let origin = Origin::of(&folder);
-        origin.open()?;
+        let (origin, witness) = Origin::open(&database)?;
+        let run = origin.clone();
         let mut writer = Writer {
             disk: Disk::open(database, sender, Arc::clone(&gauges), Arc::clone(&stats))?,
+            witness,
             shared: Arc::clone(&shared),
             stats,
         };
@@ -91,14 +93,14 @@ impl Log {
                 let _directory = directory;
                 writer.run(&queue)?;
                 writer.disk.database.close()?;
-                origin.close();
+                run.close();
                 Ok(())
             })?;
         Ok(Self {
             requests,
             state: Mutex::new(stored),
             capacity,
-            origin: Origin::of(&folder),
+            origin,
             peers: PeersFile::of(&folder),
             shared,
             gauges,
@@ -205,6 +207,7 @@ impl Drop for Log {
 
 struct Writer {
     disk: Disk,
+    witness: Option<Witness>,
     shared: Arc<Shared>,
     stats: Arc<Stats>,
 }
@@ -248,13 +251,19 @@ impl Writer {
                 Some(Request::Close) => return Ok(()),
                 Some(Request::Write(..)) | None => {}
             }
-            self.while_busy(|disk| disk.maintain(is_idle))?;
+            self.while_busy(|writer| writer.disk.maintain(is_idle))?;
         }
     }
 
     fn commit(&mut self, writes: &[&Write]) -> io::Result<()> {
         let start = Instant::now();
-        self.while_busy(|disk| disk.commit(writes))?;
+        self.while_busy(|writer| {
+            writer.disk.commit(writes)?;
+            if let Some(witness) = &mut writer.witness {
+                witness.advance(writer.disk.database.synced());
+            }
+            Ok(())
+        })?;
         *self.shared.synced.lock() = self.disk.database.synced();
         self.stats.sync_time.record(start.elapsed(), 1);
         let mut times = self.shared.times.lock();
@@ -263,9 +272,9 @@ impl Writer {
         Ok(())
     }
 
-    fn while_busy(&mut self, work: impl FnOnce(&mut Disk) -> io::Result<()>) -> io::Result<()> {
+    fn while_busy(&mut self, work: impl FnOnce(&mut Self) -> io::Result<()>) -> io::Result<()> {
         *self.shared.busy_since.lock() = Some(Instant::now());
-        work(&mut self.disk)?;
+        work(self)?;
         *self.shared.busy_since.lock() = None;
         Ok(())
     }
