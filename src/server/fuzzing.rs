@@ -143,6 +143,9 @@ pub fn scripts(data: &[u8]) {
         cache: 1 << 20,
     };
     let mut interpreter = Interpreter::new(limits);
+    if data.len().is_multiple_of(2) {
+        interpreter.expect_token(u64::MAX);
+    }
     let lines: Vec<_> = data.splitn(3, |byte| *byte == b'\n').collect();
     let mut run = |source: &[u8]| {
         let sha = interpreter.load(source).ok()?;

@@ -12,7 +12,9 @@
 
 mod bit;
 mod budget;
+mod concat;
 mod convert;
+mod digits;
 mod fields;
 mod interface;
 mod json;
@@ -32,6 +34,7 @@ use std::sync::{Arc, Weak};
 
 use foldhash::HashMap;
 
+use self::digits::Digits;
 pub(super) use self::interface::{Flags, Host, Limits, Outcome, Sha, sha};
 use self::sandbox::{Compiled, Sandbox};
 use crate::server::resp::Replies;
@@ -82,13 +85,14 @@ impl State {
 /// Compiles, caches and runs scripts.
 pub(super) struct Interpreter {
     limits: Limits,
+    digits: Digits,
     scripts: HashMap<Sha, Script>,
     /// The sum of the sizes of `scripts`.
     bytes: usize,
     /// Counts loads and runs.
     uses: u64,
-    /// Replaced when scripts are forgotten. Each thread then drops its state before it makes the
-    /// next one.
+    /// Replaced when scripts are forgotten, or `digits` changes. Each thread then drops its state
+    /// before it makes the next one.
     identity: Arc<()>,
 }
 
@@ -96,11 +100,23 @@ impl Interpreter {
     pub(super) fn new(limits: Limits) -> Self {
         Self {
             limits,
+            digits: Digits::Rounded,
             scripts: HashMap::default(),
             bytes: 0,
             uses: 0,
             identity: Arc::default(),
         }
+    }
+
+    /// Makes later runs print tokens up to this one exactly. True if earlier runs did not.
+    pub(super) fn expect_token(&mut self, token: u64) -> bool {
+        let digits = Digits::for_token(token);
+        if digits <= self.digits {
+            return false;
+        }
+        self.digits = digits;
+        self.identity = Arc::default();
+        true
     }
 
     fn owns(&self, state: &State) -> bool {
@@ -117,7 +133,7 @@ impl Interpreter {
                 return work(state);
             }
             states.retain(|state| state.owner.strong_count() > 0);
-            let sandbox = Sandbox::new(self.limits)
+            let sandbox = Sandbox::new(self.limits, self.digits)
                 .map_err(|error| format!("ERR Lua could not start: {error}"))?;
             let at = states.len();
             states.push(State {

@@ -1,6 +1,7 @@
 //! Scripts where they differ from those of Redis: limits, the undo, and loaded scripts that last.
 //! Real time.
 
+use super::options::flags;
 use super::transactions::transact;
 use super::{Array, Client, Nil, Number, Reply, Server, Text, is_error, text, wait_until};
 
@@ -342,4 +343,113 @@ fn at_the_memory_limit_a_script_can_release_but_not_acquire() {
         text(&(1001 - released).to_string()),
         "the last one is undone"
     );
+}
+
+/// A server whose next token is `last + 2`.
+fn with_tokens_above(last: i64) -> (Server, tempfile::TempDir) {
+    let data = tempfile::tempdir().expect("a directory");
+    flags(&["--data", data.path().to_str().expect("text")])
+        .flags(&["--repair", "1ms", "--tokens-above", &last.to_string()])
+        .exits(0, "Start the server");
+    let server = Server::start(data.path(), &[]);
+    server.client().token("TENURE.LOCK first a PX 1 WAIT 30000");
+    (server, data)
+}
+
+/// I2. The tokens of `--clock-tokens` and of a restore pass 10^14 in March 2029.
+#[test]
+fn a_script_turns_a_long_token_into_all_its_digits() {
+    let ways = [
+        "t .. ''",
+        "'' .. t",
+        "'' .. t + 1 - 1 .. ''",
+        "'' .. tonumber(('%d'):format(t))",
+        "tostring(t)",
+        "tostring(-t):sub(2)",
+        "string.format('%s', t)",
+        "string.format('%d', t)",
+        "('%s%q'):format('', t):sub(2, -2)",
+        "table.concat({t})",
+        "table.concat({1, t, 2}, ',', 2, 2)",
+        "table.concat({'', ''}, t)",
+        "cjson.encode(t)",
+        "cjson.encode({token = t}):match('%d+')",
+        "cjson.encode({[t] = true, a = true}):match('%d+')",
+        "redis.call('echo', t)",
+        "string.sub(t, 1, string.len(t))",
+        "string.upper(t)",
+        "string.rep(t, 1)",
+        "string.match(t, '.*')",
+        "string.gsub('x', 'x', t)",
+        "string.gsub('x', 'x', {x = t})",
+        "redis.sha1hex(t) == redis.sha1hex(('%d'):format(t)) and ('%d'):format(t)",
+        "select(2, pcall(error, t)):match('%d+$')",
+        "select(2, pcall(assert, false, t)):match('%d+$')",
+        "loadstring('return ... .. [[]]')(t)",
+    ];
+    let mut wrong = vec![];
+    for last in [10_i64.pow(14) - 2, (1 << 53) - 100] {
+        let (server, _data) = with_tokens_above(last);
+        let mut client = server.client();
+        for way in ways {
+            let script = format!(
+                "redis.call('del', 'job') \
+                 local t = redis.call('tenure.lock', 'job', 'a', 'px', 600000) return {way}"
+            );
+            let reply = client.ask(&eval(&script, "0"));
+            if reply != Text(client.token("TENURE.TOKEN job a").to_string()) {
+                wrong.push(format!("{way}: {reply:?}"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn the_script_that_gets_the_first_long_token_prints_it_exactly_and_has_its_effects_once() {
+    let script = "local t = redis.call('tenure.lock', 'first', 'a', 'px', 600000) \
+        redis.call('tenure.renew', 'first', 'a', 'px', 600000, 'token', t, 'atleast', 2e14) \
+        return redis.call('incr', 'runs') .. ':' .. redis.call('tenure.lock', 'job', 'a', 'px', 600000)";
+    let server = Server::in_memory();
+    let mut client = server.client();
+    let replies = transact(&mut client, &["INCR runs", &eval(script, "0")]);
+    let token = client.token("TENURE.TOKEN job a");
+    assert_eq!(replies, Array(vec![Number(1), Text(format!("2:{token}"))]));
+}
+
+#[test]
+fn long_tokens_change_nothing_else_in_a_script() {
+    let scripts = [
+        "return 1 .. 2 .. 0.1 .. 1e-5 ..1e+20 .. 0xA..'' .. .5 .. 1/3 .. 1e14 + 0.5",
+        "return -2 ^ 2 .. #'ab' * 3 .. 7 % 4 == '-463' and'a'..1 or 2",
+        r#"return 'a..\'..b' .. "..\\" .. [==[..]]..]==] --[[ .. ' ]] .. 1 -- .. ""#,
+        "local a = 1 -- '\rreturn a --\n.. --\na",
+        "local t = {a = {'x'}, [1 .. 2] = 3 .. 4; 5 .. 6} return t.a[1]:rep(2):upper() .. t['12']",
+        "return type{} .. type'' .. type[[]] .. #{1 .. 2} .. unpack{1, 2}",
+        "local a, b = 1 .. 2, 3 a = a .. b b = b .. a return b",
+        "local a = 1 .. 2\n(function() end)() return a",
+        "return 1 .. (function(...) for i = 1, 2 do if i .. '' then return ... .. i end end end)(3)",
+        "local a = '' repeat a = a .. 1 until a .. 2 == '112' return a",
+        "local t = setmetatable({}, {__concat = function(a, b) return type(a) .. type(b) end}) \
+         return {1 .. t, not t .. t, t .. function() do end end, t .. {}, t .. nil}",
+        "return 1 .. .. 2",
+        "return 1 ..\n{}",
+        "local function f() error('x', 2) end\nf()",
+        "error('x')",
+        "error('x', 0)",
+        "error({err = 'MY x'})",
+        "assert(false, 'x')",
+        "return {assert(1, 2e14, 3)}",
+        "table.concat({1, {}})",
+        "string.sub()",
+        "tostring()",
+        "local t = {2e14} table.concat(t) return t",
+    ];
+    let short = Server::in_memory();
+    let (long, _data) = with_tokens_above(10_i64.pow(14));
+    for script in scripts {
+        let [expected, found] =
+            [&short, &long].map(|server| server.client().ask(&eval(script, "0")));
+        assert_eq!(found, expected, "{script}");
+    }
 }

@@ -4,6 +4,8 @@
 //! - If it reaches a limit, or is refused for lack of memory or disk space or during a recovery,
 //!   its effects are undone.
 //! - If it is preempted, they are undone too, and it runs again in its turn (`scheduler.rs`).
+//! - If it is the first to meet a token that Lua would round, they are undone, and it runs again at
+//!   once (`lua/digits.rs`).
 //!
 //! The interpreter has compiled scripts in a cache. Those of `SCRIPT LOAD` are in the table too, so
 //! that a client which loads them once still finds them after a restart or a failover.
@@ -94,6 +96,9 @@ fn run(
     let db = call.client.db;
     let access = call.access;
     let mut replies = std::mem::take(call.replies);
+    let shard = call.shard;
+    let published = access.published.get();
+    interpreter.expect_token(access.last_token(shard));
     access.begin_script();
     if flags.allow_oom {
         access.open_reserve();
@@ -108,11 +113,16 @@ fn run(
     };
     let start = replies.bytes.len();
     let outcome = interpreter.run(sha, keys, args, &mut script, &mut replies);
-    if outcome == Outcome::Preempted {
+    let may_have_rounded = interpreter.expect_token(access.last_token(shard));
+    if outcome == Outcome::Preempted || may_have_rounded {
         access.end_script(false);
         replies.bytes.truncate(start);
         call.client.db = db;
         *call.replies = replies;
+        if may_have_rounded {
+            access.published.set(published);
+            return run(call, interpreter, sha, count);
+        }
         call.next = Next::Queue;
         return Ok(());
     } else if outcome == Outcome::Stopped && !script.is_refused {

@@ -151,6 +151,16 @@ impl Access<'_> {
         Ok(keyspace)
     }
 
+    /// The highest token of that shard, and of those that this access has used.
+    pub(crate) fn last_token(&self, number: usize) -> u64 {
+        let of = |number: usize| {
+            let cell = self.by_shard.get(number).and_then(Option::as_ref);
+            cell.map_or(0, |keyspace| keyspace.borrow().last_token())
+        };
+        let used = self.used.borrow();
+        used.iter().copied().map(of).fold(of(number), u64::max)
+    }
+
     /// From now on, changes and messages can be undone.
     pub(crate) fn begin_script(&self) {
         if self.trial.borrow().is_some() {

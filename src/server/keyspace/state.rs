@@ -441,6 +441,10 @@ impl Keyspace {
         self.last_token
     }
 
+    pub(super) fn last_token(&self) -> u64 {
+        self.last_token
+    }
+
     /// Makes all later tokens higher than `minimum`.
     pub(super) fn raise_tokens(&mut self, minimum: u64) -> Result<(), LockError> {
         if minimum > self.last_token.saturating_add(MAX_RAISE) {

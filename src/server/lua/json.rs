@@ -2,6 +2,7 @@
 
 use mlua::{Error, Lua, Result, Table, Value};
 
+use super::digits::PRECISION;
 use super::native::{Call, as_number, define, type_name};
 use super::settings::{MAX_DEPTH, Settings};
 use super::strings::Output;
@@ -94,7 +95,11 @@ fn encode(call: &Call<'_>, value: &Value, depth: usize, output: &mut Output<'_>)
         ))),
         (Value::Table(table), _) => encode_table(call, table, depth + 1, output),
         (_, Some(number)) if number.is_finite() || settings.has_invalid_numbers => {
-            output.push(format_number(number, settings.precision).as_bytes())
+            // A script that has lowered the precision wants rounded numbers.
+            let digits = call.run.digits.of(value);
+            let digits = digits.filter(|_| settings.precision == PRECISION);
+            let text = digits.unwrap_or_else(|| format_number(number, settings.precision));
+            output.push(text.as_bytes())
         }
         (_, Some(_)) => Err(refuse("must not be NaN or Inf")),
         _ => Err(refuse("type not supported")),

@@ -17,6 +17,7 @@ use mlua::{
 use scoped_tls_hkt::scoped_thread_local;
 
 use super::budget::{Budget, Stop};
+use super::digits::Digits;
 use super::fields::Fields;
 use super::interface::Limits;
 use super::random::Random;
@@ -25,7 +26,7 @@ use crate::server::resp::Replies;
 
 scoped_thread_local!(pub(super) static RUN: Run);
 
-/// The chunk name of `sandbox.lua`.
+/// The chunk name of `sandbox.lua` and `digits.lua`.
 pub(super) const SANDBOX: &str = "=sandbox";
 /// Lua's error when the allocator refuses.
 pub(super) const OUT_OF_MEMORY: &str = "not enough memory";
@@ -35,6 +36,7 @@ const MAX_CALLBACKS: u8 = 16;
 /// The state of the current run. The next run reuses it.
 pub(super) struct Run {
     pub(super) budget: Budget,
+    pub(super) digits: Digits,
     pub(super) fields: Fields,
     /// The reply of the latest command, in the protocol that the script has chosen.
     pub(super) reply: RefCell<Replies>,
@@ -50,9 +52,10 @@ pub(super) struct Run {
 }
 
 impl Run {
-    pub(super) fn new(lua: &Lua, limits: Limits) -> Result<Self> {
+    pub(super) fn new(lua: &Lua, limits: Limits, digits: Digits) -> Result<Self> {
         Ok(Self {
             budget: Budget::new(limits, |lua| RUN.with(|run| run.budget.check(lua))),
+            digits,
             fields: Fields::new(lua)?,
             reply: RefCell::default(),
             random: Random::new(),
@@ -131,9 +134,17 @@ impl Call<'_> {
         self.args.get(at).unwrap_or(&Value::Nil)
     }
 
+    /// The text of a string or a number.
+    pub(super) fn coerce_string(&self, value: Value) -> Result<Option<LuaString>> {
+        match self.run.digits.of(&value) {
+            Some(digits) => self.lua.create_string(digits).map(Some),
+            None => self.lua.coerce_string(value),
+        }
+    }
+
     /// An argument that is a string or a number.
     pub(super) fn string(&self, at: usize) -> Result<BorrowedBytes> {
-        let string = self.lua.coerce_string(self.value(at).clone())?;
+        let string = self.coerce_string(self.value(at).clone())?;
         let string = string.ok_or_else(|| self.wrong_type(at, "string"))?;
         Ok(string.as_bytes())
     }

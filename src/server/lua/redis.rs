@@ -145,7 +145,7 @@ fn sha1hex(call: &Call<'_>) -> Result<Value> {
     if call.args.len() != 1 {
         return Err(fail(call, "wrong number of arguments"));
     }
-    let text = call.lua.coerce_string(call.value(0).clone())?;
+    let text = call.coerce_string(call.value(0).clone())?;
     let bytes = text.map(|text| text.as_bytes());
     call.new_string(&sha(bytes.as_deref().unwrap_or_default()))
 }
@@ -158,7 +158,7 @@ fn log(call: &Call<'_>) -> Result<()> {
         .ok_or_else(|| fail(call, "First argument must be a number (log level)."))?;
     let mut message = vec![];
     for value in call.args.iter().skip(1) {
-        if let Some(text) = call.lua.coerce_string(value.clone())? {
+        if let Some(text) = call.coerce_string(value.clone())? {
             let remaining = MAX_LOG.saturating_sub(message.len());
             message.extend(text.as_bytes().iter().chain(b" ").take(remaining));
         }

@@ -1,11 +1,11 @@
--- Turns Lua's standard environment into that of scripts. It runs once, and returns the real globals and the compiler.
+-- Turns Lua's standard environment into that of scripts. It runs once, fills the real globals, and returns the compiler.
 --
 -- Lua 5.1 has no read-only tables. So scripts see empty proxies, and functions that ignore metatables have wrappers.
 -- The hook cannot interrupt C code. So each C function that can run long, or catch an error, has a wrapper too.
 --
 -- A local has the name of the C function that it holds, because Lua puts that name into error messages.
 
-local helpers = ...
+local helpers, globals = ...
 local check, caught, expect_elements = helpers.check, helpers.caught, helpers.expect_elements
 local expect_concat, expect_coroutine = helpers.expect_concat, helpers.expect_coroutine
 
@@ -17,7 +17,6 @@ local concat, insert, remove, sort = table.concat, table.insert, table.remove, t
 local format, sub = string.format, string.sub
 
 -- As in patched versions of Redis, there is no `getfenv`, `setfenv` or `newproxy`.
-local globals = {}
 for _, name in ipairs {
   "_VERSION", "assert", "bit", "cjson", "coroutine", "error", "gcinfo", "getmetatable", "ipairs", "math", "rawequal",
   "redis", "select", "string", "table", "tonumber", "tostring", "type",
@@ -141,6 +140,18 @@ local function compile(source, name)
   local compiled, problem = load(read, name)
   if compiled then return compiled end
   return nil, caught(problem)
+end
+
+-- With long tokens (`digits.rs`). The source is first compiled as it is, so that a syntax error quotes the script.
+if helpers.convert_operands then
+  local compile_unchanged = compile
+  function compile(source, name)
+    local compiled, problem = compile_unchanged(source, name)
+    if not compiled then return nil, problem end
+    local converted = helpers.convert_operands(source)
+    if converted == source then return compiled end
+    return compile_unchanged(converted, name)
+  end
 end
 
 local function loadstring(source, name)
@@ -297,4 +308,4 @@ for name in pairs(environment) do
 end
 protect(globals, environment, opaque)
 
-return globals, compile
+return compile

@@ -7,6 +7,7 @@ use mlua::{
 };
 
 use super::budget::{Budget, Stop};
+use super::digits::Digits;
 use super::interface::{Host, Limits, Outcome, Sha};
 use super::native::{self, Call, OUT_OF_MEMORY, RUN, Run, SANDBOX, define};
 use super::redis::HOST;
@@ -48,19 +49,21 @@ pub(super) struct Sandbox {
 }
 
 impl Sandbox {
-    pub(super) fn new(limits: Limits) -> Result<Self> {
+    pub(super) fn new(limits: Limits, digits: Digits) -> Result<Self> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
-        let run = Run::new(&lua, limits)?;
+        let run = Run::new(&lua, limits, digits)?;
         let xpcall = lua.globals().get("xpcall")?;
 
         let helpers = helpers(&lua)?;
+        let globals = lua.create_table()?;
+        digits.install(&lua, &helpers, &globals)?;
         redis::install(&lua)?;
         strings::install(&lua, &helpers)?;
         json::install(&lua)?;
         bit::install(&lua)?;
         let setup = lua.load(include_str!("sandbox.lua")).set_name(SANDBOX);
-        let (globals, compile) = setup.call(helpers)?;
+        let compile = setup.call((helpers, &globals))?;
         Ok(Self {
             run,
             globals,
@@ -238,7 +241,7 @@ fn helpers(lua: &Lua) -> Result<Table> {
 /// Handles an error that the script has not caught, while its stack still exists. Returns the text
 /// and the position.
 fn on_error(call: &Call<'_>) -> Result<Table> {
-    let string = |value| call.lua.coerce_string(value);
+    let string = |value| call.coerce_string(value);
     let text = match call.caught(call.value(0))? {
         Value::Table(table) => match string(table.raw_get(&call.run.fields.err)?)? {
             Some(text) => text.as_bytes().to_vec(),

@@ -1,5 +1,7 @@
 //! The limit of nesting, and the settings that a script may change.
 
+use super::digits::PRECISION;
+
 /// How deep replies and JSON documents may nest. In a debug build each level takes 5 KiB of the
 /// stack.
 pub(super) const MAX_DEPTH: usize = 64;
@@ -19,7 +21,7 @@ impl Default for Settings {
         Self {
             encode_depth: MAX_DEPTH,
             decode_depth: MAX_DEPTH,
-            precision: 14,
+            precision: PRECISION,
             has_invalid_numbers: false,
         }
     }

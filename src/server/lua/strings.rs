@@ -230,7 +230,7 @@ impl<'a> Output<'a> {
 
     fn push_value(&mut self, value: Value) -> Result<()> {
         let kind = type_name(&value);
-        match self.call.lua.coerce_string(value)? {
+        match self.call.coerce_string(value)? {
             Some(text) => self.push(&text.as_bytes()),
             None => Err(self
                 .call
