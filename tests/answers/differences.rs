@@ -183,7 +183,7 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         sequels: &[],
     },
     Difference {
-        reason: "A rollback was confirmed without the next node, which may have locks of its steps.",
+        reason: "A rollback was confirmed without the next node, which may have its locks.",
         releases: &["0.2.0"],
         facts: &[Is(TransactionById), HasNoRecord, ShardHasLeft],
         changes: &["rollback: Ok -> Aborted", "rollback: Ok -> Pending"],

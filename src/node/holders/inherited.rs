@@ -39,7 +39,7 @@ impl Lock {
 }
 
 impl Record {
-    /// Runs when a lock has arrived in the mode `held`. An import does not know that of a range yet.
+    /// Runs when a lock has arrived in the mode `held`. That of a range may not be known yet.
     pub(super) fn inherit(&mut self, shard: &Shard, key: Key, held: Option<Mode>) {
         if shard.journal.is_none() && !self.has_released(mark(key)) {
             return;

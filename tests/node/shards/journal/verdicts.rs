@@ -1,4 +1,4 @@
-//! A call by id does not say `Ok` after a loss or a wound, and a durable error is the true leader's.
+//! No call by id says `Ok` after a loss or a wound, and a durable error is the true leader's.
 
 use tenure::{Confirmation, Prevention, TransactionPart};
 
