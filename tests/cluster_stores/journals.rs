@@ -13,7 +13,9 @@ use tenure::node::cluster::{
     Cluster, ClusterError, MAX_VALUE, Memory, SessionId, Status, Store, StoreError,
 };
 use tenure::node::{Node, Routing, Span};
-use tenure_test_support::stores::journals::{assert_kept, journaled, take_durably};
+use tenure_test_support::stores::journals::{
+    assert_kept, journaled, take_and_release, take_durably,
+};
 use tenure_test_support::stores::lenient::Lenient;
 use tenure_test_support::stores::{Fixture, LONG, SLOTS, assert_held, done, eventually, member};
 
@@ -252,10 +254,11 @@ fn a_snapshot_of_several_records_is_taken_over_twice() {
 }
 
 #[test]
-fn members_at_rest_read_and_write_no_record() {
+fn members_without_locks_read_and_write_no_record() {
     let store = Memory::new();
     let [(a, relay), (b, _)] = ["a", "b"].map(|address| join(&store, address, 4 * TERM));
-    take_durably(&[&a, &b], 10);
+    done(b.served());
+    take_and_release(&[&a, &b], 10);
     let after_reads = |reads: usize| {
         let goal = relay.count(Call::Read) + reads;
         wait_until(|| relay.count(Call::Read) > goal);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tenure::node::cluster::{
     Cluster, ClusterBuilder, ClusterError, Memory, SessionId, Status, Store,
 };
-use tenure_test_support::stores::journals::{journaled, take_durably};
+use tenure_test_support::stores::journals::{journaled, take_and_release, take_durably};
 use tenure_test_support::stores::restores::{assert_cannot_join, assert_stops_rolled_back};
 use tenure_test_support::stores::{Fixture, LONG, SLOTS, done, eventually, loads, member, take};
 
@@ -96,7 +96,7 @@ fn a_member_notices_lost_records_although_its_session_is_lost_too() {
 fn a_member_at_rest_notices_that_its_stream_is_gone() {
     let store = Memory::new();
     let (a, _) = join(&store, "a", 2 * SHORT);
-    take_durably(&[&a], 10);
+    take_and_release(&[&a], 10);
     store.remove_stream(only_session(&store)).unwrap();
     assert_stops_rolled_back(&a);
 }
@@ -106,7 +106,7 @@ fn a_backup_that_lacks_nothing_stops_no_member() {
     let store = Memory::new();
     let (a, relay) = join(&store, "a", 4 * SHORT);
     done(a.served());
-    take_one(&a);
+    take_and_release(&[&a], 1);
     relay.redirect(&back_up(&store));
     let checks = relay.count(Call::StreamEnds);
     wait_until(|| relay.count(Call::StreamEnds) > checks + 1);
@@ -122,7 +122,7 @@ fn a_survivor_takes_over_nothing_from_a_stream_that_it_has_seen_longer() {
     let session_of_a = only_session(&store);
     let (b, of_b) = join(&store, "b", term);
     assert_eq!(loads(&b), [1, 1]);
-    take_durably(&[&a, &b], 10);
+    take_and_release(&[&a, &b], 10);
     let backup = back_up(&store);
     let key = take_one(&a);
     let checks = of_b.count(Call::StreamEnds);

@@ -109,7 +109,7 @@ macro_rules! store_tests {
             a_store_that_is_away_for_a_term_ends_no_lock_without_a_journal
             guards_follow_the_locks_that_were_taken_over_from_their_member
             locks_and_guards_follow_moves_splits_and_merges_of_journaled_shards
-            a_stream_is_compacted_and_does_not_grow_at_rest
+            a_stream_is_compacted_and_gets_only_time_marks_at_rest
         );
         $crate::store_tests!($fixture, guards:
             a_commit_after_a_rebalance_frees_all_keys

@@ -107,11 +107,17 @@ fn the_next_delta_comes_for_each_kind_of_change() {
                 .unwrap();
         },
     ];
+    // Too short for a time mark.
+    let pass = || {
+        group.net.clock.advance(SECOND / 100);
+        group[0].advance();
+    };
     for change in changes {
-        group.net.pass(2, || ());
+        pass();
+        pass();
         let mut next = Task::pending(group.journals[0].next());
         change();
-        group.net.pass(1, || ());
+        pass();
         assert!(next.wakes() > 0);
         group.apply(&next.poll().unwrap());
     }

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tenure::node::Node;
 use tenure::node::cluster::{Cluster, ClusterBuilder, Status, Store};
@@ -38,6 +38,15 @@ pub fn take_durably(members: &[&Cluster], count: u64) -> Vec<FencingToken> {
         eventually(|| members.iter().any(is_durable).then_some(()));
     }
     tokens
+}
+
+/// Leaves records in the streams, and no lock. So the members write no time marks.
+pub fn take_and_release(members: &[&Cluster], count: u64) {
+    for (key, token) in (0_u64..).zip(take_durably(members, count)) {
+        let nodes = || members.iter().map(|member| member.node());
+        eventually(|| nodes().find_map(|node| node.release(key, token).ok()));
+        eventually(|| nodes().find_map(|node| node.flush(node.span_of(key)?).wait().ok()));
+    }
 }
 
 /// Waits until the key of each lease is served. That lease must still hold it.
@@ -281,7 +290,7 @@ pub fn locks_and_guards_follow_moves_splits_and_merges_of_journaled_shards(fixtu
     assert_eq!(b.node().len(), 50);
 }
 
-pub fn a_stream_is_compacted_and_does_not_grow_at_rest(fixture: &impl Fixture) {
+pub fn a_stream_is_compacted_and_gets_only_time_marks_at_rest(fixture: &impl Fixture) {
     let a = join(fixture, "a");
     let tokens = take_durably(&[&a.0], 10);
     let store = fixture.store();
@@ -308,9 +317,11 @@ pub fn a_stream_is_compacted_and_does_not_grow_at_rest(fixture: &impl Fixture) {
     assert!(last - first < 1_100, "{first} to {last}");
 
     eventually(|| node.flush(node.span_of("busy").unwrap()).wait().ok());
-    let before = numbers();
+    let began = Instant::now();
+    let (_, before) = numbers();
     thread::sleep(Duration::from_millis(1_200));
-    assert_eq!(numbers(), before);
+    let marks = numbers().1 - before;
+    assert!(marks <= began.elapsed().as_secs() + 1, "{marks}");
     crash(a);
     assert_kept(&[&join(fixture, "b").0], &tokens);
 }

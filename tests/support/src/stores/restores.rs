@@ -10,7 +10,7 @@ use tenure::FencingToken;
 use tenure::node::Node;
 use tenure::node::cluster::{Cluster, ClusterBuilder, ClusterError, File, Status, Store};
 
-use super::journals::{assert_kept, journaled, take_durably};
+use super::journals::{assert_kept, journaled, take_and_release, take_durably};
 use super::{Fixture, LONG, PATIENCE, SLOTS, done, eventually, loads};
 
 /// A store that no other test uses, and its backup tool.
@@ -126,7 +126,7 @@ pub fn members_at_rest_notice_lost_records_and_serve_again_after_a_recovery<F: B
     let builder = |address| journaled(fixture.store(), address).term(F::SHORT_TERM);
     let [a, b] = ["a", "b"].map(|address| done(builder(address).join()));
     assert_eq!(loads(&b), [2, 2]);
-    take_durably(&[&a, &b], 10);
+    take_and_release(&[&a, &b], 10);
     fixture.back_up();
     let (token, _) = take_late(&[&a, &b], LONG);
     // Its expiry would be a record, and the members are to write none after the restore.
