@@ -131,11 +131,14 @@ fn a_leader_without_commits_closes_its_shards_and_returns_with_the_log() {
     logs.assert_kept(0, token);
 }
 
-/// The lease is not reclaimed, so no delta has its end.
+/// The lease is not reclaimed, so no delta has its end. The time mark goes to the other shard.
 #[test]
 fn an_expired_lock_does_not_return_on_a_replica_that_replays_the_log() {
     for has_snapshot in [false, true] {
         let mut logs = Logs::new();
+        let _split = logs.replica(0).split(left(), right());
+        logs.settle();
+        hold(&logs.node(0), "alice", 1, 2 * HOUR);
         let token = logs.hold_durably(0);
         logs.clock.advance(HOUR + SECOND);
         let flush = logs.node(0).flush(all());
