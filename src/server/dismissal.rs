@@ -116,7 +116,9 @@ impl Dismissal {
             PATIENCE
         };
         self.is_overdue = elapsed > patience;
-        self.is_withholding = self.is_final && client.usage.has_used_locks() && elapsed < PATIENCE;
+        // A long pipeline that goes on gets its replies meanwhile.
+        let closes_soon = elapsed <= PATIENCE || self.is_overdue;
+        self.is_withholding = self.is_final && client.usage.has_used_locks() && closes_soon;
     }
 
     fn elapsed(&self) -> Duration {
