@@ -9,16 +9,12 @@
 
 use std::ops::RangeInclusive;
 
-use mlua::{Function, Lua, Result, Table, Value};
-
-use super::concat::{CONVERTER, convert_operands};
-use super::native::{SANDBOX, as_number, define};
-use super::strings::Output;
+use mlua::Value;
 
 /// The digits that Lua and `cjson` print.
 pub(super) const PRECISION: usize = 14;
 /// The sizes of long integers. Beyond them, Lua's numbers themselves are not exact.
-const LONG: RangeInclusive<u64> = 100_000_000_000_000..=1 << 53;
+pub(super) const LONG: RangeInclusive<u64> = 100_000_000_000_000..=1 << 53;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Digits {
@@ -39,24 +35,9 @@ impl Digits {
 
     /// The text of a value, if it differs from Lua's own.
     pub(super) fn of(self, value: &Value) -> Option<String> {
-        let number =
-            as_number(value).filter(|number| self == Self::All && number.fract() == 0.0)?;
-        let integer = number as i64;
+        // `mlua` presents whole numbers as integers.
+        let integer = value.as_i64().filter(|_| self == Self::All)?;
         LONG.contains(&integer.unsigned_abs())
             .then(|| integer.to_string())
-    }
-
-    /// Call it while the libraries are still Lua's own.
-    pub(super) fn install(self, lua: &Lua, helpers: &Table, globals: &Table) -> Result<()> {
-        if self == Self::Rounded {
-            return Ok(());
-        }
-        let setup = lua.load(include_str!("digits.lua")).set_name(SANDBOX);
-        globals.raw_set(CONVERTER, setup.call::<Function>(LONG.into_inner())?)?;
-        define(lua, helpers, "convert_operands", |call| {
-            let mut output = Output::new(call);
-            convert_operands(&call.string(0)?, |piece| output.push(piece))?;
-            output.finish()
-        })
     }
 }

@@ -7,7 +7,8 @@ use mlua::{
 };
 
 use super::budget::{Budget, Stop};
-use super::digits::Digits;
+use super::concat::{CONVERTER, convert_operands};
+use super::digits::{Digits, LONG};
 use super::interface::{Host, Limits, Outcome, Sha};
 use super::native::{self, Call, OUT_OF_MEMORY, RUN, Run, SANDBOX, define};
 use super::redis::HOST;
@@ -57,7 +58,9 @@ impl Sandbox {
 
         let helpers = helpers(&lua)?;
         let globals = lua.create_table()?;
-        digits.install(&lua, &helpers, &globals)?;
+        if digits == Digits::All {
+            install_all_digits(&lua, &helpers, &globals)?;
+        }
         redis::install(&lua)?;
         strings::install(&lua, &helpers)?;
         json::install(&lua)?;
@@ -215,6 +218,17 @@ impl Sandbox {
         }
         let _ = self.lua.gc_collect();
     }
+}
+
+/// Call it while the libraries are still Lua's own.
+fn install_all_digits(lua: &Lua, helpers: &Table, globals: &Table) -> Result<()> {
+    let setup = lua.load(include_str!("digits.lua")).set_name(SANDBOX);
+    globals.raw_set(CONVERTER, setup.call::<Function>(LONG.into_inner())?)?;
+    define(lua, helpers, "convert_operands", |call| {
+        let mut output = strings::Output::new(call);
+        convert_operands(&call.string(0)?, |piece| output.push(piece))?;
+        output.finish()
+    })
 }
 
 /// The Rust functions that `sandbox.lua` uses.
