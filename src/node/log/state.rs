@@ -65,7 +65,10 @@ impl State {
             self.identity = claim.nonce;
         }
         self.leads = self.leads.saturating_add(1);
-        self.silent_leads = self.silent_leads.saturating_add(1);
+        // A log without shards has no steps, and no takeover that could be slow.
+        let has_shards = self.shards.iter().next().is_some();
+        let earlier = if has_shards { self.silent_leads } else { 0 };
+        self.silent_leads = earlier.saturating_add(1);
         self.leader = Some(claim.name);
         self.has_yielded = false;
         for span in &claim.spans {
