@@ -368,7 +368,7 @@ fn a_client_may_refuse_what_only_a_local_guard_can_do() -> Outcome {
     let transferred = node.transfer("alice", lease.token(), 2);
     assert!(matches!(
         transferred,
-        Ok(_) | Err(RenewError::Coordinated { .. })
+        Ok(()) | Err(RenewError::Coordinated { .. })
     ));
     let bob = node.try_acquire("bob", 3, TTL)?.detach();
     let resumed = node.transaction(3, TTL).resume([(node.key("bob"), bob)]);
