@@ -22,6 +22,7 @@ pub use system::SystemClock;
 pub(crate) use self::tokio::TokioClock;
 use crate::Timestamp;
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+#[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
 pub(crate) use boot::BootClock;
 
 /// A source of time for a manager.

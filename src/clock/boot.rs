@@ -120,6 +120,7 @@ impl BootClock {
 
     /// Simulates a suspend: this clock and its clones advance by `time`, all others do not.
     #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+    #[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
     pub(crate) fn suspend(&self, time: Duration) {
         let nanos = time.as_nanos() as u64;
         self.suspended.fetch_add(nanos, Ordering::SeqCst);
