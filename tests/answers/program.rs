@@ -475,7 +475,7 @@ impl Program<'_> {
             ),
             Order::Rollback => guard.rollback_to(self.sent.last().unwrap().savepoint.unwrap()),
             Order::Prepare => {
-                self.note(0, "prepare", word(world.drive(guard.prepare_async(), true)))
+                self.note(0, "prepare", word(world.drive(guard.prepare_async(), true)));
             }
             Order::Commit => {
                 return self.note(0, "commit", word(world.drive(guard.commit_async(), false)));

@@ -310,7 +310,7 @@ async fn serve_tcp(
                     shutdown,
                     origin,
                 )
-                .await
+                .await;
             }
             Ok(Err(error)) => tracing::info!(from = %peer, %error, "TLS handshake failed"),
             Err(_) => {}

@@ -158,7 +158,7 @@ impl<'n> Session<'n> {
         self.dismissal.withholds(&self.client)
             && !self.is_closing
             && !self.output.is_full()
-            && !(self.input.is_unfinished() && self.is_idle())
+            && (!self.input.is_unfinished() || !self.is_idle())
     }
 
     /// For a dismissed client whose commands have all run: the time after which it is disconnected,

@@ -177,7 +177,7 @@ impl Servers {
 
     pub(crate) fn undergo(&self, event: &Event) {
         match event {
-            Event::Pass(time) => _ = self.clock.advance(Duration::from_millis(*time)),
+            Event::Pass(time) => self.clock.advance(Duration::from_millis(*time)),
             Event::Restart(_) => *self.life.lock().unwrap() += 1,
             _ => {}
         }
@@ -219,7 +219,7 @@ impl<'a> Stage<'a> {
         let network = Arc::clone(&surroundings);
         let right = setup.halves[1].clone();
         node.forward_with(10 * SECOND, move |call| {
-            network.send(usize::from(right.contains(call.span())), call)
+            network.send(usize::from(right.contains(call.span())), call);
         });
         let client = node.shard(&setup.span);
         let stage = Stage {
@@ -355,7 +355,7 @@ pub(crate) const SCENES: [Scene; 11] = [
             assert_eq!(
                 second_key(stage),
                 AcquireError::CapacityExceeded { capacity: 1 }
-            )
+            );
         })
     },
     Scene {
@@ -364,7 +364,7 @@ pub(crate) const SCENES: [Scene; 11] = [
             assert!(matches!(
                 second_key(stage),
                 AcquireError::ShardFull { limit: 1, .. }
-            ))
+            ));
         })
     },
 ];
@@ -400,9 +400,12 @@ fn leases(stage: &Stage<'_>) {
         stage.try_acquire("kept free", 4),
         Err(AcquireError::Delayed { .. })
     ));
-    let least = FencingToken::new(5_000).unwrap();
-    let permit = client.acquire("permits", 5, TTL).permit(2).at_least(least);
-    assert!(stage.call(permit).unwrap().token() >= least);
+    let minimum = FencingToken::new(5_000).unwrap();
+    let permit = client
+        .acquire("permits", 5, TTL)
+        .permit(2)
+        .at_least(minimum);
+    assert!(stage.call(permit).unwrap().token() >= minimum);
 }
 
 fn transactions(stage: &Stage<'_>) {

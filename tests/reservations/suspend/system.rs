@@ -64,7 +64,7 @@ fn a_node_in_tokio_counts_a_suspension() {
 }
 
 fn assert_counted<const N: usize>(nodes: [Node; N]) {
-    let before = nodes.each_ref().map(|node| node.precise_now());
+    let before = nodes.each_ref().map(Node::precise_now);
     suspend(1);
     for (at, node) in nodes.into_iter().enumerate() {
         let counted = node.precise_now().saturating_duration_since(before[at]);
