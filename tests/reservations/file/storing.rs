@@ -1,6 +1,7 @@
 //! Tokens that can't be stored are not handed out. They can be when the cause is gone.
 
 use std::fs;
+#[cfg(target_os = "linux")]
 use std::path::Path;
 
 use tenure::reservation::{File, Reservation, ReservationError};
