@@ -9,21 +9,16 @@
 use std::fs::{self, Metadata};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use super::directory::{about, create_file, sync_directory};
 use super::runs::Synced;
 
 const PREFIX: &str = "witness-";
-/// A rename costs a tenth of a fast commit, so the commits this soon after one make none. A copy
-/// goes unnoticed only if it was made within this time before the very last write.
-const INTERVAL: Duration = Duration::from_millis(2);
 
 #[derive(Debug)]
 pub(super) struct Witness {
     path: PathBuf,
     pub(super) synced: Synced,
-    renamed: Option<Instant>,
 }
 
 /// All names have one length, so that a rename needs no more space.
@@ -37,21 +32,14 @@ fn parse(name: &str) -> Option<Synced> {
 }
 
 impl Witness {
-    fn at(path: PathBuf, synced: Synced) -> Self {
-        Self {
-            path,
-            synced,
-            renamed: None,
-        }
-    }
-
     /// The latest witness of a folder. Deletes earlier ones, which a restore has added.
     pub(super) fn find(folder: &Path) -> io::Result<Option<Self>> {
         let mut all = vec![];
         for entry in fs::read_dir(folder).map_err(about(folder))? {
             let entry = entry.map_err(about(folder))?;
             if let Some(synced) = entry.file_name().to_str().and_then(parse) {
-                all.push(Self::at(entry.path(), synced));
+                let path = entry.path();
+                all.push(Self { path, synced });
             }
         }
         all.sort_unstable_by_key(|witness| witness.synced);
@@ -70,7 +58,7 @@ impl Witness {
             None => drop(create_file(&path)?),
         }
         sync_directory(folder)?;
-        Ok(Self::at(path, synced))
+        Ok(Self { path, synced })
     }
 
     pub(super) fn metadata(&self) -> io::Result<Metadata> {
@@ -79,8 +67,7 @@ impl Witness {
 
     /// Call it after each commit.
     pub(super) fn advance(&mut self, synced: Synced) {
-        let now = Instant::now();
-        if synced == self.synced || self.renamed.is_some_and(|last| now < last + INTERVAL) {
+        if synced == self.synced {
             return;
         }
         let path = self.path.with_file_name(name(synced));
@@ -88,7 +75,22 @@ impl Witness {
         if fs::rename(&self.path, &path).is_ok() {
             self.path = path;
             self.synced = synced;
-            self.renamed = Some(now);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Witness;
+
+    #[test]
+    fn each_commit_is_witnessed_however_soon_it_follows() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut witness = Witness::reset(None, folder.path(), (1, 0)).unwrap();
+        for next in 1..100 {
+            witness.advance((1, next));
+            let found = Witness::find(folder.path()).unwrap().unwrap();
+            assert_eq!(found.synced, (1, next));
         }
     }
 }
