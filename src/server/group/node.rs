@@ -229,7 +229,9 @@ impl Group {
         }
         // After a pause of this process, `serving` is out of date.
         let acked = self.raft.metrics().borrow_watched().last_quorum_acked;
-        self.voters() == 1 || acked.is_some_and(|acked| acked.elapsed() < self.timing.contact())
+        let limit = self.timing.contact();
+        let is_recent = acked.is_some_and(|acked| acked.elapsed() < limit);
+        self.voters() == 1 || is_recent && self.history.skip.is_awake_for(limit)
     }
 
     /// Why clients should not be sent here. A node that lacks entries can't stand in for another

@@ -15,12 +15,16 @@
 //! `tests/model/clusters/skip.pml` fails if one of these rules is weakened.
 
 use std::io;
+use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use crate::server::log::Origin;
+
+/// The wall clock may gain this much on `Instant` between two readings without a suspension.
+const CLOCK_NOISE: Duration = Duration::from_millis(50);
 
 /// Whether this node has to skip tokens if it leads.
 pub(super) struct Skip {
@@ -34,6 +38,10 @@ struct State {
     owed_since: Option<Instant>,
     /// A leader has vouched at this time or later.
     vouched: Option<Instant>,
+    /// The last reading of both clocks.
+    clocks: (Instant, SystemTime),
+    /// When the last suspension of the machine was noticed.
+    resumed: Option<Instant>,
 }
 
 impl Skip {
@@ -46,6 +54,8 @@ impl Skip {
         let state = State {
             owed_since: is_owed.then(Instant::now),
             vouched: None,
+            clocks: (Instant::now(), SystemTime::now()),
+            resumed: None,
         };
         Ok(Self {
             origin,
@@ -67,6 +77,19 @@ impl Skip {
             *is_stored = true;
         }
         Ok(())
+    }
+
+    /// False if the machine may have been suspended within that time. Only the wall clock counts
+    /// that. If it is set forward, a debt merely ends later.
+    pub(super) fn is_awake_for(&self, time: Duration) -> bool {
+        let mut state = self.state.lock();
+        let now = Instant::now();
+        let date = SystemTime::now();
+        let (last, last_date) = std::mem::replace(&mut state.clocks, (now, date));
+        if date > last_date + (now - last) + CLOCK_NOISE {
+            state.resumed = Some(now);
+        }
+        state.resumed.is_none_or(|resumed| resumed.elapsed() > time)
     }
 
     /// Records that a leader has vouched, in answer to a question of that time.
