@@ -168,6 +168,11 @@ impl Profile {
         library.starts_with(name)
     }
 
+    /// Up to 4.8, Redisson does not name itself.
+    pub(super) fn may_be_redisson(&self) -> bool {
+        self.has_library("redisson") || self.labels.lock().library.is_empty()
+    }
+
     /// The client's address, and the one at which it has connected.
     pub(super) fn addresses(&self) -> [&str; 2] {
         match &self.origin {

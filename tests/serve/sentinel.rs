@@ -368,6 +368,17 @@ fn a_probe_for_wait_finds_none_however_it_arrives() {
 }
 
 #[test]
+fn a_library_that_names_itself_may_wait_for_no_replica() {
+    let server = Server::in_memory();
+    let mut client = server.client();
+    client.assert_ok("CLIENT SETINFO LIB-NAME redis-py");
+    client.assert_reply("WAIT 0 0", 0);
+    client.assert_ok("CLIENT SETINFO LIB-NAME Redisson");
+    let replies = client.pipeline(["WAIT 0 0"]);
+    assert!(is_error(&replies[0], "ERR unknown command 'WAIT'"));
+}
+
+#[test]
 fn sentinels_need_the_password_and_a_failover_needs_the_operator() {
     let directory = tempfile::tempdir().expect("a directory");
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");

@@ -246,7 +246,7 @@ pub(super) fn role(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The reply to `WAIT 0 0`, which waits for nothing, and so only asks whether there is a `WAIT`.
+/// The reply to the `WAIT 0 0` by which Redisson asks whether there is a `WAIT`.
 ///
 /// If there is, Redisson sends each script of a lock in a batch with `WAIT`, and repeats a batch
 /// whose reply is lost. A repeated release then adds a second permit to a semaphore. Without
@@ -261,7 +261,11 @@ pub(super) fn wait(call: &mut Call<'_>) -> CommandResult {
         integer(call.args[1]).map_err(|_| "ERR timeout is not an integer or out of range")?;
     if timeout < 0 {
         return Err("ERR timeout is negative".into());
-    } else if replicas == 0 && timeout == 0 && !call.is_queued {
+    } else if replicas == 0
+        && timeout == 0
+        && !call.is_queued
+        && call.client.profile.may_be_redisson()
+    {
         return Err(NO_WAIT.into());
     }
     call.replies.count(
