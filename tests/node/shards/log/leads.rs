@@ -78,6 +78,19 @@ fn two_elected_replicas_do_not_take_turns_and_one_replaces_the_other() {
 }
 
 #[test]
+fn the_leads_of_a_log_without_shards_do_not_slow_its_standby() {
+    let mut logs = Logs::new();
+    for at in [3, 2, 3, 2, 3] {
+        logs.restart(at);
+        logs.elect(at);
+    }
+    assert!(logs.replica(3).is_leader());
+    logs.restart(3);
+    logs.pass(5 * SECOND);
+    assert!(logs.replica(2).is_leader());
+}
+
+#[test]
 fn replicas_whose_takeovers_outlast_the_patience_come_to_rest() {
     let mut logs = Logs::new();
     let mut leader = 0;
