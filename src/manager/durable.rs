@@ -30,6 +30,8 @@ use crate::types::{FencingToken, Tick, Timestamp};
 pub struct Durable {
     engine: Arc<Engine>,
     commit: Result<Arc<Commit>, DurableError>,
+    /// The answer, once the commit has shown that this node leads.
+    failure: Option<DurableError>,
     remote: Option<RemoteCalls>,
     /// On a coordinating node, this alone decides.
     coordinated: Option<Answer<Result<Confirmed, TransactionError>>>,
@@ -163,6 +165,7 @@ impl Durable {
         Self {
             engine: engine.share(),
             commit,
+            failure: None,
             remote: None,
             coordinated: None,
         }
@@ -199,7 +202,11 @@ impl Durable {
         here: impl FnOnce(&Commit) -> Poll<Result<Timestamp, CommitFailure>>,
         elsewhere: impl FnOnce(&Answers) -> Poll<Outcome>,
     ) -> Poll<Result<Timestamp, DurableError>> {
-        let mut until = ready!(here(self.commit.as_ref().map_err(|error| *error)?))?;
+        let committed = ready!(here(self.commit.as_ref().map_err(|error| *error)?));
+        if let (Some(error), Ok(_) | Err(CommitFailure::NoJournal)) = (self.failure, &committed) {
+            return Poll::Ready(Err(error));
+        }
+        let mut until = committed?;
         if let Some(remote) = &self.remote {
             until = until.min(remote.judge(&self.engine, ready!(elsewhere(&remote.answers)))?);
         }
@@ -287,6 +294,14 @@ impl Flush {
             }),
         };
         Self(Durable::of(engine, commit))
+    }
+
+    /// A wait that gives that error after this flush, or at once without a journal.
+    pub(super) fn then_fail(self, error: DurableError) -> Durable {
+        Durable {
+            failure: Some(error),
+            ..self.0
+        }
     }
 
     /// Returns the answer, if it has come.

@@ -32,8 +32,12 @@ impl Node {
     ///
     /// Without `within`, a node that serves some keys takes an unknown id for a new session, which
     /// lives. So that `Ok` says nothing about leases that are on other nodes, or that a crash has
-    /// lost. The node knows the last 4,096 sessions that have expired on it, and as many closed
-    /// ones: their heartbeats fail. A node that serves no key says `NotServed`.
+    /// lost: [`durable`](Session::durable) fails then. A node that serves no key says `NotServed`.
+    ///
+    /// A running node knows the sessions that have expired with a record on it, or in a log of
+    /// which it is a replica. It keeps the last 4,096 ids, and older ones in a filter of 4 MiB. So
+    /// after millions of expiries, the heartbeats of some new sessions fail until their first
+    /// lease. It also knows the last 4,096 sessions that were closed.
     ///
     /// A shard remembers the end of a session for its TTL, so a late call does not open it again.
     /// Never use that id again, not even later: another node may still know of the close, and would

@@ -133,6 +133,7 @@ struct State {
     chosen_format: Option<u32>,
     /// An alarm will purge the images.
     is_purging: bool,
+    ended_sessions: image::EndedSessions,
     led: SpanMap<Led>,
     /// The shards among those whose epoch no delta has named yet.
     new: SortedSet<Span>,

@@ -71,7 +71,6 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         facts: &[Is(SessionById), NamesNoSpan, ServesSomeKeys, HasNoRecord],
         changes: &[
             "keep_alive: NotServed -> Ok",
-            "durable: NotServed -> Ok",
             "is_live: false -> true",
             "close: NotServed -> Ok",
         ],
@@ -81,11 +80,7 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         reason: "A session before its first lease was called over.",
         releases: &["0.3.0"],
         facts: &[Is(SessionById), NamesNoSpan, ServesAllKeys, HasNoRecord],
-        changes: &[
-            "keep_alive: Over -> Ok",
-            "durable: SessionOver -> Ok",
-            "is_live: false -> true",
-        ],
+        changes: &["keep_alive: Over -> Ok", "is_live: false -> true"],
         sequels: &[],
     },
     Difference {
@@ -216,6 +211,18 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         sequels: &[],
     },
     Difference {
+        reason: "The same after a hand-over: no record says that the earlier leads lost nothing.",
+        releases: &["0.3.0"],
+        facts: &[
+            Is(TransactionById),
+            HasJournals,
+            After(Move),
+            AfterUndoneUpgrade,
+        ],
+        changes: &["prepare: Ok -> Lost"],
+        sequels: &["keep_alive: Ok -> Lost"],
+    },
+    Difference {
         reason: "A former leader reported a wound that a failover may have undone.",
         releases: &["0.2.0"],
         facts: &[Is(TransactionById), HasJournals, After(Wound), ShardHasLeft],
@@ -252,6 +259,13 @@ pub(super) const DIFFERENCES: &[Difference] = &[
             "close: Over -> NotServed",
         ],
         sequels: &["keep_alive: Ended -> Aborted"],
+    },
+    Difference {
+        reason: "A session was called durable after a failover had lost it with its leases.",
+        releases: &["0.2.0"],
+        facts: &[Is(SessionById), NamesNoSpan, HasNoRecord],
+        changes: &["durable: Ok -> SessionOver", "durable: Ok -> NotServed"],
+        sequels: &[],
     },
     Difference {
         reason: "An abort was refused after a commit that had failed.",

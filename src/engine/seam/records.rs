@@ -11,9 +11,11 @@ use crate::table::Layout;
 use crate::types::{HolderId, OwnerId, Token};
 
 /// How a session by id has ended on this node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum SessionEnd {
     Closed,
+    /// It has expired, and had asked for no lease.
+    Empty,
     Expired,
     /// It has expired after its shards had left, and may live on with them.
     Left,

@@ -89,12 +89,17 @@ impl<L: Layout> SessionHandler<'_, L> {
         let has_had_records = !core.book.lock().spans.is_empty();
         let end = if core.is_closed_by_id() {
             SessionEnd::Closed
-        } else if has_had_records && !self.is_served(core) {
+        } else if self.is_served(core) {
+            SessionEnd::Expired
+        } else if has_had_records {
             SessionEnd::Left
         } else {
-            SessionEnd::Expired
+            SessionEnd::Empty
         };
-        if let Some(records) = self.engine.records() {
+        // A follower has refused the heartbeats, which may have gone to the leader since.
+        if let Some(records) = self.engine.records()
+            && (end != SessionEnd::Empty || records.check_any_served(self.engine).is_ok())
+        {
             records.note_session_end(id, end);
         }
     }

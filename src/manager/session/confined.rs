@@ -35,7 +35,9 @@ impl Session<'_> {
     ///
     /// A node that does not [forward](crate::Node::forward_with) can't answer for a lease that has
     /// left, and fails. Only for a [session by id](crate::Node::session_by_id) it answers for the
-    /// others: ask each node that has a lease.
+    /// others: ask each node that has a lease. A node without a record of such a session fails,
+    /// since a failover may have lost it with its leases. In a span that the node serves,
+    /// it reports a loss or an expiry only after a [flush](crate::Node::flush): it may be deposed.
     pub fn durable(&self) -> Durable {
         if let Some(coordinator) = self.coordinator() {
             return Durable::coordinated(
@@ -44,16 +46,23 @@ impl Session<'_> {
             );
         }
 
-        let durable = self.wait_for_journals();
-        // Afterwards: a shard that closes later fails the wait.
-        let error = match self.check_known() {
-            Ok(()) => return durable,
-            Err(SessionError::NotServed { state, epoch }) => {
-                DurableError::NotServed { state, epoch }
+        let engine = self.engine.get();
+        loop {
+            let before = engine.shards().generation();
+            let durable = self.wait_for_journals();
+            // Afterwards: a shard that closes later fails the wait.
+            let over = match (self.check_recorded(), durable) {
+                (Ok(()), Some(durable)) => return durable,
+                (Err(SessionError::NotServed { state, epoch }), _) => {
+                    return Durable::of(engine, Err(DurableError::NotServed { state, epoch }));
+                }
+                _ => self.over_after_flush(),
+            };
+            // The flush has to be one of the lead that has found the session over.
+            if engine.shards().generation() == before {
+                return over;
             }
-            Err(_) => DurableError::SessionOver,
-        };
-        Durable::of(self.engine.get(), Err(error))
+        }
     }
 
     /// Returns the keys and tokens of its leases whose shards have left the [`Node`](crate::Node),
@@ -135,34 +144,77 @@ impl Session<'_> {
         }
     }
 
-    /// Fails unless this node can answer for the session: it has a record, or a lease that has
-    /// left. A session before its first lease lives on any node that serves some keys.
-    pub(super) fn check_known(&self) -> Result<(), SessionError> {
+    /// Whether this node has a record of the session, or a lease that has left.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn is_recorded(&self) -> Result<bool, SessionError> {
         let engine = self.engine.get();
         let records = match engine.records() {
             Some(records) if self.is_by_id => records,
-            _ => return Ok(()),
+            _ => return Ok(true),
         };
-        if self.span.is_some() {
-            records.check_served(engine, self.span.as_deref())?;
+        let span = self.span.as_deref();
+        if span.is_some() {
+            records.check_served(engine, span)?;
         }
-        if engine
-            .sessions()
-            .is_served_in(&self.core, self.span.as_deref())
-            || (self.span.is_none() && self.has_moved_leases())
-        {
+        Ok(engine.sessions().is_served_in(&self.core, span)
+            || span.is_none() && self.has_moved_leases())
+    }
+
+    /// Fails unless this node can answer for the session. One before its first lease lives on any
+    /// node that serves some keys.
+    pub(super) fn check_known(&self) -> Result<(), SessionError> {
+        if self.is_recorded()? {
             return Ok(());
         }
+        self.check_new()
+    }
+
+    /// Like [`check_known`](Self::check_known), but a session that looks new fails too.
+    fn check_recorded(&self) -> Result<(), SessionError> {
+        if self.is_recorded()? {
+            return Ok(());
+        }
+        self.check_new()?;
+        self.check_span_served()?;
+        Err(SessionError::Over)
+    }
+
+    /// Fails unless a session without a record can be a new one.
+    fn check_new(&self) -> Result<(), SessionError> {
+        let engine = self.engine.get();
         if self.core.was_closed() {
             return Err(SessionError::Over);
         }
-        if self.span.is_none() {
+        if let (None, Some(records)) = (&self.span, engine.records()) {
             records.check_any_served(engine)?;
             return records.check_new_session(engine, self.id());
         }
         // The shard may have left just now.
-        records.check_served(engine, self.span.as_deref())?;
+        self.check_span_served()?;
         Err(SessionError::Over)
+    }
+
+    /// Without a span, the node has to serve all keys.
+    fn check_span_served(&self) -> Result<(), SessionError> {
+        let engine = self.engine.get();
+        if let Some(records) = engine.records() {
+            records.check_served(engine, self.span.as_deref())?;
+        }
+        Ok(())
+    }
+
+    fn over_after_flush(&self) -> Durable {
+        let engine = self.engine.get();
+        let error = DurableError::SessionOver;
+        // A close is the holder's own decision, whichever node leads.
+        let is_in_doubt = self.is_by_id && !self.core.is_closed_by_id();
+        match engine.shards().routes() {
+            Some(routes) if is_in_doubt && self.check_span_served().is_ok() => {
+                let span = self.span.as_deref().cloned();
+                Flush::new(engine, span.unwrap_or_else(|| routes.routing.whole())).then_fail(error)
+            }
+            _ => Durable::of(engine, Err(error)),
+        }
     }
 
     /// Caps a deadline at the end of the session's terms. Fails if one of them has lapsed.
@@ -177,7 +229,8 @@ impl Session<'_> {
         until.ok_or(SessionError::AuthorityLost)
     }
 
-    fn wait_for_journals(&self) -> Durable {
+    /// `None` if the session is over.
+    fn wait_for_journals(&self) -> Option<Durable> {
         let engine = self.engine.get();
         let book = self.core.book.lock();
         let mut leases = book.all_leases();
@@ -190,7 +243,7 @@ impl Session<'_> {
         };
         drop(book);
         if self.core.is_over(engine.time.tick_of(engine.time.now())) && !engine.is_closed() {
-            return Durable::of(engine, Err(DurableError::SessionOver));
+            return None;
         }
         let shards = engine.shards();
         // One that has moved here is not taken off the list by its release.
@@ -208,14 +261,14 @@ impl Session<'_> {
         if skips_left || self.span.is_some() {
             leases.retain(|&(key, _)| !shards.is_exported(key));
         }
-        Durable::of_guard(
+        Some(Durable::of_guard(
             engine,
             &leases,
             &spans,
             self.core.deadline(),
             Member::Guard(BY_TOKEN),
             Losses::AreSkipped,
-        )
+        ))
     }
 
     /// Keeps a session alive on a node or under a term.

@@ -3,10 +3,13 @@
 //! A node that serves some keys takes such a holder for a new one. These lists have the exceptions.
 //! No lock is taken inside theirs.
 
+mod filter;
+
 use std::collections::{HashMap, VecDeque};
 
 use foldhash::fast::RandomState;
 
+use self::filter::Filter;
 use super::Holders;
 use super::book::State;
 use crate::engine::Engine;
@@ -17,8 +20,10 @@ use crate::sync::shrink::shrink;
 use crate::sync::{AtomicBool, Mutex, Ordering};
 use crate::types::{HolderId, Timestamp};
 
-/// The node remembers so many closed sessions, and as many that have expired.
+/// The node lists so many closed sessions, and as many that have expired.
 const SESSIONS: usize = 4_096;
+/// The ends after which a holder may still count on leases.
+const WITH_LEASES: [SessionEnd; 2] = [SessionEnd::Expired, SessionEnd::Left];
 
 /// See the head of this file.
 #[derive(Debug, Default)]
@@ -47,6 +52,18 @@ struct Sessions {
     /// The oldest first. Many closes don't push out an expiry, of which the holder may not know.
     closed: VecDeque<HolderId>,
     expired: VecDeque<HolderId>,
+    /// The ids and ends that `expired` has had, if they may have had leases. To call a new session
+    /// over is safe. To confirm an expired one is not (I1).
+    older: Filter,
+}
+
+impl Sessions {
+    fn end_of(&self, id: HolderId) -> Option<SessionEnd> {
+        self.ends.get(&id).copied().or_else(|| {
+            let mut ends = WITH_LEASES.into_iter();
+            ends.find(|end| self.older.may_contain((id, end)))
+        })
+    }
 }
 
 impl Absent {
@@ -66,18 +83,26 @@ impl Absent {
     pub(super) fn add_session(&self, id: HolderId, end: SessionEnd) {
         let sessions = &mut *self.sessions.lock();
         // Each later call opens an empty session, whose expiry says nothing new.
-        if sessions.ends.contains_key(&id) {
+        if end == SessionEnd::Empty && sessions.end_of(id).is_some() {
+            return;
+        }
+        if let Some(known) = sessions.ends.get_mut(&id) {
+            if *known == SessionEnd::Empty {
+                *known = end;
+            }
             return;
         }
         sessions.ends.insert(id, end);
         let order = match end {
             SessionEnd::Closed => &mut sessions.closed,
-            SessionEnd::Expired | SessionEnd::Left => &mut sessions.expired,
+            SessionEnd::Empty | SessionEnd::Expired | SessionEnd::Left => &mut sessions.expired,
         };
         if order.len() == SESSIONS
             && let Some(oldest) = order.pop_front()
+            && let Some(end) = sessions.ends.remove(&oldest)
+            && WITH_LEASES.contains(&end)
         {
-            sessions.ends.remove(&oldest);
+            sessions.older.insert((oldest, end));
         }
         order.push_back(id);
     }
@@ -138,7 +163,7 @@ impl Holders {
         engine: &Engine,
         id: HolderId,
     ) -> Result<(), SessionError> {
-        let Some(end) = self.absent.sessions.lock().ends.get(&id).copied() else {
+        let Some(end) = self.absent.sessions.lock().end_of(id) else {
             return Ok(());
         };
         if end == SessionEnd::Left {

@@ -114,11 +114,7 @@ impl Call<'_> {
                 .mode_of(key, lock.token)
         {
             let is_weakened = !held.covers(inherited);
-            // A request for the mode of an upgrade would have got a later token than the first.
-            let stands = |step: &(u64, Mode)| !record.core.state.lock().undone.contains(step.0);
-            let is_first_grant =
-                lock.earlier().first() == Some(&token) && lock.steps.first().is_some_and(stands);
-            if is_weakened && lock.extent().is_none() && !is_first_grant {
+            if is_weakened && lock.extent().is_none() && self.may_lack_steps(lock, token) {
                 return Err(lost(key, token));
             }
             let mode = if is_weakened { held } else { inherited };
@@ -127,6 +123,14 @@ impl Call<'_> {
             }
         }
         Ok(())
+    }
+
+    /// False if the lead that has granted the token has upgraded it too. All steps that have got it
+    /// came before that upgrade, and have survived with it.
+    fn may_lack_steps(&self, lock: &Lock, token: Token) -> bool {
+        let routes = self.engine.node().routes;
+        let mut tokens = lock.names().map(|name| name.1);
+        !tokens.any(|own| own > token && routes.epoch_of_token(own) == routes.epoch_of_token(token))
     }
 
     /// Fails until the step [`PREPARED`] of a lock is durable, if it has one. The sender of a

@@ -17,19 +17,24 @@ use super::listed::{Listed, Listings};
 use super::row::Row;
 use crate::checkpoint::{Bounds, SavedRange};
 use crate::collections::{CompactSort, SortedMap, map};
+use crate::engine::seam::SessionEnd;
 use crate::engine::ticks::nanos;
 use crate::node::ends::{End, Ends};
 use crate::node::released::{Released, Rest};
 use crate::queue::LockName;
 use crate::routing::{Router, Routing, Span};
 use crate::sync::shrink::shrink;
-use crate::types::{Key, Nanos, Timestamp, Token};
+use crate::types::{HolderId, Key, Nanos, Timestamp, Token};
 
 /// The least time between two checks of the records, in nanoseconds for each of them.
 const PURGE_PAUSE: Nanos = Nanos(20_000);
 
 /// An image with more locks and holders is not searched for its next deadline.
 const MOST_SEARCHED: usize = 4096;
+
+/// The sessions by id that images have forgotten. The node has to know them, or it would take them
+/// for new ones after a takeover.
+pub(super) type EndedSessions = Vec<(HolderId, SessionEnd)>;
 
 /// See the head of this file.
 #[derive(Clone, Debug, Default)]
@@ -309,6 +314,7 @@ impl Image {
         &mut self,
         section: &mut Section,
         routing: Routing,
+        ended: &mut EndedSessions,
         mut freed: impl FnMut(Key),
     ) {
         if !section.is_plain() {
@@ -327,7 +333,7 @@ impl Image {
         }
         self.version = section.version;
         self.cut_at = section.time;
-        self.purge(section.time);
+        self.purge(section.time, ended);
     }
 
     /// Takes the rows, ranges and holders out of a section, and applies them.
@@ -461,13 +467,13 @@ impl Image {
     ///
     /// Each replica does this by its own clock. A holder with a lock always stays, also if that
     /// lock looks expired here: a heartbeat may be on its way.
-    pub(super) fn purge(&mut self, now: Timestamp) {
+    pub(super) fn purge(&mut self, now: Timestamp, ended: &mut EndedSessions) {
         if self.ends.first_due().is_some_and(|due| due <= now) {
             self.ends.take_due(now);
             self.recent.shrink_to_fit();
         }
         if self.purge_at.is_some_and(|due| due <= now.min(LAST_TIME)) {
-            self.purge_records(now);
+            self.purge_records(now, ended);
         }
         shrink(&mut self.rows);
         // A collection that has become empty keeps some memory.
@@ -476,7 +482,7 @@ impl Image {
         }
     }
 
-    fn purge_records(&mut self, now: Timestamp) {
+    fn purge_records(&mut self, now: Timestamp, ended: &mut EndedSessions) {
         self.file_recent();
         let mut records = std::mem::take(&mut self.records);
         records.retain(|&holder, record| {
@@ -494,6 +500,17 @@ impl Image {
             }
             for &(key, _) in record.locks.keys() {
                 self.listed.remove(key, holder);
+            }
+            if let Header::Session {
+                has_id: true,
+                state,
+            } = record.header
+            {
+                let end = match state {
+                    SessionState::Closed => SessionEnd::Closed,
+                    SessionState::Expired | SessionState::Live(_) => SessionEnd::Expired,
+                };
+                ended.push((holder.id, end));
             }
             false
         });

@@ -329,7 +329,9 @@ impl State {
         {
             image.offset = offset;
             let mut freed = vec![];
-            image.apply(section, routes.routing, |key| freed.push(key));
+            image.apply(section, routes.routing, &mut self.ended_sessions, |key| {
+                freed.push(key);
+            });
             // A cut that has read the key by itself has pinned its name.
             if !freed.is_empty()
                 && let Some(led) = self.led.get_mut(&section.span)
@@ -351,7 +353,12 @@ impl State {
         for part in parts.iter().filter(|part| part.version == previous) {
             for (own, mut image) in self.take(&part.span, routes) {
                 image.offset = offset;
-                image.apply(&mut section.clone(), routes.routing, drop);
+                image.apply(
+                    &mut section.clone(),
+                    routes.routing,
+                    &mut self.ended_sessions,
+                    drop,
+                );
                 image.file_recent();
                 self.put(own.clone(), image.within(&own, routes));
                 outcome = Outcome::Applied;
@@ -426,7 +433,7 @@ impl State {
             }
         }
         image.offset = offset;
-        image.apply(&mut section, routes.routing, drop);
+        image.apply(&mut section, routes.routing, &mut self.ended_sessions, drop);
         self.put(section.span, image);
         Outcome::Applied
     }
@@ -444,7 +451,7 @@ impl State {
         }
         let mut image = Image::default();
         image.offset = offset;
-        image.apply(section, routes.routing, drop);
+        image.apply(section, routes.routing, &mut self.ended_sessions, drop);
         image.file_recent();
         for part in outdated {
             self.take(&part, routes);
@@ -644,8 +651,16 @@ impl JournalHandler<'_> {
         is_named && has_key(span, key, name, routes)
     }
 
-    /// Sets the alarm that forgets holders, if an image in that span or in any has some.
+    /// Sets the alarm that forgets holders, if an image in that span or in any has some. Passes on
+    /// the sessions that are forgotten already.
     fn purge_later(self, log: &Arc<Log>, state: &mut State, span: Option<&Span>) {
+        if !state.ended_sessions.is_empty()
+            && let Some(records) = self.engine.records()
+        {
+            for (id, end) in std::mem::take(&mut state.ended_sessions) {
+                records.note_session_end(id, end);
+            }
+        }
         if state.is_purging {
             return;
         }
@@ -681,10 +696,11 @@ impl JournalHandler<'_> {
             };
             debug_assert!(state.is_purging, "one alarm at a time purges");
             state.is_purging = false;
+            let state = &mut *state;
             for image in state.images.values_mut() {
-                image.purge(image.time_at(engine.time.now()));
+                image.purge(image.time_at(engine.time.now()), &mut state.ended_sessions);
             }
-            node.journals().purge_later(&log, &mut state, None);
+            node.journals().purge_later(&log, state, None);
         });
     }
 

@@ -11,6 +11,7 @@ mod lapses;
 mod remote;
 mod reshaping;
 mod resumed;
+mod sessions;
 mod snapshots;
 mod spans;
 mod threads;

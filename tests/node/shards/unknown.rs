@@ -109,6 +109,22 @@ fn a_session_that_is_closed_or_has_expired_stays_over() {
     }
 }
 
+#[test]
+fn sessions_stay_over_however_many_expire_together() {
+    const MANY: u64 = 10_000;
+    let net = halved();
+    let session = |owner| net[0].session_by_id(HolderId::new(owner, 1), TTL).unwrap();
+    for owner in 0..MANY {
+        let key = format!("a{owner}");
+        session(owner).try_acquire(&key).unwrap().detach();
+    }
+    net.pass(100, || ());
+    for owner in 0..MANY {
+        assert_eq!(session(owner).keep_alive(), Err(SessionError::Over));
+        assert!(session(MANY + owner).keep_alive().is_ok(), "it is new");
+    }
+}
+
 /// The key of a long name does not say that another node has it.
 #[test]
 fn a_misrouted_call_leaves_no_loss_behind() {

@@ -133,6 +133,27 @@ fn a_prepare_fails_if_a_rollback_has_taken_the_mode_of_a_lost_request() {
 }
 
 #[test]
+fn a_weaker_request_that_was_overtaken_does_not_stand_for_a_lost_one() {
+    for leader in [1, 2] {
+        for group in groups() {
+            lock(&group[0], 1, 1).unwrap();
+            share(&group[0], 0);
+            let named = lose_second_step(&group);
+            roll_back(&group[1], 1);
+            // The reply to this upgrade is lost.
+            lock(&group[1], 1, 3).unwrap();
+            roll_back(&group[1], 3);
+            group.commit(1);
+            if leader == 2 {
+                group.take_over(2, 3);
+            }
+            let prepared = prepare(&group, leader, named);
+            assert!(matches!(prepared, Err(TransactionError::Lost { .. })));
+        }
+    }
+}
+
+#[test]
 fn the_late_unlock_of_a_detached_guard_leaves_a_prepared_lock() {
     for group in Group::of_each_routing() {
         let mut guard = group[0].transaction(1, TTL).with_age(1);
