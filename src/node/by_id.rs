@@ -32,7 +32,9 @@ impl Node {
     ///
     /// Without `within`, a node that serves some keys takes an unknown id for a new session, which
     /// lives. So that `Ok` says nothing about leases that are on other nodes, or that a crash has
-    /// lost: [`durable`](Session::durable) fails then. A node that serves no key says `NotServed`.
+    /// lost. [`durable`](Session::durable) fails on a node without any record of the session. To
+    /// learn whether one lease has survived, ask [`Node::durable`] with its token. A node that
+    /// serves no key says `NotServed`.
     ///
     /// A running node knows the sessions that have expired with a record on it, or in a log of
     /// which it is a replica. It keeps the last 4,096 ids, and older ones in a filter of 4 MiB. So

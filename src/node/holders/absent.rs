@@ -2,6 +2,9 @@
 //!
 //! A node that serves some keys takes such a holder for a new one. These lists have the exceptions.
 //! No lock is taken inside theirs.
+//!
+//! The end of a session outlives its shard and its lead, and may be the opinion of a replica that
+//! lags. So it can only refuse a call, and only one that has found no record.
 
 mod filter;
 
