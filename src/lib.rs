@@ -93,7 +93,6 @@
 
 mod checkpoint;
 mod clock;
-mod collections;
 mod engine;
 mod error;
 mod events;

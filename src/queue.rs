@@ -55,7 +55,7 @@ mod transaction;
 mod wait_list;
 mod waiter;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Weak;
 use std::task::Waker;
 
@@ -78,7 +78,6 @@ pub(crate) use self::transaction::{
 pub(crate) use self::wait_list::RankQuery;
 use self::wait_list::{Class, WaitList};
 pub(crate) use self::waiter::{Entered, Waiter};
-use crate::collections::{CompactSort, SortedSet, in_key_order};
 use crate::error::AcquireError;
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicU64, AtomicUsize, MODELLED, Mutex, MutexGuard, Ordering};
@@ -238,7 +237,7 @@ pub(crate) struct KeyQueue {
     /// shortage.
     pub(crate) retry: Option<Tick>,
     /// Waiters that would enter a lease of their owner, by owner and number.
-    reentrant: SortedSet<(OwnerId, u64)>,
+    reentrant: BTreeSet<(OwnerId, u64)>,
     /// The key's last lease that has ended. Set only while the engine is observed.
     pub(crate) last: Option<Contents>,
 }
@@ -335,7 +334,7 @@ impl KeyQueue {
                 None => self.has_lapsed_upgrader = false,
             }
         }
-        some.compact_sort_by_key(|waiter| waiter.number());
+        some.sort_by_key(|waiter| waiter.number());
         some
     }
 
@@ -851,7 +850,7 @@ impl Queues {
         for stripe in self.stripes() {
             let stripe = &mut *stripe.lock();
             stripe.closed = true;
-            for (key, mut queue) in in_key_order(stripe.queues.drain()) {
+            for (key, mut queue) in stripe.queues.drain().collect::<BTreeMap<_, _>>() {
                 queue.close_lanes(key);
                 for waiter in queue.waiters() {
                     self.uncount();

@@ -22,7 +22,6 @@ use super::boot::BootClock;
 use super::word::TickWord;
 use super::{Clock, SystemClock};
 use crate::Timestamp;
-use crate::collections::CompactSort;
 use crate::sync::process::Process;
 
 /// Ticks without a reading after which the ticker goes to sleep.
@@ -197,7 +196,7 @@ fn tick_of_timers(sleep: impl Fn(Duration), clock: &impl Clock) -> Duration {
         sleeps.push(slept);
         before = now;
     }
-    sleeps.compact_sort();
+    sleeps.sort_unstable();
     sleeps[sleeps.len() / 2]
 }
 

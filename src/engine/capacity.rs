@@ -68,7 +68,8 @@
 //!
 //! A recall takes one swap for each loan that was started since the last one.
 
-use crate::collections::SortedMap;
+use std::collections::BTreeMap;
+
 use crate::sync::{Arc, AtomicI64, Mutex, Ordering};
 use crate::table::{Counters, LENT_AT_ONCE, Local};
 use crate::types::Key;
@@ -89,7 +90,7 @@ pub(crate) struct Capacity {
 #[derive(Debug, Default)]
 struct SlotQueue {
     /// The keys of the waiters, by the number of the waiter.
-    waiters: SortedMap<u64, WantedKey>,
+    waiters: BTreeMap<u64, WantedKey>,
     /// The threads that have a loan.
     borrowers: Vec<Arc<Counters>>,
 }

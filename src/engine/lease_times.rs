@@ -1,9 +1,9 @@
 //! The times that follow from the options of a queue's lease. These functions change nothing.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::ticks::{Timeline, nanos};
-use crate::collections::SortedMap;
 use crate::queue::{AutoRenewal, Entry, Holder, KeyQueue, LeaseOptions, Request, delayed};
 use crate::types::{Loss, Nanos, Tick, Timestamp, Token};
 
@@ -131,8 +131,8 @@ pub(super) fn over_and_delayed(
     time: &Timeline,
     queue: &KeyQueue,
     tick: Tick,
-) -> (SortedMap<Token, Loss>, Option<Tick>) {
-    let over: SortedMap<Token, Loss> = queue.holders.over(tick).into_iter().collect();
+) -> (BTreeMap<Token, Loss>, Option<Tick>) {
+    let over: BTreeMap<Token, Loss> = queue.holders.over(tick).into_iter().collect();
     let mut lock_delay_end = queue.delayed_until;
     // A lease that is not swept yet counts with the lock-delay that its sweep will begin.
     for (&token, &loss) in &over {

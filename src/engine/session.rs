@@ -6,7 +6,7 @@ mod deferred;
 mod leases;
 mod map;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Weak;
 use std::task::Waker;
 use std::time::Duration;
@@ -20,7 +20,6 @@ use super::hooks::PartHooks;
 use super::thread_state::ThreadState;
 use super::ticks::{BadTtl, nanos};
 use super::{Engine, after_op};
-use crate::collections::SortedSet;
 use crate::error::AcquireError;
 use crate::queue::{PlainRequest, SessionCore};
 use crate::sync::failpoint::failpoint;
@@ -44,7 +43,7 @@ pub(crate) struct Sessions {
     deferred: Deferred,
     by_id: [Mutex<HashMap<HolderId, Arc<SessionCore>, RandomState>>; SHARDS],
     /// The owners and numbers of those of which a lease was exported.
-    exported: Mutex<SortedSet<(OwnerId, u64)>>,
+    exported: Mutex<BTreeSet<(OwnerId, u64)>>,
     has_exported: AtomicBool,
     next_id: AtomicU64,
     is_used: AtomicBool,

@@ -25,7 +25,7 @@ mod shards;
 mod stored;
 mod waits;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::task::Waker;
 
@@ -40,7 +40,6 @@ use super::queued::QueuedKeys;
 use super::seam::RangeChange;
 use super::thread_state::{ThreadState, set_signals};
 use super::{Base, Engine, default_array, earlier};
-use crate::collections::{CompactSort, in_key_order};
 use crate::error::AcquireError;
 use crate::events::EventKind;
 use crate::queue::{LockName, RangeLock, RangeTable, Timer};
@@ -113,7 +112,7 @@ impl Spaces {
             for space in stripe.lock().by_number.values() {
                 all.push(Arc::clone(space));
             }
-            all[start..].compact_sort_by_key(|space| space.number);
+            all[start..].sort_by_key(|space| space.number);
         }
         all
     }
@@ -308,7 +307,7 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
             Some(span) => self.in_span(span, f),
             None => self.with_each(&mut |locked| {
                 let mut names: Vec<_> = locked.state.table.locks().map(|(name, _)| name).collect();
-                names.compact_sort();
+                names.sort_unstable();
                 f(locked, names);
             }),
         }
@@ -360,13 +359,13 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
         for space in self.engine.spaces.all() {
             let table = std::mem::take(&mut space.state.lock().table);
             let waiters = table.waiters().map(|(waiter, _)| (waiter.number(), waiter));
-            for (_, waiter) in in_key_order(waiters) {
+            for (_, waiter) in waiters.collect::<BTreeMap<_, _>>() {
                 self.engine.queues.uncount_waiter();
                 if let Some(waker) = waiter.answer(Err(AcquireError::Closed)) {
                     wakes.push(waker);
                 }
             }
-            for (_, lock) in in_key_order(table.locks()) {
+            for (_, lock) in table.locks().collect::<BTreeMap<_, _>>() {
                 set_signals(&lock.watches, Loss::Closed, &mut wakes);
             }
         }

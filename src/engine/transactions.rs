@@ -1,12 +1,13 @@
 //! The registry in which the search for deadlocks finds transactions. Their logic is in
 //! `src/transaction`, above the engine, which calls it only by [`Hooks`].
 
+use std::collections::BTreeMap;
+
 use crossbeam_utils::CachePadded;
 
 use super::Engine;
 use super::hooks::HookSlot;
 use super::thread_state::ThreadState;
-use crate::collections::{CompactSort, SortedMap};
 use crate::error::AcquireError;
 use crate::queue::{HolderCache, LockName, TransactionCore, Waiter};
 use crate::sync::{Arc, AtomicBool, MODELLED, Mutex, MutexGuard};
@@ -45,7 +46,7 @@ pub(crate) struct Transactions<L: Layout> {
 
 #[derive(Debug, Default)]
 pub(crate) struct Stripe {
-    pub(crate) cores: SortedMap<(OwnerId, u64), Arc<TransactionCore>>,
+    pub(crate) cores: BTreeMap<(OwnerId, u64), Arc<TransactionCore>>,
     /// The number of ids that it has given out.
     begun: u64,
 }
@@ -131,7 +132,7 @@ impl HolderCache {
                     self.holders.push((held, Arc::clone(core)));
                 }
             }
-            self.holders.compact_sort_by_key(|holder| holder.0);
+            self.holders.sort_by_key(|holder| holder.0);
         }
         let index = self
             .holders

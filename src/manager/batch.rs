@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use super::{Lease, LockManager};
-use crate::collections::CompactSort;
 use crate::engine::CHUNK;
 use crate::error::AcquireError;
 use crate::queue::PlainRequest;
@@ -108,12 +107,12 @@ impl LockManager {
         let owner = owner.into();
         let keys: Vec<K> = keys.into_iter().collect();
         let mut order: Vec<usize> = (0..keys.len()).collect();
-        order.compact_sort_by_key(|&at| self.key(&keys[at]));
+        order.sort_by_key(|&at| self.key(&keys[at]));
         let mut leases = Vec::with_capacity(keys.len());
         for at in order {
             leases.push((at, self.try_acquire(&keys[at], owner, ttl)?));
         }
-        leases.compact_sort_by_key(|lease| lease.0);
+        leases.sort_by_key(|lease| lease.0);
         Ok(leases.into_iter().map(|lease| lease.1).collect())
     }
 

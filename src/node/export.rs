@@ -35,6 +35,7 @@
 //! - format 3: receipts of forwarded releases, sorted: list of: position as a string, the caller's
 //!   node and the number of its call (two `u64`), remaining
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -44,7 +45,6 @@ use super::ends::Ends;
 use super::exported::{Epochs, Exported, SavedHolders, SavedSession, SavedTransaction};
 use super::{ShardError, Span};
 use crate::checkpoint::{Bounds, Content, Renewal, Saved, SavedDelay, SavedOptions, SavedRange};
-use crate::collections::SortedMap;
 use crate::queue::{Numbered, Numbering, Phase};
 use crate::types::{Key, OwnerId, Token};
 
@@ -399,7 +399,7 @@ impl Reader<'_> {
     fn holders(&mut self) -> Option<SavedHolders> {
         Some(SavedHolders {
             ends: Ends::default(),
-            homes: SortedMap::new(),
+            homes: BTreeMap::new(),
             labels: self.list(Self::name)?,
             transactions: self.list(Self::transaction)?,
             sessions: self.list(|reader| {

@@ -1,5 +1,6 @@
 //! The content of an export: the locks of a shard that moves, and the records of their holders.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +9,6 @@ use super::call::Receipt;
 use super::ends::{End, Ends, fingerprint};
 use super::released::{Released, Rest};
 use crate::checkpoint::Content;
-use crate::collections::SortedMap;
 use crate::queue::{LockName, Numbering, Phase, Steps};
 use crate::routing::Span;
 use crate::types::{Epoch, HolderId, Key, Token};
@@ -47,7 +47,7 @@ pub(crate) struct SavedHolders {
     /// Only at a takeover, with times from now. An export has them among its transactions.
     pub(crate) ends: Ends,
     /// Only at a takeover: the smallest spans that had the locks that are lost.
-    pub(crate) homes: SortedMap<LockName, Span>,
+    pub(crate) homes: BTreeMap<LockName, Span>,
 }
 
 /// A session with an id, in an export.

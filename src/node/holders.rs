@@ -86,7 +86,6 @@ pub(super) use self::orders::{Address, CLOSED, Location, Named, Outcome};
 pub(super) use self::request::{Asked, Pending, Progress, Target};
 use super::exported::{SavedHolders, SavedTransaction};
 use super::journal::Log;
-use crate::collections::CompactSort;
 use crate::engine::Engine;
 use crate::queue::TransactionCore;
 use crate::routing::{NotServed, Routing, ShardState, ShardedLock, Span, SpanMap};
@@ -280,7 +279,7 @@ impl Holders {
                 }
             }
         }
-        due.compact_sort();
+        due.sort_unstable();
         for id in due {
             let _postponed = crate::sync::wake::postpone();
             let mut stripe = self.stripe(id);

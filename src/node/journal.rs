@@ -68,7 +68,7 @@ mod takeover;
 mod time_marks;
 mod waits;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 
 pub use self::api::{Journal, JournalShard, NextDelta};
@@ -88,7 +88,6 @@ use self::sequence::Sequence;
 pub(super) use self::time_marks::LEAST_PAUSE;
 use self::time_marks::TimeMarks;
 use super::handler::NodeHandler;
-use crate::collections::SortedSet;
 use crate::engine::Engine;
 use crate::routing::{Span, SpanMap};
 use crate::sync::{AtomicBool, Mutex};
@@ -136,7 +135,7 @@ struct State {
     ended_sessions: image::EndedSessions,
     led: SpanMap<Led>,
     /// The shards among those whose epoch no delta has named yet.
-    new: SortedSet<Span>,
+    new: BTreeSet<Span>,
     cuts: u64,
     /// The number of attempts at a delta.
     readings: u64,

@@ -40,6 +40,7 @@ mod scan;
 mod sessions;
 mod transactions;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,7 +51,6 @@ use super::exported::{Epochs, Exported, SavedHolders};
 use super::handler::NodeHandler;
 use super::holders::{Arrival, Departure, Leaving};
 use super::journal::Log;
-use crate::collections::{CompactSort, SortedMap};
 use crate::engine::checkpoint::{Saver, import_keys, import_ranges};
 use crate::engine::observe::Scanned;
 use crate::routing::{Gate, NotServed, ShardError, ShardState, Span};
@@ -72,11 +72,11 @@ struct Frozen {
 
 /// The shards that are frozen. Its lock is held for every change of shards.
 #[derive(Debug, Default)]
-pub(super) struct Moves(Mutex<SortedMap<Span, Frozen>>);
+pub(super) struct Moves(Mutex<BTreeMap<Span, Frozen>>);
 
 impl NodeHandler<'_> {
     /// Runs a change of shards; see the head of this file.
-    fn change<R>(self, change: impl FnOnce(&mut SortedMap<Span, Frozen>) -> R) -> R {
+    fn change<R>(self, change: impl FnOnce(&mut BTreeMap<Span, Frozen>) -> R) -> R {
         let _postponed = postpone();
         change(&mut self.engine.node_state().moves.0.lock())
     }
@@ -89,7 +89,7 @@ impl NodeHandler<'_> {
             map.get(span, states)?;
         }
         let mut spans = spans.to_vec();
-        spans.compact_sort();
+        spans.sort_unstable();
         spans.dedup();
         Ok(spans)
     }
@@ -129,11 +129,7 @@ impl NodeHandler<'_> {
     }
 
     /// Stops the grants of these frozen shards, and notes their keys.
-    fn find_keys(
-        self,
-        all: &mut SortedMap<Span, Frozen>,
-        spans: &[Span],
-    ) -> Result<(), ShardError> {
+    fn find_keys(self, all: &mut BTreeMap<Span, Frozen>, spans: &[Span]) -> Result<(), ShardError> {
         if spans.is_empty() {
             return Ok(());
         }
@@ -260,7 +256,7 @@ impl NodeHandler<'_> {
         let time = &engine.time;
         let mut saver = Saver::new(engine, true);
         let mut names = vec![];
-        let mut sessions = SortedMap::new();
+        let mut sessions = BTreeMap::new();
         let mut labels = vec![];
         for key in self.fetching(&frozen.keys) {
             // Before the leases: a name is dropped only after them.
@@ -308,7 +304,7 @@ impl NodeHandler<'_> {
         let mut transactions = leaving.transactions;
         transactions.extend((engine.transactions()).export(&content, frozen.publishers.as_deref()));
         // A guard that is being detached may be in both lists. Its record counts.
-        transactions.compact_sort_by_key(|saved| saved.id);
+        transactions.sort_by_key(|saved| saved.id);
         transactions.dedup_by_key(|saved| saved.id);
         Exported {
             span: span.clone(),
@@ -324,7 +320,7 @@ impl NodeHandler<'_> {
                     sessions.into_values(),
                 ),
                 ends: Ends::default(),
-                homes: SortedMap::new(),
+                homes: BTreeMap::new(),
                 entries,
                 receipts: engine.outbox().export_receipts(span),
             },
@@ -339,7 +335,7 @@ impl NodeHandler<'_> {
     /// Closes shards that are open or frozen. Called during a change of shards.
     fn close_within(
         self,
-        all: &mut SortedMap<Span, Frozen>,
+        all: &mut BTreeMap<Span, Frozen>,
         spans: &[Span],
     ) -> Result<(), ShardError> {
         let spans = self.sorted(spans, &[ShardState::Open, ShardState::Frozen])?;
@@ -360,7 +356,7 @@ impl NodeHandler<'_> {
         Ok(())
     }
 
-    fn drop_leases(self, all: &mut SortedMap<Span, Frozen>, span: &Span) {
+    fn drop_leases(self, all: &mut BTreeMap<Span, Frozen>, span: &Span) {
         let map = self.routes.map();
         let record = map.find(span.start());
         let journal = record.and_then(Log::of);

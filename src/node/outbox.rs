@@ -29,13 +29,13 @@ mod receipts;
 mod receive;
 mod transactions;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Weak;
 use std::time::Duration;
 
 use self::receipts::Receipts;
 use super::call::{Call, Verdict};
-use crate::collections::{CompactSort, SortedMap, SortedSet};
 use crate::engine::Engine;
 use crate::engine::seam::{Answers, Failure, Member, Op, Route};
 use crate::queue::{IntervalIndex, LockName, Steps};
@@ -78,9 +78,9 @@ pub(super) struct Outbox {
 
 #[derive(Default)]
 struct Calls {
-    by_number: SortedMap<u64, Pending>,
+    by_number: BTreeMap<u64, Pending>,
     /// Ticks and numbers.
-    due: SortedSet<(Tick, u64)>,
+    due: BTreeSet<(Tick, u64)>,
     /// The numbers by the positions of their locks. The index's mode is unused.
     by_position: IntervalIndex<u64>,
     count: u64,
@@ -399,7 +399,7 @@ impl OutboxHandler<'_> {
     pub(crate) fn retry_now(self, span: &Span) {
         self.repeat(&|calls| {
             let mut numbers = calls.by_position.overlapping(&span.positions());
-            numbers.compact_sort();
+            numbers.sort_unstable();
             numbers
         });
     }

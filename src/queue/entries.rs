@@ -13,9 +13,9 @@
 //! An upgrade gives the lease a new token. The other entries keep the token that their guards have.
 //! Such a *former* token names the lease until the last entry that has it is left.
 
+use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::time::Duration;
 
-use crate::collections::{SortedMap, SortedSet, map};
 use crate::table::BY_TOKEN;
 use crate::types::{KINDS, Mode, Tick};
 
@@ -128,13 +128,13 @@ pub(crate) enum Entries {
 
 #[derive(Debug, Default)]
 pub(crate) struct Many {
-    by_number: SortedMap<u64, Entry>,
+    by_number: BTreeMap<u64, Entry>,
     /// Deadlines and entry numbers, for each kind of mode.
-    lasting: [SortedSet<(Tick, u64)>; KINDS],
+    lasting: [BTreeSet<(Tick, u64)>; KINDS],
     /// Ticks of the automatic renewals, and entry numbers.
-    renewals: SortedSet<(Tick, u64)>,
+    renewals: BTreeSet<(Tick, u64)>,
     /// Numbers of the entries that are left by token.
-    unguarded: SortedSet<u64>,
+    unguarded: BTreeSet<u64>,
 }
 
 impl Many {
@@ -220,7 +220,7 @@ fn mode_after(entries: &[Option<&Entry>], tick: Tick) -> Option<Mode> {
 /// The entries of a lease with their numbers.
 enum Iter<'e> {
     One(Option<(u64, &'e Entry)>),
-    Many(map::Iter<'e, u64, Entry>),
+    Many(btree_map::Iter<'e, u64, Entry>),
 }
 
 impl<'e> Iterator for Iter<'e> {
@@ -330,7 +330,7 @@ impl Entries {
         if many.by_number.len() <= FEW {
             return None;
         }
-        let firsts = many.lasting.iter().filter_map(SortedSet::first);
+        let firsts = many.lasting.iter().filter_map(BTreeSet::first);
         let &(deadline, number) = firsts.min()?;
         if deadline > tick {
             return None;

@@ -2,6 +2,7 @@
 
 mod numbering;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -10,7 +11,6 @@ use super::entries::{Entries, Entry};
 use super::light::{self, Light, Lights};
 use super::waiter::Waiter;
 use super::{Request, SessionCore, Signal};
-use crate::collections::{CompactSort, SortedMap, SortedSet, in_key_order};
 use crate::sync::Arc;
 use crate::table::{BY_TOKEN, FIRST_ENTRY, UNKNOWN_TIME};
 use crate::types::{KINDS, Loss, Mode, OwnerId, Tick, Timestamp, Token, are_compatible};
@@ -46,7 +46,7 @@ pub(crate) struct Holder {
     numbers_end: u64,
     /// The tokens of the entries that were there when another one upgraded the lease, by their
     /// numbers.
-    former: SortedMap<u64, Token>,
+    former: BTreeMap<u64, Token>,
     /// The end of the lock-delay that follows this lease because of entries that were left or have
     /// lapsed.
     pub(crate) delayed_until: Tick,
@@ -91,7 +91,7 @@ impl Holder {
             entries: Entries::One(FIRST_ENTRY, entry),
             next_number: FIRST_ENTRY + 1,
             numbers_end: 0,
-            former: SortedMap::new(),
+            former: BTreeMap::new(),
             delayed_until: Tick::ZERO,
             watches: vec![],
             gone: vec![],
@@ -442,7 +442,7 @@ impl Holder {
         entry.times = 1;
         entry.extend(deadline);
         let mut entries = Entries::One(number, entry);
-        let mut former = SortedMap::new();
+        let mut former = BTreeMap::new();
         for (other, entry) in self.entries.iter().filter(|&(other, _)| other != number) {
             if by_guard && self.is_good(other, tick) {
                 entries.insert(other, *entry);
@@ -608,11 +608,11 @@ impl HolderDue {
 #[derive(Debug, Default)]
 struct HolderIndex {
     /// Owners and tokens.
-    owners: SortedSet<(OwnerId, Token)>,
+    owners: BTreeSet<(OwnerId, Token)>,
     /// Deadlines and tokens, for each kind of mode.
-    deadlines: [SortedSet<(Tick, Token)>; KINDS],
+    deadlines: [BTreeSet<(Tick, Token)>; KINDS],
     /// Ticks of [`Holder::maintain`], and tokens.
-    renewals: SortedSet<(Tick, Token)>,
+    renewals: BTreeSet<(Tick, Token)>,
 }
 
 impl HolderIndex {
@@ -642,13 +642,13 @@ impl HolderIndex {
 pub(crate) struct Holders {
     lights: Lights,
     /// Boxed, because the map allocates for several leases at once, and most queues have one.
-    by_token: SortedMap<Token, Box<Holder>>,
+    by_token: BTreeMap<Token, Box<Holder>>,
     index: Option<Box<HolderIndex>>,
     /// The number of leases in each kind of mode.
     kinds: [usize; KINDS],
     in_sessions: usize,
     /// The tokens of the leases that may have former ones.
-    upgraded: SortedSet<Token>,
+    upgraded: BTreeSet<Token>,
 }
 
 impl Holders {
@@ -959,12 +959,8 @@ impl Holders {
             }
         }
         // A heartbeat takes no lock of a queue, so each deadline is read only once.
-        let by_end = in_key_order(holders.into_iter().map(|holder| (holder.until(), holder)));
-        by_end
-            .into_iter()
-            .take(count)
-            .map(|(_, holder)| holder)
-            .collect()
+        holders.sort_by_cached_key(|holder| holder.until());
+        holders.into_iter().take(count).collect()
     }
 
     /// Of the leases in these kinds of modes, the one that lasts longest, or nearly so. Never that
@@ -1005,7 +1001,7 @@ impl Holders {
                     due.push((deadline, token));
                 }
             }
-            due.compact_sort();
+            due.sort_unstable();
             for (_, token) in due {
                 if let Some(holder) = self.get(token)
                     && let Some(loss) = holder.over(tick)

@@ -32,7 +32,6 @@ use crossbeam_utils::CachePadded;
 use foldhash::fast::RandomState;
 
 use super::Light;
-use crate::collections::CompactSort;
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicUsize, MODELLED, Mutex, MutexGuard, Ordering};
 use crate::types::{Key, Mode, Tick, Token};
@@ -237,7 +236,7 @@ impl OpenLanes {
             }
             shrink(keys);
         }
-        leases.compact_sort_by_key(|lease| lease.token);
+        leases.sort_by_key(|lease| lease.token);
         leases
     }
 }

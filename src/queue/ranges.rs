@@ -22,7 +22,6 @@ pub(crate) use self::index::Index as IntervalIndex;
 pub(crate) use self::waiters::RangeAsk;
 use self::waiters::Waiters;
 use super::Signal;
-use crate::collections::CompactSort;
 use crate::sync::shrink::shrink;
 use crate::types::{Interval, Key, Mode, OwnerId, Tick, Timestamp, Token};
 
@@ -107,7 +106,7 @@ pub(crate) struct RangeTable {
     /// Each with its serial number in the index.
     locks: HashMap<LockName, (u64, RangeLock), RandomState>,
     held: Index<LockName>,
-    /// With a `SortedSet`, the operation `crowd_position` takes 5 % more instructions.
+    /// With a `BTreeSet`, the operation `crowd_position` takes 5 % more instructions.
     deadlines: BTreeSet<(Tick, LockName)>,
     serial: u64,
     /// The transaction that has all locks, if that is known; or 0. It needs no search for a
@@ -139,7 +138,7 @@ impl RangeTable {
     #[inline(never)]
     pub(crate) fn overlapping(&self, interval: &Interval) -> Vec<LockName> {
         let mut names = self.held.overlapping(interval);
-        names.compact_sort();
+        names.sort_unstable();
         names.dedup();
         names
     }

@@ -1,6 +1,6 @@
 //! The state of a session: whether it lives, and the leases, waiters and signals that end with it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -8,7 +8,6 @@ use foldhash::fast::RandomState;
 
 use super::session_slots::Slots;
 use super::{Signal, Waiter, add_weak};
-use crate::collections::{CompactSort, SortedSet};
 use crate::routing::Span;
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
 use crate::types::{Key, Loss, OwnerId, Tick, Token};
@@ -60,7 +59,7 @@ pub(crate) struct Book {
     pub(crate) lost: Option<(Token, Loss)>,
     /// Its leases that have been exported or imported, by key and token. They have deadlines of
     /// their own, wherever they are.
-    pub(crate) moved: SortedSet<(Key, Token)>,
+    pub(crate) moved: BTreeSet<(Key, Token)>,
     /// Its id in the cluster, together with its owner, if it has one.
     pub(crate) number: Option<u64>,
     /// It was opened by its id, and has no guard on this node.
@@ -72,7 +71,7 @@ pub(crate) struct Book {
     pub(crate) asked_ttl: Duration,
     /// The spans that shards had when it got a record there, or when their journals read a lease
     /// of it (`node/journal/notes.rs`).
-    pub(crate) spans: SortedSet<Span>,
+    pub(crate) spans: BTreeSet<Span>,
 }
 
 impl Book {
@@ -126,7 +125,7 @@ impl Book {
         for &lease in self.held.keys() {
             all.push(lease);
         }
-        all.compact_sort();
+        all.sort_unstable();
         for (lease, _) in self.in_table.iter() {
             all.push(lease);
         }
@@ -166,7 +165,7 @@ impl Book {
         let mut all = Vec::with_capacity(held.len() + in_table.len());
         all.extend(held);
         // Their waiters wake in an order that is the same in each run.
-        all.compact_sort();
+        all.sort_unstable();
         in_table.iter().for_each(|lease| all.push(lease));
         all
     }

@@ -20,7 +20,7 @@
 //!   the same way, one of the two takes the waiter out.
 //! - *A commit* against *an abort*. The commit ends the transaction here before it releases a lock.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Weak;
 use std::time::Duration;
@@ -29,7 +29,6 @@ use foldhash::fast::RandomState;
 use smallvec::SmallVec;
 
 use super::{LockName, Waiter};
-use crate::collections::{CompactSort, SortedSet};
 use crate::sync::{Arc, Mutex};
 use crate::types::{HolderId, Key, Mode, OwnerId, Tick, Token};
 
@@ -95,7 +94,7 @@ pub(crate) struct Published {
     pub(crate) has_resumed: bool,
     /// The locks that such a guard still lists, and that are no longer its own
     /// (`transaction/handler/resumed.rs`).
-    pub(crate) forfeited: SortedSet<LockName>,
+    pub(crate) forfeited: BTreeSet<LockName>,
     /// The key of a lock that may have another token by now.
     pub(crate) upgrading: Option<Key>,
     /// One of these is or was a permit.
@@ -212,7 +211,7 @@ impl TransactionCore {
             .collect();
         drop(state);
         // In an order that is the same in each run.
-        locks.compact_sort();
+        locks.sort_unstable();
         locks
     }
 }

@@ -44,7 +44,7 @@ struct ListItem {
 }
 
 /// These are the B-trees of `std`, despite their code. A hand-over removes the first waiter, and
-/// in a `SortedMap` that would shift more memory the longer the queue is (`.ci/hand-over`).
+/// in a `BTreeMap` that would shift more memory the longer the queue is (`.ci/hand-over`).
 #[derive(Debug, Default)]
 struct Many {
     by_number: BTreeMap<u64, ListItem>,

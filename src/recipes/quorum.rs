@@ -59,7 +59,6 @@ use self::round::{Answers, Grant, Timer, deadline, grace, granted};
 #[cfg(feature = "quorum-servers")]
 pub use self::server::Server;
 use crate::clock::Suspension;
-use crate::collections::CompactSort;
 use crate::engine::block_on::block_on;
 use crate::{FencingToken, HashSeed};
 
@@ -343,7 +342,7 @@ impl<N: Node> Quorum<N> {
         let end = deadline(answers, majority)?;
         let end = timeout.map_or(end, |timeout| end.min(Instant::now() + timeout));
         let mut tokens: Vec<FencingToken> = granted(answers).map(|grant| grant.token).collect();
-        tokens.compact_sort();
+        tokens.sort_unstable();
         debug_assert!(tokens.len() >= majority, "a deadline needs a majority");
         if let Some(same) = tokens
             .windows(majority)

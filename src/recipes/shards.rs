@@ -35,10 +35,10 @@
 //! of joining.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::derived;
-use crate::collections::{CompactSort, SortedMap};
 use crate::{
     AcquireError, FencingToken, Holder, Key, LockManager, Loss, Lost, Mode, OwnerId, Session,
     SessionError, Timestamp, ToKey,
@@ -194,7 +194,7 @@ impl ShardPool {
             session: session.lock_delay(self.lock_delay),
             pool: self.clone(),
             slot: (slot, number),
-            held: SortedMap::new(),
+            held: BTreeMap::new(),
             gained: 0,
         })
     }
@@ -222,7 +222,7 @@ impl ShardPool {
                 break;
             }
         }
-        slots.compact_sort_by_key(Slot::join_order);
+        slots.sort_by_key(Slot::join_order);
         slots
     }
 
@@ -304,7 +304,7 @@ pub struct Member {
     pool: ShardPool,
     /// The member's position in the order of joining.
     slot: (FencingToken, u64),
-    held: SortedMap<usize, Held>,
+    held: BTreeMap<usize, Held>,
     /// The number of shards that it has gained so far.
     gained: u64,
 }
@@ -412,10 +412,10 @@ impl Member {
         });
         if self.held.len() > share {
             changes.lost.extend(self.give_up(self.held.len() - share));
-            changes.lost.compact_sort();
+            changes.lost.sort_unstable();
         } else if self.held.len() < share {
             let failed = self.take(share, &mut changes.gained).err();
-            changes.gained.compact_sort();
+            changes.gained.sort_unstable();
             if let Some(error) = failed
                 && changes == Changes::default()
             {
@@ -463,7 +463,7 @@ impl Member {
     fn share(&self) -> Result<usize, AcquireError> {
         let mut slots = self.pool.slots();
         if slots.iter().all(|slot| slot.by_weight) {
-            slots.compact_sort_by_key(|slot| Reverse(self.pool.weight(slot.worker, None)));
+            slots.sort_by_key(|slot| Reverse(self.pool.weight(slot.worker, None)));
         }
         let rank = slots.iter().position(|slot| slot.join_order() == self.slot);
         // The slot is only missing if the session is over, or the slot was revoked.
@@ -474,7 +474,7 @@ impl Member {
     /// Marks `count` shards as surplus, starting with those that were gained last.
     fn give_up(&mut self, count: usize) -> Vec<usize> {
         let mut shards: Vec<usize> = self.held.keys().copied().collect();
-        shards.compact_sort_by_key(|shard| Reverse(self.held.get(shard).map(|held| held.number)));
+        shards.sort_by_key(|shard| Reverse(self.held.get(shard).map(|held| held.number)));
         shards.truncate(count);
         for shard in &shards {
             if let Some(held) = self.held.get_mut(shard) {
@@ -499,7 +499,7 @@ impl Member {
                 free.push((shard, self.pool.weight(worker, Some(shard))));
             }
         }
-        free.compact_sort_by_key(|&(_, weight)| Reverse(weight));
+        free.sort_by_key(|&(_, weight)| Reverse(weight));
         for (shard, _) in free {
             if self.held.len() >= share {
                 break;

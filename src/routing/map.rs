@@ -5,14 +5,13 @@
 
 use std::any::Any;
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
 use foldhash::fast::RandomState;
 
 use super::{Gate, ShardError, ShardState, Span};
-use crate::collections::SortedMap;
 use crate::sync::{AtomicU64, Mutex, MutexGuard, Ordering};
 use crate::types::{Epoch, Key, Tick};
 
@@ -105,11 +104,11 @@ impl<'b> Position<'b> {
 
 /// The records by the start of their spans.
 #[derive(Debug, Default)]
-pub(crate) struct ShardMap(SortedMap<Position<'static>, Record>);
+pub(crate) struct ShardMap(BTreeMap<Position<'static>, Record>);
 
 impl ShardMap {
     /// To be searched with borrowed bytes.
-    fn records(&self) -> &SortedMap<Position<'_>, Record> {
+    fn records(&self) -> &BTreeMap<Position<'_>, Record> {
         &self.0
     }
 

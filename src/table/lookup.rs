@@ -13,7 +13,6 @@ use super::local::Local;
 use super::release::Ended;
 use super::{BucketWord, Handle, Head, Name, Table, WALK_CHECK};
 use crate::Key;
-use crate::collections::CompactSort;
 use crate::types::{Tick, Token};
 
 /// A lease found in its bucket. The bucket's word was the same before and after the walk. The
@@ -243,7 +242,7 @@ impl<L: Layout> Table<L> {
                 .iter()
                 .all(|lease| self.is_still_held(lease.cell, lease.state))
             {
-                all.compact_sort_by_key(|lease| lease.contents.token);
+                all.sort_by_key(|lease| lease.contents.token);
                 return (all, end.is_err_and(|end| end.marked));
             }
         }

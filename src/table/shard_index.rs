@@ -40,6 +40,7 @@
 //! The thread that holds it helps no resize, because that may end leases. A note in a bucket that
 //! is being copied waits for a later batch.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use crossbeam_utils::CachePadded;
@@ -47,7 +48,6 @@ use crossbeam_utils::CachePadded;
 use super::Table;
 use super::layout::Layout;
 use super::local::Local;
-use crate::collections::SortedSet;
 use crate::routing::{Router, Span};
 use crate::sync::shrink::{Round, shrinks};
 use crate::sync::{MODELLED, Mutex};
@@ -73,7 +73,7 @@ struct Stripe {
     noted: Vec<Note>,
     /// The notes that the last batch could not settle.
     unsettled: usize,
-    sorted: SortedSet<Sorted>,
+    sorted: BTreeSet<Sorted>,
     /// The next check begins behind this entry.
     checked: Option<Sorted>,
 }

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use super::request::{LockRequest, Target};
 use super::{Savepoint, Transaction};
-use crate::collections::CompactSort;
 use crate::engine::Engine;
 use crate::engine::block_on::block_on;
 use crate::engine::seam::coordination;
@@ -120,7 +119,7 @@ impl<'m> Transaction<'m> {
             return coordinated::answer(engine, tries.unwrap_or(Wait::Yield), locking).await;
         }
         let keys: Vec<_> = wanted.iter().map(|wanted| wanted.key).collect();
-        wanted.compact_sort_by_key(|wanted| wanted.key);
+        wanted.sort_by_key(|wanted| wanted.key);
         let savepoints = self.state.rare().savepoints.len();
         let mut attempt = Attempt {
             before: Some(self.savepoint()),

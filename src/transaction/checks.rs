@@ -8,7 +8,8 @@
 //! the lock, and gives no stamp while an intervention is under way. So it finds the loss, or each
 //! later check finds another stamp.
 
-use crate::collections::{CompactSort, SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use crate::engine::seam::{Outcome, Stamp};
 use crate::queue::LockName;
 use crate::types::Tick;
@@ -16,8 +17,8 @@ use crate::types::Tick;
 /// See the head of this file. Some of the locks may have been released since.
 #[derive(Debug, Default)]
 pub(super) struct RemoteLocks {
-    ungrouped: SortedSet<LockName>,
-    groups: SortedMap<Stamp, Group>,
+    ungrouped: BTreeSet<LockName>,
+    groups: BTreeMap<Stamp, Group>,
 }
 
 #[derive(Debug)]
@@ -25,7 +26,7 @@ struct Group {
     /// No lock of it expires before this tick, and neither does the term of one.
     until: Tick,
     /// A check asks for the first.
-    locks: SortedSet<LockName>,
+    locks: BTreeSet<LockName>,
 }
 
 impl RemoteLocks {
@@ -64,7 +65,7 @@ impl RemoteLocks {
         for &lock in &self.ungrouped {
             chosen.push(lock);
         }
-        chosen.compact_sort();
+        chosen.sort_unstable();
         chosen.dedup();
         chosen
     }
@@ -98,7 +99,7 @@ impl RemoteLocks {
             if let Some(stamp) = stamp
                 && self.ungrouped.remove(lock)
             {
-                let locks = SortedSet::new();
+                let locks = BTreeSet::new();
                 let group = self.groups.entry(stamp).or_insert(Group { until, locks });
                 group.until = group.until.min(until);
                 group.locks.insert(*lock);

@@ -16,7 +16,6 @@ use std::time::Duration;
 
 pub(crate) use self::locks::{Location, lost, moved};
 pub(super) use self::locks::{Renewed, earlier};
-use crate::collections::CompactSort;
 use crate::engine::Engine;
 use crate::engine::seam::{Commit, Core, Member, Op};
 use crate::engine::thread_state::ThreadState;
@@ -266,7 +265,7 @@ impl TransactionHandler<'_> {
         let waiter = state.waiter.upgrade();
         let is_by_id = state.is_by_id;
         drop(state);
-        locks.compact_sort();
+        locks.sort_unstable();
         if let Some(waiter) = waiter
             && !self
                 .engine

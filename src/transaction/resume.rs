@@ -4,7 +4,6 @@ use super::Transaction;
 use super::handler::Location;
 use super::list::Lock;
 use super::state::State;
-use crate::collections::CompactSort;
 use crate::engine::Engine;
 use crate::error::TransactionError;
 use crate::queue::{Phase, TransactionCore};
@@ -76,7 +75,7 @@ impl Transaction<'_> {
             }
             names.push((key, token));
         }
-        names.compact_sort();
+        names.sort_unstable();
         names.dedup();
         let engine = self.engine.get();
         let state = &mut self.state;

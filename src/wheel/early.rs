@@ -4,15 +4,16 @@
 //! the copy of a lease takes over the registration of another cell, which is often for a later
 //! tick.
 
+use std::collections::BTreeMap;
+
 use super::Cells;
 use super::word::Word;
-use crate::collections::{CompactSort, SortedMap};
 use crate::sync::Ordering;
 
 #[derive(Debug, Default)]
 pub(super) struct Early {
     /// No list is empty.
-    by_tick: SortedMap<u64, Vec<u32>>,
+    by_tick: BTreeMap<u64, Vec<u32>>,
     len: usize,
     /// How many entries the last purge left.
     purged_to: usize,
@@ -63,7 +64,7 @@ impl Early {
         }
         if self.len <= Self::SAMPLE || self.stale_in_sample(cells) >= Self::STALE {
             self.by_tick.retain(|&tick, list| {
-                list.compact_sort();
+                list.sort_unstable();
                 list.dedup();
                 list.retain(|&cell| is_valid(cells, tick, cell));
                 list.shrink_to_fit();

@@ -9,7 +9,6 @@
 
 use crate::checkpoint::{Content, Renewal, Saved, SavedDelay, SavedOptions, SavedRange};
 use crate::clock::limits::LONGEST_TTL;
-use crate::collections::CompactSort;
 use crate::engine::Engine;
 use crate::engine::lease_times::over_and_delayed;
 use crate::engine::observe::Scanned;
@@ -176,7 +175,7 @@ impl<'e, L: Layout> Saver<'e, L> {
     pub(crate) fn finish(mut self) -> Content {
         // A stable sort, which keeps the entries of a lease in their order.
         self.leases.sort_by_key(Saved::name);
-        self.kept.compact_sort_by_key(|kept| kept.key);
+        self.kept.sort_by_key(|kept| kept.key);
         Content::of_leases(self.leases, self.kept, self.ranges)
     }
 }

@@ -1,7 +1,8 @@
 //! The wait-for graph, for a detector that sees several managers.
 
+use std::collections::BTreeSet;
+
 use super::{Blocker, BlockerQuery, WaitHandler, cycle_of};
-use crate::collections::{CompactSort, SortedSet};
 use crate::queue::{HolderCache, Waiter};
 use crate::snapshot::WaitEdge;
 use crate::sync::Arc;
@@ -17,7 +18,7 @@ impl<L: Layout> WaitHandler<'_, L> {
         let mut edges = vec![];
         self.engine.queues().all_waiters(&mut waiters);
         self.engine.spaces().all_waiters(&mut waiters);
-        waiters.compact_sort_by_key(|waiter| waiter.number());
+        waiters.sort_by_key(|waiter| waiter.number());
         let now = self.engine.time.now();
         for waiter in &waiters {
             let blockers = self.blockers(waiter, BlockerQuery::Edges, usize::MAX);
@@ -25,7 +26,7 @@ impl<L: Layout> WaitHandler<'_, L> {
             for blocker in &blockers.unwrap_or_default() {
                 owners.push(blocker.owner());
             }
-            owners.compact_sort();
+            owners.sort_unstable();
             owners.dedup();
             for owner in owners {
                 edges.push(WaitEdge {
@@ -47,7 +48,7 @@ impl<L: Layout> WaitHandler<'_, L> {
         let mut holders = HolderCache::default();
         let mut ids = vec![];
         let mut open = vec![waiter];
-        let mut seen = SortedSet::new();
+        let mut seen = BTreeSet::new();
         while let Some(waiter) = open.pop() {
             let blockers = self.blockers(&waiter, BlockerQuery::Cycles, usize::MAX);
             for blocker in blockers.unwrap_or_default() {

@@ -5,7 +5,6 @@ use std::sync::Weak;
 
 use foldhash::fast::RandomState;
 
-use crate::collections::CompactSort;
 use crate::queue::Waiter;
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
@@ -100,7 +99,7 @@ impl Owners {
         });
         self.several = several;
         // The order decides which cycle is found, so it has to be the same in each run.
-        others.compact_sort_by_key(|other| other.number());
+        others.sort_by_key(|other| other.number());
         others
     }
 }

@@ -3,11 +3,11 @@
 //! A job runs as a waker does: when the operation that has found it due is over, and no lock is
 //! held.
 
+use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::task::{Wake, Waker};
 
 use super::ExpiryHandler;
-use crate::collections::SortedMap;
 use crate::engine::Engine;
 use crate::engine::thread_state::ThreadState;
 use crate::queue::Timer;
@@ -22,7 +22,7 @@ pub(in crate::engine) struct Alarms<L: Layout>(Mutex<State<L>>);
 
 struct State<L: Layout> {
     /// By tick, and then in the order in which they were set.
-    jobs: SortedMap<(Tick, u64), Job<L>>,
+    jobs: BTreeMap<(Tick, u64), Job<L>>,
     count: u64,
     timer: Option<Timer>,
 }
@@ -30,7 +30,7 @@ struct State<L: Layout> {
 impl<L: Layout> Default for Alarms<L> {
     fn default() -> Self {
         Self(Mutex::new(State {
-            jobs: SortedMap::new(),
+            jobs: BTreeMap::new(),
             count: 0,
             timer: None,
         }))
@@ -110,7 +110,10 @@ impl<L: Layout> ExpiryHandler<'_, L> {
 
     pub(in crate::engine) fn alarm_fired(self, thread: &mut ThreadState) {
         let mut state = self.engine.alarms.0.lock();
-        while let Some((_, job)) = state.jobs.pop_first_if(|&(due, _)| due <= thread.tick) {
+        while let Some(first) = state.jobs.first_entry()
+            && first.key().0 <= thread.tick
+        {
+            let job = first.remove();
             thread.wakes.push(self.waker_of(job));
         }
         if let Some(timer) = state.timer.take() {

@@ -16,7 +16,6 @@
 //! appear as the only holder, which it never was. So the clock is read again afterwards. If a
 //! shared lease is over at that reading, its key is read again.
 
-use crate::collections::CompactSort;
 use crate::engine::thread_state::ThreadState;
 use crate::engine::{Engine, Seen};
 use crate::queue::KeyQueue;
@@ -78,7 +77,7 @@ impl<'e, L: Layout> Scan<'e, L> {
                     marked.push(lease.key);
                 }
             }
-            marked.compact_sort();
+            marked.sort_unstable();
             marked.dedup();
             let Collected { leases, marked } = &*collected;
             for lease in leases {

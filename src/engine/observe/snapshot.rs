@@ -1,8 +1,8 @@
 //! Snapshots of keys, with their holders and waiters.
 
+use std::collections::{BTreeMap, btree_map::Entry};
+
 use super::{Scan, Scanned};
-use crate::collections::map::Entry;
-use crate::collections::{CompactSort, SortedMap};
 use crate::engine::lease_times;
 use crate::queue::KeyQueue;
 use crate::snapshot::{HolderSnapshot, KeySnapshot, WaiterSnapshot};
@@ -12,7 +12,7 @@ use crate::types::{FencingToken, Key, Timestamp};
 impl<L: Layout> Scan<'_, L> {
     /// Snapshots of all keys that are held, waited for or under a lock-delay, in their order.
     pub(crate) fn snapshot(self) -> Vec<KeySnapshot> {
-        let mut keys: SortedMap<Key, KeySnapshot> = SortedMap::new();
+        let mut keys: BTreeMap<Key, KeySnapshot> = BTreeMap::new();
         self.all(&mut |part, now| {
             let found = match part {
                 Scanned::Lease(lease) => self.plain_snapshot(lease, now),
@@ -20,7 +20,8 @@ impl<L: Layout> Scan<'_, L> {
             };
             match keys.entry(found.key) {
                 Entry::Vacant(entry) => _ = entry.insert(found),
-                Entry::Occupied(key) => {
+                Entry::Occupied(entry) => {
+                    let key = entry.into_mut();
                     key.holders.extend(found.holders);
                     key.waiters.extend(found.waiters);
                     key.delayed = key.delayed.max(found.delayed);
@@ -31,7 +32,7 @@ impl<L: Layout> Scan<'_, L> {
         let mut keys: Vec<KeySnapshot> = keys.into_values().collect();
         keys.retain(|key| !key.is_empty());
         for key in &mut keys {
-            key.holders.compact_sort_by_key(|holder| holder.token);
+            key.holders.sort_by_key(|holder| holder.token);
         }
         keys
     }

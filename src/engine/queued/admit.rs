@@ -7,7 +7,6 @@
 //! holds any other lease too, with a token from the table.
 
 use super::{LockedKey, LockedQueue};
-use crate::collections::in_key_order;
 use crate::engine::capacity::WantedKey;
 use crate::engine::grant::Denied;
 use crate::engine::lease_times;
@@ -324,7 +323,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             all.push(Rival::InTable(&lease.contents));
         }
         // A heartbeat may change a rank, so each is read only once.
-        let by_rank = in_key_order(all.into_iter().map(|rival| (rival.rank(), rival)));
-        by_rank.into_iter().nth(too_many).map(|(_, rival)| rival)
+        all.sort_by_cached_key(Rival::rank);
+        all.into_iter().nth(too_many)
     }
 }

@@ -18,7 +18,6 @@
 //! its next grant.
 
 use super::{LockedKey, LockedQueue, QueueHandler};
-use crate::collections::CompactSort;
 use crate::engine::observe::Scanned;
 use crate::error::AcquireError;
 use crate::queue::{Numbering, SessionCore, Signal};
@@ -71,7 +70,7 @@ impl<L: Layout> QueueHandler<'_, L> {
                     watched.push((key, signals));
                 }
             }
-            watched.compact_sort_by_key(|(key, _)| *key);
+            watched.sort_by_key(|(key, _)| *key);
             for (key, signals) in watched {
                 if is_selected(key) {
                     for signal in signals {

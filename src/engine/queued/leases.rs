@@ -2,7 +2,6 @@
 //! answered that it does.
 
 use super::{LockedKey, LockedQueue, QueueHandler};
-use crate::collections::CompactSort;
 use crate::engine::Seen;
 use crate::engine::thread_state::ThreadState;
 use crate::queue::{Holder, LeaveOutcome, Request};
@@ -191,7 +190,7 @@ impl<L: Layout> LockedKey<'_, L> {
             for holder in queue.holders.iter() {
                 seen.push(Seen::reported(&base.time, key, holder));
             }
-            seen.compact_sort_by_key(|seen| seen.contents.token);
+            seen.sort_by_key(|seen| seen.contents.token);
         }
         seen
     }

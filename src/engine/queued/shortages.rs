@@ -9,7 +9,6 @@
 //! | memory | the timer at the next tick |
 
 use super::{LockedQueue, QueueHandler};
-use crate::collections::CompactSort;
 use crate::engine::after_op;
 use crate::engine::capacity::{Capacity, WantedKey};
 use crate::engine::thread_state::ThreadState;
@@ -118,7 +117,7 @@ impl<L: Layout> QueueHandler<'_, L> {
                 stripe.wants_authority = turns.len() > before;
             }
         }
-        turns.compact_sort();
+        turns.sort_unstable();
         for (_, key) in turns {
             self.serve_key(key);
         }

@@ -1,10 +1,10 @@
 //! The calls of a holder whose lock has left, and the *verdicts* (the replies) that it waits for.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use crate::collections::SortedMap;
 use crate::queue::LockName;
 use crate::sync::wake::wake_one;
 use crate::sync::{Arc, Mutex};
@@ -86,7 +86,7 @@ pub(crate) struct Outcome {
     pub(crate) was_put_off: bool,
     /// The locks of checks, each with the tick until which it is safe. It has a stamp if all its
     /// pieces have the same.
-    pub(crate) checked: SortedMap<LockName, (Tick, Option<Stamp>)>,
+    pub(crate) checked: BTreeMap<LockName, (Tick, Option<Stamp>)>,
 }
 
 impl Outcome {
@@ -129,7 +129,7 @@ impl Answers {
             until: Tick::ENDLESS,
             failed: vec![],
             was_put_off: false,
-            checked: SortedMap::new(),
+            checked: BTreeMap::new(),
         };
         Arc::new(Self(Mutex::new(State {
             open: 1,

@@ -8,7 +8,6 @@ use foldhash::fast::{FixedState, RandomState};
 
 use super::deferred::{Deferred, LISTS, is_list};
 use super::{SHARDS, Sessions, Shard};
-use crate::collections::CompactSort;
 use crate::engine::default_array;
 use crate::engine::thread_state::set_signals;
 use crate::queue::SessionCore;
@@ -124,7 +123,7 @@ impl Sessions {
                 all.push(Arc::clone(core));
             }
         }
-        all.compact_sort_by_key(|core| core.id);
+        all.sort_by_key(|core| core.id);
         all
     }
 
@@ -135,7 +134,7 @@ impl Sessions {
             let taken = std::mem::take(&mut *shard.lock());
             all.extend(taken.into_values());
         }
-        all.compact_sort_by_key(|core| core.id);
+        all.sort_by_key(|core| core.id);
         let mut wakes = vec![];
         for session in all {
             session.close();

@@ -2,7 +2,6 @@
 //! that has the token.
 
 use super::{LockedSpace, SpaceCore, SpaceHandler, contents};
-use crate::collections::CompactSort;
 use crate::engine::Seen;
 use crate::engine::seam::RangeChange;
 use crate::events::EventKind;
@@ -375,7 +374,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             None => table.locks().map(|(name, _)| name).collect(),
         };
         names.retain(|name| name.0 == key);
-        names.compact_sort();
+        names.sort_unstable();
         let mut holders = vec![];
         for name in names {
             let Some(lock) = self.get(name) else {

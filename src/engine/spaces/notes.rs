@@ -1,9 +1,10 @@
 //! The locks of spaces in journals (`node/journal`). Their notes are made and taken under the
 //! lock of the space.
 
+use std::collections::BTreeMap;
+
 use super::{LockedSpace, SpaceCore, SpaceHandler};
 use crate::checkpoint::SavedRange;
-use crate::collections::SortedMap;
 use crate::engine::seam::{Core, RangeChange, RangeNoted};
 use crate::queue::{LockName, RangeLock};
 use crate::routing::{Routing, Span};
@@ -32,7 +33,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     pub(crate) fn read_for_journal<T>(
         self,
         space: Key,
-        take: impl FnOnce() -> SortedMap<LockName, T>,
+        take: impl FnOnce() -> BTreeMap<LockName, T>,
     ) -> Vec<(LockName, T, Option<SavedRange>)> {
         self.with(&self.open(space), |locked| {
             let mut read = vec![];

@@ -16,8 +16,9 @@
 //!
 //! That mutex is taken under the lock of the space, and no lock is taken inside it.
 
+use std::collections::BTreeMap;
+
 use super::{LockedSpace, STRIPES};
-use crate::collections::{CompactSort, SortedMap};
 use crate::engine::default_array;
 use crate::error::AcquireError;
 use crate::queue::{IntervalIndex, RangeTable};
@@ -40,7 +41,7 @@ pub(super) struct RegionIndex(Box<[Mutex<IntervalIndex<u64>>]>);
 #[derive(Debug, Default)]
 pub(super) struct Regions {
     /// The end of each, by its start.
-    ends: SortedMap<Point, Point>,
+    ends: BTreeMap<Point, Point>,
     /// Their number when all were last narrowed.
     needed: usize,
 }
@@ -60,7 +61,7 @@ impl RegionIndex {
                 None::<()>
             });
         }
-        numbers.compact_sort();
+        numbers.sort_unstable();
         numbers.dedup();
         numbers
     }

@@ -15,7 +15,6 @@
 use super::locks::{Gone, OVER};
 use super::{LockedSpace, SpaceCore, SpaceHandler};
 use crate::checkpoint::Bounds;
-use crate::collections::CompactSort;
 use crate::error::AcquireError;
 use crate::queue::{LockName, RangeLock, Waiter};
 use crate::routing::{Gate, NotServed, Router, Routing, ShardState, Span};
@@ -521,7 +520,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             }
         }
         // In an order that is the same in each run.
-        waiters.compact_sort_by_key(|waiter| waiter.number());
+        waiters.sort_by_key(|waiter| waiter.number());
         waiters
     }
 

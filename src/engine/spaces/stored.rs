@@ -7,11 +7,12 @@
 //! *stray*. It moves into its space when that is first named. A range then covers the whole space,
 //! so that it excludes all that it did.
 
+use std::collections::BTreeMap;
+
 use super::shards::positions_of;
 use super::{LockedSpace, SpaceHandler, contents};
 use crate::checkpoint::{Bounds, SavedRange};
 use crate::clock::limits::LONGEST_TTL;
-use crate::collections::{CompactSort, SortedMap};
 use crate::engine::Seen;
 use crate::engine::ticks::nanos;
 use crate::queue::{LockName, RangeLock};
@@ -33,7 +34,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// Adds a snapshot of each position and range that is locked or waited for.
-    pub(in crate::engine) fn snapshot(self, keys: &mut SortedMap<Key, KeySnapshot>) {
+    pub(in crate::engine) fn snapshot(self, keys: &mut BTreeMap<Key, KeySnapshot>) {
         self.with_each(&mut |locked| locked.snapshot(keys));
     }
 
@@ -45,7 +46,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
                 saved.push(locked.save(name, lock, now));
             }
         });
-        saved.compact_sort_by_key(SavedRange::name);
+        saved.sort_by_key(SavedRange::name);
         saved
     }
 
@@ -71,7 +72,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
                 saved.push(range);
             }
         });
-        saved.compact_sort_by_key(SavedRange::name);
+        saved.sort_by_key(SavedRange::name);
         saved
     }
 
@@ -148,7 +149,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
 /// Adds another part of the same lock. Its holder was promised the deadline and the mode of each.
 fn join(lock: &mut RangeLock, other: &RangeLock) {
     let mut parts = [lock.intervals(), other.intervals()].concat();
-    parts.compact_sort();
+    parts.sort_unstable();
     lock.parts = Some(parts);
     if lock.missing().is_empty() && lock.whole == other.whole {
         lock.parts = None;
@@ -182,7 +183,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     #[inline(never)]
     fn snapshot_of<'k>(
         &self,
-        keys: &'k mut SortedMap<Key, KeySnapshot>,
+        keys: &'k mut BTreeMap<Key, KeySnapshot>,
         key: Key,
         interval: &Interval,
         is_numeric: bool,
@@ -197,7 +198,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         })
     }
 
-    fn snapshot(&self, keys: &mut SortedMap<Key, KeySnapshot>) {
+    fn snapshot(&self, keys: &mut BTreeMap<Key, KeySnapshot>) {
         for ((key, token), lock) in self.local_locks() {
             let found = self.snapshot_of(keys, key, &lock.whole, lock.is_numeric);
             found.holders.push(HolderSnapshot {
@@ -213,7 +214,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             });
         }
         let mut waiters: Vec<_> = self.state.table.waiters().collect();
-        waiters.compact_sort_by_key(|(waiter, ask)| (!ask.passes, waiter.number()));
+        waiters.sort_by_key(|(waiter, ask)| (!ask.passes, waiter.number()));
         for (waiter, ask) in waiters {
             let found = self.snapshot_of(keys, waiter.key(), &ask.interval, ask.is_numeric);
             found.waiters.push(WaiterSnapshot {

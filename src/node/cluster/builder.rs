@@ -14,7 +14,6 @@ use super::member::worker::{Joining, Worker};
 use super::pending::channel;
 use super::recovery::Recovery;
 use super::{Cluster, ClusterError, Handle, Hooks, Pending, Store};
-use crate::collections::CompactSort;
 use crate::manager::remote::never_wait_on_this_thread;
 use crate::node::{Journal, Node, NodeBuilder, Routing, Span};
 use crate::types::Epoch;
@@ -406,7 +405,7 @@ impl Shards {
             };
             require(fits, "all spans must fit the node's routing")?;
         }
-        spans.compact_sort_by(|one, other| bounds(one).cmp(&bounds(other)));
+        spans.sort_by(|one, other| bounds(one).cmp(&bounds(other)));
         require(
             are_in_order(&spans),
             "spans must not be empty, and must not overlap",

@@ -44,12 +44,12 @@ pub(super) mod records;
 pub(super) mod restarts;
 pub(super) mod spread;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use self::record::{BlobRange, Phase, Record, bounds};
 use self::records::Records;
 use super::{ClusterError, SessionId};
-use crate::collections::SortedMap;
 use crate::types::Epoch;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -57,10 +57,10 @@ pub(crate) struct Map {
     pub(crate) settings: Settings,
     /// The members have changed, and the shards have yet to be spread evenly.
     pub(crate) is_uneven: bool,
-    pub(crate) members: SortedMap<SessionId, Membership>,
+    pub(crate) members: BTreeMap<SessionId, Membership>,
     pub(crate) shards: Records,
     /// The message batches that have yet to be read (`member/relay.rs`).
-    pub(crate) batches: SortedMap<Link, BlobRange>,
+    pub(crate) batches: BTreeMap<Link, BlobRange>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

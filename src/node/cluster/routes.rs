@@ -5,7 +5,6 @@ use std::sync::Arc;
 use super::SessionId;
 use super::map::Map;
 use super::map::record::{Phase, Record};
-use crate::collections::CompactSort;
 use crate::node::Span;
 
 /// The members and shards of a cluster, as one member last read them. Cheap to clone; it never
@@ -95,7 +94,7 @@ impl Routes {
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
         let mut members: Vec<_> = self.map.members.values().collect();
-        members.compact_sort_by_key(|member| member.joined);
+        members.sort_by_key(|member| member.joined);
         let members = members.into_iter().map(|member| Member {
             address: member.address.clone(),
             is_leaving: member.is_leaving,

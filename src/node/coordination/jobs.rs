@@ -13,11 +13,11 @@
 //! A job that waits for a lock flushes its shard about once a second. While that is overdue, its
 //! repeats get `Later`: this node may be deposed, and the key free on its successor.
 
+use std::collections::BTreeMap;
 use std::mem;
 use std::time::Duration;
 
 use super::Server;
-use crate::collections::{CompactSort, SortedMap};
 use crate::engine::Engine;
 use crate::manager::Flush;
 use crate::node::coordinator::Running;
@@ -35,7 +35,7 @@ type Respond = Box<dyn FnOnce(Reply) + Send>;
 
 #[derive(Default)]
 pub(super) struct Jobs {
-    by_id: SortedMap<RequestId, Job>,
+    by_id: BTreeMap<RequestId, Job>,
     has_alarm: bool,
 }
 
@@ -220,7 +220,7 @@ impl Server {
             self.sweep_later(engine);
         }
         // Origins are random, and a run on a manual clock has to be the same each time.
-        idle.compact_sort_by_key(|(id, job)| (job.heard, id.number));
+        idle.sort_by_key(|(id, job)| (job.heard, id.number));
         for (id, Job { respond, task, .. }) in idle {
             drop(task);
             if let Some(respond) = respond {

@@ -1,7 +1,6 @@
 //! A range that is held in several shards of this node is served as one item for each of them, in
 //! one request and one flush.
 
-use crate::collections::CompactSort;
 use crate::error::AcquireError;
 use crate::node::coordinator::protocol::{Done, Item, Op, Request, Verdict};
 use crate::node::holders::Holders;
@@ -48,9 +47,7 @@ impl Pieces {
             }
             pieces.push((at, item));
         }
-        pieces.compact_sort_by(|one, other| {
-            one.1.target.span.start().cmp(other.1.target.span.start())
-        });
+        pieces.sort_by(|one, other| one.1.target.span.start().cmp(other.1.target.span.start()));
         let (items, pieces) = pieces.into_iter().unzip();
         Some(Self {
             request: Request {

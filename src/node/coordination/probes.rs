@@ -1,11 +1,12 @@
 //! The last probe of each holder that waits (`coordinator/deadlock.rs`).
 
-use crate::collections::{CompactSort, SortedMap};
+use std::collections::BTreeMap;
+
 use crate::node::coordinator::protocol::{MOST_WAITS, WaitId};
 use crate::types::{HolderId, Timestamp};
 
 #[derive(Default)]
-pub(super) struct Probes(SortedMap<HolderId, Probe>);
+pub(super) struct Probes(BTreeMap<HolderId, Probe>);
 
 struct Probe {
     arrived: Timestamp,
@@ -33,7 +34,7 @@ impl Probes {
             }
         }
         all.retain(|wait| Some(wait) >= own);
-        all.compact_sort();
+        all.sort_unstable();
         all.dedup();
         all.truncate(MOST_WAITS);
         all

@@ -6,13 +6,13 @@
 //!
 //! Step 2 is left out for a probe, and for the grant of a transaction, which `prepare` confirms.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use smallvec::SmallVec;
 
 use super::Server;
 use super::pieces::Pieces;
-use crate::collections::SortedMap;
 use crate::engine::Engine;
 use crate::engine::seam::coordination::{Conditions, Detail, TokenOp};
 use crate::engine::seam::{self, Failure, Member};
@@ -276,7 +276,7 @@ impl Serving<'_> {
         }
         let mut parts: Vec<Part> = Vec::with_capacity(groups.len());
         // The last part of each holder but that of the newest part. Most requests have one holder.
-        let mut last_of = SortedMap::<HolderId, usize>::new();
+        let mut last_of = BTreeMap::<HolderId, usize>::new();
         for Group { shard, indexes, .. } in groups.iter().filter(|group| group.shard.is_serving()) {
             for &at in indexes {
                 let id = self.request.items[at].id;

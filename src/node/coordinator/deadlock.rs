@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use super::holder::Holder;
 use super::protocol::{Found, Item, MOST_WAITS, Op, WaitId};
-use crate::collections::CompactSort;
 use crate::error::{AcquireError, Cycle};
 use crate::types::Mode;
 
@@ -79,7 +78,7 @@ impl Holder {
     fn probed(&self, awaited: &Item) -> Vec<Item> {
         let state = self.state.lock();
         let mut items = state.items(self.ttl, &state.held);
-        items.compact_sort_by(|one, other| one.target.span.cmp(&other.target.span));
+        items.sort_by(|one, other| one.target.span.cmp(&other.target.span));
         items.dedup_by(|one, other| one.target.span == other.target.span);
         items.push(state.item(self.ttl, awaited.step, &awaited.target));
         items

@@ -13,6 +13,7 @@
 //! A request that waits for a lock is never replaced, so that it keeps its place in the queue.
 //! Neither is one that has reached a wrong node: an earlier copy may be under way on the right one.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::mem;
 use std::task::{Context, Poll, Waker};
@@ -25,7 +26,6 @@ use super::protocol::{
 };
 use super::tasks::Timer;
 use super::{Coordinator, NEVER};
-use crate::collections::{CompactSort, SortedMap};
 use crate::error::AcquireError;
 use crate::routing::Span;
 use crate::sync::Arc;
@@ -40,7 +40,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 const SILENCE_PER_CALL: Duration = Duration::from_micros(50);
 
 /// By the numbers of their calls.
-pub(super) type Inboxes = SortedMap<u64, Inbox>;
+pub(super) type Inboxes = BTreeMap<u64, Inbox>;
 
 #[derive(Default)]
 pub(super) struct Inbox {
@@ -204,7 +204,7 @@ impl Call<'_> {
             "each item has an outcome"
         );
         let mut order: Indexes = (0..items.len()).collect();
-        order.compact_sort_by_key(|&at| items[at].target.span.start());
+        order.sort_by_key(|&at| items[at].target.span.start());
         let mut batches = SmallVec::<[Batch; 1]>::new();
         for &at in &order {
             let item = &items[at];
@@ -228,7 +228,7 @@ impl Call<'_> {
             }
         }
         // Other nodes work on their requests while this one does.
-        batches.compact_sort_by_key(|batch| batch.destination == Destination::Here);
+        batches.sort_by_key(|batch| batch.destination == Destination::Here);
         for batch in &mut batches {
             debug_assert!(
                 (1..=MOST_ITEMS).contains(&batch.members.len()),

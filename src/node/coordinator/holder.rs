@@ -1,5 +1,6 @@
 //! The locks of one holder, and the calls for all of them.
 
+use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Weak;
 use std::task::Waker;
@@ -11,7 +12,6 @@ use super::delivery::Outcome;
 use super::protocol::{Item, Op};
 use super::tasks::Running;
 use super::{Coordinator, NEVER};
-use crate::collections::SortedMap;
 use crate::engine::seam::coordination::{
     Answer, Calling, Conditions, Confirmed, Detail, Ending, Target,
 };
@@ -50,10 +50,10 @@ pub(super) struct State {
     /// Steps begin at 1, and go on after a restart.
     pub(super) next_step: u64,
     /// The steps that were sent and are not held yet.
-    pub(super) asked: SortedMap<u64, Target>,
-    pub(super) held: SortedMap<u64, Grant>,
+    pub(super) asked: BTreeMap<u64, Target>,
+    pub(super) held: BTreeMap<u64, Grant>,
     /// The steps in `held` of each key, in their order.
-    steps: SortedMap<Key, SmallVec<[u64; 2]>>,
+    steps: BTreeMap<Key, SmallVec<[u64; 2]>>,
     /// The last step that has locked a range.
     pub(super) last_range: u64,
     /// The first step that is lost. It is 0 if the holder is aborted or has ended.
@@ -72,11 +72,11 @@ pub(super) struct State {
     /// The end of a lease's `max_hold`.
     pub(super) held_until: Timestamp,
     /// The end of the automatic renewal of each entry that has one.
-    pub(super) renewals: SortedMap<u64, Timestamp>,
+    pub(super) renewals: BTreeMap<u64, Timestamp>,
     longest_ttl: Duration,
     pub(super) is_upgrading: bool,
     /// The mode that each guard of a lease counts on, by its number.
-    pub(super) entries: SortedMap<u64, Mode>,
+    pub(super) entries: BTreeMap<u64, Mode>,
     /// Set once a second entry was asked for, or an upgrade was given up.
     pub(super) reentry: Option<Reentry>,
     /// That of the request under way.
@@ -179,8 +179,8 @@ impl State {
         debug_assert!(self.steps.len() <= self.held.len(), "each key has a step");
     }
 
-    pub(super) fn take_key(&mut self, key: Key) -> SortedMap<u64, Grant> {
-        let mut grants = SortedMap::new();
+    pub(super) fn take_key(&mut self, key: Key) -> BTreeMap<u64, Grant> {
+        let mut grants = BTreeMap::new();
         for step in self.steps.remove(&key).unwrap_or_default() {
             let grant = self.held.remove(&step);
             debug_assert!(grant.is_some(), "each step of a key is held");
@@ -210,7 +210,7 @@ impl State {
 
     /// One for each piece of these steps.
     #[inline(never)]
-    pub(super) fn items(&self, ttl: Duration, grants: &SortedMap<u64, Grant>) -> Vec<Item> {
+    pub(super) fn items(&self, ttl: Duration, grants: &BTreeMap<u64, Grant>) -> Vec<Item> {
         let mut items = Vec::with_capacity(grants.len());
         for (&step, grant) in grants {
             self.add_items(&mut items, ttl, step, grant);
@@ -325,9 +325,9 @@ impl Coordinator {
             age: None,
             restarts: 0,
             next_step: 1,
-            asked: SortedMap::new(),
-            held: SortedMap::new(),
-            steps: SortedMap::new(),
+            asked: BTreeMap::new(),
+            held: BTreeMap::new(),
+            steps: BTreeMap::new(),
             last_range: 0,
             failure: None,
             loss: None,
@@ -338,10 +338,10 @@ impl Coordinator {
             until: NEVER,
             renew_at: NEVER,
             held_until: NEVER,
-            renewals: SortedMap::new(),
+            renewals: BTreeMap::new(),
             longest_ttl: ttl,
             is_upgrading: false,
-            entries: SortedMap::new(),
+            entries: BTreeMap::new(),
             reentry: None,
             waker: None,
             signals: vec![],

@@ -1,6 +1,7 @@
 //! Leases. Each is a holder of one lock, and each of its guards is an *entry*. A guard has no room
 //! for a pointer, so it finds its entry by a number. `tally.rs` has the entries that are detached.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -12,7 +13,6 @@ use super::protocol::{Ask, Found, Item, Op};
 use super::tasks::race;
 use super::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
 use super::{Coordinator, tally};
-use crate::collections::{SortedMap, SortedSet};
 use crate::engine::seam::coordination::{Conditions, Ending, LeaseRequest, Target, TokenOp};
 use crate::error::{AcquireError, Cycle, TransactionError};
 use crate::sync::Arc;
@@ -26,8 +26,8 @@ const ATTEMPTS: usize = 3;
 /// The entries that have a guard.
 #[derive(Default)]
 pub(super) struct Leases {
-    by_number: SortedMap<u64, Entry>,
-    by_key: SortedSet<(Key, OwnerId, u64)>,
+    by_number: BTreeMap<u64, Entry>,
+    by_key: BTreeSet<(Key, OwnerId, u64)>,
 }
 
 #[derive(Clone)]

@@ -14,7 +14,6 @@ use super::delivery::Outcome;
 use super::holder::{Grant, Holder, Kind, Piece, State};
 use super::protocol::{Ask, Found, Item, Op};
 use super::tasks::race;
-use crate::collections::CompactSort;
 use crate::engine::seam::coordination::{Bounds, Detail, Target};
 use crate::error::{AcquireError, TransactionError};
 use crate::routing::Span;
@@ -79,7 +78,7 @@ impl Holder {
     ) -> Result<Vec<FencingToken>, AcquireError> {
         self.check()?;
         let keys: Vec<Key> = wanted.iter().map(|(target, _)| target.key).collect();
-        wanted.compact_sort_by_key(|(target, _)| target.key);
+        wanted.sort_by_key(|(target, _)| target.key);
         wanted.dedup_by(|later, first| {
             let is_same = later.0.key == first.0.key;
             if is_same {

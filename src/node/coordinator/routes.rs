@@ -1,9 +1,9 @@
 //! Which spans share a node, as far as replies have said. It only decides which items travel
 //! together: the courier finds the node, and a wrong entry costs one more request.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use crate::collections::SortedMap;
 use crate::routing::Span;
 
 /// With more entries, all are forgotten.
@@ -11,7 +11,7 @@ const CAPACITY: usize = 1 << 17;
 
 /// Each span with a name of its node, by its start.
 #[derive(Default)]
-pub(super) struct Routes(SortedMap<Vec<u8>, (Span, u64)>);
+pub(super) struct Routes(BTreeMap<Vec<u8>, (Span, u64)>);
 
 impl Routes {
     fn find(&self, position: &[u8]) -> Option<&(Span, u64)> {

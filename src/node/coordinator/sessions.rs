@@ -2,13 +2,13 @@
 //! session's TTL, so one that is lost leaves the others alone. A heartbeat renews all in one call.
 //! It prolongs the session only when all have answered, so a session that is cut off expires.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::holder::{Holder, Kind};
 use super::protocol::Op;
 use super::tasks::Running;
 use super::{Coordinator, NEVER};
-use crate::collections::SortedMap;
 use crate::engine::seam::coordination::{Answer, Confirmed, Ending};
 use crate::error::TransactionError;
 use crate::queue::SessionCore;
@@ -16,12 +16,12 @@ use crate::sync::Arc;
 use crate::types::{HolderId, Loss, Tick, Timestamp, Token};
 
 /// By the ids of their cores.
-pub(super) type Sessions = SortedMap<u64, Members>;
+pub(super) type Sessions = BTreeMap<u64, Members>;
 
 /// The leases of a session, and its acquisitions under way.
 #[derive(Default)]
 pub(super) struct Members {
-    holders: SortedMap<HolderId, Arc<Holder>>,
+    holders: BTreeMap<HolderId, Arc<Holder>>,
     /// How many have begun.
     heartbeats: u64,
     /// Ends the leases when the session expires.

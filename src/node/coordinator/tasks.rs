@@ -1,6 +1,7 @@
 //! Background work and timers, without a thread. A task is polled by the thread that wakes it: the
 //! one that brings a reply, applies a journal's entry, or advances the node.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::mem;
 use std::pin::{Pin, pin};
@@ -9,7 +10,6 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use super::{Coordinator, NEVER};
-use crate::collections::SortedMap;
 use crate::engine::seam::coordination::Answer;
 use crate::sync::wake::wake_all;
 use crate::sync::{Arc, Mutex};
@@ -18,7 +18,7 @@ use crate::types::Timestamp;
 /// The tasks that are pending, by their numbers.
 #[derive(Default)]
 pub(super) struct Tasks {
-    pending: SortedMap<u64, Arc<Task>>,
+    pending: BTreeMap<u64, Arc<Task>>,
     is_closed: bool,
 }
 
@@ -95,7 +95,7 @@ impl Drop for Running {
 /// The futures that sleep. They share the node's alarms, which can't be cancelled.
 #[derive(Default)]
 pub(super) struct Timers {
-    sleeping: SortedMap<(Timestamp, u64), Waker>,
+    sleeping: BTreeMap<(Timestamp, u64), Waker>,
     alarm: Option<Timestamp>,
 }
 
@@ -229,8 +229,10 @@ impl Coordinator {
         let mut timers = self.timers.lock();
         timers.alarm.take_if(|set| *set == alarm);
         let mut due = vec![];
-        while let Some((_, waker)) = timers.sleeping.pop_first_if(|&(until, _)| until <= now) {
-            due.push(waker);
+        while let Some(first) = timers.sleeping.first_entry()
+            && first.key().0 <= now
+        {
+            due.push(first.remove());
         }
         drop(timers);
         wake_all(due);

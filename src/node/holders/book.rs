@@ -8,7 +8,7 @@
 //! | replaced by a split or merge | go to the books that have replaced it | |
 //! | left | are forwarded. No directory has the book: it lives as long as a holder lists it | |
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::BuildHasher;
 
 use foldhash::SharedSeed;
@@ -18,7 +18,6 @@ use smallvec::{SmallVec, smallvec};
 use super::ended::Ended;
 use super::record::{Lock, Record, Waiting};
 use super::record_map::RecordMap;
-use crate::collections::{SortedSet, in_key_order};
 use crate::engine::Engine;
 use crate::error::TransactionError;
 use crate::node::ends::{End, Ending, Ends};
@@ -64,7 +63,7 @@ pub(super) struct Book {
     pub(super) sessions: HashMap<HolderId, SmallVec<[Span; 1]>, RandomState>,
     pub(super) ends: Ends,
     /// The requests that wait.
-    pub(super) waiting: SortedSet<(Key, HolderId)>,
+    pub(super) waiting: BTreeSet<(Key, HolderId)>,
     /// `None` without a journal.
     pub(super) notes: Option<Box<Notes>>,
 }
@@ -464,7 +463,7 @@ impl Book {
             matches!(self.state, State::Arriving),
             "no call has seen the new book"
         );
-        for (id, record) in in_key_order(old.records.iter()) {
+        for (id, record) in old.records.iter().collect::<BTreeMap<_, _>>() {
             let mut part = Record::new(Arc::clone(&record.core));
             part.absorb(engine, record, span);
             part.drop_released_pieces(engine, ended, id, span);

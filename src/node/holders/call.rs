@@ -7,7 +7,6 @@ use std::time::Duration;
 use super::book::{Book, Shard, State};
 use super::record::{Lock, Record};
 use super::{Holder, Holders, Plain};
-use crate::collections::CompactSort;
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Conditions;
 use crate::engine::seam::{Answers, Op, Route};
@@ -589,7 +588,7 @@ impl<'c> Call<'c> {
             away.clear();
         }
         // Of two calls for a lock, the exact one stays.
-        away.compact_sort_by(|one, other| {
+        away.sort_by(|one, other| {
             let order = (one.lock, &one.route).cmp(&(other.lock, &other.route));
             order.then(one.request.len().cmp(&other.request.len()))
         });

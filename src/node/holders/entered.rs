@@ -1,10 +1,11 @@
 //! Calls by token for a coordinator's lease that was entered again. `coordinator/tally.rs` has
 //! the protocol.
 
+use std::collections::BTreeSet;
+
 use super::Holders;
 use super::book::State;
 use super::call::Call;
-use crate::collections::SortedSet;
 use crate::engine::Engine;
 use crate::error::TransactionError;
 use crate::node::coordinator::tally;
@@ -16,7 +17,7 @@ use crate::types::{HolderId, Key, Token};
 /// lock of its stripe, and no lock is taken inside this one.
 #[derive(Debug, Default)]
 pub(super) struct Entered {
-    holders: Mutex<SortedSet<(Key, HolderId)>>,
+    holders: Mutex<BTreeSet<(Key, HolderId)>>,
     /// Saves all other calls the mutex. It is set before the second entry is granted, and before
     /// the gate of an import opens.
     has_any: AtomicBool,

@@ -16,7 +16,6 @@ use super::book::{Book, Shard};
 use super::call::Call;
 use super::orders::Scope;
 use super::record::{Lock, Record};
-use crate::collections::CompactSort;
 use crate::error::TransactionError;
 use crate::node::ends::fingerprint;
 use crate::queue::LockName;
@@ -79,7 +78,7 @@ impl Call<'_> {
             return Ok(());
         }
         let mut named = named.to_vec();
-        named.compact_sort();
+        named.sort_unstable();
         let mut kept = Ok(());
         self.read_records(scope, |call, _, book| {
             let mut wanted = vec![];

@@ -1,5 +1,6 @@
 //! Records move with their shards. Locks also pass from a guard to records, and back.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -11,7 +12,6 @@ use super::book::{Book, Shard, State};
 use super::call::{Call, NewCore};
 use super::record::{Lock, Record};
 use super::{Arrival, Departure, Holders, Leaving};
-use crate::collections::{CompactSort, SortedMap};
 use crate::engine::Engine;
 use crate::engine::seam::Op;
 use crate::engine::ticks::nanos;
@@ -142,7 +142,7 @@ impl Holders {
         engine: &Engine,
         shard: &Arc<Shard>,
         saved: &SavedTransaction,
-        homes: &SortedMap<LockName, Span>,
+        homes: &BTreeMap<LockName, Span>,
     ) -> Imported {
         let transactions = engine.transactions();
         let id = saved.id;
@@ -281,7 +281,7 @@ impl Holders {
                 wounded.push(id);
             }
         }
-        wounded.compact_sort();
+        wounded.sort_unstable();
         for id in wounded {
             self.call_if_known(engine, id, |_| ());
         }
@@ -300,8 +300,8 @@ impl Holders {
         let mut book = shard.lock();
         book.state = State::Exported;
         let mut ids: Vec<_> = book.records.iter().map(|(id, _)| id).collect();
-        let mut saved = SortedMap::new();
-        ids.compact_sort();
+        let mut saved = BTreeMap::new();
+        ids.sort_unstable();
         for id in ids {
             book.catch_up(id);
             // The next leader has to know it also without a lock, so that it refuses late steps.
@@ -502,7 +502,7 @@ fn is_live(engine: &Engine, lock: LockName) -> bool {
 
 fn save(engine: &Engine, id: HolderId, record: &Record, now: Timestamp) -> SavedTransaction {
     let mut locks: Vec<_> = record.locks().iter().collect();
-    locks.compact_sort_by_key(|lock| lock.key);
+    locks.sort_by_key(|lock| lock.key);
     let upgraded = locks.iter().filter(|lock| !lock.earlier().is_empty());
     let time = &engine.time;
     let core = &record.core;

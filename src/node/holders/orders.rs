@@ -25,7 +25,6 @@ use super::book::{Book, Shard, State};
 use super::call::{Away, Call};
 use super::record::{Lock, Record};
 use crate::checkpoint::Bounds;
-use crate::collections::CompactSort;
 use crate::engine::Engine;
 use crate::engine::seam::{Answers, Commit, Op};
 use crate::error::TransactionError;
@@ -151,7 +150,7 @@ impl Draft {
 #[cold]
 fn locks_besides(book: &Book, id: HolderId, known: &[LockName]) -> Vec<LockName> {
     let mut known = known.to_vec();
-    known.compact_sort();
+    known.sort_unstable();
     let locks = book.record(id).into_iter().flat_map(Record::locks);
     let names = locks.map(Lock::id);
     names
@@ -550,7 +549,7 @@ impl Call<'_> {
         if self.away.is_empty() && named.locks == &found[..] {
             return Ok(());
         }
-        found.compact_sort();
+        found.sort_unstable();
         self.check_named_slow(scope, named, found, op)
     }
 
@@ -570,7 +569,7 @@ impl Call<'_> {
                 keys.contains(&away.lock.0) || self.holders.shard_at(&away.route.0).is_some()
             });
         }
-        self.away.compact_sort_by_key(|away| away.lock);
+        self.away.sort_by_key(|away| away.lock);
         let has_had_locks = !self.holder.shards.is_empty() || !self.ends.is_empty();
         let mut released_keys = None;
         let mut released_ranges = None;
@@ -886,7 +885,7 @@ impl Call<'_> {
         let mut logged = vec![];
         let mut has_rest = scope.span.is_some() || !self.away.is_empty();
         for mut draft in drafts {
-            draft.unchecked.compact_sort();
+            draft.unchecked.sort_unstable();
             let ending = Ending::of_commit(draft.lost, &draft.notes);
             let new = Arc::new(End::new(self.id, ending, draft.released[..].into()));
             // Counted in advance, and once more for as long as this call lists it.
@@ -912,7 +911,7 @@ impl Call<'_> {
                         draft
                             .unchecked
                             .extend(locks_besides(book, self.id, surveyed));
-                        draft.unchecked.compact_sort();
+                        draft.unchecked.sort_unstable();
                     }
                     self.end_record_except(shard, book, &draft.unchecked);
                     match counted.checked_sub(1) {

@@ -1,12 +1,11 @@
 //! The record of one transaction in one shard.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 
 use foldhash::fast::RandomState;
 
 use crate::checkpoint::Bounds;
-use crate::collections::{CompactSort, SortedSet};
 use crate::engine::Engine;
 use crate::engine::seam::Commit;
 use crate::node::ends::fingerprint;
@@ -79,7 +78,7 @@ impl Lock {
     /// One that was granted elsewhere. It is found by its token.
     pub(super) fn adopted(engine: &Engine, name: LockName, mut steps: Steps) -> Self {
         let (key, token) = name;
-        steps.compact_sort_by_key(|step| step.0);
+        steps.sort_by_key(|step| step.0);
         let granted = Acquired {
             handle: Handle::queued(Mode::Exclusive.code(), FIRST_ENTRY),
             token,
@@ -267,7 +266,7 @@ struct Rare {
 struct Index {
     by_key: HashMap<Key, usize, RandomState>,
     /// Some of the keys may have been given up.
-    by_step: SortedSet<(u64, Key)>,
+    by_step: BTreeSet<(u64, Key)>,
 }
 
 impl Index {
@@ -466,7 +465,7 @@ impl Record {
                 .filter(|lock| lock.steps.iter().any(|step| steps.contains(&step.0)))
                 .collect(),
         };
-        locks.compact_sort_by_key(|lock| (lock.token, lock.key));
+        locks.sort_by_key(|lock| (lock.token, lock.key));
         locks.dedup_by_key(|lock| lock.key);
         locks.into_iter().map(|lock| lock.key).collect()
     }

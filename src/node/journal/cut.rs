@@ -13,6 +13,7 @@
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::delta::{Delta, FORMAT, Section, Source, Start, Version};
@@ -22,7 +23,6 @@ use super::records::ShardCut;
 use super::row::{FullRow, Row};
 use super::{InFlight, JournalHandler, Led, Log, Pins, State};
 use crate::checkpoint::SavedRange;
-use crate::collections::{CompactSort, SortedMap, SortedSet};
 use crate::engine::checkpoint::Saver;
 use crate::engine::observe::Scanned;
 use crate::engine::seam::Core;
@@ -81,7 +81,7 @@ pub(super) struct Round {
 /// The readings of a cut, by shard.
 #[derive(Default)]
 struct Readings {
-    by_span: SortedMap<Span, Reading>,
+    by_span: BTreeMap<Span, Reading>,
     size: usize,
 }
 
@@ -195,7 +195,7 @@ impl JournalHandler<'_> {
         }
         if state.new.is_empty() {
             // A set that has become empty may keep some memory.
-            state.new = SortedSet::new();
+            state.new = BTreeSet::new();
         }
         sections
     }
@@ -515,8 +515,8 @@ impl JournalHandler<'_> {
                 .map(|((_, token), entries)| (token, entries))
                 .collect(),
         };
-        row.transferred.compact_sort();
-        row.numberings.compact_sort_by_key(|(token, _)| *token);
+        row.transferred.sort_unstable();
+        row.numberings.sort_by_key(|(token, _)| *token);
         let mut row = Row::from(row);
         // So far, its times count from `now`.
         row.convert_times(|time| now.saturating_plus(time.since_origin()));
@@ -549,7 +549,7 @@ impl JournalHandler<'_> {
     fn compare(self, section: &mut Section, image: &Image, mut reading: Reading) {
         reading.sort();
         // The locks that were read, and that a heartbeat in this section prolongs.
-        let mut prolonged = SortedMap::new();
+        let mut prolonged = BTreeMap::new();
         for (holder, touched) in std::mem::take(&mut reading.holders) {
             let changed = self.compare_holder(&section.span, holder, touched, image, &reading);
             if let Some((change, locks)) = changed {

@@ -11,7 +11,6 @@ use smallvec::SmallVec;
 
 use super::row::Row;
 use crate::checkpoint::{Bounds, SavedRange};
-use crate::collections::CompactSort;
 use crate::node::ends::End;
 use crate::queue::{LockName, Phase, Steps};
 use crate::routing::{Routing, Span};
@@ -278,7 +277,7 @@ impl Section {
 /// Leaves the steps in their order, and joins those that meet.
 fn add_undone(undone: &mut Vec<Range<u64>>, others: Vec<Range<u64>>) {
     undone.extend(others);
-    undone.compact_sort_by_key(|steps| steps.start);
+    undone.sort_by_key(|steps| steps.start);
     undone.dedup_by(|next, before| {
         let meets = next.start <= before.end;
         if meets {

@@ -13,6 +13,7 @@
 //! A lock that another transaction has resumed is taken off the list too. Otherwise the next leader
 //! would release it at a wound or an abort of the former one (I1).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::JournalHandler;
@@ -20,7 +21,6 @@ use super::delta::{Header, Holder, HolderChange, Listing, SessionState};
 use super::image::{Image, Record};
 use super::listed::Listings;
 use super::reading::{Reading, Touched};
-use crate::collections::SortedSet;
 use crate::engine::seam::Core;
 use crate::engine::ticks::nanos;
 use crate::queue::{LockName, Phase, SessionCore, TransactionCore};
@@ -31,7 +31,7 @@ use crate::types::{HolderId, Tick, Timestamp, Token};
 struct Present {
     /// Nothing is listed or unlisted yet.
     change: HolderChange,
-    locks: SortedSet<LockName>,
+    locks: BTreeSet<LockName>,
 }
 
 impl Present {
@@ -39,7 +39,7 @@ impl Present {
     fn unknown(holder: Holder, old: &Record) -> Self {
         Self {
             change: HolderChange::new(holder, old.ttl, old.kept_until, old.header.clone()),
-            locks: SortedSet::new(),
+            locks: BTreeSet::new(),
         }
     }
 }
@@ -197,7 +197,7 @@ impl JournalHandler<'_> {
             undone: vec![],
         };
         // The guard of an ended transaction releases its locks without updating this state.
-        let mut locks = SortedSet::new();
+        let mut locks = BTreeSet::new();
         if state.phase != Phase::Ended {
             for key in &touched.keys {
                 if let Some(&token) = state.locks.get(key) {
@@ -223,7 +223,7 @@ impl JournalHandler<'_> {
         if !touched.leases.is_empty() {
             book.spans.insert(span.clone());
         }
-        let mut locks = SortedSet::new();
+        let mut locks = BTreeSet::new();
         for &key in &touched.keys {
             for &lock in book
                 .moved

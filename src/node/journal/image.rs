@@ -3,7 +3,7 @@
 
 mod recent;
 
-use std::collections::{HashMap, hash_map};
+use std::collections::{BTreeMap, HashMap, btree_map, hash_map};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +16,6 @@ use super::delta::{
 use super::listed::{Listed, Listings};
 use super::row::Row;
 use crate::checkpoint::{Bounds, SavedRange};
-use crate::collections::{CompactSort, SortedMap, map};
 use crate::engine::seam::SessionEnd;
 use crate::engine::ticks::nanos;
 use crate::node::ends::{End, Ends};
@@ -49,7 +48,7 @@ pub(super) struct Image {
     pub(super) paused_at: Option<Timestamp>,
     /// None of them is free.
     rows: HashMap<Key, Row, RandomState>,
-    pub(super) ranges: SortedMap<LockName, SavedRange>,
+    pub(super) ranges: BTreeMap<LockName, SavedRange>,
     records: HashMap<Holder, Record, RandomState>,
     /// The last grants, which are in neither `rows` nor `records` yet (`recent.rs`).
     recent: Vec<Grant>,
@@ -120,7 +119,7 @@ impl Record {
 
 /// The entries of one key.
 pub(super) fn of_key<T>(
-    locks: &SortedMap<LockName, T>,
+    locks: &BTreeMap<LockName, T>,
     key: Key,
 ) -> impl Iterator<Item = (&LockName, &T)> {
     let later = locks.range((key, Token::NONE)..);
@@ -177,7 +176,7 @@ fn extent_of(range: &SavedRange, routing: Routing) -> Span {
 fn join_range(range: &mut SavedRange, other: &SavedRange) {
     let mut parts = range.intervals();
     parts.append(&mut other.intervals());
-    parts.compact_sort();
+    parts.sort_unstable();
     parts.dedup_by(|next, before| {
         let meets = next.start <= before.end;
         if meets {
@@ -354,7 +353,7 @@ impl Image {
         }
         // A map that has become empty may keep some memory.
         if self.ranges.is_empty() {
-            self.ranges = SortedMap::new();
+            self.ranges = BTreeMap::new();
         }
         for change in std::mem::take(&mut section.holders) {
             self.change_holder(change, routing);
@@ -529,7 +528,7 @@ impl Image {
     pub(super) fn sorted_records(&self) -> Vec<(&Holder, &Record)> {
         debug_assert!(self.is_filed());
         let mut records: Vec<_> = self.records.iter().collect();
-        records.compact_sort_by_key(|(holder, _)| **holder);
+        records.sort_by_key(|(holder, _)| **holder);
         records
     }
 
@@ -611,8 +610,8 @@ impl Image {
         for (lock, mut range) in other.ranges {
             range.remaining = shifted(range.remaining.after_origin(), shift).since_origin();
             match self.ranges.entry(lock) {
-                map::Entry::Vacant(vacant) => _ = vacant.insert(range),
-                map::Entry::Occupied(known) => join_range(known, &range),
+                btree_map::Entry::Vacant(vacant) => _ = vacant.insert(range),
+                btree_map::Entry::Occupied(known) => join_range(known.into_mut(), &range),
             }
         }
         for (holder, mut record) in other.records {

@@ -1,11 +1,10 @@
 //! The locks that a record in an image lists, and the holders that list a lock of each key.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap, btree_map};
 
 use foldhash::fast::RandomState;
 
 use super::delta::{Holder, Listing};
-use crate::collections::{SortedMap, SortedSet, map};
 use crate::queue::LockName;
 use crate::sync::shrink::shrink;
 use crate::types::{HolderId, Key, Token};
@@ -15,13 +14,13 @@ use crate::types::{HolderId, Key, Token};
 pub(super) struct Listings {
     only: Option<(LockName, Listing)>,
     /// `None` while there is an `only` one. An empty map is larger, and slower to drop.
-    all: Option<Box<SortedMap<LockName, Listing>>>,
+    all: Option<Box<BTreeMap<LockName, Listing>>>,
 }
 
 /// Entries of [`Listings`], in their order.
 pub(super) enum Entries<'l> {
     Only(Option<&'l (LockName, Listing)>),
-    All(map::Iter<'l, LockName, Listing>),
+    All(btree_map::Range<'l, LockName, Listing>),
 }
 
 impl<'l> Iterator for Entries<'l> {
@@ -61,7 +60,7 @@ impl Listings {
             "one field has all entries"
         );
         match &self.all {
-            Some(all) => Entries::All(all.iter()),
+            Some(all) => Entries::All(all.range(..)),
             None => Entries::Only(self.only.as_ref()),
         }
     }
@@ -128,7 +127,7 @@ impl Listings {
 pub(super) struct Listed {
     /// Most keys have only this one.
     first: HashMap<Key, Holder, RandomState>,
-    others: SortedSet<(Key, Holder)>,
+    others: BTreeSet<(Key, Holder)>,
 }
 
 impl Listed {

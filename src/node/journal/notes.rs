@@ -15,7 +15,7 @@
 //! The first note of a thread sets an alarm, unless one is set. That alarm is followed by a second
 //! one, for a thread that has just missed its end. No wait depends on either.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::slice;
 use std::sync::Arc;
 use std::task::Waker;
@@ -25,7 +25,6 @@ use foldhash::fast::RandomState;
 
 use super::waits::Wait;
 use super::{JournalHandler, Log, State};
-use crate::collections::{CompactSort, SortedMap};
 use crate::engine::Engine;
 use crate::engine::seam::{Core, RangeChange, RangeNoted};
 use crate::engine::thread_state::ThreadState;
@@ -47,9 +46,9 @@ pub(super) struct Inbox {
     /// The number of keys after they were last pruned.
     pruned: usize,
     /// By the name of the space.
-    pub(super) spaces: SortedMap<Key, SortedMap<LockName, RangeNote>>,
+    pub(super) spaces: BTreeMap<Key, BTreeMap<LockName, RangeNote>>,
     /// By the number of the session.
-    pub(super) sessions: SortedMap<u64, Arc<SessionCore>>,
+    pub(super) sessions: BTreeMap<u64, Arc<SessionCore>>,
     /// The shards whose records have notes.
     pub(super) records: Vec<Span>,
     /// The number of rounds that have begun.
@@ -68,7 +67,7 @@ pub(super) struct Inbox {
     /// The tick of the alarm for the oldest wait.
     pub(super) alarm: Option<Tick>,
     /// The tasks that wait for a delta, by a number of their own.
-    cutters: SortedMap<u64, Waker>,
+    cutters: BTreeMap<u64, Waker>,
     next_cutter: u64,
 }
 
@@ -200,7 +199,7 @@ impl Log {
     #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
     pub(crate) fn notes(&self) -> usize {
         let inbox = self.inbox.lock();
-        let ranges = inbox.spaces.values().flat_map(SortedMap::values);
+        let ranges = inbox.spaces.values().flat_map(BTreeMap::values);
         let cores = inbox.keys.values().chain(ranges.map(|note| &note.cores));
         cores.map(|cores| 1 + cores.len()).sum::<usize>() + inbox.waits.len()
     }
@@ -284,7 +283,7 @@ impl JournalHandler<'_> {
         engine.with(engine.time.now(), |thread| {
             engine.table.follow_resize(thread);
             let logs = engine.table.take_changes(thread, |keys| {
-                let mut by_log = SortedMap::new();
+                let mut by_log = BTreeMap::new();
                 for key in keys {
                     // A key without a name is in no image: the journal keeps those.
                     if let Some(log) = routes.record_of(key, Log::of).flatten() {
@@ -369,7 +368,7 @@ fn logs_in(routes: Router<'_>, spans: &[Span]) -> Vec<Arc<Log>> {
             }
         }
     }
-    logs.compact_sort_by_key(|log| log.serial);
+    logs.sort_by_key(|log| log.serial);
     logs.dedup_by_key(|log| log.serial);
     logs
 }

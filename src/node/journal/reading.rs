@@ -1,12 +1,12 @@
 //! The state that a cut has read of one shard, before it is compared with the image.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::delta::{Grant, Holder, HolderChange};
 use super::image::Image;
 use super::row::Row;
 use crate::checkpoint::SavedRange;
-use crate::collections::{SortedMap, SortedSet};
 use crate::engine::seam::Core;
 use crate::node::ends::End;
 use crate::queue::LockName;
@@ -23,9 +23,9 @@ pub(super) struct Reading {
     /// the last row of a key counts.
     pub(super) rows: Vec<(Key, Row)>,
     pub(super) sorted: usize,
-    pub(super) ranges: SortedMap<LockName, Option<SavedRange>>,
+    pub(super) ranges: BTreeMap<LockName, Option<SavedRange>>,
     /// The sessions and the guards that have or had one of these locks.
-    pub(super) holders: SortedMap<Holder, Touched>,
+    pub(super) holders: BTreeMap<Holder, Touched>,
     /// The keys that the records have read, and whose other holders are not among these yet.
     pub(super) unwatched: Vec<Key>,
     /// Those of the records.
@@ -41,7 +41,7 @@ pub(super) struct Touched {
     /// In any order, and with repeats.
     pub(super) keys: Vec<Key>,
     /// The leases that a queue holds for a session.
-    pub(super) leases: SortedSet<LockName>,
+    pub(super) leases: BTreeSet<LockName>,
     /// The shard has a record of it.
     pub(super) is_recorded: bool,
 }

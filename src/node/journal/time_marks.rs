@@ -9,6 +9,7 @@
 //! the logarithm of its TTL. A young lead waits only for an eighth of its age, so that locks also
 //! end under leaders that keep crashing.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,6 @@ use super::cut::size_of_head;
 use super::delta::{Section, Start, Version};
 use super::reading::SIZE;
 use super::{JournalHandler, Log, State};
-use crate::collections::SortedSet;
 use crate::routing::{ShardState, Span};
 use crate::sync::wake::postpone;
 use crate::types::Timestamp;
@@ -109,7 +109,7 @@ impl JournalHandler<'_> {
         if state.time_marks.due.is_empty() {
             self.find_due_marks(state, now);
         }
-        let mut changed = SortedSet::new();
+        let mut changed = BTreeSet::new();
         for section in &*sections {
             changed.insert(section.span.clone());
         }

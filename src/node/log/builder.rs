@@ -8,7 +8,6 @@ use super::proposal::TIMEOUT;
 use super::replica::Replica;
 use super::setup::Setup;
 use super::shared::Shared;
-use crate::collections::CompactSort;
 use crate::node::journal::FORMAT;
 use crate::node::{Journal, Node};
 use crate::routing::{ShardError, ShardState, Span};
@@ -116,7 +115,7 @@ impl LogBuilder {
         for span in &self.spans {
             self.node.routing.check(span)?;
         }
-        self.spans.compact_sort();
+        self.spans.sort_unstable();
         for pair in self.spans.windows(2) {
             if pair[0].overlaps(&pair[1]) {
                 return Err(ShardError::bad_span(&pair[1], "it overlaps another one").into());

@@ -12,7 +12,6 @@ use super::error::LogError;
 use super::proposal::{Proposal, Repeated, Timer};
 use super::setup::Setup;
 use super::state::State;
-use crate::collections::CompactSort;
 use crate::routing::Span;
 use crate::types::{Epoch, Timestamp};
 
@@ -165,6 +164,6 @@ fn new_shards(setup: &Setup, state: &State) -> Result<(Vec<Span>, Epoch), LogErr
     }
     spans.retain(|span| setup.node.logs.check_free(setup.id, span).is_ok());
     spans.append(&mut continued);
-    spans.compact_sort();
+    spans.sort_unstable();
     Ok((spans, above))
 }

@@ -3,9 +3,10 @@
 //! The replicas lag by different amounts. So of two logs that list a span, that with the higher
 //! epoch counts.
 
+use std::collections::BTreeMap;
+
 use super::error::LogError;
 use super::state::State;
-use crate::collections::SortedMap;
 use crate::routing::{Span, SpanMap};
 use crate::sync::Mutex;
 use crate::types::Epoch;
@@ -17,7 +18,7 @@ pub(in crate::node) struct Directory(Mutex<Logs>);
 #[derive(Debug, Default)]
 struct Logs {
     /// By the id of the log.
-    leaders: SortedMap<u64, Option<u64>>,
+    leaders: BTreeMap<u64, Option<u64>>,
     /// The spans that the replicas were built with, and the ids of their logs.
     given: SpanMap<u64>,
     owners: SpanMap<Owner>,

@@ -18,11 +18,12 @@
 //! are `u64`, a flag is a byte, a map is a sorted list of pairs, and bytes are a string that shares
 //! nothing.
 
+use std::collections::BTreeMap;
+
 use super::entry::{Action, Attempt, Body, Claim, Entry, Message, Peer, Piece, Receipt, Step, Tip};
 use super::error::LogError;
 use super::state::{Left, State};
 use super::transit::{Arrival, Departure};
-use crate::collections::SortedMap;
 use crate::node::Node;
 use crate::node::bytes::{Frame, Reader, Writer};
 use crate::routing::{FIRST_LOG_FORMAT, Routing, ShardError, Span, SpanMap};
@@ -298,8 +299,8 @@ impl<'b> Parser<'b> {
         &mut self,
         key: impl Fn(&mut Self) -> Option<K>,
         value: impl Fn(&mut Self) -> Option<V>,
-    ) -> Option<SortedMap<K, V>> {
-        let mut map = SortedMap::new();
+    ) -> Option<BTreeMap<K, V>> {
+        let mut map = BTreeMap::new();
         for _ in 0..self.number()? {
             map.insert(key(self)?, value(self)?);
         }

@@ -4,19 +4,19 @@
 //! that it can't open yet is tried again: its term may have lapsed, or the replica of its former
 //! log on this node may be behind.
 
+use std::collections::BTreeSet;
 use std::slice;
 
 use super::entry::Action;
 use super::proposal::{TIMEOUT, Timer};
 use super::setup::Setup;
 use super::state::State;
-use crate::collections::SortedSet;
 use crate::routing::{ShardError, ShardState, Span};
 use crate::types::{Epoch, Timestamp};
 
 pub(super) struct Serving {
     /// The log's shards that are neither open nor frozen.
-    closed: SortedSet<Span>,
+    closed: BTreeSet<Span>,
     /// Why one of them did not open at the last attempt.
     obstacle: Option<ShardError>,
     /// Those for which the node has known a higher epoch than the log's, with that epoch.
@@ -29,7 +29,7 @@ impl Serving {
     pub(super) fn new(setup: &Setup, state: &State) -> Self {
         let now = setup.node.now();
         let mut serving = Self {
-            closed: SortedSet::new(),
+            closed: BTreeSet::new(),
             obstacle: None,
             stale: vec![],
             last_attempt: now,

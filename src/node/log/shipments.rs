@@ -1,16 +1,17 @@
 //! The leader's work on the shards that have left: it sends their pieces (`transit.rs`).
 
+use std::collections::BTreeMap;
+
 use super::change::Reply;
 use super::entry::{Message, Peer};
 use super::error::LogError;
 use super::proposal::{Proposal, Repeated, Timer};
 use super::setup::Setup;
 use super::state::State;
-use crate::collections::SortedMap;
 
 /// One for each departure in the state, by its target.
 #[derive(Default)]
-pub(super) struct Shipments(SortedMap<Peer, Shipment>);
+pub(super) struct Shipments(BTreeMap<Peer, Shipment>);
 
 #[derive(Default)]
 struct Shipment {

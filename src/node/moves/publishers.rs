@@ -1,11 +1,10 @@
 //! Finds the transactions of a shard's leases for its export. A lease stores only its owner, and
 //! not its transaction.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use foldhash::fast::RandomState;
 
-use crate::collections::SortedMap;
 use crate::engine::transactions::Transactions;
 use crate::queue::{LockName, TransactionCore};
 use crate::sync::{Arc, Mutex};
@@ -21,7 +20,7 @@ const MANY: usize = 16;
 /// It is only a hint: an export that does not find all of an owner's leases by it asks all
 /// transactions of that owner. Its mutex is taken only during a change of shards.
 #[derive(Debug, Default)]
-pub(crate) struct Publishers(Mutex<SortedMap<OwnerId, HashMap<LockName, u64, RandomState>>>);
+pub(crate) struct Publishers(Mutex<BTreeMap<OwnerId, HashMap<LockName, u64, RandomState>>>);
 
 impl Transactions<Wide> {
     /// The transactions of that owner that may have published one of these locks. One may come

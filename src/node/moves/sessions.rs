@@ -1,9 +1,9 @@
 //! Sessions in exports and imports, and the calls that follow their leases to this node.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::checkpoint::{Content, Saved};
-use crate::collections::SortedMap;
 use crate::engine::seam::{Member, Op};
 use crate::engine::session::SessionHandler;
 use crate::engine::ticks::nanos;
@@ -83,7 +83,7 @@ impl SessionHandler<'_, Wide> {
     ) -> Vec<SavedSession> {
         let time = &self.engine.time;
         let now = time.now();
-        let mut cores = SortedMap::new();
+        let mut cores = BTreeMap::new();
         for &id in recorded {
             if let Some(core) = self.engine.sessions.with_id(id) {
                 cores.insert(id, core);

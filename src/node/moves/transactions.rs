@@ -1,13 +1,12 @@
 //! The transactions of guards in exports. The next node makes a record of each. If the shard comes
 //! back, the guard takes its locks again.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use foldhash::fast::RandomState;
 
 use super::publishers::Publishers;
 use crate::checkpoint::Content;
-use crate::collections::{CompactSort, SortedMap};
 use crate::node::exported::{Exported, SavedTransaction};
 use crate::queue::{LockName, Phase, Published, Steps, TransactionCore};
 use crate::transaction::handler::TransactionHandler;
@@ -20,11 +19,11 @@ impl TransactionHandler<'_> {
         content: &Content,
         hints: Option<&Publishers>,
     ) -> Vec<SavedTransaction> {
-        let mut by_owner = SortedMap::<OwnerId, Vec<LockName>>::new();
+        let mut by_owner = BTreeMap::<OwnerId, Vec<LockName>>::new();
         for lease in content.by_lease().map(|entries| &entries[0]) {
             by_owner.entry(lease.owner).or_default().push(lease.name());
         }
-        let mut cores = SortedMap::new();
+        let mut cores = BTreeMap::new();
         for (&owner, leases) in &by_owner {
             for core in self.engine.transactions.publishers(owner, leases, hints) {
                 cores.insert(core.id, core);
@@ -37,7 +36,7 @@ impl TransactionHandler<'_> {
             }
         }
         for locks in by_owner.values_mut() {
-            locks.compact_sort();
+            locks.sort_unstable();
         }
         let now = self.engine.time.now();
         let mut all = vec![];
@@ -77,7 +76,7 @@ impl TransactionHandler<'_> {
         if locks.is_empty() || state.is_by_id {
             return None;
         }
-        locks.compact_sort();
+        locks.sort_unstable();
         Some(SavedTransaction {
             age: state.age,
             phase: state.phase,

@@ -3,10 +3,10 @@
 //! longer than a sender repeats a call. It moves with the shard. A downgrade gets one too: an entry
 //! may have its old mode back under the same token, if another entry has kept that mode.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{OutboxHandler, PATIENCE};
-use crate::collections::{SortedMap, SortedSet};
 use crate::engine::seam::{Failure, Member, Op};
 use crate::node::call::{Call, Receipt};
 use crate::routing::Span;
@@ -19,8 +19,8 @@ const LIFE: Duration = PATIENCE.saturating_mul(2);
 #[derive(Default)]
 pub(super) struct Receipts {
     /// With the ticks at which they are dropped.
-    all: SortedMap<Receipt, Tick>,
-    by_tick: SortedSet<(Tick, Receipt)>,
+    all: BTreeMap<Receipt, Tick>,
+    by_tick: BTreeSet<(Tick, Receipt)>,
 }
 
 impl OutboxHandler<'_> {

@@ -3,9 +3,9 @@
 //! A task adds its waker, *then* checks the shard. A change opens the shard, *then* takes the
 //! wakers. Both take the mutex in between, so the task finds the shard open, or is woken.
 
+use std::collections::BTreeMap;
 use std::task::{Poll, Waker};
 
-use crate::collections::SortedMap;
 use crate::node::handler::NodeHandler;
 use crate::routing::Span;
 use crate::sync::Mutex;
@@ -15,7 +15,7 @@ use crate::sync::wake::wake_all;
 pub(crate) type Awaited = (Box<[u8]>, u64);
 
 #[derive(Debug, Default)]
-pub(crate) struct Awaiting(Mutex<SortedMap<Awaited, Waker>>);
+pub(crate) struct Awaiting(Mutex<BTreeMap<Awaited, Waker>>);
 
 impl Awaiting {
     pub(crate) fn close(&self) -> Vec<Waker> {

@@ -14,13 +14,12 @@
 //! these are. A waiter that passes is a group by itself. So is a waiter whose own transaction has a
 //! lock that would exclude the others of its group.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use foldhash::fast::RandomState;
 
 use super::index::Index;
 use super::{LockName, RangeLock, RangeTable};
-use crate::collections::{SortedMap, SortedSet};
 use crate::queue::Waiter;
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
@@ -47,7 +46,7 @@ struct Group {
     mode: Mode,
     passes: bool,
     /// By their numbers. Never empty.
-    members: SortedMap<u64, (Arc<Waiter>, RangeAsk)>,
+    members: BTreeMap<u64, (Arc<Waiter>, RangeAsk)>,
 }
 
 impl Group {
@@ -84,7 +83,7 @@ pub(super) struct Waiters {
     /// The group of each waiter, by its number.
     by_number: HashMap<u64, u64, RandomState>,
     /// The groups whose first waiters may be next, in the order in which they are tried.
-    candidates: SortedSet<(u64, u64)>,
+    candidates: BTreeSet<(u64, u64)>,
     serial: u64,
 }
 
@@ -312,7 +311,7 @@ impl RangeTable {
                 interval: ask.interval.clone(),
                 mode: ask.mode,
                 passes: ask.passes,
-                members: SortedMap::new(),
+                members: BTreeMap::new(),
             }
         });
         waiters.by_number.insert(waiter.number(), id);

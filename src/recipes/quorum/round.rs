@@ -8,7 +8,6 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use super::{Claim, NodeError};
-use crate::collections::CompactSort;
 use crate::sync::process::Process;
 use crate::{FencingToken, LockManager};
 
@@ -43,7 +42,7 @@ pub(super) fn granted<T>(answers: &Answers<T>) -> impl Iterator<Item = &T> {
 /// The time until which a majority of the leases lasts; `None` if there are too few.
 pub(super) fn deadline(answers: &Answers<Grant>, majority: usize) -> Option<Instant> {
     let mut ends: Vec<Instant> = granted(answers).map(|grant| grant.until).collect();
-    ends.compact_sort();
+    ends.sort_unstable();
     ends.into_iter().nth_back(majority - 1)
 }
 

@@ -11,18 +11,18 @@
 //!    after its session.
 //! 3. In later rounds, remove each of these as soon as the map allows it.
 
+use std::collections::BTreeSet;
 use std::mem;
 
-use crate::collections::SortedSet;
 use crate::node::cluster::map::Map;
 use crate::node::cluster::{SessionId, Store, StoreError};
 
 #[derive(Default)]
 pub(crate) struct Sweeper {
     /// The sessions at the last listing.
-    sessions: SortedSet<SessionId>,
+    sessions: BTreeSet<SessionId>,
     listed: Vec<SessionId>,
-    ended: SortedSet<SessionId>,
+    ended: BTreeSet<SessionId>,
 }
 
 impl Sweeper {
@@ -37,7 +37,7 @@ impl Sweeper {
             store.remove_stream(stream)?;
             self.ended.remove(&stream);
         }
-        let sessions: SortedSet<_> = sessions.iter().copied().collect();
+        let sessions: BTreeSet<_> = sessions.iter().copied().collect();
         for stream in mem::take(&mut self.listed) {
             if !sessions.contains(&stream) {
                 self.ended.insert(stream);

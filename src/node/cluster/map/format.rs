@@ -39,12 +39,12 @@
 //! - for each batch that changes: its recipient, its sender, its first blob, and the end of its
 //!   blobs; 0 and 0 remove it
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
 use super::record::{BlobRange, Bound, Phase, Record, are_in_order, bounds};
 use super::{Link, Map, Membership, Settings};
-use crate::collections::SortedMap;
 use crate::node::Span;
 use crate::node::cluster::SessionId;
 use crate::types::Epoch;
@@ -182,10 +182,7 @@ fn put_batch(extension: &mut String, link: Link, first: u64, end: u64) {
     let _ = write!(extension, " {} {} {first} {end}", to.get(), from.get());
 }
 
-fn read_extension(
-    base: &Map,
-    extension: &str,
-) -> Option<(SortedMap<Link, BlobRange>, KeptVersion)> {
+fn read_extension(base: &Map, extension: &str) -> Option<(BTreeMap<Link, BlobRange>, KeptVersion)> {
     let mut numbers = Vec::<u64>::new();
     for word in extension.strip_prefix(EXTENSION)?.split_whitespace() {
         numbers.push(word.parse().ok()?);
@@ -338,8 +335,8 @@ impl<'a> Reader<'a> {
     }
 
     /// The members, and the extension if there is one.
-    fn members(&mut self) -> Option<(SortedMap<SessionId, Membership>, Option<String>)> {
-        let mut members = SortedMap::new();
+    fn members(&mut self) -> Option<(BTreeMap<SessionId, Membership>, Option<String>)> {
+        let mut members = BTreeMap::new();
         let mut extension = None;
         for _ in 0..self.number()? {
             let session = self.session()?;

@@ -5,12 +5,12 @@
 //! of chunks. A comparison skips shared chunks. So a change of one shard reads a few hundred
 //! records, and one pointer for each few hundred others.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::slice;
 use std::sync::Arc;
 
 use super::record::{Bound, Phase, Record, bounds};
-use crate::collections::SortedMap;
 use crate::node::Span;
 use crate::node::cluster::SessionId;
 
@@ -22,7 +22,7 @@ const LONGEST_CHUNK: usize = 512;
 pub(crate) struct Records {
     chunks: Arc<Vec<Chunk>>,
     /// The number of shards of each owner that has any.
-    owners: SortedMap<SessionId, usize>,
+    owners: BTreeMap<SessionId, usize>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -70,7 +70,7 @@ impl Chunk {
         &mut self,
         span: &Span,
         by: Option<Record>,
-        owners: &mut SortedMap<SessionId, usize>,
+        owners: &mut BTreeMap<SessionId, usize>,
     ) {
         let positions = self.overlapping(span);
         self.unsettled += usize::from(by.as_ref().is_some_and(is_unsettled));

@@ -1,17 +1,17 @@
 //! The placement of shards on members. Pure functions on a draft of the map.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use super::Map;
 use super::record::{Phase, Record};
 use super::restarts::{Suspects, Suspicion};
-use crate::collections::{CompactSort, SortedMap};
 use crate::node::cluster::SessionId;
 use crate::types::Epoch;
 
 /// The number of shards that each active member has once all moves have ended.
-fn loads(map: &Map) -> SortedMap<SessionId, usize> {
-    let mut loads = SortedMap::new();
+fn loads(map: &Map) -> BTreeMap<SessionId, usize> {
+    let mut loads = BTreeMap::new();
     for &member in map.members.keys() {
         if map.is_active(member) {
             loads.insert(member, map.shards.count_of(member));
@@ -104,7 +104,7 @@ pub(crate) fn withdraw_offers(map: &mut Map) {
 /// more are handed to it.
 pub(crate) fn accept_offers(map: &mut Map, session: SessionId) {
     let max_moves = map.max_moves();
-    let mut accepted = SortedMap::<_, usize>::new();
+    let mut accepted = BTreeMap::<_, usize>::new();
     for record in map.shards.unsettled() {
         if record.phase == Phase::Departing(session) {
             *accepted.entry(record.owner).or_default() += 1;
@@ -133,8 +133,8 @@ fn offer_pinned(
     map: &mut Map,
     suspects: &Suspects,
     max_epoch: Epoch,
-) -> SortedMap<SessionId, usize> {
-    let mut counts = SortedMap::new();
+) -> BTreeMap<SessionId, usize> {
+    let mut counts = BTreeMap::new();
     let mut offers = Vec::new();
     for record in map.shards.pinned() {
         if let Some(home) = map.home(record).filter(|home| !suspects.contains_key(home)) {
@@ -183,7 +183,7 @@ pub(crate) fn rebalance(map: &mut Map, suspects: &Suspects, max_epoch: Epoch) {
     let mut total = map.shards.len() - exhausted.count() - kept_by_suspects;
     // A member with more pinned shards than its share gets no quota, and the others divide the
     // rest.
-    candidates.compact_sort_by_key(|candidate| candidate.pins);
+    candidates.sort_by_key(|candidate| candidate.pins);
     while let [_, .., last] = &candidates[..]
         && last.pins > total / candidates.len()
     {
@@ -191,10 +191,10 @@ pub(crate) fn rebalance(map: &mut Map, suspects: &Suspects, max_epoch: Epoch) {
         candidates.pop();
     }
     // The members with the most shards keep the remainder of the division.
-    candidates.compact_sort_by_key(|candidate| Reverse(candidate.load));
+    candidates.sort_by_key(|candidate| Reverse(candidate.load));
     let share = total / candidates.len();
     let remainder = total % candidates.len();
-    let mut surplus = SortedMap::new();
+    let mut surplus = BTreeMap::new();
     for &member in suspects.keys() {
         surplus.insert(member, 0);
     }

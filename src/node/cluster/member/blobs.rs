@@ -1,7 +1,8 @@
 //! Carries exports and message batches through the store. A list of items, each after its length,
 //! is cut into the blobs of a [`BlobRange`].
 
-use crate::collections::SortedMap;
+use std::collections::BTreeMap;
+
 use crate::node::cluster::map::format::{Reader, put_bytes};
 use crate::node::cluster::map::record::BlobRange;
 use crate::node::cluster::{MAX_VALUE, SessionId, Store, StoreError};
@@ -114,9 +115,9 @@ pub(super) fn items(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
 pub(super) fn fetch_exports(
     store: &dyn Store,
     blob_range: BlobRange,
-) -> Result<SortedMap<Span, Export>, StoreError> {
+) -> Result<BTreeMap<Span, Export>, StoreError> {
     let bytes = fetch(store, blob_range)?;
-    let mut exports = SortedMap::new();
+    let mut exports = BTreeMap::new();
     for item in items(&bytes) {
         if let Ok(export) = Export::from_bytes(item) {
             exports.insert(export.span().clone(), export);

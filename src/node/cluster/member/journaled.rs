@@ -49,12 +49,12 @@
 //! owner's term for it, and that term is over before a takeover. A move loses no change. So a
 //! takeover need not wait for the sender's term.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::blobs::{self, Blobs, Items};
 use super::shared::Shared;
-use crate::collections::SortedMap;
 use crate::node::cluster::journal::commands::{Command, Writer};
 use crate::node::cluster::journal::stream;
 use crate::node::cluster::map::Map;
@@ -67,11 +67,11 @@ use crate::{DurableError, Flush};
 pub(super) struct Journaled {
     writer: Arc<Writer>,
     /// The shards that are arriving or recovering, and were given to the writer.
-    adopted: SortedMap<Span, Adoption>,
+    adopted: BTreeMap<Span, Adoption>,
     /// The shards that were handed over, each with the epoch of its next owner. The journal still
     /// has them.
-    departed: SortedMap<Span, Epoch>,
-    flushes: SortedMap<Span, LastFlush>,
+    departed: BTreeMap<Span, Epoch>,
+    flushes: BTreeMap<Span, LastFlush>,
 }
 
 /// The last changes of a shard that is departing at that epoch.
@@ -97,9 +97,9 @@ impl Journaled {
     pub(super) fn new(writer: Arc<Writer>) -> Self {
         Self {
             writer,
-            adopted: SortedMap::new(),
-            departed: SortedMap::new(),
-            flushes: SortedMap::new(),
+            adopted: BTreeMap::new(),
+            departed: BTreeMap::new(),
+            flushes: BTreeMap::new(),
         }
     }
 
@@ -174,7 +174,7 @@ impl Journaled {
         map: &Map,
         records: &[&Record],
     ) {
-        let mut sources = SortedMap::<_, Vec<_>>::new();
+        let mut sources = BTreeMap::<_, Vec<_>>::new();
         for &record in records {
             debug_assert!(record.is_incoming(), "only incoming shards are adopted");
             if self.adoption(record).is_none() {

@@ -19,6 +19,7 @@
 //! entry of its own, as `Changing`. It closes each shard that another entry has taken first. Only
 //! then does the node get a term again.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +30,6 @@ use super::pacing::Pacing;
 use super::pending_hooks::PendingHooks;
 use super::shared::{Shared, Term};
 use super::term::TERMS_TO_TRY;
-use crate::collections::{SortedMap, SortedSet};
 use crate::node::cluster::hooks::Answer;
 use crate::node::cluster::journal::commands::Writer;
 use crate::node::cluster::map::Map;
@@ -57,18 +57,18 @@ pub(super) struct LocalShards {
     /// The last renewal of the node's term, if that term is lost.
     lost: Option<Timestamp>,
     /// The epoch of each shard that is open or frozen on the node.
-    held: SortedMap<Span, Epoch>,
-    frozen: SortedMap<Span, Stage>,
+    held: BTreeMap<Span, Epoch>,
+    frozen: BTreeMap<Span, Stage>,
     pacing: Pacing,
     /// The blob ranges that were read, with the exports that have yet to be imported. A shard
     /// without an export has lost its leases.
-    received: SortedMap<BlobRange, SortedMap<Span, Export>>,
+    received: BTreeMap<BlobRange, BTreeMap<Span, Export>>,
     pending_hooks: PendingHooks,
     /// The shards whose last hand-over has failed.
-    backoffs: SortedMap<Span, Backoff>,
+    backoffs: BTreeMap<Span, Backoff>,
     journaled: Option<Journaled>,
     /// The shards whose locks are in this session's stream, and whose hook is complete.
-    ready: SortedSet<Span>,
+    ready: BTreeSet<Span>,
     /// The changes that the last member waits for before it leaves.
     last_flushes: Option<Vec<Flush>>,
     failed_uploads: u32,
@@ -110,14 +110,14 @@ impl LocalShards {
             former: Vec::new(),
             is_withheld: true,
             lost: None,
-            held: SortedMap::new(),
-            frozen: SortedMap::new(),
+            held: BTreeMap::new(),
+            frozen: BTreeMap::new(),
             pacing: Pacing::default(),
-            received: SortedMap::new(),
+            received: BTreeMap::new(),
             pending_hooks: PendingHooks::default(),
-            backoffs: SortedMap::new(),
+            backoffs: BTreeMap::new(),
             journaled,
-            ready: SortedSet::new(),
+            ready: BTreeSet::new(),
             last_flushes: None,
             failed_uploads: 0,
             backoff_until: Timestamp::ZERO,
@@ -449,7 +449,7 @@ impl LocalShards {
         if self.journaled.is_some() {
             return Ok(());
         }
-        let mut blob_ranges = SortedMap::<_, Vec<_>>::new();
+        let mut blob_ranges = BTreeMap::<_, Vec<_>>::new();
         for record in self.unsettled(map) {
             if let Some(blob_range) = record.blob_range()
                 && !self.is_on_node(record)
@@ -554,7 +554,7 @@ impl LocalShards {
         blobs: &mut Blobs,
         map: &Map,
     ) -> Result<(), ShardError> {
-        let mut targets = SortedMap::<_, Vec<_>>::new();
+        let mut targets = BTreeMap::<_, Vec<_>>::new();
         for record in self.unsettled(map) {
             if let Some(target) = self.target_of(map, record)
                 && self.frozen.get(&record.span) == Some(&Stage::Frozen)

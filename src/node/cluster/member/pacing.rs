@@ -8,9 +8,10 @@
 //!
 //! The map shows none of this, so a member of any version can be the target.
 
+use std::collections::BTreeMap;
+
 use super::shared::Shared;
 use crate::Timestamp;
-use crate::collections::SortedMap;
 use crate::node::cluster::SessionId;
 use crate::node::cluster::map::Map;
 use crate::node::cluster::map::record::{Phase, Record};
@@ -28,7 +29,7 @@ pub(super) struct Pacing {
     /// The most locks of the node since the moves began. Its table shrinks only later.
     node_locks: usize,
     /// The locks of the shards that are about to leave, when they were counted.
-    counts: SortedMap<Span, usize>,
+    counts: BTreeMap<Span, usize>,
     in_transit: Vec<Transit>,
 }
 

@@ -1,11 +1,11 @@
 //! The hooks that the worker has asked for, and keeps waiting.
 
+use std::collections::BTreeMap;
 use std::mem;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use super::shared::Shared;
-use crate::collections::SortedMap;
 use crate::node::Span;
 use crate::node::cluster::SessionId;
 use crate::node::cluster::hooks::{Answer, Hook, HookKind};
@@ -21,10 +21,10 @@ const DOUBLINGS: u32 = 7;
 /// One for each shard at most.
 #[derive(Default)]
 pub(super) struct PendingHooks {
-    by_span: SortedMap<Span, PendingHook>,
+    by_span: BTreeMap<Span, PendingHook>,
     /// The addresses of the sessions that have handed a shard over, while it is in transit. An
     /// outage of the store ends a session, but its member still has the data.
-    senders: SortedMap<SessionId, String>,
+    senders: BTreeMap<SessionId, String>,
 }
 
 impl PendingHooks {
@@ -119,7 +119,7 @@ impl PendingHook {
     }
 }
 
-fn kind_of(map: &Map, senders: &SortedMap<SessionId, String>, record: &Record) -> HookKind {
+fn kind_of(map: &Map, senders: &BTreeMap<SessionId, String>, record: &Record) -> HookKind {
     match record.phase {
         Phase::Departing(target) => HookKind::HandOver {
             to: map.address_of(target).unwrap_or_default().to_owned(),
@@ -134,7 +134,7 @@ fn kind_of(map: &Map, senders: &SortedMap<SessionId, String>, record: &Record) -
 /// The address of the sender, if it is still a member, or is back there with another session.
 fn address_of_sender(
     map: &Map,
-    senders: &SortedMap<SessionId, String>,
+    senders: &BTreeMap<SessionId, String>,
     sender: SessionId,
 ) -> Option<String> {
     if let Some(address) = map.address_of(sender) {

@@ -19,14 +19,13 @@
 //! - A batch that is not read within a term is withdrawn. Members of earlier versions read none. So
 //!   the next batches to that session have one request each, until it reads one.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::blobs::{self, Blobs, Items};
 use super::outbox::{Message, Outbox};
-use crate::collections::SortedMap;
 use crate::node::Span;
 use crate::node::cluster::map::record::{BlobRange, Phase};
 use crate::node::cluster::map::{Link, Map};
@@ -45,9 +44,9 @@ pub(super) struct Relay {
     session: SessionId,
     term: Duration,
     outbox: Arc<Outbox>,
-    peers: SortedMap<SessionId, Peer>,
+    peers: BTreeMap<SessionId, Peer>,
     /// The requests for each shard that is changing, as of this version of the routes.
-    held: SortedMap<Span, Held>,
+    held: BTreeMap<Span, Held>,
     version: u64,
 }
 
@@ -88,8 +87,8 @@ impl Relay {
             session,
             term,
             outbox,
-            peers: SortedMap::new(),
-            held: SortedMap::new(),
+            peers: BTreeMap::new(),
+            held: BTreeMap::new(),
             version: 0,
         }
     }

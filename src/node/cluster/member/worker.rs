@@ -46,6 +46,7 @@
 //! dead. So a member does not just store its own locks again. It closes its shards, marks the log
 //! (`map/log.rs`), and stops. It keeps its session and tries again until the mark is stored.
 
+use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -58,7 +59,6 @@ use super::session::Session;
 use super::shared::{Shared, Term};
 use super::tokens::{self, TokenWatch};
 use crate::Timestamp;
-use crate::collections::SortedMap;
 use crate::node::Span;
 use crate::node::cluster::journal::stream_ends::Gone;
 use crate::node::cluster::journal::sweeper::Sweeper;
@@ -101,13 +101,13 @@ pub(crate) struct Worker {
     /// The lost terms whose sessions the store may still have.
     former: Vec<Term>,
     /// When each owner that has gone may be taken over.
-    grace_periods: SortedMap<SessionId, Timestamp>,
+    grace_periods: BTreeMap<SessionId, Timestamp>,
     restarts: Restarts,
     requests: Vec<Request>,
     lookups: Vec<Lookup>,
     leave_replies: Vec<Reply<()>>,
     /// When this member first saw each blob range that is in the map.
-    blob_ranges: SortedMap<BlobRange, Timestamp>,
+    blob_ranges: BTreeMap<BlobRange, Timestamp>,
     /// The count of failures at the last read.
     failures: u64,
     last_entry_seen: Instant,
@@ -154,12 +154,12 @@ impl Worker {
             session: None,
             retained: None,
             former: Vec::new(),
-            grace_periods: SortedMap::new(),
+            grace_periods: BTreeMap::new(),
             restarts: Restarts::default(),
             requests: Vec::new(),
             lookups: Vec::new(),
             leave_replies: Vec::new(),
-            blob_ranges: SortedMap::new(),
+            blob_ranges: BTreeMap::new(),
             failures: 0,
             last_entry_seen: Instant::now(),
             next_check: Instant::now(),

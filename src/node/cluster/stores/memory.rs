@@ -1,5 +1,6 @@
 //! A store in the memory of one process.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
@@ -8,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use crate::collections::SortedMap;
 use crate::node::cluster::{Changes, SessionId, Store, StoreError};
 
 /// A [`Store`] for members in one process: for tests and examples. Nothing outlives the process.
@@ -39,19 +39,19 @@ struct Server {
 
 #[derive(Default)]
 struct Data {
-    log: SortedMap<u64, Vec<u8>>,
-    sessions: SortedMap<SessionId, Session>,
-    streams: SortedMap<SessionId, SortedMap<u64, Vec<u8>>>,
+    log: BTreeMap<u64, Vec<u8>>,
+    sessions: BTreeMap<SessionId, Session>,
+    streams: BTreeMap<SessionId, BTreeMap<u64, Vec<u8>>>,
 }
 
 struct Session {
     renewed: Instant,
     term: Duration,
-    blobs: SortedMap<u64, Vec<u8>>,
+    blobs: BTreeMap<u64, Vec<u8>>,
 }
 
 /// Copies the entries of the log, or the records of a stream, whose numbers are above `after`.
-fn copy_after(values: &SortedMap<u64, Vec<u8>>, after: u64) -> Vec<(u64, Vec<u8>)> {
+fn copy_after(values: &BTreeMap<u64, Vec<u8>>, after: u64) -> Vec<(u64, Vec<u8>)> {
     let mut copies = Vec::new();
     for (&number, bytes) in values.range((Excluded(after), Unbounded)) {
         copies.push((number, bytes.clone()));
@@ -117,7 +117,7 @@ impl Memory {
 impl Store for Memory {
     fn open_session(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
         let renewed = Instant::now();
-        let blobs = SortedMap::new();
+        let blobs = BTreeMap::new();
         self.data()?.sessions.insert(
             session,
             Session {
@@ -154,7 +154,7 @@ impl Store for Memory {
         if index.checked_sub(1) != Some(data.last()) {
             return Err(StoreError::Conflict);
         }
-        data.log.remove_below(&keep_from);
+        data.log = data.log.split_off(&keep_from);
         data.log.insert(index, entry.to_vec());
         self.server.appended.notify_all();
         Ok(())
@@ -179,7 +179,7 @@ impl Store for Memory {
 
     fn remove_blobs(&self, session: SessionId, below: u64) -> Result<(), StoreError> {
         if let Ok(session) = self.data()?.session(session) {
-            session.blobs.remove_below(&below);
+            session.blobs = session.blobs.split_off(&below);
         }
         Ok(())
     }
@@ -216,7 +216,7 @@ impl Store for Memory {
             return Err(StoreError::RolledBack);
         }
         if last < number {
-            stream.remove_below(&keep_from);
+            *stream = stream.split_off(&keep_from);
             stream.insert(number, record.to_vec());
         }
         Ok(())
@@ -234,7 +234,7 @@ impl Store for Memory {
         let data = self.data()?;
         let mut ends = Vec::new();
         for (stream, _) in streams {
-            let last = data.streams.get(stream).and_then(SortedMap::last_key_value);
+            let last = data.streams.get(stream).and_then(BTreeMap::last_key_value);
             ends.push(last.map_or(0, |(number, _)| *number));
         }
         Ok(ends)

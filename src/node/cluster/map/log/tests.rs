@@ -1,9 +1,9 @@
 //! The stored form of the map, and how a member treats a log that was damaged or rolled back.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::*;
-use crate::collections::SortedMap;
 use crate::node::Span;
 use crate::node::cluster::map::record::{BlobRange, Phase, Record};
 use crate::node::cluster::map::{Link, Membership, Settings};
@@ -55,7 +55,7 @@ fn map_of(spans: impl IntoIterator<Item = Span>) -> Map {
             .zip(phases.into_iter().cycle())
             .map(record)
             .collect(),
-        batches: SortedMap::new(),
+        batches: BTreeMap::new(),
     }
 }
 

@@ -11,6 +11,7 @@
 //!
 //! So a process that is paused at any point blocks no other one.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -19,7 +20,6 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::{failed, if_found, names, parse_session};
-use crate::collections::SortedMap;
 use crate::node::cluster::{SessionId, StoreError};
 
 /// A reader may remove a new directory before it has its file.
@@ -29,7 +29,7 @@ const OPEN_TRIES: u32 = 8;
 pub(super) struct Sessions {
     directory: PathBuf,
     /// Each session's heartbeat, and when this reader first saw that name.
-    seen: Mutex<SortedMap<SessionId, (String, Instant)>>,
+    seen: Mutex<BTreeMap<SessionId, (String, Instant)>>,
     /// Keeps the two threads of a member from renaming at once.
     renaming: Mutex<()>,
 }

@@ -28,6 +28,7 @@
 
 mod segment;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -38,7 +39,6 @@ use parking_lot::Mutex;
 use self::segment::{Frame, MAGIC};
 use super::sessions::Sessions;
 use super::{failed, if_found, names, parse_session, sync_ancestors, sync_directory};
-use crate::collections::{CompactSort, SortedMap};
 use crate::node::cluster::{SessionId, StoreError};
 use crate::reservation::file::disk::beside;
 
@@ -60,7 +60,7 @@ pub(super) struct Streams {
     directory: PathBuf,
     /// For each session that this store appends to. `None` before the first append, and after an
     /// error.
-    writers: Mutex<SortedMap<SessionId, Arc<Mutex<Option<Writer>>>>>,
+    writers: Mutex<BTreeMap<SessionId, Arc<Mutex<Option<Writer>>>>>,
 }
 
 // An append takes its writer out, and puts it back only if it succeeds.
@@ -350,7 +350,7 @@ impl Stream {
                 listing.segments.push(Segment { serial, after });
             }
         }
-        listing.segments.compact_sort();
+        listing.segments.sort_unstable();
         Ok(listing)
     }
 
