@@ -14,6 +14,7 @@
 //! ```
 
 mod waits;
+mod whole_path;
 
 use std::env;
 use std::error::Error;
@@ -244,6 +245,7 @@ fn entries() -> impl Iterator<Item = Entry> {
         .chain(within)
         .chain(heartbeats)
         .chain(replicated())
+        .chain(whole_path::entries())
         .chain(operations)
         .chain(waits)
         .chain(calls("call", everyday::<LockManager>))

@@ -17,6 +17,7 @@ mod lasting;
 mod moves;
 mod pairs;
 mod store;
+mod whole_path;
 
 use std::path::PathBuf;
 
@@ -54,6 +55,7 @@ fn main() {
     {
         fail(format!("{} can't be written: {error}", path.display()));
     }
+    whole_path::run(&plan);
     by_id::run(&plan);
     everyday::run(&plan);
     hand_over::run(&plan);

@@ -32,6 +32,7 @@ mod subjects;
 pub mod table;
 pub mod tpcc;
 pub mod turns;
+pub mod whole_path;
 
 use std::panic;
 

@@ -6,6 +6,7 @@
 //! 48 bytes; a release reads no clock and compares no key; no timer reclaims expired leases; and no
 //! two shards share a cache line. Its search among ranges compares the first 16 bytes as a number.
 
+pub mod replicated;
 pub(crate) mod routed;
 
 use std::hash::{BuildHasher, Hash};
