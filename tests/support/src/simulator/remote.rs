@@ -9,6 +9,7 @@
 //! | file | job |
 //! |---|---|
 //! | `plan.rs` | the options and faults of a run |
+//! | `ambush.rs` | faults at each step of a coordinator's calls |
 //! | `wire.rs`, `network.rs` | requests and replies, and their way |
 //! | `callers.rs`, `client.rs` | the callers, and how they repeat a request |
 //! | `checker.rs` | the rules |
@@ -19,6 +20,7 @@
 //!
 //! `tests/raft` runs the same on `raft-rs`.
 
+mod ambush;
 mod arbiter;
 mod callers;
 mod checker;
@@ -41,6 +43,8 @@ use std::task::Waker;
 use fastrand::Rng;
 use tenure::node::{Change, LogReplica, Span};
 
+pub use self::ambush::Aim;
+use self::ambush::Ambush;
 pub use self::arbiter::Arbiter;
 use self::checker::Checker;
 use self::client::{Client, Shared};
@@ -56,7 +60,12 @@ use super::Notes;
 use crate::task::poll_with;
 
 /// Each of these has to happen, or the runs show less than they claim.
-pub const EVENTS: &[&str] = &[
+pub fn events() -> Vec<&'static str> {
+    let aims = ambush::EVENTS.iter().map(String::as_str);
+    EVENTS.iter().copied().chain(aims).collect()
+}
+
+const EVENTS: &[&str] = &[
     "upgrade",
     "range",
     "rollback",
@@ -79,6 +88,9 @@ pub const EVENTS: &[&str] = &[
     "coordinated write of several accounts",
     "coordinated upgrade",
     "coordinated session",
+    "guard and caller by id write one account",
+    "held by a guard",
+    "wound by a guard",
     "proposal of a false leader",
     "old proposal repeated",
 ];
@@ -94,6 +106,9 @@ struct World<L> {
     changes: Vec<(&'static str, Change)>,
     /// By group: its leaders in their order.
     leaders: Vec<Vec<usize>>,
+    /// Those that wait for a call.
+    aims: Vec<Aim>,
+    ambushes: Vec<Ambush>,
     rng: Rng,
 }
 
@@ -109,14 +124,20 @@ pub fn run<L: Log>(plan: &Plan) -> (Notes, u64) {
     world.finish("the callers do not finish after the faults");
     let auditor = world.new_client();
     world.callers.push(Box::pin(auditor.audit()));
+    world.finish("no transaction by id gets all locks after the faults");
     let auditor = world.new_guards(plan.setting.nodes);
     world.callers.push(Box::pin(auditor.audit()));
-    world.finish("no transaction gets all locks after the faults");
+    world.finish("no coordinator gets all locks after the faults");
     let mut checker = world.shared.checker.borrow_mut();
     for log in &mut world.logs {
         checker.notes.append(&mut log.notes);
     }
     (checker.notes.clone(), checker.digest())
+}
+
+fn split_before(shard: &Span, position: usize) -> Option<(Span, Span)> {
+    let halves = shard.split_at_key(Setting::bound(position));
+    halves.or_else(|| shard.split_at_slot(position as u32))
 }
 
 impl<L: Log> World<L> {
@@ -134,6 +155,8 @@ impl<L: Log> World<L> {
                 .map(|_| Liar::new(setting.nodes, rng.fork()))
                 .collect(),
             changes: vec![],
+            aims: vec![],
+            ambushes: vec![],
             leaders: vec![vec![]; setting.groups],
             rng,
         };
@@ -199,7 +222,7 @@ impl<L: Log> World<L> {
 
     fn tick(&mut self) {
         let messages = self.shared.network.borrow_mut().tick();
-        let running: Vec<_> = (0..self.hosts.len())
+        let mut running: Vec<_> = (0..self.hosts.len())
             .filter(|&at| self.is_running(at))
             .collect();
         for &at in &running {
@@ -213,9 +236,12 @@ impl<L: Log> World<L> {
         for log in &mut self.logs {
             log.tick(&self.shared.network.borrow().links);
         }
+        // An ambush may have killed one.
+        running.retain(|&at| self.is_running(at));
         for at in running {
             self.work(at);
         }
+        self.advance_ambushes();
         for (event, change) in std::mem::take(&mut self.changes) {
             match change.now() {
                 Some(Ok(())) => self.note(event),
@@ -235,10 +261,24 @@ impl<L: Log> World<L> {
 
     fn deliver(&mut self, message: Message) {
         match message {
+            Message::Request { to, .. } | Message::Forwarded { to, .. } if !self.is_running(to) => {
+            }
+            Message::Forwarded { from, to, .. } if self.is_delayed(from, to) => {
+                let next = self.shared.now() + 1;
+                self.shared.network.borrow_mut().send_late(message, next);
+            }
             Message::Request { to, request } => self.hosts[to].receive(request),
             Message::Reply(reply) => self.shared.deliver(reply),
-            Message::Forwarded { from, to, bytes } => {
-                self.hosts[to].receive_bytes(from, &bytes);
+            Message::Forwarded {
+                from,
+                to,
+                bytes,
+                mark,
+            } => {
+                self.hosts[to].receive_bytes(from, &bytes, mark);
+                if let Some(mark) = mark {
+                    self.note_arrival(mark);
+                }
                 if !self.setting.coordinates(from) && !self.setting.coordinates(to) {
                     self.note("call forwarded");
                 }
@@ -247,9 +287,7 @@ impl<L: Log> World<L> {
     }
 
     fn work(&mut self, at: usize) {
-        self.hosts[at]
-            .guards
-            .retain_mut(|caller| poll_with(caller, Waker::noop()).is_pending());
+        let mut requests = self.hosts[at].poll_guards(&self.shared);
         for reply in self.hosts[at].serve(&mut self.rng) {
             self.send(&Message::Reply(reply));
         }
@@ -273,18 +311,25 @@ impl<L: Log> World<L> {
                 false => self.mention(format!("node {at} resigns from group {group}")),
             }
         }
-        for answer in self.hosts[at].answers.1.try_iter() {
+        while let Ok(answer) = self.hosts[at].answers.1.try_recv() {
+            self.note_reply(&answer);
             self.send(&answer);
         }
-        while let Ok(call) = self.hosts[at].forwarded.try_recv() {
+        requests.extend(self.hosts[at].new_requests());
+        for (request, call) in requests {
             let any = self.rng.usize(..self.setting.nodes);
-            let leader = call
+            let leader = request
                 .leader()
                 .filter(|_| self.rng.u8(..100) >= self.setting.misroutes);
+            let to = leader.map_or(any, |leader| leader as usize);
+            let mark = call
+                .upgrade()
+                .and_then(|call| self.lay_ambush(&call, at, to));
             self.send(&Message::Forwarded {
                 from: at,
-                to: leader.map_or(any, |leader| leader as usize),
-                bytes: call.into_bytes(),
+                to,
+                bytes: request.into_bytes(),
+                mark,
             });
         }
     }
@@ -298,11 +343,15 @@ impl<L: Log> World<L> {
 
     /// A running replica that takes itself for the leader of a position, its group, and the shard.
     fn leader_of(&self, position: usize) -> Option<(&LogReplica, usize, Span)> {
+        (0..self.hosts.len()).find_map(|at| self.shard_led_by(at, position))
+    }
+
+    /// The same among the replicas of one node.
+    fn shard_led_by(&self, node: usize, position: usize) -> Option<(&LogReplica, usize, Span)> {
         let span = self.setting.span(&(position..position + 1));
-        let running = (0..self.hosts.len()).filter(|&at| self.is_running(at));
-        let members = running.flat_map(|at| self.hosts[at].members.iter().enumerate());
+        let members = self.hosts[node].members.iter().enumerate();
         members
-            .filter(|(_, member)| member.replica.is_leader())
+            .filter(|(_, member)| self.is_running(node) && member.replica.is_leader())
             .find_map(|(group, member)| {
                 let shard = member
                     .replica
@@ -327,8 +376,7 @@ impl<L: Log> World<L> {
                 ("move to another log", replica.move_to(span, to as u64))
             }
             Fault::SplitBefore(_) => {
-                let halves = shard.split_at_key(Setting::bound(position));
-                let (left, right) = halves.or_else(|| shard.split_at_slot(position as u32))?;
+                let (left, right) = split_before(&shard, position)?;
                 ("split", replica.split(left, right))
             }
             _ => {
@@ -346,11 +394,12 @@ impl<L: Log> World<L> {
     /// `None` if the fault does not apply.
     fn inflict(&mut self, fault: Fault) -> Option<()> {
         let now = self.shared.now();
-        if !matches!(fault, Fault::Pass(_)) {
+        if !matches!(fault, Fault::Pass(_) | Fault::Ambush(_)) {
             self.mention(format!("{fault:?}"));
         }
         match fault {
             Fault::Pass(ticks) => (0..ticks).for_each(|_| self.tick()),
+            Fault::Ambush(aim) => self.aims.push(aim),
             Fault::Elect { group, node } => self.elect(group, node),
             Fault::Reelect { group } => {
                 let present = *self.leaders[group].last()?;

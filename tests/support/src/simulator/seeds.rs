@@ -3,9 +3,10 @@
 //!
 //! `TENURE_TEST_SEED=17` runs that seed alone, and `TENURE_TEST_SEEDS=10000` sets the number of
 //! seeds. With both, that many run from that seed on. `TENURE_TEST_SHRINK=0` reports the cases as
-//! they are.
+//! they are. `--nocapture` shows in how many runs each event has happened.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::sync::{Once, mpsc};
 use std::time::Duration;
@@ -225,12 +226,16 @@ pub fn simulate<C: Case>(percent: u64, events: &[&str], cases: impl Fn(u64) -> V
         (Some(seed), None) => seed..seed + 1,
         (first, _) => first.unwrap_or(0)..first.unwrap_or(0) + (count * percent).div_ceil(100),
     };
-    let mut notes = Notes::new();
+    let mut counts = BTreeMap::<_, u64>::new();
     let mut failed = vec![];
     for seed in seeds {
         for case in cases(seed) {
             match check(&case) {
-                Ok(new) => notes.extend(new),
+                Ok(notes) => {
+                    for event in notes {
+                        *counts.entry(event).or_default() += 1;
+                    }
+                }
                 // For a patch of `tests/teeth`, the first failure is enough.
                 Err(failure) if std::env::var_os("TENURE_BROKEN").is_some() => {
                     panic!("seed {seed} fails on {}: {failure}", case.describe());
@@ -243,10 +248,11 @@ pub fn simulate<C: Case>(percent: u64, events: &[&str], cases: impl Fn(u64) -> V
             }
         }
     }
+    println!("the number of runs with each event: {counts:#?}");
     assert!(failed.is_empty(), "{}", failed.join("\n\n"));
     let missing: Vec<_> = events
         .iter()
-        .filter(|event| !notes.contains(*event))
+        .filter(|event| !counts.contains_key(*event))
         .collect();
     assert!(
         missing.is_empty() || count < 100 || only.is_some(),
@@ -256,7 +262,9 @@ pub fn simulate<C: Case>(percent: u64, events: &[&str], cases: impl Fn(u64) -> V
 
 /// Runs the remote callers of each seed on that kind of log.
 pub fn simulate_remote_callers<L: Log + 'static>() {
-    simulate(100, remote::EVENTS, |seed| vec![Remote::<L>::of_seed(seed)]);
+    simulate(100, &remote::events(), |seed| {
+        vec![Remote::<L>::of_seed(seed)]
+    });
 }
 
 /// Checks that some seeds give the same messages and tokens in each run.

@@ -12,6 +12,7 @@
 //!
 //! Under wound-wait, a claim that is not prepared holds only up to its last heartbeat.
 
+mod guards;
 mod remedies;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use tenure::{FencingToken, Key, Prevention};
 
+pub(super) use self::guards::GuardEvent;
 use super::plan::Setting;
 use super::wire::{
     Answer, Call, Holder, Kind, Listed, Lock, POSITIONS, Reply, Request, Target, Tick,
@@ -57,6 +59,8 @@ struct Claim {
 #[derive(Debug)]
 struct Record {
     holder: Holder,
+    /// The library's coordinator sends its requests.
+    is_guard: bool,
     asks: Vec<Ask>,
     /// By position: the end of the whole holder.
     closes: [Option<Tick>; POSITIONS],
@@ -80,7 +84,31 @@ pub(super) struct Checker {
     pub(super) notes: Notes,
 }
 
+impl Record {
+    fn new(holder: Holder) -> Self {
+        Self {
+            holder,
+            is_guard: false,
+            asks: vec![],
+            closes: Default::default(),
+            losses: BTreeSet::new(),
+        }
+    }
+}
+
 impl Ask {
+    fn new(number: u64, lock: Lock, sent: Tick, expires: Tick) -> Self {
+        Self {
+            number,
+            lock,
+            sent,
+            expires,
+            claim: None,
+            given_up: None,
+            ends: Default::default(),
+        }
+    }
+
     fn token(&self) -> Option<FencingToken> {
         Some(self.claim?.token)
     }
@@ -117,6 +145,7 @@ impl Checker {
     #[track_caller]
     pub(super) fn fail(&self, owners: &[u64], fault: &str) -> ! {
         let mut lines = String::new();
+        let shows_all = owners.is_empty() || owners.iter().any(|&owner| self.is_guard(owner));
         for (tick, event) in &self.history {
             let line = match event {
                 Event::Sent(
@@ -145,7 +174,7 @@ impl Checker {
                 ) if owners.contains(owner) => {
                     format!("    node {node} replies to #{number} of tick {began}: {answer:?}")
                 }
-                Event::Cluster(event) if !lines.is_empty() || owners.is_empty() => event.clone(),
+                Event::Cluster(event) if !lines.is_empty() || shows_all => event.clone(),
                 _ => continue,
             };
             writeln!(lines, "{tick:6} {line}").unwrap();
@@ -186,12 +215,10 @@ impl Checker {
     pub(super) fn sent(&mut self, request: &Request, to: usize, now: Tick) {
         self.history.push((now, Event::Sent(request.clone(), to)));
         let holder = request.holder;
-        let record = self.holders.entry(holder.owner).or_insert(Record {
-            losses: BTreeSet::new(),
-            holder,
-            asks: vec![],
-            closes: Default::default(),
-        });
+        let record = self
+            .holders
+            .entry(holder.owner)
+            .or_insert(Record::new(holder));
         let Call::Lock(lock) = request.call else {
             for ask in record
                 .asks
@@ -208,15 +235,9 @@ impl Checker {
             .filter(|ask| ask.number == request.number)
         {
             Some(ask) => ask.expires = ask.expires.max(request.expires),
-            None => record.asks.push(Ask {
-                number: request.number,
-                lock,
-                sent: now,
-                expires: request.expires,
-                claim: None,
-                given_up: None,
-                ends: Default::default(),
-            }),
+            None => record
+                .asks
+                .push(Ask::new(request.number, lock, now, request.expires)),
         }
     }
 
@@ -396,10 +417,16 @@ impl Checker {
                 self.fail(&[holder.owner, writer], &fault);
             }
         }
+        let is_guard = self.is_guard(holder.owner);
         for &account in written {
+            let (balance, writer) = self.bank[account];
+            self.note_if(
+                balance > 0 && self.is_guard(writer) != is_guard,
+                "guard and caller by id write one account",
+            );
             self.bank[account] = (read[&account] + 1, holder.owner);
         }
-        self.note_if(written.len() > 1, "write of several accounts");
+        self.note_if(written.len() > 1 && !is_guard, "write of several accounts");
     }
 
     /// Rule 4, for a lock on a part of `target` that a request of that tick has found.
@@ -438,6 +465,10 @@ impl Checker {
             self.check_not_ended(target, found, asked);
         }
         for (holder, ask) in self.asks().filter(|(_, ask)| ask.lock.target == target) {
+            // A query is for exact bounds, and the coordinator chooses those of its pieces.
+            if matches!(target, Target::Range(..)) && self.is_guard(holder.owner) {
+                continue;
+            }
             let is_listed =
                 |found: &Listed| found.owner == holder.owner && covers(found.mode, ask.lock.mode);
             let holds = ask.claim.is_some_and(|claim| claim.granted < asked)

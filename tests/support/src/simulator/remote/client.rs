@@ -6,12 +6,13 @@ use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::ops::Range;
 use std::pin::{Pin, pin};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::task::Poll;
 
 use fastrand::Rng;
 use tenure::{Prevention, Remedy};
 
+use super::ambush::OpenCall;
 use super::checker::Checker;
 use super::guards::Bank;
 use super::network::{Message, Network};
@@ -23,6 +24,8 @@ pub(super) struct Shared {
     pub(super) network: RefCell<Network>,
     pub(super) checker: RefCell<Checker>,
     pub(super) bank: Bank,
+    /// The call that a guard has polled last.
+    pub(super) polled: Cell<Weak<OpenCall>>,
     /// By the number of each request that a caller waits for.
     replies: RefCell<BTreeMap<u64, Vec<Reply>>>,
     /// By position: the nodes that take themselves for its leader.
@@ -39,6 +42,7 @@ impl Shared {
             network: network.into(),
             checker: checker.into(),
             bank: Bank::default(),
+            polled: Cell::default(),
             replies: RefCell::default(),
             leaders: RefCell::default(),
             serial: Cell::new(0),
@@ -58,7 +62,7 @@ impl Shared {
         }
     }
 
-    fn next_serial(&self) -> u64 {
+    pub(super) fn next_serial(&self) -> u64 {
         self.serial.set(self.serial.get() + 1);
         self.serial.get()
     }

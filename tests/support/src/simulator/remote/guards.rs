@@ -1,22 +1,26 @@
 //! Callers with guards on a node that coordinates, and their judge. They keep no duty but one: they
 //! count on a lock only after `prepare` or a grant of a lease, and only until its deadline.
 //!
-//! They have keys of their own in the same shards as the other callers. The run fails if two of
-//! them count on locks that exclude each other, a token falls, an update is lost, or a lock is
-//! called lost before its deadline.
+//! The run fails if two of them count on locks that exclude each other, a token falls, an update is
+//! lost, or a lock is called lost before its deadline. In most runs they lock the keys of the other
+//! callers, and the checker's rules then apply to them too.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::fmt::Debug;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::rc::Rc;
 
 use tenure::{AcquireError, FencingToken, Lease, Mode, Remedy, Space, Transaction};
 
+use super::ambush::{OpenCall, Operation};
+use super::checker::GuardEvent;
 use super::client::{Client, race};
 use super::plan::duration;
 use super::server::{Server, bounds, names};
-use super::wire::{Kind, POSITIONS, Target, Tick};
+use super::wire::{Holder, Kind, POSITIONS, Target, Tick};
 use crate::lock_modes::may_be_beside;
 
 /// By [account](Target::accounts).
@@ -30,8 +34,17 @@ pub(super) struct Account {
     written: Option<FencingToken>,
 }
 
-/// The accounts of a transaction, each with its mode, and what it has read there.
-type Reads = BTreeMap<usize, (Mode, Option<FencingToken>)>;
+/// A transaction's mode of an account, and what it has read there.
+#[derive(Clone, Copy)]
+struct Read {
+    mode: Mode,
+    written: Option<FencingToken>,
+    /// In the checker's bank.
+    balance: u64,
+}
+
+/// By account.
+type Reads = BTreeMap<usize, Read>;
 
 pub(super) struct Guards {
     client: Client,
@@ -42,7 +55,8 @@ pub(super) struct Guards {
 
 impl Guards {
     pub(super) fn new(client: Client, server: &Rc<Server>) -> Self {
-        let rows = names(client.setting, &server.node, ':');
+        let mark = if client.setting.shares_keys { '/' } else { ':' };
+        let rows = names(client.setting, &server.node, mark);
         Self {
             index: server.node.space(&rows[0]),
             rows,
@@ -62,10 +76,10 @@ impl Guards {
                 Kind::Session,
                 Kind::Lease,
             ]);
-            let owner = client.new_holder(kind, false).owner;
+            let holder @ Holder { owner, .. } = self.new_holder(kind);
             let work = async {
                 match kind {
-                    Kind::Transaction => self.transaction(owner).await,
+                    Kind::Transaction => self.transaction(holder).await,
                     Kind::Session => self.session(owner).await,
                     Kind::Lease => self.lease(owner).await,
                 }
@@ -86,12 +100,12 @@ impl Guards {
     pub(super) async fn audit(self) {
         let rows = (0..POSITIONS).map(Target::Row).collect::<Vec<_>>();
         loop {
-            let owner = self.client.new_holder(Kind::Transaction, false).owner;
+            let holder = self.new_holder(Kind::Transaction);
             let attempt = async {
-                let mut transaction = self.begin(owner, true);
+                let mut transaction = self.begin(holder, true);
                 let mut reads = Reads::new();
                 for targets in [&rows[..], &[Target::Range(0, POSITIONS)]] {
-                    self.lock(&mut transaction, &mut reads, targets, Mode::Exclusive)
+                    self.lock(&mut transaction, &mut reads, targets, Mode::Exclusive, 0)
                         .await
                         .ok()?;
                 }
@@ -101,6 +115,86 @@ impl Guards {
                 return;
             }
             self.client.sleep(5).await;
+        }
+    }
+
+    fn new_holder(&self, kind: Kind) -> Holder {
+        let holder = self.client.new_holder(kind, false);
+        if self.client.setting.shares_keys {
+            self.client.shared.checker.borrow_mut().admit(holder);
+        }
+        holder
+    }
+
+    fn enter(&self, owner: u64, event: GuardEvent) {
+        let shared = &self.client.shared;
+        shared
+            .checker
+            .borrow_mut()
+            .enter(owner, event, shared.now());
+    }
+
+    fn open_call(&self, operation: Operation, owner: u64, accounts: &[usize]) -> OpenCall {
+        let position = |&at| {
+            self.client
+                .setting
+                .positions_of(Target::of_account(at))
+                .start
+        };
+        OpenCall {
+            operation,
+            owner,
+            positions: accounts.iter().map(position).collect(),
+            row: None,
+            is_sent: Cell::new(false),
+        }
+    }
+
+    /// Makes a call that an ambush may follow.
+    async fn expose<T>(&self, call: OpenCall, future: impl Future<Output = T>) -> T {
+        let call = Rc::new(call);
+        let mut future = pin!(future);
+        poll_fn(|context| {
+            self.client.shared.polled.set(Rc::downgrade(&call));
+            future.as_mut().poll(context)
+        })
+        .await
+    }
+
+    /// Makes a request that may wait for these accounts.
+    async fn wait<T>(
+        &self,
+        owner: u64,
+        accounts: &[usize],
+        mode: Mode,
+        request: impl Future<Output = T>,
+    ) -> T {
+        let call = OpenCall {
+            row: self.rows.get(accounts[0]).map(|row| (row.clone(), mode)),
+            ..self.open_call(Operation::Wait, owner, accounts)
+        };
+        self.expose(call, request).await
+    }
+
+    fn asks(&self, owner: u64, account: usize, mode: Mode, step: u64) {
+        self.enter(
+            owner,
+            GuardEvent::Asked {
+                account,
+                mode,
+                step,
+            },
+        );
+    }
+
+    fn got(&self, owner: u64, account: usize, token: FencingToken) {
+        self.enter(owner, GuardEvent::Granted { account, token });
+    }
+
+    fn token(&self, transaction: &Transaction<'_>, account: usize) -> Option<FencingToken> {
+        match account.checked_sub(POSITIONS) {
+            Some(position) => transaction.token_at(&self.index, &self.rows[position]),
+            None => transaction.token(&self.rows[account]),
         }
     }
 
@@ -137,6 +231,7 @@ impl Guards {
             return;
         }
         self.mention(owner, &("counts on", at, mode, token, until));
+        self.enter(owner, GuardEvent::Promised { account: at, until });
         let account = &mut self.client.shared.bank.borrow_mut()[at];
         let mut rivals = account
             .claims
@@ -160,6 +255,7 @@ impl Guards {
 
     fn withdraw(&self, owner: u64) {
         self.mention(owner, &"ends");
+        self.enter(owner, GuardEvent::Withdrawn);
         for account in self.client.shared.bank.borrow_mut().iter_mut() {
             account.claims.remove(&owner);
         }
@@ -177,9 +273,13 @@ impl Guards {
         }
     }
 
-    fn begin(&self, owner: u64, renews_itself: bool) -> Transaction<'_> {
+    fn begin(&self, holder: Holder, renews_itself: bool) -> Transaction<'_> {
         let ttl = duration(self.client.setting.ttl);
-        let transaction = self.server.node.transaction(owner, ttl).with_age(owner);
+        let transaction = self
+            .server
+            .node
+            .transaction(holder.owner, ttl)
+            .with_age(holder.age);
         // Far longer than a run, so that the locks of a crashed node would stop the audit.
         if renews_itself {
             transaction.auto_renew(1000 * ttl)
@@ -195,43 +295,62 @@ impl Guards {
         reads: &mut Reads,
         targets: &[Target],
         mode: Mode,
+        step: u64,
     ) -> Result<(), AcquireError> {
         let owner = transaction.owner().0;
-        let accounts = || targets.iter().flat_map(|target| target.accounts());
+        let accounts: Vec<_> = targets
+            .iter()
+            .flat_map(|target| target.accounts())
+            .collect();
         self.mention(owner, &("asks for", targets, mode));
+        for &at in &accounts {
+            self.asks(owner, at, mode, step);
+        }
+        scopeguard::defer! { self.enter(owner, GuardEvent::StoppedAsking); }
         let result = match *targets {
-            [Target::Range(first, end)] => transaction
-                .lock_byte_range(&self.index, bounds(first, end), mode)
-                .await
-                .map(drop),
+            [Target::Range(first, end)] => {
+                let request = transaction.lock_byte_range(&self.index, bounds(first, end), mode);
+                self.wait(owner, &accounts, mode, request).await.map(drop)
+            }
             [Target::Row(row)] if self.client.chance(30) => transaction
                 .lock(&self.rows[row], mode)
                 .try_async()
                 .await
                 .map(drop),
-            [Target::Row(row)] => transaction.lock(&self.rows[row], mode).await.map(drop),
-            _ => transaction
-                .lock_all(accounts().map(|row| (&self.rows[row], mode)))
-                .await
-                .map(drop),
+            [Target::Row(row)] => {
+                let request = transaction.lock(&self.rows[row], mode);
+                self.wait(owner, &accounts, mode, request).await.map(drop)
+            }
+            _ => {
+                let request =
+                    transaction.lock_all(accounts.iter().map(|&row| (&self.rows[row], mode)));
+                self.wait(owner, &accounts, mode, request).await.map(drop)
+            }
         };
         result.inspect_err(|error| self.judge(owner, error, error.remedy(), 0))?;
         self.mention(owner, &"reads");
-        for at in accounts() {
-            let balance = self.client.shared.bank.borrow()[at].written;
-            let (held, _) = reads.entry(at).or_insert((mode, balance));
+        for at in accounts {
+            if let Some(token) = self.token(transaction, at) {
+                self.got(owner, at, token);
+            }
+            let read = reads.entry(at).or_insert(Read {
+                mode,
+                written: self.client.shared.bank.borrow()[at].written,
+                balance: self.client.shared.checker.borrow().balance(at),
+            });
             if mode == Mode::Exclusive {
-                *held = mode;
+                read.mode = mode;
             }
         }
         Ok(())
     }
 
-    async fn transaction(&self, owner: u64) -> Option<()> {
+    async fn transaction(&self, holder: Holder) -> Option<()> {
+        let owner = holder.owner;
         let client = &self.client;
-        let mut transaction = self.begin(owner, client.chance(50));
+        let mut transaction = self.begin(holder, client.chance(50));
         let mut reads = Reads::new();
-        for _ in 0..client.pick(&[1, 2, 3]) {
+        for step in 0..client.pick(&[1, 2, 3]) {
             let savepoint = transaction.savepoint();
             let before = reads.clone();
             let targets = match client.choose_target(true) {
@@ -239,13 +358,14 @@ impl Guards {
                 target => vec![target],
             };
             let locked = self
-                .lock(&mut transaction, &mut reads, &targets, self.mode())
+                .lock(&mut transaction, &mut reads, &targets, self.mode(), step)
                 .await;
             if locked.is_err_and(|error| error.remedy() == Remedy::Over) {
                 return None;
             }
             if client.chance(15) {
                 self.mention(owner, &"rolls back");
+                self.enter(owner, GuardEvent::RolledBack { step });
                 transaction.rollback_to(savepoint);
                 reads = before;
             }
@@ -257,7 +377,11 @@ impl Guards {
     /// Prepares, writes and commits.
     async fn write(&self, mut transaction: Transaction<'_>, reads: &Reads) -> Option<()> {
         let owner = transaction.owner().0;
-        let prepared = transaction.prepare_async().await;
+        let accounts: Vec<_> = reads.keys().copied().collect();
+        let call = |operation| self.open_call(operation, owner, &accounts);
+        let prepared = self
+            .expose(call(Operation::Prepare), transaction.prepare_async())
+            .await;
         prepared
             .inspect_err(|error| self.judge(owner, error, error.remedy(), 0))
             .ok()?;
@@ -265,23 +389,35 @@ impl Guards {
         if until <= self.client.shared.now() {
             return None;
         }
-        for (&at, &(mode, balance)) in reads {
-            if self.client.shared.bank.borrow()[at].written != balance {
+        for (&at, &Read { mode, written, .. }) in reads {
+            if self.client.shared.bank.borrow()[at].written != written {
                 self.fail(&format!("an update is lost: of account {at}, by {owner}"));
             }
-            let token = match at.checked_sub(POSITIONS) {
-                Some(position) => transaction.token_at(&self.index, &self.rows[position]),
-                None => transaction.token(&self.rows[at]),
-            };
+            let token = self.token(&transaction, at);
             self.claim(owner, at, mode, token.expect("it has that lock"), until);
         }
+        let balances = reads.iter().map(|(&at, read)| (at, read.balance)).collect();
+        let exclusive = reads
+            .keys()
+            .copied()
+            .filter(|at| reads[at].mode == Mode::Exclusive);
+        let shared = &self.client.shared;
+        shared.checker.borrow_mut().write_by_guard(
+            owner,
+            &balances,
+            &exclusive.collect(),
+            shared.now(),
+        );
         if reads.len() > 1 && !self.client.shared.is_calm.get() {
             self.note("coordinated write of several accounts");
         }
         self.client.sleep(self.client.pick(&[0, 5, 20])).await;
         self.withdraw(owner);
-        let committed = transaction.commit_async().await;
+        let committed = self
+            .expose(call(Operation::Commit), transaction.commit_async())
+            .await;
         committed
+            .inspect(|()| self.enter(owner, GuardEvent::Ended))
             .inspect_err(|error| self.judge(owner, error, error.remedy(), until))
             .ok()
     }
@@ -296,21 +432,27 @@ impl Guards {
     async fn lease(&self, owner: u64) -> Option<()> {
         let ttl = duration(self.client.setting.ttl);
         let row = self.row();
-        let lease = self
-            .server
-            .node
-            .acquire(&self.rows[row], owner, ttl)
-            .mode(self.mode())
-            .await;
+        let mode = self.mode();
+        self.asks(owner, row, mode, 0);
+        let request = self.server.node.acquire(&self.rows[row], owner, ttl);
+        let lease = self.wait(owner, &[row], mode, request.mode(mode)).await;
         let mut lease = lease
             .inspect_err(|error| self.judge(owner, error, error.remedy(), 0))
             .ok()?;
+        self.got(owner, row, lease.token());
         for _ in 0..self.client.pick(&[0, 1, 3]) {
             let until = self.count_on(row, &lease);
             self.client.sleep(self.client.pick(&[3, 20])).await;
             if lease.mode() == Mode::Shared && self.client.chance(50) {
-                match lease.upgrade(ttl).await {
-                    Ok(()) => self.note("coordinated upgrade"),
+                self.asks(owner, row, Mode::Exclusive, 0);
+                match self
+                    .wait(owner, &[row], Mode::Exclusive, lease.upgrade(ttl))
+                    .await
+                {
+                    Ok(()) => {
+                        self.got(owner, row, lease.token());
+                        self.note("coordinated upgrade");
+                    }
                     Err(AcquireError::Deadlock { .. }) => {}
                     Err(error) => self.judge(owner, &error, error.remedy(), until),
                 }
@@ -322,6 +464,7 @@ impl Guards {
         self.withdraw(owner);
         let released = lease.release_async().await;
         released
+            .inspect(|()| self.enter(owner, GuardEvent::Ended))
             .inspect_err(|error| self.judge(owner, error, error.remedy(), until))
             .ok()
     }
@@ -336,13 +479,15 @@ impl Guards {
         for _ in 0..self.client.pick(&[1, 3]) {
             let row = self.row();
             if let Entry::Vacant(free) = leases.entry(row) {
+                let mode = self.mode();
+                self.asks(owner, row, mode, 0);
                 match session
                     .acquire(&self.rows[row])
-                    .mode(self.mode())
+                    .mode(mode)
                     .try_async()
                     .await
                 {
-                    Ok(lease) => _ = free.insert(lease),
+                    Ok(lease) => self.got(owner, row, free.insert(lease).token()),
                     Err(error) => self.judge(owner, &error, error.remedy(), 0),
                 }
             }

@@ -2,13 +2,16 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::mpsc::{self, Receiver, Sender};
+use std::task::Waker;
 
 use fastrand::Rng;
 use tenure::node::{Forwarded, LogReplica};
 use tenure::{HashSeed, ManualClock, Node};
 
+use super::ambush::OpenCall;
+use super::client::Shared;
 use super::log::Log;
 use super::member::Member;
 use super::network::Message;
@@ -16,7 +19,7 @@ use super::plan::{Setting, TICK, duration};
 use super::server::Server;
 use super::wire::{Answer, POSITIONS, Reply, Request, Tick};
 use crate::setup::on;
-use crate::task::Task;
+use crate::task::{Task, poll_with};
 
 /// A guard waits so many ticks for a forwarded call.
 const PATIENCE: Tick = 20;
@@ -40,7 +43,7 @@ pub(super) struct Host {
     pub(super) members: Vec<Member>,
     pub(super) server: Rc<Server>,
     clock: ManualClock,
-    pub(super) forwarded: Receiver<Forwarded>,
+    forwarded: Receiver<Forwarded>,
     /// Those to other nodes' calls.
     pub(super) answers: (Sender<Message>, Receiver<Message>),
 }
@@ -114,7 +117,7 @@ impl Host {
     }
 
     /// Takes a forwarded call, or its answer.
-    pub(super) fn receive_bytes(&self, sender: usize, bytes: &[u8]) {
+    pub(super) fn receive_bytes(&self, sender: usize, bytes: &[u8], mark: Option<u64>) {
         let from = self.at;
         let answers = self.answers.0.clone();
         let reply = move |bytes| {
@@ -122,9 +125,35 @@ impl Host {
                 from,
                 to: sender,
                 bytes,
+                mark,
             });
         };
         self.server.node.receive_with(bytes, reply).unwrap();
+    }
+
+    /// Polls its own callers. Returns the node's requests so far, and for some the call that has
+    /// sent them.
+    pub(super) fn poll_guards(&mut self, shared: &Shared) -> Vec<(Forwarded, Weak<OpenCall>)> {
+        let mut requests: Vec<_> = self.new_requests().collect();
+        for mut caller in std::mem::take(&mut self.guards) {
+            let before = requests.len();
+            shared.polled.take();
+            if poll_with(&mut caller, Waker::noop()).is_pending() {
+                self.guards.push(caller);
+            }
+            requests.extend(self.new_requests());
+            // An earlier one may be the rollback before that call.
+            if let Some((_, call)) = requests[before..].last_mut() {
+                *call = shared.polled.take();
+            }
+        }
+        requests
+    }
+
+    pub(super) fn new_requests(&self) -> impl Iterator<Item = (Forwarded, Weak<OpenCall>)> {
+        self.forwarded
+            .try_iter()
+            .map(|request| (request, Weak::new()))
     }
 
     /// Polls the new handlers, and some of those that were woken.

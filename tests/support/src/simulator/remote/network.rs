@@ -19,6 +19,8 @@ pub(super) enum Message {
         from: usize,
         to: usize,
         bytes: Vec<u8>,
+        /// That of the ambush which follows it.
+        mark: Option<u64>,
     },
 }
 

@@ -5,9 +5,11 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use fastrand::Rng;
 use tenure::Prevention;
 use tenure::node::{Routing, Span};
 
+use super::ambush::Aim;
 use super::wire::{POSITIONS, Target, Tick};
 
 /// The length of a tick on the nodes' clocks.
@@ -24,6 +26,7 @@ pub struct Plan {
 }
 
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Setting {
     /// For the callers, the network and the logs.
     pub seed: u64,
@@ -34,6 +37,8 @@ pub struct Setting {
     pub routing: Routing,
     pub prevention: Option<Prevention>,
     pub forwards: bool,
+    /// The guards lock the keys of the other callers. On keys of their own, both get more grants.
+    pub shares_keys: bool,
     pub ttl: Tick,
     pub coordinators: usize,
     pub sessions: usize,
@@ -60,6 +65,8 @@ pub struct Setting {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Fault {
     Pass(Tick),
+    /// A fault for the next call of a coordinator that fits.
+    Ambush(Aim),
     /// A node stands for election. The leader is not told.
     Elect {
         group: usize,
@@ -142,6 +149,7 @@ impl Decoder<'_> {
             routing: self.pick(&[Routing::Ranges, Routing::Ranges, hashed]),
             prevention: self.pick(&[None, Some(Prevention::WaitDie), wounds, wounds]),
             forwards: self.pick(&[false, sessions == 0, true]),
+            shares_keys: seed % 5 < 3,
             ttl: self.pick(&[60, 120]),
             coordinators: self.pick(&[2, 3, 4]),
             sessions,
@@ -219,7 +227,12 @@ impl Plan {
         }
         let longest_pause = decoder.pick(&[20, 50, 50]);
         let mut faults = vec![];
+        let mut aims = Rng::with_seed(setting.seed);
+        let has_ambushes = aims.u8(..4) > 0;
         while !decoder.0.is_empty() {
+            if has_ambushes {
+                faults.push(Fault::Ambush(Aim::random(&mut aims)));
+            }
             let kind = decoder.pick(&kinds);
             match kind {
                 1 => faults.extend(decoder.comeback(setting)),

@@ -32,6 +32,13 @@ impl Target {
         }
     }
 
+    pub(super) fn of_account(account: usize) -> Self {
+        match account.checked_sub(POSITIONS) {
+            Some(position) => Self::Range(position, position + 1),
+            None => Self::Row(account),
+        }
+    }
+
     pub(super) fn overlaps(self, other: Self) -> bool {
         self.accounts().any(|own| other.accounts().contains(&own))
     }

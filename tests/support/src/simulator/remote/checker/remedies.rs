@@ -73,6 +73,7 @@ impl Checker {
                 };
                 self.check_not_ended(within, found, asked);
                 self.notes.insert("held");
+                self.note_if(self.is_guard(owner.0), "held by a guard");
                 owner.0 != holder.owner || holder.kind != Kind::Transaction
             }
             (Remedy::Retry, ..) => true,
@@ -158,6 +159,7 @@ impl Checker {
             Loss::Wound(by) => {
                 let is_explained = self.wounders(holder).any(|rival| rival.owner == by.0);
                 self.notes.insert("wound");
+                self.note_if(self.is_guard(by.0), "wound by a guard");
                 is_explained
             }
             Loss::Lock(token) => {
