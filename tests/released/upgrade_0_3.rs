@@ -2,6 +2,8 @@
 //! coordinators of both versions hold locks. `.ci/package programs` builds this with both
 //! libraries. The test of a `Cluster` runs in real time.
 
+mod rolling;
+
 use std::cell::{Cell, RefCell};
 use std::error::Error;
 use std::path::Path;
