@@ -34,13 +34,13 @@
 // Formats
 //   bytes         the frames, numbers and strings of exports, messages, deltas and entries
 
+mod adapters;
 mod builder;
 mod by_id;
 mod bytes;
 mod call;
+mod client;
 pub mod cluster;
-mod coordination;
-mod coordinator;
 mod ends;
 mod export;
 mod exported;
@@ -55,8 +55,10 @@ pub(crate) mod outbox;
 mod released;
 pub(crate) mod seam;
 mod served;
+mod server;
 mod shard;
 mod terms;
+mod wire;
 
 use std::fmt;
 use std::ops::Deref;
@@ -131,7 +133,7 @@ use crate::types::{Epoch, Key, OwnerId, ToKey, Token};
 pub struct Node {
     locks: LockManager,
     holders: Arc<holders::Holders>,
-    server: Arc<coordination::Server>,
+    server: Arc<server::Server>,
     logs: Arc<log::Directory>,
     routing: Routing,
     name: Arc<str>,

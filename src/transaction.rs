@@ -31,7 +31,7 @@
 //!   leader's memory may be ahead of that, so a takeover builds its records from the image.
 //!
 //! On a coordinating node the list stays empty. The guard passes each call to a holder of
-//! `node/coordinator.rs`, which the shards know as a transaction by id.
+//! `node/client.rs`, which the shards know as a transaction by id.
 //!
 //! # The files
 //!

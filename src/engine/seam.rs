@@ -14,7 +14,7 @@
 //! | this file | A term has lapsed or is back. The engine closes. | `None` |
 //!
 //! The gates are data that the node writes, since each grant reads one. The others are traits,
-//! which no fast path calls. `node/seam.rs`, `node/holders/seam.rs` and `node/coordinator/seam.rs`
+//! which no fast path calls. `node/seam.rs`, `node/holders/seam.rs` and `node/client/seam.rs`
 //! implement them.
 
 mod answers;

@@ -252,7 +252,7 @@ impl LockManager {
         }
         let target = target(engine, name.key, bytes.map_or(Given::Pinned, Given::Bytes)).ok()?;
         let shards = engine.shards();
-        let position = target.span.start();
+        let position = target.place.start();
         // With a journal, this node may be deposed. Only a commit makes its answer true (I1).
         if !shards.is_closed_at(position) && !shards.has_journal_at(position) {
             return None;

@@ -13,10 +13,11 @@ use crate::engine::Engine;
 use crate::engine::block_on::block_on;
 use crate::engine::seam::coordination::{
     Asking, Conditions, CoordinatedHolder, CoordinatedLease, Coordination, Detail, Ending,
-    LeaseRequest, Target,
+    LeaseRequest, Place, Target,
 };
 use crate::error::{AcquireError, ReleaseError, RenewError, SessionError, TransactionError};
 use crate::queue::{Acquired, PlainRequest};
+use crate::sync::Arc;
 use crate::table::{Given, Handle};
 use crate::types::{FencingToken, Key, MAX_PERMITS, Mode, OwnerId, Tick, Timestamp, Token};
 
@@ -125,16 +126,20 @@ pub(crate) fn target(engine: &Engine, key: Key, given: Given<'_>) -> Result<Targ
         Given::Bytes(name) => Some(name.into()),
         Given::Nameless | Given::Pinned => routes.name_of(key),
     };
-    let span = routes.at(key, name.as_deref(), |position| {
-        routes.routing.span_at(position)
-    });
-    let Some(span) = span.filter(|span| routes.routing.check(span).is_ok()) else {
+    let place = match &name {
+        Some(name) if routes.needs_name(key) => Some(Place::Key(Arc::clone(name))),
+        _ => routes.at(key, None, |position| match position.try_into() {
+            Ok(slot) if !routes.has_ranges() => Place::Slot(slot),
+            _ => Place::Key(position.into()),
+        }),
+    };
+    let Some(place) = place else {
         engine.shards().check_grant(key)?;
         return Err(AcquireError::Unroutable);
     };
     Ok(Target {
         key,
-        span,
+        place,
         detail: name.map_or(Detail::None, Detail::Name),
     })
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::coordination::Server;
+use super::server::Server;
 use super::{Node, Routing, seam};
 use crate::error::BuildError;
 use crate::manager::Builder;

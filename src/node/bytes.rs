@@ -150,6 +150,20 @@ impl Writer {
         out
     }
 
+    /// Begins compact parts without a frame.
+    #[inline]
+    pub(super) fn unframed(capacity: usize) -> Self {
+        Self {
+            bytes: Vec::with_capacity(capacity),
+            is_compact: true,
+            last: vec![],
+        }
+    }
+
+    pub(super) fn as_bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
     /// The number of bytes so far.
     pub(super) fn written(&self) -> usize {
         self.bytes.len()
@@ -325,6 +339,20 @@ impl<'b> Reader<'b> {
             last: vec![],
         };
         Ok((found, reader))
+    }
+
+    /// A reader of compact parts without a frame.
+    #[inline]
+    pub(super) fn unframed(bytes: &'b [u8]) -> Self {
+        Self {
+            bytes,
+            is_compact: true,
+            last: vec![],
+        }
+    }
+
+    pub(super) fn rest(&self) -> &'b [u8] {
+        self.bytes
     }
 
     /// The number of bytes that are left.

@@ -1,23 +1,46 @@
 //! The methods of a node that let guards follow their locks. `outbox.rs` has the rules.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::sync::Weak;
+use std::sync::{OnceLock, Weak};
 use std::time::Duration;
 
-use super::coordination::format;
 use super::message::{self, Message};
 use super::outbox::{Courier, Parcel};
+use super::wire::{self, format};
 use super::{Node, Routing, ShardError, Span};
 use crate::engine::Engine;
+use crate::engine::seam::coordination::Place;
 use crate::sync::Arc;
 
 /// A call of a guard, for the node that has its lock; see [`Node::forward_with`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forwarded {
-    span: Span,
+    address: Address,
     leader: Option<u64>,
     bytes: Vec<u8>,
     sender: Sender,
+}
+
+/// The position of a call. A courier that follows leaders never asks for its span.
+#[derive(Clone, Debug, Eq)]
+struct Address {
+    place: Place,
+    span: OnceLock<Span>,
+}
+
+impl Address {
+    fn new(place: Place) -> Self {
+        Self {
+            place,
+            span: OnceLock::new(),
+        }
+    }
+}
+
+impl PartialEq for Address {
+    fn eq(&self, other: &Self) -> bool {
+        self.place == other.place
+    }
 }
 
 /// The node of a call, which it does not keep running.
@@ -44,7 +67,9 @@ impl Forwarded {
     /// it.
     #[must_use]
     pub fn span(&self) -> &Span {
-        &self.span
+        self.address
+            .span
+            .get_or_init(|| self.address.place.to_span())
     }
 
     /// Returns the node to send it to, if the shard is in a [log](super::LogReplica): the name
@@ -161,13 +186,13 @@ impl Node {
             let sender = sender.clone();
             send(match parcel {
                 Parcel::Call(call) => Forwarded {
-                    span: routing.span_at(&call.position),
-                    leader: logs.leader_of(&routing.span_at(&call.position)),
+                    address: Address::new(Place::of(routing.span_at(&call.position))),
+                    leader: logs.leader_at(&call.position),
                     bytes: message::write_call(fingerprint, &call),
                     sender,
                 },
-                Parcel::Request(span, leader, bytes) => Forwarded {
-                    span,
+                Parcel::Request(place, leader, bytes) => Forwarded {
+                    address: Address::new(place),
                     leader,
                     bytes,
                     sender,
@@ -200,8 +225,8 @@ impl Node {
     /// [`BadMessage`](ShardError::BadMessage) if the bytes are damaged, or are of another cluster.
     pub fn receive(&self, bytes: &[u8]) -> Result<Option<Vec<u8>>, ShardError> {
         match format::read(self.fingerprint, self.routing, bytes)? {
-            Some(format::Message::Request(request)) => {
-                let reply = self.server.receive(Arc::new(request), None);
+            Some(wire::Message::Request(request)) => {
+                let reply = self.server.poll(self.locks.engine(), &request);
                 Ok(reply.map(|reply| format::write_reply(self.fingerprint, &reply)))
             }
             other => receive_other(self.locks.engine(), self.fingerprint, other, bytes),
@@ -228,10 +253,9 @@ impl Node {
     ) -> Result<(), ShardError> {
         let fingerprint = self.fingerprint;
         match format::read(fingerprint, self.routing, bytes)? {
-            Some(format::Message::Request(request)) => {
+            Some(wire::Message::Request(request)) => {
                 let respond = move |answer| reply(format::write_reply(fingerprint, &answer));
-                self.server
-                    .receive(Arc::new(request), Some(Box::new(respond)));
+                self.server.receive(self.locks.engine(), &request, respond);
             }
             other => {
                 if let Some(answer) =
@@ -249,11 +273,10 @@ impl Node {
 fn receive_other(
     engine: &Engine,
     fingerprint: u128,
-    read: Option<format::Message>,
+    read: Option<wire::Message>,
     bytes: &[u8],
 ) -> Result<Option<Vec<u8>>, ShardError> {
-    if let (Some(format::Message::Reply(reply)), Some(coordinator)) =
-        (read, engine.any_coordinator())
+    if let (Some(wire::Message::Reply(reply)), Some(coordinator)) = (read, engine.any_coordinator())
     {
         coordinator.receive(reply);
         return Ok(None);

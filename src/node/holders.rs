@@ -51,11 +51,11 @@
 mod absent;
 mod book;
 mod call;
-mod coordinated;
+mod commit;
 mod cut;
 mod ended;
 mod entered;
-mod fast;
+mod evaluate;
 mod inherited;
 mod missed;
 mod moves;
@@ -66,6 +66,7 @@ mod record;
 mod record_map;
 mod request;
 mod seam;
+mod verdicts;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -80,10 +81,12 @@ use foldhash::fast::{FixedState, RandomState};
 use self::absent::Absent;
 pub(super) use self::book::Shard;
 use self::book::State;
+pub(super) use self::call::Address;
 use self::ended::Ended;
 use self::entered::Entered;
-pub(super) use self::orders::{Address, CLOSED, Location, Named, Outcome};
+pub(super) use self::orders::{CLOSED, Location, Named, Outcome};
 pub(super) use self::request::{Asked, Pending, Progress, Target};
+pub(super) use self::verdicts::{Piece, Shards};
 use super::exported::{SavedHolders, SavedTransaction};
 use super::journal::Log;
 use crate::engine::Engine;
@@ -136,17 +139,8 @@ struct Holder {
     has_stale_names: bool,
     /// One request at a time asks for a lock. While one waits, these wait for their turn.
     turn: Option<Vec<Waker>>,
-    plain: Plain,
-}
-
-/// What the general path has found at the end of its last call, for `fast.rs`.
-#[derive(Clone, Copy, Debug, Default)]
-struct Plain {
-    /// The transaction is plain, and its records are kept for long enough, up to this reading of
-    /// the clock. 0 if it is not plain.
-    until: Timestamp,
-    is_prepared: bool,
-    has_age: bool,
+    /// A rollback has met a lock that it could not change, since a shard was exported.
+    has_unsettled: bool,
 }
 
 #[cold]
@@ -183,7 +177,7 @@ impl Holders {
     }
 
     #[inline]
-    fn directory(&self) -> impl std::ops::Deref<Target = SpanMap<Arc<Shard>>> {
+    pub(super) fn directory(&self) -> impl std::ops::Deref<Target = SpanMap<Arc<Shard>>> {
         (self.directory.read()).unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -99,7 +99,7 @@ pub(crate) struct Log {
     /// Distinguishes its deltas from those of all other journals.
     origin: u64,
     /// Orders the journals of a process by age. Addresses would give another order in each run.
-    serial: u64,
+    pub(super) serial: u64,
     state: Mutex<State>,
     inbox: Mutex<Inbox>,
     /// Set while a cut reads.

@@ -365,6 +365,6 @@ impl Node {
     pub fn leader_of(&self, span: impl Into<Span>) -> Option<u64> {
         let span = span.into();
         self.routing.check(&span).ok()?;
-        self.logs.leader_of(&span)
+        self.logs.leader_at(span.start())
     }
 }

@@ -25,6 +25,12 @@ const FRAME: Frame = Frame {
     compact_from: u32::MAX,
 };
 
+pub(super) const DAMAGED: ShardError = bad("it was cut off or changed on its way");
+pub(super) const MALFORMED: ShardError = bad("no node writes this content");
+pub(super) const FOREIGN: ShardError = bad(
+    "it is of a cluster with another name, routing, key hash, hash seed or number of epoch bits",
+);
+
 pub(super) enum Message {
     Call(Call),
     /// With the origin and the number of its call.
@@ -93,22 +99,19 @@ pub(super) fn read_frame<'b, T>(
 ) -> Result<T, ShardError> {
     let (_, mut reader) = Reader::new(bytes, frame).map_err(|error| match error {
         ShardError::Format { .. } => bad("it is of a later version: upgrade this node"),
-        ShardError::Damaged => bad("it was cut off or changed on its way"),
+        ShardError::Damaged => DAMAGED,
         _ => bad("pass only the bytes of a `Forwarded`, or those that `receive` has returned"),
     })?;
     if reader.take().map(u128::from_le_bytes) != Some(fingerprint) {
-        return Err(bad(
-            "it is of a cluster with another name, routing, key hash, hash seed or number of epoch bits",
-        ));
+        return Err(FOREIGN);
     }
     match content(&mut reader) {
         Some(message) if reader.len() == 0 => Ok(message),
-        _ => Err(bad("no node writes this content")),
+        _ => Err(MALFORMED),
     }
 }
 
-#[inline]
-fn bad(reason: &'static str) -> ShardError {
+const fn bad(reason: &'static str) -> ShardError {
     ShardError::BadMessage { reason }
 }
 

@@ -37,6 +37,7 @@ use std::time::Duration;
 use self::receipts::Receipts;
 use super::call::{Call, Verdict};
 use crate::engine::Engine;
+use crate::engine::seam::coordination::Place;
 use crate::engine::seam::{Answers, Failure, Member, Op, Route};
 use crate::queue::{IntervalIndex, LockName, Steps};
 use crate::routing::Span;
@@ -57,7 +58,7 @@ const SILENCE_PER_CALL: Duration = Duration::from_micros(50);
 pub(crate) enum Parcel {
     Call(Call),
     /// The bytes of a coordinator's request, for the node that serves the span, with its leader.
-    Request(Span, Option<u64>, Vec<u8>),
+    Request(Place, Option<u64>, Vec<u8>),
 }
 
 /// Takes a call to the node that serves its position.

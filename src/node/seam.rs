@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use std::task::Waker;
 use std::time::Duration;
 
-use super::coordinator::Coordinator;
+use super::client::Coordinator;
 use super::holders::Holders;
 use super::journal::note_range;
 use super::moves::Moves;

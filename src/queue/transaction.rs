@@ -137,6 +137,11 @@ impl Undone {
         self.0.get(at).is_some_and(|own| own.start <= step)
     }
 
+    pub(crate) fn covers(&self, steps: &Range<u64>) -> bool {
+        let at = self.0.partition_point(|own| own.end < steps.end);
+        self.0.get(at).is_some_and(|own| own.start <= steps.start)
+    }
+
     #[inline]
     pub(crate) fn to_vec(&self) -> Vec<Range<u64>> {
         self.0.clone()

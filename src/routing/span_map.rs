@@ -171,6 +171,10 @@ impl<T> SpanMap<T> {
         self.entries.iter().map(|entry| &**entry)
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
         self.entries.iter_mut().map(|entry| &mut entry.1)
     }

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use super::request::{LockRequest, Target};
 use super::{Savepoint, Transaction};
-use crate::engine::Engine;
 use crate::engine::block_on::block_on;
 use crate::engine::seam::coordination;
 use crate::error::AcquireError;
@@ -26,19 +25,10 @@ struct Wanted {
     name: Option<table::Pin>,
 }
 
-/// The locks as a coordinator takes them.
-fn targets(
-    engine: &Engine,
-    ttl: Duration,
-    wanted: Vec<Wanted>,
-) -> Result<Vec<(coordination::Target, Mode)>, AcquireError> {
-    let mut targets = Vec::with_capacity(wanted.len());
-    for lock in wanted {
-        coordinated::check(engine, ttl, lock.mode)?;
-        let target = coordinated::target(engine, lock.key, Given::Pinned)?;
-        targets.push((target, lock.mode));
-    }
-    Ok(targets)
+/// The locks of a request.
+enum Locks {
+    Local(Vec<Wanted>),
+    Coordinated(Result<Vec<(coordination::Target, Mode)>, AcquireError>),
 }
 
 /// Its drop takes the new locks back, unless it has succeeded.
@@ -94,15 +84,20 @@ impl<'m> Transaction<'m> {
         locks: impl IntoIterator<Item = (K, Mode)>,
     ) -> LockAll<'_, 'm> {
         let engine = self.engine.get();
-        let wanted = locks.into_iter().map(|(named, mode)| {
-            let key = Key::of_name(&named, self.state.slot, &engine.seed);
-            Wanted {
-                key,
-                mode,
-                name: engine.shards().name_of(key, &named),
-            }
-        });
-        let wanted = wanted.collect();
+        let locks = locks.into_iter();
+        let wanted = if self.state.coordinated().is_some() {
+            Locks::Coordinated(self.targets(locks))
+        } else {
+            let wanted = locks.map(|(named, mode)| {
+                let key = Key::of_name(&named, self.state.slot, &engine.seed);
+                Wanted {
+                    key,
+                    mode,
+                    name: engine.shards().name_of(key, &named),
+                }
+            });
+            Locks::Local(wanted.collect())
+        };
         LockAll {
             engine: self.engine.clone(),
             new: Some((self, wanted)),
@@ -110,14 +105,38 @@ impl<'m> Transaction<'m> {
         }
     }
 
-    /// Waits for the keys, unless it `tries`: then it waits only for other nodes, in that way.
-    async fn lock_each(&mut self, mut wanted: Vec<Wanted>, tries: Option<Wait>) -> Answer {
-        if let Some(holder) = self.state.coordinated() {
-            let engine = self.engine.get();
-            let targets = targets(engine, self.state.ttl, wanted)?;
-            let locking = holder.lock(targets, tries.is_none());
-            return coordinated::answer(engine, tries.unwrap_or(Wait::Yield), locking).await;
+    /// The locks as a coordinator takes them.
+    fn targets<K: ToKey>(
+        &self,
+        locks: impl Iterator<Item = (K, Mode)>,
+    ) -> Result<Vec<(coordination::Target, Mode)>, AcquireError> {
+        let engine = self.engine.get();
+        let mut targets = Vec::with_capacity(locks.size_hint().0);
+        let mut checked = None;
+        for (named, mode) in locks {
+            if checked.replace(mode) != Some(mode) {
+                coordinated::check(engine, self.state.ttl, mode)?;
+            }
+            let key = Key::of_name(&named, self.state.slot, &engine.seed);
+            let target = |given: Given<'_>| coordinated::target(engine, key, given);
+            targets.push((engine.shards().with_name(key, &named, target)?, mode));
         }
+        Ok(targets)
+    }
+
+    /// Waits for the keys, unless it `tries`: then it waits only for other nodes, in that way.
+    async fn lock_each(&mut self, locks: Locks, tries: Option<Wait>) -> Answer {
+        let mut wanted = match locks {
+            Locks::Local(wanted) => wanted,
+            Locks::Coordinated(targets) => {
+                let holder = self.state.coordinated().ok_or(AcquireError::Closed)?;
+                let locking = holder.lock(targets?, tries.is_none());
+                return match tries {
+                    Some(wait) => coordinated::answer(self.engine.get(), wait, locking).await,
+                    None => locking.await,
+                };
+            }
+        };
         let keys: Vec<_> = wanted.iter().map(|wanted| wanted.key).collect();
         wanted.sort_by_key(|wanted| wanted.key);
         let savepoints = self.state.rare().savepoints.len();
@@ -169,7 +188,7 @@ impl<'m> Transaction<'m> {
 #[must_use = "locks do nothing until they are awaited or waited for"]
 pub struct LockAll<'t, 'm> {
     engine: EngineRef<'m>,
-    new: Option<(&'t mut Transaction<'m>, Vec<Wanted>)>,
+    new: Option<(&'t mut Transaction<'m>, Locks)>,
     waiting: Option<Pin<Box<dyn Future<Output = Answer> + Send + Sync + 't>>>,
 }
 

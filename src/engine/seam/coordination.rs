@@ -1,4 +1,4 @@
-//! On a coordinating node, a guard passes each call to the coordinator (`node/coordinator.rs`). So
+//! On a coordinating node, a guard passes each call to the coordinator (`node/client.rs`). So
 //! these traits mirror the methods of the guards.
 
 mod answer;
@@ -10,7 +10,7 @@ use std::time::Duration;
 pub(crate) use self::answer::Answer;
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{SessionCore, Signal};
-use crate::routing::Span;
+use crate::routing::{Routing, Span};
 use crate::sync::Arc;
 use crate::types::{
     Epoch, FencingToken, HolderId, Interval, Key, Mode, OwnerId, Tick, Timestamp, Token,
@@ -135,9 +135,71 @@ pub(crate) trait CoordinatedLease: Send + Sync {
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) key: Key,
-    /// The smallest span that has it. Never empty.
-    pub(crate) span: Span,
+    pub(crate) place: Place,
     pub(crate) detail: Detail,
+}
+
+/// The positions of a target among the shards.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Place {
+    /// Big-endian.
+    Slot([u8; 4]),
+    Key(Arc<[u8]>),
+    /// Keys that may be in several shards. Never empty.
+    Range(Span),
+}
+
+impl Place {
+    /// The place with the positions of a span of keys, or of one slot.
+    pub(crate) fn of(span: Span) -> Self {
+        match span.as_slots() {
+            Some(slots) => Self::Slot(slots.start.to_be_bytes()),
+            None if span.end().strip_prefix(span.start()) == Some(&[0]) => {
+                Self::Key(span.start().into())
+            }
+            None => Self::Range(span),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn start(&self) -> &[u8] {
+        match self {
+            Self::Slot(slot) => slot,
+            Self::Key(key) => key,
+            Self::Range(span) => span.start(),
+        }
+    }
+
+    /// The place of its first position.
+    pub(crate) fn first(&self) -> Self {
+        match self {
+            Self::Range(span) => Self::Key(span.start().into()),
+            single => single.clone(),
+        }
+    }
+
+    /// The smallest span that has it.
+    pub(crate) fn to_span(&self) -> Span {
+        match self {
+            Self::Slot(slot) => u32::from_be_bytes(*slot).into(),
+            Self::Key(key) => Routing::Ranges.span_at(key),
+            Self::Range(span) => span.clone(),
+        }
+    }
+
+    /// Its pieces between these ascending borders. A border outside of it has no effect.
+    pub(crate) fn divide(&self, borders: &[Box<[u8]>]) -> Vec<Span> {
+        let mut pieces = vec![];
+        let mut rest = self.to_span();
+        for border in borders {
+            if let Some((piece, later)) = rest.split_at_key(border) {
+                pieces.push(piece);
+                rest = later;
+            }
+        }
+        pieces.push(rest);
+        pieces
+    }
 }
 
 /// The part of a target that only a grant needs.

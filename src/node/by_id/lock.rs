@@ -179,31 +179,7 @@ impl<'n> PartLock<'n> {
     /// See [`TransactionPart::lock`].
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn wait(mut self) -> Result<FencingToken, AcquireError> {
-        self.ask_fast().map_or_else(|| self.block(None), Ok)
-    }
-
-    /// Asks for a coordinator's lease with options, which no fast path reads.
-    pub(in crate::node) async fn ask_with(
-        mut self,
-        conditions: Conditions,
-        may_wait: bool,
-    ) -> Answer {
-        if !may_wait {
-            return self.try_slow(Some(&conditions));
-        }
-        poll_fn(|context| self.poll_answer(context, Some(&conditions))).await
-    }
-
-    /// The token, if the request is new and the table grants it at once.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn ask_fast(&mut self) -> Option<FencingToken> {
-        if !matches!(self.stage, Stage::New) {
-            return None;
-        }
-        let token = self.address.ask_fast(&self.asked)?;
-        // The old stage has nothing to drop.
-        std::mem::forget(std::mem::replace(&mut self.stage, Stage::Done));
-        Some(token)
+        self.block(None)
     }
 
     /// Blocks the thread until the lock is granted, for `timeout` of real time at most.
@@ -215,8 +191,7 @@ impl<'n> PartLock<'n> {
         if timeout.is_zero() && matches!(self.stage, Stage::New) {
             return self.try_now().map_err(as_timeout);
         }
-        let token = self.ask_fast();
-        token.map_or_else(|| self.block(Instant::now().checked_add(timeout)), Ok)
+        self.block(Instant::now().checked_add(timeout))
     }
 
     fn block(&mut self, deadline: Option<Instant>) -> Answer {
@@ -238,10 +213,10 @@ impl<'n> PartLock<'n> {
     /// See [`TransactionPart::try_lock`].
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn try_now(mut self) -> Result<FencingToken, AcquireError> {
-        self.ask_fast().map_or_else(|| self.try_slow(None), Ok)
+        self.try_with(None)
     }
 
-    fn try_slow(&mut self, conditions: Option<&Conditions>) -> Answer {
+    pub(in crate::node) fn try_with(&mut self, conditions: Option<&Conditions>) -> Answer {
         if !matches!(self.stage, Stage::New) {
             return self.block(Some(Instant::now()));
         }
@@ -267,7 +242,7 @@ impl<'n> PartLock<'n> {
         Poll::Pending
     }
 
-    fn poll_answer(
+    pub(in crate::node) fn poll_answer(
         &mut self,
         context: &Context<'_>,
         conditions: Option<&Conditions>,
@@ -298,10 +273,7 @@ impl Future for PartLock<'_> {
 
     /// Polls the lock. Does not panic: after it has resolved, it stays pending.
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        match self.ask_fast() {
-            Some(token) => Poll::Ready(Ok(token)),
-            None => self.poll_answer(context, None),
-        }
+        self.poll_answer(context, None)
     }
 }
 

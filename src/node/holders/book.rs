@@ -403,6 +403,7 @@ impl Book {
                     .as_deref()
                     .is_some_and(|notes| !lock.is_shipped_alone || notes.journal.writes_format_1());
                 if needs_note
+                    || lock.handle.queued_code().is_some()
                     || !engine.release_recorded(now, lock.handle, lock.deadline, lock.token)
                 {
                     // An error says that it was revoked since.

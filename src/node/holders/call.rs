@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::book::{Book, Shard, State};
 use super::record::{Lock, Record};
-use super::{Holder, Holders, Plain};
+use super::{Holder, Holders};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Conditions;
 use crate::engine::seam::{Answers, Op, Route};
@@ -62,6 +62,23 @@ pub(super) enum NewCore<'c> {
     OfGuard(&'c Arc<TransactionCore>),
 }
 
+/// A transaction, and the span that a call is for.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::node) struct Address<'a> {
+    pub(in crate::node) engine: &'a Engine,
+    pub(in crate::node) holders: &'a Holders,
+    pub(in crate::node) id: HolderId,
+    pub(in crate::node) ttl: Duration,
+    pub(in crate::node) span: Option<&'a Span>,
+}
+
+/// The span of a call, if it has one, and the shards there.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Scope<'s> {
+    pub(super) span: Option<&'s Span>,
+    pub(super) shards: &'s [Arc<Shard>],
+}
+
 /// See the head of this file.
 pub(super) struct Call<'c> {
     pub(super) engine: &'c Engine,
@@ -107,12 +124,11 @@ impl Holder {
             is_empty_part: false,
             has_stale_names: false,
             turn: None,
-            plain: Plain::default(),
+            has_unsettled: false,
         }
     }
 
-    /// The tick until which it is kept after a call: a little more than a TTL, so that the fast
-    /// paths need not renew that.
+    /// The tick until which it is kept after a call: a little more than a TTL.
     #[inline]
     pub(super) fn kept_after_call(&self, engine: &Engine, now: Timestamp) -> Tick {
         let time = &engine.time;
@@ -120,13 +136,6 @@ impl Holder {
         time.tick_of(now.saturating_plus(ttl).saturating_plus(ttl / 16))
             .saturating_add(2)
             .min(time.last_tick())
-    }
-
-    /// The reading of the clock from which that tick is less than a TTL away.
-    #[inline]
-    pub(super) fn needs_call_at(&self, engine: &Engine, kept_until: Tick) -> Timestamp {
-        let end = engine.time.start_of(kept_until.saturating_sub(1));
-        end.saturating_minus(nanos(self.core.ttl))
     }
 }
 
@@ -175,12 +184,10 @@ impl Holders {
             call.use_ranges();
         }
         call.refresh_if_stale();
-        // Before its ends are read: an import lists those, *then* raises the generation.
-        let generation = call.holder.generation;
         let kept_until = call.begin(now, kept_for);
         f(&mut call);
         call.finish();
-        call.holder.plain = call.find_plain(generation, kept_until);
+
         let is_needed = call.is_needed();
         drop(call);
         if is_needed {
@@ -300,31 +307,6 @@ impl<'c> Call<'c> {
         !self.holder.shards.is_empty()
             || self.holder.turn.is_some()
             || self.ends.is_empty() && self.has_own_facts()
-    }
-
-    /// What the fast paths may rely on, if the records are kept until that tick.
-    #[inline]
-    fn find_plain(&self, generation: u64, kept_until: Tick) -> Plain {
-        let holder = &*self.holder;
-        debug_assert!(
-            holder.turn.is_none() || holder.is_published,
-            "a transaction that waits is published"
-        );
-        let state = holder.core.state.lock();
-        let is_plain = !holder.is_published
-            && !holder.has_ranges
-            && self.ends.is_empty()
-            && state.undone.is_empty();
-        let until = holder.needs_call_at(self.engine, kept_until);
-        Plain {
-            until: if is_plain && holder.generation == generation {
-                until
-            } else {
-                Timestamp::ZERO
-            },
-            is_prepared: state.phase != Phase::Active,
-            has_age: state.age.is_some(),
-        }
     }
 
     /// Whether the node knows something that no record says.
@@ -557,6 +539,16 @@ impl<'c> Call<'c> {
         }
     }
 
+    /// The same for each lock of the record in that book.
+    #[inline]
+    pub(super) fn note_all_other_pieces(&mut self, shard: &Shard, book: &Book) {
+        if self.holder.has_ranges {
+            for lock in book.records[&self.id].locks() {
+                self.note_other_pieces(shard, lock);
+            }
+        }
+    }
+
     /// The routes to the pieces of a range outside of the shard, if the node forwards.
     fn other_pieces(&self, shard: &Shard, lock: &Lock) -> Vec<Route> {
         let mut routes = vec![];
@@ -598,39 +590,6 @@ impl<'c> Call<'c> {
             .map(|away| (away.lock, Some(away.route), away.request));
         let member = self.holder.core.member();
         (self.engine.outbox()).ask_routed(routed, op, member)
-    }
-
-    /// The tick until which a lock of a serving book lasts.
-    #[inline(never)]
-    pub(super) fn check(&self, lock: &Lock) -> Result<Tick, TransactionError> {
-        let engine = self.engine;
-        if lock.is_in_place(engine, self.now) && engine.time.vouches_for_all(self.now) {
-            return Ok(lock.deadline);
-        }
-        let checked = engine
-            .transactions()
-            .in_part()
-            .owned_until(lock.key, lock.token);
-        checked.map_err(|error| of_serving(lock, error))
-    }
-
-    /// Makes a lock last for `ttl` from now, and returns its deadline.
-    #[inline(never)]
-    pub(super) fn renew(&self, lock: &mut Lock, ttl: Duration) -> Result<Tick, TransactionError> {
-        let engine = self.engine;
-        if lock.handle.queued_code().is_none()
-            && !engine.observers.is_on()
-            && let Ok(wanted) = engine.time.renewal(self.now, ttl)
-            && let name = engine.name(lock.key, lock.token)
-            && let Some(renewed) = engine.renew_fast(lock.handle, &name, &wanted)
-        {
-            (lock.deadline, lock.handle) = renewed;
-            return Ok(lock.deadline);
-        }
-        // A journal gets the heartbeat from the record.
-        let _recording = engine.record(lock.key);
-        let renewed = (engine.transactions().in_part()).renew(lock.id(), ttl, self.now);
-        renewed.map_err(|error| of_serving(lock, error))
     }
 
     /// Releases a lock that its record no longer has. Fails unless it was in force.
@@ -809,9 +768,7 @@ impl<'c> Call<'c> {
                 call.refuse_waiting(book, &|_| true);
                 return call.note_all_away(shard, &book.records[&call.id], Op::Abort(by));
             }
-            for lock in book.records[&call.id].locks() {
-                call.note_other_pieces(shard, lock);
-            }
+            call.note_all_other_pieces(shard, book);
             call.end_record(shard, book);
             book.add_end(until, &call.holders.ended.list(&new, 1));
             shards.push(Arc::clone(shard));
@@ -893,13 +850,4 @@ impl<'c> Call<'c> {
 /// Whether a lock in a space has pieces outside of the shard.
 pub(super) fn is_divided(shard: &Shard, extent: &Span) -> bool {
     !extent.is_empty() && !shard.span.contains(extent)
-}
-
-/// Only a range can be elsewhere while its record is served. The key of a lost one routes to any
-/// shard.
-fn of_serving(lock: &Lock, error: TransactionError) -> TransactionError {
-    match error {
-        TransactionError::Moved { .. } if lock.extent().is_none() => lost(lock.key, lock.token),
-        other => other,
-    }
 }

@@ -1,4 +1,4 @@
-//! Calls by token for a coordinator's lease that was entered again. `coordinator/tally.rs` has
+//! Calls by token for a coordinator's lease that was entered again. `client/tally.rs` has
 //! the protocol.
 
 use std::collections::BTreeSet;
@@ -8,7 +8,7 @@ use super::book::State;
 use super::call::Call;
 use crate::engine::Engine;
 use crate::error::TransactionError;
-use crate::node::coordinator::tally;
+use crate::node::client::tally;
 use crate::queue::LockName;
 use crate::sync::{AtomicBool, Mutex, Ordering};
 use crate::types::{HolderId, Key, Token};

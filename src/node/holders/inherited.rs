@@ -13,8 +13,7 @@
 //! A coordinating node names its steps, and needs none of this.
 
 use super::book::{Book, Shard};
-use super::call::Call;
-use super::orders::Scope;
+use super::call::{Call, Scope};
 use super::record::{Lock, Record};
 use crate::error::TransactionError;
 use crate::node::ends::fingerprint;

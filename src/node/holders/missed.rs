@@ -4,8 +4,8 @@
 //! node. That of a commit is an end, and moves with the shard.
 
 use super::book::Shard;
-use super::call::Call;
-use super::orders::{Named, Scope};
+use super::call::{Call, Scope};
+use super::orders::Named;
 use crate::error::TransactionError;
 use crate::node::ends::Ending;
 use crate::queue::LockName;
@@ -53,7 +53,6 @@ impl Call<'_> {
         if self.holder.has_stale_names || !self.ends.is_empty() {
             return;
         }
-        // The fast paths don't read it.
         self.publish();
         for shard in shards {
             shard.visit(|shard, book| {

@@ -15,7 +15,7 @@ use super::{Arrival, Departure, Holders, Leaving};
 use crate::engine::Engine;
 use crate::engine::seam::Op;
 use crate::engine::ticks::nanos;
-use crate::node::coordinator::tally;
+use crate::node::client::tally;
 use crate::node::ends::{End, Ending};
 use crate::node::exported::SavedTransaction;
 use crate::node::released::Released;

@@ -16,29 +16,22 @@
 //! loss only if the coordinator has named the lock (`missed.rs`).
 
 use std::ops::Range;
-use std::time::Duration;
 
 use smallvec::SmallVec;
 
 use super::Holders;
-use super::book::{Book, Shard, State};
-use super::call::{Away, Call};
-use super::record::{Lock, Record};
-use crate::checkpoint::Bounds;
-use crate::engine::Engine;
+use super::book::{Book, Shard};
+use super::call::{Address, Away, Call, Scope};
+use super::commit::{Drafts, Names, Survey};
 use crate::engine::seam::{Answers, Commit, Op};
 use crate::error::TransactionError;
-use crate::node::coordinator::tally;
 use crate::node::ends::{End, Ending, fingerprint};
 use crate::node::released::Released;
 use crate::queue::LockName;
 use crate::routing::{NotServed, Routing, ShardState, Span};
 use crate::sync::Arc;
-use crate::table::Wanted;
 use crate::transaction::handler::{lost, moved};
-use crate::types::{Epoch, FencingToken, HolderId, Tick};
-
-type Names = SmallVec<[LockName; 16]>;
+use crate::types::{Epoch, FencingToken, Tick};
 
 /// The error for a shard that has left, whatever its epoch was.
 pub(in crate::node) const CLOSED: TransactionError = TransactionError::NotServed {
@@ -81,19 +74,8 @@ pub(in crate::node) struct Outcome {
 
 type Answer = Result<Outcome, TransactionError>;
 
-/// The locks that a call has found in the records that are served.
-#[derive(Default)]
-struct Survey {
-    has_record: bool,
-    /// The caller says on which locks it counts, whatever an earlier call has missed.
-    has_names: bool,
-    /// Under each token that they have had.
-    locks: Names,
-    /// A loss comes before other errors.
-    error: Option<TransactionError>,
-    /// A lock of each shard with a journal, or none, for the wait.
-    logged: Vec<(Arc<Shard>, Option<LockName>)>,
-}
+/// Each lock in a shard with a journal, or just the shard if its record has none.
+type Logged = SmallVec<[(Arc<Shard>, Option<LockName>); 16]>;
 
 impl Survey {
     fn of(named: Named<'_>) -> Self {
@@ -102,70 +84,6 @@ impl Survey {
             ..Self::default()
         }
     }
-
-    fn fail(&mut self, error: TransactionError) {
-        if !matches!(self.error, Some(TransactionError::Lost { .. })) {
-            self.error = Some(error);
-        }
-    }
-
-    fn shards(&self) -> Vec<Arc<Shard>> {
-        let mut shards: Vec<_> = self.logged.iter().map(|own| Arc::clone(&own.0)).collect();
-        shards.dedup_by_key(|shard| Arc::as_ptr(shard));
-        shards
-    }
-}
-
-/// The end of some records, before it is listed.
-struct Draft {
-    shards: SmallVec<[Arc<Shard>; 16]>,
-    released: Vec<u64>,
-    /// The notes of those released locks that may have a rest.
-    notes: Released,
-    lost: Option<LockName>,
-    /// The locks that the end does not cover. One is a range that had a piece in an exported shard,
-    /// even if that shard has closed or thawed since.
-    unchecked: Vec<LockName>,
-}
-
-impl Draft {
-    /// Adds a lock that is in force.
-    fn add(&mut self, lock: &Lock, rest: &[Bounds]) {
-        for name in lock.names().map(fingerprint) {
-            self.released.push(name);
-            if lock.extent().is_some() {
-                self.notes.add(name, rest);
-            }
-        }
-    }
-
-    /// Whether a record of that shard, with so many locks, can share this end.
-    fn has_room(&self, shard: &Shard, locks: usize) -> bool {
-        self.shards[0].journal_id() == shard.journal_id()
-            && self.released.len() + locks <= End::FEW_LOCKS
-    }
-}
-
-/// The locks of a transaction in that book that are not among the `known` ones.
-#[cold]
-fn locks_besides(book: &Book, id: HolderId, known: &[LockName]) -> Vec<LockName> {
-    let mut known = known.to_vec();
-    known.sort_unstable();
-    let locks = book.record(id).into_iter().flat_map(Record::locks);
-    let names = locks.map(Lock::id);
-    names
-        .filter(|lock| known.binary_search(lock).is_err())
-        .collect()
-}
-
-/// A transaction, and the span that a call is for.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct Address<'a> {
-    pub(in crate::node) engine: &'a Engine,
-    pub(in crate::node) holders: &'a Holders,
-    pub(in crate::node) id: HolderId,
-    pub(in crate::node) ttl: Duration,
-    pub(in crate::node) span: Option<&'a Span>,
 }
 
 impl Address<'_> {
@@ -214,10 +132,7 @@ impl Address<'_> {
         if self.may_miss_failure(&[]) {
             return self.call_checked(&|call, scope| call.keep_alive(scope));
         }
-        match self.renew_fast(None) {
-            Some(outcome) => Ok(outcome),
-            None => self.call(&|call, scope| call.keep_alive(scope)),
-        }
+        self.call(&|call, scope| call.keep_alive(scope))
     }
 
     pub(in crate::node) fn rollback(self, steps: &Range<u64>) -> Answer {
@@ -228,32 +143,19 @@ impl Address<'_> {
         if self.may_miss_failure(named.locks) {
             return self.call_checked(&|call, scope| call.prepare(scope, named));
         }
-        match self.renew_fast(Some(named.locks)) {
-            Some(outcome) => Ok(outcome),
-            None => self.call(&|call, scope| call.prepare(scope, named)),
-        }
+        self.call(&|call, scope| call.prepare(scope, named))
     }
 
     pub(in crate::node) fn commit(self, named: Named<'_>) -> Answer {
         if self.may_miss_failure(named.locks) {
             return self.call_checked(&|call, scope| call.commit(scope, named));
         }
-        match self.commit_fast(named.locks) {
-            Some(outcome) => Ok(outcome),
-            None => self.call(&|call, scope| call.commit(scope, named)),
-        }
+        self.call(&|call, scope| call.commit(scope, named))
     }
 
     pub(in crate::node) fn abort(self) -> Answer {
         self.call(&|call, scope| call.abort(scope))
     }
-}
-
-/// The span of a call, if it has one, and the shards there.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Scope<'s> {
-    pub(super) span: Option<&'s Span>,
-    pub(super) shards: &'s [Arc<Shard>],
 }
 
 impl Call<'_> {
@@ -347,105 +249,46 @@ impl Call<'_> {
 
     /// Renews the locks in the scope. Returns their first deadline.
     #[inline(never)]
-    fn renew_all(&mut self, scope: Scope<'_>, op: Op, survey: &mut Survey) -> Option<Tick> {
-        let mut first = None;
+    fn renew_all(
+        &mut self,
+        scope: Scope<'_>,
+        op: Op,
+        survey: &mut Survey,
+        logged: &mut Logged,
+    ) -> Option<Tick> {
+        let ttl = self.holder.core.ttl;
+        let mut first = Tick::ENDLESS;
         self.read_records(scope, |call, shard, book| {
             if !book.is_serving() {
-                return call.renew_copies(shard, book, op);
+                call.renew_copies(book, ttl);
+                return call.note_all_away(shard, &book.records[&call.id], op);
             }
-            let before = survey.locks.len();
-            let mut renewed = call.renew_record(shard, book, survey);
-            // A hand-over may have upgraded a lock just now.
-            if renewed.is_err() && !book.waiting.is_empty() {
-                book.catch_up(call.id);
-                survey.locks.truncate(before);
-                renewed = call.renew_record(shard, book, survey);
-            }
+            let renewed = call.confirm_record(shard, book, Some(ttl));
+            let record = &book.records[&call.id];
+            survey.add(record);
             match renewed {
-                Ok(until) => first = first.into_iter().chain(until).min(),
+                Ok(until) => first = first.min(until),
                 Err(error) => survey.fail(error),
             }
-            survey.has_record = true;
-            book.note_changed(call.id);
-        });
-        first
-    }
-
-    #[inline(never)]
-    fn renew_record(
-        &mut self,
-        shard: &Arc<Shard>,
-        book: &mut Book,
-        survey: &mut Survey,
-    ) -> Result<Option<Tick>, TransactionError> {
-        debug_assert!(book.is_serving(), "only a serving book confirms a lock");
-        let Some(record) = book.record_mut(self.id) else {
-            return Ok(None);
-        };
-        if let Some((key, token)) = record.missed().filter(|_| !survey.has_names) {
-            survey.fail(lost(key, token));
-        }
-        let ttl = record.core.ttl;
-        let mut first = Tick::ENDLESS;
-        let mut kept = Ok(());
-        for lock in record.locks_mut() {
-            survey.locks.extend(lock.names());
-            match self.renew(lock, ttl) {
-                Ok(deadline) => first = first.min(deadline),
-                Err(TransactionError::Moved { .. }) => self.note_away(shard, lock),
-                Err(_) if matches!(kept, Err(TransactionError::Lost { .. })) => {}
-                Err(error) => kept = Err(error),
-            }
-            self.note_other_pieces(shard, lock);
+            call.note_all_other_pieces(shard, book);
             if shard.journal.is_some() {
-                survey.logged.push((Arc::clone(shard), Some(lock.id())));
-            }
-        }
-        let Some(any) = record.locks().first().map(Lock::id) else {
-            if shard.journal.is_some() {
-                survey.logged.push((Arc::clone(shard), None));
-            }
-            return Ok(None);
-        };
-        if shard.journal.is_some() {
-            if kept.is_err() {
-                // A lock that another owner has got by a transfer is not prolonged.
-                let keys: Vec<_> = record.locks().iter().map(|lock| lock.key).collect();
-                for key in keys {
-                    book.note(self.id, key);
+                for lock in record.locks() {
+                    logged.push((Arc::clone(shard), Some(lock.id())));
                 }
-            } else if let Ok(wanted) = self.engine.time.renewal(self.now, ttl) {
-                // Unlike the answer, it is not cut off by a term.
-                record.prolonged = record.prolonged.max(wanted.ticks().1);
+                if record.locks().is_empty() {
+                    logged.push((Arc::clone(shard), None));
+                }
             }
-        }
-        kept?;
-        // All locks of a shard have one term.
-        match self.engine.authority().confirm(any, first) {
-            Some(until) if self.engine.time.has_authority(self.now) => Ok(Some(until)),
-            _ => Err(TransactionError::AuthorityLost),
-        }
-    }
-
-    /// Prolongs the locks of a shard that may thaw. All of the record are away.
-    #[cold]
-    fn renew_copies(&mut self, shard: &Shard, book: &Book, op: Op) {
-        debug_assert!(!book.is_serving(), "the locks are away");
-        let record = &book.records[&self.id];
-        for lock in record.locks() {
-            if !matches!(book.state, State::Left) {
-                // Only its next node can confirm it.
-                let _ = (self.engine.transactions()).renew(lock.id(), record.core.ttl, self.now);
-            }
-        }
-        self.note_all_away(shard, record, op);
+        });
+        (first < Tick::ENDLESS).then_some(first)
     }
 
     pub(super) fn keep_alive(&mut self, scope: Scope<'_>) -> Answer {
         self.check_not_aborted()?;
         let op = Op::Renew(self.holder.core.ttl);
         let mut survey = Survey::default();
-        let until = self.renew_all(scope, op, &mut survey);
+        let mut logged = Logged::new();
+        let until = self.renew_all(scope, op, &mut survey, &mut logged);
         self.check_running(&survey)?;
         let answers = self.forward_in(scope, op);
         if let Some(error) = survey.error {
@@ -458,18 +301,14 @@ impl Call<'_> {
                 return Err(TransactionError::Unknown);
             }
         }
+        let mut shards: Vec<_> = logged.into_iter().map(|own| own.0).collect();
+        shards.dedup_by_key(|shard| Arc::as_ptr(shard));
         Ok(Outcome {
             until,
             answers,
-            shards: survey.shards(),
+            shards,
             ..Outcome::default()
         })
-    }
-
-    /// A wound may have released the lock just now.
-    pub(super) fn explain(&mut self, error: TransactionError) -> TransactionError {
-        self.take_any_abort();
-        self.check_not_aborted().err().unwrap_or(error)
     }
 
     pub(super) fn prepare(&mut self, scope: Scope<'_>, named: Named<'_>) -> Answer {
@@ -484,7 +323,8 @@ impl Call<'_> {
         self.set_prepared()?;
         self.adopt_named(named);
         let mut survey = Survey::of(named);
-        let until = self.renew_all(scope, Op::Prepare, &mut survey);
+        let mut logged = Logged::new();
+        let until = self.renew_all(scope, Op::Prepare, &mut survey, &mut logged);
         self.check_running(&survey)?;
         let mut checked = self.check_named(scope, named, &mut survey.locks, Op::Prepare);
         if named.is_by_id && checked.is_ok() && survey.error.is_none() {
@@ -511,16 +351,16 @@ impl Call<'_> {
             self.check_has_no_locks(scope)?;
             self.holder.is_empty_part |= scope.span.is_none();
         }
-        let wanted = survey.logged.iter().filter_map(|(shard, lock)| {
+        let wanted = logged.iter().filter_map(|(shard, lock)| {
             let (log, span) = shard.logged()?;
             Some((log, span, *lock))
         });
         let commit = match self.engine.journals() {
-            Some(journals) if !survey.logged.is_empty() => Some(journals.wait_for_records(wanted)),
+            Some(journals) if !logged.is_empty() => Some(journals.wait_for_records(wanted)),
             _ => None,
         };
         // A shard that closes later fails the wait.
-        let left = survey.logged.iter().find(|(shard, _)| shard.has_left());
+        let left = logged.iter().find(|(shard, _)| shard.has_left());
         if let Some((_, lock)) = left {
             return Err(lock.map_or(CLOSED, |(key, token)| moved(key, token)));
         }
@@ -753,10 +593,11 @@ impl Call<'_> {
             self.find_remainders(scope);
         }
         let mut survey = Survey::of(named);
-        let mut drafts = SmallVec::<[Draft; 1]>::new();
+        let mut drafts = Drafts::new();
         self.each_record(scope.span, |call, shard, book| {
             call.refuse_waiting(book, &|_| true);
             if book.is_serving() {
+                call.note_all_other_pieces(shard, book);
                 call.survey_for_commit(shard, book, &mut survey, &mut drafts);
             } else {
                 call.note_all_away(shard, &book.records[&call.id], Op::Commit);
@@ -773,7 +614,14 @@ impl Call<'_> {
         let losses = self.ends_in(scope, &|end| end.lost().is_some());
         let earlier = losses.iter().filter_map(|end| end.lost()).min();
         let is_new = !self.ends.iter().any(|end| !end.is_stray);
-        let mut shards = self.end_committed(scope, drafts, &survey.locks);
+        let is_whole = scope.span.is_none() && self.away.is_empty();
+        self.end_committed(&mut drafts, &survey.locks, is_whole);
+        let mut shards = vec![];
+        for draft in &mut drafts {
+            if draft.shards[0].journal.is_some() {
+                shards.extend(draft.shards.drain(..));
+            }
+        }
         if let (Err(error), None) = (checked, earlier)
             && let Some((lock, shards)) = self.missed(scope, named, error)
         {
@@ -798,143 +646,6 @@ impl Call<'_> {
             shards,
             ..Outcome::default()
         })
-    }
-
-    /// Checks the locks of a record, and adds them to the end that it shares.
-    #[inline]
-    fn survey_for_commit(
-        &mut self,
-        shard: &Arc<Shard>,
-        book: &Book,
-        survey: &mut Survey,
-        drafts: &mut SmallVec<[Draft; 1]>,
-    ) {
-        debug_assert!(book.is_serving(), "only a serving book commits");
-        let record = &book.records[&self.id];
-        let mut recent = (0..drafts.len()).rev().take(End::FEW_LOCKS);
-        let at = recent.find(|&at| drafts[at].has_room(shard, record.locks().len()));
-        let at = at.unwrap_or_else(|| {
-            drafts.push(Draft {
-                shards: SmallVec::new(),
-                released: Vec::with_capacity(End::FEW_LOCKS),
-                notes: Released::default(),
-                lost: None,
-                unchecked: vec![],
-            });
-            drafts.len() - 1
-        });
-        let draft = &mut drafts[at];
-        draft.shards.push(Arc::clone(shard));
-        for (lock, rest) in record.released() {
-            draft.released.push(lock);
-            draft.notes.add(lock, rest);
-        }
-        survey.has_record = true;
-        if let Some(lock @ (key, token)) = record.missed().filter(|_| !survey.has_names) {
-            draft.lost.get_or_insert(lock);
-            survey.fail(lost(key, token));
-        }
-        for lock in record.locks() {
-            survey.locks.extend(lock.names());
-            self.note_other_pieces(shard, lock);
-            let rest = self.rest_of(shard, lock);
-            match self.check(lock) {
-                Ok(_) => draft.add(lock, &rest),
-                Err(TransactionError::Moved { .. }) => draft.unchecked.push(lock.id()),
-                Err(TransactionError::Lost { .. }) if self.is_remainder(lock.id()) => {
-                    draft.add(lock, &rest);
-                }
-                Err(error @ TransactionError::Lost { .. }) => {
-                    draft.lost.get_or_insert(lock.id());
-                    survey.fail(error);
-                }
-                Err(error) => survey.fail(error),
-            }
-        }
-        if let Some(any) = record.locks().first()
-            && !self.engine.time.vouches_for_all(self.now)
-            && self
-                .engine
-                .authority()
-                .confirm(any.id(), Tick::ZERO)
-                .is_none()
-        {
-            survey.error = Some(TransactionError::AuthorityLost);
-        }
-    }
-
-    /// Whether an end of the transaction has released the lock while it was in force.
-    pub(super) fn is_released_by_end(&self, lock: LockName) -> bool {
-        let lock = fingerprint(lock);
-        let mut listed = self.ends.iter().filter(|end| !end.is_stray);
-        listed.any(|end| end.released.contains(&lock))
-    }
-
-    /// Releases the locks that were surveyed, and lists their ends. Returns the shards with a
-    /// journal among them.
-    #[inline]
-    fn end_committed(
-        &mut self,
-        scope: Scope<'_>,
-        drafts: SmallVec<[Draft; 1]>,
-        surveyed: &[LockName],
-    ) -> Vec<Arc<Shard>> {
-        debug_assert!(self.is_prepared, "no wound can come during a commit");
-        let until = self.generation_of_end();
-        let ended = &self.holders.ended;
-        let mut logged = vec![];
-        let mut has_rest = scope.span.is_some() || !self.away.is_empty();
-        for mut draft in drafts {
-            draft.unchecked.sort_unstable();
-            let ending = Ending::of_commit(draft.lost, &draft.notes);
-            let new = Arc::new(End::new(self.id, ending, draft.released[..].into()));
-            // Counted in advance, and once more for as long as this call lists it.
-            let mut counted = draft.shards.len() as u32;
-            let end = ended.list(&new, counted + 1);
-            for listed in &draft.shards {
-                debug_assert_eq!(
-                    listed.journal_id(),
-                    draft.shards[0].journal_id(),
-                    "an end belongs to one journal"
-                );
-                listed.visit(|shard, book| {
-                    if !book.is_serving() {
-                        // It was exported since the survey.
-                        if let Some(record) = book.record(self.id) {
-                            self.note_all_away(shard, record, Op::Commit);
-                        }
-                        has_rest = true;
-                        return;
-                    }
-                    if !Arc::ptr_eq(shard, listed) {
-                        // A merge since the survey may have brought further locks.
-                        draft
-                            .unchecked
-                            .extend(locks_besides(book, self.id, surveyed));
-                        draft.unchecked.sort_unstable();
-                    }
-                    self.end_record_except(shard, book, &draft.unchecked);
-                    match counted.checked_sub(1) {
-                        Some(left) => counted = left,
-                        None => _ = ended.list(&end, 1),
-                    }
-                    book.add_end(until, &end);
-                });
-            }
-            for _ in 0..=counted {
-                ended.unlist(&end);
-            }
-            if draft.shards[0].journal.is_some() {
-                logged.extend(draft.shards);
-            }
-        }
-        if has_rest || !self.away.is_empty() {
-            // Takes the books without a record off the list.
-            self.each_record(scope.span, |_, _, _| {});
-        } else {
-            self.holder.shards.clear();
-        }
-        logged
     }
 
     /// Lets the shards of a commit remember it, where it has found no record. `shards` has those
@@ -1019,6 +730,17 @@ impl Call<'_> {
         })
     }
 
+    /// Rolls these steps back, and returns the served shards with a record. Each of them has to
+    /// refuse the late requests, since the call does not say where those were sent.
+    pub(super) fn undo(&mut self, steps: &Range<u64>) -> Vec<Arc<Shard>> {
+        let mut shards = vec![];
+        self.roll_back_records(steps, &mut |call, shard, book| {
+            book.note_changed(call.id);
+            shards.push(Arc::clone(shard));
+        });
+        shards
+    }
+
     pub(super) fn rollback(&mut self, scope: Scope<'_>, steps: &Range<u64>) -> Answer {
         self.check_not_aborted()?;
         if self.has_committed() {
@@ -1053,45 +775,5 @@ impl Call<'_> {
             shards,
             ..Outcome::default()
         })
-    }
-
-    /// Rolls these steps back in the records that are served, and returns their shards. The other
-    /// locks of these steps are away.
-    pub(super) fn undo(&mut self, steps: &Range<u64>) -> Vec<Arc<Shard>> {
-        let time = &self.engine.time;
-        let core = &self.holder.core;
-        // A node that has had the lock may still ask for it: it may grant another lock a TTL later,
-        // and be asked for both after a further one.
-        let until = time.after(time.tick_of(self.now) + 1, core.ttl.saturating_mul(3));
-        let mut state = core.state.lock();
-        let is_new = state.undone.insert(steps.clone());
-        state.kept_until = state.kept_until.max(until);
-        drop(state);
-        if is_new {
-            self.forget_missed();
-        }
-        let mut shards = vec![];
-        self.each_record(None, |call, shard, book| {
-            call.refuse_waiting(book, &|step| steps.contains(&step));
-            for key in book.records[&call.id].keys_at(steps) {
-                let lock = book.records[&call.id].get(key);
-                match lock {
-                    Some(lock) if !book.is_serving() => call.note_away(shard, lock),
-                    Some(lock) => {
-                        call.note_other_pieces(shard, lock);
-                        call.settle(shard, book, key);
-                    }
-                    None => {}
-                }
-            }
-            if book.is_serving() {
-                book.note_changed(call.id);
-                shards.push(Arc::clone(shard));
-            }
-        });
-        if tally::is_count(steps) {
-            self.settle_tally();
-        }
-        shards
     }
 }

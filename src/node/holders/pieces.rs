@@ -6,9 +6,8 @@
 use std::slice;
 
 use super::book::Shard;
-use super::call::{Away, Call, is_divided};
+use super::call::{Away, Call, Scope, is_divided};
 use super::ended::Ended;
-use super::orders::Scope;
 use super::record::{Lock, Record};
 use crate::checkpoint::Bounds;
 use crate::engine::Engine;

@@ -5,8 +5,8 @@ use std::slice;
 
 use super::Holders;
 use super::book::{Book, Shard};
-use super::call::Call;
-use super::orders::{Location, Named, Scope};
+use super::call::{Call, Scope};
+use super::orders::{Location, Named};
 use super::record::Lock;
 use crate::engine::Engine;
 use crate::engine::seam::{Member, Op};

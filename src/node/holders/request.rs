@@ -12,13 +12,13 @@ mod across;
 use std::task::Waker;
 use std::time::Duration;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use self::across::FurtherBooks;
 use super::book::{Book, Place, Shard, State};
-use super::call::Call;
-use super::orders::Address;
-use super::record::{Lock, Waiting};
+use super::call::{Address, Call};
+use super::record::{Lock, Record, Waiting};
+use super::verdicts::Piece;
 use crate::engine::seam::coordination::Conditions;
 use crate::engine::{Conflict, Engine};
 use crate::error::{AcquireError, TransactionError};
@@ -42,6 +42,8 @@ pub(in crate::node) enum Target {
     Nameless,
     /// The name of the key, on a node that keeps it.
     Named(SmallVec<[u8; 48]>),
+    /// The same, for the lock to keep without a copy.
+    Shared(Arc<[u8]>),
     InSpace(Box<InSpace>),
 }
 
@@ -97,6 +99,7 @@ impl Asked {
     pub(super) fn name(&self) -> Option<&[u8]> {
         match &self.target {
             Target::Named(name) => Some(name),
+            Target::Shared(name) => Some(name),
             Target::Nameless | Target::InSpace(_) => None,
         }
     }
@@ -190,6 +193,30 @@ impl Address<'_> {
         }
     }
 
+    /// Grants those keys that need no queue, in one call. `asked` makes the request of a piece, and
+    /// `granted` gets its token and the tick until which that is safe.
+    #[inline]
+    pub(in crate::node) fn ask_free(
+        self,
+        pieces: &[Piece<'_>],
+        asked: impl Fn(&Piece<'_>) -> Option<Asked>,
+        mut granted: impl FnMut(&Piece<'_>, Token, Tick),
+    ) {
+        let time = &self.engine.time;
+        if time.nearest_ttl(self.ttl) != self.ttl {
+            return;
+        }
+        self.holders.call(self.engine, self.id, self.ttl, |call| {
+            for piece in pieces {
+                if let Some(asked) = asked(piece)
+                    && let Some((token, until)) = call.ask_if_free(&piece.shard, &asked)
+                {
+                    granted(piece, token, until);
+                }
+            }
+        });
+    }
+
     fn plain(self, key: Key) -> PlainRequest {
         PlainRequest {
             key,
@@ -244,14 +271,23 @@ impl Call<'_> {
         Ok(())
     }
 
+    /// Takes the options of a request. False if it is not its turn.
     #[inline]
-    fn ask(&mut self, asked: &Asked, may_wait: bool) -> Attempt {
+    fn admit(&mut self, asked: &Asked) -> Result<bool, AcquireError> {
         self.check_request(asked.step)?;
         if self.holder.turn.is_some() {
-            return Ok(Progress::Behind);
+            return Ok(false);
         }
         if asked.age.is_some() || asked.max_hold.is_some() {
             self.take_options(asked);
+        }
+        Ok(true)
+    }
+
+    #[inline]
+    fn ask(&mut self, asked: &Asked, may_wait: bool) -> Attempt {
+        if !self.admit(asked)? {
+            return Ok(Progress::Behind);
         }
         if matches!(asked.target, Target::InSpace(_)) {
             self.use_ranges();
@@ -273,7 +309,7 @@ impl Call<'_> {
             }
             let further = &mut FurtherBooks::default();
             let token = match self.ask_table(&shard, &mut book, asked) {
-                Some(token) => token,
+                Some(granted) => granted.token,
                 None if !self.holder.is_published => {
                     drop(book);
                     self.publish();
@@ -336,7 +372,7 @@ impl Call<'_> {
         let shards = self.engine.shards();
         let refusal = match &asked.target {
             Target::InSpace(place) => place.check(self.engine, asked.mode).err(),
-            Target::Nameless | Target::Named(_) => {
+            _ => {
                 let given = asked.name().map_or(Given::Pinned, Given::Bytes);
                 let _pin = shards.pin_given(asked.key, given);
                 shards.check_grant(asked.key).err()
@@ -348,14 +384,22 @@ impl Call<'_> {
     }
 
     /// Grants a new lock on a key, if the table can by itself.
-    #[inline]
-    fn ask_table(&mut self, shard: &Arc<Shard>, book: &mut Book, asked: &Asked) -> Option<Token> {
+    fn ask_table(
+        &mut self,
+        shard: &Arc<Shard>,
+        book: &mut Book,
+        asked: &Asked,
+    ) -> Option<Acquired> {
         debug_assert!(book.is_serving(), "only a serving book grants");
         let engine = self.engine;
         let key = asked.key;
         let mode = asked.mode;
-        let record = self.record_in(shard, book);
-
+        book.gate.refresh(&*engine.shards().routes()?, &shard.span);
+        let core = &self.holder.core;
+        let record = book.records.get_or_insert_with(self.id, || {
+            self.holder.shards.push(Arc::clone(shard));
+            Record::new(Arc::clone(core))
+        });
         let is_special = self.is_prepared
             || asked.names_token()
             || !table_can_hold(mode)
@@ -363,22 +407,40 @@ impl Call<'_> {
         if is_special || key.space_of_lock().is_some() || record.get(key).is_some() {
             return None;
         }
-        let granted = asked.grant(engine, shard, &record.core)?;
+        let granted = asked.grant_fast(engine, core, &book.gate, self.now);
+        let granted = granted.or_else(|| asked.grant(engine, shard, core))?;
         let step = (asked.step, mode);
         let name = self.name_of(asked);
         if self.holder.is_published {
             book.enter(self.id, key, &granted, step, Place::Key(name));
         } else {
-            record.insert(Lock {
+            record.insert_fast(Lock {
                 name,
-                ..Lock::new(key, &granted, smallvec![step])
+                ..Lock::new(key, &granted, SmallVec::from_buf([step]))
             });
             if matches!(mode, Mode::Permit { .. }) {
-                record.core.state.lock().has_permit = true;
+                core.state.lock().has_permit = true;
             }
             book.note(self.id, key);
         }
-        Some(granted.token)
+        Some(granted)
+    }
+
+    /// The first half of [`ask`](Self::ask), for a caller that knows the shard. Returns the token,
+    /// and the tick until which it is safe. A repeat by `ask` says why there is none.
+    fn ask_if_free(&mut self, shard: &Arc<Shard>, asked: &Asked) -> Option<(Token, Tick)> {
+        if !self.admit(asked).ok()? {
+            return None;
+        }
+        let mut book = shard.lock();
+        if !book.is_serving() {
+            return None;
+        }
+        let granted = self.ask_table(shard, &mut book, asked)?;
+        drop(book);
+        self.answer(asked.key, granted.token, asked.step).ok()?;
+        let until = self.within_term((asked.key, granted.token), granted.deadline);
+        Some((granted.token, until.ok()?))
     }
 
     /// The bytes of a key that needs them to be routed.
@@ -387,7 +449,10 @@ impl Call<'_> {
         let routes = self.engine.shards().routes()?;
         match asked.name() {
             _ if !routes.needs_name(asked.key) => None,
-            Some(name) => Some(name.into()),
+            Some(name) => Some(match &asked.target {
+                Target::Shared(name) => Arc::clone(name),
+                _ => name.into(),
+            }),
             None => routes.name_of(asked.key),
         }
     }

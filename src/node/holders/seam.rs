@@ -2,7 +2,7 @@
 
 use super::Holders;
 use super::book::State;
-use super::orders::Scope;
+use super::call::Scope;
 use crate::engine::Engine;
 use crate::engine::seam::{Op, Records, SessionEnd};
 use crate::error::SessionError;

@@ -283,6 +283,21 @@ impl JournalHandler<'_> {
         commit
     }
 
+    /// Waits for all changes in these shards of one journal, like a flush of each. Afterwards the
+    /// caller checks that none of them has closed.
+    pub(crate) fn flush_shards<'s>(
+        self,
+        log: &Arc<Log>,
+        spans: impl Iterator<Item = &'s Span>,
+    ) -> Arc<Commit> {
+        let _postponed = postpone();
+        let wanted = spans.map(|span| Wanted::In(span.clone(), None)).collect();
+        let by_log = ByLog(SmallVec::from_buf([(Arc::clone(log), wanted)]));
+        let (commit, logs) = self.enter(by_log, Timestamp::MAX, true);
+        self.follow_waits(logs);
+        commit
+    }
+
     /// Waits for all changes in a span.
     pub(crate) fn flush(self, span: Span) -> Arc<Commit> {
         self.wait(vec![Wanted::In(span, None)], vec![], Timestamp::MAX)
@@ -537,6 +552,7 @@ fn durable_until(
             }
             image
         }
+        Wanted::In(span, None) if state.led.rank_of(span).is_some() => None,
         Wanted::In(span, _) | Wanted::Recorded(span, _) => match state.images.get(span) {
             Some(image) if state.led.rank_of(span).is_some() => Some(image),
             _ => deciding_image(state, span, wanted)?,

@@ -116,10 +116,10 @@ impl Directory {
         leaders
     }
 
-    /// The leader of the log in which the span begins.
-    pub(in crate::node) fn leader_of(&self, span: &Span) -> Option<u64> {
+    /// The leader of the log that has the position.
+    pub(in crate::node) fn leader_at(&self, position: &[u8]) -> Option<u64> {
         let logs = self.0.lock();
-        let (_, owner) = logs.owners.find(span.start())?;
+        let (_, owner) = logs.owners.find(position)?;
         *logs.leaders.get(&owner.log)?
     }
 }

@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 use super::{Answer, InSpace, LockRequest, Step, Target};
 use crate::engine::Engine;
 use crate::engine::seam::Op;
-use crate::engine::seam::coordination::{self, Bounds, Detail};
+use crate::engine::seam::coordination::{self, Bounds, Detail, Place};
 use crate::error::{AcquireError, TransactionError};
 use crate::manager::coordinated::{self, Pending};
 use crate::manager::remote::{Wait, blocking};
@@ -129,7 +129,7 @@ impl InSpace {
         };
         Ok(coordination::Target {
             key,
-            span,
+            place: Place::of(span),
             detail: Detail::InSpace(Arc::new(bounds)),
         })
     }

@@ -1,4 +1,4 @@
-/* A coordinator's request for one lock, against its end (src/node/coordinator.rs).
+/* A coordinator's request for one lock, against its end (src/node/client.rs).
  *
  * The guard asks, and another thread ends the holder at any moment: a cancelled future, a drop or a handle. A message that
  * was sent may arrive at any later time, and any number of times. The shard fails over, and loses what has not committed.

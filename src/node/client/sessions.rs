@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::holder::{Holder, Kind};
-use super::protocol::Op;
 use super::tasks::Running;
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::{Answer, Confirmed, Ending};
 use crate::error::TransactionError;
+use crate::node::wire::Op;
 use crate::queue::SessionCore;
 use crate::sync::Arc;
 use crate::types::{HolderId, Loss, Tick, Timestamp, Token};
@@ -167,7 +167,9 @@ impl Coordinator {
             items.extend(holder.begin_call(&op).unwrap_or_default());
             asked.push((holder, first..items.len()));
         }
-        let outcomes = self.call(op.clone(), &items, self.patience_for(&op)).await;
+        let outcomes = self
+            .call(op.clone(), None, &items, self.patience_for(&op))
+            .await;
         let mut answered = Ok(());
         let mut is_durable = true;
         for (holder, own) in asked {
@@ -206,6 +208,6 @@ impl Coordinator {
                     .filter(|item| session.was_closed() || item.token == Token::NONE),
             );
         }
-        self.give_up(Op::Abort, items, session.ttl)
+        self.give_up(Op::Abort, None, items, session.ttl, || ())
     }
 }

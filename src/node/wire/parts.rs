@@ -1,121 +1,38 @@
-//! A coordinator's request or its reply, as bytes.
+//! The parts that both formats of a coordinator's messages have. `bytes.rs` has the compact forms.
+//! No string shares bytes with the one before. A flag is a byte, 0 or 1.
 //!
-//! Format 1. `bytes.rs` has the frame, which is compact and whose magic is `tenureCO`, and the
-//! forms. No string shares bytes with the one before. A flag is a byte, 0 or 1.
-//!
-//! - fingerprint of the cluster: `u128`
-//! - the coordinator's node, the call, and the number of the request: three `u64`
-//! - a request: 0, option of the expected node `u64`, operation, list of items
-//!   - operation: 0 lock, flag "waits", option of age, option of (least token, lock-delay, minimum
-//!     hold); 1 confirm, option of TTL; 2 prepare; 3 commit; 4 abort; 5 roll back, two steps; 6
-//!     probe, waits; 7 validate, 8 renew, 9 release by token, option of epoch
-//!   - item: id, TTL, key, span, detail, step, mode, token or 0, flag "needs its step"
-//!   - detail: 0; 1 and a name; 2, the name of a space as a key, start, option of end, flag
-//!     "numeric"
-//! - or a reply: 1, its node `u64`, list of spans, list of (span, leader `u64`), list of verdicts
-//!   - verdict: 0 elsewhere; 1 later; 2, result, time that it lasts, flag "durable", option of the
-//!     next position
-//!   - result: 0; 1 granted, lock; 2 a border, position; 3 waits; 4 a lease, owner, mode; 5 an
-//!     epoch; or from 16 on an error with its fields, see [`Writer::refusal`]
+//! - operation: 0 lock, flag "waits", option of age, option of (least token, lock-delay, minimum
+//!   hold); 1 confirm, option of TTL; 2 prepare; 3 commit; 4 abort; 5 roll back, two steps; 6
+//!   probe, waits; 7 validate, 8 renew, 9 release by token, option of epoch
+//! - detail: 0; 1 and a name; 2, the name of a space as a key, start, option of end, flag "numeric"
+//! - routes: list of spans, list of (span, leader `u64`)
+//! - result: 0; 1 a lock; 2 a border; 3 waits; 4 a lease, owner, mode; 5 an epoch; or from 16 on an
+//!   error with its fields, see [`Writer::refusal`]. In format 2 also: 6 a token in eight bytes; 7
+//!   a list of borders
 //! - span: 0 and two slots as `u64`; 1 and one key; 2 and two keys
 //! - waits: list of: age, id, step
 
 use std::ops::Bound;
 
-use crate::engine::seam::coordination::{Bounds, Conditions, Detail, Target, TokenOp};
+use super::{Ask, Borders, Found, MOST_ITEMS, MOST_WAITS, Op, Reply, WaitId};
+use crate::engine::seam::coordination::{Bounds, Conditions, Detail, TokenOp};
 use crate::error::{AcquireError, Cycle};
-use crate::node::bytes::{Frame, Reader, Writer};
-use crate::node::coordinator::protocol::{
-    Ask, Done, Found, Item, MOST_ITEMS, MOST_WAITS, Op, Reply, Request, RequestId, Verdict, WaitId,
-};
-use crate::node::message;
-use crate::routing::{Routing, ShardError, Span};
+use crate::node::bytes::{Reader, Writer};
+use crate::routing::{Routing, Span};
 use crate::sync::Arc;
 use crate::types::{FencingToken, Interval, OwnerId, Token};
 
-const FRAME: Frame = Frame {
-    magic: *b"tenureCO",
-    known: 1,
-    compact_from: 1,
-};
-
-/// About the size of an item or a verdict, without its strings.
-const ITEM_BYTES: usize = 56;
 /// A list gets room for so many entries before they are read. Its stated length may be false.
 const MOST_RESERVED: usize = 64;
 
-pub(in crate::node) enum Message {
-    Request(Request),
-    Reply(Reply),
-}
-
-fn begin(fingerprint: u128, id: RequestId, body_bytes: usize) -> Writer {
-    let mut out = Writer::new(FRAME, FRAME.known, 96 + body_bytes);
-    out.put(fingerprint.to_le_bytes());
-    out.numbers([id.origin, id.call, id.number]);
-    out
-}
-
-pub(super) fn write_request(fingerprint: u128, request: &Request) -> Vec<u8> {
-    let mut bytes = 0;
-    for Item { target, .. } in &request.items {
-        bytes += ITEM_BYTES + target.span.start().len();
-        if let Detail::Name(name) = &target.detail {
-            bytes += name.len();
-        }
-    }
-    let mut out = begin(fingerprint, request.id, bytes);
-    out.put([0]);
-    out.option(request.expected, Writer::number);
-    out.operation(&request.op);
-    out.list(&request.items, Writer::item);
-    out.finish()
-}
-
-pub(in crate::node) fn write_reply(fingerprint: u128, reply: &Reply) -> Vec<u8> {
-    debug_assert!(
-        reply.serves.len().max(reply.leaders.len()) <= MOST_ITEMS,
-        "a receiver accepts that many spans"
-    );
-    let mut out = begin(fingerprint, reply.id, ITEM_BYTES * reply.verdicts.len());
-    out.put([1]);
-    out.number(reply.node);
-    out.list(&reply.serves, Writer::any_span);
-    out.list(&reply.leaders, |out, (span, leader)| {
-        out.any_span(span);
-        out.number(*leader);
-    });
-    out.list(&reply.verdicts, Writer::verdict);
-    out.finish()
-}
-
-pub(in crate::node) fn is_of_coordinator(bytes: &[u8]) -> bool {
-    bytes.starts_with(&FRAME.magic)
-}
-
-/// `None` for bytes of another kind.
-pub(in crate::node) fn read(
-    fingerprint: u128,
-    routing: Routing,
-    bytes: &[u8],
-) -> Result<Option<Message>, ShardError> {
-    if !is_of_coordinator(bytes) {
-        return Ok(None);
-    }
-    let message = message::read_frame(FRAME, fingerprint, bytes, |reader| {
-        reader.request_or_reply(routing)
-    })?;
-    Ok(Some(message))
-}
-
 impl Writer {
-    fn numbers<const N: usize>(&mut self, numbers: [u64; N]) {
+    pub(in crate::node) fn numbers<const N: usize>(&mut self, numbers: [u64; N]) {
         for number in numbers {
             self.number(number);
         }
     }
 
-    fn any_span(&mut self, span: &Span) {
+    pub(in crate::node) fn any_span(&mut self, span: &Span) {
         if let Some(slots) = span.as_slots() {
             return self.numbers([0, slots.start.into(), slots.end.into()]);
         }
@@ -139,7 +56,7 @@ impl Writer {
         });
     }
 
-    fn operation(&mut self, op: &Op) {
+    pub(in crate::node) fn operation(&mut self, op: &Op) {
         match op {
             Op::Lock(ask) => {
                 self.put([0, ask.waits.into()]);
@@ -169,70 +86,6 @@ impl Writer {
                 self.option(*epoch, Self::epoch);
             }
         }
-    }
-
-    fn item(&mut self, item: &Item) {
-        self.id(item.id);
-        self.time(item.ttl);
-        self.key(item.target.key);
-        self.any_span(&item.target.span);
-        match &item.target.detail {
-            Detail::None => self.put([0]),
-            Detail::Name(name) => {
-                self.put([1]);
-                self.whole_string(name);
-            }
-            Detail::InSpace(bounds) => {
-                self.put([2]);
-                self.key(bounds.space);
-                self.whole_string(
-                    bounds
-                        .interval
-                        .start
-                        .bytes(&mut [0; 16])
-                        .unwrap_or_default(),
-                );
-                self.option(bounds.interval.end.bytes(&mut [0; 16]), Self::whole_string);
-                self.put([bounds.is_numeric.into()]);
-            }
-        }
-        self.number(item.step);
-        self.mode(item.mode, 0);
-        self.token(item.token);
-        self.put([item.needs_step.into()]);
-    }
-
-    fn verdict(&mut self, verdict: &Verdict) {
-        let done = match verdict {
-            Verdict::Elsewhere => return self.put([0]),
-            Verdict::Later => return self.put([1]),
-            Verdict::Done(done) => done,
-        };
-        self.put([2]);
-        match &done.result {
-            Ok(Found::Nothing) => self.put([0]),
-            Ok(Found::Granted(key, token)) => {
-                self.put([1]);
-                self.lock((*key, *token));
-            }
-            Ok(Found::Border(position)) => {
-                self.put([2]);
-                self.whole_string(position);
-            }
-            Ok(Found::Waits(waits)) => {
-                self.put([3]);
-                self.waits(waits);
-            }
-            Ok(Found::Lease(owner, mode)) => {
-                self.numbers([4, owner.0]);
-                self.mode(*mode, 0);
-            }
-            Ok(Found::Epoch(epoch)) => self.numbers([5, epoch.0]),
-            Err(error) => self.refusal(error),
-        }
-        self.time(done.lasts);
-        self.put([done.is_durable.into()]);
-        self.option(done.next.as_deref(), Self::whole_string);
     }
 
     fn refusal(&mut self, error: &AcquireError) {
@@ -276,48 +129,90 @@ impl Writer {
             _ => self.put([32]),
         }
     }
+
+    pub(in crate::node) fn detail(&mut self, detail: &Detail) {
+        match detail {
+            Detail::None => self.put([0]),
+            Detail::Name(name) => {
+                self.put([1]);
+                self.whole_string(name);
+            }
+            Detail::InSpace(bounds) => {
+                self.put([2]);
+                self.key(bounds.space);
+                self.whole_string(
+                    bounds
+                        .interval
+                        .start
+                        .bytes(&mut [0; 16])
+                        .unwrap_or_default(),
+                );
+                self.option(bounds.interval.end.bytes(&mut [0; 16]), Self::whole_string);
+                self.put([bounds.is_numeric.into()]);
+            }
+        }
+    }
+
+    /// The spans and the leaders of a reply.
+    pub(in crate::node) fn routes(&mut self, reply: &Reply) {
+        debug_assert!(
+            reply.serves.len().max(reply.leaders.len()) <= MOST_ITEMS,
+            "a receiver accepts that many spans"
+        );
+        self.list(&reply.serves, Self::any_span);
+        self.list(&reply.leaders, |out, (span, leader)| {
+            out.any_span(span);
+            out.number(*leader);
+        });
+    }
+
+    pub(in crate::node) fn borders(&mut self, borders: &Borders) {
+        self.list(borders, |out, border| out.whole_string(border));
+    }
+
+    pub(in crate::node) fn result(&mut self, result: &Result<Found, AcquireError>) {
+        match result {
+            Ok(Found::Nothing) => self.put([0]),
+            Ok(Found::Lock(Some(key), token)) => {
+                self.put([1]);
+                self.lock((*key, *token));
+            }
+            Ok(Found::Borders(borders)) if borders.len() == 1 => {
+                self.put([2]);
+                self.whole_string(&borders[0]);
+            }
+            Ok(Found::Waits(waits)) => {
+                self.put([3]);
+                self.waits(waits);
+            }
+            Ok(Found::Lease(owner, mode)) => {
+                self.numbers([4, owner.0]);
+                self.mode(*mode, 0);
+            }
+            Ok(Found::Epoch(epoch)) => self.numbers([5, epoch.0]),
+            Ok(Found::Lock(None, token)) => {
+                self.put([6]);
+                self.put(token.0.to_le_bytes());
+            }
+            Ok(Found::Borders(borders)) => {
+                self.put([7]);
+                self.borders(borders);
+            }
+            Err(error) => self.refusal(error),
+        }
+    }
 }
 
 impl Reader<'_> {
-    fn request_or_reply(&mut self, routing: Routing) -> Option<Message> {
-        let id = RequestId {
-            origin: self.number()?,
-            call: self.number()?,
-            number: self.number()?,
-        };
-        if self.is_set()? {
-            return Some(Message::Reply(Reply {
-                id,
-                node: self.number()?,
-                serves: self.at_most(MOST_ITEMS, |reader| reader.any_span(routing))?,
-                leaders: self.at_most(MOST_ITEMS, |reader| {
-                    Some((reader.any_span(routing)?, reader.number()?))
-                })?,
-                verdicts: self.at_most(MOST_ITEMS, Self::verdict)?,
-            }));
-        }
-        let expected = self.option(Self::number)?;
-        let op = self.operation()?;
-        let items = self.at_most(if op.waits() { 1 } else { MOST_ITEMS }, |reader| {
-            reader.item(routing)
-        })?;
-        Some(Message::Request(Request {
-            id,
-            expected,
-            op,
-            items,
-        }))
-    }
-
-    fn is_set(&mut self) -> Option<bool> {
+    pub(in crate::node) fn is_set(&mut self) -> Option<bool> {
         Some(self.option(|_| Some(()))?.is_some())
     }
 
-    fn size(&mut self) -> Option<usize> {
+    pub(in crate::node) fn size(&mut self) -> Option<usize> {
         Some(self.number()?.try_into().unwrap_or(usize::MAX))
     }
 
-    fn at_most<T>(
+    pub(in crate::node) fn at_most<T>(
         &mut self,
         most: usize,
         mut read: impl FnMut(&mut Self) -> Option<T>,
@@ -333,7 +228,7 @@ impl Reader<'_> {
         Some(list)
     }
 
-    fn any_span(&mut self, routing: Routing) -> Option<Span> {
+    pub(in crate::node) fn any_span(&mut self, routing: Routing) -> Option<Span> {
         let span = match self.take()? {
             [0] => Span::slots(self.number()?.try_into().ok()?..self.number()?.try_into().ok()?),
             [1] => Routing::Ranges.span_at(self.whole_string()?),
@@ -361,7 +256,7 @@ impl Reader<'_> {
         })
     }
 
-    fn operation(&mut self) -> Option<Op> {
+    pub(in crate::node) fn operation(&mut self) -> Option<Op> {
         Some(match self.take()? {
             [0] => Op::Lock(Ask {
                 waits: self.is_set()?,
@@ -381,26 +276,7 @@ impl Reader<'_> {
         })
     }
 
-    fn item(&mut self, routing: Routing) -> Option<Item> {
-        Some(Item {
-            id: self.id()?,
-            ttl: self.time()?,
-            target: Target {
-                key: self.key()?,
-                span: self.any_span(routing)?,
-                detail: self.detail()?,
-            },
-            step: self.number()?,
-            mode: self.mode()?,
-            token: self
-                .number()
-                .filter(|&token| token <= FencingToken::MAX.get())
-                .map(Token)?,
-            needs_step: self.is_set()?,
-        })
-    }
-
-    fn detail(&mut self) -> Option<Detail> {
+    pub(in crate::node) fn detail(&mut self) -> Option<Detail> {
         Some(match self.take()? {
             [0] => Detail::None,
             [1] => Detail::Name(self.whole_string()?.into()),
@@ -425,30 +301,6 @@ impl Reader<'_> {
             }
             _ => return None,
         })
-    }
-
-    fn verdict(&mut self) -> Option<Verdict> {
-        match self.take()? {
-            [0] => return Some(Verdict::Elsewhere),
-            [1] => return Some(Verdict::Later),
-            [2] => {}
-            _ => return None,
-        }
-        let result = match self.take()? {
-            [0] => Ok(Found::Nothing),
-            [1] => Ok(Found::Granted(self.key()?, self.token()?)),
-            [2] => Ok(Found::Border(self.whole_string()?.into())),
-            [3] => Ok(Found::Waits(self.waits()?)),
-            [4] => Ok(Found::Lease(OwnerId(self.number()?), self.mode()?)),
-            [5] => Ok(Found::Epoch(self.epoch()?)),
-            [code] => Err(self.refusal(code)?),
-        };
-        Some(Verdict::Done(Done {
-            result,
-            lasts: self.time()?,
-            is_durable: self.is_set()?,
-            next: self.option(Self::whole_string)?.map(Into::into),
-        }))
     }
 
     fn refusal(&mut self, code: u8) -> Option<AcquireError> {
@@ -504,6 +356,42 @@ impl Reader<'_> {
             31 => AcquireError::Unroutable,
             32 => AcquireError::Unanswered,
             _ => return None,
+        })
+    }
+
+    pub(in crate::node) fn routes(&mut self, routing: Routing, reply: &mut Reply) -> Option<()> {
+        reply.serves = self.at_most(MOST_ITEMS, |reader| reader.any_span(routing))?;
+        reply.leaders = self.at_most(MOST_ITEMS, |reader| {
+            Some((reader.any_span(routing)?, reader.number()?))
+        })?;
+        Some(())
+    }
+
+    pub(in crate::node) fn borders(&mut self) -> Option<Borders> {
+        self.at_most(MOST_ITEMS, |reader| Some(reader.whole_string()?.into()))
+    }
+
+    pub(in crate::node) fn token_or_none(&mut self) -> Option<Token> {
+        self.number()
+            .filter(|&token| token <= FencingToken::MAX.get())
+            .map(Token)
+    }
+
+    #[inline]
+    pub(in crate::node) fn result(&mut self) -> Option<Result<Found, AcquireError>> {
+        Some(match self.take()? {
+            [0] => Ok(Found::Nothing),
+            [1] => Ok(Found::Lock(Some(self.key()?), self.token()?)),
+            [2] => Ok(Found::Borders(vec![self.whole_string()?.into()])),
+            [3] => Ok(Found::Waits(self.waits()?)),
+            [4] => Ok(Found::Lease(OwnerId(self.number()?), self.mode()?)),
+            [5] => Ok(Found::Epoch(self.epoch()?)),
+            [6] => Ok(Found::Lock(
+                None,
+                FencingToken::new(self.hash()?).ok()?.to_token(),
+            )),
+            [7] => Ok(Found::Borders(self.borders()?)),
+            [code] => Err(self.refusal(code)?),
         })
     }
 }

@@ -1,33 +1,38 @@
-//! A node's side of the coordinator's protocol (`src/node/coordinator.rs`). Each node serves such
+//! A node's side of the coordinator's protocol (`src/node/client.rs`). Each node serves such
 //! requests, whether its own guards make any or not.
 //!
 //! | file | job |
 //! |---|---|
 //! | this file | the node as the host of its coordinator |
 //! | `jobs.rs` | requests whose replies have to wait, and their repeats |
-//! | `serve.rs` | carries out a request, by the calls for holders by id |
-//! | `pieces.rs` | ranges that are held in several shards |
+//! | `serve.rs` | takes a request to the evaluator of each shard |
+//! | `grants.rs`, `tokens.rs` | requests for locks; calls by token |
+//! | `draft.rs` | verdicts that wait for their journals |
+//! | `routes.rs` | what a reply says about the places of shards |
 //! | `probes.rs` | what waiting holders have said, for the search for deadlocks |
-//! | `format.rs` | the bytes of requests and replies |
 
-pub(super) mod format;
+mod draft;
+mod grants;
 mod jobs;
-mod pieces;
 mod probes;
+mod routes;
 mod serve;
+mod tokens;
 
 use std::sync::Weak;
 use std::time::Duration;
 
 use self::jobs::Jobs;
 use self::probes::Probes;
-use super::coordinator::protocol::Request;
-use super::coordinator::{Coordinator, Host};
+use super::Routing;
+use super::client::{Coordinator, Host};
 use super::holders::Holders;
 use super::log::Directory;
 use super::outbox::Parcel;
-use super::{Routing, Span};
+use super::wire::{Request, format};
 use crate::engine::Engine;
+use crate::engine::seam::coordination::Place;
+use crate::sync::wake::{catch_panic, run_unless_postponed};
 use crate::sync::{Arc, Mutex};
 use crate::types::{Nanos, Timestamp};
 
@@ -38,7 +43,7 @@ pub(super) struct Server {
     logs: Arc<Directory>,
     routing: Routing,
     fingerprint: u128,
-    jobs: Mutex<Jobs>,
+    jobs: Jobs,
     probes: Mutex<Probes>,
 }
 
@@ -58,7 +63,7 @@ impl Server {
             logs: Arc::clone(logs),
             routing,
             fingerprint,
-            jobs: Mutex::default(),
+            jobs: Jobs::default(),
             probes: Mutex::default(),
         });
         let host = Box::new(Arc::clone(&server));
@@ -96,41 +101,37 @@ impl Host for Arc<Server> {
     }
 
     fn has_shard_at(&self, position: &[u8]) -> bool {
-        self.holders.shard_at(position).is_some()
+        self.holders.generation() > 0 && self.holders.directory().find(position).is_some()
     }
 
-    fn leader_of(&self, span: &Span) -> Option<u64> {
-        self.logs.leader_of(span)
+    fn leader_at(&self, position: &[u8]) -> Option<u64> {
+        self.logs.leader_at(position)
     }
 
-    fn serve(&self, request: &Arc<Request>) {
-        let engine = Weak::clone(&self.engine);
-        let respond = Box::new(move |reply| {
-            if let Some(coordinator) = engine
-                .upgrade()
-                .as_deref()
-                .and_then(Engine::any_coordinator)
-            {
-                coordinator.receive(reply);
-            }
-        });
-        self.receive(Arc::clone(request), Some(respond));
+    fn serve(&self, request: &Request) {
+        if let Some(engine) = self.engine.upgrade()
+            && let Some(coordinator) = engine.any_coordinator()
+        {
+            let coordinator = Arc::clone(coordinator);
+            self.receive(&engine, request, move |reply| coordinator.receive(reply));
+        }
     }
 
-    fn send(&self, position: &[u8], leader: Option<u64>, request: &Request) {
-        if let Some(courier) = self
+    fn send(&self, place: Place, leader: Option<u64>, request: &Request) -> bool {
+        let Some(courier) = self
             .engine
             .upgrade()
             .and_then(|engine| engine.outbox().courier())
-        {
-            let parcel = Parcel::Request(
-                self.routing.span_at(position),
-                leader,
-                format::write_request(self.fingerprint, request),
-            );
-            crate::sync::wake::call_each(vec![(courier, parcel)], |(courier, parcel)| {
-                (courier.send)(parcel);
-            });
-        }
+        else {
+            return false;
+        };
+        let bytes = format::write_request(self.fingerprint, self.routing, request);
+        let parcel = Parcel::Request(place, leader, bytes);
+        run_unless_postponed(move || catch_panic(|| (courier.send)(parcel)));
+        true
+    }
+
+    fn close(&self) {
+        self.jobs.clear();
     }
 }

@@ -9,12 +9,12 @@ use scopeguard::{ScopeGuard, guard};
 
 use super::delivery::Outcome;
 use super::holder::{Grant, Holder, Kind, error_of};
-use super::protocol::{Ask, Found, Item, Op};
 use super::tasks::race;
 use super::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
 use super::{Coordinator, tally};
 use crate::engine::seam::coordination::{Conditions, Ending, LeaseRequest, Target, TokenOp};
 use crate::error::{AcquireError, Cycle, TransactionError};
+use crate::node::wire::{Ask, Found, Item, Op};
 use crate::sync::Arc;
 use crate::types::{FencingToken, Key, Loss, Mode, OwnerId, Timestamp};
 
@@ -292,6 +292,7 @@ impl Coordinator {
             mode: Mode::Exclusive,
             token: token.to_token(),
             needs_step: false,
+            seen: None,
         };
         let mut outcome = self.ask_by_token(op, &item).await?;
         if let Ok(Found::Epoch(epoch)) = outcome.result {
@@ -306,7 +307,12 @@ impl Coordinator {
     }
 
     async fn ask_by_token(&self, op: TokenOp, item: &Item) -> Result<Outcome, TransactionError> {
-        let call = self.call(Op::ByToken(op), std::slice::from_ref(item), self.patience());
+        let call = self.call(
+            Op::ByToken(op),
+            None,
+            std::slice::from_ref(item),
+            self.patience(),
+        );
         call.await.pop().ok_or(TransactionError::Unanswered)
     }
 }
@@ -325,7 +331,7 @@ impl Holder {
         drop(state);
         // A renewal by token may have any TTL.
         self.coordinator
-            .give_up(Op::Rollback(count), items, Duration::MAX)
+            .give_up(Op::Rollback(count), None, items, Duration::MAX, || ())
     }
 
     /// Makes the shard count the releases by token. Fails if the last guard has gone: then nothing
@@ -498,11 +504,14 @@ impl Entry {
             && let Some((_, held)) = state.grant_of(key)
             && !mode.covers(held.mode)
             && !state.is_upgrading
-            && let Some(grant) = state.take_key(key).into_values().last()
+            && let Some(mut grant) = state.take_key(key).into_values().last()
         {
             let step = state.next_step;
             let token = grant.token().to_token();
             state.next_step += 1;
+            for piece in &mut grant.pieces {
+                piece.step = step;
+            }
             state.hold(step, Grant { mode, ..grant });
             weaker = Some(Item {
                 id: state.id,
@@ -512,6 +521,7 @@ impl Entry {
                 mode,
                 token,
                 needs_step: false,
+                seen: None,
             });
         }
         drop(state);

@@ -11,18 +11,16 @@ use std::time::Duration;
 
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::Answer;
+use crate::sync::shrink::shrink;
 use crate::sync::wake::wake_all;
-use crate::sync::{Arc, Mutex};
+use crate::sync::{Arc, Mutex, Ordering};
 use crate::types::Timestamp;
 
 /// The tasks that are pending, by their numbers.
-#[derive(Default)]
-pub(super) struct Tasks {
-    pending: BTreeMap<u64, Arc<Task>>,
-    is_closed: bool,
-}
+pub(super) type Tasks = foldhash::HashMap<u64, Arc<Task>>;
 
-struct Task {
+pub(super) struct Task {
+    /// Dangling if the task is not among its tasks.
     coordinator: Weak<Coordinator>,
     number: u64,
     stage: Mutex<Stage>,
@@ -42,7 +40,9 @@ impl Task {
         let stage = mem::replace(&mut *self.stage.lock(), Stage::Ended);
         drop(stage);
         if let Some(coordinator) = self.coordinator.upgrade() {
-            coordinator.tasks.lock().pending.remove(&self.number);
+            let mut tasks = coordinator.tasks.lock();
+            tasks.remove(&self.number);
+            shrink(&mut tasks);
         }
     }
 }
@@ -86,6 +86,17 @@ impl Wake for Task {
 /// Dropping it cancels a task.
 pub(crate) struct Running(Arc<Task>);
 
+impl Running {
+    pub(crate) fn waker(&self) -> Waker {
+        Arc::clone(&self.0).into()
+    }
+
+    /// Later tasks have higher numbers.
+    pub(crate) fn number(&self) -> u64 {
+        self.0.number
+    }
+}
+
 impl Drop for Running {
     fn drop(&mut self) {
         self.0.end();
@@ -109,21 +120,40 @@ impl Timer<'_> {
     /// Ready once that time has come, or the node was dropped.
     pub(super) fn poll(&mut self, at: Timestamp, context: &Context<'_>) -> Poll<()> {
         let coordinator = self.coordinator;
-        self.clear();
         if at <= coordinator.now() {
+            self.clear();
             return Poll::Ready(());
         }
-        let entry = *self.entry.insert((at, coordinator.next_number()));
-        let waker = context.waker().clone();
-        let old = coordinator.timers.lock().sleeping.insert(entry, waker);
-        debug_assert!(old.is_none(), "each timer has its own number");
-        coordinator.set_alarm();
+        if !self.is_set(at, context.waker()) {
+            self.clear();
+            let entry = *self.entry.insert((at, coordinator.next_number()));
+            let waker = context.waker().clone();
+            let mut timers = coordinator.timers.lock();
+            let old = timers.sleeping.insert(entry, waker);
+            debug_assert!(old.is_none(), "each timer has its own number");
+            if timers.alarm.is_none_or(|alarm| at < alarm) {
+                drop(timers);
+                coordinator.set_alarm();
+            }
+        }
         // Afterwards: a close that comes later finds the waker.
         if coordinator.is_closed() {
             Poll::Ready(())
         } else {
             Poll::Pending
         }
+    }
+
+    /// Whether it wakes that waker by that time.
+    fn is_set(&self, at: Timestamp, waker: &Waker) -> bool {
+        self.entry.is_some_and(|entry| {
+            let timers = self.coordinator.timers.lock();
+            entry.0 <= at
+                && timers
+                    .sleeping
+                    .get(&entry)
+                    .is_some_and(|own| own.will_wake(waker))
+        })
     }
 
     fn clear(&mut self) {
@@ -147,15 +177,22 @@ impl Coordinator {
             number: self.next_number(),
             stage: Mutex::new(Stage::Idle(future)),
         });
-        self.tasks
-            .lock()
-            .pending
-            .insert(task.number, Arc::clone(&task));
+        self.tasks.lock().insert(task.number, Arc::clone(&task));
         if self.is_closed() {
             task.end();
         }
         task.wake_by_ref();
         task
+    }
+
+    /// A task that begins when it is woken. The caller has to drop it when the node closes.
+    #[inline]
+    pub(crate) fn task(&self, future: impl Future<Output = ()> + Send + 'static) -> Running {
+        Running(Arc::new(Task {
+            coordinator: Weak::new(),
+            number: self.next_number(),
+            stage: Mutex::new(Stage::Idle(Box::pin(future))),
+        }))
     }
 
     /// Polls a future now, and goes on with it for as long as the result is kept.
@@ -239,13 +276,13 @@ impl Coordinator {
         self.set_alarm();
     }
 
-    pub(super) fn is_closed(&self) -> bool {
-        self.tasks.lock().is_closed
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::SeqCst)
     }
 
     pub(super) fn close_tasks(&self) {
-        self.tasks.lock().is_closed = true;
-        let pending = mem::take(&mut self.tasks.lock().pending);
+        self.is_closed.store(true, Ordering::SeqCst);
+        let pending: BTreeMap<_, _> = self.tasks.lock().drain().collect();
         for task in pending.values() {
             task.end();
         }

@@ -17,7 +17,7 @@
 //! | `delivery.rs`, `routes.rs` | one request for each node, repeated until it is answered |
 //! | `tasks.rs` | background work and timers, without a thread |
 //!
-//! `node/coordination.rs` has the side that serves, and `manager/coordinated.rs` that of the
+//! `node/server.rs` has the side that serves, and `manager/coordinated.rs` that of the
 //! guards.
 //!
 //! # The states of a step
@@ -56,7 +56,8 @@ mod delivery;
 mod holder;
 mod leases;
 mod locking;
-pub(crate) mod protocol;
+
+mod packing;
 mod routes;
 mod seam;
 mod sessions;
@@ -70,13 +71,13 @@ use std::time::Duration;
 
 use self::delivery::Inboxes;
 use self::leases::Leases;
-use self::protocol::Request;
 use self::routes::Routes;
 use self::sessions::Sessions;
 pub(crate) use self::tasks::Running;
 use self::tasks::{Tasks, Timers};
-use crate::routing::Span;
-use crate::sync::{Arc, Mutex};
+use crate::engine::seam::coordination::Place;
+use crate::node::wire::Request;
+use crate::sync::{AtomicBool, Mutex};
 use crate::types::Timestamp;
 
 /// How long a call waits for a shard of this node, if the node has no courier.
@@ -91,12 +92,17 @@ pub(crate) trait Host: Send + Sync {
     fn patience(&self) -> Option<Duration>;
     /// Whether the shard at that position is on this node.
     fn has_shard_at(&self, position: &[u8]) -> bool;
-    /// The leader of the span's log, if this node has a replica of it.
-    fn leader_of(&self, span: &Span) -> Option<u64>;
+    /// The leader of the log with that position, if this node has a replica of it.
+    fn leader_at(&self, position: &[u8]) -> Option<u64>;
+
     /// Carries out a request on this node. The reply goes to [`Coordinator::receive`].
-    fn serve(&self, request: &Arc<Request>);
-    /// Hands a request to the courier, for the node that serves the position.
-    fn send(&self, position: &[u8], leader: Option<u64>, request: &Request);
+    fn serve(&self, request: &Request);
+
+    /// Hands a request to the courier, for the node that serves the place. False without a courier.
+    fn send(&self, place: Place, leader: Option<u64>, request: &Request) -> bool;
+
+    /// Drops the requests that wait on this node.
+    fn close(&self);
 }
 
 /// See the head of this file.
@@ -108,13 +114,12 @@ pub(crate) struct Coordinator {
     /// The longest wait for a lock.
     max_wait: Duration,
     count: AtomicU64,
+    /// Set before the tasks and timers are dropped. A new one is listed, *then* reads this.
+    is_closed: AtomicBool,
     tasks: Mutex<Tasks>,
     timers: Mutex<Timers>,
     inboxes: Mutex<Inboxes>,
-    /// Nodes by their origins.
     routes: Mutex<Routes>,
-    /// Nodes by the names under which they lead logs.
-    leaders: Mutex<Routes>,
     leases: Mutex<Leases>,
     sessions: Mutex<Sessions>,
 }
@@ -136,7 +141,7 @@ impl Coordinator {
             timers: Mutex::default(),
             inboxes: Mutex::default(),
             routes: Mutex::default(),
-            leaders: Mutex::default(),
+            is_closed: AtomicBool::new(false),
             leases: Mutex::default(),
             sessions: Mutex::default(),
         }
@@ -159,6 +164,7 @@ impl Coordinator {
     /// Drops all background work, and fails the calls that wait. The node was dropped.
     pub(crate) fn close(&self) {
         self.close_tasks();
+        self.host.close();
         let sessions = std::mem::take(&mut *self.sessions.lock());
         let leases = std::mem::take(&mut *self.leases.lock());
         drop((sessions, leases));

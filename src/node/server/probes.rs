@@ -1,8 +1,8 @@
-//! The last probe of each holder that waits (`coordinator/deadlock.rs`).
+//! The last probe of each holder that waits (`client/deadlock.rs`).
 
 use std::collections::BTreeMap;
 
-use crate::node::coordinator::protocol::{MOST_WAITS, WaitId};
+use crate::node::wire::{MOST_WAITS, WaitId};
 use crate::types::{HolderId, Timestamp};
 
 #[derive(Default)]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::mem;
+use std::ops::Range;
 use std::sync::Weak;
 use std::task::Waker;
 use std::time::Duration;
@@ -9,16 +10,16 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use super::delivery::Outcome;
-use super::protocol::{Item, Op};
 use super::tasks::Running;
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::{
-    Answer, Calling, Conditions, Confirmed, Detail, Ending, Target,
+    Answer, Bounds, Calling, Conditions, Confirmed, Detail, Ending, Target,
 };
 use crate::error::{AcquireError, TransactionError};
+use crate::node::wire::{Earlier, Found, Item, MOST_ITEMS, Op, Seen};
 use crate::queue::{SessionCore, Signal};
 use crate::sync::wake::wake_all;
-use crate::sync::{Arc, Mutex};
+use crate::sync::{Arc, Mutex, MutexGuard};
 use crate::types::{FencingToken, HolderId, Interval, Key, Loss, Mode, OwnerId, Timestamp, Token};
 
 /// An end or a rollback is repeated for so long at most.
@@ -50,12 +51,17 @@ pub(super) struct State {
     /// Steps begin at 1, and go on after a restart.
     pub(super) next_step: u64,
     /// The steps that were sent and are not held yet.
-    pub(super) asked: BTreeMap<u64, Target>,
+    pub(super) asked: Vec<(u64, Target)>,
+    /// Its rollbacks and aborts that have no answer yet.
+    pub(super) earlier: Option<Arc<Earlier>>,
+    /// By the first steps of their requests. They come before all steps that are asked.
     pub(super) held: BTreeMap<u64, Grant>,
     /// The steps in `held` of each key, in their order.
-    steps: BTreeMap<Key, SmallVec<[u64; 2]>>,
+    pub(super) steps: foldhash::HashMap<Key, SmallVec<[u64; 2]>>,
     /// The last step that has locked a range.
     pub(super) last_range: u64,
+    /// The bounds of that range, unless a position was asked for since.
+    pub(super) newest_range: Option<Arc<Bounds>>,
     /// The first step that is lost. It is 0 if the holder is aborted or has ended.
     failure: Option<(u64, TransactionError)>,
     pub(super) loss: Option<Loss>,
@@ -100,18 +106,20 @@ pub(super) struct Reentry {
     pub(super) renewed_until: Option<Timestamp>,
 }
 
-/// A step that is held.
+/// A request that was granted.
 pub(super) struct Grant {
     pub(super) key: Key,
     /// With those of the key's earlier steps.
     pub(super) mode: Mode,
-    /// A range has one for each shard.
+    /// A range has one for each shard, in the order of their steps.
     pub(super) pieces: SmallVec<[Piece; 1]>,
 }
 
 #[derive(Clone)]
 pub(super) struct Piece {
     pub(super) target: Target,
+    pub(super) step: u64,
+    pub(super) seen: Option<Seen>,
     pub(super) token: Token,
     /// `token`, or the token of an upgrade that was rolled back. A resource may have seen it.
     pub(super) newest: Token,
@@ -128,6 +136,14 @@ impl Piece {
             self.until = outcome.until;
             self.noted = number;
         }
+        let token = match outcome.result {
+            Ok(Found::Lock(_, token)) => Some(token),
+            _ => self.seen.map(|seen| seen.token),
+        };
+        self.seen = outcome
+            .node
+            .zip(token)
+            .map(|(node, token)| Seen { node, token });
     }
 }
 
@@ -158,7 +174,7 @@ impl State {
     }
 
     /// Adds a step, or further pieces to it.
-    pub(super) fn hold(&mut self, step: u64, grant: Grant) {
+    pub(super) fn hold(&mut self, step: u64, mut grant: Grant) {
         debug_assert!(
             (1..self.next_step).contains(&step),
             "a step is noted before it is held"
@@ -168,15 +184,46 @@ impl State {
             .iter()
             .map(|piece| piece.until)
             .fold(self.until, Ord::min);
-        if let Some(begun) = self.held.get_mut(&step) {
-            debug_assert_eq!(begun.key, grant.key, "a step is for one key");
-            return begun.pieces.extend(grant.pieces);
-        }
         let steps = self.steps.entry(grant.key).or_default();
-        debug_assert!(steps.last() < Some(&step), "the steps of a key rise");
+        if let Some(last) = steps.last()
+            && let Some(before) = self.held.get_mut(last)
+        {
+            debug_assert!(*last <= step, "the steps of a key rise");
+            if *last == step {
+                return before.pieces.extend(grant.pieces);
+            }
+            grant.mode = grant.mode.join(before.mode);
+        }
         steps.push(step);
         self.held.insert(step, grant);
         debug_assert!(self.steps.len() <= self.held.len(), "each key has a step");
+    }
+
+    /// Notes that a request which has named the token of a key has got this answer.
+    pub(super) fn note_upgrade(&mut self, key: Key, seen: Option<Seen>) {
+        for step in self.steps.get(&key).into_iter().flatten() {
+            for piece in self
+                .held
+                .get_mut(step)
+                .into_iter()
+                .flat_map(|grant| &mut grant.pieces)
+            {
+                piece.seen = seen;
+            }
+        }
+    }
+
+    /// Changes the calls that later requests bring along. Beyond the limit of a message, the oldest
+    /// ones come only by themselves.
+    fn change_earlier(&mut self, change: impl FnOnce(&mut Earlier)) {
+        let earlier = Arc::make_mut(self.earlier.get_or_insert_default());
+        change(earlier);
+        let Earlier { rollbacks, aborts } = earlier;
+        rollbacks.drain(..rollbacks.len().saturating_sub(MOST_ITEMS));
+        aborts.drain(..aborts.len().saturating_sub(MOST_ITEMS));
+        if rollbacks.is_empty() && aborts.is_empty() {
+            self.earlier = None;
+        }
     }
 
     pub(super) fn take_key(&mut self, key: Key) -> BTreeMap<u64, Grant> {
@@ -194,7 +241,7 @@ impl State {
     pub(super) fn item(&self, ttl: Duration, step: u64, target: &Target) -> Item {
         let target = Target {
             key: target.key,
-            span: target.span.clone(),
+            place: target.place.clone(),
             detail: Detail::None,
         };
         Item {
@@ -205,6 +252,7 @@ impl State {
             mode: Mode::Exclusive,
             token: Token::NONE,
             needs_step: false,
+            seen: None,
         }
     }
 
@@ -212,22 +260,15 @@ impl State {
     #[inline(never)]
     pub(super) fn items(&self, ttl: Duration, grants: &BTreeMap<u64, Grant>) -> Vec<Item> {
         let mut items = Vec::with_capacity(grants.len());
-        for (&step, grant) in grants {
-            self.add_items(&mut items, ttl, step, grant);
-        }
-        items
-    }
-
-    /// Adds an item for each piece of a step.
-    pub(super) fn add_items(&self, items: &mut Vec<Item>, ttl: Duration, step: u64, grant: &Grant) {
-        for piece in &grant.pieces {
-            debug_assert!(piece.newest >= piece.token, "the newest token only rises");
-            items.push(Item {
+        for grant in grants.values() {
+            items.extend(grant.pieces.iter().map(|piece| Item {
                 token: piece.token,
                 needs_step: self.is_transaction,
-                ..self.item(ttl, step, &piece.target)
-            });
+                seen: piece.seen,
+                ..self.item(ttl, piece.step, &piece.target)
+            }));
         }
+        items
     }
 
     /// Gives up the steps from `first` on. Returns their items.
@@ -240,13 +281,15 @@ impl State {
             self.steps.clear();
         } else {
             held = self.held.split_off(&first);
-            asked = self.asked.split_off(&first);
+            asked = self
+                .asked
+                .split_off(self.asked.partition_point(|own| own.0 < first));
             for grant in held.values().rev() {
                 self.unlist_last_step(grant, first);
             }
         }
         let mut items = self.items(ttl, &held);
-        for (&step, target) in &asked {
+        for &(step, ref target) in &asked {
             items.push(self.item(ttl, step, target));
         }
         debug_assert_eq!(
@@ -325,10 +368,12 @@ impl Coordinator {
             age: None,
             restarts: 0,
             next_step: 1,
-            asked: BTreeMap::new(),
+            asked: vec![],
+            earlier: None,
             held: BTreeMap::new(),
-            steps: BTreeMap::new(),
+            steps: foldhash::HashMap::default(),
             last_range: 0,
+            newest_range: None,
             failure: None,
             loss: None,
             is_prepared: false,
@@ -359,8 +404,16 @@ impl Coordinator {
         })
     }
 
-    /// Gives up locks in the background, until that is durable or they have expired.
-    pub(super) fn give_up(self: &Arc<Self>, op: Op, items: Vec<Item>, ttl: Duration) -> Ending {
+    /// Gives up locks in the background, until that is durable or they have expired. It calls
+    /// `answered` if each shard has the call.
+    pub(super) fn give_up(
+        self: &Arc<Self>,
+        op: Op,
+        earlier: Option<Arc<Earlier>>,
+        items: Vec<Item>,
+        ttl: Duration,
+        answered: impl FnOnce() + Send + 'static,
+    ) -> Ending {
         debug_assert!(!op.waits(), "an end waits in no queue");
         let coordinator = Arc::clone(self);
         let limit = ttl
@@ -369,7 +422,7 @@ impl Coordinator {
             .saturating_add(self.patience());
         self.spawn(Err(TransactionError::Closed), async move {
             let start = coordinator.now();
-            let outcomes = coordinator.call(op, &items, limit).await;
+            let outcomes = coordinator.call(op, earlier, &items, limit).await;
             match worst(&items, &outcomes) {
                 // A shard remembers an end for the TTL. A later repeat finds its locks gone.
                 Err(TransactionError::Lost { .. })
@@ -377,7 +430,7 @@ impl Coordinator {
                 {
                     Err(TransactionError::Unanswered)
                 }
-                ended => ended,
+                ended => ended.map(|()| answered()),
             }
         })
     }
@@ -435,6 +488,10 @@ impl Holder {
 
     pub(crate) fn set_age(&self, age: u64) {
         self.state.lock().age = Some(age);
+    }
+
+    pub(super) fn earlier(&self) -> Option<Arc<Earlier>> {
+        self.state.lock().earlier.clone()
     }
 
     pub(crate) fn next_step(&self) -> u64 {
@@ -580,7 +637,9 @@ impl Holder {
             let items = self.begin_call(&op)?;
             let start = coordinator.now();
             let left = end.saturating_duration_since(start);
-            let outcomes = coordinator.call(op.clone(), &items, left).await;
+            let outcomes = coordinator
+                .call(op.clone(), self.earlier(), &items, left)
+                .await;
             let confirmed = self.end_call(&items, &outcomes)?;
             if confirmed
                 .until
@@ -616,43 +675,52 @@ impl Holder {
         debug_assert_eq!(items.len(), outcomes.len(), "each item has an outcome");
         let now = self.coordinator.now();
         let mut state = self.state.lock();
-        let mut wakers = vec![];
+        let number = self.coordinator.next_number();
+        let mut failures = vec![];
         let mut answered = Ok(());
-        let mut outcomes_left = outcomes.iter();
-        for of_step in items.chunk_by(|one, other| one.step == other.step) {
-            for ((at, item), outcome) in of_step.iter().enumerate().zip(&mut outcomes_left) {
-                let Some(grant) = state.held.get_mut(&item.step) else {
-                    continue;
-                };
-                let error = grant.lost();
-                let piece = &mut grant.pieces[at];
-                debug_assert_eq!(
-                    piece.token, item.token,
-                    "the items are in the order of the pieces"
-                );
-                let loss = if piece.until <= now {
-                    Loss::Expired
-                } else {
-                    Loss::Revoked
-                };
-                match outcome
-                    .result
-                    .as_ref()
-                    .map_err(|error| error_of(item, error))
+        let mut until = NEVER;
+        // The items and the pieces are both in the order of their steps.
+        let mut answers = items.iter().zip(outcomes).peekable();
+        for grant in state.held.values_mut() {
+            let mut loss_of_grant = None;
+            for piece in &mut grant.pieces {
+                while answers
+                    .next_if(|(item, _)| item.step < piece.step)
+                    .is_some()
+                {}
+                if let Some((item, outcome)) = answers.next_if(|(item, _)| item.step == piece.step)
                 {
-                    Ok(_) => piece.note(outcome, self.coordinator.next_number()),
-                    Err(TransactionError::Lost { .. }) => {
-                        wakers.extend(state.fail(item.step, error, loss));
+                    let loss = if piece.until <= now {
+                        Loss::Expired
+                    } else {
+                        Loss::Revoked
+                    };
+                    match outcome
+                        .result
+                        .as_ref()
+                        .map_err(|error| error_of(item, error))
+                    {
+                        Ok(_) => piece.note(outcome, number),
+                        Err(TransactionError::Lost { .. }) => {
+                            _ = loss_of_grant.get_or_insert((piece.step, loss))
+                        }
+                        Err(aborted @ TransactionError::Aborted { .. }) => {
+                            failures.push((0, aborted, loss))
+                        }
+                        Err(error) => answered = Err(error),
                     }
-                    Err(aborted @ TransactionError::Aborted { .. }) => {
-                        wakers.extend(state.fail(0, aborted, loss));
-                    }
-                    Err(error) => answered = Err(error),
                 }
+                until = until.min(piece.until);
+            }
+            if let Some((step, loss)) = loss_of_grant {
+                failures.push((step, grant.lost(), loss));
             }
         }
-        let pieces = state.held.values().flat_map(|grant| &grant.pieces);
-        state.until = pieces.map(|piece| piece.until).min().unwrap_or(NEVER);
+        state.until = until;
+        let mut wakers = vec![];
+        for (step, error, loss) in failures {
+            wakers.extend(state.fail(step, error, loss));
+        }
         drop(state);
         wake_all(wakers);
         self.check().and(answered)?;
@@ -665,7 +733,32 @@ impl Holder {
 
     pub(super) fn give_up(&self, op: Op, items: Vec<Item>) -> Ending {
         let ttl = self.state.lock().longest_ttl;
-        self.coordinator.give_up(op, items, ttl)
+        self.coordinator
+            .give_up(op, self.earlier(), items, ttl, || ())
+    }
+
+    /// Sends the rollback of these steps. Each later request brings it along, until it is durable.
+    fn send_rollback(
+        &self,
+        mut state: MutexGuard<'_, State>,
+        steps: Range<u64>,
+        items: Vec<Item>,
+    ) -> Ending {
+        state.change_earlier(|earlier| earlier.rollbacks.push(steps.clone()));
+        let ttl = state.longest_ttl;
+        drop(state);
+        let op = Op::Rollback(steps.clone());
+        let answered = self.on_answer(move |earlier| earlier.rollbacks.retain(|own| *own != steps));
+        self.coordinator.give_up(op, None, items, ttl, answered)
+    }
+
+    fn on_answer<F: FnOnce(&mut Earlier)>(&self, change: F) -> impl FnOnce() + use<F> {
+        let holder = Weak::clone(&self.me);
+        move || {
+            if let Some(holder) = holder.upgrade() {
+                holder.state.lock().change_earlier(change);
+            }
+        }
     }
 
     /// Gives up the steps from `first` on, and forgets their losses.
@@ -676,14 +769,13 @@ impl Holder {
         if state.failure.take_if(|(step, _)| *step >= first).is_some() {
             state.loss = None;
         }
-        drop(state);
-        self.give_up(Op::Rollback(steps), items)
+        self.send_rollback(state, steps, items)
     }
 
     /// Releases the lock on a key. False if there is none. Unless it is known to have been in
     /// force, it counts as lost.
     pub(crate) async fn unlock(&self, key: Key) -> Result<bool, TransactionError> {
-        let (items, grants) = {
+        let (mut items, grants) = {
             let mut state = self.state.lock();
             let grants = state.take_key(key);
             (state.items(self.ttl, &grants), grants)
@@ -691,29 +783,45 @@ impl Holder {
         let Some((&first, grant)) = grants.first_key_value() else {
             return self.check().map(|()| false);
         };
+        // A summary would have to have its other locks too.
+        for item in &mut items {
+            item.seen = None;
+        }
         let unconfirmed = scopeguard::guard((), |()| {
             let wakers = self.state.lock().fail(first, grant.lost(), Loss::Released);
             wake_all(wakers);
-            self.roll_back_each(&items);
+            self.roll_back_each(&grants, &items);
         });
         let coordinator = &self.coordinator;
         let outcomes = coordinator
-            .call(Op::Confirm(None), &items, coordinator.patience())
+            .call(
+                Op::Confirm(None),
+                self.earlier(),
+                &items,
+                coordinator.patience(),
+            )
             .await;
         worst(&items, &outcomes)?;
         scopeguard::ScopeGuard::into_inner(unconfirmed);
-        for ending in self.roll_back_each(&items) {
+        for ending in self.roll_back_each(&grants, &items) {
             coordinator.await_ending(ending).await?;
         }
         Ok(true)
     }
 
-    /// Sends a rollback for each step of these items.
-    fn roll_back_each(&self, items: &[Item]) -> Vec<Ending> {
+    /// Sends a rollback for each of these grants, which have those items.
+    fn roll_back_each(&self, grants: &BTreeMap<u64, Grant>, mut items: &[Item]) -> Vec<Ending> {
         let mut endings = vec![];
-        for of_step in items.chunk_by(|one, other| one.step == other.step) {
-            let step = of_step[0].step;
-            endings.push(self.give_up(Op::Rollback(step..step + 1), of_step.to_vec()));
+        for (&first, grant) in grants {
+            let own;
+            (own, items) = items.split_at(grant.pieces.len());
+            if let Some(last) = own.last() {
+                endings.push(self.send_rollback(
+                    self.state.lock(),
+                    first..last.step + 1,
+                    own.to_vec(),
+                ));
+            }
         }
         endings
     }
@@ -794,13 +902,26 @@ impl Holder {
     pub(crate) fn restart(&self) {
         let mut state = self.state.lock();
         let items = state.take_from(self.ttl, 0);
-        state.id = self.coordinator.new_id(self.owner);
+        let old = mem::replace(&mut state.id, self.coordinator.new_id(self.owner)).number();
+        let earlier = state.earlier.clone();
+        // A lock whose rollback is late may be on a node that the abort does not go to.
+        let has_rollbacks = earlier
+            .as_ref()
+            .is_some_and(|own| !own.rollbacks.is_empty());
+        state.change_earlier(|earlier| {
+            earlier.rollbacks.clear();
+            earlier.aborts.push(old);
+        });
+        let ttl = state.longest_ttl;
         state.restarts += 1;
         state.failure = None;
         state.loss = None;
         state.is_prepared = false;
         drop(state);
-        self.give_up(Op::Abort, items);
+        let answered = self
+            .on_answer(move |earlier| earlier.aborts.retain(|&own| own != old || has_rollbacks));
+        self.coordinator
+            .give_up(Op::Abort, earlier, items, ttl, answered);
     }
 
     /// Leaves the locks in place, for calls by id or by token.

@@ -11,8 +11,8 @@
 use std::time::Duration;
 
 use super::holder::Holder;
-use super::protocol::{Found, Item, MOST_WAITS, Op, WaitId};
 use crate::error::{AcquireError, Cycle};
+use crate::node::wire::{Found, Item, MOST_WAITS, Op, WaitId};
 use crate::types::Mode;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
@@ -50,6 +50,7 @@ impl Holder {
             let items = self.probed(awaited);
             let probe = coordinator.call(
                 Op::Probe(waits.clone()),
+                None,
                 &items,
                 coordinator.patience().min(LONGEST_PROBE),
             );
@@ -78,8 +79,8 @@ impl Holder {
     fn probed(&self, awaited: &Item) -> Vec<Item> {
         let state = self.state.lock();
         let mut items = state.items(self.ttl, &state.held);
-        items.sort_by(|one, other| one.target.span.cmp(&other.target.span));
-        items.dedup_by(|one, other| one.target.span == other.target.span);
+        items.sort_by(|one, other| one.target.place.start().cmp(other.target.place.start()));
+        items.dedup_by(|one, other| one.target.place == other.target.place);
         items.push(state.item(self.ttl, awaited.step, &awaited.target));
         items
     }

@@ -5,12 +5,12 @@ use std::time::Duration;
 use super::Coordinator;
 use super::holder::{Holder, Kind};
 use super::leases::Entry;
-use super::protocol::Found;
 use crate::engine::seam::coordination::{
     Answer, Asking, Boxed, Calling, Confirmed, CoordinatedHolder, CoordinatedLease, Coordination,
     Ending, LeaseRequest, Target, TokenOp, TokenReply,
 };
 use crate::error::{AcquireError, TransactionError};
+use crate::node::wire::Found;
 use crate::queue::{SessionCore, Signal};
 use crate::sync::Arc;
 use crate::types::{FencingToken, HolderId, Interval, Key, Mode, OwnerId, Tick, Timestamp};

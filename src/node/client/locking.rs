@@ -1,0 +1,458 @@
+//! A request for locks: all of them, or none.
+//!
+//! It first tries all at once, in one message for each node. If one is held, it gives back those
+//! behind that one in the order of the keys, waits for it, and tries the rest again. So two
+//! requests never wait for each other (Havender, 1968).
+//!
+//! The pieces of a range are asked for in the same way, each at a step of its own. But the first
+//! piece goes alone, so that a range that is refused there troubles no other shard.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::task::Poll;
+
+use scopeguard::{ScopeGuard, guard};
+use smallvec::SmallVec;
+
+use super::delivery::{Call, Outcome};
+use super::holder::{Grant, Holder, Kind, Piece, State};
+use super::tasks::race;
+use crate::engine::seam::coordination::{Bounds, Detail, Place, Target};
+use crate::error::{AcquireError, TransactionError};
+use crate::node::wire::{Ask, Found, Item, Op, Seen};
+use crate::routing::Span;
+use crate::sync::Arc;
+use crate::sync::wake::wake_all;
+use crate::types::{FencingToken, Key, Loss, Mode, Timestamp, Token};
+
+/// After a wait, a request tries so many keys, and twice as many after each success. So it takes
+/// linear time, however many are held.
+const FIRST_WINDOW: usize = 16;
+
+impl Target {
+    fn is_range(&self) -> bool {
+        matches!(&self.detail, Detail::InSpace(bounds) if !bounds.interval.is_position())
+    }
+
+    /// The pieces of a range between these borders. There are two at least.
+    fn divide(&self, borders: &[Box<[u8]>]) -> Result<Vec<Self>, AcquireError> {
+        let spans = self.place.divide(borders);
+        match &self.detail {
+            Detail::InSpace(bounds) if spans.len() > 1 => Ok(spans
+                .into_iter()
+                .map(|span| self.piece(bounds.space, span))
+                .collect()),
+            _ => Err(AcquireError::AcrossShards),
+        }
+    }
+
+    /// The piece of a range that lies in the span.
+    fn piece(&self, space: Key, span: Span) -> Self {
+        let bounds = Bounds {
+            space,
+            interval: span.positions(),
+            is_numeric: false,
+        };
+        Self {
+            key: self.key,
+            place: Place::Range(span),
+            detail: Detail::InSpace(Arc::new(bounds)),
+        }
+    }
+}
+
+impl State {
+    /// Whether a lock that is held answers the request. In a space, its token has to be above those
+    /// of the holder's other locks there.
+    fn covers(&self, target: &Target, mode: Mode) -> bool {
+        self.grant_of(target.key).is_some_and(|(step, grant)| {
+            let is_newest = match (&target.detail, &self.newest_range) {
+                (Detail::InSpace(bounds), Some(newest)) if step == self.last_range => {
+                    bounds.interval == newest.interval
+                }
+                (Detail::InSpace(_), _) => step > self.last_range,
+                _ => true,
+            };
+            grant.mode.covers(mode) && is_newest
+        })
+    }
+}
+
+impl Holder {
+    /// Locks the targets, and returns their tokens in the same order. After an error or a drop, the
+    /// holder has the locks that it had before.
+    pub(crate) async fn lock(
+        self: &Arc<Self>,
+        mut wanted: Vec<(Target, Mode)>,
+        may_wait: bool,
+    ) -> Result<Vec<FencingToken>, AcquireError> {
+        self.check()?;
+        let keys: Vec<Key> = wanted.iter().map(|(target, _)| target.key).collect();
+        wanted.sort_unstable_by_key(|(target, _)| target.key);
+        wanted.dedup_by(|later, first| {
+            let is_same = later.0.key == first.0.key;
+            if is_same {
+                first.1 = first.1.join(later.1);
+            }
+            is_same
+        });
+        let first = {
+            let mut state = self.state.lock();
+            wanted.retain(|(target, mode)| !state.covers(target, *mode));
+            if let Some((target, _)) = wanted.first()
+                && let Detail::InSpace(bounds) = &target.detail
+            {
+                state.newest_range = target.is_range().then(|| Arc::clone(bounds));
+            }
+            state.steps.reserve(wanted.len());
+            state.next_step
+        };
+        let unfinished = guard((), |()| match self.kind {
+            // An end takes less memory on its shard than a rollback.
+            Kind::Lease(..) if first == 1 => _ = self.end(),
+            _ => _ = self.roll_back(first),
+        });
+        let start = self.coordinator.now();
+        let mut request = Locking {
+            holder: self,
+            range: wanted
+                .first()
+                .is_some_and(|(target, _)| target.is_range())
+                .then_some(first),
+            wanted: wanted.into(),
+            end: may_wait.then(|| start.saturating_add(self.coordinator.max_wait)),
+        };
+        let locking = Box::pin(request.lock_in_order());
+        race(locking, async {
+            Err(Box::pin(self.interruption(first)).await)
+        })
+        .await?;
+        self.refresh(start, first, keys.len()).await?;
+
+        let state = self.state.lock();
+        state.check()?;
+        ScopeGuard::into_inner(unfinished);
+        let mut tokens = Vec::with_capacity(keys.len());
+        for &key in &keys {
+            if let Some((_, grant)) = state.grant_of(key) {
+                tokens.push(grant.token());
+            }
+        }
+        Ok(tokens)
+    }
+
+    /// Keeps the holder's locks alive during a request from that step on, until one is lost.
+    async fn interruption(self: &Arc<Self>, first: u64) -> AcquireError {
+        let _registered = guard((), |()| {
+            let waker = self.state.lock().waker.take();
+            drop(waker);
+        });
+        let failure = poll_fn(|context| {
+            let waker = context.waker().clone();
+            let old = self.state.lock().waker.replace(waker);
+            drop(old);
+            self.check().err().map_or(Poll::Pending, Poll::Ready)
+        });
+        // The upgrade of a lease does not prolong it.
+        if matches!(self.kind, Kind::Lease(..)) && first > 1 {
+            return failure.await.into();
+        }
+        let heartbeats = async {
+            self.send_heartbeats(super::NEVER).await;
+            TransactionError::Closed
+        };
+        race(failure, heartbeats).await.into()
+    }
+
+    /// Renews all locks at the end of a request, if one of them may have little time left.
+    async fn refresh(
+        &self,
+        start: Timestamp,
+        first: u64,
+        keys: usize,
+    ) -> Result<(), TransactionError> {
+        let now = self.coordinator.now();
+        let left = self.state.lock().until.saturating_duration_since(now);
+        let was_slow = now.saturating_duration_since(start) > self.ttl / 3;
+        // The keys of a set last for a TTL from the last grant.
+        let has_gathered =
+            matches!(self.kind, Kind::Lease(..)) && self.next_step() > first + keys as u64;
+        if left.is_zero() || was_slow && left < self.ttl / 2 || has_gathered {
+            let renewal = self.ask_all(self.coordinator.patience(), Op::Confirm(Some(self.ttl)));
+            renewal.await?;
+        }
+        Ok(())
+    }
+
+    fn ask<'c>(&'c self, items: &'c [Item], waits: bool) -> Call<'c> {
+        let lease = match self.kind {
+            Kind::Lease(conditions, _) => Some(conditions),
+            Kind::Transaction => None,
+        };
+        let op = Op::Lock(Ask {
+            waits,
+            age: self.state.lock().age,
+            lease,
+        });
+        self.coordinator
+            .call(op, self.earlier(), items, self.coordinator.patience())
+    }
+
+    async fn end_of_wait(&self, item: &Item, end: Timestamp) -> AcquireError {
+        let left = end.saturating_duration_since(self.coordinator.now());
+        let deadlock = self.coordinator.within(left, self.deadlock(item)).await;
+        deadlock.unwrap_or(AcquireError::TimedOut)
+    }
+
+    /// Notes if the refusal of that key shows that the holder has lost other locks.
+    fn note_refusal(&self, key: Key, error: AcquireError) -> AcquireError {
+        let mut state = self.state.lock();
+        let failure = match error {
+            AcquireError::Aborted { by } => Some((0, TransactionError::Aborted { by })),
+            AcquireError::Lapsed { .. } => state
+                .grant_of(key)
+                .map(|(step, grant)| (step, grant.lost())),
+            _ => None,
+        };
+        let wakers = failure.map(|(step, cause)| state.fail(step, cause, Loss::Expired));
+        drop(state);
+        wake_all(wakers.unwrap_or_default());
+        error
+    }
+}
+
+/// A request under way.
+struct Locking<'h> {
+    holder: &'h Holder,
+    /// Keys in their order, or the pieces of one range.
+    wanted: VecDeque<(Target, Mode)>,
+    /// The first step, if it is for a range.
+    range: Option<u64>,
+    /// It may wait until then.
+    end: Option<Timestamp>,
+}
+
+impl Locking<'_> {
+    async fn lock_in_order(&mut self) -> Result<(), AcquireError> {
+        // An empty range excludes nothing, and no shard would take it along.
+        if let Some(&(
+            Target {
+                key,
+                detail: Detail::InSpace(ref bounds),
+                ..
+            },
+            mode,
+        )) = self.wanted.front()
+            && bounds.interval.is_empty()
+        {
+            let step = self.begin_next(1)?[0].step;
+            let mut state = self.holder.state.lock();
+            state.check()?;
+            state.asked.clear();
+            state.last_range = step;
+            state.hold(
+                step,
+                Grant {
+                    key,
+                    mode,
+                    pieces: SmallVec::new(),
+                },
+            );
+        }
+        let mut window = usize::MAX;
+        while !self.wanted.is_empty() {
+            if self.wanted.len() > 1 {
+                if self.try_together(window).await? {
+                    window = window.saturating_mul(2);
+                    continue;
+                }
+                window = FIRST_WINDOW;
+            }
+            self.lock_first().await?;
+        }
+        Ok(())
+    }
+
+    /// Gives each of so many first targets a step (invariant 1).
+    fn begin_next(&mut self, count: usize) -> Result<Vec<Item>, AcquireError> {
+        let holder = self.holder;
+        let renew_at = holder.coordinator.now().saturating_add(holder.ttl / 3);
+        let mut state = holder.state.lock();
+        state.check()?;
+        if state.is_prepared {
+            return Err(AcquireError::Prepared);
+        }
+        state.renew_at = state.renew_at.min(renew_at);
+        let count = count.min(self.wanted.len());
+        state.asked.reserve(count);
+        let items = self.wanted.drain(..count).map(|(target, mode)| {
+            let step = state.next_step;
+            state.next_step += 1;
+            state.asked.push((step, target.clone()));
+            // A range may be divided in another way this time. Its earlier step stays named.
+            let token = match state.grant_of(target.key) {
+                Some((_, grant)) if self.range.is_none() => grant.token().to_token(),
+                _ => Token::NONE,
+            };
+            Item {
+                id: state.id,
+                ttl: holder.ttl,
+                target,
+                step,
+                mode,
+                token,
+                needs_step: false,
+                seen: None,
+            }
+        });
+        Ok(items.collect())
+    }
+
+    /// Puts the pieces of an item in front of the targets. Returns their number.
+    fn divide(&mut self, item: &Item, borders: &[Box<[u8]>]) -> Result<usize, AcquireError> {
+        let pieces = item.target.divide(borders)?;
+        let mut state = self.holder.state.lock();
+        // Only the first shard could grant a late copy of that request.
+        if let Ok(at) = state.asked.binary_search_by_key(&item.step, |own| own.0) {
+            state.asked[at].1 = pieces[0].clone();
+        }
+        let count = pieces.len();
+        for piece in pieces.into_iter().rev() {
+            self.wanted.push_front((piece, item.mode));
+        }
+        Ok(count)
+    }
+
+    /// Locks the first key or piece, and waits for it if it may.
+    async fn lock_first(&mut self) -> Result<(), AcquireError> {
+        let holder = self.holder;
+        loop {
+            let items = self.begin_next(1)?;
+            let item = &items[0];
+            let outcomes = match self.end {
+                Some(end) => {
+                    race(async { Ok(holder.ask(&items, true).await) }, async {
+                        Err(Box::pin(holder.end_of_wait(item, end)).await)
+                    })
+                    .await?
+                }
+                None => holder.ask(&items, false).await,
+            };
+            match &outcomes[0].result {
+                Ok(Found::Borders(borders)) => _ = self.divide(item, borders)?,
+                Err(error) => return Err(holder.note_refusal(item.target.key, error.clone())),
+                Ok(_) => return self.hold(&items, &outcomes),
+            }
+        }
+    }
+
+    /// Tries so many targets at once. False if it has to wait for one, and has given back some.
+    async fn try_together(&mut self, count: usize) -> Result<bool, AcquireError> {
+        let holder = self.holder;
+        let mut items = self.begin_next(count)?;
+        let mut outcomes = holder.ask(&items, false).await;
+        loop {
+            let settled = count_settled(&items, &outcomes);
+            self.hold(&items[..settled], &outcomes[..settled])?;
+            items.drain(..settled);
+            outcomes.drain(..settled);
+            let Some(first) = items.iter().map(|item| item.step).min() else {
+                return Ok(true);
+            };
+            let refusal = items.iter().zip(&outcomes).find_map(|(item, outcome)| {
+                Some((item.target.key, outcome.result.as_ref().err()?))
+            });
+            match refusal {
+                None => (items, outcomes) = Box::pin(self.try_pieces(items, outcomes)).await?,
+                Some((_, AcquireError::Held { .. } | AcquireError::Delayed { .. }))
+                    if self.end.is_some() =>
+                {
+                    holder
+                        .coordinator
+                        .await_ending(holder.roll_back(first))
+                        .await?;
+                    for item in items.into_iter().rev() {
+                        self.wanted.push_front((item.target, item.mode));
+                    }
+                    return Ok(false);
+                }
+                Some((key, error)) => return Err(holder.note_refusal(key, error.clone())),
+            }
+        }
+    }
+
+    /// Replaces each item that lies in several shards by its pieces, and tries all those at once.
+    async fn try_pieces(
+        &mut self,
+        items: Vec<Item>,
+        outcomes: Vec<Outcome>,
+    ) -> Result<(Vec<Item>, Vec<Outcome>), AcquireError> {
+        let mut all = vec![];
+        let mut pieces = vec![];
+        for (item, outcome) in items.into_iter().zip(outcomes) {
+            if let Ok(Found::Borders(borders)) = &outcome.result {
+                let count = self.divide(&item, borders)?;
+                pieces.append(&mut self.begin_next(count)?);
+            } else {
+                all.push((item, outcome));
+            }
+        }
+        let outcomes = self.holder.ask(&pieces, false).await;
+        all.extend(pieces.into_iter().zip(outcomes));
+        all.sort_by(|one, other| one.0.target.place.start().cmp(other.0.target.place.start()));
+        Ok(all.into_iter().unzip())
+    }
+
+    /// Takes these grants, unless the holder has ended meanwhile.
+    fn hold(&self, items: &[Item], outcomes: &[Outcome]) -> Result<(), AcquireError> {
+        let mut state = self.holder.state.lock();
+        state.check()?;
+        let mut grants: SmallVec<[_; 16]> = items.iter().zip(outcomes).collect();
+        grants.sort_unstable_by_key(|(item, _)| item.step);
+        for &(item, outcome) in &grants {
+            let Ok(Found::Lock(key, token)) = outcome.result else {
+                return Err(AcquireError::Unanswered);
+            };
+            let seen = outcome.node.map(|node| Seen { node, token });
+            if item.token != Token::NONE {
+                state.note_upgrade(item.target.key, seen);
+            }
+            let target = Target {
+                key: key.unwrap_or(item.target.key),
+                ..item.target.clone()
+            };
+            let piece = Piece {
+                target,
+                step: item.step,
+                seen,
+                token,
+                newest: token,
+                until: outcome.until,
+                noted: outcome.call,
+            };
+            let grant = Grant {
+                key: item.target.key,
+                mode: item.mode,
+                pieces: SmallVec::from_buf([piece]),
+            };
+            state.hold(self.range.unwrap_or(item.step), grant);
+        }
+        if let Some((last, _)) = grants.last() {
+            state.asked.retain(|own| own.0 > last.step);
+            state.last_range = self.range.unwrap_or(state.last_range);
+        }
+        Ok(())
+    }
+}
+
+/// The number of first items that are granted, and that a rollback of all others would spare.
+fn count_settled(items: &[Item], outcomes: &[Outcome]) -> usize {
+    let is_granted = |outcome: &&Outcome| !matches!(outcome.result, Err(_) | Ok(Found::Borders(_)));
+    let mut count = outcomes.iter().take_while(is_granted).count();
+    while let Some(first) = items[count..].iter().map(|item| item.step).min()
+        && let Some(later) = items[..count].iter().position(|item| item.step > first)
+    {
+        count = later;
+    }
+    count
+}

@@ -1,0 +1,116 @@
+//! Sorts the items of a call into one batch for each node.
+
+use smallvec::SmallVec;
+
+use super::Coordinator;
+use crate::node::wire::{Digest, Format, Indexes, Item, MOST_BYTES, MOST_ITEMS, Summary};
+
+/// How the items of a batch travel.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Form {
+    Summaries,
+    Items,
+    /// In format 1.
+    OldItems,
+}
+
+/// The items of one request.
+pub(super) struct Batch {
+    /// The origin of their node, if it is known.
+    pub(super) node: Option<u64>,
+    pub(super) form: Form,
+    /// Their indexes in the call.
+    pub(super) members: Indexes,
+    /// The number of its items or summaries.
+    count: usize,
+    bytes: usize,
+}
+
+impl Coordinator {
+    /// Packs the `chosen` items, in no shorter form than `least`.
+    pub(super) fn pack(
+        &self,
+        items: &[Item],
+        chosen: impl Iterator<Item = usize>,
+        least: Form,
+        batches: &mut SmallVec<[Batch; 4]>,
+    ) {
+        for index in chosen {
+            let item = &items[index];
+            let (node, form) = self.destination(item, least);
+            let bytes = if form == Form::Summaries {
+                0
+            } else {
+                item.size()
+            };
+            let last = batches
+                .iter_mut()
+                .rfind(|batch| batch.node == node && batch.form == form);
+            match last {
+                // A summary has to have all locks of its holder.
+                Some(batch)
+                    if form == Form::Summaries
+                        && batch
+                            .members
+                            .last()
+                            .is_some_and(|&last| items[last].id == item.id) =>
+                {
+                    batch.members.push(index)
+                }
+                Some(batch) if batch.bytes + bytes <= MOST_BYTES && batch.count < MOST_ITEMS => {
+                    batch.count += 1;
+                    batch.bytes += bytes;
+                    batch.members.push(index);
+                }
+                _ => batches.push(Batch {
+                    node,
+                    form,
+                    members: Indexes::from_slice(&[index]),
+                    count: 1,
+                    bytes,
+                }),
+            }
+        }
+        // An end by name would spoil a summary that comes after it. And other nodes work on their
+        // requests while this one does.
+        batches.sort_by_key(|batch| (batch.form, batch.node == Some(self.origin)));
+    }
+
+    #[inline]
+    fn destination(&self, item: &Item, least: Form) -> (Option<u64>, Form) {
+        if let (Some(seen), Form::Summaries) = (item.seen, least) {
+            return (Some(seen.node), Form::Summaries);
+        }
+        let position = item.target.place.start();
+        if self.host.has_shard_at(position) {
+            return (Some(self.origin), least.max(Form::Items));
+        }
+        let routes = self.routes.lock();
+        let node = routes.nodes.at(position);
+        match node.map(|node| routes.format_of(node)) {
+            Some(Format::First) => (node, Form::OldItems),
+            _ => (node, least.max(Form::Items)),
+        }
+    }
+}
+
+/// The summary of these items, which have one holder and are in the order of their steps.
+pub(super) fn summarize(items: &[Item], members: &[usize]) -> Summary {
+    let first = &items[members[0]];
+    let mut summary = Summary {
+        id: first.id,
+        ttl: first.ttl,
+        last_step: 0,
+        digest: Digest::default(),
+    };
+    for item in members.iter().map(|&index| &items[index]) {
+        debug_assert!(
+            item.step > summary.last_step,
+            "each piece has a step of its own"
+        );
+        summary.last_step = item.step;
+        let token = item.seen.map_or(item.token, |seen| seen.token);
+        summary.digest.add((item.target.key, token), item.step);
+    }
+    summary
+}

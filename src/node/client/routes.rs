@@ -1,0 +1,72 @@
+//! What replies have said about other nodes. It only decides which items travel together, and in
+//! which format: the courier finds the node, and a wrong entry costs one more request.
+
+use crate::node::wire::Format;
+use crate::routing::{Span, SpanMap};
+
+/// With more entries, all are forgotten.
+const CAPACITY: usize = 1 << 17;
+
+#[derive(Default)]
+pub(super) struct Routes {
+    /// Nodes by their origins.
+    pub(super) nodes: Names,
+    /// Nodes by the names under which they lead logs.
+    pub(super) leaders: Names,
+    /// The origins of the nodes that read only format 1. An upgrade gives a node a new origin.
+    old: foldhash::HashSet<u64>,
+}
+
+impl Routes {
+    pub(super) fn format_of(&self, node: u64) -> Format {
+        if self.old.contains(&node) {
+            Format::First
+        } else {
+            Format::Second
+        }
+    }
+
+    pub(super) fn note_old(&mut self, node: u64) {
+        if self.old.len() >= CAPACITY {
+            self.old.clear();
+        }
+        self.old.insert(node);
+    }
+}
+
+/// Each span with a name of its node.
+#[derive(Default)]
+pub(super) struct Names(SpanMap<u64>);
+
+impl Names {
+    pub(super) fn at(&self, position: &[u8]) -> Option<u64> {
+        Some(self.0.find(position)?.1)
+    }
+
+    /// Notes that the node does not serve the position.
+    pub(super) fn forget(&mut self, position: &[u8], node: u64) {
+        if let Some((span, _)) = self
+            .0
+            .find(position)
+            .filter(|entry| entry.1 == node)
+            .cloned()
+        {
+            self.0.remove(&span);
+        }
+    }
+
+    pub(super) fn learn(&mut self, span: &Span, node: u64) {
+        if self
+            .0
+            .find(span.start())
+            .is_some_and(|known| known.1 == node && known.0.contains(span))
+        {
+            return;
+        }
+        if self.0.len() >= CAPACITY {
+            self.0 = SpanMap::default();
+        }
+        self.0.take(span, |other, _| *other);
+        self.0.insert(span.clone(), node);
+    }
+}

@@ -1,0 +1,89 @@
+//! A reply whose verdicts wait for their journals.
+//!
+//! One flush of each journal makes the results durable, and proves that this node still led their
+//! shards. A verdict whose flush fails becomes `Later`.
+
+use std::ops::Range;
+use std::task::{Context, Poll, ready};
+
+use smallvec::SmallVec;
+
+use crate::engine::Engine;
+use crate::engine::seam::Commit;
+use crate::node::holders::Shard;
+use crate::node::wire::{Reply, Verdict};
+use crate::sync::Arc;
+
+/// A shard with a journal on which a verdict relies.
+pub(super) struct Reliance {
+    pub(super) shard: Arc<Shard>,
+    /// The index of the verdict.
+    pub(super) index: usize,
+    /// The shard has a further piece of a range. Without it, the verdict holds up to its start.
+    pub(super) is_further: bool,
+}
+
+/// See the head of this file.
+pub(super) struct Draft {
+    pub(super) reply: Reply,
+    /// Those of one journal are together.
+    reliances: Vec<Reliance>,
+    /// Each with the indexes of its reliances.
+    flushes: SmallVec<[(Arc<Commit>, Range<usize>); 1]>,
+}
+
+impl Draft {
+    pub(super) fn new(engine: &Engine, reply: Reply, mut reliances: Vec<Reliance>) -> Self {
+        let serial = |reliance: &Reliance| reliance.shard.logged().map(|(log, _)| log.serial);
+        reliances.sort_by_key(serial);
+        let mut flushes = SmallVec::new();
+        let mut first = 0;
+        for of_log in reliances.chunk_by(|one, next| serial(one) == serial(next)) {
+            if let (Some(journals), Some((log, _))) = (engine.journals(), of_log[0].shard.logged())
+            {
+                let flush = journals.flush_shards(log, of_log.iter().map(|own| &own.shard.span));
+                flushes.push((flush, first..first + of_log.len()));
+            }
+            first += of_log.len();
+        }
+        Self {
+            reply,
+            reliances,
+            flushes,
+        }
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.flushes.is_empty()
+    }
+
+    /// Ready once the reply is final.
+    pub(super) fn poll(&mut self, context: &Context<'_>) -> Poll<()> {
+        while let Some((flush, own)) = self.flushes.last() {
+            let own = &self.reliances[own.clone()];
+            let flushed = flush.poll(context);
+            // The flush has to be one of the lead that has got the call. A shard that closes later
+            // fails it.
+            if own.iter().any(|own| own.shard.has_left()) || ready!(flushed).is_err() {
+                for reliance in own {
+                    withdraw(&mut self.reply.verdicts[reliance.index], reliance);
+                }
+            }
+            self.flushes.pop();
+        }
+        Poll::Ready(())
+    }
+}
+
+/// Takes back what a verdict says about a shard.
+fn withdraw(verdict: &mut Verdict, reliance: &Reliance) {
+    match verdict {
+        Verdict::Done(done) if reliance.is_further => {
+            let start = reliance.shard.span.start();
+            if done.borders.first().is_none_or(|first| start < &**first) {
+                done.borders = vec![start.into()];
+            }
+        }
+        _ => *verdict = Verdict::Later,
+    }
+}

@@ -1,0 +1,166 @@
+//! The verdicts on requests for locks.
+
+use std::future::poll_fn;
+
+use super::draft::Draft;
+use super::serve::{Pieces, Serving, border_in, done};
+use crate::engine::Engine;
+use crate::engine::seam::coordination::{Conditions, Detail, Place};
+use crate::error::AcquireError;
+use crate::node::holders::{Asked, Piece, Target};
+use crate::node::lock::PartLock;
+use crate::node::wire::{Ask, Found, Item, Op, Verdict};
+use crate::routing::ShardState;
+use crate::sync::Arc;
+use crate::transaction::InSpace;
+use crate::types::{FencingToken, Key, Token};
+
+impl Serving<'_> {
+    /// Asks for the locks of one holder. `None` if one has to ask a queue, in which it may wait.
+    pub(super) fn lock(&mut self, pieces: &[Piece<'_>], ask: &Ask) -> Option<()> {
+        let engine = self.engine;
+        let address = self.address(pieces[0].item.id, pieces[0].item.ttl);
+        address.ask_free(
+            pieces,
+            |Piece { item, .. }| {
+                (conditions(item, ask).is_none() && is_key_at_place(engine, item))
+                    .then(|| asked(engine, item, ask))
+            },
+            |piece, token, until| {
+                let granted = self.safe_until(Found::Lock(None, token), until);
+                self.add(piece, Verdict::Done(granted), ask.lease.is_some());
+            },
+        );
+        for piece in pieces {
+            if let Verdict::Elsewhere = self.verdicts[piece.index] {
+                if ask.waits {
+                    return None;
+                }
+                let asked = asked(engine, piece.item, ask);
+                let key = asked.key;
+                let answer =
+                    PartLock::new(address, asked).try_with(conditions(piece.item, ask).as_ref());
+                self.add_answer(piece, ask, key, answer);
+            }
+        }
+        Some(())
+    }
+
+    /// Carries out a request that may wait for its lock.
+    pub(super) async fn wait_for_lock(mut self) -> Draft {
+        let mut pieces = Pieces::new();
+        self.find_pieces(&mut pieces);
+        if let (Op::Lock(ask), Some(piece)) = (&self.request.op, pieces.first()) {
+            let address = self.address(piece.item.id, piece.item.ttl);
+            address.leave_renewal_to_coordinator();
+            let asked = asked(self.engine, piece.item, ask);
+            let key = asked.key;
+            let mut lock = PartLock::new(address, asked);
+            let conditions = conditions(piece.item, ask);
+            let answer = poll_fn(|context| lock.poll_answer(context, conditions.as_ref())).await;
+            self.add_answer(piece, ask, key, answer);
+        }
+        self.finish()
+    }
+
+    fn add_answer(
+        &mut self,
+        piece: &Piece<'_>,
+        ask: &Ask,
+        key: Key,
+        answer: Result<FencingToken, AcquireError>,
+    ) {
+        let item = piece.item;
+        let mut is_final = ask.lease.is_some();
+        let verdict = match (answer, border_in(item, &piece.shard)) {
+            (Ok(token), _) => self.granted(item, key, token.to_token()),
+            (Err(AcquireError::AcrossShards), Some(border)) => {
+                let range = item.target.place.to_span();
+                done(Ok(Found::Borders(self.server.borders(
+                    &range,
+                    border,
+                    &mut self.room,
+                ))))
+            }
+            (Err(error), _) => {
+                is_final = true;
+                refused(error)
+            }
+        };
+        self.add(piece, verdict, is_final);
+    }
+
+    fn granted(&self, item: &Item, asked: Key, token: Token) -> Verdict {
+        let key = self.address(item.id, item.ttl).key_of(asked, token);
+        let found = Found::Lock(Some(key).filter(|&key| key != item.target.key), token);
+        match self.engine.transactions().in_part().owned_until(key, token) {
+            Ok(until) => Verdict::Done(self.safe_until(found, until)),
+            // The repeat finds out why.
+            Err(_) => Verdict::Later,
+        }
+    }
+}
+
+/// The options of a lease, if the request is its first one and has any.
+fn conditions(item: &Item, ask: &Ask) -> Option<Conditions> {
+    ask.lease
+        .filter(|own| *own != Conditions::default() && item.token == Token::NONE)
+}
+
+/// Whether the item is a key, which this node routes to the place that the item names.
+#[inline]
+fn is_key_at_place(engine: &Engine, item: &Item) -> bool {
+    let routes = engine.node().routes;
+    match (&item.target.place, &item.target.detail) {
+        (_, Detail::InSpace(_)) => false,
+        (Place::Key(place), Detail::Name(name)) if routes.needs_name(item.target.key) => {
+            Arc::ptr_eq(place, name) || place == name
+        }
+        (place, _) => {
+            routes.at(item.target.key, None, |position| position == place.start()) == Some(true)
+        }
+    }
+}
+
+#[inline]
+fn asked(engine: &Engine, item: &Item, ask: &Ask) -> Asked {
+    let mut key = item.target.key;
+    let target = match &item.target.detail {
+        Detail::Name(name) if engine.shards().wants_name_of(key) => {
+            Target::Shared(Arc::clone(name))
+        }
+        Detail::Name(_) | Detail::None => Target::Nameless,
+        Detail::InSpace(bounds) => {
+            let place;
+            (key, place) = InSpace::of(engine, bounds);
+            Target::InSpace(place)
+        }
+    };
+    Asked {
+        key,
+        target,
+        mode: item.mode,
+        step: item.step,
+        age: ask.age,
+        max_hold: None,
+        upgrades: FencingToken::new(item.token.0).ok(),
+        succeeds: None,
+    }
+}
+
+/// The verdict on a request for a lock that has failed.
+fn refused(error: AcquireError) -> Verdict {
+    match error {
+        AcquireError::NotServed { state: ShardState::Unrouted, .. } => done(Err(AcquireError::Unroutable)),
+        AcquireError::NotServed { .. }
+        | AcquireError::Moved { .. }
+        | AcquireError::AuthorityLost
+        | AcquireError::TokensNotReserved { .. }
+        | AcquireError::Closed
+        // The shard has split just now.
+        | AcquireError::AcrossShards
+        // An earlier request of the holder still waits, and its rollback is on its way.
+        | AcquireError::TimedOut => Verdict::Later,
+        error => done(Err(error)),
+    }
+}

@@ -1,0 +1,303 @@
+//! A *job* is a request that waits for a lock or for a journal. Any other is answered within the
+//! call that brings it, and leaves nothing behind.
+//!
+//! | the job | event | then |
+//! |---|---|---|
+//! | runs | a repeat | the earlier copy gets a reply without verdicts, and the repeat waits |
+//! | runs | it ends, and a copy waits | that copy gets the reply; the job is gone |
+//! | runs | it ends, and no copy waits | the reply is kept for the next repeat |
+//! | runs, or has its reply | no repeat for [`IDLE`] | it is dropped, and leaves its queue |
+//!
+//! A repeat that finds no job is carried out again, which is harmless. Of two copies that do so at
+//! once, one makes the job, and the other is its repeat. Only a job joins a queue.
+//!
+//! A job that waits for a lock flushes its shard about once a second. While that is overdue, its
+//! repeats get `Later`: this node may be deposed, and the key free on its successor.
+
+use std::collections::hash_map::Entry;
+use std::future::poll_fn;
+use std::mem;
+use std::time::Duration;
+
+use super::Server;
+use super::draft::Draft;
+use super::serve::Serving;
+use crate::engine::Engine;
+use crate::manager::Flush;
+use crate::node::client::Running;
+use crate::node::wire::{Format, Reply, Request, RequestId, Verdict};
+use crate::sync::shrink::shrink;
+use crate::sync::wake::catch_panic;
+use crate::sync::{Arc, AtomicBool, MODELLED, Mutex, MutexGuard, Ordering};
+use crate::types::Timestamp;
+
+/// A coordinator repeats a request several times within this.
+const IDLE: Duration = Duration::from_secs(5);
+const PROOF_PAUSE: Duration = Duration::from_secs(1);
+const SWEEP_PAUSE: Duration = Duration::from_secs(1);
+const STRIPES: usize = if MODELLED { 1 } else { 16 };
+
+type Respond = Box<dyn FnOnce(Reply) + Send>;
+type Stripe = foldhash::HashMap<RequestId, Job>;
+
+#[derive(Default)]
+pub(super) struct Jobs {
+    stripes: [Mutex<Stripe>; STRIPES],
+    /// A sweep clears it, *then* reads the jobs. A call adds a job, *then* sets it.
+    has_alarm: AtomicBool,
+}
+
+struct Job {
+    format: Format,
+    /// When its last copy came.
+    heard: Timestamp,
+    respond: Option<Respond>,
+    reply: Option<Box<Reply>>,
+    task: Running,
+    /// Set for a wait in a shard with a journal.
+    proof: Option<Box<Proof>>,
+}
+
+impl Jobs {
+    fn stripe(&self, id: RequestId) -> MutexGuard<'_, Stripe> {
+        self.stripes[id.call as usize % STRIPES].lock()
+    }
+
+    /// Drops all jobs. The node was dropped.
+    pub(super) fn clear(&self) {
+        drop(self.take_if(|_| true));
+    }
+
+    /// Takes out these jobs, in an order that is the same in each run: origins are random.
+    fn take_if(&self, is_taken: impl Fn(&Job) -> bool) -> Vec<(RequestId, Job)> {
+        let mut taken = vec![];
+        for stripe in &self.stripes {
+            let mut stripe = stripe.lock();
+            taken.extend(stripe.extract_if(|_, job| is_taken(job)));
+            shrink(&mut stripe);
+        }
+        taken.sort_by_key(|(_, job)| job.task.number());
+        taken
+    }
+}
+
+/// The last flush of a shard in which a job waits. It shows that this node still leads there.
+struct Proof {
+    flush: Flush,
+    began: Timestamp,
+}
+
+impl Proof {
+    fn has_failed_or_is_overdue(&self, now: Timestamp) -> bool {
+        match self.flush.now() {
+            Some(result) => result.is_err(),
+            None => self.began.saturating_add(PROOF_PAUSE / 2) <= now,
+        }
+    }
+}
+
+impl Server {
+    /// Takes a request. Its reply goes to `respond`, now or later.
+    #[inline]
+    pub(in crate::node) fn receive(
+        self: &Arc<Self>,
+        engine: &Engine,
+        request: &Request,
+        respond: impl FnOnce(Reply) + Send + 'static,
+    ) {
+        let mut respond = Some(respond);
+        let reply = self.take(engine, request, &mut || Some(Box::new(respond.take()?)));
+        if let (Some(reply), Some(respond)) = (reply, respond) {
+            catch_panic(|| respond(reply));
+        }
+    }
+
+    /// Takes a request, and returns its reply, or one that says that it is under way.
+    pub(in crate::node) fn poll(
+        self: &Arc<Self>,
+        engine: &Engine,
+        request: &Request,
+    ) -> Option<Reply> {
+        // A new job may have ended at once.
+        self.take(engine, request, &mut || None)
+            .or_else(|| self.take_reply(request.id))
+            .or(Some(Reply::pending(request.id, request.format)))
+    }
+
+    /// Returns the reply that this copy can get at once. If it has to wait, the job takes its
+    /// `responder`.
+    fn take(
+        self: &Arc<Self>,
+        engine: &Engine,
+        request: &Request,
+        responder: &mut dyn FnMut() -> Option<Respond>,
+    ) -> Option<Reply> {
+        let coordinator = engine.any_coordinator()?;
+        loop {
+            if let Some(repeat) = self.repeat(engine, request, responder) {
+                return Some(repeat);
+            }
+            let task = match Serving::new(self, engine, request).carry_out() {
+                Some(draft) if draft.is_ready() => return Some(draft.reply),
+                Some(draft) => coordinator.task(Arc::clone(self).finish(draft)),
+                None => coordinator.task(Arc::clone(self).wait(engine.share(), request.clone())),
+            };
+            let start = task.waker();
+            match self.jobs.stripe(request.id).entry(request.id) {
+                Entry::Occupied(_) => continue,
+                Entry::Vacant(vacant) => vacant.insert(Job {
+                    format: request.format,
+                    heard: engine.time.now(),
+                    respond: responder(),
+                    reply: None,
+                    task,
+                    proof: None,
+                }),
+            };
+            start.wake();
+            self.sweep_later(engine);
+            // Afterwards: a close that comes later finds the job.
+            if coordinator.is_closed() {
+                self.jobs.clear();
+            }
+            return None;
+        }
+    }
+
+    async fn wait(self: Arc<Self>, engine: Arc<Engine>, request: Request) {
+        let draft = Serving::new(&self, &engine, &request).wait_for_lock().await;
+        self.finish(draft).await;
+    }
+
+    async fn finish(self: Arc<Self>, mut draft: Draft) {
+        poll_fn(|context| draft.poll(context)).await;
+        let reply = draft.reply;
+        let mut stripe = self.jobs.stripe(reply.id);
+        let Entry::Occupied(mut job) = stripe.entry(reply.id) else {
+            return;
+        };
+        let Some(respond) = job.get_mut().respond.take() else {
+            job.get_mut().reply = Some(Box::new(reply));
+            return;
+        };
+        let job = job.remove();
+        drop(stripe);
+        drop(job);
+        catch_panic(|| respond(reply));
+    }
+
+    /// Ends a job that has its reply.
+    fn take_reply(&self, id: RequestId) -> Option<Reply> {
+        let mut stripe = self.jobs.stripe(id);
+        let reply = stripe.get_mut(&id)?.reply.take()?;
+        let job = stripe.remove(&id);
+        drop(stripe);
+        drop(job);
+        Some(*reply)
+    }
+
+    /// If the request has a job, returns its reply, or one that says how it stands.
+    #[inline]
+    fn repeat(
+        &self,
+        engine: &Engine,
+        request: &Request,
+        responder: &mut dyn FnMut() -> Option<Respond>,
+    ) -> Option<Reply> {
+        let mut stripe = self.jobs.stripe(request.id);
+        let job = stripe.get_mut(&request.id)?;
+        if job.reply.is_some() {
+            drop(stripe);
+            return self.take_reply(request.id);
+        }
+        let now = engine.time.precise_now();
+        job.heard = now;
+        let last = job.proof.take().map(|proof| *proof);
+        let earlier = responder().and_then(|respond| job.respond.replace(respond));
+        drop(stripe);
+        let mut proof = self.next_proof(engine, request, last, now).map(Box::new);
+        let mut interim = Reply::pending(request.id, request.format);
+        if proof
+            .as_ref()
+            .is_some_and(|proof| proof.has_failed_or_is_overdue(now))
+        {
+            interim.verdicts.push(Verdict::Later);
+        }
+        if let Some(job) = self.jobs.stripe(request.id).get_mut(&request.id) {
+            mem::swap(&mut job.proof, &mut proof);
+        }
+        if let Some(respond) = earlier {
+            catch_panic(|| respond(interim.clone()));
+        }
+        Some(interim)
+    }
+
+    /// The flush that is to show that this node still leads the shard in which a request waits.
+    fn next_proof(
+        &self,
+        engine: &Engine,
+        request: &Request,
+        last: Option<Proof>,
+        now: Timestamp,
+    ) -> Option<Proof> {
+        if !request.op.waits() {
+            return None;
+        }
+        let item = request.items.first()?;
+        let shard = self.holders.shard_at(item.target.place.start())?;
+        shard.logged()?;
+        if let Some(last) = last
+            && (last.flush.now().is_none() || now < last.began.saturating_add(PROOF_PAUSE))
+        {
+            return Some(last);
+        }
+        Some(Proof {
+            flush: Flush::new(engine, shard.span.clone()),
+            began: now,
+        })
+    }
+
+    /// Makes sure that idle jobs and old probes are dropped.
+    pub(super) fn sweep_later(self: &Arc<Self>, engine: &Engine) {
+        let has_alarm = &self.jobs.has_alarm;
+        if !has_alarm.load(Ordering::SeqCst) && !has_alarm.swap(true, Ordering::SeqCst) {
+            let server = Arc::clone(self);
+            let time = &engine.time;
+            let due = time.after(time.tick_of(time.now()), SWEEP_PAUSE);
+            engine
+                .expiry()
+                .alarm(due, move |engine| server.sweep(engine));
+        }
+    }
+
+    fn sweep(self: &Arc<Self>, engine: &Engine) {
+        let oldest = engine.time.now().saturating_sub(IDLE);
+        self.jobs.has_alarm.store(false, Ordering::SeqCst);
+        let idle = self.jobs.take_if(|job| job.heard < oldest);
+        let has_probes = self.probes.lock().keep_since(oldest);
+        if has_probes
+            || self
+                .jobs
+                .stripes
+                .iter()
+                .any(|stripe| !stripe.lock().is_empty())
+        {
+            self.sweep_later(engine);
+        }
+        for (
+            id,
+            Job {
+                format,
+                respond,
+                task,
+                ..
+            },
+        ) in idle
+        {
+            drop(task);
+            if let Some(respond) = respond {
+                catch_panic(|| respond(Reply::pending(id, format)));
+            }
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! What a reply says about the places of shards.
+
+use super::Server;
+use crate::engine::Engine;
+use crate::node::wire::{Borders, Format, MOST_BYTES, MOST_ITEMS, Reply, Request};
+use crate::routing::Span;
+
+impl Server {
+    /// A reply without verdicts. It has all routes if the request `is_misrouted`, or was meant for
+    /// another node. `position` is that of a lock of the request.
+    pub(super) fn begin_reply(
+        &self,
+        engine: &Engine,
+        request: &Request,
+        position: &[u8],
+        is_misrouted: bool,
+    ) -> Reply {
+        let mut reply = Reply::pending(request.id, request.format);
+        let is_expected = request.expected == Some(engine.origin);
+        if !is_expected || request.format == Format::First {
+            reply.node = Some(engine.origin);
+        }
+        if !is_expected || is_misrouted {
+            reply.serves = self.spans_from(position);
+            let leaders = self.logs.leaders_in(&self.routing.whole());
+            reply.leaders = fitting(leaders, position, |entry| &entry.0);
+        } else if request.asks_leader && !self.logs.is_empty() {
+            reply.leaders = self.logs.leaders_in(&self.routing.span_at(position));
+        }
+        reply
+    }
+
+    /// This node's spans, from that position on.
+    fn spans_from(&self, position: &[u8]) -> Vec<Span> {
+        let mut spans: Vec<Span> = vec![];
+        for shard in self.holders.shards_in(&self.routing.whole()) {
+            if let Some(last) = spans.last_mut()
+                && let Some(joined) = last.join(&shard.span)
+            {
+                *last = joined;
+            } else {
+                spans.push(shard.span.clone());
+            }
+        }
+        fitting(spans, position, |span| span)
+    }
+
+    /// The borders of shards within a range, from the `first` on, as far as this node knows them
+    /// and they fit into `room` bytes.
+    pub(super) fn borders(&self, range: &Span, first: &[u8], room: &mut usize) -> Borders {
+        let mut borders = vec![first.into()];
+        let Some((_, rest)) = range.split_at_key(first).filter(|_| *room > 0) else {
+            return borders;
+        };
+        let own = self.holders.shards_in(&rest);
+        let logged = self.logs.leaders_in(&rest);
+        let spans = own
+            .iter()
+            .map(|shard| &shard.span)
+            .chain(logged.iter().map(|entry| &entry.0));
+        let mut known: Vec<_> = spans.flat_map(|span| [span.start(), span.end()]).collect();
+        known.retain(|&border| border > first && rest.has(border));
+        known.sort_unstable();
+        known.dedup();
+        for border in known.into_iter().take(MOST_ITEMS - 1) {
+            *room = room.saturating_sub(border.len() + 2);
+            if *room == 0 {
+                break;
+            }
+            borders.push(border.into());
+        }
+        borders
+    }
+}
+
+/// As many entries as fit into a reply, from that position on and then around.
+fn fitting<T>(mut entries: Vec<T>, position: &[u8], span_of: fn(&T) -> &Span) -> Vec<T> {
+    let behind = entries.partition_point(|entry| span_of(entry).start() <= position);
+    entries.rotate_left(behind.saturating_sub(1));
+    let mut bytes = 0;
+    let mut count = 0;
+    for entry in entries.iter().take(MOST_ITEMS) {
+        let span = span_of(entry);
+        bytes += span.start().len() + span.end().len();
+        if bytes > MOST_BYTES {
+            break;
+        }
+        count += 1;
+    }
+    entries.truncate(count);
+    entries
+}

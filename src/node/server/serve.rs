@@ -1,0 +1,343 @@
+//! Takes a coordinator's request to the evaluator of each shard, and collects the verdicts.
+//!
+//! Each verdict waits for the journal of its shard (`draft.rs`), but that on a probe, and the grant
+//! of a transaction, which `prepare` confirms.
+
+use std::time::Duration;
+
+use smallvec::SmallVec;
+
+use super::Server;
+use super::draft::{Draft, Reliance};
+use crate::engine::Engine;
+use crate::engine::seam::coordination::Place;
+use crate::error::{AcquireError, TransactionError};
+use crate::node::adapters::format_1;
+use crate::node::holders::{Address, Piece, Shard, Shards};
+use crate::node::wire::{Done, Format, Found, Item, MOST_BYTES, Op, Request, Verdict, WaitId};
+use crate::sync::Arc;
+use crate::types::{Epoch, FencingToken, HolderId, Tick, Timestamp, Token};
+
+/// With more pieces of ranges, the coordinator asks again for the rest.
+const MOST_PIECES: usize = 1 << 14;
+
+pub(super) type Pieces<'r> = SmallVec<[Piece<'r>; 8]>;
+
+/// The verdicts on one request.
+pub(super) struct Serving<'r> {
+    pub(super) server: &'r Arc<Server>,
+    pub(super) engine: &'r Engine,
+    pub(super) request: &'r Request,
+    arrived: Timestamp,
+    pub(super) verdicts: Vec<Verdict>,
+    reliances: Vec<Reliance>,
+    /// The bytes that the reply has left for borders.
+    pub(super) room: usize,
+}
+
+pub(super) fn done(result: Result<Found, AcquireError>) -> Verdict {
+    Verdict::Done(Done {
+        result,
+        lasts: Duration::ZERO,
+        is_durable: false,
+        borders: vec![],
+    })
+}
+
+pub(super) fn lapsed(item: &Item) -> Verdict {
+    let token = FencingToken::new(item.token.0).unwrap_or(FencingToken::MIN);
+    done(Err(AcquireError::Lapsed { token }))
+}
+
+impl<'r> Serving<'r> {
+    #[inline]
+    pub(super) fn new(server: &'r Arc<Server>, engine: &'r Engine, request: &'r Request) -> Self {
+        let count = request.items.len() + request.summaries.len();
+        Self {
+            server,
+            engine,
+            request,
+            arrived: engine.time.precise_now(),
+            verdicts: (0..count).map(|_| Verdict::Elsewhere).collect(),
+            reliances: vec![],
+            room: MOST_BYTES,
+        }
+    }
+
+    /// Carries out the request. `None` if it has to ask a queue, in which it may wait.
+    pub(super) fn carry_out(&mut self) -> Option<Draft> {
+        let request = self.request;
+        if self.engine.is_closed() {
+            self.verdicts.fill(Verdict::Later);
+            return Some(self.finish());
+        }
+        if let Some(earlier) = &request.earlier
+            && let Some((id, ttl)) = request.holder()
+        {
+            self.address(id, ttl).catch_up(earlier);
+        }
+        if request.items.is_empty() {
+            self.judge_summaries();
+            return Some(self.finish());
+        }
+        let mut pieces = Pieces::new();
+        self.find_pieces(&mut pieces);
+        for own in pieces.chunk_by(|one, next| one.item.id == next.item.id) {
+            match &request.op {
+                Op::Lock(ask) => self.lock(own, ask)?,
+                Op::Probe(waits) => {
+                    for piece in own {
+                        self.add(piece, self.probe(piece.item, waits), false);
+                    }
+                }
+                Op::ByToken(op) => {
+                    for piece in own {
+                        self.add(piece, self.by_token(piece.item, *op, &piece.shard), true);
+                    }
+                }
+                _ => self.judge_pieces(own),
+            }
+        }
+        if !matches!(request.op, Op::Lock(_)) {
+            self.add_borders(&pieces);
+        }
+        Some(self.finish())
+    }
+
+    pub(super) fn finish(&mut self) -> Draft {
+        let request = self.request;
+        if request.format == Format::First {
+            for (verdict, item) in self.verdicts.iter_mut().zip(&request.items) {
+                if let Verdict::Done(Done {
+                    result: Ok(found), ..
+                }) = verdict
+                {
+                    format_1::adapt(found, &request.op, item);
+                }
+            }
+        }
+        let (position, is_misrouted) = match (request.items.first(), self.reliances.first()) {
+            (Some(item), _) => (
+                item.target.place.start(),
+                self.verdicts
+                    .iter()
+                    .any(|own| matches!(own, Verdict::Elsewhere)),
+            ),
+            (None, Some(reliance)) => (reliance.shard.span.start(), false),
+            (None, None) => (&[0; 4][..], false),
+        };
+        let mut reply = self
+            .server
+            .begin_reply(self.engine, request, position, is_misrouted);
+        reply.verdicts = std::mem::take(&mut self.verdicts);
+        Draft::new(self.engine, reply, std::mem::take(&mut self.reliances))
+    }
+
+    /// Lists the pieces of each item, up to the first one that is not on this node. Those of one
+    /// holder are together. A request for a lock has only its first piece.
+    pub(super) fn find_pieces(&self, pieces: &mut Pieces<'r>) {
+        let directory = self.server.holders.directory();
+        let has_rests = !matches!(self.request.op, Op::Lock(_) | Op::ByToken(_));
+        for (index, item) in self.request.items.iter().enumerate() {
+            let mut next = Some(item.target.place.start());
+            while let Some((_, shard)) = next.and_then(|position| directory.find(position)) {
+                pieces.push(Piece {
+                    item,
+                    index,
+                    shard: Arc::clone(shard),
+                });
+                next = border_in(item, shard).filter(|_| has_rests && pieces.len() < MOST_PIECES);
+            }
+        }
+        drop(directory);
+        let mut deposed = None;
+        pieces.retain(|piece| {
+            if self.is_deposed(piece) {
+                deposed = Some(piece.index);
+            }
+            deposed != Some(piece.index)
+        });
+        pieces.sort_by_key(|piece| piece.item.id);
+    }
+
+    /// Whether the item has a token of a later epoch, which another leader has granted.
+    fn is_deposed(&self, piece: &Piece<'_>) -> bool {
+        let token = piece.item.token;
+        token != Token::NONE
+            && self
+                .logged_epoch(&piece.shard)
+                .is_some_and(|epoch| token > self.engine.node().routes.last_token(epoch))
+    }
+
+    /// The epoch of a shard that has a journal.
+    pub(super) fn logged_epoch(&self, shard: &Shard) -> Option<Epoch> {
+        shard.logged()?;
+        Some(self.engine.node().routes.map().epoch_of(&shard.span))
+    }
+
+    pub(super) fn address(&self, id: HolderId, ttl: Duration) -> Address<'r> {
+        Address {
+            engine: self.engine,
+            holders: &self.server.holders,
+            id,
+            ttl,
+            span: None,
+        }
+    }
+
+    #[inline]
+    pub(super) fn safe_until(&self, found: Found, until: Tick) -> Done {
+        let until = self
+            .engine
+            .time
+            .start_of(until.min(self.engine.time.last_tick()));
+        Done {
+            result: Ok(found),
+            lasts: until.saturating_duration_since(self.arrived),
+            is_durable: false,
+            borders: vec![],
+        }
+    }
+
+    fn judge_summaries(&mut self) {
+        for (index, summary) in self.request.summaries.iter().enumerate() {
+            let mut shards = Shards::new();
+            let address = self.address(summary.id, summary.ttl);
+            let Some(until) = address.by_summary(&self.request.op, summary, &mut shards) else {
+                continue;
+            };
+            let mut done = self.safe_until(Found::Nothing, until);
+            done.is_durable = true;
+            self.reliances.reserve(shards.len());
+            for shard in shards {
+                if shard.logged().is_some() {
+                    self.reliances.push(Reliance {
+                        shard,
+                        index,
+                        is_further: false,
+                    });
+                } else {
+                    done.is_durable = false;
+                }
+            }
+            self.verdicts[index] = Verdict::Done(done);
+        }
+    }
+
+    /// Gives verdicts on the pieces of one holder.
+    fn judge_pieces(&mut self, pieces: &[Piece<'_>]) {
+        let first = pieces[0].item;
+        let findings = self
+            .address(first.id, first.ttl)
+            .by_name(&self.request.op, pieces);
+        let mut own_losses = pieces.iter().zip(&findings);
+        let has_own_loss = own_losses.any(|(piece, finding)| matches!(finding, Err(TransactionError::Lost { key, .. }) if *key == piece.item.target.key));
+        for (piece, finding) in pieces.iter().zip(findings) {
+            let verdict = match finding {
+                Ok(Some((token, until))) => {
+                    Verdict::Done(self.safe_until(Found::Lock(None, token), until))
+                }
+                Ok(None) => done(Ok(Found::Nothing)),
+                Err(TransactionError::Lost { key, .. }) if key == piece.item.target.key => {
+                    lapsed(piece.item)
+                }
+                // Another lock is lost, which may have the same token.
+                Err(TransactionError::Lost { .. }) if has_own_loss => {
+                    done(Err(AcquireError::Unanswered))
+                }
+                Err(over @ (TransactionError::Lost { .. } | TransactionError::Aborted { .. })) => {
+                    done(Err(over.into()))
+                }
+                Err(_) => Verdict::Later,
+            };
+            self.add(piece, verdict, true);
+        }
+    }
+
+    /// Adds the verdict on a piece to that of its item. If it `is_final`, it waits for the journal.
+    #[inline]
+    pub(super) fn add(&mut self, piece: &Piece<'_>, mut verdict: Verdict, is_final: bool) {
+        let is_logged =
+            is_final && piece.shard.logged().is_some() && matches!(verdict, Verdict::Done(_));
+        let known = &mut self.verdicts[piece.index];
+        let is_further = !matches!(known, Verdict::Elsewhere);
+        if let Verdict::Done(done) = &mut verdict {
+            done.is_durable = is_logged;
+        }
+        if !is_further {
+            *known = verdict;
+        } else if !extend(known, verdict, piece.shard.span.start()) {
+            return;
+        }
+        if is_logged {
+            self.reliances.push(Reliance {
+                shard: Arc::clone(&piece.shard),
+                index: piece.index,
+                is_further,
+            });
+        }
+    }
+
+    /// Says where the ranges go on that reach beyond their last pieces.
+    fn add_borders(&mut self, pieces: &[Piece<'_>]) {
+        for last in pieces
+            .chunk_by(|one, next| one.index == next.index)
+            .filter_map(<[_]>::last)
+        {
+            if let Some(border) = border_in(last.item, &last.shard)
+                && let Verdict::Done(done) = &mut self.verdicts[last.index]
+                && done.borders.is_empty()
+            {
+                done.borders =
+                    self.server
+                        .borders(&last.item.target.place.to_span(), border, &mut self.room);
+            }
+        }
+    }
+
+    fn probe(&self, item: &Item, waits: &[WaitId]) -> Verdict {
+        let core = self.address(item.id, item.ttl).publish();
+        self.server.probes.lock().note(item.id, waits, self.arrived);
+        self.server.sweep_later(self.engine);
+        if item.token != Token::NONE {
+            return done(Ok(Found::Nothing));
+        }
+        let Some(waiter) = core.and_then(|core| core.waiter()) else {
+            return done(Ok(Found::Nothing));
+        };
+        let mut blockers = self.engine.waits().transactions_before(waiter);
+        blockers.retain(|&id| id != item.id);
+        done(Ok(Found::Waits(
+            self.server.probes.lock().waits_of(&blockers, waits.first()),
+        )))
+    }
+}
+
+/// The end of the shard, if the item goes on behind it.
+#[inline]
+pub(super) fn border_in<'s>(item: &Item, shard: &'s Shard) -> Option<&'s [u8]> {
+    let Place::Range(range) = &item.target.place else {
+        return None;
+    };
+    Some(shard.span.end()).filter(|end| !end.is_empty() && range.has(end))
+}
+
+/// Lets a verdict cover the next piece of its range, which begins at that border. False if the two
+/// differ: the coordinator asks again for the rest, so that each error relies on its own shard.
+fn extend(known: &mut Verdict, next: Verdict, border: &[u8]) -> bool {
+    let Verdict::Done(done) = known else {
+        return false;
+    };
+    match next {
+        _ if !done.borders.is_empty() => false,
+        Verdict::Done(next) if done.result.is_err() || next.result.is_ok() => {
+            done.lasts = done.lasts.min(next.lasts);
+            done.is_durable &= next.is_durable;
+            true
+        }
+        _ => {
+            done.borders = vec![border.into()];
+            false
+        }
+    }
+}

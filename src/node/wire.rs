@@ -1,0 +1,292 @@
+//! The requests of a coordinator, and their replies. `wire/format.rs` has their bytes.
+//!
+//! A request is one operation for many *items*, each a lock of some holder. Its receiver carries it
+//! out for the items that it serves, and gives a *verdict* on each.
+//!
+//! A call for all locks of a holder sends each node a [`Summary`] in place of the items. If the
+//! records there have other locks, as after a move or a loss, the coordinator sends the items. Their
+//! verdicts say which lock is lost, and where the others are.
+
+pub(super) mod format;
+pub(super) mod parts;
+
+use std::ops::Range;
+use std::time::Duration;
+
+use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::engine::seam::coordination::{Conditions, Detail, Place, Target, TokenOp};
+use crate::error::AcquireError;
+use crate::queue::LockName;
+use crate::routing::Span;
+use crate::sync::Arc;
+use crate::types::{Epoch, HolderId, Key, Mode, OwnerId, Token};
+
+/// The most items of a request, and the most spans of a reply.
+pub(crate) const MOST_ITEMS: usize = 2048;
+/// The lists of a message end at about this size. A longer name travels alone.
+pub(crate) const MOST_BYTES: usize = 256 << 10;
+/// The most waits in a probe or in its verdict.
+pub(crate) const MOST_WAITS: usize = 64;
+
+/// The indexes of some items. A few take no allocation.
+pub(crate) type Indexes = SmallVec<[usize; 8]>;
+
+/// Positions within a range at which shards end, in their order.
+pub(crate) type Borders = Vec<Box<[u8]>>;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Item {
+    pub(crate) id: HolderId,
+    pub(crate) ttl: Duration,
+    pub(crate) target: Target,
+    pub(crate) step: u64,
+    pub(crate) mode: Mode,
+    /// The token under which the holder has the lock, or 0.
+    pub(crate) token: Token,
+    /// The holder counts on the grant of that step, which may not have been durable.
+    pub(crate) needs_step: bool,
+    /// Set if a summary can stand for it. It is not sent.
+    pub(crate) seen: Option<Seen>,
+}
+
+/// The last answer for a lock that is on one node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Seen {
+    /// The origin of that node.
+    pub(crate) node: u64,
+    /// The lock's token there, which later steps may have raised.
+    pub(crate) token: Token,
+}
+
+/// The locks that a holder has on one node, as its coordinator knows them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Summary {
+    pub(crate) id: HolderId,
+    pub(crate) ttl: Duration,
+    /// Later steps don't count: their replies may be on their way.
+    pub(crate) last_step: u64,
+    pub(crate) digest: Digest,
+}
+
+/// A sum of hashes, one for each step of each lock. So their order does not matter.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Digest(pub(crate) u64);
+
+impl Digest {
+    #[inline]
+    pub(crate) fn add(&mut self, (key, token): LockName, step: u64) {
+        let mut bytes = [0; 32];
+        bytes[..16].copy_from_slice(&key.as_raw().to_le_bytes());
+        bytes[16..24].copy_from_slice(&token.0.to_le_bytes());
+        bytes[24..].copy_from_slice(&step.to_le_bytes());
+        self.0 = self.0.wrapping_add(xxh3_64(&bytes));
+    }
+
+    /// Notes that a piece of a range ends or begins at that border. Two pieces that meet cancel
+    /// out, so a range in several shards has the digest of a whole one only if none is missing.
+    pub(crate) fn add_border(&mut self, (key, token): LockName, border: &[u8], is_end: bool) {
+        let hash = xxh3_64(
+            &[
+                &key.as_raw().to_le_bytes()[..],
+                &token.0.to_le_bytes(),
+                border,
+            ]
+            .concat(),
+        );
+        self.0 = if is_end {
+            self.0.wrapping_add(hash)
+        } else {
+            self.0.wrapping_sub(hash)
+        };
+    }
+}
+
+/// The calls of a holder that may still be on their way. A node carries them out before the
+/// request that brings them. So a holder's calls take effect in their order.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Earlier {
+    pub(crate) rollbacks: Vec<Range<u64>>,
+    /// The numbers of the ids that it has given up by restarts.
+    pub(crate) aborts: Vec<u64>,
+}
+
+fn bytes_of(span: &Span) -> usize {
+    span.start().len() + span.end().len()
+}
+
+impl Item {
+    /// No less than its size in a message.
+    pub(super) fn size(&self) -> usize {
+        let detail = match &self.target.detail {
+            Detail::None => 0,
+            Detail::Name(name) => name.len(),
+            Detail::InSpace(bounds) => bytes_of(&Span::of_positions(&bounds.interval)),
+        };
+        let place = match &self.target.place {
+            Place::Range(span) => bytes_of(span),
+            single => single.start().len(),
+        };
+        112 + place + detail
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Ask {
+    /// The request has one item, and waits in its queue.
+    pub(crate) waits: bool,
+    pub(crate) age: Option<u64>,
+    /// Set for a lease. Its grant is durable before the reply.
+    pub(crate) lease: Option<Conditions>,
+}
+
+/// One wait of a holder. The greatest in a cycle gives way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct WaitId {
+    pub(crate) age: u64,
+    pub(crate) id: HolderId,
+    pub(crate) step: u64,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Op {
+    Lock(Ask),
+    /// Checks the locks, and renews them if it has a TTL.
+    Confirm(Option<Duration>),
+    Prepare,
+    Commit,
+    Abort,
+    Rollback(Range<u64>),
+    /// Says that the holder depends on these waits (`deadlock.rs`). The item without a token is the
+    /// lock that it waits for.
+    Probe(Vec<WaitId>),
+    /// The item's id only distinguishes the call from others.
+    ByToken(TokenOp),
+}
+
+impl Op {
+    /// Whether summaries can stand for its items.
+    pub(crate) fn takes_summaries(&self) -> bool {
+        matches!(
+            self,
+            Self::Confirm(_) | Self::Prepare | Self::Commit | Self::Abort
+        )
+    }
+
+    pub(crate) fn most_items(&self) -> usize {
+        if self.waits() { 1 } else { MOST_ITEMS }
+    }
+
+    pub(crate) fn waits(&self) -> bool {
+        matches!(self, Self::Lock(Ask { waits: true, .. }))
+    }
+}
+
+/// Names a request. A repeat has the same name and the same content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct RequestId {
+    pub(crate) origin: u64,
+    pub(crate) call: u64,
+    pub(crate) number: u64,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Request {
+    pub(crate) id: RequestId,
+    pub(crate) format: Format,
+    /// The origin of the node that the sender expects. Any other one says what it serves.
+    pub(crate) expected: Option<u64>,
+    /// The sender is not sure who leads the log of its first lock.
+    pub(crate) asks_leader: bool,
+    pub(crate) op: Op,
+    /// Only a request for one holder has these.
+    pub(crate) earlier: Option<Arc<Earlier>>,
+    /// Either this list or the next is empty.
+    pub(crate) items: Vec<Item>,
+    pub(crate) summaries: SmallVec<[Summary; 1]>,
+}
+
+impl Request {
+    /// The id and the TTL of its first holder.
+    pub(crate) fn holder(&self) -> Option<(HolderId, Duration)> {
+        let of_summary = self.summaries.first().map(|first| (first.id, first.ttl));
+        of_summary.or(self.items.first().map(|first| (first.id, first.ttl)))
+    }
+}
+
+/// The format of a message. A reply has that of its request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Format {
+    /// That of release 0.3.0.
+    First,
+    Second,
+}
+
+pub(crate) enum Message {
+    Request(Request),
+    Reply(Reply),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Reply {
+    pub(crate) id: RequestId,
+    pub(crate) format: Format,
+    /// The origin of the node that replies. `None` stands for the expected one.
+    pub(crate) node: Option<u64>,
+    /// Some of the spans that it serves.
+    pub(crate) serves: Vec<Span>,
+    /// Some spans with the leaders of their logs, as far as that node knows.
+    pub(crate) leaders: Vec<(Span, u64)>,
+    /// One for each item or summary, or none while the request is under way.
+    pub(crate) verdicts: Vec<Verdict>,
+}
+
+impl Reply {
+    /// The reply to a request that is under way.
+    pub(crate) fn pending(id: RequestId, format: Format) -> Self {
+        Self {
+            id,
+            format,
+            node: None,
+            serves: vec![],
+            leaders: vec![],
+            verdicts: vec![],
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Verdict {
+    /// The receiver does not have the item's shard, or just the locks of the summary.
+    Elsewhere,
+    /// It has the shard, but can't answer for it now.
+    Later,
+    Done(Done),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Done {
+    pub(crate) result: Result<Found, AcquireError>,
+    /// For how long the lock is safe, from the arrival of the request.
+    pub(crate) lasts: Duration,
+    /// The shard has a journal, and the result has committed there.
+    pub(crate) is_durable: bool,
+    /// The verdict reaches only to the first of these. The call goes on for the further pieces.
+    pub(crate) borders: Borders,
+}
+
+/// The result of an operation that has succeeded.
+#[derive(Clone, Debug)]
+pub(crate) enum Found {
+    Nothing,
+    /// The lock with its present token. The key may differ from the item's, for a range.
+    Lock(Option<Key>, Token),
+    /// The range has to be asked for in pieces.
+    Borders(Borders),
+    /// The waits on which the blockers of a waiter depend.
+    Waits(Vec<WaitId>),
+    Lease(OwnerId, Mode),
+    /// The release by token has to name it.
+    Epoch(Epoch),
+}

@@ -1,0 +1,380 @@
+//! A coordinator's request or its reply, as bytes: format 2.
+//!
+//! `parts.rs` has the parts. Each message, item and verdict begins with a byte of flags, which say
+//! which of its fields in brackets follow. A reader refuses a flag that it does not know.
+//!
+//! A request travels in an envelope (`adapters/format_1.rs`). The head of that has the expected
+//! node, and the number of the first holder.
+//!
+//! - request: flags, operation, \[list of rollbacks as two steps, list of aborted numbers\], list of
+//!   items or of summaries
+//! - item: flags, \[holder\], key, place, \[detail\], step, \[mode\], \[token\]
+//! - summary: holder, last step, digest in eight bytes
+//! - holder: owner, its number XOR that of the holder before, TTL
+//! - place: a slot as a `u64`, a key, or the span of a range
+//!
+//! A reply is the magic `tnR2`, four bytes of the cluster's fingerprint, the origin of its
+//! coordinator in eight bytes, its content, and XXH3 of all that.
+//!
+//! - content: call, number, flags, \[node\], \[routes\], list of verdicts
+//! - verdict: 0 elsewhere; 1 later; or flags, result, \[time that it lasts\], \[list of borders\]
+
+use std::time::Duration;
+
+use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{
+    Digest, Done, Earlier, Format, Item, MOST_ITEMS, Message, Reply, Request, RequestId, Summary,
+    Verdict,
+};
+use crate::engine::seam::coordination::{Detail, Place, Target};
+use crate::node::adapters::format_1::{self, Envelope};
+use crate::node::bytes::{Reader, Writer};
+use crate::node::message::{DAMAGED, FOREIGN, MALFORMED};
+use crate::routing::{Routing, ShardError};
+use crate::sync::Arc;
+use crate::types::{HolderId, Mode, Token};
+
+const REPLY_MAGIC: [u8; 4] = *b"tnR2";
+
+/// Packs flags into a byte, the first one lowest.
+#[inline]
+fn pack<const N: usize>(flags: [bool; N]) -> u8 {
+    flags
+        .iter()
+        .rfold(0, |byte, &flag| byte << 1 | u8::from(flag))
+}
+
+#[inline]
+fn unpack<const N: usize>([byte]: [u8; 1]) -> Option<[bool; N]> {
+    (byte >> N == 0).then(|| std::array::from_fn(|at| byte >> at & 1 == 1))
+}
+
+/// The last holder in a request. Items that follow don't repeat it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Holder {
+    id: HolderId,
+    ttl: Duration,
+}
+
+impl Holder {
+    fn before_first(number: u64) -> Self {
+        Self {
+            id: HolderId::new(0, number),
+            ttl: Duration::ZERO,
+        }
+    }
+
+    fn write_next(&mut self, out: &mut Writer, id: HolderId, ttl: Duration) {
+        out.numbers([id.owner().0, id.number() ^ self.id.number()]);
+        out.time(ttl);
+        *self = Self { id, ttl };
+    }
+
+    fn read_next(&mut self, reader: &mut Reader<'_>) -> Option<()> {
+        self.id = HolderId::new(reader.number()?, reader.number()? ^ self.id.number());
+        self.ttl = reader.time()?;
+        Some(())
+    }
+}
+
+pub(in crate::node) fn write_request(
+    fingerprint: u128,
+    routing: Routing,
+    request: &Request,
+) -> Vec<u8> {
+    if request.format == Format::First {
+        return format_1::write_request(fingerprint, request);
+    }
+    let mut out = Writer::unframed(64 + 80 * request.items.len());
+    let has_summaries = !request.summaries.is_empty();
+    out.put([pack([
+        request.expected.is_some(),
+        request.asks_leader,
+        request.earlier.is_some(),
+        has_summaries,
+    ])]);
+    out.operation(&request.op);
+    if let Some(earlier) = &request.earlier {
+        out.list(&earlier.rollbacks, |out, steps| {
+            out.numbers([steps.start, steps.end])
+        });
+        out.list(&earlier.aborts, |out, number| out.number(*number));
+    }
+    let first = request.holder().map_or(0, |(id, _)| id.number());
+    let mut holder = Holder::before_first(first);
+    if has_summaries {
+        out.list(&request.summaries, |out, summary| {
+            holder.write_next(out, summary.id, summary.ttl);
+            out.number(summary.last_step);
+            out.put(summary.digest.0.to_le_bytes());
+        });
+    } else {
+        out.list(&request.items, |out, item| {
+            write_item(out, item, &mut holder)
+        });
+    }
+    let envelope = Envelope {
+        id: request.id,
+        head: [request.expected.unwrap_or(0), first],
+        content: out.as_bytes(),
+    };
+    format_1::write_envelope(fingerprint, routing, &envelope)
+}
+
+fn read_request(envelope: &Envelope<'_>, routing: Routing) -> Option<Request> {
+    let reader = &mut Reader::unframed(envelope.content);
+    let [expected, first] = envelope.head;
+    let [expects, asks_leader, has_earlier, has_summaries] = unpack(reader.take()?)?;
+    let op = reader.operation()?;
+    let mut earlier = None;
+    if has_earlier {
+        earlier = Some(Arc::new(Earlier {
+            rollbacks: reader.at_most(MOST_ITEMS, |reader| {
+                Some(reader.number()?..reader.number()?)
+            })?,
+            aborts: reader.at_most(MOST_ITEMS, Reader::number)?,
+        }));
+    }
+    let mut holder = Holder::before_first(first);
+    let mut items = vec![];
+    let mut summaries = SmallVec::new();
+    if has_summaries {
+        for _ in 0..reader
+            .size()
+            .filter(|&count| count <= MOST_ITEMS && op.takes_summaries())?
+        {
+            holder.read_next(reader)?;
+            summaries.push(Summary {
+                id: holder.id,
+                ttl: holder.ttl,
+                last_step: reader.number()?,
+                digest: Digest(reader.hash()?),
+            });
+        }
+    } else {
+        items = reader.at_most(op.most_items(), |reader| {
+            read_item(reader, routing, &mut holder)
+        })?;
+    }
+    if reader.len() > 0 {
+        return None;
+    }
+    Some(Request {
+        id: envelope.id,
+        format: Format::Second,
+        expected: expects.then_some(expected),
+        asks_leader,
+        op,
+        earlier,
+        items,
+        summaries,
+    })
+}
+
+fn write_item(out: &mut Writer, item: &Item, holder: &mut Holder) {
+    let Target { key, place, detail } = &item.target;
+    let has_holder = (item.id, item.ttl) != (holder.id, holder.ttl);
+    let is_range = matches!(place, Place::Range(_));
+    let is_named_by_place =
+        matches!((place, detail), (Place::Key(key), Detail::Name(name)) if Arc::ptr_eq(key, name));
+    let has_detail = !is_named_by_place && !matches!(detail, Detail::None);
+    let has_mode = item.mode != Mode::Exclusive;
+    let has_token = item.token != Token::NONE;
+    out.put([pack([
+        has_holder,
+        is_range,
+        is_named_by_place,
+        has_detail,
+        has_mode,
+        has_token,
+        item.needs_step,
+    ])]);
+    if has_holder {
+        holder.write_next(out, item.id, item.ttl);
+    }
+    out.key(*key);
+    match place {
+        Place::Slot(slot) => out.number(u32::from_be_bytes(*slot).into()),
+        Place::Key(key) => out.whole_string(key),
+        Place::Range(span) => out.any_span(span),
+    }
+    if has_detail {
+        out.detail(detail);
+    }
+    out.number(item.step);
+    if has_mode {
+        out.mode(item.mode, 0);
+    }
+    if has_token {
+        out.token(item.token);
+    }
+}
+
+#[inline]
+fn read_item(reader: &mut Reader<'_>, routing: Routing, holder: &mut Holder) -> Option<Item> {
+    let [
+        has_holder,
+        is_range,
+        is_named_by_place,
+        has_detail,
+        has_mode,
+        has_token,
+        needs_step,
+    ] = unpack(reader.take()?)?;
+    if has_holder {
+        holder.read_next(reader)?;
+    }
+    let key = reader.key()?;
+    let place = if is_range {
+        Place::of(reader.any_span(routing)?)
+    } else if routing == Routing::Ranges {
+        Place::Key(reader.whole_string()?.into())
+    } else {
+        let slot = u32::try_from(reader.number()?).ok()?;
+        routing.check(&slot.into()).ok()?;
+        Place::Slot(slot.to_be_bytes())
+    };
+    let detail = match (&place, is_named_by_place, has_detail) {
+        (Place::Key(name), true, false) => Detail::Name(Arc::clone(name)),
+        (_, true, _) => return None,
+        (_, false, true) => reader.detail()?,
+        (_, false, false) => Detail::None,
+    };
+    Some(Item {
+        id: holder.id,
+        ttl: holder.ttl,
+        step: reader.number()?,
+        mode: if has_mode {
+            reader.mode()?
+        } else {
+            Mode::Exclusive
+        },
+        token: if has_token {
+            reader.token()?
+        } else {
+            Token::NONE
+        },
+        target: Target { key, place, detail },
+        needs_step,
+        seen: None,
+    })
+}
+
+pub(in crate::node) fn write_reply(fingerprint: u128, reply: &Reply) -> Vec<u8> {
+    if reply.format == Format::First {
+        return format_1::write_reply(fingerprint, reply);
+    }
+    let mut out = Writer::unframed(56 + 16 * reply.verdicts.len());
+    out.put(REPLY_MAGIC);
+    out.put((fingerprint as u32).to_le_bytes());
+    out.put(reply.id.origin.to_le_bytes());
+    out.numbers([reply.id.call, reply.id.number]);
+    let has_routes = !reply.serves.is_empty() || !reply.leaders.is_empty();
+    out.put([pack([reply.node.is_some(), has_routes])]);
+    if let Some(node) = reply.node {
+        out.number(node);
+    }
+    if has_routes {
+        out.routes(reply);
+    }
+    let mut lasts = Duration::ZERO;
+    out.list(&reply.verdicts, |out, verdict| {
+        write_verdict(out, verdict, &mut lasts)
+    });
+    out.finish()
+}
+
+/// `lasts` is the time of the verdict before, which is not repeated.
+fn write_verdict(out: &mut Writer, verdict: &Verdict, lasts: &mut Duration) {
+    let Verdict::Done(done) = verdict else {
+        return out.put([matches!(verdict, Verdict::Later).into()]);
+    };
+    let has_time = std::mem::replace(lasts, done.lasts) != done.lasts;
+    let has_borders = !done.borders.is_empty();
+    out.put([pack([done.is_durable, true, has_time, has_borders])]);
+    out.result(&done.result);
+    if has_time {
+        out.time(done.lasts);
+    }
+    if has_borders {
+        out.borders(&done.borders);
+    }
+}
+
+#[inline]
+fn read_verdict(reader: &mut Reader<'_>, lasts: &mut Duration) -> Option<Verdict> {
+    let [is_durable, is_done, has_time, has_borders] = match reader.take()? {
+        [0] => return Some(Verdict::Elsewhere),
+        [1] => return Some(Verdict::Later),
+        flags => unpack(flags)?,
+    };
+    if !is_done {
+        return None;
+    }
+    let result = reader.result()?;
+    if has_time {
+        *lasts = reader.time()?;
+    }
+    let borders = if has_borders {
+        reader.borders()?
+    } else {
+        vec![]
+    };
+    Some(Verdict::Done(Done {
+        result,
+        lasts: *lasts,
+        is_durable,
+        borders,
+    }))
+}
+
+fn read_reply(reader: &mut Reader<'_>, routing: Routing) -> Option<Reply> {
+    let id = RequestId {
+        origin: reader.hash()?,
+        call: reader.number()?,
+        number: reader.number()?,
+    };
+    let mut reply = Reply::pending(id, Format::Second);
+    let [has_node, has_routes] = unpack(reader.take()?)?;
+    if has_node {
+        reply.node = Some(reader.number()?);
+    }
+    if has_routes {
+        reader.routes(routing, &mut reply)?;
+    }
+    let mut lasts = Duration::ZERO;
+    reply.verdicts = reader.at_most(MOST_ITEMS, |reader| read_verdict(reader, &mut lasts))?;
+    (reader.len() == 0).then_some(reply)
+}
+
+/// Reads a message of either format. `None` for bytes of another kind.
+#[inline]
+pub(in crate::node) fn read(
+    fingerprint: u128,
+    routing: Routing,
+    bytes: &[u8],
+) -> Result<Option<Message>, ShardError> {
+    if format_1::is_of_coordinator(bytes) {
+        return format_1::read(fingerprint, routing, bytes, |envelope| {
+            read_request(envelope, routing)
+        })
+        .map(Some);
+    }
+    if !bytes.starts_with(&REPLY_MAGIC) {
+        return Ok(None);
+    }
+    let content = match bytes.split_last_chunk() {
+        Some((content, sum)) if xxh3_64(content).to_le_bytes() == *sum => content,
+        _ => return Err(DAMAGED),
+    };
+    let reader = &mut Reader::unframed(content);
+    if reader.take() != Some(REPLY_MAGIC) || reader.small() != Some(fingerprint as u32) {
+        return Err(FOREIGN);
+    }
+    match read_reply(reader, routing) {
+        Some(reply) => Ok(Some(Message::Reply(reply))),
+        None => Err(MALFORMED),
+    }
+}
