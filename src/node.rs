@@ -135,6 +135,7 @@ pub struct Node {
     holders: Arc<holders::Holders>,
     server: Arc<server::Server>,
     logs: Arc<log::Directory>,
+    old_logs: journal::OldLogs,
     routing: Routing,
     name: Arc<str>,
     fingerprint: u128,

@@ -71,7 +71,7 @@ fuzz_target!(|input: &[u8]| {
     assert_eq!(versions(&follower), versions(&leader));
 
     if options & 4 != 0 {
-        assert_eq!(leader.set_format(2), Ok(()));
+        assert_eq!(leader.set_format(2 + u32::from(options >> 3 & 1)), Ok(()));
     }
     clock.advance(Duration::from_secs(u64::from(options >> 2)));
     if leader.lead(&all, nodes[0].max_epoch() - 1).is_err() {

@@ -13,10 +13,11 @@ use std::time::Duration;
 
 use libfuzzer_sys::fuzz_target;
 use tenure::node::{LogReplica, Routing, Span};
-use tenure::{LockManager, ManualClock, Node};
+use tenure::{FencingToken, HolderId, LockManager, ManualClock, Mode, Node};
 use xxhash_rust::xxh3::xxh3_64;
 
 const CHECKSUM_BYTES: usize = 8;
+const MAGIC: &[u8] = b"tenureJD";
 
 struct Script<'b>(&'b [u8]);
 
@@ -34,6 +35,47 @@ impl Script<'_> {
         frame.splice(start..end, (0..length).map(|_| self.byte()));
         frame.extend(xxh3_64(frame).to_le_bytes());
     }
+
+    /// Overwrites a few bytes of the delta at the end of the frame, which has a checksum of its own.
+    fn change_delta(&mut self, frame: &mut [u8]) {
+        let Some(start @ 1..) = frame.windows(MAGIC.len()).rposition(|part| part == MAGIC) else {
+            return;
+        };
+        let end = frame.len() - CHECKSUM_BYTES;
+        if end < start + MAGIC.len() + CHECKSUM_BYTES {
+            return;
+        }
+        for _ in 0..=self.byte() % 4 {
+            let at = usize::from(u16::from_le_bytes([self.byte(), self.byte()]));
+            frame[start + at % (end - start)] = self.byte();
+        }
+        seal(&mut frame[start..end]);
+        seal(frame);
+    }
+
+    /// Makes a call of a transaction by id.
+    fn call(&mut self, node: &Node) {
+        let id = HolderId::new(u64::from(self.byte() % 8), 1);
+        let step = u64::from(self.byte() % 8);
+        let part = node
+            .transaction_by_id(id, Duration::from_secs(30))
+            .at_step(step);
+        let key = (self.byte() % 10).to_string().repeat(20);
+        match self.byte() % 8 {
+            0 => drop(part.keep_alive()),
+            1 => drop(part.rollback(step..step + 1)),
+            2 => drop(part.commit(None::<(&str, FencingToken)>)),
+            3 => drop(part.abort()),
+            4 => drop(part.try_lock(key, Mode::Exclusive)),
+            5 => drop(part.try_lock(key, Mode::Permit { of: 4 })),
+            _ => drop(part.try_lock(key, Mode::Shared)),
+        }
+    }
+}
+
+fn seal(frame: &mut [u8]) {
+    let (content, checksum) = frame.split_at_mut(frame.len() - CHECKSUM_BYTES);
+    checksum.copy_from_slice(&xxh3_64(content).to_le_bytes());
 }
 
 fn span(routing: Routing, start: u8, end: u8) -> Span {
@@ -121,6 +163,8 @@ fuzz_target!(|input: &[u8]| {
                 script.change(&mut snapshot);
                 assert_eq!(log[0].install(0, &snapshot), log[1].install(0, &snapshot));
             }
+            10 if choice >> 6 == 3 => drop(replica.set_format(script.byte().into())),
+            10 => script.call(&nodes[at]),
             kind => {
                 let Some(proposal) = replica.next_proposal().now() else {
                     continue;
@@ -129,6 +173,8 @@ fuzz_target!(|input: &[u8]| {
                 let mut entry = proposal.into_bytes();
                 if kind == 9 {
                     script.change(&mut entry);
+                } else if kind == 11 {
+                    script.change_delta(&mut entry);
                 }
                 commit(target, &entry);
             }

@@ -45,6 +45,7 @@ mod leave;
 mod light_waiters;
 mod observed;
 mod reassign;
+mod recorded;
 mod sharing;
 mod short_paths;
 mod shortages;
@@ -179,9 +180,8 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
     where
         'e: 'a,
     {
-        let locked = self.lock_unnoted(thread, key, hash);
-        // Under the lock, so that a cut that takes the note waits for the change.
-        self.engine.table.note_change(locked.thread, key);
+        let mut locked = self.lock_unnoted(thread, key, hash);
+        locked.note_change();
         if locked.thread.observed {
             self.remember_name(locked.thread, key);
         }

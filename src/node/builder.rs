@@ -267,6 +267,7 @@ impl NodeBuilder {
             holders,
             locks,
             logs,
+            old_logs: super::journal::OldLogs::default(),
             routing: self.routing,
             name: self.cluster.into(),
             is_managed: false,

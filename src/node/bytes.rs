@@ -53,6 +53,7 @@ pub(super) const MODES: [Mode; 6] = [
     Mode::SharedIntentionExclusive,
 ];
 
+#[inline]
 pub(super) fn index_of(mode: Mode) -> u8 {
     MODES
         .iter()
@@ -78,6 +79,9 @@ fn checksum(bytes: &[u8], is_compact: bool) -> [u8; 8] {
     }
 }
 
+/// A stored length makes room for so many items at most.
+const MOST_RESERVED: usize = 4096;
+
 /// The bit of each byte that says that a number goes on.
 const CONTINUED: u64 = 0x8080_8080_8080_8080;
 
@@ -89,9 +93,17 @@ fn spread(bits: u64) -> u64 {
     quarters & 0x007f_007f_007f_007f | quarters << 1 & 0x7f00_7f00_7f00_7f00
 }
 
+/// The inverse of [`spread`].
+#[inline]
+fn gather(word: u64) -> u64 {
+    let quarters = word & 0x007f_007f_007f_007f | word >> 1 & 0x3f80_3f80_3f80_3f80;
+    let halves = quarters & 0x3fff_0000_3fff | quarters >> 2 & 0x0fff_c000_0fff_c000;
+    halves & 0x0fff_ffff | halves >> 4 & 0x00ff_ffff_f000_0000
+}
+
 /// The number of equal first bytes, up to the most that a `u8` can say.
 #[inline]
-fn shared_start(one: &[u8], other: &[u8]) -> usize {
+pub(super) fn shared_start(one: &[u8], other: &[u8]) -> usize {
     let words = one.as_chunks().0.iter().zip(other.as_chunks().0);
     let mut count = 0;
     for (one, other) in words {
@@ -202,6 +214,25 @@ impl Writer {
         self.bytes.truncate(self.bytes.len() - unused);
     }
 
+    /// Writes a number as its distance from the `last` one, with the sign in the lowest bit.
+    #[inline]
+    pub(super) fn difference(&mut self, last: &mut u64, number: u64) {
+        let difference = number.wrapping_sub(std::mem::replace(last, number));
+        self.number(difference << 1 ^ (difference >> 63).wrapping_neg());
+    }
+
+    /// Writes a number of a compact frame with a needless last byte. That is a mark which
+    /// [`Reader::number`] passes over.
+    pub(super) fn padded_number(&mut self, number: u64) {
+        debug_assert!(self.is_compact && number >> 63 == 0);
+        self.number(number);
+        if let Some(last) = self.bytes.last_mut() {
+            *last |= 0x80;
+        }
+        self.put([0]);
+    }
+
+    #[inline]
     pub(super) fn key(&mut self, key: Key) {
         self.put(key.as_raw().to_le_bytes());
     }
@@ -360,6 +391,7 @@ impl<'b> Reader<'b> {
         self.bytes.len()
     }
 
+    #[inline]
     pub(super) fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (bytes, rest) = self.bytes.split_first_chunk()?;
         self.bytes = rest;
@@ -371,9 +403,58 @@ impl<'b> Reader<'b> {
         self.take().map(u64::from_le_bytes)
     }
 
+    /// Whether the next number is [padded](Writer::padded_number).
+    pub(super) fn is_padded(&self) -> bool {
+        let last = self.bytes.iter().position(|&byte| byte < 0x80);
+        self.is_compact && last.is_some_and(|at| at > 0 && self.bytes[at] == 0)
+    }
+
+    /// See [`Writer::difference`].
+    #[inline]
+    pub(super) fn difference(&mut self, last: &mut u64) -> Option<u64> {
+        let coded = self.number()?;
+        *last = last.wrapping_add(coded >> 1 ^ (coded & 1).wrapping_neg());
+        Some(*last)
+    }
+
+    /// Reads the length of a list, and makes room for its first items.
+    pub(super) fn length_for<T>(&mut self, items: &mut Vec<T>) -> Option<usize> {
+        let length = usize::try_from(self.number()?).ok()?;
+        items.reserve_exact(length.min(self.len()).min(MOST_RESERVED));
+        Some(length)
+    }
+
+    /// A list of hashes.
+    pub(super) fn hashes(&mut self) -> Option<Box<[u64]>> {
+        let count = usize::try_from(self.number()?).ok()?;
+        let bytes = self
+            .bytes
+            .split_off(..count.checked_mul(size_of::<u64>())?)?;
+        let hashes = bytes.as_chunks().0.iter();
+        Some(hashes.map(|hash| u64::from_le_bytes(*hash)).collect())
+    }
+
+    #[inline]
     pub(super) fn number(&mut self) -> Option<u64> {
+        match *self.bytes {
+            [byte @ ..0x80, ref rest @ ..] if self.is_compact => {
+                self.bytes = rest;
+                Some(byte.into())
+            }
+            _ => self.long_number(),
+        }
+    }
+
+    #[inline(never)]
+    fn long_number(&mut self) -> Option<u64> {
         if !self.is_compact {
             return self.hash();
+        }
+        if let Some(word) = self.bytes.first_chunk().copied().map(u64::from_le_bytes)
+            && let ends @ 1.. = !word & CONTINUED
+        {
+            self.bytes = &self.bytes[ends.trailing_zeros() as usize / 8 + 1..];
+            return Some(gather(word & (ends ^ (ends - 1))));
         }
         let mut number = 0;
         for shift in (0..u64::BITS).step_by(7) {
@@ -394,10 +475,12 @@ impl<'b> Reader<'b> {
         self.take().map(u32::from_le_bytes)
     }
 
+    #[inline]
     pub(super) fn key(&mut self) -> Option<Key> {
         self.take().map(u128::from_le_bytes).map(Key::from_raw)
     }
 
+    #[inline]
     pub(super) fn whole_string(&mut self) -> Option<&'b [u8]> {
         let length = usize::try_from(self.number()?).ok()?;
         self.bytes.split_off(..length)

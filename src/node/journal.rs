@@ -7,7 +7,8 @@
 //!    dirty before its call returns. The records of holders by id keep their own notes
 //!    (`records.rs`).
 //! 2. *Cut* (`cut.rs`, `holders.rs`): the leader reads the noted state, compares it with the
-//!    *image* (the committed state of the shard), and makes a *delta* of the differences.
+//!    *image* (the committed state of the shard), and makes a *delta* of the differences. The records
+//!    add most of their changes as *operations* on single leases (`operation.rs`).
 //! 3. *Apply* (`log.rs`, `sequence.rs`, `image.rs`): each replica, the leader too, applies a
 //!    committed delta to its image.
 //! 4. *Wait* (`waits.rs`): a caller learns that the image has its lock.
@@ -38,7 +39,8 @@
 //! 3. A lock leaves the image only if the leader, which had it, has found it over. A cut and the
 //!    close of a shard exclude each other, so no cut takes a closed shard for an empty one.
 //! 4. A delta has each key, and each space, as it was at one moment. So no image has two locks that
-//!    exclude each other.
+//!    exclude each other. An operation adds a lease only if the image has none against it, or
+//!    if it replaces them all.
 //! 5. A replica counts the leader's times from its own apply, which comes after the cut. So no lock
 //!    ends earlier there. `time_marks.rs` limits how much later it ends.
 //! 6. A lead takes its notes and its uncommitted changes with it when it ends. So do the records
@@ -54,11 +56,13 @@ mod api;
 mod cut;
 mod delta;
 mod format;
+mod format_choice;
 mod holders;
 mod image;
 mod listed;
 mod log;
 mod notes;
+mod operation;
 mod raft;
 mod reading;
 mod records;
@@ -74,12 +78,15 @@ use std::fmt;
 pub use self::api::{Journal, JournalShard, NextDelta};
 use self::cut::Round;
 pub(crate) use self::delta::{
-    Base, Delta, FORMAT, Grant, Grantee, Header, Holder, HolderChange, Home, Listing, Section,
+    Base, Changes, Delta, FORMAT, Header, Holder, HolderChange, Home, Listing, Section,
     SessionState, Source, Start, Version,
 };
+use self::format_choice::FormatChoice;
+pub(crate) use self::format_choice::{OldLogs, PORTABLE};
 use self::image::Image;
 use self::notes::Inbox;
 pub(super) use self::notes::note_range;
+pub(crate) use self::operation::Head;
 pub use self::raft::RaftEpochs;
 pub(crate) use self::records::{Likely, ShardCut};
 pub(crate) use self::row::{FullRow, Row};
@@ -126,10 +133,9 @@ struct State {
     /// The versions of the deltas that could not be applied.
     gaps: SpanMap<Version>,
     sequence: Sequence,
-    /// The highest format among the entries that were applied; 0 before the first.
-    format: u32,
-    /// The format that the embedder has asked for.
-    chosen_format: Option<u32>,
+    format: FormatChoice,
+    /// Its log applies a delta only to the images that the cut has seen.
+    is_chained: bool,
     /// An alarm will purge the images.
     is_purging: bool,
     ended_sessions: image::EndedSessions,

@@ -12,8 +12,8 @@ use super::light::{self, Light, Lights};
 use super::waiter::Waiter;
 use super::{Request, SessionCore, Signal};
 use crate::sync::Arc;
-use crate::table::{BY_TOKEN, FIRST_ENTRY, UNKNOWN_TIME};
-use crate::types::{KINDS, Loss, Mode, OwnerId, Tick, Timestamp, Token, are_compatible};
+use crate::table::{BY_TOKEN, Contents, FIRST_ENTRY, UNKNOWN_TIME, table_can_hold};
+use crate::types::{KINDS, Key, Loss, Mode, OwnerId, Tick, Timestamp, Token, are_compatible};
 
 /// From this many leases on, an index finds what is due. Fewer are searched one by one.
 const MANY: usize = 16;
@@ -120,6 +120,27 @@ impl Holder {
             Some(visit) if visit <= tick && self.deadline > tick => self.entries.summary(tick).mode,
             _ => self.mode,
         }
+    }
+
+    /// The lease as the table would hold it, if it has nothing more.
+    pub(crate) fn as_plain(&self, key: Key) -> Option<Contents> {
+        let entry = self.entries.get(FIRST_ENTRY)?;
+        let has_options = entry.cap < Tick::ENDLESS
+            || !entry.lock_delay.is_zero()
+            || entry.min_until > Tick::ZERO
+            || entry.auto_renewal.is_some();
+        let has_history = self.next_number > FIRST_ENTRY + 1
+            || entry.times > 1
+            || self.was_transferred
+            || self.delayed_until > Tick::ZERO;
+        let is_plain = !has_options && !has_history && self.session.is_none();
+        (is_plain && table_can_hold(self.mode)).then(|| Contents {
+            key,
+            token: self.token,
+            owner: self.owner,
+            deadline: self.deadline,
+            mode: self.mode.into(),
+        })
     }
 
     /// Whether its mode is of one of these kinds, which are given as bits.

@@ -157,11 +157,17 @@ impl Lanes {
     }
 
     /// The deadline of the lease with that token, if it is in that seat.
-    pub(crate) fn deadline(&self, key: Key, token: Token, Seat(seat): Seat) -> Option<Tick> {
+    pub(crate) fn deadline(&self, key: Key, token: Token, seat: Seat) -> Option<Tick> {
+        Some(self.lease(key, token, seat)?.deadline)
+    }
+
+    /// The lease with that token, if it is in that seat.
+    #[inline]
+    pub(crate) fn lease(&self, key: Key, token: Token, Seat(seat): Seat) -> Option<Light> {
         let lane = self.lock(seat - 1);
         let index = (seat - 1) >> LANE_BITS;
         let lease = lane.0.get(&key)?.seats.get(index as usize)?;
-        (lease.token == token).then_some(lease.deadline)
+        (lease.token == token).then_some(*lease)
     }
 }
 

@@ -143,6 +143,11 @@ impl Undone {
     }
 
     #[inline]
+    pub(crate) fn as_slice(&self) -> &[Range<u64>] {
+        &self.0
+    }
+
+    #[inline]
     pub(crate) fn to_vec(&self) -> Vec<Range<u64>> {
         self.0.clone()
     }

@@ -9,7 +9,8 @@
 //! - A release by the word of its grant (rule G) notes nothing.
 //! - Any other change notes its key in the thread's list afterwards, under a mutex that only the
 //!   collector shares. The collector keeps the note.
-//! - A call by id notes its key in the records of its shard instead (`node/holders/cut.rs`).
+//! - A call by id notes its key in the records of its shard instead (`node/holders/cut.rs`). That
+//!   covers its own lease, and no expiry or hand-over that the call causes.
 //!
 //! So a lease that begins and ends between two cuts costs a few stores and one load of its bucket.
 //!
@@ -95,6 +96,15 @@ impl<L: Layout> Table<L> {
         if self.has_journals() {
             self.note_change_slow(local, key);
         }
+    }
+
+    /// Notes a key even during a call by id, whose record does not know of this change.
+    #[cold]
+    #[inline(never)]
+    pub(crate) fn note_side_effect(&self, local: &mut Local, key: Key) {
+        let recorded = local.recorded.take();
+        self.note_change(local, key);
+        local.recorded = recorded;
     }
 
     #[cold]

@@ -48,7 +48,7 @@ use super::layout::Layout;
 use super::local::Local;
 use super::{BucketWord, Checks, Due, Given, LeaseEnd, Table, WALK_CHECK};
 use crate::Key;
-use crate::types::Token;
+use crate::types::{Loss, Token};
 
 /// The result of a request for a mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -242,7 +242,13 @@ impl<L: Layout> Table<L> {
     /// observers, the end goes on the thread's list, and the queue is notified when the operation
     /// is over.
     pub(super) fn note_end(&self, local: &mut Local, note: LeaseEnd) {
-        self.note_change(local, note.key);
+        if self.has_journals() {
+            if note.loss == Loss::Released {
+                self.note_change(local, note.key);
+            } else {
+                self.note_side_effect(local, note.key);
+            }
+        }
         if local.observed || self.find_mark(local, note.key, note.hash).is_some() {
             local.lease_ends.push(note);
         }

@@ -121,11 +121,12 @@ impl<L: Layout> QueueHandler<'_, L> {
         thread.reading = now;
         thread.observed = false;
         thread.vacated = 0;
-        let result = if !engine.shards().is_node() || self.note_if_served(thread, key) {
-            f(&mut locked, now)
-        } else {
-            None
-        };
+        let result =
+            if !engine.shards().is_node() || self.note_if_served(thread, &mut locked.stripe, key) {
+                f(&mut locked, now)
+            } else {
+                None
+            };
         drop(locked);
         if state.has_deferred_work() || engine.counts_leases() {
             self.finish_slow(state, now);
@@ -146,13 +147,13 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// On a node: whether the key's shard is open. If so, the key is noted for its journal.
     #[inline(never)]
-    fn note_if_served(self, thread: &mut ThreadState, key: Key) -> bool {
+    fn note_if_served(self, thread: &mut ThreadState, stripe: &mut Stripe, key: Key) -> bool {
         if self.is_open(key) {
             return true;
         }
         let is_served = self.engine.shards().check(key).is_ok();
-        if is_served {
-            self.engine.table.note_change(thread, key);
+        if is_served && self.engine.table.has_journals() {
+            super::recorded::note_locked(&self.engine.table, thread, stripe, key);
         }
         is_served
     }

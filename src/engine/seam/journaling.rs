@@ -77,7 +77,7 @@ impl<L: Layout> Engine<L> {
     }
 
     /// While the result lives, the thread's changes of that key leave no note in the table. The
-    /// caller notes them in the key's records.
+    /// caller notes them in the key's records. An expiry or a hand-over is noted all the same.
     #[inline]
     #[must_use = "its drop ends the effect"]
     pub(crate) fn record(&self, key: Key) -> impl Sized {
@@ -90,6 +90,14 @@ impl<L: Layout> Engine<L> {
         let mut state = thread_state::take(self);
         state.recorded = key;
         thread_state::put(state);
+    }
+
+    /// Notes a key in the table, even while it is [recorded](Self::record).
+    #[cold]
+    pub(crate) fn note_side_effect(&self, key: Key) {
+        self.with_cold(self.time.now(), |thread| {
+            self.table.note_side_effect(thread, key);
+        });
     }
 
     /// Keeps the name of a key as long as the result lives.

@@ -2,7 +2,7 @@
 //! has.
 
 use super::*;
-use crate::node::journal::{Delta, Log};
+use crate::node::journal::{Changes, Log};
 use crate::types::{Epoch, Nanos, OwnerId, Timestamp, Token};
 
 /// A node whose only shard has a journal.
@@ -23,13 +23,14 @@ impl World {
         }
     }
 
-    fn image(&self, log: &Log) -> Delta {
-        self.shards().journals().snapshot(log).expect("no gap")
+    fn image(&self, log: &Log) -> Changes {
+        let mut snapshot = self.shards().journals().snapshot(log).expect("no gap");
+        *snapshot.sections.remove(0).changes.unwrap_or_default()
     }
 
     /// The tokens and deadlines that the image has for the key.
     pub(super) fn shipped(&self, log: &Log) -> Vec<(Token, Timestamp)> {
-        let rows = self.image(log).sections.remove(0).rows.into_iter();
+        let rows = self.image(log).rows.into_iter();
         let own = rows.filter(|(key, _)| *key == Key::from_raw(KEY.into()));
         let leases = own.flat_map(|(key, row)| row.to_full(key).leases);
         leases
@@ -162,7 +163,7 @@ fn shuttle_no_cut_falls_between_a_range_and_its_upgrade() {
             if let Some(delta) = journals.cut(&log) {
                 assert_eq!(journals.apply(&log, delta, Nanos::ZERO), Ok(()));
             }
-            assert_eq!(world.image(&log).sections[0].ranges.len(), 1);
+            assert_eq!(world.image(&log).ranges.len(), 1);
         }
         join(upgrader);
     });
@@ -194,7 +195,7 @@ impl World {
         let journals = self.shards().journals();
         for delta in (0..4).filter_map(|_| journals.cut(log)) {
             assert_eq!(journals.apply(log, delta, Nanos::ZERO), Ok(()));
-            let image = self.image(log).sections.remove(0);
+            let image = self.image(log);
             let rows = image.rows.iter();
             let leases = rows.flat_map(|(key, row)| row.to_full(*key).leases);
             let listed = image.holders.iter().flat_map(|holder| &holder.listed);
@@ -223,7 +224,7 @@ fn shuttle_no_delta_lists_a_resumed_lock_twice() {
             guard
         });
         let listings = || -> usize {
-            let holders = world.image(&log).sections.remove(0).holders;
+            let holders = world.image(&log).holders;
             holders.iter().map(|holder| holder.listed.len()).sum()
         };
         let journals = world.shards().journals();

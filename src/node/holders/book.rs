@@ -22,7 +22,7 @@ use crate::engine::Engine;
 use crate::error::TransactionError;
 use crate::node::ends::{End, Ending, Ends};
 use crate::node::journal::Log;
-use crate::queue::{Acquired, Phase};
+use crate::queue::{Acquired, LockName, Phase};
 use crate::routing::{KnownGate, ShardJournal, Span};
 use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, Ordering};
 use crate::types::{HolderId, Key, Mode, Tick, Timestamp};
@@ -88,9 +88,20 @@ pub(super) struct Notes {
     pub(super) keys: HashMap<Key, SmallVec<[HolderId; 1]>, SeedableRandomState>,
     /// The last few of those notes, which are not in the map. Most cuts find no others.
     pub(super) recent: Vec<(Key, HolderId)>,
+    /// The leases that the image may have, and that their holders have released.
+    pub(super) released: Vec<Release>,
     /// Those whose record [is changed](Record::is_changed), and some that have ended.
     pub(super) changed: Vec<HolderId>,
     pub(super) ends: Vec<(Timestamp, Arc<End>)>,
+}
+
+/// The note of a release that has ended its lease.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Release {
+    pub(super) id: HolderId,
+    pub(super) lock: LockName,
+    /// The image has the lease in a form that an end can free.
+    is_plain: bool,
 }
 
 impl Notes {
@@ -119,6 +130,29 @@ impl Notes {
                 self.keys.remove(&key);
             }
         }
+    }
+
+    /// Turns the notes of releases into notes of their keys.
+    pub(super) fn file_released(&mut self) {
+        for note in std::mem::take(&mut self.released) {
+            self.keys.entry(note.lock.0).or_default().push(note.id);
+        }
+    }
+
+    /// Notes an end, in place of the last releases for which it stands.
+    #[inline]
+    fn add_end(&mut self, until: Timestamp, end: &Arc<End>) {
+        if !self.journal.writes_format_1() {
+            let mut at = self.released.len();
+            while let Some(note) = self.released[..at].last().filter(|note| note.id == end.id) {
+                at -= 1;
+                if note.is_plain && end.stands_for_release(note.lock) {
+                    self.released.swap_remove(at);
+                }
+            }
+        }
+        self.ends.push((until, Arc::clone(end)));
+        self.queue();
     }
 
     /// Moves the recent notes to the map.
@@ -164,6 +198,7 @@ impl Shard {
             has_foreign: false,
             keys: HashMap::with_hasher(hasher_of_notes(engine)),
             recent: vec![],
+            released: vec![],
             changed: vec![],
             ends: vec![],
         });
@@ -399,13 +434,7 @@ impl Book {
         let mut notes = self.notes.as_deref_mut();
         self.records.remove_after(&id, |record| {
             for lock in record.locks() {
-                let needs_note = notes
-                    .as_deref()
-                    .is_some_and(|notes| !lock.is_shipped_alone || notes.journal.writes_format_1());
-                if needs_note
-                    || lock.handle.queued_code().is_some()
-                    || !engine.release_recorded(now, lock.handle, lock.deadline, lock.token)
-                {
+                if notes.is_some() || !release_in_table(engine, lock, now) {
                     // An error says that it was revoked since.
                     let _ = release(engine, notes.as_deref_mut(), id, lock, now);
                 }
@@ -419,8 +448,7 @@ impl Book {
         debug_assert!(self.is_serving(), "an export would miss this end");
         self.ends.push(until, Arc::clone(end));
         if let Some(notes) = &mut self.notes {
-            notes.ends.push((until, Arc::clone(end)));
-            notes.queue();
+            notes.add_end(until, end);
         }
     }
 
@@ -453,6 +481,8 @@ impl Book {
         }
         if let Some(notes) = &mut self.notes {
             notes.ends.retain(|(until, _)| *until > now);
+            notes.ends.shrink_to_fit();
+            notes.released.shrink_to_fit();
         }
         self.records.shrink();
         self.ends.first_due()
@@ -518,6 +548,7 @@ impl Book {
         for &(key, id) in &old.recent {
             notes.keys.entry(key).or_default().push(id);
         }
+        notes.released.extend_from_slice(&old.released);
         notes.ends.extend_from_slice(&old.ends);
         notes.queue();
     }
@@ -535,25 +566,52 @@ fn release(
     let Some(notes) = notes else {
         return release_lease(engine, lock, now);
     };
-    if lock.is_shipped {
+    let _recording = engine.record(lock.key);
+    let queues = engine.queues();
+    let is_key = lock.key.space_of_lock().is_none();
+    let is_queued = is_key && lock.handle.queued_code().is_some();
+    let was_plain = release_in_table(engine, lock, now)
+        || is_queued && queues.release_light(lock.handle, lock.id(), now);
+    let released = if was_plain {
+        Ok(())
+    } else {
+        release_slow(engine, lock)
+    };
+    let has_ended =
+        was_plain || is_key && released.is_ok() && !queues.has_remains(lock.key, lock.token);
+    if !lock.is_shipped {
+        if !matches!(released, Err(TransactionError::Moved { .. })) {
+            notes.take_back(id, lock.key);
+        }
+        if is_key && !has_ended {
+            engine.note_side_effect(lock.key);
+        }
+    } else if has_ended && lock.earlier().is_empty() {
+        notes.released.push(Release {
+            id,
+            lock: lock.id(),
+            is_plain: was_plain && lock.is_shipped_alone,
+        });
+        notes.queue();
+    } else {
         notes.add(id, lock.key);
-        let _recording = engine.record(lock.key);
-        return release_lease(engine, lock, now);
-    }
-    let released = release_lease(engine, lock, now);
-    if !matches!(released, Err(TransactionError::Moved { .. })) {
-        notes.take_back(id, lock.key);
     }
     released
 }
 
 /// Ends the lease of a lock, without a note in the book.
 fn release_lease(engine: &Engine, lock: &Lock, now: Timestamp) -> Result<(), TransactionError> {
-    let is_in_table = lock.handle.queued_code().is_none();
-    if is_in_table && engine.release_recorded(now, lock.handle, lock.deadline, lock.token) {
+    if release_in_table(engine, lock, now) {
         return Ok(());
     }
     release_slow(engine, lock)
+}
+
+/// False if the lease is not where its handle has seen it. Then nothing has happened.
+#[cfg_attr(not(debug_assertions), inline(always))]
+fn release_in_table(engine: &Engine, lock: &Lock, now: Timestamp) -> bool {
+    lock.handle.queued_code().is_none()
+        && engine.release_recorded(now, lock.handle, lock.deadline, lock.token)
 }
 
 #[inline(never)]

@@ -5,10 +5,15 @@
 //! with its record, and its release together with its end. The record has the name and the cell of
 //! the lease, so this needs no routing, and mostly no lock of a queue.
 //!
+//! Most notes become operations (`cut/operations.rs`). For the others, the cut reads all leases of
+//! the key.
+//!
 //! A delta that is full takes no further key. The ends follow when no key is left.
 //!
 //! A range is read with its space, before the book. Its note waits until the delta has the range as
 //! the record has it.
+
+mod operations;
 
 use std::collections::HashMap;
 use std::sync::PoisonError;
@@ -16,85 +21,63 @@ use std::sync::PoisonError;
 use smallvec::SmallVec;
 
 use super::Holders;
-use super::book::{Book, Notes};
+use super::book::Book;
 use super::record::{Lock, Record};
-use super::record_map::RecordMap;
 use crate::engine::Engine;
-use crate::engine::ticks::nanos;
 use crate::node::ends::fingerprint;
-use crate::node::journal::{
-    Grantee, Header, Holder, HolderChange, Home, Likely, Listing, ShardCut,
-};
+use crate::node::journal::{Header, Holder, HolderChange, Home, Likely, Listing, ShardCut};
 use crate::node::released::Released;
 use crate::queue::{LockName, Phase};
 use crate::sync::shrink::shrink;
-use crate::types::{HolderId, Key, Mode, Tick};
+use crate::types::{HolderId, Key, Tick};
 
 /// A transaction whose record has changed, with a key if that is the change.
 type Changed = Vec<(HolderId, Option<Key>)>;
 
-/// More noted keys than a few deltas take are left to the slow path. The fast one visits them all
-/// for each delta.
-const MANY_KEYS: usize = 16_384;
-
 impl Book {
     pub(super) fn cut(&mut self, engine: &Engine, cut: &mut ShardCut<'_>) {
         cut.is_new = self.notes.as_ref().is_some_and(|notes| notes.has_foreign);
-        if !self.cut_fast(engine, cut) {
-            self.cut_slow(engine, cut);
-        }
-    }
-
-    /// Takes the notes that grants and ends can stand for. True if no others are left.
-    #[inline]
-    fn cut_fast(&mut self, engine: &Engine, cut: &mut ShardCut<'_>) -> bool {
-        let is_simple =
-            cut.has_ends && !cut.is_new && self.waiting.is_empty() && cut.has_read_nothing();
-        let Some(notes) = self
-            .notes
-            .as_mut()
-            .filter(|notes| is_simple && notes.keys.len() <= MANY_KEYS)
-        else {
-            return false;
-        };
-        cut.reserve(notes.recent.len());
-        if !notes.keys.is_empty() {
-            add_filed_grants(engine, cut, notes, &mut self.records);
-        }
-        notes.recent.retain(|&(key, id)| {
-            let record = self.records.get_mut(&id);
-            !record.is_some_and(|record| record.add_grant(engine, cut, id, key))
-        });
-        notes
-            .changed
-            .retain(|id| self.records.get(id).is_some_and(|record| record.is_changed));
-        if !notes.recent.is_empty() || !notes.keys.is_empty() || !notes.changed.is_empty() {
-            return false;
-        }
-        if !notes.ends.is_empty() {
-            notes.ends = cut.add_ends(std::mem::take(&mut notes.ends));
-        }
-        notes.is_queued = !notes.ends.is_empty();
-        cut.is_unfinished = notes.is_queued;
-        true
-    }
-
-    #[inline(never)]
-    fn cut_slow(&mut self, engine: &Engine, cut: &mut ShardCut<'_>) {
-        cut.file_recent();
         let mut changed = Changed::new();
-        let is_done = self.read_notes(engine, cut, &mut changed);
+        self.ship_leases(engine, cut, &mut changed);
+        let has_keys = self
+            .notes
+            .as_ref()
+            .is_some_and(|notes| !notes.keys.is_empty());
+        let needs_rows = has_keys || !cut.has_read_nothing() || !cut.has_ends;
+        if needs_rows {
+            cut.file_recent();
+            cut.is_unfinished = !self.read_notes(engine, cut, &mut changed);
+        }
+        if !cut.is_unfinished {
+            self.ship_renewals(engine, cut, &mut changed);
+        }
+        if needs_rows || !changed.is_empty() {
+            self.write_changes(engine, cut, changed);
+        }
         let Some(notes) = &mut self.notes else {
             return;
         };
-        notes.is_queued = !is_done;
-        cut.is_unfinished = !is_done;
-        let mut ends = vec![];
-        if is_done {
+        if !cut.is_unfinished {
             notes.has_foreign = false;
-            changed.extend(notes.changed.drain(..).map(|id| (id, None)));
-            ends = std::mem::take(&mut notes.ends);
-            ends.sort_by_key(|(_, end)| end.id);
+            if !notes.ends.is_empty() {
+                cut.add_ends(&mut notes.ends);
+            }
+        }
+        if !notes.ends.is_empty() {
+            cut.is_unfinished = true;
+            cut.remember_releases(&notes.ends);
+        }
+        notes.is_queued = cut.is_unfinished;
+    }
+
+    /// Makes the image's records of these transactions agree with the book.
+    #[inline(never)]
+    fn write_changes(&mut self, engine: &Engine, cut: &mut ShardCut<'_>, mut changed: Changed) {
+        cut.file_recent();
+        let mut ends = vec![];
+        if let Some(notes) = self.notes.as_ref().filter(|_| !cut.is_unfinished) {
+            ends.extend(notes.ends.iter().map(|(_, end)| end.id));
+            ends.sort_unstable();
         }
         // A guard may have given up a lock just before its `detach`.
         for (id, key) in cut.ends_of_guards() {
@@ -110,7 +93,7 @@ impl Book {
         changed.dedup();
         for own in changed.chunk_by(|one, next| one.0 == next.0) {
             let id = own[0].0;
-            let has_end = ends.binary_search_by_key(&id, |(_, end)| end.id).is_ok();
+            let has_end = ends.binary_search(&id).is_ok();
             // An end takes the locks that are over out of the image's record.
             if !(has_end && cut.has_ends) || self.records.contains_key(&id) {
                 let keys = own.iter().filter_map(|(_, key)| *key);
@@ -123,17 +106,9 @@ impl Book {
             } else {
                 self.records.contains_key(&id)
                     || changed.binary_search_by_key(&id, |own| own.0).is_ok()
-                    || ends.binary_search_by_key(&id, |(_, end)| end.id).is_ok()
+                    || ends.binary_search(&id).is_ok()
             }
         });
-        let ends = cut.add_ends(ends);
-        if let Some(notes) = &mut self.notes
-            && !ends.is_empty()
-        {
-            notes.ends.extend(ends);
-            notes.is_queued = true;
-            cut.is_unfinished = true;
-        }
     }
 
     /// Takes the notes of one key.
@@ -146,6 +121,7 @@ impl Book {
     }
 
     /// Reads the noted keys until the delta is full, and at least one. True if none is left.
+    #[inline(never)]
     fn read_notes(
         &mut self,
         engine: &Engine,
@@ -237,7 +213,7 @@ impl Book {
         let record = ids.last().and_then(|id| self.records.get_mut(id));
         match record.and_then(|record| record.get_mut(key)) {
             Some(lock) => {
-                let is_alone = cut.read(key, lock.likely());
+                let is_alone = cut.read(key, Some(lock.likely()));
                 lock.set_shipped_alone(engine, is_alone);
             }
             None => _ = cut.read(key, None),
@@ -358,81 +334,14 @@ impl Book {
     }
 }
 
-/// The fast path of a busy shard, whose notes are in a map.
-#[inline(never)]
-fn add_filed_grants(
-    engine: &Engine,
-    cut: &mut ShardCut<'_>,
-    notes: &mut Notes,
-    records: &mut RecordMap,
-) {
-    notes.file_recent();
-    notes.keys.retain(|&key, ids| match ids[..] {
-        [id] if !cut.is_full() => {
-            let record = records.get_mut(&id);
-            !record.is_some_and(|record| record.add_grant(engine, cut, id, key))
-        }
-        _ => true,
-    });
-    shrink(&mut notes.keys);
-}
-
-impl Record {
-    /// Adds its new lock on that key to the cut as a grant, if it is that simple.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn add_grant(
-        &mut self,
-        engine: &Engine,
-        cut: &mut ShardCut<'_>,
-        id: HolderId,
-        key: Key,
-    ) -> bool {
-        let time = &engine.time;
-        let state = self.core.state.lock();
-        let is_plain =
-            self.is_plain() && state.undone.is_empty() && state.renew_until == Tick::ZERO;
-        let to = Grantee {
-            id,
-            ttl: nanos(self.core.ttl),
-            kept_until: time.start_of(state.kept_until),
-            age: state.age,
-            is_prepared: state.phase == Phase::Prepared,
-        };
-        drop(state);
-        // Each of its locks is read in this round, with the deadline that it has then.
-        let is_new =
-            is_plain && self.is_changed && self.locks().iter().all(|lock| !lock.is_shipped);
-        let Some(lock) = self
-            .get_mut(key)
-            .filter(|lock| is_plain && !lock.is_shipped && lock.rare.is_none())
-        else {
-            return false;
-        };
-        let (&[(step, Mode::Exclusive)], Some(likely)) = (&lock.steps[..], lock.likely()) else {
-            return false;
-        };
-        if !cut.add_grant(key, likely, step, to) {
-            return false;
-        }
-        lock.is_shipped = true;
-        lock.set_shipped_alone(engine, true);
-        if is_new {
-            self.is_changed = false;
-            self.prolonged = Tick::ZERO;
-        }
-        true
-    }
-}
-
 impl Lock {
     #[inline]
-    fn likely(&self) -> Option<Likely<'_>> {
-        let likely = Likely {
+    fn likely(&self) -> Likely<'_> {
+        Likely {
             token: self.token,
             handle: self.handle,
             name: self.name.as_ref(),
-        };
-        self.handle.queued_code().is_none().then_some(likely)
+        }
     }
 
     #[inline]

@@ -36,7 +36,7 @@ pub(super) struct Lock {
     pub(super) name: Option<Arc<[u8]>>,
     /// The journal's image may list it.
     pub(super) is_shipped: bool,
-    /// The image has its key with nothing but this lease. So a commit's end can stand for its
+    /// The image has got it by itself, as a plain lease. So a commit's end can stand for its
     /// release.
     pub(super) is_shipped_alone: bool,
     /// Lets the table's note of its loss be routed.

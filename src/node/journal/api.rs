@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::next::NextDelta;
-use super::{Delta, Edges, FORMAT, JournalHandler, Log, format};
+use super::{Delta, Edges, FORMAT, JournalHandler, Log, PORTABLE, format};
 use crate::error::DurableError;
 use crate::manager::{Durable, Flush};
 use crate::node::{Node, NotServed, ShardError, ShardState, Span};
@@ -132,9 +132,11 @@ impl Journal {
     /// Creates an empty journal for one log on that node.
     #[must_use]
     pub fn new(node: &Node) -> Self {
+        let log = Log::new(TIMEOUT);
+        log.count_among(&node.old_logs);
         Self(Arc::new(Handle {
             node: node.clone(),
-            log: Log::new(TIMEOUT),
+            log,
             last_cut: Mutex::new(None),
         }))
     }
@@ -146,9 +148,10 @@ impl Journal {
         journal
     }
 
+    /// Raises format 1 to format 2, the newest one to which the members of a cluster can agree.
     pub(in crate::node) fn raise_format(&self) {
         if self.0.log.writes_format_1() {
-            self.0.log.choose_format(FORMAT);
+            self.0.log.choose_format(PORTABLE);
         }
     }
 
@@ -208,17 +211,16 @@ impl Journal {
     }
 
     pub(in crate::node) fn read(&self, bytes: &[u8]) -> Result<Delta, ShardError> {
+        let parse = || format::read(self.0.node.fingerprint, bytes, &self.0.log);
         let own = self.0.last_cut.lock().take_if(|(own, _)| own == bytes);
         if let Some((_, delta)) = own {
-            debug_assert_eq!(
-                format::read(self.0.node.fingerprint, bytes).as_ref(),
-                Ok(&delta)
-            );
+            debug_assert!(parse().is_ok_and(|read| read.is_like(&delta)), "{delta:?}");
             return Ok(delta);
         }
-        let delta = format::read(self.0.node.fingerprint, bytes)?;
+        let delta = parse()?;
+        let handler = self.handler();
         for section in &delta.sections {
-            self.handler().check(section)?;
+            handler.check(section, &delta.operations)?;
         }
         Ok(delta)
     }
@@ -368,18 +370,20 @@ impl Journal {
 
     /// Returns the format in which this journal writes deltas and snapshots.
     ///
-    /// It reads all formats. A new log gets the newest one. Any other keeps that of its entries,
-    /// since a replica of an earlier release may have to read them.
+    /// It reads all formats. A log keeps that of its entries, since a replica of an earlier release
+    /// may have to read them. A new log gets the newest one, or format 2 while the node has a log
+    /// in an earlier format.
     #[must_use]
     pub fn format(&self) -> u32 {
         self.0.log.format()
     }
 
-    /// Sets the format in which this journal writes: 1 is that of release 0.2.0, and 2 takes a
-    /// quarter of its bytes for a transaction by id.
+    /// Sets the format in which this journal writes: 1 is that of release 0.2.0, and 2 that of
+    /// 0.3.0. In format 3, the bytes of a change do not grow with the other holders of its key.
     ///
     /// Raise it when all replicas run this release. The first delta in that format raises it for
-    /// all of them, and it never goes back. Ask for 1 only for a new log with a replica of 0.2.0.
+    /// all of them, and it never goes back. Ask for an earlier one only for a new log with a
+    /// replica of that release.
     ///
     /// In format 1, epochs that differ by a multiple of 4,093 give the entries of a reentrant lease
     /// the same numbers, and so may a leader with over 32,768 entries of one lease that never

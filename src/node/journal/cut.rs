@@ -16,11 +16,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::delta::{Delta, FORMAT, Section, Source, Start, Version};
+use super::delta::{Changes, Delta, Section, Source, Start, Version};
 use super::image::{Image, of_key, range_within};
+use super::operation::{Operation, Operations};
 use super::reading::{Reading, SIZE};
 use super::records::ShardCut;
-use super::row::{FullRow, Row};
+use super::row::{FullRow, Patch, Row};
 use super::{InFlight, JournalHandler, Led, Log, Pins, State};
 use crate::checkpoint::SavedRange;
 use crate::engine::checkpoint::Saver;
@@ -31,7 +32,7 @@ use crate::routing::{Span, SpanMap};
 use crate::sync::Ordering;
 use crate::sync::shrink::shrink;
 use crate::sync::wake::postpone;
-use crate::types::{Key, Timestamp, Token};
+use crate::types::{HolderId, Key, Timestamp, Token};
 
 /// About the bytes of a lock in a space without its bounds, and of a holder.
 const RANGE_SIZE: usize = 120;
@@ -86,10 +87,15 @@ struct Readings {
 }
 
 /// The delta that a cut is making.
-struct Output {
+#[derive(Default)]
+pub(super) struct Output {
+    pub(super) format: u32,
     sections: Vec<Section>,
+    pub(super) operations: Operations,
+    /// The index of each holder's last head.
+    pub(super) last_heads: foldhash::HashMap<HolderId, usize>,
     /// About its bytes.
-    size: usize,
+    pub(super) size: usize,
     /// The shards whose records have more for the next one.
     left: Vec<Span>,
 }
@@ -125,9 +131,13 @@ impl JournalHandler<'_> {
         // A call that finds this unset has made its change before any reading.
         log.is_cutting.store(true, Ordering::SeqCst);
         let _done = scopeguard::guard((), |()| log.is_cutting.store(false, Ordering::SeqCst));
-        let mut sections = self.begin_epochs(state);
+        let mut output = Output {
+            format: state.format.get(),
+            sections: self.begin_epochs(state),
+            ..Output::default()
+        };
         let mut may_begin = true;
-        while sections.is_empty() {
+        while output.sections.is_empty() {
             self.end_round_if_done(log, state);
             if state.round.is_none() {
                 if !may_begin {
@@ -136,21 +146,34 @@ impl JournalHandler<'_> {
                 may_begin = false;
                 state.round = Some(self.begin_round(log, &state.led));
             }
-            sections = self.read_next(log, state);
+            self.read_next(log, state, &mut output);
             if (state.round.as_ref()).is_some_and(|round| round.needs_commit && round.is_read()) {
                 break;
             }
         }
+        let Output {
+            format,
+            mut sections,
+            operations,
+            ..
+        } = output;
         self.mark_time(log, state, &mut sections);
         // A round that is left needs its commit, even of an empty delta.
         if sections.is_empty() && state.round.is_none() {
             return None;
         }
         state.cuts += 1;
-        let mut keys = vec![];
-        for section in &sections {
-            keys.extend(section.rows.iter().map(|(key, _)| *key));
-            keys.extend(section.grants.iter().map(|grant| grant.lock.0));
+        let mut keys = Vec::with_capacity(operations.list.len());
+        for changes in sections
+            .iter()
+            .filter_map(|section| section.changes.as_ref())
+        {
+            keys.extend(changes.rows.iter().map(|(key, _)| *key));
+        }
+        for operation in &operations.list {
+            if let Operation::Grant { grant, .. } = operation {
+                keys.push(grant.key);
+            }
         }
         state.in_flight = Some(InFlight {
             spans: sections
@@ -161,13 +184,16 @@ impl JournalHandler<'_> {
             keys,
         });
         Some(Delta {
-            format: state.format(),
+            format,
             source: Source {
                 origin: log.origin,
                 cut: state.cuts,
             },
             index: state.sequence.next(),
             sections,
+            operations,
+            is_portable: false,
+            has_positions: state.is_chained && format >= 3,
         })
     }
 
@@ -237,24 +263,22 @@ impl JournalHandler<'_> {
         }
     }
 
-    /// Reads the next notes of the round, and returns the differences.
-    fn read_next(self, log: &Log, state: &mut State) -> Vec<Section> {
+    /// Reads the next notes of the round, and adds the differences.
+    fn read_next(self, log: &Log, state: &mut State, output: &mut Output) {
         let Some(mut round) = state.round.take() else {
-            return vec![];
+            return;
         };
-        let mut sections = vec![];
         let has_spaces = !round.spaces.is_empty();
-        let mut read = || sections = self.read_round(log, state, &mut round);
+        let mut read = || self.read_round(log, state, &mut round, output);
         if has_spaces {
             self.engine.node_state().holders.hold_ranges(&mut read);
         } else {
             read();
         }
         state.round = Some(round);
-        sections
     }
 
-    fn read_round(self, log: &Log, state: &mut State, round: &mut Round) -> Vec<Section> {
+    fn read_round(self, log: &Log, state: &mut State, round: &mut Round, output: &mut Output) {
         debug_assert!(
             state.in_flight.is_none(),
             "the images have all earlier deltas"
@@ -275,14 +299,15 @@ impl JournalHandler<'_> {
         }
         self.add_new_holders(log, state, &mut readings);
         let Readings { by_span, size } = readings;
-        let mut output = Output {
-            sections: Vec::with_capacity(round.records.len().min(SIZE / 70)),
-            size,
-            left: vec![],
-        };
+        output.size = size;
+        let shards = round.records.len().min(SIZE / 70);
+        output.sections.reserve(shards);
+        output.operations.list.reserve(4 * shards);
+        output.operations.heads.reserve(shards);
+        output.last_heads.reserve(shards);
         state.readings += 1;
         for (span, mut reading) in by_span {
-            self.finish(state, span, &mut reading, &mut output);
+            self.finish(state, span, &mut reading, output);
         }
         // Each call leaves it empty.
         let mut reading = Reading::default();
@@ -290,24 +315,24 @@ impl JournalHandler<'_> {
             && let Some(span) = round.records.pop()
         {
             if state.led.get(&span).is_some() {
-                debug_assert!(
-                    reading.is_plain() && reading.grants.is_empty() && reading.ends.is_empty(),
-                    "nothing is left of the shard before"
-                );
+                debug_assert!(reading.is_plain(), "nothing is left of the shard before");
                 output.size += size_of_head(&span);
-                self.finish(state, span, &mut reading, &mut output);
+                self.finish(state, span, &mut reading, output);
             } else {
                 // It was split or merged since, or is closed.
                 round.records.extend(state.led.spans_in(&span));
             }
         }
         round.records.append(&mut output.left);
-        output.sections
+        let now = self.engine.time.now();
+        for section in &mut output.sections {
+            section.time = now;
+        }
     }
 
     /// Adds the records of a shard to its reading, and takes the differences out of that.
     fn finish(self, state: &mut State, span: Span, reading: &mut Reading, output: &mut Output) {
-        let has_ends = state.format() >= FORMAT;
+        let first_operation = output.operations.list.len();
         let (Some(image), Some(led)) = (state.images.get_mut(&span), state.led.get_mut(&span))
         else {
             return;
@@ -327,8 +352,9 @@ impl JournalHandler<'_> {
             image,
             pins: &mut led.pins,
             reading,
-            size: &mut output.size,
-            has_ends,
+            has_ends: output.format >= 2,
+            output,
+            first_operation,
             is_new: false,
             is_unfinished: false,
         };
@@ -340,24 +366,23 @@ impl JournalHandler<'_> {
             number: image.version.number + 1,
             ..image.version
         };
-        // Filled in its place, since it is large.
-        let at = output.sections.len();
-        output.sections.push(Section::new(
-            span,
-            version,
-            Timestamp::ZERO,
-            Start::Previous,
-        ));
-        let section = &mut output.sections[at];
-        std::mem::swap(&mut section.grants, &mut reading.grants);
-        std::mem::swap(&mut section.ends, &mut reading.ends);
+        let mut changes = None;
         if !reading.is_plain() {
             image.file_recent();
-            self.compare(section, image, std::mem::take(reading));
+            changes = self
+                .compare(&span, image, std::mem::take(reading), output.format)
+                .boxed();
         }
-        section.time = self.engine.time.now();
-        if section.is_empty() {
-            output.sections.pop();
+        let operations = first_operation..output.operations.list.len();
+        if changes.is_some() || !operations.is_empty() {
+            output.sections.push(Section {
+                span,
+                version,
+                time: Timestamp::ZERO,
+                start: Start::Previous,
+                changes,
+                operations,
+            });
         }
     }
 
@@ -545,38 +570,46 @@ impl JournalHandler<'_> {
         }
     }
 
-    /// Adds to a section what makes the image agree with the reading.
-    fn compare(self, section: &mut Section, image: &Image, mut reading: Reading) {
+    /// The changes that make the image agree with the reading.
+    #[inline(never)]
+    fn compare(self, span: &Span, image: &Image, mut reading: Reading, format: u32) -> Changes {
+        let mut changes = Changes::default();
         reading.sort();
         // The locks that were read, and that a heartbeat in this section prolongs.
         let mut prolonged = BTreeMap::new();
         for (holder, touched) in std::mem::take(&mut reading.holders) {
-            let changed = self.compare_holder(&section.span, holder, touched, image, &reading);
-            if let Some((change, locks)) = changed {
+            let compared = self.compare_holder(span, holder, touched, image, &reading);
+            if let Some((change, locks)) = compared {
                 if let Some(until) = change.prolonged {
                     for lock in locks {
                         prolonged.insert(lock, until);
                     }
                 }
-                section.holders.push(change);
+                changes.holders.push(change);
             }
         }
         reading.rows.retain_mut(|(key, row)| {
-            if prolonged.is_empty() {
-                return row != image.row(*key);
-            }
             let mut old = Cow::Borrowed(image.row(*key));
             for (&(_, token), &until) in of_key(&prolonged, *key) {
                 old.to_mut().prolong(token, until);
                 row.prolong(token, until);
             }
-            *row != *old
+            if *row == *old {
+                return false;
+            }
+            if format >= 3
+                && let Some(patch) = Patch::between(*key, &old, row)
+            {
+                changes.patches.push(patch);
+                return false;
+            }
+            true
         });
-        section.rows = reading.rows;
-        if section.holders.is_empty() {
-            section.holders = reading.changes;
+        changes.rows = reading.rows;
+        if changes.holders.is_empty() {
+            changes.holders = reading.changes;
         } else {
-            section.holders.append(&mut reading.changes);
+            changes.holders.append(&mut reading.changes);
         }
 
         for (lock, range) in reading.ranges {
@@ -587,8 +620,9 @@ impl JournalHandler<'_> {
                 old.remaining = old.remaining.max(until.since_origin());
             }
             if range != old {
-                section.ranges.push((lock, range));
+                changes.ranges.push((lock, range));
             }
         }
+        changes
     }
 }

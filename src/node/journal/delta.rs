@@ -9,15 +9,16 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use super::row::Row;
+use super::operation::Operations;
+use super::row::{Patch, Row};
 use crate::checkpoint::{Bounds, SavedRange};
 use crate::node::ends::End;
 use crate::queue::{LockName, Phase, Steps};
 use crate::routing::{Routing, Span};
 use crate::types::{Epoch, HolderId, Key, Nanos, Timestamp, Token};
 
-/// The newest format. It is the first one that has ends.
-pub(crate) const FORMAT: u32 = 2;
+/// The newest format.
+pub(crate) const FORMAT: u32 = 3;
 
 /// One entry of the log, or a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,6 +28,12 @@ pub(crate) struct Delta {
     /// Its position in the log: see `sequence.rs`. Zero in the snapshot of a span.
     pub(crate) index: u64,
     pub(crate) sections: Vec<Section>,
+    pub(crate) operations: Operations,
+    /// It is a snapshot that leaves the format of its log open (`format_choice.rs`).
+    pub(crate) is_portable: bool,
+    /// Its bytes name a shard by one position. That needs a log in which a delta is applied only to
+    /// the images that its cut has seen.
+    pub(crate) has_positions: bool,
 }
 
 /// The cut that has made a delta. Zeros in a snapshot.
@@ -39,6 +46,15 @@ pub(crate) struct Source {
 }
 
 impl Delta {
+    /// Whether both have the same effect. The numbers of their heads may differ.
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        let mut sections = self.sections.iter().zip(&other.sections);
+        (self.format, self.source, self.index) == (other.format, other.source, other.index)
+            && self.sections.len() == other.sections.len()
+            && sections.all(|(own, other)| own.is_like(other))
+            && self.operations.is_like(&other.operations)
+    }
+
     pub(super) fn is_snapshot(&self) -> bool {
         self.source == Source::default()
     }
@@ -52,6 +68,14 @@ pub(crate) struct Version {
     pub(crate) number: u64,
 }
 
+impl Version {
+    /// `None` if the next number would not fit.
+    #[inline]
+    pub(super) fn checked(epoch: Epoch, number: u64) -> Option<Self> {
+        (number < u64::MAX).then_some(Self { epoch, number })
+    }
+}
+
 /// The changes of one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Section {
@@ -60,39 +84,33 @@ pub(crate) struct Section {
     /// When it was cut.
     pub(crate) time: Timestamp,
     pub(crate) start: Start,
+    /// `None` in place of empty ones.
+    pub(crate) changes: Option<Box<Changes>>,
+    /// Its part of the delta's operations. They are applied after the changes.
+    pub(crate) operations: Range<usize>,
+}
+
+/// The new state of keys, ranges and holders, in the form that fits any change.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Changes {
     pub(crate) rows: Vec<(Key, Row)>,
+    /// Only format 3 has these.
+    pub(crate) patches: Vec<Patch>,
     /// `None` for a lock that is over.
     pub(crate) ranges: Vec<(LockName, Option<SavedRange>)>,
     /// They are applied after the rows and ranges.
     pub(crate) holders: Vec<HolderChange>,
-    /// They are applied after the holders.
-    pub(crate) grants: Vec<Grant>,
-    /// Each with the time until which it is remembered. They are applied last. Each frees the
-    /// keys that have nothing but one of its released locks, and takes the locks that are over out
-    /// of its record.
-    pub(crate) ends: Vec<(Timestamp, Arc<End>)>,
 }
 
-/// The most common change in short: a transaction by id has a new exclusive lock on a key. It
-/// stands for the key's row, and for a change of the holder that lists the lock.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Grant {
-    pub(crate) lock: LockName,
-    pub(crate) deadline: Timestamp,
-    pub(crate) step: u64,
-    /// As in a row.
-    pub(crate) name: Option<Arc<[u8]>>,
-    pub(crate) to: Grantee,
-}
-
-/// A transaction without a rollback or an automatic renewal; see [`HolderChange`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Grantee {
-    pub(crate) id: HolderId,
-    pub(crate) ttl: Nanos,
-    pub(crate) kept_until: Timestamp,
-    pub(crate) age: Option<u64>,
-    pub(crate) is_prepared: bool,
+impl Changes {
+    /// `None` if they are empty.
+    pub(super) fn boxed(self) -> Option<Box<Self>> {
+        let is_empty = self.rows.is_empty()
+            && self.patches.is_empty()
+            && self.ranges.is_empty()
+            && self.holders.is_empty();
+        (!is_empty).then(|| Box::new(self))
+    }
 }
 
 /// The state that a section is applied to.
@@ -249,28 +267,29 @@ impl HolderChange {
 }
 
 impl Section {
+    #[inline]
     pub(crate) fn new(span: Span, version: Version, time: Timestamp, start: Start) -> Self {
         Self {
             span,
             version,
             time,
             start,
-            rows: vec![],
-            ranges: vec![],
-            holders: vec![],
-            grants: vec![],
-            ends: vec![],
+            changes: None,
+            operations: 0..0,
         }
     }
 
-    /// Whether it has nothing but grants and ends.
-    #[inline]
-    pub(crate) fn is_plain(&self) -> bool {
-        self.rows.is_empty() && self.ranges.is_empty() && self.holders.is_empty()
+    fn is_like(&self, other: &Self) -> bool {
+        (&self.span, self.version, self.time) == (&other.span, other.version, other.time)
+            && self.start == other.start
+            && self.changes == other.changes
+            && self.operations.len() == other.operations.len()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.is_plain() && self.grants.is_empty() && self.ends.is_empty()
+    /// Whether it has nothing but operations.
+    #[inline]
+    pub(crate) fn is_plain(&self) -> bool {
+        self.changes.is_none()
     }
 }
 
@@ -308,6 +327,7 @@ impl Header {
     }
 
     /// Replaces it by a later one. No rollback is ever taken back, so a change need not repeat it.
+    #[inline]
     pub(super) fn update(&mut self, later: Self) {
         if let (
             Self::Transaction {
@@ -315,6 +335,7 @@ impl Header {
             },
             Self::Transaction { undone, .. },
         ) = (std::mem::replace(self, later), self)
+            && !(undone.is_empty() && earlier.is_empty())
         {
             add_undone(undone, earlier);
         }

@@ -1,4 +1,4 @@
-//! The bytes of deltas and snapshots: formats 1 and 2.
+//! The bytes of deltas and snapshots: formats 1 and 2. `format/third.rs` has format 3.
 //!
 //! `node/bytes.rs` has the frame, whose magic is `tenureJD`, and the forms. `node/export.rs` has
 //! those of a span, an entry, a lock of a space, a phase and the numbers of entries. Times are
@@ -39,18 +39,22 @@
 //! - An end is *shared*. So is the transaction of a grant, and the head of a holder: all up to its
 //!   header, and its heartbeat. A shared part is 0 and its bytes, or the number of an earlier one
 //!   of its kind, from 1. A head with steps that were rolled back gets no number.
+//! - In a portable snapshot, the number of sections ends with a needless byte of 0.
 //! - A header has only the steps that were newly rolled back.
 //! - A new lock of a holder is the number of its row in the section from 1, if that has nothing but
 //!   this lease; or else 0 and the lock. Its steps follow the number of its first steps that stay,
 //!   a `u64`. An option of a span follows its earlier tokens: that of a lock that is lost.
+
+mod third;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use foldhash::fast::RandomState;
 
+use super::operation::{Grant, Head, Operation, Operations};
 use super::{
-    Base, Delta, FORMAT, FullRow, Grant, Grantee, Header, Holder, HolderChange, Home, Listing, Row,
+    Base, Changes, Delta, FORMAT, FullRow, Header, Holder, HolderChange, Home, Listing, Log, Row,
     Section, SessionState, Source, Start, Version,
 };
 use crate::checkpoint::SavedRange;
@@ -59,7 +63,7 @@ use crate::node::bytes::{Frame, Reader, Writer};
 use crate::node::ends::{End, Ending};
 use crate::node::released::{Released, Rest};
 use crate::queue::LockName;
-use crate::types::{FencingToken, HolderId, Key, Timestamp, Token};
+use crate::types::{FencingToken, Key, Mode, Timestamp, Token};
 
 const FRAME: Frame = Frame {
     magic: *b"tenureJD",
@@ -75,9 +79,8 @@ struct Written<'d> {
     /// The last head of each holder.
     heads: HashMap<Holder, (u64, &'d HolderChange), RandomState>,
     head_count: u64,
-    /// The last state of each.
-    grantees: HashMap<HolderId, (u64, &'d Grantee), RandomState>,
-    grantee_count: u64,
+    /// By the index of their head.
+    grantees: HashMap<usize, u64, RandomState>,
     ends: HashMap<*const End, u64, RandomState>,
 }
 
@@ -85,7 +88,6 @@ struct Written<'d> {
 #[derive(Default)]
 struct Known {
     heads: Vec<HolderChange>,
-    grantees: Vec<Grantee>,
     ends: Vec<Arc<End>>,
 }
 
@@ -97,27 +99,36 @@ fn has_same_head(one: &HolderChange, other: &HolderChange) -> bool {
 }
 
 pub(super) fn write(fingerprint: u128, delta: &Delta) -> Vec<u8> {
-    let rows: usize = delta
+    let changes = delta
         .sections
         .iter()
-        .map(|section| 1 + section.rows.len() + section.grants.len() + section.ends.len())
-        .sum();
-    let mut out = Writer::new(FRAME, delta.format, 256 + 80 * rows);
+        .filter_map(|section| section.changes.as_ref());
+    let rows: usize = changes.map(|changes| changes.rows.len()).sum();
+    let items = rows + delta.sections.len() + delta.operations.list.len();
+    let mut out = Writer::new(FRAME, delta.format, 256 + 80 * items);
     out.put(fingerprint.to_le_bytes());
     for number in [delta.source.origin, delta.source.cut, delta.index] {
         out.put(number.to_le_bytes());
     }
     debug_assert_eq!(out.written(), HEAD, "the head identifies a delta");
+    if delta.format >= 3 {
+        third::write(&mut out, delta);
+        return out.finish();
+    }
     let mut written = Written::default();
-    out.number(delta.sections.len() as u64);
+    if delta.is_portable {
+        out.padded_number(delta.sections.len() as u64);
+    } else {
+        out.number(delta.sections.len() as u64);
+    }
     for section in &delta.sections {
-        out.section(section, &mut written);
+        out.section(section, &delta.operations, &mut written);
     }
     out.finish()
 }
 
 /// Time and memory are linear in the number of bytes.
-pub(super) fn read(fingerprint: u128, bytes: &[u8]) -> Result<Delta, ShardError> {
+pub(super) fn read(fingerprint: u128, bytes: &[u8], log: &Log) -> Result<Delta, ShardError> {
     let (format, mut reader) = Reader::new(bytes, FRAME).map_err(|error| match error {
         ShardError::NotAnExport if has_damaged_magic(fingerprint, bytes) => ShardError::Damaged,
         ShardError::NotAnExport => ShardError::NotADelta,
@@ -129,7 +140,7 @@ pub(super) fn read(fingerprint: u128, bytes: &[u8]) -> Result<Delta, ShardError>
     {
         return Err(ShardError::ForeignExport);
     }
-    match reader.delta(format) {
+    match reader.delta(format, log) {
         Some(delta) if reader.len() == 0 => Ok(delta),
         _ => Err(ShardError::malformed("its fields do not fill its bytes")),
     }
@@ -150,11 +161,8 @@ impl Writer {
         self.number(version.number);
     }
 
-    fn section<'d>(&mut self, section: &'d Section, written: &mut Written<'d>) {
-        self.span(&section.span);
-        self.version(section.version);
-        self.timestamp(section.time);
-        match &section.start {
+    fn start(&mut self, start: &Start) {
+        match start {
             Start::Previous => self.put([0]),
             Start::Bases(bases) => {
                 self.put([1]);
@@ -167,55 +175,68 @@ impl Writer {
             Start::Empty => self.put([2]),
             Start::Forgotten => self.put([3]),
         }
-        if self.is_compact && section.is_plain() {
-            self.put([0; 3]);
-        } else {
-            self.changes(section, written);
+    }
+
+    fn section<'d>(&mut self, section: &'d Section, all: &Operations, written: &mut Written<'d>) {
+        self.span(&section.span);
+        self.version(section.version);
+        self.timestamp(section.time);
+        self.start(&section.start);
+        match &section.changes {
+            Some(changes) => self.changes(changes, written),
+            None => (0..3).for_each(|_| self.number(0)),
         }
-        debug_assert!(self.is_compact || section.grants.is_empty() && section.ends.is_empty());
-        if self.is_compact {
-            self.number(section.grants.len() as u64);
-            for grant in &section.grants {
-                self.grant(grant, written);
-            }
-            self.list(&section.ends, |out, (until, end)| {
-                out.timestamp(*until);
-                out.end(end, written);
+        let operations = all.of(section);
+        if !self.is_compact {
+            return debug_assert!(operations.is_empty(), "format 1 has none");
+        }
+        let grants = operations.partition_point(|own| matches!(own, Operation::Grant { .. }));
+        for list in [&operations[..grants], &operations[grants..]] {
+            self.list(list, |out, operation| match operation {
+                Operation::Grant { head, grant } => {
+                    out.grant(grant);
+                    out.grantee(*head, &all.heads[*head], written);
+                }
+                Operation::End { until, end } => {
+                    out.timestamp(*until);
+                    out.end(end, written);
+                }
+                _ => debug_assert!(false, "format 2 has only grants and ends"),
             });
         }
     }
 
     /// The lists of a section's rows, locks in spaces, and holders.
     #[inline(never)]
-    fn changes<'d>(&mut self, section: &'d Section, written: &mut Written<'d>) {
-        self.list(&section.rows, Self::row);
-        self.list(&section.ranges, |out, (lock, range)| {
+    fn changes<'d>(&mut self, changes: &'d Changes, written: &mut Written<'d>) {
+        self.list(&changes.rows, Self::row);
+        self.list(&changes.ranges, |out, (lock, range)| {
             out.option(range.as_ref(), Self::range);
             if range.is_none() {
                 out.lock(*lock);
             }
         });
-        self.number(section.holders.len() as u64);
-        for change in &section.holders {
-            self.holder(change, &section.rows, written);
+        self.number(changes.holders.len() as u64);
+        for change in &changes.holders {
+            self.holder(change, &changes.rows, written);
         }
     }
 
     #[inline]
-    fn grant<'d>(&mut self, grant: &'d Grant, written: &mut Written<'d>) {
-        let mut fixed = [0; 32];
-        let to = &grant.to;
-        fixed[..16].copy_from_slice(&grant.lock.0.as_raw().to_le_bytes());
-        fixed[16..24].copy_from_slice(&grant.lock.1.0.to_le_bytes());
-        fixed[24..].copy_from_slice(&grant.deadline.as_nanos().to_le_bytes());
-        self.put(fixed);
+    fn grant(&mut self, grant: &Grant) {
+        self.key(grant.key);
+        self.put(grant.token.0.to_le_bytes());
+        self.put(grant.deadline.as_nanos().to_le_bytes());
         self.number(grant.step);
         self.option(grant.name.as_deref(), Self::whole_string);
-        if let Some(&(number, _)) = written.grantees.get(&to.id).filter(|(_, own)| *own == to) {
+    }
+
+    fn grantee(&mut self, index: usize, to: &Head, written: &mut Written<'_>) {
+        let next = written.grantees.len() as u64 + 1;
+        let number = *written.grantees.entry(index).or_insert(next);
+        if number < next {
             return self.number(number);
         }
-        written.grantee_count += 1;
-        written.grantees.insert(to.id, (written.grantee_count, to));
         self.put([0]);
         self.id(to.id);
         self.nanos(to.ttl);
@@ -268,10 +289,15 @@ impl Writer {
                 self.entry(&only.entry(*key), false);
                 return self.option(row.name(), Self::string);
             }
-            Row::Full(row) => row,
+            Row::Shared(_) => &row.to_full(*key),
+            Row::Full(row) => &**row,
         };
         self.put([2]);
-        self.key(*key);
+        self.full_row(*key, row);
+    }
+
+    fn full_row(&mut self, key: Key, row: &FullRow) {
+        self.key(key);
         self.list(&row.leases, |out, entry| {
             out.entry(entry, row.transferred.binary_search(&entry.token).is_ok());
         });
@@ -375,24 +401,29 @@ impl Writer {
 }
 
 impl Reader<'_> {
-    fn delta(&mut self, format: u32) -> Option<Delta> {
-        let mut known = Known::default();
-        Some(Delta {
+    fn delta(&mut self, format: u32, log: &Log) -> Option<Delta> {
+        let mut delta = Delta {
             format,
             source: Source {
                 origin: self.hash()?,
                 cut: self.hash()?,
             },
             index: self.hash()?,
-            sections: self.list(|reader| reader.section(&mut known))?,
-        })
+            ..Delta::default()
+        };
+        if format >= 3 {
+            third::read(self, &mut delta, log)?;
+        } else {
+            let mut known = Known::default();
+            delta.is_portable = self.is_padded();
+            delta.sections =
+                self.list(|reader| reader.section(&mut delta.operations, &mut known))?;
+        }
+        Some(delta)
     }
 
     fn version(&mut self) -> Option<Version> {
-        let epoch = self.epoch()?;
-        let number = self.number()?;
-        // The next one has to fit.
-        (number < u64::MAX).then_some(Version { epoch, number })
+        Version::checked(self.epoch()?, self.number()?)
     }
 
     fn base(&mut self) -> Option<Base> {
@@ -411,29 +442,51 @@ impl Reader<'_> {
         }
     }
 
-    fn section(&mut self, known: &mut Known) -> Option<Section> {
-        let mut section = Section {
-            span: self.span()?,
-            version: self.version()?,
-            time: self.timestamp()?,
-            start: match self.take()? {
-                [0] => Start::Previous,
-                [1] => Start::Bases(self.list(Self::base)?),
-                [2] => Start::Empty,
-                [3] => Start::Forgotten,
-                _ => return None,
-            },
-            rows: self.list(Self::row)?,
+    fn start(&mut self) -> Option<Start> {
+        Some(match self.take()? {
+            [0] => Start::Previous,
+            [1] => Start::Bases(self.list(Self::base)?),
+            [2] => Start::Empty,
+            [3] => Start::Forgotten,
+            _ => return None,
+        })
+    }
+
+    #[inline(never)]
+    fn changes(&mut self, known: &mut Known) -> Option<Changes> {
+        let rows = self.list(Self::row)?;
+        Some(Changes {
             ranges: self.list(Self::range_change)?,
-            holders: vec![],
-            grants: vec![],
-            ends: vec![],
-        };
-        section.holders = self.list(|reader| reader.holder(&section.rows, known))?;
+            holders: self.list(|reader| reader.holder(&rows, known))?,
+            rows,
+            patches: vec![],
+        })
+    }
+
+    fn section(&mut self, operations: &mut Operations, known: &mut Known) -> Option<Section> {
+        let mut section = Section::new(
+            self.span()?,
+            self.version()?,
+            self.timestamp()?,
+            self.start()?,
+        );
+        section.changes = self.changes(known)?.boxed();
+        let first = operations.list.len();
         if self.is_compact {
-            section.grants = self.list(|reader| reader.grant(known))?;
-            section.ends = self.list(|reader| Some((reader.timestamp()?, reader.end(known)?)))?;
+            for _ in 0..self.number()? {
+                operations.list.push(Operation::Grant {
+                    grant: self.grant()?,
+                    head: self.grantee(&mut operations.heads)?,
+                });
+            }
+            for _ in 0..self.number()? {
+                operations.list.push(Operation::End {
+                    until: self.timestamp()?,
+                    end: self.end(known)?,
+                });
+            }
         }
+        section.operations = first..operations.list.len();
         Some(section)
     }
 
@@ -446,32 +499,31 @@ impl Reader<'_> {
         Some(usize::try_from(self.number()?).ok()?.checked_sub(1))
     }
 
-    fn grant(&mut self, known: &mut Known) -> Option<Grant> {
+    fn grant(&mut self) -> Option<Grant> {
         Some(Grant {
-            lock: (
-                self.key()?,
-                FencingToken::new(self.hash()?).ok()?.to_token(),
-            ),
+            key: self.key()?,
+            token: FencingToken::new(self.hash()?).ok()?.to_token(),
             deadline: Timestamp::from_nanos(self.hash()?),
             step: self.number()?,
             name: self.option(Self::whole_string)?.map(Into::into),
-            to: self.grantee(known)?,
+            mode: Mode::Exclusive,
         })
     }
 
-    fn grantee(&mut self, known: &mut Known) -> Option<Grantee> {
+    fn grantee(&mut self, heads: &mut Vec<Head>) -> Option<usize> {
         if let Some(at) = self.reference()? {
-            return known.grantees.get(at).copied();
+            return (at < heads.len()).then_some(at);
         }
-        let grantee = Grantee {
+        heads.push(Head {
             id: self.id()?,
             ttl: self.nanos()?,
             kept_until: self.timestamp()?,
             age: self.option(Self::number)?,
             is_prepared: self.option(|_| Some(()))?.is_some(),
-        };
-        known.grantees.push(grantee);
-        Some(grantee)
+            renewed_until: Timestamp::ZERO,
+            undone: 0..0,
+        });
+        Some(heads.len() - 1)
     }
 
     fn end(&mut self, known: &mut Known) -> Option<Arc<End>> {
@@ -486,7 +538,7 @@ impl Reader<'_> {
             [3] => Ending::of_commit(None, &Released::from_slice(&self.released()?)),
             _ => return None,
         };
-        let end = Arc::new(End::new(id, ending, self.list(Self::hash)?.into()));
+        let end = Arc::new(End::new(id, ending, self.hashes()?));
         known.ends.push(Arc::clone(&end));
         Some(end)
     }
@@ -503,12 +555,12 @@ impl Reader<'_> {
                 let name = self.option(Self::string)?.map(Into::into);
                 (!was_transferred).then(|| (only.key, Row::of_entry(&only, name)))
             }
-            [2] => self.full_row(),
+            [2] => self.full_row().map(|(key, row)| (key, row.into())),
             _ => None,
         }
     }
 
-    fn full_row(&mut self) -> Option<(Key, Row)> {
+    fn full_row(&mut self) -> Option<(Key, FullRow)> {
         let key = self.key()?;
         let entries = self.list(Self::entry)?;
         let mut leases = Vec::with_capacity(entries.len());
@@ -530,7 +582,7 @@ impl Reader<'_> {
         let is_valid = row.leases.is_sorted_by_key(|entry| entry.token)
             && row.leases.iter().all(|entry| entry.key == key)
             && row.numberings.is_sorted_by(|one, next| one.0 < next.0);
-        is_valid.then(|| (key, row.into()))
+        is_valid.then_some((key, row))
     }
 
     fn head(&mut self, known: &mut Known) -> Option<HolderChange> {

@@ -1,6 +1,7 @@
 //! The image of a shard: its locks and their holders, as far as deltas have committed. Plain maps,
 //! without a clock.
 
+mod operations;
 mod recent;
 
 use std::collections::{BTreeMap, HashMap, btree_map, hash_map};
@@ -9,16 +10,18 @@ use std::time::Duration;
 
 use foldhash::fast::RandomState;
 
+use self::recent::Recent;
 use super::delta::{
-    Grant, Header, Holder, HolderChange, Home, LAST_TIME, Listing, Section, SessionState, Start,
-    Version, shifted,
+    Changes, Delta, Header, Holder, HolderChange, Home, LAST_TIME, Listing, Section, SessionState,
+    Start, Version, shifted,
 };
 use super::listed::{Listed, Listings};
+use super::operation::{Operation, Operations};
 use super::row::Row;
 use crate::checkpoint::{Bounds, SavedRange};
 use crate::engine::seam::SessionEnd;
 use crate::engine::ticks::nanos;
-use crate::node::ends::{End, Ends};
+use crate::node::ends::Ends;
 use crate::node::released::{Released, Rest};
 use crate::queue::LockName;
 use crate::routing::{Router, Routing, Span};
@@ -35,6 +38,9 @@ const MOST_SEARCHED: usize = 4096;
 /// for new ones after a takeover.
 pub(super) type EndedSessions = Vec<(HolderId, SessionEnd)>;
 
+type Rows = HashMap<Key, Row, RandomState>;
+type Records = HashMap<Holder, Record, RandomState>;
+
 /// See the head of this file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Image {
@@ -47,11 +53,11 @@ pub(super) struct Image {
     /// heartbeat reaches it.
     pub(super) paused_at: Option<Timestamp>,
     /// None of them is free.
-    rows: HashMap<Key, Row, RandomState>,
+    rows: Rows,
     pub(super) ranges: BTreeMap<LockName, SavedRange>,
-    records: HashMap<Holder, Record, RandomState>,
+    records: Records,
     /// The last grants, which are in neither `rows` nor `records` yet (`recent.rs`).
-    recent: Vec<Grant>,
+    recent: Vec<Recent>,
     pub(super) ends: Ends,
     /// The locks that the records list.
     listed: Listed,
@@ -107,6 +113,26 @@ impl Record {
             self.kept_until
         } else {
             self.remembered_until()
+        }
+    }
+
+    /// Makes all its locks last until then, or longer.
+    fn prolong(
+        &self,
+        rows: &mut Rows,
+        ranges: &mut BTreeMap<LockName, SavedRange>,
+        until: Timestamp,
+    ) {
+        if until == Timestamp::ZERO {
+            return;
+        }
+        for lock @ &(key, token) in self.locks.keys() {
+            if let Some(row) = rows.get_mut(&key) {
+                row.prolong(token, until);
+            }
+            if let Some(range) = ranges.get_mut(lock) {
+                range.remaining = range.remaining.max(until.since_origin());
+            }
         }
     }
 
@@ -209,7 +235,7 @@ impl Image {
     }
 
     pub(super) fn has_row(&self, key: Key) -> bool {
-        self.rows.contains_key(&key) || self.recent_on(key).is_some()
+        self.rows.contains_key(&key) || self.recent_on(key).next().is_some()
     }
 
     /// In the order of their keys.
@@ -226,13 +252,15 @@ impl Image {
 
     /// The number of its leases and of its locks in spaces.
     pub(super) fn count(&self) -> usize {
-        self.rows.values().map(Row::count).sum::<usize>() + self.recent.len() + self.ranges.len()
+        self.rows.values().map(Row::count).sum::<usize>()
+            + self.recent_grants().count()
+            + self.ranges.len()
     }
 
     /// The deadline of a lease, or of a lock in a space.
     pub(super) fn deadline(&self, lock @ (key, token): LockName) -> Option<Timestamp> {
-        let of_lease = match self.recent_on(key) {
-            Some(grant) => (grant.lock.1 == token).then_some(grant.deadline),
+        let of_lease = match self.recent_on(key).find(|(_, own)| own.token == token) {
+            Some((_, grant)) => Some(grant.deadline),
             None => self.rows.get(&key).and_then(|row| row.deadline(token)),
         };
         of_lease.or_else(|| Some(self.ranges.get(&lock)?.remaining.after_origin()))
@@ -253,7 +281,7 @@ impl Image {
         for row in self.rows.values() {
             row.each_deadline(&mut note);
         }
-        for grant in &self.recent {
+        for grant in self.recent_grants() {
             note(grant.deadline);
         }
         for range in self.ranges.values() {
@@ -307,45 +335,46 @@ impl Image {
         !self.listed.is_empty() && self.holders_of(key).next().is_some()
     }
 
-    /// Takes the content out of a section, and applies it. It may have keys of other shards. Passes
-    /// the keys of the rows that an end frees to `freed`.
+    /// Applies a section, and takes its changes. It may have keys of other shards. Returns the keys
+    /// whose rows its operations have freed.
     pub(super) fn apply(
         &mut self,
         section: &mut Section,
+        operations: &Operations,
         routing: Routing,
         ended: &mut EndedSessions,
-        mut freed: impl FnMut(Key),
-    ) {
-        if !section.is_plain() {
-            self.apply_changes(section, routing);
+    ) -> Vec<Key> {
+        if let Some(changes) = section.changes.take() {
+            self.apply_changes(*changes, routing);
         }
-        if !section.grants.is_empty() {
-            self.add_grants(&mut section.grants);
-        }
-        if !section.ends.is_empty() {
-            for (until, end) in std::mem::take(&mut section.ends) {
-                if !self.end_recent(&end) {
-                    self.end(&end, &mut freed);
-                }
-                self.ends.push(until, end);
-            }
+        let mut freed = vec![];
+        for operation in operations.of(section) {
+            self.operate(operation, &operations.heads, &mut freed);
         }
         self.version = section.version;
         self.cut_at = section.time;
         self.purge(section.time, ended);
+        freed
     }
 
-    /// Takes the rows, ranges and holders out of a section, and applies them.
-    fn apply_changes(&mut self, section: &mut Section, routing: Routing) {
-        self.file_recent();
-        for (key, row) in std::mem::take(&mut section.rows) {
-            if row.is_free() {
-                self.rows.remove(&key);
-            } else {
-                self.rows.insert(key, row);
-            }
+    fn set_row(&mut self, key: Key, row: Row) {
+        if row.is_free() {
+            self.rows.remove(&key);
+        } else {
+            self.rows.insert(key, row);
         }
-        for (lock, range) in std::mem::take(&mut section.ranges) {
+    }
+
+    #[inline(never)]
+    fn apply_changes(&mut self, changes: Changes, routing: Routing) {
+        self.file_recent();
+        for (key, row) in changes.rows {
+            self.set_row(key, row);
+        }
+        for patch in changes.patches {
+            self.set_row(patch.key, patch.apply(self.row(patch.key)));
+        }
+        for (lock, range) in changes.ranges {
             match range {
                 Some(range) => self.ranges.insert(lock, range),
                 None => self.ranges.remove(&lock),
@@ -355,7 +384,7 @@ impl Image {
         if self.ranges.is_empty() {
             self.ranges = BTreeMap::new();
         }
-        for change in std::mem::take(&mut section.holders) {
+        for change in changes.holders {
             self.change_holder(change, routing);
         }
     }
@@ -405,51 +434,8 @@ impl Image {
             record.locks.insert(lock, listing);
         }
         record.add_released(change.released);
-        let Some(until) = change.prolonged else {
-            return;
-        };
-        for lock @ &(key, token) in record.locks.keys() {
-            if let Some(row) = self.rows.get_mut(&key) {
-                row.prolong(token, until);
-            }
-            if let Some(range) = self.ranges.get_mut(lock) {
-                range.remaining = range.remaining.max(until.since_origin());
-            }
-        }
-    }
-
-    /// The record stays if it has a live lock: shards that have merged may differ in that.
-    #[inline(never)]
-    fn end(&mut self, end: &End, freed: &mut dyn FnMut(Key)) {
-        self.file_recent();
-        let holder = Holder::of_transaction(end.id);
-        let hash_map::Entry::Occupied(mut record) = self.records.entry(holder) else {
-            return;
-        };
-        record.get_mut().locks.retain(|lock @ (key, token), _| {
-            let is_live = match self.rows.entry(key) {
-                hash_map::Entry::Occupied(row)
-                    if row.get().only_token() == Some(token) && end.stands_for_release(lock) =>
-                {
-                    row.remove();
-                    freed(key);
-                    false
-                }
-                hash_map::Entry::Occupied(row) if row.get().deadline(token).is_some() => true,
-                _ => self.ranges.contains_key(&lock),
-            };
-            if !is_live {
-                self.listed.remove(key, holder);
-            }
-            is_live
-        });
-        if record.get().locks.is_empty() {
-            record.remove();
-            return;
-        }
-        // One key may have had a live and a lost lock.
-        for (lock, listing) in record.get().locks.iter() {
-            self.listed.list(lock.0, holder, listing);
+        if let Some(until) = change.prolonged {
+            record.prolong(&mut self.rows, &mut self.ranges, until);
         }
     }
 
@@ -466,6 +452,7 @@ impl Image {
     ///
     /// Each replica does this by its own clock. A holder with a lock always stays, also if that
     /// lock looks expired here: a heartbeat may be on its way.
+    #[inline]
     pub(super) fn purge(&mut self, now: Timestamp, ended: &mut EndedSessions) {
         if self.ends.first_due().is_some_and(|due| due <= now) {
             self.ends.take_due(now);
@@ -476,11 +463,12 @@ impl Image {
         }
         shrink(&mut self.rows);
         // A collection that has become empty keeps some memory.
-        if self.rows.is_empty() && self.ends.is_empty() {
+        if self.ends.is_empty() && self.rows.is_empty() && self.rows.capacity() > 0 {
             self.rows = HashMap::default();
         }
     }
 
+    #[inline(never)]
     fn purge_records(&mut self, now: Timestamp, ended: &mut EndedSessions) {
         self.file_recent();
         let mut records = std::mem::take(&mut self.records);
@@ -621,23 +609,32 @@ impl Image {
         }
     }
 
-    /// The whole image, at that reading of this node's clock.
-    pub(super) fn snapshot(&self, span: Span, now: Timestamp) -> Section {
-        let mut section = Section::new(span, self.version, self.time_at(now), Start::Empty);
-        section.rows = self.rows().map(|(key, row)| (key, row.clone())).collect();
+    /// Adds the whole image to a snapshot, at that reading of this node's clock.
+    pub(super) fn add_to(&self, snapshot: &mut Delta, span: Span, now: Timestamp) {
+        let mut changes = Changes {
+            rows: self.rows().map(|(key, row)| (key, row.clone())).collect(),
+            ..Changes::default()
+        };
         for (&lock, range) in &self.ranges {
-            section.ranges.push((lock, Some(range.clone())));
+            changes.ranges.push((lock, Some(range.clone())));
         }
-        section.holders.reserve_exact(self.records.len());
+        changes.holders.reserve_exact(self.records.len());
         for (&holder, record) in self.sorted_records() {
-            section
+            changes
                 .holders
                 .push(self.snapshot_of_holder(holder, record));
         }
+        let operations = &mut snapshot.operations.list;
+        let first = operations.len();
         for (until, end) in self.ends.iter() {
-            section.ends.push((until, Arc::clone(end)));
+            let end = Arc::clone(end);
+            operations.push(Operation::End { until, end });
         }
-        section
+        snapshot.sections.push(Section {
+            changes: changes.boxed(),
+            operations: first..operations.len(),
+            ..Section::new(span, self.version, self.time_at(now), Start::Empty)
+        });
     }
 
     /// The change that makes this record in an image without it.

@@ -18,8 +18,9 @@ use std::time::Duration;
 use super::delta::{Base, Delta, FORMAT, Section, Start, Version};
 use super::image::{Image, has_key, range_within};
 use super::notes::Inbox;
+use super::operation::{Operation, Operations};
 use super::sequence::{Edges, Sequence};
-use super::{JournalHandler, Led, Log, Pins, State};
+use super::{JournalHandler, Led, Log, OldLogs, PORTABLE, Pins, State};
 use crate::routing::{Record, Router, ShardError, ShardJournal, Span, SpanMap};
 use crate::sync::wake::postpone;
 use crate::sync::{AtomicBool, Mutex, Ordering};
@@ -42,6 +43,15 @@ pub(crate) struct Summary {
 pub(crate) struct KnownSpan {
     pub(crate) epoch: Epoch,
     pub(crate) has_left: bool,
+}
+
+/// All that the apply of a section needs besides the section.
+#[derive(Clone, Copy)]
+struct Context<'d> {
+    operations: &'d Operations,
+    /// Turns the times of the section into those of this node.
+    offset: i128,
+    routes: Router<'d>,
 }
 
 /// Of a section with several parts, the greatest counts.
@@ -143,7 +153,7 @@ impl Log {
 
     /// The format in which it writes.
     pub(crate) fn format(&self) -> u32 {
-        self.state.lock().format()
+        self.state.lock().format.get()
     }
 
     pub(crate) fn choose_format(&self, format: u32) {
@@ -152,13 +162,26 @@ impl Log {
             "no reader knows that format"
         );
         let mut state = self.state.lock();
-        state.chosen_format = Some(format);
+        state.format.chosen = Some(format);
         self.note_format(&state);
+    }
+
+    /// Called before its first entry, with the count of its node.
+    pub(crate) fn count_among(&self, old_logs: &OldLogs) {
+        self.state.lock().format.old_logs = old_logs.clone();
+    }
+
+    /// For the journal of a `LogReplica`, whose steps form a chain. Each release that has those
+    /// reads format 2.
+    pub(crate) fn set_chained(&self, least_format: u32) {
+        let mut state = self.state.lock();
+        state.is_chained = true;
+        state.format.least = least_format.min(PORTABLE);
     }
 
     fn note_format(&self, state: &State) {
         self.writes_format_1
-            .store(state.format() == 1, Ordering::SeqCst);
+            .store(state.format.get() == 1, Ordering::SeqCst);
     }
 
     /// Called when the gate of a shard has closed, before its leases go.
@@ -188,16 +211,6 @@ impl ShardJournal for Log {
 }
 
 impl State {
-    /// A log keeps its format until the embedder raises it, since replicas of an earlier release
-    /// may read it. It never goes back.
-    pub(super) fn format(&self) -> u32 {
-        match (self.chosen_format, self.format) {
-            (Some(chosen), applied) => chosen.max(applied),
-            (None, 0) => FORMAT,
-            (None, applied) => applied,
-        }
-    }
-
     /// The parts of the images in the span. `shift` turns their times into those of this node.
     pub(super) fn bases(&self, span: &Span) -> Vec<Base> {
         let mut bases = vec![];
@@ -300,13 +313,12 @@ impl State {
             .unwrap_or(Epoch::NONE)
     }
 
-    /// See the table in the head of this file. `offset` turns the times of the section into those
-    /// of this node.
-    fn apply(&mut self, section: &mut Section, offset: i128, routes: Router<'_>) -> Outcome {
+    /// See the table in the head of this file.
+    fn apply(&mut self, section: &mut Section, context: &Context<'_>) -> Outcome {
         match std::mem::replace(&mut section.start, Start::Previous) {
-            Start::Previous => self.apply_next(section, offset, routes),
-            Start::Bases(bases) => self.apply_first(section, &bases, offset, routes),
-            Start::Empty => self.apply_snapshot(section, offset, routes),
+            Start::Previous => self.apply_next(section, context),
+            Start::Bases(bases) => self.apply_first(section, &bases, context),
+            Start::Empty => self.apply_snapshot(section, context),
             Start::Forgotten => {
                 let known = self.images.spans_in(&section.span);
                 for span in section.span.without_all(&known) {
@@ -317,7 +329,12 @@ impl State {
         }
     }
 
-    fn apply_next(&mut self, section: &mut Section, offset: i128, routes: Router<'_>) -> Outcome {
+    fn apply_next(&mut self, section: &mut Section, context: &Context<'_>) -> Outcome {
+        let Context {
+            operations,
+            offset,
+            routes,
+        } = *context;
         let span = &section.span;
         let version = section.version;
         let previous = Version {
@@ -328,13 +345,16 @@ impl State {
             && image.version == previous
         {
             image.offset = offset;
-            let mut freed = vec![];
-            image.apply(section, routes.routing, &mut self.ended_sessions, |key| {
-                freed.push(key);
-            });
+            let freed = image.apply(
+                section,
+                operations,
+                routes.routing,
+                &mut self.ended_sessions,
+            );
             // A cut that has read the key by itself has pinned its name.
             if !freed.is_empty()
                 && let Some(led) = self.led.get_mut(&section.span)
+                && !led.pins.is_empty()
             {
                 for key in &freed {
                     led.pins.remove(key);
@@ -355,9 +375,9 @@ impl State {
                 image.offset = offset;
                 image.apply(
                     &mut section.clone(),
+                    operations,
                     routes.routing,
                     &mut self.ended_sessions,
-                    drop,
                 );
                 image.file_recent();
                 self.put(own.clone(), image.within(&own, routes));
@@ -367,13 +387,7 @@ impl State {
         outcome
     }
 
-    fn apply_first(
-        &mut self,
-        section: &Section,
-        bases: &[Base],
-        offset: i128,
-        routes: Router<'_>,
-    ) -> Outcome {
+    fn apply_first(&mut self, section: &Section, bases: &[Base], context: &Context<'_>) -> Outcome {
         // A part may have left this log since the cut.
         let left = self
             .forgotten
@@ -396,7 +410,7 @@ impl State {
                 span,
                 ..section.clone()
             };
-            outcome = outcome.max(self.begin_epoch(part, &own_bases, offset, routes));
+            outcome = outcome.max(self.begin_epoch(part, &own_bases, context));
         }
         outcome
     }
@@ -405,9 +419,13 @@ impl State {
         &mut self,
         mut section: Section,
         bases: &[Base],
-        offset: i128,
-        routes: Router<'_>,
+        context: &Context<'_>,
     ) -> Outcome {
+        let Context {
+            operations,
+            offset,
+            routes,
+        } = *context;
         let parts = self.bases(&section.span);
         if parts
             .iter()
@@ -433,17 +451,22 @@ impl State {
             }
         }
         image.offset = offset;
-        image.apply(&mut section, routes.routing, &mut self.ended_sessions, drop);
+        image.apply(
+            &mut section,
+            operations,
+            routes.routing,
+            &mut self.ended_sessions,
+        );
         self.put(section.span, image);
         Outcome::Applied
     }
 
-    fn apply_snapshot(
-        &mut self,
-        section: &mut Section,
-        offset: i128,
-        routes: Router<'_>,
-    ) -> Outcome {
+    fn apply_snapshot(&mut self, section: &mut Section, context: &Context<'_>) -> Outcome {
+        let Context {
+            operations,
+            offset,
+            routes,
+        } = *context;
         let span = section.span.clone();
         let outdated = self.older_than(&span, section.version);
         if outdated.is_empty() {
@@ -451,7 +474,12 @@ impl State {
         }
         let mut image = Image::default();
         image.offset = offset;
-        image.apply(section, routes.routing, &mut self.ended_sessions, drop);
+        image.apply(
+            section,
+            operations,
+            routes.routing,
+            &mut self.ended_sessions,
+        );
         image.file_recent();
         for part in outdated {
             self.take(&part, routes);
@@ -563,7 +591,7 @@ impl JournalHandler<'_> {
             return self.node.close_led(log, &led).and(Err(gap));
         }
         state.sequence.advance(delta.index);
-        state.format = state.format.max(delta.format);
+        state.format.note_entry(&delta);
         log.note_format(&state);
         // A reading that lags would take time off the locks.
         let now = self.engine.time.precise_now();
@@ -572,25 +600,29 @@ impl JournalHandler<'_> {
         let is_awaited = is_own && delta.source.cut == state.cuts && state.in_flight.is_some();
         let is_undisturbed = is_awaited
             && (state.in_flight.iter()).all(|delta| delta.interrupted.iter().next().is_none());
+        let is_follower = state.led.iter().next().is_none();
         let mut result = Ok(());
         let mut deposed = vec![];
         for section in &mut delta.sections {
             let since_cut = made - section.time.signed();
-            let outcome = state.apply(
-                section,
-                if is_own { 0 } else { since_cut },
-                self.node.routes,
-            );
+            let context = Context {
+                operations: &delta.operations,
+                offset: if is_own { 0 } else { since_cut },
+                routes: self.node.routes,
+            };
+            let outcome = state.apply(section, &context);
             let span = &section.span;
             let version = section.version;
             if outcome == Outcome::Gap {
                 state.note_gap(span, version);
                 result = result.and(Err(gap_at(span, version)));
             }
-            if !is_undisturbed || outcome != Outcome::Applied {
+            if !is_follower && (!is_undisturbed || outcome != Outcome::Applied) {
                 deposed.extend(state.deposed_by(span, outcome, is_awaited));
             }
-            self.purge_later(log, &mut state, Some(span));
+            if !state.is_purging || !state.ended_sessions.is_empty() {
+                self.purge_later(log, &mut state, Some(span));
+            }
         }
         let mut closing = vec![];
         for span in &deposed {
@@ -613,11 +645,15 @@ impl JournalHandler<'_> {
     }
 
     /// Checks a section that was read from bytes, before it is applied or installed.
-    pub(crate) fn check(self, section: &Section) -> Result<(), ShardError> {
+    pub(crate) fn check(
+        self,
+        section: &Section,
+        operations: &Operations,
+    ) -> Result<(), ShardError> {
         let routes = self.node.routes;
         let span = &section.span;
         routes.routing.check(span).map_err(ShardError::malformed)?;
-        if !self.has_only_own_locks(section) {
+        if !self.has_only_own_locks(section, operations) {
             return Err(ShardError::malformed("a lock is outside of its shard"));
         }
         let Start::Bases(bases) = &section.start else {
@@ -634,13 +670,24 @@ impl JournalHandler<'_> {
     }
 
     /// Whether each lock of a section is in its span.
-    fn has_only_own_locks(self, section: &Section) -> bool {
+    fn has_only_own_locks(self, section: &Section, operations: &Operations) -> bool {
         let span = &section.span;
-        let mut rows = section.rows.iter().filter(|(_, row)| !row.is_free());
-        let mut grants = section.grants.iter();
-        let mut ranges = section.ranges.iter().filter_map(|change| change.1.as_ref());
+        for operation in operations.of(section) {
+            if let Operation::Grant { grant, .. } = operation
+                && !self.is_routed_to(span, grant.key, grant.name.as_deref())
+            {
+                return false;
+            }
+        }
+        let Some(changes) = &section.changes else {
+            return true;
+        };
+        let mut rows = changes.rows.iter().filter(|(_, row)| !row.is_free());
+        let mut patches = changes.patches.iter();
+        let mut ranges = changes.ranges.iter().filter_map(|change| change.1.as_ref());
         rows.all(|(key, row)| self.is_routed_to(span, *key, row.name()))
-            && grants.all(|grant| self.is_routed_to(span, grant.lock.0, grant.name.as_deref()))
+            && patches
+                .all(|patch| self.is_routed_to(span, patch.key, patch.changed.name.as_deref()))
             && ranges.all(|range| range_within(range, span, self.node.routes).is_some())
     }
 
@@ -715,25 +762,21 @@ impl JournalHandler<'_> {
             state.check_gaps(span)?;
         }
         state.images.values_mut().for_each(Image::file_recent);
-        let mut sections = vec![];
+        let mut snapshot = state.format.snapshot(true);
+        snapshot.index = state.sequence.applied();
         for (own, image) in state.images.iter() {
-            sections.push(image.snapshot(own.clone(), now));
+            image.add_to(&mut snapshot, own.clone(), now);
         }
         for &(ref own, epoch) in state.forgotten.iter() {
             let version = Version { epoch, number: 0 };
-            sections.push(Section::new(
+            snapshot.sections.push(Section::new(
                 own.clone(),
                 version,
                 Timestamp::ZERO,
                 Start::Forgotten,
             ));
         }
-        Ok(Delta {
-            format: state.format(),
-            index: state.sequence.applied(),
-            sections,
-            ..Delta::default()
-        })
+        Ok(snapshot)
     }
 
     /// The images within a span. Another log will lead them, so it fails where a takeover would.
@@ -743,22 +786,20 @@ impl JournalHandler<'_> {
         let now = self.engine.time.now();
         state.check_gaps(span)?;
         state.sequence.check_last_entry()?;
-        let mut sections = vec![];
+        let mut snapshot = state.format.snapshot(false);
         for (own, image) in state.filed_images(span) {
             let Some(part) = own.within(span) else {
                 continue;
             };
-            sections.push(if part == *own {
-                image.snapshot(part, now)
+            if part == *own {
+                image.add_to(&mut snapshot, part, now);
             } else {
-                image.within(&part, self.node.routes).snapshot(part, now)
-            });
+                image
+                    .within(&part, self.node.routes)
+                    .add_to(&mut snapshot, part, now);
+            }
         }
-        Ok(Delta {
-            format: state.format(),
-            sections,
-            ..Delta::default()
-        })
+        Ok(snapshot)
     }
 
     /// Drops the images within a span, and closes the shards that the journal leads there.
@@ -793,12 +834,17 @@ impl JournalHandler<'_> {
         state.gaps = SpanMap::default();
         state.sequence = Sequence::default();
         state.sequence.advance(snapshot.index);
-        state.format = snapshot.format;
+        state.format.forget_entries();
+        state.format.note_entry(&snapshot);
         log.note_format(&state);
         let now = self.engine.time.precise_now().signed();
         for mut section in snapshot.sections {
-            let offset = now - section.time.signed();
-            state.apply(&mut section, offset, self.node.routes);
+            let context = Context {
+                operations: &snapshot.operations,
+                offset: now - section.time.signed(),
+                routes: self.node.routes,
+            };
+            state.apply(&mut section, &context);
         }
         self.purge_later(log, &mut state, None);
         drop(state);

@@ -1,14 +1,12 @@
 //! The state that a cut has read of one shard, before it is compared with the image.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use super::delta::{Grant, Holder, HolderChange};
+use super::delta::{Holder, HolderChange};
 use super::image::Image;
 use super::row::Row;
 use crate::checkpoint::SavedRange;
 use crate::engine::seam::Core;
-use crate::node::ends::End;
 use crate::queue::LockName;
 use crate::sync::MODELLED;
 use crate::types::{Key, Timestamp};
@@ -30,8 +28,6 @@ pub(super) struct Reading {
     pub(super) unwatched: Vec<Key>,
     /// Those of the records.
     pub(super) changes: Vec<HolderChange>,
-    pub(super) grants: Vec<Grant>,
-    pub(super) ends: Vec<(Timestamp, Arc<End>)>,
 }
 
 #[derive(Debug, Default)]
@@ -47,7 +43,7 @@ pub(super) struct Touched {
 }
 
 impl Reading {
-    /// Whether it has nothing but grants and ends.
+    /// Whether it has nothing to compare with the image.
     #[inline]
     pub(super) fn is_plain(&self) -> bool {
         self.rows.is_empty()
@@ -56,6 +52,7 @@ impl Reading {
             && self.changes.is_empty()
     }
 
+    #[inline]
     pub(super) fn row(&self, key: Key) -> Option<&Row> {
         let at = self.rows[..self.sorted].binary_search_by_key(&key, |(own, _)| *own);
         Some(&self.rows[at.ok()?].1)

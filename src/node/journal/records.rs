@@ -1,15 +1,17 @@
 //! The part of a cut that the records of a shard see (`node/holders/cut.rs`).
 
+mod operations;
+
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::delta::{Grant, Grantee, Header, Holder, HolderChange};
+use super::cut::Output;
+use super::delta::{Header, Holder, HolderChange};
 use super::image::{Image, Record, of_key};
 use super::reading::{Reading, SIZE};
 use super::row::Row;
 use super::{JournalHandler, Pins};
 use crate::checkpoint::Bounds;
-use crate::node::ends::{End, Ending};
 use crate::queue::LockName;
 use crate::routing::Span;
 use crate::table::Handle;
@@ -25,8 +27,9 @@ pub(crate) struct ShardCut<'c> {
     pub(super) image: &'c mut Image,
     pub(super) pins: &'c mut Pins,
     pub(super) reading: &'c mut Reading,
-    /// About the bytes of the delta so far.
-    pub(super) size: &'c mut usize,
+    pub(super) output: &'c mut Output,
+    /// The operations before this one are those of other shards.
+    pub(super) first_operation: usize,
     /// The format of the delta has ends.
     pub(crate) has_ends: bool,
     /// Set by the records if they may have notes of other shards.
@@ -35,7 +38,7 @@ pub(crate) struct ShardCut<'c> {
     pub(crate) is_unfinished: bool,
 }
 
-/// A lease that is likely to be the only one of its key.
+/// A lease as its record has last seen it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Likely<'l> {
     pub(crate) token: Token,
@@ -44,15 +47,17 @@ pub(crate) struct Likely<'l> {
 }
 
 impl ShardCut<'_> {
+    #[inline]
     pub(crate) fn is_full(&self) -> bool {
-        *self.size >= SIZE
+        self.output.size >= SIZE
     }
 
     /// Whether not even ends fit any more. They are small beside the keys that they follow.
     fn is_overfull(&self) -> bool {
-        *self.size >= SIZE + SIZE / 8
+        self.output.size >= SIZE + SIZE / 8
     }
 
+    #[inline]
     pub(crate) fn has_read_nothing(&self) -> bool {
         self.reading.is_plain()
     }
@@ -60,15 +65,6 @@ impl ShardCut<'_> {
     /// Called before the records are compared with those of the image.
     pub(crate) fn file_recent(&mut self) {
         self.image.file_recent();
-    }
-
-    /// Makes room for so many grants.
-    pub(crate) fn reserve(&mut self, grants: usize) {
-        debug_assert!(self.reading.grants.is_empty());
-        if grants > 0 {
-            self.reading.grants = self.image.spare_list();
-            self.reading.grants.reserve(grants);
-        }
     }
 
     /// The keys that were read before, of leases and of ranges.
@@ -100,38 +96,13 @@ impl ShardCut<'_> {
     #[inline]
     fn alone(&self, key: Key, likely: Likely<'_>) -> Option<(OwnerId, Timestamp)> {
         let engine = self.journals.engine;
+        if likely.handle.queued_code().is_some() {
+            return None;
+        }
         let lease = (engine.table).unchanged_lease(likely.handle, key, likely.token)?;
         let is_named = likely.name.is_some() || self.journals.needs_no_name(key);
         let deadline = engine.time.start_of(lease.deadline);
         (is_named && lease.mode.get() == Mode::Exclusive).then_some((lease.owner, deadline))
-    }
-
-    /// Adds a lock that no image has had, if a [`Grant`] can stand for it. Then the caller keeps
-    /// its name.
-    #[inline]
-    pub(crate) fn add_grant(
-        &mut self,
-        key: Key,
-        likely: Likely<'_>,
-        step: u64,
-        to: Grantee,
-    ) -> bool {
-        debug_assert!(self.has_ends, "format 1 has no grants");
-        let Some((_, deadline)) = self.alone(key, likely) else {
-            return false;
-        };
-        if self.image.has_holders_of(key) {
-            return false;
-        }
-        *self.size += CHANGE_SIZE + likely.name.map_or(0, |name| name.len());
-        self.reading.grants.push(Grant {
-            lock: (key, likely.token),
-            deadline,
-            step,
-            name: likely.name.cloned(),
-            to,
-        });
-        true
     }
 
     /// Reads the leases of a key as they are now, in place of an earlier reading. True if it has
@@ -154,7 +125,7 @@ impl ShardCut<'_> {
         } else {
             // A record may have a lost lock whose position is forgotten.
             if !self.is_foreign(key, name) {
-                *self.size +=
+                self.output.size +=
                     self.journals
                         .read_key_into(self.reading, self.image, self.pins, key, vec![]);
             }
@@ -164,7 +135,7 @@ impl ShardCut<'_> {
         if !is_alone {
             self.journals.pin_row(self.pins, key, &row);
         }
-        *self.size += row.size();
+        self.output.size += row.size();
         if self.image.has_holders_of(key) {
             self.reading.unwatched.push(key);
         }
@@ -282,49 +253,11 @@ impl ShardCut<'_> {
     }
 
     pub(crate) fn add_change(&mut self, change: HolderChange) {
-        *self.size += CHANGE_SIZE + 60 * (change.listed.len() + change.unlisted.len());
+        self.output.size += CHANGE_SIZE + 60 * (change.listed.len() + change.unlisted.len());
         for (_, rest) in &change.released {
-            *self.size += size_of_rest(rest);
+            self.output.size += size_of_rest(rest);
         }
         self.reading.changes.push(change);
-    }
-
-    /// Adds ends, each with the time until which it is remembered. Returns those that do not fit.
-    pub(crate) fn add_ends(
-        &mut self,
-        mut ends: Vec<(Timestamp, Arc<End>)>,
-    ) -> Vec<(Timestamp, Arc<End>)> {
-        let mut count = 0;
-        while count < ends.len() && (count == 0 || !self.is_overfull()) {
-            let end = &ends[count].1;
-            *self.size += CHANGE_SIZE + 16 * end.released.len();
-            if let Ending::CommittedInPart(ranges) = &end.ending {
-                for (_, rest) in ranges.iter() {
-                    *self.size += size_of_rest(rest);
-                }
-            }
-            count += 1;
-        }
-        let rest = if count < ends.len() {
-            ends.split_off(count)
-        } else {
-            vec![]
-        };
-        if self.has_ends {
-            debug_assert!(
-                self.reading.ends.is_empty(),
-                "a cut adds the ends of a shard once"
-            );
-            self.reading.ends = ends;
-            return rest;
-        }
-        for (until, end) in ends {
-            let left = until.nanos_since(self.journals.engine.time.now());
-            let ttl = self.record(end.id).map(|record| record.ttl);
-            let ttl = ttl.unwrap_or(left.to_duration());
-            (self.reading.changes).push(HolderChange::of_end(&end, until, ttl));
-        }
-        rest
     }
 }
 

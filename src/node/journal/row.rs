@@ -1,7 +1,12 @@
 //! The state of one key, in a delta or an image. Times are as in `delta.rs`.
 
+mod patch;
+mod shared;
+
 use std::sync::Arc;
 
+pub(crate) use self::patch::Patch;
+use self::shared::SharedRow;
 use crate::checkpoint::{Renewal, Saved};
 use crate::queue::Numbering;
 use crate::types::{Key, Mode, Nanos, OwnerId, Timestamp, Token};
@@ -13,17 +18,24 @@ pub(crate) enum Row {
     #[default]
     Free,
     Plain(PlainRow),
+    Shared(Box<SharedRow>),
     Full(Box<FullRow>),
 }
 
 /// One lease without options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PlainRow {
-    owner: OwnerId,
-    token: Token,
-    deadline: Timestamp,
-    mode: Mode,
-    name: Option<Arc<[u8]>>,
+    pub(super) token: Token,
+    pub(super) lease: PlainLease,
+    pub(super) name: Option<Arc<[u8]>>,
+}
+
+/// A lease with one entry and no options, without its key and token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct PlainLease {
+    pub(super) owner: OwnerId,
+    pub(super) deadline: Timestamp,
+    pub(super) mode: Mode,
 }
 
 /// The form that fits any row.
@@ -42,10 +54,28 @@ pub(crate) struct FullRow {
 
 impl PlainRow {
     pub(crate) fn entry(&self, key: Key) -> Saved {
+        self.lease.entry(key, self.token)
+    }
+}
+
+impl PlainLease {
+    fn fits(entry: &Saved) -> bool {
+        entry.entries == 1 && entry.terms.is_none()
+    }
+
+    fn of(entry: &Saved) -> Self {
+        Self {
+            owner: entry.owner,
+            deadline: entry.remaining.after_origin(),
+            mode: entry.mode,
+        }
+    }
+
+    fn entry(&self, key: Key, token: Token) -> Saved {
         Saved {
             key,
             owner: self.owner,
-            token: self.token,
+            token,
             mode: self.mode,
             entries: 1,
             remaining: self.deadline.since_origin(),
@@ -60,6 +90,14 @@ impl From<FullRow> for Row {
         match (&row.leases[..], row.kept) {
             ([], None) => Self::Free,
             ([only], None) if is_simple => Self::of_entry(only, row.name),
+            (all, None)
+                if is_simple
+                    && all.iter().all(PlainLease::fits)
+                    && all.is_sorted_by(|one, next| one.token < next.token) =>
+            {
+                let leases = all.iter().map(|entry| (entry.token, PlainLease::of(entry)));
+                Self::Shared(SharedRow::new(leases, row.name))
+            }
             _ => Self::Full(Box::new(row)),
         }
     }
@@ -68,7 +106,7 @@ impl From<FullRow> for Row {
 impl Row {
     /// The row of a key that has nothing but this entry.
     pub(crate) fn of_entry(entry: &Saved, name: Option<Arc<[u8]>>) -> Self {
-        if entry.entries != 1 || entry.terms.is_some() {
+        if !PlainLease::fits(entry) {
             return Self::Full(Box::new(FullRow {
                 leases: vec![*entry],
                 name,
@@ -76,10 +114,8 @@ impl Row {
             }));
         }
         Self::Plain(PlainRow {
-            owner: entry.owner,
             token: entry.token,
-            deadline: entry.remaining.after_origin(),
-            mode: entry.mode,
+            lease: PlainLease::of(entry),
             name,
         })
     }
@@ -93,10 +129,12 @@ impl Row {
         name: Option<Arc<[u8]>>,
     ) -> Self {
         Self::Plain(PlainRow {
-            owner,
             token,
-            deadline,
-            mode: Mode::Exclusive,
+            lease: PlainLease {
+                owner,
+                deadline,
+                mode: Mode::Exclusive,
+            },
             name,
         })
     }
@@ -109,6 +147,15 @@ impl Row {
                 name: row.name.clone(),
                 ..FullRow::default()
             },
+            Self::Shared(row) => FullRow {
+                leases: row
+                    .leases
+                    .iter()
+                    .map(|(&token, lease)| lease.entry(key, token))
+                    .collect(),
+                name: row.name.clone(),
+                ..FullRow::default()
+            },
             Self::Full(row) => FullRow::clone(row),
         }
     }
@@ -117,7 +164,7 @@ impl Row {
     pub(crate) fn only_token(&self) -> Option<Token> {
         match self {
             Self::Plain(row) => Some(row.token),
-            Self::Free | Self::Full(_) => None,
+            Self::Free | Self::Shared(_) | Self::Full(_) => None,
         }
     }
 
@@ -133,6 +180,7 @@ impl Row {
         match self {
             Self::Free => None,
             Self::Plain(row) => row.name.as_ref(),
+            Self::Shared(row) => row.name.as_ref(),
             Self::Full(row) => row.name.as_ref(),
         }
     }
@@ -141,7 +189,11 @@ impl Row {
     pub(super) fn last_deadline(&self) -> Timestamp {
         match self {
             Self::Free => Timestamp::ZERO,
-            Self::Plain(row) => row.deadline,
+            Self::Plain(row) => row.lease.deadline,
+            Self::Shared(row) => {
+                let deadlines = row.leases.values().map(|lease| lease.deadline);
+                deadlines.max().unwrap_or(Timestamp::ZERO)
+            }
             Self::Full(row) => row
                 .leases
                 .iter()
@@ -155,7 +207,8 @@ impl Row {
     pub(super) fn each_deadline(&self, visit: &mut dyn FnMut(Timestamp)) {
         match self {
             Self::Free => {}
-            Self::Plain(row) => visit(row.deadline),
+            Self::Plain(row) => visit(row.lease.deadline),
+            Self::Shared(row) => row.leases.values().for_each(|lease| visit(lease.deadline)),
             Self::Full(row) => {
                 for entry in &row.leases {
                     let deadline = entry.remaining.after_origin();
@@ -177,6 +230,7 @@ impl Row {
         match self {
             Self::Free => 0,
             Self::Plain(_) => 1,
+            Self::Shared(row) => row.leases.len(),
             Self::Full(row) => row.leases.chunk_by(Saved::is_of).count(),
         }
     }
@@ -185,7 +239,8 @@ impl Row {
     pub(super) fn deadline(&self, token: Token) -> Option<Timestamp> {
         match self {
             Self::Free => None,
-            Self::Plain(row) => (row.token == token).then_some(row.deadline),
+            Self::Plain(row) => (row.token == token).then_some(row.lease.deadline),
+            Self::Shared(row) => Some(row.leases.get(&token)?.deadline),
             Self::Full(row) => {
                 let entries = &row.leases[row.entries_of(token)];
                 entries
@@ -199,8 +254,15 @@ impl Row {
     /// Makes the lease with that token last until then, as far as its maximum hold allows.
     pub(super) fn prolong(&mut self, token: Token, until: Timestamp) {
         match self {
-            Self::Plain(row) if row.token == token => row.deadline = row.deadline.max(until),
+            Self::Plain(row) if row.token == token => {
+                row.lease.deadline = row.lease.deadline.max(until);
+            }
             Self::Free | Self::Plain(_) => {}
+            Self::Shared(row) => {
+                if let Some(lease) = row.leases.get_mut(&token) {
+                    lease.deadline = lease.deadline.max(until);
+                }
+            }
             Self::Full(row) => {
                 let own = row.entries_of(token);
                 for entry in &mut row.leases[own] {
@@ -216,7 +278,12 @@ impl Row {
     pub(super) fn convert_times(&mut self, convert: impl Fn(Timestamp) -> Timestamp) {
         match self {
             Self::Free => {}
-            Self::Plain(row) => row.deadline = convert(row.deadline),
+            Self::Plain(row) => row.lease.deadline = convert(row.lease.deadline),
+            Self::Shared(row) => {
+                for lease in row.leases.values_mut() {
+                    lease.deadline = convert(lease.deadline);
+                }
+            }
             Self::Full(row) => {
                 for entry in &mut row.leases {
                     convert_times(entry, |time| convert(time.after_origin()).since_origin());

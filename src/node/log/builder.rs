@@ -8,7 +8,7 @@ use super::proposal::TIMEOUT;
 use super::replica::Replica;
 use super::setup::Setup;
 use super::shared::Shared;
-use crate::node::journal::FORMAT;
+use crate::node::journal::PORTABLE;
 use crate::node::{Journal, Node};
 use crate::routing::{ShardError, ShardState, Span};
 use crate::types::Epoch;
@@ -23,7 +23,7 @@ pub struct LogBuilder {
     patience: Duration,
     after_index: u64,
     above_epoch: Option<Epoch>,
-    delta_format: u32,
+    delta_format: Option<u32>,
     pub(super) token_reserve: u64,
 }
 
@@ -36,7 +36,7 @@ impl LogBuilder {
             patience: Duration::from_secs(1),
             after_index: 0,
             above_epoch: None,
-            delta_format: FORMAT,
+            delta_format: None,
             token_reserve: node.token_reserve(),
         }
     }
@@ -93,7 +93,7 @@ impl LogBuilder {
     /// what versions promise.
     #[doc(hidden)]
     pub fn delta_format(mut self, format: u32) -> Self {
-        self.delta_format = format;
+        self.delta_format = Some(format);
         self
     }
 
@@ -134,8 +134,12 @@ impl LogBuilder {
             }
         }
         let journal = Journal::new(&self.node);
-        // Each replica that reads a claim reads the newest deltas.
-        journal.set_format(self.delta_format)?;
+        journal
+            .log()
+            .set_chained(self.delta_format.unwrap_or(PORTABLE));
+        if let Some(format) = self.delta_format {
+            journal.set_format(format)?;
+        }
         journal.set_timeout(self.patience * TIMEOUT);
         journal.log().let_flushes_commit();
         journal.log().share_time_marks(self.patience);

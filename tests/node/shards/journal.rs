@@ -8,6 +8,7 @@ mod entries;
 mod holders;
 mod inherited;
 mod lapses;
+mod operations;
 mod remote;
 mod reshaping;
 mod resumed;
@@ -40,7 +41,7 @@ impl Group {
     }
 
     fn on(net: Net, span: Span) -> Self {
-        Self::in_format(2, net, span)
+        Self::in_format(3, net, span)
     }
 
     fn in_format(format: u32, net: Net, span: Span) -> Self {

@@ -1,7 +1,9 @@
 //! Replicas of logs, which run their own protocol. A log is a vector here.
 
 mod changes;
+mod costs;
 mod epochs;
+mod formats;
 mod leads;
 mod mistakes;
 mod ranges;

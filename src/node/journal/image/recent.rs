@@ -1,122 +1,133 @@
-//! The last grants of an image. Most locks by id end a few deltas after their grant, and no other
-//! change concerns them. So they stay in a list as they have come, and their end takes them out.
+//! The last grants of an image. Most locks by id end a few deltas after their grant, and only
+//! operations concern them. So they stay in a list as they have come, and their end takes them out.
 //!
-//! To *file* a grant is to make a row and a record of it. All grants are filed before any other
-//! change, and before rows or records are read.
+//! To *file* a grant is to make a row and a record of it. All grants are filed before any change
+//! that the list can't take, and before rows or records are read.
 //!
-//! No two recent grants have one key, and none has the key of a row. No cut has read such a key, so
+//! No recent grant has the key of a row, or the holder of a record. No cut has read such a key, so
 //! the journal has no pin of its name.
 
-use smallvec::SmallVec;
-
-use super::{Image, Record};
+use super::Image;
 use crate::node::ends::End;
-use crate::node::journal::{Grant, Header, Holder, Home, Listing, Row};
-use crate::queue::Phase;
-use crate::types::{Key, Mode, Timestamp};
+use crate::node::journal::Holder;
+use crate::node::journal::operation::{Grant, Head};
+use crate::queue::LockName;
+use crate::types::{HolderId, Key, Timestamp};
 
 /// More grants are filed, since each search of the list reads all.
 const FEW: usize = 64;
+
+#[derive(Clone, Debug)]
+pub(super) struct Recent {
+    head: Head,
+    grant: Grant,
+    status: Status,
+}
+
+/// A grant stays after its release, since its holder is remembered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Status {
+    Held,
+    Released { is_remembered: bool },
+}
 
 impl Image {
     pub(super) fn is_filed(&self) -> bool {
         self.recent.is_empty()
     }
 
-    #[inline]
-    pub(super) fn recent_on(&self, key: Key) -> Option<&Grant> {
-        self.recent.iter().find(|grant| grant.lock.0 == key)
+    /// The recent grants that are held.
+    pub(super) fn recent_grants(&self) -> impl Iterator<Item = &Grant> {
+        let held = self.recent.iter().filter(|own| own.status == Status::Held);
+        held.map(|own| &own.grant)
     }
 
+    /// Those on one key, with their holders.
     #[inline]
-    pub(super) fn add_grants(&mut self, grants: &mut Vec<Grant>) {
-        let known = self.recent.len();
-        debug_assert!(known <= FEW, "more grants are filed");
-        if known == 0 {
-            std::mem::swap(&mut self.recent, grants);
-        } else {
-            self.recent.append(grants);
+    pub(super) fn recent_on(&self, key: Key) -> impl Iterator<Item = (HolderId, &Grant)> {
+        let all = self.recent.iter();
+        all.filter(move |own| own.grant.key == key && own.status == Status::Held)
+            .map(|own| (own.head.id, &own.grant))
+    }
+
+    /// Adds a grant to the list. False if it has to be filed.
+    #[inline]
+    pub(super) fn grant_recent(&mut self, head: &Head, grant: &Grant) -> bool {
+        let is_beside =
+            |own: &Grant| own.token != grant.token && own.mode.is_compatible(grant.mode);
+        let fits = self.recent.len() < FEW
+            && !self.rows.contains_key(&grant.key)
+            && !self.records.contains_key(&Holder::of_transaction(head.id))
+            && self.recent_on(grant.key).all(|(_, own)| is_beside(own));
+        if fits {
+            self.recent.push(Recent {
+                head: head.clone(),
+                grant: grant.clone(),
+                status: Status::Held,
+            });
         }
-        let count = self.recent.len();
-        if count > FEW || !(known..count).all(|at| self.has_own_key(at)) {
+        fits
+    }
+
+    /// Renews the recent grants of a holder. False if it has none, or has none any more.
+    #[inline]
+    pub(super) fn renew_recent(&mut self, head: &Head, until: Timestamp) -> bool {
+        let mut is_found = false;
+        for own in self.recent.iter_mut().filter(|own| own.head.id == head.id) {
+            if !head.covers(&own.head) {
+                self.file_recent();
+                return false;
+            }
+            own.head.clone_from(head);
+            own.grant.deadline = own.grant.deadline.max(until);
+            is_found = true;
+        }
+        is_found
+    }
+
+    /// False if the lock is no recent grant.
+    #[inline]
+    pub(super) fn release_recent(&mut self, lock: LockName, is_remembered: bool) -> bool {
+        let Some(own) = self.recent.iter_mut().rfind(|own| own.grant.lock() == lock) else {
+            return false;
+        };
+        own.status = Status::Released { is_remembered };
+        let kept_until = own.head.kept_until;
+        self.purge_by(kept_until);
+        true
+    }
+
+    /// Drops the recent grants of a transaction that has ended. If the end leaves one of them in
+    /// force, they are filed instead.
+    #[inline]
+    pub(super) fn end_recent(&mut self, end: &End) {
+        let mut own = self.recent.iter().filter(|own| own.head.id == end.id);
+        if own.all(|own| own.status != Status::Held || end.stands_for_release(own.grant.lock())) {
+            self.recent.retain(|own| own.head.id != end.id);
+        } else {
             self.file_recent();
         }
     }
 
-    /// Whether no row and no earlier grant has the key of the recent grant at that index.
     #[inline]
-    fn has_own_key(&self, at: usize) -> bool {
-        let key = self.recent[at].lock.0;
-        !self.rows.contains_key(&key) && self.recent[..at].iter().all(|own| own.lock.0 != key)
-    }
-
-    /// Applies the end of a transaction that has only recent grants, if it frees them all.
-    /// Otherwise it changes nothing.
-    #[inline]
-    pub(super) fn end_recent(&mut self, end: &End) -> bool {
-        let holder = Holder::of_transaction(end.id);
-        let mut own = self.recent.iter().filter(|grant| grant.to.id == end.id);
-        if self.records.contains_key(&holder)
-            || !own.all(|grant| end.stands_for_release(grant.lock))
-        {
-            return false;
-        }
-        self.recent.retain(|grant| grant.to.id != end.id);
-        true
-    }
-
-    /// An empty list for the next grants. It has the memory of the last ones, if those have ended.
-    pub(in crate::node::journal) fn spare_list(&mut self) -> Vec<Grant> {
-        if self.recent.is_empty() {
-            return std::mem::take(&mut self.recent);
-        }
-        vec![]
-    }
-
     pub(in crate::node::journal) fn file_recent(&mut self) {
-        for grant in std::mem::take(&mut self.recent) {
-            self.file(grant);
+        if !self.is_filed() {
+            self.file_recent_slow();
         }
     }
 
-    #[inline]
-    fn file(&mut self, grant: Grant) {
-        let Grant {
-            lock,
-            deadline,
-            step,
-            name,
-            to,
-        } = grant;
-        let home = name.clone().map(Home::Name);
-        self.rows.insert(
-            lock.0,
-            Row::exclusive(to.id.owner(), lock.1, deadline, name),
-        );
-        self.purge_by(to.kept_until);
-        let holder = Holder::of_transaction(to.id);
-        let record = self.records.entry(holder).or_insert_with(Record::empty);
-        record.ttl = to.ttl.to_duration();
-        record.kept_until = to.kept_until;
-        record.header = Header::Transaction {
-            age: to.age,
-            phase: if to.is_prepared {
-                Phase::Prepared
-            } else {
-                Phase::Active
-            },
-            renewed_until: Timestamp::ZERO,
-            undone: vec![],
-        };
-        let steps = SmallVec::from_buf([(step, Mode::Exclusive)]);
-        record.locks.insert(
-            lock,
-            Listing {
-                kept_steps: 0,
-                steps,
-                earlier: vec![],
-                home,
-            },
-        );
+    /// In their order, so that the last head of each holder counts.
+    #[inline(never)]
+    fn file_recent_slow(&mut self) {
+        for own in std::mem::take(&mut self.recent) {
+            match own.status {
+                Status::Held => self.file(&own.head, own.grant),
+                Status::Released { is_remembered } => {
+                    self.purge_by(own.head.kept_until);
+                    let record = super::operations::update(&mut self.records, &own.head);
+                    record.unlist(own.grant.lock(), is_remembered);
+                }
+            }
+        }
     }
 }

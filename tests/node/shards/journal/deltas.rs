@@ -344,7 +344,7 @@ fn thousands_of_shards_are_taken_over_in_short_deltas() {
 
 #[test]
 fn a_replay_gives_no_new_ttl_in_an_idle_shard_beside_a_busy_one() {
-    for format in [1, 2] {
+    for format in [1, 2, 3] {
         let clock = ManualClock::new();
         let [old, new] = [(); 2].map(|()| node(BY_CALLER, &clock));
         let leader = Journal::new(&old);

@@ -22,11 +22,11 @@ pub(super) fn lock(node: &Node, owner: u64, step: u64) -> Result<FencingToken, A
     part.try_lock(LONG_NAME, Mode::Exclusive)
 }
 
-/// Both routings in both formats. No node forwards.
+/// Both routings in all formats. No node forwards.
 pub(super) fn groups() -> impl Iterator<Item = Group> {
     let shards = [(HASHED, ALL.into()), (Routing::Ranges, Span::keys("", ""))];
     shards.into_iter().flat_map(|(routing, span)| {
-        [1, 2].map(|format| {
+        [1, 2, 3].map(|format| {
             let net = Net::closed(routing, |locks| locks);
             (0..3).for_each(|at| net[at].stop_forwarding());
             Group::in_format(format, net, span.clone())
@@ -453,8 +453,8 @@ fn a_log_keeps_its_format_until_it_is_raised() {
     group.take_over(2, 3);
     assert_eq!(group[2].len(), 1);
     assert_eq!(part(&group[2], 2).try_lock("a", Mode::Shared), ABORTED);
-    let unknown = group.journals[0].set_format(3);
-    assert!(matches!(unknown, Err(ShardError::Format { found: 3, .. })));
+    let unknown = group.journals[0].set_format(4);
+    assert!(matches!(unknown, Err(ShardError::Format { found: 4, .. })));
 }
 
 #[test]

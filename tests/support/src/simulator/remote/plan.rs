@@ -158,7 +158,7 @@ impl Decoder<'_> {
             sloth: self.pick(&[0, 30, 70]),
             misroutes: self.pick(&[0, 2, 10]),
             names_spans: seed % 3 > 0,
-            format: if seed % 6 == 0 { 1 } else { 2 },
+            format: [1, 3, 3, 3, 3, 2][(seed % 6) as usize],
             patience: self.pick(&[4, 12, 20]),
             hides_depositions: self.pick(&[false, false, true]),
             mistakes: self.pick(&[0, 3, 15]),

@@ -1,0 +1,88 @@
+//! The leases that a journal gets from their records, one by one (`node/holders/cut.rs`).
+//!
+//! A record notes only the change of its own lease. So a call for it still notes the key in the
+//! table if it may serve the queue.
+
+use super::{LockedKey, QueueHandler};
+use crate::engine::thread_state::ThreadState;
+use crate::queue::{KeyQueue, Seat, Stripe};
+use crate::table::{Contents, Handle, Layout, Table};
+use crate::types::{Key, Token};
+
+impl<L: Layout> QueueHandler<'_, L> {
+    /// The lease, if it has one entry and no options. This visits no other lease of a queue, and
+    /// leaves no note. It may miss a lease that is moving to its queue.
+    #[inline]
+    pub(crate) fn plain_lease(self, handle: Handle, key: Key, token: Token) -> Option<Contents> {
+        if handle.queued_code().is_none()
+            && let Some(lease) = self.engine.table.unchanged_lease(handle, key, token)
+        {
+            return Some(lease);
+        }
+        self.plain_lease_slow(handle, key, token)
+    }
+
+    #[inline(never)]
+    fn plain_lease_slow(self, handle: Handle, key: Key, token: Token) -> Option<Contents> {
+        let engine = self.engine;
+        if handle.queued_code().is_some()
+            && let Some(seat) = handle.seat()
+            && let Some(lease) = engine.queues.0.lanes.lease(key, token, Seat(seat))
+        {
+            return Some(lease.contents(key));
+        }
+        let queued = self.peek_at_queue(key, |queue| match queue.holders.lights().get(token) {
+            Some(lease) => Some(lease.contents(key)),
+            None => queue.holders.get(token)?.as_plain(key),
+        });
+        let lease = queued.or_else(|| {
+            engine.with(engine.time.now(), |thread| {
+                let found = engine.table.find_named(thread, &engine.name(key, token));
+                Some(found.ok()?.contents)
+            })
+        });
+        lease.filter(|lease| lease.token == token)
+    }
+
+    /// Whether a release has left further entries of its lease, or a delay. This leaves no note.
+    pub(crate) fn has_remains(self, key: Key, token: Token) -> bool {
+        let remains = |queue: &KeyQueue| {
+            Some(queue.holders.get(token).is_some() || queue.delayed_until.is_some())
+        };
+        self.peek_at_queue(key, remains) == Some(true)
+    }
+
+    fn peek_at_queue<R>(self, key: Key, read: impl FnOnce(&KeyQueue) -> Option<R>) -> Option<R> {
+        let mut stripe = self.engine.queues.0.lock(self.engine.table.hash(key));
+        read(stripe.get_open(key)?)
+    }
+}
+
+impl<L: Layout> LockedKey<'_, L> {
+    /// Notes the key for its journal. Under the lock, so that a cut that takes the note waits for
+    /// the change.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn note_change(&mut self) {
+        if self.base.table.has_journals() {
+            note_locked(&self.base.table, self.thread, &mut self.stripe, self.key);
+        }
+    }
+}
+
+#[cold]
+#[inline(never)]
+pub(super) fn note_locked<L: Layout>(
+    table: &Table<L>,
+    thread: &mut ThreadState,
+    stripe: &mut Stripe,
+    key: Key,
+) {
+    if stripe
+        .get_open(key)
+        .is_none_or(|queue| queue.is_quiescent(thread.tick))
+    {
+        table.note_change(thread, key);
+    } else {
+        table.note_side_effect(thread, key);
+    }
+}

@@ -1,0 +1,129 @@
+//! The short forms of the changes of records. Each names one holder, and one lease at most. So it
+//! costs the same however many holders the key has, and however many locks the holder has.
+//!
+//! They are for *plain* leases, which have one entry and no options. Any other change is shipped as
+//! rows and holders (`delta.rs`).
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::delta::{Header, Section};
+use crate::node::ends::End;
+use crate::queue::{LockName, Phase};
+use crate::types::{HolderId, Key, Mode, Nanos, Timestamp, Token};
+
+/// The operations of all sections of a delta.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Operations {
+    /// An operation names its head by the index here.
+    pub(super) heads: Vec<Head>,
+    pub(super) list: Vec<Operation>,
+}
+
+/// Format 2 has only exclusive grants and ends, and format 1 has no operations.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Operation {
+    /// The holder has a new lock. An exclusive one replaces all that its key had.
+    Grant { head: usize, grant: Grant },
+    /// The holder has this head now, and all its locks last until then, or longer.
+    Renew { head: usize, until: Timestamp },
+    /// The lease is over, and the holder no longer lists it.
+    Release {
+        id: HolderId,
+        lock: LockName,
+        /// It counts among the holder's released locks.
+        is_remembered: bool,
+    },
+    /// Frees the plain leases for whose release the end stands, and takes the locks that are over
+    /// out of its record. The end is remembered until then.
+    End { until: Timestamp, end: Arc<End> },
+}
+
+/// A plain lease that has answered one request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Grant {
+    pub(super) key: Key,
+    pub(super) token: Token,
+    pub(super) deadline: Timestamp,
+    pub(super) step: u64,
+    /// No permit.
+    pub(super) mode: Mode,
+    /// As in a row.
+    pub(super) name: Option<Arc<[u8]>>,
+}
+
+/// The state of a transaction besides its locks; see [`HolderChange`](super::HolderChange).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Head {
+    pub(crate) id: HolderId,
+    pub(crate) ttl: Nanos,
+    pub(crate) kept_until: Timestamp,
+    pub(crate) age: Option<u64>,
+    pub(crate) renewed_until: Timestamp,
+    /// Steps that were rolled back, besides those that the image knows. `0..0` if there are none.
+    pub(crate) undone: Range<u64>,
+    pub(crate) is_prepared: bool,
+}
+
+impl Operations {
+    /// Whether both are equal but for the numbers of their heads. Format 2 drops unused heads.
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        let mut pairs = self.list.iter().zip(&other.list);
+        self == other
+            || self.list.len() == other.list.len()
+                && pairs.all(|pair| match pair {
+                    (
+                        Operation::Grant { head, grant },
+                        Operation::Grant {
+                            head: at,
+                            grant: same,
+                        },
+                    ) => grant == same && self.heads[*head] == other.heads[*at],
+                    (own @ Operation::End { .. }, same) => own == same,
+                    _ => false,
+                })
+    }
+
+    #[inline]
+    pub(super) fn of(&self, section: &Section) -> &[Operation] {
+        &self.list[section.operations.clone()]
+    }
+}
+
+impl Grant {
+    #[inline]
+    pub(super) fn lock(&self) -> LockName {
+        (self.key, self.token)
+    }
+}
+
+impl Head {
+    #[inline]
+    pub(super) fn header(&self) -> Header {
+        let mut undone = vec![];
+        if !self.undone.is_empty() {
+            undone.push(self.undone.clone());
+        }
+        Header::Transaction {
+            age: self.age,
+            phase: if self.is_prepared {
+                Phase::Prepared
+            } else {
+                Phase::Active
+            },
+            renewed_until: self.renewed_until,
+            undone,
+        }
+    }
+
+    /// Whether it has all rollbacks of an earlier head, and so can take its place.
+    #[inline]
+    pub(super) fn covers(&self, earlier: &Self) -> bool {
+        earlier.undone.is_empty()
+            || self.undone.start <= earlier.undone.start && earlier.undone.end <= self.undone.end
+    }
+
+    pub(super) fn fits_format_2(&self) -> bool {
+        self.undone.is_empty() && self.renewed_until == Timestamp::ZERO
+    }
+}

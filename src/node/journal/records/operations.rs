@@ -1,0 +1,187 @@
+//! How the records of a shard add operations to a cut.
+
+use std::sync::Arc;
+
+use super::{CHANGE_SIZE, Likely, ShardCut, size_of_rest};
+use crate::node::ends::{End, Ending, fingerprint};
+use crate::node::journal::HolderChange;
+use crate::node::journal::operation::{Grant, Head, Operation};
+use crate::queue::LockName;
+use crate::types::{HolderId, Key, Mode, Timestamp};
+
+/// The most bytes of an operation, without its head and its name.
+const OPERATION_SIZE: usize = 60;
+const HEAD_SIZE: usize = 90;
+
+impl ShardCut<'_> {
+    /// Whether the format has operations for all plain leases.
+    #[inline]
+    pub(crate) fn has_all_operations(&self) -> bool {
+        self.output.format >= 3
+    }
+
+    /// The index of a head, which the holder's operations in all shards share.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn index_of(&mut self, head: &Head) -> usize {
+        let output = &mut *self.output;
+        let heads = &mut output.operations.heads;
+        let index = output.last_heads.entry(head.id).or_insert(heads.len());
+        if heads.get(*index) != Some(head) {
+            *index = heads.len();
+            heads.push(head.clone());
+            output.size += HEAD_SIZE;
+        }
+        *index
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn push(&mut self, operation: Operation) {
+        self.output.size += OPERATION_SIZE;
+        self.output.operations.list.push(operation);
+    }
+
+    /// Whether the delta has room for an operation on the key, and no row of it.
+    #[inline]
+    fn is_open_for(&self, key: Key) -> bool {
+        !self.is_full() && key.space_of_lock().is_none() && self.reading.row(key).is_none()
+    }
+
+    /// Adds a lock that no image has had, if a grant can stand for it. Then the caller keeps its
+    /// name.
+    #[inline]
+    pub(crate) fn add_grant(
+        &mut self,
+        head: &Head,
+        key: Key,
+        likely: Likely<'_>,
+        (step, mode): (u64, Mode),
+    ) -> bool {
+        let engine = self.journals.engine;
+        let fits_format = if self.has_all_operations() {
+            !matches!(mode, Mode::Permit { .. })
+        } else {
+            mode == Mode::Exclusive && head.fits_format_2()
+        };
+        let is_possible = fits_format
+            && self.is_open_for(key)
+            && (likely.name.is_some() || self.journals.needs_no_name(key))
+            && self.image.takes_grant(head.id, key, mode);
+        if !is_possible {
+            return false;
+        }
+        let lease = engine
+            .queues()
+            .plain_lease(likely.handle, key, likely.token);
+        let Some(lease) =
+            lease.filter(|own| own.owner == head.id.owner() && own.mode.get() == mode)
+        else {
+            return false;
+        };
+        self.output.size += likely.name.map_or(0, |name| name.len());
+        let head = self.index_of(head);
+        let grant = Grant {
+            key,
+            token: likely.token,
+            deadline: engine.time.start_of(lease.deadline),
+            step,
+            mode,
+            name: likely.name.cloned(),
+        };
+        self.push(Operation::Grant { head, grant });
+        true
+    }
+
+    /// Adds a holder's new head, and a heartbeat unless `until` is 0.
+    #[inline]
+    pub(crate) fn add_renewal(&mut self, head: &Head, until: Timestamp) {
+        debug_assert!(self.has_all_operations());
+        let head = self.index_of(head);
+        self.push(Operation::Renew { head, until });
+    }
+
+    /// Adds the end of a lease that its holder has released, if an operation can stand for it.
+    pub(crate) fn add_release(
+        &mut self,
+        id: HolderId,
+        lock: LockName,
+        is_remembered: bool,
+    ) -> bool {
+        let is_possible = self.has_all_operations()
+            && self.is_open_for(lock.0)
+            && self.image.takes_release(id, lock);
+        if is_possible {
+            self.push(Operation::Release {
+                id,
+                lock,
+                is_remembered,
+            });
+        }
+        is_possible
+    }
+
+    /// Takes back the grants and releases for which `takes` returns true.
+    pub(crate) fn take_back(&mut self, mut takes: impl FnMut(Key, HolderId) -> bool) {
+        let operations = &mut self.output.operations;
+        let taken = operations
+            .list
+            .extract_if(self.first_operation.., |own| match own {
+                Operation::Grant { head, grant } => takes(grant.key, operations.heads[*head].id),
+                Operation::Release { id, lock, .. } => takes(lock.0, *id),
+                Operation::Renew { .. } | Operation::End { .. } => false,
+            });
+        self.output.size -= OPERATION_SIZE * taken.count();
+    }
+
+    /// Lets the releases count for the commits whose ends have to wait for a later delta.
+    #[cold]
+    pub(crate) fn remember_releases(&mut self, ends: &[(Timestamp, Arc<End>)]) {
+        let mut released = None;
+        for operation in &mut self.output.operations.list[self.first_operation..] {
+            if let Operation::Release {
+                lock,
+                is_remembered,
+                ..
+            } = operation
+            {
+                let released: &mut foldhash::HashSet<_> = released.get_or_insert_with(|| {
+                    ends.iter().flat_map(|(_, end)| &end.released).collect()
+                });
+                *is_remembered |= released.contains(&fingerprint(*lock));
+            }
+        }
+    }
+
+    /// Takes the ends that fit, each with the time until which it is remembered.
+    #[inline]
+    pub(crate) fn add_ends(&mut self, ends: &mut Vec<(Timestamp, Arc<End>)>) {
+        let mut count = 0;
+        while count < ends.len() && (count == 0 || !self.is_overfull()) {
+            let end = &ends[count].1;
+            self.output.size += CHANGE_SIZE + 16 * end.released.len();
+            if let Ending::CommittedInPart(ranges) = &end.ending {
+                for (_, rest) in ranges.iter() {
+                    self.output.size += size_of_rest(rest);
+                }
+            }
+            count += 1;
+        }
+        for (until, end) in ends.drain(..count) {
+            if self.has_ends {
+                self.output
+                    .operations
+                    .list
+                    .push(Operation::End { until, end });
+            } else {
+                self.add_end_in_format_1(until, &end);
+            }
+        }
+    }
+
+    #[cold]
+    fn add_end_in_format_1(&mut self, until: Timestamp, end: &End) {
+        let left = until.nanos_since(self.journals.engine.time.now());
+        let ttl = self.record(end.id).map(|record| record.ttl);
+        let ttl = ttl.unwrap_or(left.to_duration());
+        (self.reading.changes).push(HolderChange::of_end(end, until, ttl));
+    }
+}

@@ -1,0 +1,108 @@
+//! The difference between two rows of a key. A delta has it in place of a row with many leases.
+
+use super::{FullRow, PlainLease, Row};
+use crate::checkpoint::Saved;
+use crate::queue::Numbering;
+use crate::types::{Key, Token};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Patch {
+    pub(crate) key: Key,
+    /// The leases that are over, in their order.
+    pub(crate) ended: Vec<Token>,
+    /// The new row, without the leases that stay as they are.
+    pub(crate) changed: FullRow,
+}
+
+/// All that a row has of one lease.
+#[derive(PartialEq, Eq)]
+pub(super) struct Lease<'r> {
+    entries: &'r [Saved],
+    was_transferred: bool,
+    numbering: Option<&'r Numbering>,
+}
+
+impl Lease<'_> {
+    pub(super) fn is_plain(&self) -> bool {
+        matches!(self.entries, [only] if PlainLease::fits(only))
+            && !self.was_transferred
+            && self.numbering.is_none()
+    }
+}
+
+impl FullRow {
+    pub(super) fn lease(&self, token: Token) -> Lease<'_> {
+        let numbered = self.numberings.binary_search_by_key(&token, |own| own.0);
+        Lease {
+            entries: &self.leases[self.entries_of(token)],
+            was_transferred: self.transferred.binary_search(&token).is_ok(),
+            numbering: numbered.ok().map(|at| &self.numberings[at].1),
+        }
+    }
+
+    fn tokens(&self) -> impl Iterator<Item = Token> {
+        let leases = self.leases.chunk_by(Saved::is_of);
+        leases.map(|entries| entries[0].token)
+    }
+
+    /// A copy without the leases.
+    fn emptied(&self) -> Self {
+        Self {
+            kept: self.kept,
+            name: self.name.clone(),
+            ..Self::default()
+        }
+    }
+
+    /// Adds a lease whose token is above all others.
+    fn push(&mut self, token: Token, lease: &Lease<'_>) {
+        self.leases.extend_from_slice(lease.entries);
+        if lease.was_transferred {
+            self.transferred.push(token);
+        }
+        if let Some(numbering) = lease.numbering {
+            self.numberings.push((token, numbering.clone()));
+        }
+    }
+}
+
+impl Patch {
+    /// `None` if no lease stays as it is.
+    pub(in crate::node::journal) fn between(key: Key, old: &Row, new: &Row) -> Option<Self> {
+        if old.is_free() || new.count() < 2 {
+            return None;
+        }
+        let old = old.to_full(key);
+        let new = new.to_full(key);
+        let mut changed = new.emptied();
+        for token in new.tokens() {
+            let lease = new.lease(token);
+            if lease != old.lease(token) {
+                changed.push(token, &lease);
+            }
+        }
+        let ended = old.tokens().filter(|&own| new.entries_of(own).is_empty());
+        (changed.leases.len() < new.leases.len()).then(|| Self {
+            key,
+            ended: ended.collect(),
+            changed,
+        })
+    }
+
+    pub(in crate::node::journal) fn apply(&self, old: &Row) -> Row {
+        let old = old.to_full(self.key);
+        let staying = old
+            .tokens()
+            .filter(|own| self.ended.binary_search(own).is_err());
+        let mut tokens: Vec<_> = staying.chain(self.changed.tokens()).collect();
+        tokens.sort();
+        tokens.dedup();
+        let mut new = self.changed.emptied();
+        for token in tokens {
+            let is_changed = !self.changed.entries_of(token).is_empty();
+            let source = if is_changed { &self.changed } else { &old };
+            new.push(token, &source.lease(token));
+        }
+        new.into()
+    }
+}
