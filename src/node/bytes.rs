@@ -191,7 +191,7 @@ impl Writer {
         self.bytes.extend_from_slice(&bytes);
     }
 
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn number(&mut self, number: u64) {
         if number < 0x80 && self.is_compact {
             return self.bytes.push(number as u8);
@@ -434,7 +434,7 @@ impl<'b> Reader<'b> {
         Some(hashes.map(|hash| u64::from_le_bytes(*hash)).collect())
     }
 
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn number(&mut self) -> Option<u64> {
         match *self.bytes {
             [byte @ ..0x80, ref rest @ ..] if self.is_compact => {
@@ -480,7 +480,7 @@ impl<'b> Reader<'b> {
         self.take().map(u128::from_le_bytes).map(Key::from_raw)
     }
 
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn whole_string(&mut self) -> Option<&'b [u8]> {
         let length = usize::try_from(self.number()?).ok()?;
         self.bytes.split_off(..length)

@@ -196,6 +196,7 @@ impl Ends {
     }
 
     /// When the oldest generation goes.
+    #[inline]
     pub(crate) fn first_due(&self) -> Option<Timestamp> {
         Some(self.0.first()?.0)
     }

@@ -9,10 +9,9 @@
 //! | left | are forwarded. No directory has the book: it lives as long as a holder lists it | |
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::hash::BuildHasher;
 
 use foldhash::SharedSeed;
-use foldhash::fast::{FixedState, RandomState, SeedableRandomState};
+use foldhash::fast::{RandomState, SeedableRandomState};
 use smallvec::{SmallVec, smallvec};
 
 use super::ended::Ended;
@@ -34,8 +33,6 @@ const RECENT: usize = 64;
 #[derive(Debug)]
 pub(in crate::node) struct Shard {
     pub(in crate::node) span: Span,
-    /// The [`hash_of_start`] of its span.
-    pub(super) start: u64,
     pub(super) journal: Option<Arc<Log>>,
     /// Set when it no longer serves its records under this span.
     is_gone: AtomicBool,
@@ -102,6 +99,8 @@ pub(super) struct Release {
     pub(super) lock: LockName,
     /// The image has the lease in a form that an end can free.
     is_plain: bool,
+    /// It is the last one before its holder's end.
+    pub(super) precedes_end: bool,
 }
 
 impl Notes {
@@ -139,17 +138,24 @@ impl Notes {
         }
     }
 
-    /// Notes an end, in place of the last releases for which it stands.
+    /// Notes an end, in place of its holder's last releases if it stands for them.
     #[inline]
     fn add_end(&mut self, until: Timestamp, end: &Arc<End>) {
-        if !self.journal.writes_format_1() {
-            let mut at = self.released.len();
-            while let Some(note) = self.released[..at].last().filter(|note| note.id == end.id) {
-                at -= 1;
-                if note.is_plain && end.stands_for_release(note.lock) {
-                    self.released.swap_remove(at);
-                }
-            }
+        let mut first = self.released.len();
+        let mut stands_for_all = !self.journal.writes_format_1();
+        for note in self
+            .released
+            .iter()
+            .rev()
+            .take_while(|note| note.id == end.id)
+        {
+            first -= 1;
+            stands_for_all = stands_for_all && note.is_plain && end.stands_for_release(note.lock);
+        }
+        if stands_for_all {
+            self.released.truncate(first);
+        } else if let Some(last) = self.released[first..].last_mut() {
+            last.precedes_end = true;
         }
         self.ends.push((until, Arc::clone(end)));
         self.queue();
@@ -171,12 +177,6 @@ impl Notes {
             self.journal.note_records(&self.span);
         }
     }
-}
-
-/// Tells most spans apart without a comparison of their bytes.
-#[inline]
-pub(super) fn hash_of_start(span: &Span) -> u64 {
-    FixedState::default().hash_one(span.start())
 }
 
 /// The order of the notes decides which locks get into a full delta. A simulation has to replay
@@ -207,7 +207,6 @@ impl Shard {
             ..Book::default()
         };
         Arc::new(Self {
-            start: hash_of_start(&span),
             span,
             journal,
             is_gone: AtomicBool::new(false),
@@ -272,10 +271,6 @@ impl Shard {
         let mut has_left = false;
         self.visit(|_, book| has_left |= matches!(book.state, State::Left));
         has_left
-    }
-
-    pub(in crate::node) fn is_serving(&self) -> bool {
-        self.lock().is_serving()
     }
 
     /// Equal for the shards of one journal, and for those without one.
@@ -591,6 +586,7 @@ fn release(
             id,
             lock: lock.id(),
             is_plain: was_plain && lock.is_shipped_alone,
+            precedes_end: false,
         });
         notes.queue();
     } else {

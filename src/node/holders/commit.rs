@@ -179,9 +179,7 @@ impl Call<'_> {
             // Counted in advance, and once more for as long as this call lists it.
             let mut counted = draft.shards.len() as u32;
             let end = ended.list(&new, counted + 1);
-            let stands_for_releases = draft.lost.is_none()
-                && draft.released.len() <= End::FEW_LOCKS
-                && !self.holder.has_ranges;
+            let stands_for_releases = draft.lost.is_none() && !self.holder.has_ranges;
             for listed in &draft.shards {
                 debug_assert_eq!(
                     listed.journal_id(),

@@ -220,7 +220,7 @@ impl Journal {
         let delta = parse()?;
         let handler = self.handler();
         for section in &delta.sections {
-            handler.check(section, &delta.operations)?;
+            handler.check(section, &delta)?;
         }
         Ok(delta)
     }

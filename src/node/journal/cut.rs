@@ -37,6 +37,8 @@ use crate::types::{HolderId, Key, Timestamp, Token};
 /// About the bytes of a lock in a space without its bounds, and of a holder.
 const RANGE_SIZE: usize = 120;
 const HOLDER_SIZE: usize = 150;
+/// A guess at the bytes of the names in one shard's grants.
+const NAMES_SIZE: usize = 128;
 
 /// About the bytes of an empty section for that span, or of a base.
 pub(super) fn size_of_head(span: &Span) -> usize {
@@ -305,6 +307,9 @@ impl JournalHandler<'_> {
         output.operations.list.reserve(4 * shards);
         output.operations.heads.reserve(shards);
         output.last_heads.reserve(shards);
+        if self.node.routes.has_ranges() {
+            output.operations.names.reserve(NAMES_SIZE * shards);
+        }
         state.readings += 1;
         for (span, mut reading) in by_span {
             self.finish(state, span, &mut reading, output);

@@ -69,6 +69,14 @@ pub(crate) struct Version {
 }
 
 impl Version {
+    #[inline]
+    pub(super) fn previous(self) -> Self {
+        Self {
+            number: self.number.saturating_sub(1),
+            ..self
+        }
+    }
+
     /// `None` if the next number would not fit.
     #[inline]
     pub(super) fn checked(epoch: Epoch, number: u64) -> Option<Self> {

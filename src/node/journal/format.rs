@@ -52,7 +52,7 @@ use std::sync::Arc;
 
 use foldhash::fast::RandomState;
 
-use super::operation::{Grant, Head, Operation, Operations};
+use super::operation::{Frees, Grant, Head, Names, Operation, Operations};
 use super::{
     Base, Changes, Delta, FORMAT, FullRow, Header, Holder, HolderChange, Home, Listing, Log, Row,
     Section, SessionState, Source, Start, Version,
@@ -194,10 +194,14 @@ impl Writer {
         for list in [&operations[..grants], &operations[grants..]] {
             self.list(list, |out, operation| match operation {
                 Operation::Grant { head, grant } => {
-                    out.grant(grant);
+                    out.grant(grant, &all.names);
                     out.grantee(*head, &all.heads[*head], written);
                 }
-                Operation::End { until, end } => {
+                Operation::End {
+                    frees: Frees::Named,
+                    until,
+                    end,
+                } => {
                     out.timestamp(*until);
                     out.end(end, written);
                 }
@@ -223,12 +227,12 @@ impl Writer {
     }
 
     #[inline]
-    fn grant(&mut self, grant: &Grant) {
+    fn grant(&mut self, grant: &Grant, names: &Names) {
         self.key(grant.key);
         self.put(grant.token.0.to_le_bytes());
         self.put(grant.deadline.as_nanos().to_le_bytes());
         self.number(grant.step);
-        self.option(grant.name.as_deref(), Self::whole_string);
+        self.option(names.get(grant.name), Self::whole_string);
     }
 
     fn grantee(&mut self, index: usize, to: &Head, written: &mut Written<'_>) {
@@ -245,6 +249,7 @@ impl Writer {
         self.put([u8::from(to.is_prepared)]);
     }
 
+    #[inline]
     fn end(&mut self, end: &Arc<End>, written: &mut Written<'_>) {
         let next = written.ends.len() as u64 + 1;
         let number = *written.ends.entry(Arc::as_ptr(end)).or_insert(next);
@@ -252,6 +257,10 @@ impl Writer {
             return self.number(number);
         }
         self.put([0]);
+        self.whole_end(end);
+    }
+
+    fn whole_end(&mut self, end: &End) {
         self.id(end.id);
         match &end.ending {
             Ending::Committed => self.put([0]),
@@ -475,12 +484,13 @@ impl Reader<'_> {
         if self.is_compact {
             for _ in 0..self.number()? {
                 operations.list.push(Operation::Grant {
-                    grant: self.grant()?,
+                    grant: self.grant(&mut operations.names)?,
                     head: self.grantee(&mut operations.heads)?,
                 });
             }
             for _ in 0..self.number()? {
                 operations.list.push(Operation::End {
+                    frees: Frees::Named,
                     until: self.timestamp()?,
                     end: self.end(known)?,
                 });
@@ -492,6 +502,7 @@ impl Reader<'_> {
 
     /// The index of an earlier part or of a row. The inner `None` says that the bytes follow.
     #[expect(clippy::option_option, reason = "the outer one is the error")]
+    #[inline]
     fn reference(&mut self) -> Option<Option<usize>> {
         if !self.is_compact {
             return Some(None);
@@ -499,13 +510,13 @@ impl Reader<'_> {
         Some(usize::try_from(self.number()?).ok()?.checked_sub(1))
     }
 
-    fn grant(&mut self) -> Option<Grant> {
+    fn grant(&mut self, names: &mut Names) -> Option<Grant> {
         Some(Grant {
             key: self.key()?,
             token: FencingToken::new(self.hash()?).ok()?.to_token(),
             deadline: Timestamp::from_nanos(self.hash()?),
             step: self.number()?,
-            name: self.option(Self::whole_string)?.map(Into::into),
+            name: names.add(self.option(Self::whole_string)?),
             mode: Mode::Exclusive,
         })
     }
@@ -526,10 +537,17 @@ impl Reader<'_> {
         Some(heads.len() - 1)
     }
 
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn end(&mut self, known: &mut Known) -> Option<Arc<End>> {
         if let Some(at) = self.reference()? {
             return known.ends.get(at).cloned();
         }
+        let end = self.whole_end()?;
+        known.ends.push(Arc::clone(&end));
+        Some(end)
+    }
+
+    fn whole_end(&mut self) -> Option<Arc<End>> {
         let id = self.id()?;
         let ending = match self.take()? {
             [0] => Ending::Committed,
@@ -538,9 +556,7 @@ impl Reader<'_> {
             [3] => Ending::of_commit(None, &Released::from_slice(&self.released()?)),
             _ => return None,
         };
-        let end = Arc::new(End::new(id, ending, self.hashes()?));
-        known.ends.push(Arc::clone(&end));
-        Some(end)
+        Some(Arc::new(End::new(id, ending, self.hashes()?)))
     }
 
     fn released(&mut self) -> Option<Vec<(u64, Rest)>> {

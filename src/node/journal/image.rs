@@ -16,7 +16,7 @@ use super::delta::{
     Start, Version, shifted,
 };
 use super::listed::{Listed, Listings};
-use super::operation::{Operation, Operations};
+use super::operation::{Frees, Operation, Operations};
 use super::row::Row;
 use crate::checkpoint::{Bounds, SavedRange};
 use crate::engine::seam::SessionEnd;
@@ -57,7 +57,7 @@ pub(super) struct Image {
     pub(super) ranges: BTreeMap<LockName, SavedRange>,
     records: Records,
     /// The last grants, which are in neither `rows` nor `records` yet (`recent.rs`).
-    recent: Vec<Recent>,
+    recent: Recent,
     pub(super) ends: Ends,
     /// The locks that the records list.
     listed: Listed,
@@ -235,7 +235,7 @@ impl Image {
     }
 
     pub(super) fn has_row(&self, key: Key) -> bool {
-        self.rows.contains_key(&key) || self.recent_on(key).next().is_some()
+        self.rows.contains_key(&key) || self.recent.on(key).next().is_some()
     }
 
     /// In the order of their keys.
@@ -253,13 +253,13 @@ impl Image {
     /// The number of its leases and of its locks in spaces.
     pub(super) fn count(&self) -> usize {
         self.rows.values().map(Row::count).sum::<usize>()
-            + self.recent_grants().count()
+            + self.recent.held().count()
             + self.ranges.len()
     }
 
     /// The deadline of a lease, or of a lock in a space.
     pub(super) fn deadline(&self, lock @ (key, token): LockName) -> Option<Timestamp> {
-        let of_lease = match self.recent_on(key).find(|(_, own)| own.token == token) {
+        let of_lease = match self.recent.on(key).find(|(_, own)| own.token == token) {
             Some((_, grant)) => Some(grant.deadline),
             None => self.rows.get(&key).and_then(|row| row.deadline(token)),
         };
@@ -281,7 +281,7 @@ impl Image {
         for row in self.rows.values() {
             row.each_deadline(&mut note);
         }
-        for grant in self.recent_grants() {
+        for (_, grant) in self.recent.held() {
             note(grant.deadline);
         }
         for range in self.ranges.values() {
@@ -337,6 +337,7 @@ impl Image {
 
     /// Applies a section, and takes its changes. It may have keys of other shards. Returns the keys
     /// whose rows its operations have freed.
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn apply(
         &mut self,
         section: &mut Section,
@@ -349,11 +350,13 @@ impl Image {
         }
         let mut freed = vec![];
         for operation in operations.of(section) {
-            self.operate(operation, &operations.heads, &mut freed);
+            self.operate(operation, operations, &mut freed);
         }
         self.version = section.version;
         self.cut_at = section.time;
-        self.purge(section.time, ended);
+        if self.next_purge().is_some_and(|due| due <= section.time) || self.rows.capacity() > 0 {
+            self.purge(section.time, ended);
+        }
         freed
     }
 
@@ -444,19 +447,22 @@ impl Image {
     }
 
     /// When [`purge`](Self::purge) has work.
+    #[inline]
     pub(super) fn next_purge(&self) -> Option<Timestamp> {
-        self.purge_at.into_iter().chain(self.ends.first_due()).min()
+        match (self.purge_at, self.ends.first_due()) {
+            (Some(records), Some(ends)) => Some(records.min(ends)),
+            (records, ends) => records.or(ends),
+        }
     }
 
     /// Forgets the holders that have no lock, and need not be remembered at that time.
     ///
     /// Each replica does this by its own clock. A holder with a lock always stays, also if that
     /// lock looks expired here: a heartbeat may be on its way.
-    #[inline]
     pub(super) fn purge(&mut self, now: Timestamp, ended: &mut EndedSessions) {
         if self.ends.first_due().is_some_and(|due| due <= now) {
             self.ends.take_due(now);
-            self.recent.shrink_to_fit();
+            self.recent.shrink();
         }
         if self.purge_at.is_some_and(|due| due <= now.min(LAST_TIME)) {
             self.purge_records(now, ended);
@@ -628,7 +634,11 @@ impl Image {
         let first = operations.len();
         for (until, end) in self.ends.iter() {
             let end = Arc::clone(end);
-            operations.push(Operation::End { until, end });
+            operations.push(Operation::End {
+                frees: Frees::Named,
+                until,
+                end,
+            });
         }
         snapshot.sections.push(Section {
             changes: changes.boxed(),

@@ -314,9 +314,18 @@ impl State {
     }
 
     /// See the table in the head of this file.
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn apply(&mut self, section: &mut Section, context: &Context<'_>) -> Outcome {
+        if matches!(section.start, Start::Previous) && self.apply_to_whole(section, context) {
+            return Outcome::Applied;
+        }
+        self.apply_slow(section, context)
+    }
+
+    #[inline(never)]
+    fn apply_slow(&mut self, section: &mut Section, context: &Context<'_>) -> Outcome {
         match std::mem::replace(&mut section.start, Start::Previous) {
-            Start::Previous => self.apply_next(section, context),
+            Start::Previous => self.apply_to_parts(section, context),
             Start::Bases(bases) => self.apply_first(section, &bases, context),
             Start::Empty => self.apply_snapshot(section, context),
             Start::Forgotten => {
@@ -329,7 +338,9 @@ impl State {
         }
     }
 
-    fn apply_next(&mut self, section: &mut Section, context: &Context<'_>) -> Outcome {
+    /// False unless one image has the section's span, and the version before it.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn apply_to_whole(&mut self, section: &mut Section, context: &Context<'_>) -> bool {
         let Context {
             operations,
             offset,
@@ -337,10 +348,7 @@ impl State {
         } = *context;
         let span = &section.span;
         let version = section.version;
-        let previous = Version {
-            number: version.number.saturating_sub(1),
-            ..version
-        };
+        let previous = version.previous();
         if let Some(image) = self.images.get_mut(span)
             && image.version == previous
         {
@@ -360,8 +368,20 @@ impl State {
                     led.pins.remove(key);
                 }
             }
-            return Outcome::Applied;
+            return true;
         }
+        false
+    }
+
+    fn apply_to_parts(&mut self, section: &Section, context: &Context<'_>) -> Outcome {
+        let Context {
+            operations,
+            offset,
+            routes,
+        } = *context;
+        let span = &section.span;
+        let version = section.version;
+        let previous = version.previous();
         let parts = self.bases(span);
         if parts.iter().any(|part| part.version < previous)
             || parts.is_empty() && !self.has_left(span, version.epoch)
@@ -645,15 +665,15 @@ impl JournalHandler<'_> {
     }
 
     /// Checks a section that was read from bytes, before it is applied or installed.
-    pub(crate) fn check(
-        self,
-        section: &Section,
-        operations: &Operations,
-    ) -> Result<(), ShardError> {
+    #[inline]
+    pub(crate) fn check(self, section: &Section, delta: &Delta) -> Result<(), ShardError> {
         let routes = self.node.routes;
         let span = &section.span;
-        routes.routing.check(span).map_err(ShardError::malformed)?;
-        if !self.has_only_own_locks(section, operations) {
+        // The span of a position is that of an image.
+        if !delta.has_positions || !matches!(section.start, Start::Previous) {
+            routes.routing.check(span).map_err(ShardError::malformed)?;
+        }
+        if !self.has_only_own_locks(section, &delta.operations) {
             return Err(ShardError::malformed("a lock is outside of its shard"));
         }
         let Start::Bases(bases) = &section.start else {
@@ -670,11 +690,12 @@ impl JournalHandler<'_> {
     }
 
     /// Whether each lock of a section is in its span.
+    #[inline]
     fn has_only_own_locks(self, section: &Section, operations: &Operations) -> bool {
         let span = &section.span;
         for operation in operations.of(section) {
             if let Operation::Grant { grant, .. } = operation
-                && !self.is_routed_to(span, grant.key, grant.name.as_deref())
+                && !self.is_routed_to(span, grant.key, operations.names.get(grant.name))
             {
                 return false;
             }
@@ -691,11 +712,14 @@ impl JournalHandler<'_> {
             && ranges.all(|range| range_within(range, span, self.node.routes).is_some())
     }
 
+    #[inline]
     fn is_routed_to(self, span: &Span, key: Key, name: Option<&[u8]>) -> bool {
         let routes = self.node.routes;
         // Without a name, the key would be routed by whatever name this replica has.
-        let is_named = name.is_some() || !routes.needs_name(key);
-        is_named && has_key(span, key, name, routes)
+        if routes.needs_name(key) {
+            return name.is_some_and(|name| span.has(name));
+        }
+        has_key(span, key, name, routes)
     }
 
     /// Sets the alarm that forgets holders, if an image in that span or in any has some. Passes on

@@ -18,10 +18,12 @@ pub(crate) struct Operations {
     /// An operation names its head by the index here.
     pub(super) heads: Vec<Head>,
     pub(super) list: Vec<Operation>,
+    pub(super) names: Names,
 }
 
 /// Format 2 has only exclusive grants and ends, and format 1 has no operations.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[repr(u8)]
 pub(super) enum Operation {
     /// The holder has a new lock. An exclusive one replaces all that its key had.
     Grant { head: usize, grant: Grant },
@@ -34,13 +36,40 @@ pub(super) enum Operation {
         /// It counts among the holder's released locks.
         is_remembered: bool,
     },
-    /// Frees the plain leases for whose release the end stands, and takes the locks that are over
-    /// out of its record. The end is remembered until then.
-    End { until: Timestamp, end: Arc<End> },
+    /// Frees plain leases, and takes the locks that are over out of the holder's record. The end is
+    /// remembered until then.
+    End {
+        frees: Frees,
+        until: Timestamp,
+        end: Arc<End>,
+    },
+}
+
+/// The leases that an end frees, among those that the image lists for its holder.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Frees {
+    /// Those for whose release it [stands](End::stands_for_release). Format 2 has only this.
+    Named,
+    /// All that were taken by id.
+    All,
+    /// The same, and the image adds them to the end's released locks.
+    AllAsReleased,
+}
+
+/// The names of some grants, in one allocation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Names(Vec<u8>);
+
+/// The place of a name in its [`Names`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Name {
+    start: usize,
+    /// `usize::MAX` if the key has no name.
+    end: usize,
 }
 
 /// A plain lease that has answered one request.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Grant {
     pub(super) key: Key,
     pub(super) token: Token,
@@ -49,7 +78,7 @@ pub(super) struct Grant {
     /// No permit.
     pub(super) mode: Mode,
     /// As in a row.
-    pub(super) name: Option<Arc<[u8]>>,
+    pub(super) name: Name,
 }
 
 /// The state of a transaction besides its locks; see [`HolderChange`](super::HolderChange).
@@ -66,27 +95,75 @@ pub(crate) struct Head {
 }
 
 impl Operations {
-    /// Whether both are equal but for the numbers of their heads. Format 2 drops unused heads.
+    /// Whether both are equal but for heads and names that no operation uses.
     pub(super) fn is_like(&self, other: &Self) -> bool {
         let mut pairs = self.list.iter().zip(&other.list);
-        self == other
-            || self.list.len() == other.list.len()
-                && pairs.all(|pair| match pair {
-                    (
-                        Operation::Grant { head, grant },
-                        Operation::Grant {
-                            head: at,
-                            grant: same,
-                        },
-                    ) => grant == same && self.heads[*head] == other.heads[*at],
-                    (own @ Operation::End { .. }, same) => own == same,
-                    _ => false,
-                })
+        self.list.len() == other.list.len()
+            && pairs.all(|pair| match pair {
+                (
+                    Operation::Grant { head, grant },
+                    Operation::Grant {
+                        head: at,
+                        grant: same,
+                    },
+                ) => {
+                    Grant {
+                        name: same.name,
+                        ..*grant
+                    } == *same
+                        && self.names.get(grant.name) == other.names.get(same.name)
+                        && self.heads[*head] == other.heads[*at]
+                }
+                (own @ Operation::Renew { head, .. }, same) => {
+                    own == same && self.heads[*head] == other.heads[*head]
+                }
+                (own, same) => own == same,
+            })
     }
 
     #[inline]
     pub(super) fn of(&self, section: &Section) -> &[Operation] {
         &self.list[section.operations.clone()]
+    }
+}
+
+impl Names {
+    pub(super) fn reserve(&mut self, bytes: usize) {
+        self.0.reserve(bytes);
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn add(&mut self, name: Option<&[u8]>) -> Name {
+        let start = self.0.len();
+        let mut end = usize::MAX;
+        if let Some(name) = name {
+            self.0.extend_from_slice(name);
+            end = self.0.len();
+        }
+        Name { start, end }
+    }
+
+    #[inline]
+    pub(super) fn get(&self, name: Name) -> Option<&[u8]> {
+        self.0.get(name.start..name.end)
+    }
+
+    /// Drops that name, and all later ones.
+    #[inline]
+    pub(super) fn truncate(&mut self, name: Name) {
+        self.0.truncate(name.start);
+    }
+
+    /// Drops all names but these, which get new places.
+    pub(super) fn keep_only<'n>(&mut self, names: impl Iterator<Item = &'n mut Name>) {
+        let old = std::mem::replace(self, Self(Vec::with_capacity(self.len())));
+        for name in names {
+            *name = self.add(old.get(*name));
+        }
     }
 }
 

@@ -1,12 +1,12 @@
 //! The notes that a cut ships as operations (`journal/operation.rs`), without reading their keys.
 //!
-//! A key has either operations or a row in one delta. A row may be read later than an operation,
-//! and is applied before it.
+//! A key with a row has no grant in the same delta. The row may be read later than the grant, and
+//! is applied before it.
 
 use super::Changed;
 use crate::engine::Engine;
 use crate::engine::ticks::nanos;
-use crate::node::holders::book::{Book, Notes};
+use crate::node::holders::book::{Book, Notes, Release};
 use crate::node::holders::record::Record;
 use crate::node::holders::record_map::RecordMap;
 use crate::node::journal::{Head, ShardCut};
@@ -49,6 +49,7 @@ impl Book {
             changed,
         };
         if !notes.released.is_empty() {
+            shipper.add_ends_of_all(notes, records);
             shipper.add_releases(notes, records);
         }
         if !notes.keys.is_empty() {
@@ -117,6 +118,46 @@ impl Shipper<'_, '_> {
             // Its end follows, if a wound has taken it.
             is_prepared: state.phase == Phase::Prepared,
         }
+    }
+
+    /// Takes the ends that can stand for all releases of their holders, and those releases.
+    #[inline(never)]
+    fn add_ends_of_all(&mut self, notes: &mut Notes, records: &RecordMap) {
+        let Notes {
+            released,
+            ends,
+            keys,
+            recent,
+            ..
+        } = notes;
+        let is_noted = |&Release {
+                            id, lock: (key, _), ..
+                        }: &Release| {
+            recent.contains(&(key, id)) || keys.get(&key).is_some_and(|ids| ids.contains(&id))
+        };
+        // Both lists are in the order of their calls.
+        let mut left = vec![];
+        let mut groups = released.chunk_by(|one, next| one.id == next.id).peekable();
+        ends.retain(|(until, end)| {
+            while let Some(other) = groups.next_if(|own| !own[own.len() - 1].precedes_end) {
+                left.extend_from_slice(other);
+            }
+            let Some(own) = groups.next_if(|own| own[0].id == end.id) else {
+                return true;
+            };
+            let is_taken = !records.contains_key(&end.id)
+                && !own.iter().any(is_noted)
+                && self
+                    .cut
+                    .add_end_of_all(*until, end, own.iter().map(|note| note.lock));
+            if !is_taken {
+                left.extend_from_slice(own);
+            }
+            !is_taken
+        });
+        left.extend(groups.flatten());
+        released.clear();
+        released.append(&mut left);
     }
 
     #[inline(never)]

@@ -9,7 +9,7 @@
 //! - list of heads: flags `u64`; differences of the owner, of the id's number, of the TTL and of
 //!   the time until which it is remembered; age `u64`; end of automatic renewal; steps that were
 //!   rolled back (two `u64`)
-//! - the number of all operations
+//! - the number of all operations, and that of the bytes of their names at most
 //! - list of sections: flags `u8`; position, or span and start; epoch; number; difference of the
 //!   time of the cut; the lists of rows, locks in spaces, holders and patches; list of operations
 //!   - a position: the number of first bytes that it shares with the one before `u8`, and a string
@@ -24,13 +24,13 @@
 //! | 0, grant | index of its head; key; difference of the token; step; name. The flags have its mode |
 //! | 1, renewal | index of its head |
 //! | 2, release | differences of the owner and of the id's number; key; difference of the token |
-//! | 3, end | the end, which is shared |
+//! | 3, end | the end, which is shared unless the image adds to it. The flags say what it frees |
 
 use super::{Known, Written};
 use crate::node::bytes::{MODES, Reader, Writer, index_of, shared_start};
-use crate::node::journal::operation::{Grant, Head, Operation};
+use crate::node::journal::operation::{Frees, Grant, Head, Names, Operation, Operations};
 use crate::node::journal::row::Patch;
-use crate::node::journal::{Delta, Log, Section, Start, State, Version};
+use crate::node::journal::{Changes, Delta, Log, Section, Start, State, Version};
 use crate::routing::Span;
 use crate::types::{Epoch, FencingToken, HolderId, Mode, Nanos, Timestamp, Token};
 
@@ -56,6 +56,8 @@ const HAS_TIME: u64 = 4;
 const IS_REMEMBERED: u64 = 4;
 const HAS_NAME: u64 = 8;
 const MODE_SHIFT: u32 = 4;
+const FREES_ALL: u64 = 8;
+const FREES_ALL_AS_RELEASED: u64 = 16;
 
 /// The last value of each kind.
 #[derive(Default)]
@@ -86,11 +88,10 @@ fn position_in(span: &Span) -> (&[u8], Option<u8>) {
     }
     // Any position that begins with the start's first bytes, up to the one that differs from the
     // end, lies before the end.
-    let common = start
-        .iter()
-        .zip(end)
-        .take_while(|(one, other)| one == other)
-        .count();
+    let mut common = shared_start(start, end);
+    while common < start.len() && start.get(common) == end.get(common) {
+        common += 1;
+    }
     match (common + 1..start.len()).find(|&at| start[at] < u8::MAX) {
         Some(at) => (&start[..at], Some(start[at] + 1)),
         None => (start, None),
@@ -109,12 +110,13 @@ pub(super) fn write(out: &mut Writer, delta: &Delta) {
         encoder.head(head);
     }
     encoder.out.number(delta.operations.list.len() as u64);
+    encoder.out.number(delta.operations.names.len() as u64);
     encoder.out.number(delta.sections.len() as u64);
     for section in &delta.sections {
         encoder.section(section, delta.has_positions);
         encoder.out.number(section.operations.len() as u64);
         for operation in delta.operations.of(section) {
-            encoder.operation(operation);
+            encoder.operation(operation, &delta.operations.names);
         }
     }
 }
@@ -208,18 +210,19 @@ impl<'d> Encoder<'_, 'd> {
         }
     }
 
-    fn operation(&mut self, operation: &Operation) {
+    fn operation(&mut self, operation: &Operation, names: &Names) {
         let Self { out, last, written } = self;
         match *operation {
             Operation::Grant { head, ref grant } => {
+                let name = names.get(grant.name);
                 let mode = u64::from(index_of(grant.mode)) << MODE_SHIFT;
-                let tag = GRANT | flag(HAS_NAME, grant.name.is_some()) | mode;
+                let tag = GRANT | flag(HAS_NAME, name.is_some()) | mode;
                 write_tag(out, tag, &mut last.deadline, grant.deadline);
                 out.number(head as u64);
                 out.key(grant.key);
                 out.difference(&mut last.token, grant.token.0);
                 out.number(grant.step);
-                if let Some(name) = &grant.name {
+                if let Some(name) = name {
                     out.whole_string(name);
                 }
             }
@@ -237,9 +240,20 @@ impl<'d> Encoder<'_, 'd> {
                 self.out.key(key);
                 self.out.difference(&mut self.last.token, token.0);
             }
-            Operation::End { until, ref end } => {
-                write_tag(out, END, &mut last.remembered_until, until);
-                out.end(end, written);
+            Operation::End {
+                frees,
+                until,
+                ref end,
+            } => {
+                let flags = flag(FREES_ALL, frees == Frees::All)
+                    | flag(FREES_ALL_AS_RELEASED, frees == Frees::AllAsReleased);
+                write_tag(out, END | flags, &mut last.remembered_until, until);
+                // The image copies such an end, so a few bytes could stand for any memory.
+                if frees == Frees::AllAsReleased {
+                    out.whole_end(end);
+                } else {
+                    out.end(end, written);
+                }
             }
         }
     }
@@ -259,16 +273,10 @@ pub(super) fn read(reader: &mut Reader<'_>, delta: &mut Delta, log: &Log) -> Opt
         operations.heads.push(decoder.head()?);
     }
     let total = decoder.reader.length_for(&mut operations.list)?;
+    let names = usize::try_from(decoder.reader.number()?).ok()?;
+    operations.names.reserve(names.min(decoder.reader.len()));
     for _ in 0..decoder.reader.length_for(&mut delta.sections)? {
-        let mut section = decoder.section(state.as_deref())?;
-        let first = operations.list.len();
-        for _ in 0..decoder.reader.number()? {
-            operations
-                .list
-                .push(decoder.operation(operations.heads.len())?);
-        }
-        section.operations = first..operations.list.len();
-        delta.sections.push(section);
+        decoder.section(state.as_deref(), &mut delta.sections, operations)?;
     }
     (operations.list.len() == total).then_some(())
 }
@@ -286,6 +294,14 @@ fn read_time(reader: &mut Reader<'_>, is_new: bool, last: &mut u64) -> Option<Ti
         reader.difference(last)?;
     }
     Some(Timestamp::from_nanos(*last))
+}
+
+#[inline(never)]
+fn read_changes(reader: &mut Reader<'_>, known: &mut Known) -> Option<Changes> {
+    let mut changes = reader.changes(known)?;
+    changes.patches = reader.list(read_patch)?;
+    let are_apart = changes.patches.is_sorted_by(|one, next| one.key < next.key);
+    are_apart.then_some(changes)
 }
 
 fn read_patch(reader: &mut Reader<'_>) -> Option<Patch> {
@@ -352,7 +368,12 @@ impl Decoder<'_, '_> {
         Some(state.images.find(position)?.0.clone())
     }
 
-    fn section(&mut self, state: Option<&State>) -> Option<Section> {
+    fn section(
+        &mut self,
+        state: Option<&State>,
+        sections: &mut Vec<Section>,
+        operations: &mut Operations,
+    ) -> Option<()> {
         let flags = self
             .reader
             .number()
@@ -360,7 +381,12 @@ impl Decoder<'_, '_> {
         let (span, start) = if flags & HAS_SPAN == 0 {
             (self.span_at_position(state?)?, Start::Previous)
         } else {
-            (self.reader.span()?, self.reader.start()?)
+            let span = self.reader.span()?;
+            let start = self.reader.start()?;
+            if state.is_some() && start == Start::Previous {
+                return None;
+            }
+            (span, start)
         };
         let Self {
             reader,
@@ -372,47 +398,63 @@ impl Decoder<'_, '_> {
         }
         let version = Version::checked(last.epoch, reader.number()?)?;
         let time = read_time(reader, flags & HAS_CUT_TIME != 0, &mut last.cut_at)?;
-        let mut section = Section::new(span, version, time, start);
-        if flags & HAS_CHANGES != 0 {
-            let mut changes = reader.changes(known)?;
-            changes.patches = reader.list(read_patch)?;
-            if !changes.patches.is_sorted_by(|one, next| one.key < next.key) {
-                return None;
-            }
-            section.changes = changes.boxed();
+        let changes = if flags & HAS_CHANGES == 0 {
+            None
+        } else {
+            read_changes(reader, known)?.boxed()
+        };
+        let first = operations.list.len();
+        for _ in 0..reader.number()? {
+            self.operation(operations)?;
         }
-        Some(section)
+        sections.push(Section {
+            span,
+            version,
+            time,
+            start,
+            changes,
+            operations: first..operations.list.len(),
+        });
+        Some(())
     }
 
-    fn operation(&mut self, heads: usize) -> Option<Operation> {
+    fn operation(&mut self, operations: &mut Operations) -> Option<()> {
+        let Operations { heads, list, names } = operations;
         let tag = self.reader.number()?;
         let has_time = tag & HAS_TIME != 0;
-        Some(match tag & KIND {
-            GRANT => {
+        match (tag & KIND, tag & !(KIND | HAS_TIME)) {
+            (GRANT, _) => {
                 let deadline = read_time(self.reader, has_time, &mut self.last.deadline)?;
-                Operation::Grant {
-                    head: self.index_below(heads)?,
-                    grant: self.grant(tag, deadline)?,
-                }
+                list.push(Operation::Grant {
+                    head: self.index_below(heads.len())?,
+                    grant: self.grant(tag, deadline, names)?,
+                });
             }
-            _ if tag >= 2 * HAS_TIME => return None,
-            RENEW => Operation::Renew {
+            (RENEW, 0) => list.push(Operation::Renew {
                 until: read_time(self.reader, has_time, &mut self.last.deadline)?,
-                head: self.index_below(heads)?,
-            },
-            RELEASE => Operation::Release {
+                head: self.index_below(heads.len())?,
+            }),
+            (RELEASE, 0) => list.push(Operation::Release {
                 id: self.id()?,
                 lock: (self.reader.key()?, self.token()?),
                 is_remembered: tag & IS_REMEMBERED != 0,
-            },
-            _ => Operation::End {
-                until: read_time(self.reader, has_time, &mut self.last.remembered_until)?,
-                end: self.reader.end(&mut self.known)?,
-            },
-        })
+            }),
+            (END, flags) => {
+                let until = read_time(self.reader, has_time, &mut self.last.remembered_until)?;
+                let (frees, end) = match flags {
+                    0 => (Frees::Named, self.reader.end(&mut self.known)?),
+                    FREES_ALL => (Frees::All, self.reader.end(&mut self.known)?),
+                    FREES_ALL_AS_RELEASED => (Frees::AllAsReleased, self.reader.whole_end()?),
+                    _ => return None,
+                };
+                list.push(Operation::End { frees, until, end });
+            }
+            _ => return None,
+        }
+        Some(())
     }
 
-    fn grant(&mut self, tag: u64, deadline: Timestamp) -> Option<Grant> {
+    fn grant(&mut self, tag: u64, deadline: Timestamp, names: &mut Names) -> Option<Grant> {
         let mode = MODES.get(usize::try_from(tag >> MODE_SHIFT).ok()?);
         Some(Grant {
             mode: *mode.filter(|mode| !matches!(mode, Mode::Permit { .. }))?,
@@ -420,11 +462,11 @@ impl Decoder<'_, '_> {
             token: self.token()?,
             deadline,
             step: self.reader.number()?,
-            name: if tag & HAS_NAME == 0 {
+            name: names.add(if tag & HAS_NAME == 0 {
                 None
             } else {
-                Some(self.reader.whole_string()?.into())
-            },
+                Some(self.reader.whole_string()?)
+            }),
         })
     }
 }

@@ -7,11 +7,11 @@ use smallvec::SmallVec;
 
 use super::{Image, Record, Records, Rows};
 use crate::node::ends::{End, fingerprint};
-use crate::node::journal::operation::{Grant, Head, Operation};
+use crate::node::journal::operation::{Frees, Grant, Head, Names, Operation, Operations};
 use crate::node::journal::row::{PlainLease, PlainRow};
 use crate::node::journal::{Holder, Home, Listing};
 use crate::queue::LockName;
-use crate::types::{HolderId, Key, Mode};
+use crate::types::{HolderId, Key, Mode, Timestamp};
 
 /// Gives the record of a holder that head. It is made if there is none.
 #[inline]
@@ -61,7 +61,7 @@ impl Image {
             self.rows.get(&key).is_none_or(|row| row.admits(mode))
         };
         let record = self.records.get(&Holder::of_transaction(id));
-        let mut recent = self.recent_on(key);
+        let mut recent = self.recent.on(key);
         fits_row
             && record.is_none_or(|record| record.locks.of_key(key).next().is_none())
             && recent
@@ -72,7 +72,7 @@ impl Image {
     pub(in crate::node::journal) fn takes_release(&self, id: HolderId, lock: LockName) -> bool {
         let (key, token) = lock;
         let Some(record) = self.records.get(&Holder::of_transaction(id)) else {
-            let mut recent = self.recent_on(key);
+            let mut recent = self.recent.on(key);
             return recent.any(|(own, grant)| own == id && grant.token == token);
         };
         let listing = record.locks.get(lock);
@@ -80,56 +80,112 @@ impl Image {
             && self.rows.get(&key).is_some_and(|row| row.has_plain(token))
     }
 
-    #[inline]
-    pub(super) fn operate(&mut self, operation: &Operation, heads: &[Head], freed: &mut Vec<Key>) {
+    /// The number of locks that it lists for a transaction.
+    pub(in crate::node::journal) fn count_of(&self, id: HolderId) -> usize {
+        match self.records.get(&Holder::of_transaction(id)) {
+            Some(record) => record.locks.len(),
+            None => self.recent.held().filter(|(own, _)| *own == id).count(),
+        }
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn operate(
+        &mut self,
+        operation: &Operation,
+        all: &Operations,
+        freed: &mut Vec<Key>,
+    ) {
         match *operation {
             Operation::Grant { head, ref grant } => {
-                if !self.grant_recent(&heads[head], grant) {
+                let head = &all.heads[head];
+                let is_known = self.rows.contains_key(&grant.key)
+                    || self.records.contains_key(&Holder::of_transaction(head.id));
+                if is_known || !self.recent.add(head, grant, &all.names) {
                     self.file_recent();
-                    self.file(&heads[head], grant.clone());
+                    self.file(head, grant, &all.names);
                 }
             }
             Operation::Renew { head, until } => {
-                let head = &heads[head];
-                if !self.renew_recent(head, until) {
-                    self.purge_by(head.kept_until);
-                    update(&mut self.records, head).prolong(
-                        &mut self.rows,
-                        &mut self.ranges,
-                        until,
-                    );
+                let head = &all.heads[head];
+                match self.recent.renew(head, until) {
+                    Some(true) => return,
+                    Some(false) => {}
+                    None => self.file_recent(),
                 }
+                self.renew(head, until);
             }
             Operation::Release {
                 id,
                 lock,
                 is_remembered,
+            } => self.release(id, lock, is_remembered, freed),
+            Operation::End {
+                frees,
+                until,
+                ref end,
             } => {
-                if !self.release_recent(lock, is_remembered)
-                    && let Some(record) = self.records.get_mut(&Holder::of_transaction(id))
+                let mut end = Arc::clone(end);
+                if frees == Frees::AllAsReleased {
+                    end = self.with_listed_locks(&end);
+                }
+                let frees_all = frees != Frees::Named;
+                if !self
+                    .recent
+                    .end(end.id, |lock| frees_all || end.stands_for_release(lock))
                 {
-                    free(&mut self.rows, lock, freed);
-                    record.unlist(lock, is_remembered);
+                    self.file_recent();
                 }
-            }
-            Operation::End { until, ref end } => {
-                self.end_recent(end);
                 if !self.records.is_empty() {
-                    self.end(end, freed);
+                    self.end(&end, frees_all, freed);
                 }
-                self.ends.push(until, Arc::clone(end));
+                self.ends.push(until, end);
             }
         }
     }
 
+    #[inline(never)]
+    fn renew(&mut self, head: &Head, until: Timestamp) {
+        self.purge_by(head.kept_until);
+        update(&mut self.records, head).prolong(&mut self.rows, &mut self.ranges, until);
+    }
+
+    #[inline(never)]
+    fn release(&mut self, id: HolderId, lock: LockName, is_remembered: bool, freed: &mut Vec<Key>) {
+        if let Some(kept_until) = self.recent.release(lock, is_remembered) {
+            self.purge_by(kept_until);
+        } else if let Some(record) = self.records.get_mut(&Holder::of_transaction(id)) {
+            free(&mut self.rows, lock, freed);
+            record.unlist(lock, is_remembered);
+        }
+    }
+
+    /// The end with the leases that it is about to free among its released locks.
+    #[cold]
+    fn with_listed_locks(&mut self, end: &End) -> Arc<End> {
+        self.file_recent();
+        let mut released = end.released.to_vec();
+        if let Some(record) = self.record(Holder::of_transaction(end.id)) {
+            for (&lock, listing) in record.locks.iter() {
+                let row = self.row(lock.0);
+                if !listing.steps.is_empty()
+                    && (row.has_plain(lock.1) || self.deadline(lock).is_none())
+                {
+                    released.push(fingerprint(lock));
+                }
+            }
+        }
+        Arc::new(End::new(end.id, end.ending.clone(), released.into()))
+    }
+
     /// Adds a grant to the row of its key and to the record of its holder.
     #[inline(never)]
-    pub(super) fn file(&mut self, head: &Head, grant: Grant) {
+    pub(super) fn file(&mut self, head: &Head, grant: &Grant, names: &Names) {
+        let name = names.get(grant.name).map(Arc::from);
         let listing = Listing {
             kept_steps: 0,
             steps: SmallVec::from_buf([(grant.step, grant.mode)]),
             earlier: vec![],
-            home: grant.name.clone().map(Home::Name),
+            home: name.clone().map(Home::Name),
         };
         self.purge_by(head.kept_until);
         let record = update(&mut self.records, head);
@@ -141,7 +197,7 @@ impl Image {
                 deadline: grant.deadline,
                 mode: grant.mode,
             },
-            name: grant.name,
+            name,
         };
         self.rows
             .entry(grant.key)
@@ -151,25 +207,33 @@ impl Image {
 
     /// The record stays if it has a live lock: shards that have merged may differ in that.
     #[inline(never)]
-    fn end(&mut self, end: &End, freed: &mut Vec<Key>) {
+    fn end(&mut self, end: &End, frees_all: bool, freed: &mut Vec<Key>) {
         let holder = Holder::of_transaction(end.id);
         let Entry::Occupied(mut record) = self.records.entry(holder) else {
             return;
         };
-        record.get_mut().locks.retain(|lock @ (key, token), _| {
-            let is_freed = end.stands_for_release(lock) && free(&mut self.rows, lock, freed);
-            let has_lease = || {
-                self.rows
-                    .get(&key)
-                    .and_then(|row| row.deadline(token))
-                    .is_some()
-            };
-            let is_live = !is_freed && (has_lease() || self.ranges.contains_key(&lock));
-            if !is_live {
-                self.listed.remove(key, holder);
-            }
-            is_live
-        });
+        record
+            .get_mut()
+            .locks
+            .retain(|lock @ (key, token), listing| {
+                let is_released = if frees_all {
+                    !listing.steps.is_empty()
+                } else {
+                    end.stands_for_release(lock)
+                };
+                let is_freed = is_released && free(&mut self.rows, lock, freed);
+                let has_lease = || {
+                    self.rows
+                        .get(&key)
+                        .and_then(|row| row.deadline(token))
+                        .is_some()
+                };
+                let is_live = !is_freed && (has_lease() || self.ranges.contains_key(&lock));
+                if !is_live {
+                    self.listed.remove(key, holder);
+                }
+                is_live
+            });
         if record.get().locks.is_empty() {
             record.remove();
             return;

@@ -1,5 +1,5 @@
 //! The last grants of an image. Most locks by id end a few deltas after their grant, and only
-//! operations concern them. So they stay in a list as they have come, and their end takes them out.
+//! operations concern them. So they stay in a list as they have come, and take no allocation.
 //!
 //! To *file* a grant is to make a row and a record of it. All grants are filed before any change
 //! that the list can't take, and before rows or records are read.
@@ -8,105 +8,160 @@
 //! the journal has no pin of its name.
 
 use super::Image;
-use crate::node::ends::End;
-use crate::node::journal::Holder;
-use crate::node::journal::operation::{Grant, Head};
+use crate::node::journal::operation::{Grant, Head, Names};
 use crate::queue::LockName;
 use crate::types::{HolderId, Key, Timestamp};
 
 /// More grants are filed, since each search of the list reads all.
 const FEW: usize = 64;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Recent {
+    /// In their order. The last one has not ended.
+    entries: Vec<Entry>,
+    names: Names,
+}
+
+#[derive(Clone, Debug)]
+struct Entry {
     head: Head,
     grant: Grant,
     status: Status,
 }
 
-/// A grant stays after its release, since its holder is remembered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Status {
     Held,
-    Released { is_remembered: bool },
+    /// It stays for its head.
+    Released,
+    /// The same, and it counts among the holder's released locks.
+    Remembered,
+    /// Its holder has ended. It stays until its room is needed.
+    Ended,
 }
 
-impl Image {
-    pub(super) fn is_filed(&self) -> bool {
-        self.recent.is_empty()
+impl Recent {
+    /// The grants that are held, with their holders.
+    pub(super) fn held(&self) -> impl Iterator<Item = (HolderId, &Grant)> {
+        let held = self.entries.iter().filter(|own| own.status == Status::Held);
+        held.map(|own| (own.head.id, &own.grant))
     }
 
-    /// The recent grants that are held.
-    pub(super) fn recent_grants(&self) -> impl Iterator<Item = &Grant> {
-        let held = self.recent.iter().filter(|own| own.status == Status::Held);
-        held.map(|own| &own.grant)
-    }
-
-    /// Those on one key, with their holders.
+    /// Those on one key.
     #[inline]
-    pub(super) fn recent_on(&self, key: Key) -> impl Iterator<Item = (HolderId, &Grant)> {
-        let all = self.recent.iter();
+    pub(super) fn on(&self, key: Key) -> impl Iterator<Item = (HolderId, &Grant)> {
+        let all = self.entries.iter();
         all.filter(move |own| own.grant.key == key && own.status == Status::Held)
             .map(|own| (own.head.id, &own.grant))
     }
 
-    /// Adds a grant to the list. False if it has to be filed.
+    /// Adds a grant whose name is among these. False if it has to be filed.
     #[inline]
-    pub(super) fn grant_recent(&mut self, head: &Head, grant: &Grant) -> bool {
-        let is_beside =
-            |own: &Grant| own.token != grant.token && own.mode.is_compatible(grant.mode);
-        let fits = self.recent.len() < FEW
-            && !self.rows.contains_key(&grant.key)
-            && !self.records.contains_key(&Holder::of_transaction(head.id))
-            && self.recent_on(grant.key).all(|(_, own)| is_beside(own));
-        if fits {
-            self.recent.push(Recent {
-                head: head.clone(),
-                grant: grant.clone(),
-                status: Status::Held,
-            });
-        }
-        fits
-    }
-
-    /// Renews the recent grants of a holder. False if it has none, or has none any more.
-    #[inline]
-    pub(super) fn renew_recent(&mut self, head: &Head, until: Timestamp) -> bool {
-        let mut is_found = false;
-        for own in self.recent.iter_mut().filter(|own| own.head.id == head.id) {
-            if !head.covers(&own.head) {
-                self.file_recent();
+    pub(super) fn add(&mut self, head: &Head, grant: &Grant, names: &Names) -> bool {
+        for (_, own) in self.on(grant.key) {
+            if own.token == grant.token || !own.mode.is_compatible(grant.mode) {
                 return false;
             }
-            own.head.clone_from(head);
-            own.grant.deadline = own.grant.deadline.max(until);
-            is_found = true;
         }
-        is_found
-    }
-
-    /// False if the lock is no recent grant.
-    #[inline]
-    pub(super) fn release_recent(&mut self, lock: LockName, is_remembered: bool) -> bool {
-        let Some(own) = self.recent.iter_mut().rfind(|own| own.grant.lock() == lock) else {
+        if self.entries.len() == self.entries.capacity() && !self.make_room() {
             return false;
-        };
-        own.status = Status::Released { is_remembered };
-        let kept_until = own.head.kept_until;
-        self.purge_by(kept_until);
+        }
+        let name = self.names.add(names.get(grant.name));
+        // Unlike a push, this builds the entry in its place.
+        self.entries.extend(std::iter::once_with(|| Entry {
+            head: head.clone(),
+            grant: Grant { name, ..*grant },
+            status: Status::Held,
+        }));
         true
     }
 
-    /// Drops the recent grants of a transaction that has ended. If the end leaves one of them in
-    /// force, they are filed instead.
-    #[inline]
-    pub(super) fn end_recent(&mut self, end: &End) {
-        let mut own = self.recent.iter().filter(|own| own.head.id == end.id);
-        if own.all(|own| own.status != Status::Held || end.stands_for_release(own.grant.lock())) {
-            self.recent.retain(|own| own.head.id != end.id);
-        } else {
-            self.file_recent();
+    #[cold]
+    fn make_room(&mut self) -> bool {
+        let before = self.entries.len();
+        self.entries.retain(|own| own.status != Status::Ended);
+        let count = self.entries.len();
+        if count < before {
+            let names = self.entries.iter_mut().map(|own| &mut own.grant.name);
+            self.names.keep_only(names);
         }
+        if count < FEW {
+            self.entries.reserve_exact(count.max(4));
+        }
+        count < FEW
+    }
+
+    /// Renews the grants of a holder, and returns whether it has any. `None` if they have to be
+    /// filed.
+    #[inline]
+    pub(super) fn renew(&mut self, head: &Head, until: Timestamp) -> Option<bool> {
+        let mut is_found = false;
+        for own in &mut self.entries {
+            if own.head.id == head.id && own.status != Status::Ended {
+                if !head.covers(&own.head) {
+                    return None;
+                }
+                own.head.clone_from(head);
+                own.grant.deadline = own.grant.deadline.max(until);
+                is_found = true;
+            }
+        }
+        Some(is_found)
+    }
+
+    /// Releases a grant, if it is here, and returns until when its holder is remembered.
+    pub(super) fn release(&mut self, lock: LockName, is_remembered: bool) -> Option<Timestamp> {
+        let mut all = self.entries.iter_mut();
+        let own = all.find(|own| own.grant.lock() == lock && own.status == Status::Held)?;
+        own.status = if is_remembered {
+            Status::Remembered
+        } else {
+            Status::Released
+        };
+        Some(own.head.kept_until)
+    }
+
+    /// Drops the grants of a holder, if its end `frees` all that are held. Otherwise this changes
+    /// nothing, and returns false.
+    #[inline]
+    pub(super) fn end(&mut self, id: HolderId, frees: impl Fn(LockName) -> bool) -> bool {
+        let mut found = 0..0;
+        for (at, own) in self.entries.iter().enumerate() {
+            if own.head.id == id {
+                if own.status == Status::Held && !frees(own.grant.lock()) {
+                    return false;
+                }
+                found = if found.end == 0 { at } else { found.start }..at + 1;
+            }
+        }
+        for own in &mut self.entries[found] {
+            if own.head.id == id {
+                own.status = Status::Ended;
+            }
+        }
+        while let Some(last) = self
+            .entries
+            .last()
+            .filter(|own| own.status == Status::Ended)
+        {
+            self.names.truncate(last.grant.name);
+            self.entries.pop();
+        }
+        true
+    }
+
+    /// Gives back its memory if it has no grant.
+    pub(super) fn shrink(&mut self) {
+        if self.entries.is_empty() {
+            *self = Self::default();
+        }
+    }
+}
+
+impl Image {
+    #[inline]
+    pub(super) fn is_filed(&self) -> bool {
+        self.recent.entries.is_empty()
     }
 
     #[inline]
@@ -119,14 +174,16 @@ impl Image {
     /// In their order, so that the last head of each holder counts.
     #[inline(never)]
     fn file_recent_slow(&mut self) {
-        for own in std::mem::take(&mut self.recent) {
+        let Recent { entries, names } = std::mem::take(&mut self.recent);
+        for own in &entries {
             match own.status {
-                Status::Held => self.file(&own.head, own.grant),
-                Status::Released { is_remembered } => {
+                Status::Held => self.file(&own.head, &own.grant, &names),
+                Status::Released | Status::Remembered => {
                     self.purge_by(own.head.kept_until);
                     let record = super::operations::update(&mut self.records, &own.head);
-                    record.unlist(own.grant.lock(), is_remembered);
+                    record.unlist(own.grant.lock(), own.status == Status::Remembered);
                 }
+                Status::Ended => {}
             }
         }
     }

@@ -5,13 +5,41 @@ use std::sync::Arc;
 use super::{CHANGE_SIZE, Likely, ShardCut, size_of_rest};
 use crate::node::ends::{End, Ending, fingerprint};
 use crate::node::journal::HolderChange;
-use crate::node::journal::operation::{Grant, Head, Operation};
+use crate::node::journal::operation::{Frees, Grant, Head, Operation};
 use crate::queue::LockName;
 use crate::types::{HolderId, Key, Mode, Timestamp};
 
 /// The most bytes of an operation, without its head and its name.
 const OPERATION_SIZE: usize = 60;
 const HEAD_SIZE: usize = 90;
+
+/// About its bytes.
+#[inline]
+fn size_of_end(end: &End) -> usize {
+    let mut size = CHANGE_SIZE + 16 * end.released.len();
+    if let Ending::CommittedInPart(ranges) = &end.ending {
+        for (_, rest) in ranges.iter() {
+            size += size_of_rest(rest);
+        }
+    }
+    size
+}
+
+/// A large end without these locks, if all are among its released ones. A small one stays whole,
+/// since several shards share it.
+fn without_locks(end: &End, locks: impl Iterator<Item = LockName>) -> Option<End> {
+    if end.released.len() <= End::FEW_LOCKS {
+        return None;
+    }
+    let mut known: foldhash::HashSet<_> = locks.map(fingerprint).collect();
+    let rest = end
+        .released
+        .iter()
+        .copied()
+        .filter(|lock| !known.remove(lock));
+    let rest = End::new(end.id, end.ending.clone(), rest.collect());
+    known.is_empty().then_some(rest)
+}
 
 impl ShardCut<'_> {
     /// Whether the format has operations for all plain leases.
@@ -85,7 +113,11 @@ impl ShardCut<'_> {
             deadline: engine.time.start_of(lease.deadline),
             step,
             mode,
-            name: likely.name.cloned(),
+            name: self
+                .output
+                .operations
+                .names
+                .add(likely.name.map(|name| &**name)),
         };
         self.push(Operation::Grant { head, grant });
         true
@@ -117,6 +149,37 @@ impl ShardCut<'_> {
             });
         }
         is_possible
+    }
+
+    /// Adds an end in place of the releases of these leases, if the image lists just these for its
+    /// holder. The holder has no other change in this cut.
+    ///
+    /// Their keys may have rows too: a lease is over for good, whenever its row was read.
+    pub(crate) fn add_end_of_all(
+        &mut self,
+        until: Timestamp,
+        end: &Arc<End>,
+        locks: impl ExactSizeIterator<Item = LockName> + Clone,
+    ) -> bool {
+        let is_freed = |lock @ (key, token): LockName| {
+            let row = self.reading.row(key);
+            self.image.takes_release(end.id, lock)
+                && row.is_none_or(|row| row.has_plain(token) || row.deadline(token).is_none())
+        };
+        let is_possible = self.has_all_operations()
+            && !self.is_full()
+            && self.image.count_of(end.id) == locks.len()
+            && locks.clone().all(is_freed);
+        if !is_possible {
+            return false;
+        }
+        let (frees, end) = match without_locks(end, locks) {
+            Some(rest) => (Frees::AllAsReleased, Arc::new(rest)),
+            None => (Frees::All, Arc::clone(end)),
+        };
+        self.output.size += size_of_end(&end);
+        self.push(Operation::End { frees, until, end });
+        true
     }
 
     /// Takes back the grants and releases for which `takes` returns true.
@@ -156,21 +219,16 @@ impl ShardCut<'_> {
     pub(crate) fn add_ends(&mut self, ends: &mut Vec<(Timestamp, Arc<End>)>) {
         let mut count = 0;
         while count < ends.len() && (count == 0 || !self.is_overfull()) {
-            let end = &ends[count].1;
-            self.output.size += CHANGE_SIZE + 16 * end.released.len();
-            if let Ending::CommittedInPart(ranges) = &end.ending {
-                for (_, rest) in ranges.iter() {
-                    self.output.size += size_of_rest(rest);
-                }
-            }
+            self.output.size += size_of_end(&ends[count].1);
             count += 1;
         }
         for (until, end) in ends.drain(..count) {
             if self.has_ends {
-                self.output
-                    .operations
-                    .list
-                    .push(Operation::End { until, end });
+                self.output.operations.list.push(Operation::End {
+                    frees: Frees::Named,
+                    until,
+                    end,
+                });
             } else {
                 self.add_end_in_format_1(until, &end);
             }
