@@ -115,20 +115,6 @@ impl<'t> Router<'t> {
         }
     }
 
-    /// The entry of a map that has the key's position. `bytes` are as for [`at`](Self::at).
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn find_in<'m, T>(
-        self,
-        map: &'m SpanMap<T>,
-        key: Key,
-        bytes: Option<&[u8]>,
-    ) -> Option<&'m (Span, T)> {
-        match bytes {
-            Some(name) if self.needs_name(key) => map.find(name),
-            _ => self.at(key, bytes, |position| map.find(position))?,
-        }
-    }
-
     /// The key's position among the spans, if it has one.
     pub(crate) fn point_of(self, key: Key) -> Option<Point> {
         self.at(key, None, Point::new)

@@ -16,7 +16,7 @@ use tenure::node::Forwarded;
 use self::scenes::{Event, SCENES, Scene, Servers, Stage, Surroundings, decode};
 use crate::holders::{SECOND, Setup, V0_3, setups_of};
 use crate::json;
-use crate::messages::{FORMAT_1, Item, Reply, Request, Verdict};
+use crate::messages::{Item, Reply, Request, Verdict};
 
 fn for_each_recording(test: impl Fn(&Setup, &Scene, &[Event])) {
     for setup in setups_of(V0_3) {
@@ -185,6 +185,20 @@ impl Playback {
     }
 
     fn reply(&mut self, server: usize, request: &Request) -> Option<Vec<u8>> {
+        // An envelope, which an old server takes for a probe. Its verdict does not matter.
+        if request.operation == 6 && request.items[0].owner == 0 {
+            let own = self
+                .replies
+                .iter()
+                .filter(|(question, _)| question.server == server);
+            let mut replies = own.flat_map(|(_, replies)| replies);
+            return Some(
+                replies
+                    .find(|(reply, _)| reply.is_final())?
+                    .0
+                    .to(request, &[]),
+            );
+        }
         let mut verdicts = Vec::new();
         let mut last = None;
         for question in questions(self.step, server, request) {
@@ -203,10 +217,6 @@ impl Playback {
 
 impl Surroundings for Mutex<Playback> {
     fn send(&self, index: usize, call: Forwarded) {
-        // An old node refuses a later format, and sends no reply.
-        if !call.bytes().starts_with(FORMAT_1) {
-            return;
-        }
         let reply = self
             .lock()
             .unwrap()

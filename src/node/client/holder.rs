@@ -744,6 +744,9 @@ impl Holder {
         steps: Range<u64>,
         items: Vec<Item>,
     ) -> Ending {
+        if items.is_empty() {
+            return Answer::ready(Ok(()));
+        }
         state.change_earlier(|earlier| earlier.rollbacks.push(steps.clone()));
         let ttl = state.longest_ttl;
         drop(state);

@@ -342,8 +342,7 @@ impl Book {
         match record.get_mut(key) {
             Some(lock) if lock.token >= granted.token => {}
             Some(lock) => {
-                let token = std::mem::replace(&mut lock.token, granted.token);
-                lock.rare().earlier.push(token);
+                lock.upgrade(granted.token);
                 lock.handle = granted.handle;
                 lock.deadline = granted.deadline;
             }

@@ -34,6 +34,22 @@ impl Lock {
     pub(super) fn inherited(&self) -> Option<Mode> {
         self.rare.as_ref()?.inherited
     }
+
+    /// Gives it a higher token. If the old one was inherited as a shared lock at most, it is listed
+    /// twice, which each format of journals can store. No lost step with it has asked for more.
+    pub(super) fn upgrade(&mut self, token: Token) {
+        let old = std::mem::replace(&mut self.token, token);
+        let was_shared = self
+            .inherited()
+            .is_some_and(|mode| Mode::Shared.covers(mode));
+        self.rare()
+            .earlier
+            .extend(std::iter::repeat_n(old, 1 + usize::from(was_shared)));
+    }
+
+    fn was_shared(&self, token: Token) -> bool {
+        self.earlier().windows(2).any(|pair| pair == [token; 2])
+    }
 }
 
 impl Record {
@@ -112,7 +128,12 @@ impl Call<'_> {
                 .mode_of(key, lock.token)
         {
             let is_weakened = !held.covers(inherited);
-            if is_weakened && lock.extent().is_none() && self.may_lack_steps(lock, token) {
+            let is_enough = lock.was_shared(token) && held.covers(Mode::Shared);
+            if is_weakened
+                && !is_enough
+                && lock.extent().is_none()
+                && self.may_lack_steps(lock, token)
+            {
                 return Err(lost(key, token));
             }
             let mode = if is_weakened { held } else { inherited };

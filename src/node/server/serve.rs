@@ -234,6 +234,10 @@ impl<'r> Serving<'r> {
         let has_own_loss = own_losses.any(|(piece, finding)| matches!(finding, Err(TransactionError::Lost { key, .. }) if *key == piece.item.target.key));
         for (piece, finding) in pieces.iter().zip(findings) {
             let verdict = match finding {
+                // A `prepare` that has lost a lock promises nothing.
+                Ok(_) if has_own_loss && matches!(self.request.op, Op::Prepare) => {
+                    done(Err(AcquireError::Unanswered))
+                }
                 Ok(Some((token, until))) => {
                     Verdict::Done(self.safe_until(Found::Lock(None, token), until))
                 }

@@ -372,7 +372,7 @@ fn prepare_finds_a_grant_that_a_failover_has_lost() {
 
 /// Otherwise the rollback would end or weaken a lock that is prepared. (I1)
 #[test]
-fn prepare_finds_a_lost_request_that_got_the_token_of_a_step_that_was_given_up() {
+fn prepare_finds_a_lost_request_that_has_overtaken_a_rollback() {
     for upgrades in [false, true] {
         let world = World::new(true);
         let mut transaction = world.client().transaction(1, TTL);
@@ -385,7 +385,7 @@ fn prepare_finds_a_lost_request_that_got_the_token_of_a_step_that_was_given_up()
         transaction.rollback_to(savepoint);
         assert_eq!(world.take().len(), 1, "the rollback is delayed");
         world.network().is_instant = true;
-        assert_eq!(transaction.try_lock("k", Exclusive), Ok(token));
+        assert!(transaction.try_lock("k", Exclusive).unwrap() > token);
         world.relocate(1, 2);
         let prepared = world.run(transaction.prepare_async());
         assert!(
@@ -509,12 +509,18 @@ fn an_empty_range_is_never_lost() {
 }
 
 #[test]
-fn a_key_that_is_locked_again_is_checked() {
+fn a_key_that_is_locked_again_hides_no_loss() {
     let world = World::instant();
     let mut transaction = world.client().transaction(1, TTL);
     let token = transaction.try_lock("k", Exclusive).unwrap();
     assert_eq!(transaction.try_lock("k", Shared), Ok(token));
     world.nodes[1].revoke("k").unwrap();
+    assert_eq!(transaction.try_lock("k", Shared), Ok(token));
+    let key = world.client().key("k");
+    assert_eq!(
+        transaction.keep_alive(),
+        Err(TransactionError::Lost { key, token })
+    );
     assert_eq!(
         transaction.try_lock("k", Shared),
         Err(AcquireError::Lapsed { token })

@@ -15,6 +15,13 @@ struct State<T> {
 }
 
 impl<T> Answer<T> {
+    pub(crate) fn ready(result: T) -> Self {
+        Self(Arc::new(Mutex::new(State {
+            result: Some(result),
+            waker: None,
+        })))
+    }
+
     /// An answer that has yet to come, and the function that gives it.
     pub(crate) fn pending() -> (Self, impl FnOnce(T)) {
         let shared = Arc::new(Mutex::new(State {
