@@ -56,6 +56,8 @@ mod delivery;
 mod holder;
 mod leases;
 mod locking;
+mod locks;
+mod timers;
 
 mod packing;
 mod routes;
@@ -74,7 +76,8 @@ use self::leases::Leases;
 use self::routes::Routes;
 use self::sessions::Sessions;
 pub(crate) use self::tasks::Running;
-use self::tasks::{Tasks, Timers};
+use self::tasks::Tasks;
+use self::timers::Timers;
 use crate::engine::seam::coordination::Place;
 use crate::node::wire::Request;
 use crate::sync::{AtomicBool, Mutex};
@@ -96,10 +99,10 @@ pub(crate) trait Host: Send + Sync {
     fn leader_at(&self, position: &[u8]) -> Option<u64>;
 
     /// Carries out a request on this node. The reply goes to [`Coordinator::receive`].
-    fn serve(&self, request: &Request);
+    fn serve(&self, request: &Request<'_>);
 
     /// Hands a request to the courier, for the node that serves the place. False without a courier.
-    fn send(&self, place: Place, leader: Option<u64>, request: &Request) -> bool;
+    fn send(&self, place: Place, leader: Option<u64>, request: &Request<'_>) -> bool;
 
     /// Drops the requests that wait on this node.
     fn close(&self);
@@ -148,7 +151,7 @@ impl Coordinator {
     }
 
     /// A number that this node uses once.
-    fn next_number(&self) -> u64 {
+    pub(crate) fn next_number(&self) -> u64 {
         self.count.fetch_add(1, Ordering::Relaxed)
     }
 

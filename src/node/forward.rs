@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::message::{self, Message};
 use super::outbox::{Courier, Parcel};
-use super::wire::{self, format};
+use super::wire::{Serve, format};
 use super::{Node, Routing, ShardError, Span};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Place;
@@ -18,14 +18,14 @@ pub struct Forwarded {
     address: Address,
     leader: Option<u64>,
     bytes: Vec<u8>,
-    sender: Sender,
+    sender: Arc<Sender>,
 }
 
 /// The position of a call. A courier that follows leaders never asks for its span.
 #[derive(Clone, Debug, Eq)]
 struct Address {
     place: Place,
-    span: OnceLock<Span>,
+    span: OnceLock<Box<Span>>,
 }
 
 impl Address {
@@ -69,7 +69,7 @@ impl Forwarded {
     pub fn span(&self) -> &Span {
         self.address
             .span
-            .get_or_init(|| self.address.place.to_span())
+            .get_or_init(|| Box::new(self.address.place.to_span()))
     }
 
     /// Returns the node to send it to, if the shard is in a [log](super::LogReplica): the name
@@ -107,11 +107,20 @@ impl Forwarded {
             engine,
             fingerprint,
             routing,
-        } = &self.sender;
-        let read = format::read(*fingerprint, *routing, bytes)?;
-        engine.upgrade().map_or(Ok(()), |engine| {
-            receive_other(&engine, *fingerprint, read, bytes).map(drop)
-        })
+        } = &*self.sender;
+        let mut is_request = false;
+        match engine.upgrade() {
+            Some(engine) => {
+                _ = dispatch(&engine, *fingerprint, *routing, bytes, &mut |_| {
+                    is_request = true
+                })?
+            }
+            None => _ = format::read(*fingerprint, *routing, bytes, &mut |_| (), &drop)?,
+        }
+        if is_request {
+            return Err(message::UNKNOWN);
+        }
+        Ok(())
     }
 }
 
@@ -177,13 +186,13 @@ impl Node {
         let fingerprint = self.fingerprint;
         let routing = self.routing;
         let logs = Arc::clone(&self.logs);
-        let sender = Sender {
+        let sender = Arc::new(Sender {
             engine: self.locks.engine().weak_share(),
             fingerprint,
             routing,
-        };
+        });
         let send = Box::new(move |parcel| {
-            let sender = sender.clone();
+            let sender = Arc::clone(&sender);
             send(match parcel {
                 Parcel::Call(call) => Forwarded {
                     address: Address::new(Place::of(routing.span_at(&call.position))),
@@ -224,13 +233,21 @@ impl Node {
     ///
     /// [`BadMessage`](ShardError::BadMessage) if the bytes are damaged, or are of another cluster.
     pub fn receive(&self, bytes: &[u8]) -> Result<Option<Vec<u8>>, ShardError> {
-        match format::read(self.fingerprint, self.routing, bytes)? {
-            Some(wire::Message::Request(request)) => {
-                let reply = self.server.poll(self.locks.engine(), &request);
-                Ok(reply.map(|reply| format::write_reply(self.fingerprint, &reply)))
-            }
-            other => receive_other(self.locks.engine(), self.fingerprint, other, bytes),
-        }
+        let engine = self.locks.engine();
+        let mut reply = None;
+        let answer = dispatch(
+            engine,
+            self.fingerprint,
+            self.routing,
+            bytes,
+            &mut |request| {
+                reply = Some(format::write_reply(
+                    self.fingerprint,
+                    &self.server.poll(engine, request),
+                ));
+            },
+        )?;
+        Ok(answer.or(reply))
     }
 
     /// Like [`receive`](Self::receive), but hands the answer to `reply` when it is there: at once,
@@ -252,33 +269,38 @@ impl Node {
         reply: impl FnOnce(Vec<u8>) + Send + 'static,
     ) -> Result<(), ShardError> {
         let fingerprint = self.fingerprint;
-        match format::read(fingerprint, self.routing, bytes)? {
-            Some(wire::Message::Request(request)) => {
-                let respond = move |answer| reply(format::write_reply(fingerprint, &answer));
-                self.server.receive(self.locks.engine(), &request, respond);
+        let engine = self.locks.engine();
+        let mut reply = Some(reply);
+        let answer = dispatch(engine, fingerprint, self.routing, bytes, &mut |request| {
+            if let Some(reply) = reply.take() {
+                self.server.receive(engine, request, move |server, answer| {
+                    reply(format::write_reply(server.fingerprint, answer))
+                });
             }
-            other => {
-                if let Some(answer) =
-                    receive_other(self.locks.engine(), self.fingerprint, other, bytes)?
-                {
-                    reply(answer);
-                }
-            }
+        })?;
+        if let Some(answer) = answer
+            && let Some(reply) = reply
+        {
+            reply(answer);
         }
         Ok(())
     }
 }
 
-/// Takes a message that is no request of a coordinator.
-fn receive_other(
+/// Takes a message. A coordinator's request goes to `serve`. Returns the answer to a guard's call.
+fn dispatch(
     engine: &Engine,
     fingerprint: u128,
-    read: Option<wire::Message>,
+    routing: Routing,
     bytes: &[u8],
+    serve: Serve<'_>,
 ) -> Result<Option<Vec<u8>>, ShardError> {
-    if let (Some(wire::Message::Reply(reply)), Some(coordinator)) = (read, engine.any_coordinator())
-    {
-        coordinator.receive(reply);
+    let take = |reply| {
+        if let Some(coordinator) = engine.any_coordinator() {
+            coordinator.receive(reply);
+        }
+    };
+    if format::read(fingerprint, routing, bytes, serve, &take)? {
         return Ok(None);
     }
     let outbox = engine.outbox();

@@ -25,6 +25,8 @@ const FRAME: Frame = Frame {
     compact_from: u32::MAX,
 };
 
+pub(super) const UNKNOWN: ShardError =
+    bad("pass only the bytes of a `Forwarded`, or those that `receive` has returned");
 pub(super) const DAMAGED: ShardError = bad("it was cut off or changed on its way");
 pub(super) const MALFORMED: ShardError = bad("no node writes this content");
 pub(super) const FOREIGN: ShardError = bad(
@@ -100,7 +102,7 @@ pub(super) fn read_frame<'b, T>(
     let (_, mut reader) = Reader::new(bytes, frame).map_err(|error| match error {
         ShardError::Format { .. } => bad("it is of a later version: upgrade this node"),
         ShardError::Damaged => DAMAGED,
-        _ => bad("pass only the bytes of a `Forwarded`, or those that `receive` has returned"),
+        _ => UNKNOWN,
     })?;
     if reader.take().map(u128::from_le_bytes) != Some(fingerprint) {
         return Err(FOREIGN);

@@ -56,7 +56,7 @@ const SILENCE_PER_CALL: Duration = Duration::from_micros(50);
 
 /// What a courier carries.
 pub(crate) enum Parcel {
-    Call(Call),
+    Call(Box<Call>),
     /// The bytes of a coordinator's request, for the node that serves the span, with its leader.
     Request(Place, Option<u64>, Vec<u8>),
 }
@@ -341,7 +341,9 @@ impl OutboxHandler<'_> {
         debug_assert_eq!(due.len(), by_number.len(), "each call is due once");
         drop(calls);
         sent.retain(|(_, call)| !self.answer_here(call));
-        call_each(sent, |(courier, call)| (courier.send)(Parcel::Call(call)));
+        call_each(sent, |(courier, call)| {
+            (courier.send)(Parcel::Call(Box::new(call)))
+        });
         self.set_alarm();
     }
 

@@ -29,7 +29,7 @@ use super::client::{Coordinator, Host};
 use super::holders::Holders;
 use super::log::Directory;
 use super::outbox::Parcel;
-use super::wire::{Request, format};
+use super::wire::{Reply, Request, format};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Place;
 use crate::sync::wake::{catch_panic, run_unless_postponed};
@@ -42,7 +42,7 @@ pub(super) struct Server {
     holders: Arc<Holders>,
     logs: Arc<Directory>,
     routing: Routing,
-    fingerprint: u128,
+    pub(super) fingerprint: u128,
     jobs: Jobs,
     probes: Mutex<Probes>,
 }
@@ -108,16 +108,21 @@ impl Host for Arc<Server> {
         self.logs.leader_at(position)
     }
 
-    fn serve(&self, request: &Request) {
+    fn serve(&self, request: &Request<'_>) {
         if let Some(engine) = self.engine.upgrade()
             && let Some(coordinator) = engine.any_coordinator()
         {
             let coordinator = Arc::clone(coordinator);
-            self.receive(&engine, request, move |reply| coordinator.receive(reply));
+            self.receive(&engine, request, move |_, reply| {
+                coordinator.receive(std::mem::replace(
+                    reply,
+                    Reply::pending(reply.id, reply.format),
+                ))
+            });
         }
     }
 
-    fn send(&self, place: Place, leader: Option<u64>, request: &Request) -> bool {
+    fn send(&self, place: Place, leader: Option<u64>, request: &Request<'_>) -> bool {
         let Some(courier) = self
             .engine
             .upgrade()

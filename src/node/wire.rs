@@ -20,8 +20,8 @@ use crate::engine::seam::coordination::{Conditions, Detail, Place, Target, Token
 use crate::error::AcquireError;
 use crate::queue::LockName;
 use crate::routing::Span;
-use crate::sync::Arc;
-use crate::types::{Epoch, HolderId, Key, Mode, OwnerId, Token};
+
+use crate::types::{Epoch, HolderId, Key, Mode, Nanos, OwnerId, Token};
 
 /// The most items of a request, and the most spans of a reply.
 pub(crate) const MOST_ITEMS: usize = 2048;
@@ -31,10 +31,10 @@ pub(crate) const MOST_BYTES: usize = 256 << 10;
 pub(crate) const MOST_WAITS: usize = 64;
 
 /// The indexes of some items. A few take no allocation.
-pub(crate) type Indexes = SmallVec<[usize; 8]>;
+pub(crate) type Indexes = SmallVec<[usize; 6]>;
 
 /// Positions within a range at which shards end, in their order.
-pub(crate) type Borders = Vec<Box<[u8]>>;
+pub(crate) type Borders = Box<[Box<[u8]>]>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Item {
@@ -174,6 +174,15 @@ impl Op {
         )
     }
 
+    /// The part of a target that its requests need.
+    pub(crate) fn detail_of<'t>(&self, target: &'t Target) -> &'t Detail {
+        if let Self::Lock(_) = self {
+            &target.detail
+        } else {
+            &Detail::None
+        }
+    }
+
     pub(crate) fn most_items(&self) -> usize {
         if self.waits() { 1 } else { MOST_ITEMS }
     }
@@ -191,23 +200,23 @@ pub(crate) struct RequestId {
     pub(crate) number: u64,
 }
 
-#[derive(Clone, Debug)]
-pub(crate) struct Request {
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Request<'r> {
     pub(crate) id: RequestId,
     pub(crate) format: Format,
     /// The origin of the node that the sender expects. Any other one says what it serves.
     pub(crate) expected: Option<u64>,
     /// The sender is not sure who leads the log of its first lock.
     pub(crate) asks_leader: bool,
-    pub(crate) op: Op,
+    pub(crate) op: &'r Op,
     /// Only a request for one holder has these.
-    pub(crate) earlier: Option<Arc<Earlier>>,
+    pub(crate) earlier: Option<&'r Earlier>,
     /// Either this list or the next is empty.
-    pub(crate) items: Vec<Item>,
-    pub(crate) summaries: SmallVec<[Summary; 1]>,
+    pub(crate) items: &'r [&'r Item],
+    pub(crate) summaries: &'r [Summary],
 }
 
-impl Request {
+impl Request<'_> {
     /// The id and the TTL of its first holder.
     pub(crate) fn holder(&self) -> Option<(HolderId, Duration)> {
         let of_summary = self.summaries.first().map(|first| (first.id, first.ttl));
@@ -223,10 +232,10 @@ pub(crate) enum Format {
     Second,
 }
 
-pub(crate) enum Message {
-    Request(Request),
-    Reply(Reply),
-}
+/// Takes a request that was read. It lives on the stack of its reader.
+pub(crate) type Serve<'s> = &'s mut dyn FnMut(&Request<'_>);
+
+pub(crate) type Verdicts = SmallVec<[Verdict; 1]>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Reply {
@@ -234,12 +243,17 @@ pub(crate) struct Reply {
     pub(crate) format: Format,
     /// The origin of the node that replies. `None` stands for the expected one.
     pub(crate) node: Option<u64>,
-    /// Some of the spans that it serves.
+    pub(crate) routes: Option<Box<Routes>>,
+    /// One for each item or summary, or none while the request is under way.
+    pub(crate) verdicts: Verdicts,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Routes {
+    /// Some of the spans that the node serves.
     pub(crate) serves: Vec<Span>,
     /// Some spans with the leaders of their logs, as far as that node knows.
     pub(crate) leaders: Vec<(Span, u64)>,
-    /// One for each item or summary, or none while the request is under way.
-    pub(crate) verdicts: Vec<Verdict>,
 }
 
 impl Reply {
@@ -249,9 +263,8 @@ impl Reply {
             id,
             format,
             node: None,
-            serves: vec![],
-            leaders: vec![],
-            verdicts: vec![],
+            routes: None,
+            verdicts: Verdicts::new(),
         }
     }
 }
@@ -267,9 +280,9 @@ pub(crate) enum Verdict {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Done {
-    pub(crate) result: Result<Found, AcquireError>,
+    pub(crate) result: Result<Found, Box<AcquireError>>,
     /// For how long the lock is safe, from the arrival of the request.
-    pub(crate) lasts: Duration,
+    pub(crate) lasts: Nanos,
     /// The shard has a journal, and the result has committed there.
     pub(crate) is_durable: bool,
     /// The verdict reaches only to the first of these. The call goes on for the further pieces.
@@ -281,11 +294,11 @@ pub(crate) struct Done {
 pub(crate) enum Found {
     Nothing,
     /// The lock with its present token. The key may differ from the item's, for a range.
-    Lock(Option<Key>, Token),
+    Lock(Option<Box<Key>>, Token),
     /// The range has to be asked for in pieces.
     Borders(Borders),
     /// The waits on which the blockers of a waiter depend.
-    Waits(Vec<WaitId>),
+    Waits(Box<[WaitId]>),
     Lease(OwnerId, Mode),
     /// The release by token has to name it.
     Epoch(Epoch),

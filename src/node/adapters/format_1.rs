@@ -19,13 +19,11 @@
 //! of its one item, and the format is its step. An old node changes no lock, and replies at once in
 //! format 1. The coordinator then uses that format for this node.
 
-use smallvec::SmallVec;
-
 use crate::engine::seam::coordination::{Place, Target};
 use crate::node::bytes::{Frame, Reader, Writer};
 use crate::node::message;
 use crate::node::wire::{
-    Done, Format, Found, Item, MOST_ITEMS, Message, Op, Reply, Request, RequestId, Verdict,
+    Done, Format, Found, Item, MOST_ITEMS, Op, Reply, Request, RequestId, Routes, Serve, Verdict,
 };
 use crate::routing::{Routing, ShardError};
 
@@ -57,21 +55,27 @@ pub(in crate::node) fn is_of_coordinator(bytes: &[u8]) -> bool {
     bytes.starts_with(&FRAME.magic)
 }
 
+#[inline]
 fn begin(fingerprint: u128, id: RequestId, body_bytes: usize) -> Writer {
-    let mut out = Writer::new(FRAME, FRAME.known, 112 + body_bytes);
+    let mut out = Writer::new(FRAME, FRAME.known, 88 + body_bytes);
     out.put(fingerprint.to_le_bytes());
     out.numbers([id.origin, id.call, id.number]);
     out
 }
 
+/// Writes an envelope whose `content` takes about so many bytes.
+#[inline]
 pub(in crate::node) fn write_envelope(
     fingerprint: u128,
     routing: Routing,
-    envelope: &Envelope<'_>,
+    id: RequestId,
+    head: [u64; 2],
+    bytes: usize,
+    content: impl FnOnce(&mut Writer),
 ) -> Vec<u8> {
-    let mut out = begin(fingerprint, envelope.id, envelope.content.len());
+    let mut out = begin(fingerprint, id, bytes);
     out.put(ENVELOPE_START);
-    for number in envelope.head {
+    for number in head {
         out.put(number.to_le_bytes());
     }
     // The span of the first position, and the kind of the detail.
@@ -79,11 +83,12 @@ pub(in crate::node) fn write_envelope(
         Routing::Ranges => out.put([1, 0, 1]),
         _ => out.put([0, 0, 1, 1]),
     }
-    out.whole_string(envelope.content);
+    out.nested(content);
     out.put(ENVELOPE_END);
     out.finish()
 }
 
+#[inline]
 fn read_envelope<'b>(
     reader: &mut Reader<'b>,
     id: RequestId,
@@ -99,18 +104,18 @@ fn read_envelope<'b>(
     (has_name && reader.take()? == ENVELOPE_END).then_some(Envelope { id, head, content })
 }
 
-pub(in crate::node) fn write_request(fingerprint: u128, request: &Request) -> Vec<u8> {
+pub(in crate::node) fn write_request(fingerprint: u128, request: &Request<'_>) -> Vec<u8> {
     debug_assert!(request.summaries.is_empty(), "the format has only items");
     let mut out = begin(fingerprint, request.id, ITEM_BYTES * request.items.len());
     out.put([0]);
     out.option(request.expected, Writer::number);
-    out.operation(&request.op);
-    out.list(&request.items, |out, item| {
+    out.operation(request.op);
+    out.list(request.items, |out, item| {
         out.id(item.id);
         out.time(item.ttl);
         out.key(item.target.key);
         out.any_span(&item.target.place.to_span());
-        out.detail(&item.target.detail);
+        out.detail(request.op.detail_of(&item.target));
         out.number(item.step);
         out.mode(item.mode, 0);
         out.token(item.token);
@@ -122,9 +127,11 @@ pub(in crate::node) fn write_request(fingerprint: u128, request: &Request) -> Ve
 /// Makes a result one that this format has.
 pub(in crate::node) fn adapt(found: &mut Found, op: &Op, item: &Item) {
     match (&mut *found, op) {
-        (Found::Lock(key, _), Op::Lock(_)) => _ = key.get_or_insert(item.target.key),
+        (Found::Lock(key, _), Op::Lock(_)) => {
+            _ = key.get_or_insert_with(|| Box::new(item.target.key))
+        }
         (Found::Lock(..), _) => *found = Found::Nothing,
-        (Found::Borders(borders), _) => borders.truncate(1),
+        (Found::Borders(borders), _) => *borders = borders[..1].into(),
         _ => {}
     }
 }
@@ -132,14 +139,14 @@ pub(in crate::node) fn adapt(found: &mut Found, op: &Op, item: &Item) {
 pub(in crate::node) fn write_reply(fingerprint: u128, reply: &Reply) -> Vec<u8> {
     let mut out = begin(fingerprint, reply.id, ITEM_BYTES * reply.verdicts.len());
     out.numbers([1, reply.node.unwrap_or(0)]);
-    out.routes(reply);
+    out.routes(reply.routes.as_deref().unwrap_or(&Routes::default()));
     out.list(&reply.verdicts, |out, verdict| match verdict {
         Verdict::Elsewhere => out.put([0]),
         Verdict::Later => out.put([1]),
         Verdict::Done(done) => {
             out.put([2]);
             out.result(&done.result);
-            out.time(done.lasts);
+            out.nanos(done.lasts);
             out.put([done.is_durable.into()]);
             out.option(done.borders.first(), |out, border| out.whole_string(border));
         }
@@ -147,14 +154,17 @@ pub(in crate::node) fn write_reply(fingerprint: u128, reply: &Reply) -> Vec<u8> 
     out.finish()
 }
 
-/// Reads a message. If it is an envelope, `open` reads the request in it.
+/// Reads a message. A request goes to `serve` once all of it was read, by way of `open` if it is in
+/// an envelope. A reply goes to `take`.
 #[inline]
 pub(in crate::node) fn read(
     fingerprint: u128,
     routing: Routing,
     bytes: &[u8],
-    open: impl FnOnce(&Envelope<'_>) -> Option<Request>,
-) -> Result<Message, ShardError> {
+    open: fn(&Envelope<'_>, Routing, Serve<'_>) -> Option<()>,
+    serve: Serve<'_>,
+    take: &dyn Fn(Reply),
+) -> Result<(), ShardError> {
     message::read_frame(FRAME, fingerprint, bytes, |reader| {
         let id = RequestId {
             origin: reader.number()?,
@@ -162,26 +172,42 @@ pub(in crate::node) fn read(
             number: reader.number()?,
         };
         let body = reader.rest();
-        if let Some(envelope) = read_envelope(reader, id, routing) {
-            return open(&envelope).map(Message::Request);
+        if let Some(envelope) = read_envelope(reader, id, routing)
+            && reader.len() == 0
+        {
+            return open(&envelope, routing, serve);
         }
         *reader = Reader::unframed(body);
-        read_body(reader, id, routing)
+        if reader.is_set()? {
+            read_reply(reader, id, routing).map(take)
+        } else {
+            read_request(reader, id, routing, serve)
+        }
     })
 }
 
-fn read_body(reader: &mut Reader<'_>, id: RequestId, routing: Routing) -> Option<Message> {
-    if reader.is_set()? {
-        let mut reply = Reply::pending(id, Format::First);
-        reply.node = Some(reader.number()?);
-        reader.routes(routing, &mut reply)?;
-        reply.verdicts = reader.at_most(MOST_ITEMS, read_verdict)?;
-        return Some(Message::Reply(reply));
-    }
+fn read_reply(reader: &mut Reader<'_>, id: RequestId, routing: Routing) -> Option<Reply> {
+    let reply = Reply {
+        id,
+        format: Format::First,
+        node: Some(reader.number()?),
+        routes: Some(reader.routes(routing)?),
+        verdicts: reader.at_most(MOST_ITEMS, read_verdict)?.into(),
+    };
+    (reader.len() == 0).then_some(reply)
+}
+
+fn read_request(
+    reader: &mut Reader<'_>,
+    id: RequestId,
+    routing: Routing,
+    serve: Serve<'_>,
+) -> Option<()> {
     let expected = reader.option(Reader::number)?;
-    let op = reader.operation()?;
+    let op = &reader.operation()?;
     let items = reader.at_most(op.most_items(), |reader| read_item(reader, routing))?;
-    Some(Message::Request(Request {
+    let items = &items.iter().collect::<Vec<_>>();
+    let request = Request {
         id,
         format: Format::First,
         expected,
@@ -189,8 +215,9 @@ fn read_body(reader: &mut Reader<'_>, id: RequestId, routing: Routing) -> Option
         op,
         earlier: None,
         items,
-        summaries: SmallVec::new(),
-    }))
+        summaries: &[],
+    };
+    (reader.len() == 0).then(|| serve(&request))
 }
 
 fn read_item(reader: &mut Reader<'_>, routing: Routing) -> Option<Item> {
@@ -216,9 +243,13 @@ fn read_verdict(reader: &mut Reader<'_>) -> Option<Verdict> {
         [1] => Verdict::Later,
         [2] => Verdict::Done(Done {
             result: reader.result()?,
-            lasts: reader.time()?,
+            lasts: reader.nanos()?,
             is_durable: reader.is_set()?,
-            borders: Vec::from_iter(reader.option(Reader::whole_string)?.map(Into::into)),
+            borders: reader
+                .option(Reader::whole_string)?
+                .into_iter()
+                .map(Into::into)
+                .collect(),
         }),
         _ => return None,
     })

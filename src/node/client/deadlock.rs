@@ -13,15 +13,15 @@ use std::time::Duration;
 use super::holder::Holder;
 use crate::error::{AcquireError, Cycle};
 use crate::node::wire::{Found, Item, MOST_WAITS, Op, WaitId};
-use crate::types::Mode;
+use crate::types::{Mode, Token};
 
-const FIRST_PAUSE: Duration = Duration::from_millis(20);
+pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// A node that is silent must not delay the next probe until the others have dropped this one.
 const LONGEST_PROBE: Duration = Duration::from_secs(2);
 
 impl Holder {
-    /// Resolves if the wait for that item has to give way.
+    /// Resolves if the wait for that item has to give way. It has lasted for the first pause.
     pub(super) async fn deadlock(&self, awaited: &Item) -> AcquireError {
         // No cycle goes through a holder without locks. A permit may come from any of its holders.
         if self.len() == 0 || matches!(awaited.mode, Mode::Permit { .. }) {
@@ -38,7 +38,7 @@ impl Holder {
         };
         let coordinator = &self.coordinator;
         let mut waits = vec![own];
-        let mut pause = FIRST_PAUSE;
+        let mut pause = Duration::ZERO;
         while coordinator
             .sleep_until(coordinator.now().saturating_add(pause))
             .await
@@ -54,7 +54,7 @@ impl Holder {
                 &items,
                 coordinator.patience().min(LONGEST_PROBE),
             );
-            pause = (pause + pause / 4).min(LONGEST_PAUSE);
+            pause = (pause.max(FIRST_PAUSE) * 5 / 4).min(LONGEST_PAUSE);
             let Some(Ok(Found::Waits(ahead))) = probe.await.pop().map(|outcome| outcome.result)
             else {
                 continue;
@@ -77,11 +77,13 @@ impl Holder {
 
     /// An item for each span with a lock, and last the one that is awaited.
     fn probed(&self, awaited: &Item) -> Vec<Item> {
-        let state = self.state.lock();
-        let mut items = state.items(self.ttl, &state.held);
+        let mut items = self.state.lock().locks.items();
         items.sort_by(|one, other| one.target.place.start().cmp(other.target.place.start()));
         items.dedup_by(|one, other| one.target.place == other.target.place);
-        items.push(state.item(self.ttl, awaited.step, &awaited.target));
+        items.push(Item {
+            token: Token::NONE,
+            ..awaited.clone()
+        });
         items
     }
 }

@@ -23,27 +23,28 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use super::packing::{Form, summarize};
-use super::tasks::Timer;
+use super::packing::{Batch, Form, summarize};
+use super::timers::Timer;
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::Place;
+use crate::engine::ticks::nanos;
 use crate::error::AcquireError;
 use crate::node::wire::{
-    Done, Earlier, Format, Found, Indexes, Item, Op, Reply, Request, RequestId, Verdict,
+    Done, Earlier, Format, Found, Item, Op, Reply, Request, RequestId, Verdict,
 };
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
 use crate::sync::wake::wake_one;
-use crate::types::Timestamp;
+use crate::types::{Nanos, Timestamp};
 
 /// A summary that reaches only wrong nodes is sent so often. Items find their nodes one by one.
 const MOST_SUMMARIES: u32 = 4;
-const FIRST_PAUSE: Duration = Duration::from_millis(2);
-const FIRST_SILENCE: Duration = Duration::from_millis(250);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const FIRST_PAUSE: Nanos = Nanos(2_000_000);
+const FIRST_SILENCE: Nanos = Nanos(250_000_000);
+const LONGEST_PAUSE: Nanos = Nanos(1_000_000_000);
 /// Each call and item under way lengthens the wait for a reply by this, up to another
 /// [`LONGEST_PAUSE`], so that a busy courier is not flooded with repeats.
-const SILENCE_PER_CALL: Duration = Duration::from_micros(50);
+const SILENCE_PER_CALL: Nanos = Nanos(50_000);
 
 /// By the numbers of their calls.
 pub(super) type Inboxes = foldhash::HashMap<u64, Inbox>;
@@ -52,12 +53,14 @@ pub(super) type Inboxes = foldhash::HashMap<u64, Inbox>;
 pub(super) struct Inbox {
     replies: Vec<Reply>,
     waker: Option<Waker>,
+    /// Replies that settle their requests wake the call only when so many are here.
+    awaited: usize,
 }
 
 /// The result of a call for one item.
 #[derive(Clone, Debug)]
 pub(crate) struct Outcome {
-    pub(crate) result: Result<Found, AcquireError>,
+    pub(crate) result: Result<Found, Box<AcquireError>>,
     /// The lock is safe until then.
     pub(crate) until: Timestamp,
     pub(crate) is_durable: bool,
@@ -71,9 +74,8 @@ pub(crate) struct Outcome {
 
 /// A request without its verdicts.
 struct Open {
-    request: Request,
-    /// The index in the call of each of its items.
-    indexes: Indexes,
+    number: u64,
+    batch: Batch,
     /// When it was first sent.
     sent: Option<Timestamp>,
     due: Timestamp,
@@ -104,10 +106,10 @@ pub(super) struct Call<'c> {
     /// The number of its last request.
     requests: u64,
     outcomes: Vec<Outcome>,
-    patience: Duration,
+    patience: Nanos,
     gives_up: Timestamp,
     /// The number of calls and items under way, when it began.
-    load: u32,
+    load: u64,
     timer: Timer<'c>,
 }
 
@@ -153,9 +155,9 @@ impl Coordinator {
             open: vec![],
             requests: 0,
             outcomes: items.iter().map(blank).collect(),
-            patience,
+            patience: nanos(patience),
             gives_up: now.saturating_add(patience),
-            load: u32::try_from(calls + items.len()).unwrap_or(u32::MAX),
+            load: (calls + items.len()) as u64,
             timer: self.timer(),
         };
         call.ask(0..items.len(), form, now, 0);
@@ -171,8 +173,17 @@ impl Coordinator {
         let Some(inbox) = inboxes.get_mut(&reply.id.call) else {
             return;
         };
+        let is_done =
+            |verdict: &Verdict| matches!(verdict, Verdict::Done(done) if done.borders.is_empty());
+        let is_settled = reply.routes.is_none()
+            && !reply.verdicts.is_empty()
+            && reply.verdicts.iter().all(is_done);
+        if inbox.replies.is_empty() {
+            inbox.replies.reserve_exact(inbox.awaited);
+        }
         inbox.replies.push(reply);
-        let waker = inbox.waker.take();
+        let is_due = !is_settled || inbox.replies.len() >= inbox.awaited;
+        let waker = inbox.waker.take_if(|_| is_due);
         drop(inboxes);
         if let Some(waker) = waker {
             wake_one(waker);
@@ -198,35 +209,48 @@ impl Future for Call<'_> {
     type Output = Vec<Outcome>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Vec<Outcome>> {
-        let call = self.get_mut();
-        loop {
-            let now = call.coordinator.now();
-            let is_due = |open: &Open| open.due <= now;
-            // No copy is sent whose reply is here.
-            if call.open.iter().any(|open| is_due(open) && open.copies > 0) {
-                call.take_replies(None);
-            }
-            if call.open.iter().any(is_due) {
-                let mut requests = mem::take(&mut call.open);
-                requests.retain_mut(|open| !is_due(open) || call.send(open, now));
-                call.open = requests;
-            }
-            if !call.take_replies(Some(context.waker())) {
-                if call.coordinator.is_closed() {
-                    call.fail_all(&AcquireError::Closed);
-                } else if call.gives_up <= now {
-                    call.fail_all(&AcquireError::Unanswered);
-                }
-            }
-            let Some(due) = call.open.iter().map(|open| open.due).min() else {
-                return Poll::Ready(mem::take(&mut call.outcomes));
-            };
-            std::task::ready!(call.timer.poll(due.min(call.gives_up), context));
-        }
+        self.get_mut()
+            .poll_until(NEVER, context)
+            .map(Option::unwrap_or_default)
     }
 }
 
 impl Call<'_> {
+    /// Polls the call. `None` once the `limit` has passed; it may be polled again then.
+    pub(super) fn poll_until(
+        &mut self,
+        limit: Timestamp,
+        context: &Context<'_>,
+    ) -> Poll<Option<Vec<Outcome>>> {
+        loop {
+            let now = self.coordinator.now();
+            // No copy is sent whose reply is here.
+            if self.open.iter().any(|open| open.copies > 0) {
+                self.take_replies(None);
+            }
+            if self.open.iter().any(|open| open.due <= now) {
+                let mut requests = mem::take(&mut self.open);
+                requests.retain_mut(|open| open.due > now || self.send(open, now));
+                self.open = requests;
+            }
+            let Some(due) = self.open.iter().map(|open| open.due).min() else {
+                return Poll::Ready(Some(mem::take(&mut self.outcomes)));
+            };
+            if self.take_replies(Some(context.waker())) {
+                continue;
+            }
+            if self.coordinator.is_closed() {
+                self.fail_all(&AcquireError::Closed);
+            } else if self.gives_up <= now {
+                self.fail_all(&AcquireError::Unanswered);
+            } else if limit <= now {
+                return Poll::Ready(None);
+            } else {
+                std::task::ready!(self.timer.poll(due.min(self.gives_up).min(limit), context));
+            }
+        }
+    }
+
     /// Puts these items into requests.
     fn ask(
         &mut self,
@@ -235,45 +259,15 @@ impl Call<'_> {
         due: Timestamp,
         failures: u32,
     ) {
-        let items = &*self.items;
         let mut batches = SmallVec::new();
-        self.coordinator.pack(items, chosen, least, &mut batches);
+        self.coordinator
+            .pack(&self.items, chosen, least, &mut batches);
         self.open.reserve_exact(batches.len());
-        for batch in &mut batches {
-            let members = &mut batch.members;
-            let mut summaries = SmallVec::new();
-            let mut named = vec![];
-            if batch.form == Form::OldItems {
-                members.sort_by_key(|&index| items[index].target.place.start());
-            }
-            if batch.form == Form::Summaries {
-                for own in members.chunk_by(|&one, &next| items[one].id == items[next].id) {
-                    summaries.push(summarize(items, own));
-                }
-            } else {
-                named = members.iter().map(|&index| items[index].clone()).collect();
-            }
+        for batch in batches.drain(..) {
             self.requests += 1;
             self.open.push(Open {
-                request: Request {
-                    id: RequestId {
-                        origin: self.coordinator.origin,
-                        call: self.number,
-                        number: self.requests,
-                    },
-                    format: if batch.form == Form::OldItems {
-                        Format::First
-                    } else {
-                        Format::Second
-                    },
-                    expected: batch.node,
-                    asks_leader: false,
-                    op: self.op.clone(),
-                    earlier: self.earlier.clone(),
-                    items: named,
-                    summaries,
-                },
-                indexes: mem::take(members),
+                number: self.requests,
+                batch,
                 sent: None,
                 due,
                 copies: 0,
@@ -290,6 +284,7 @@ impl Call<'_> {
         let mut old = Inbox {
             replies: vec![],
             waker: waker.cloned(),
+            awaited: self.open.len(),
         };
         if let Some(inbox) = self.coordinator.inboxes.lock().get_mut(&self.number) {
             mem::swap(inbox, &mut old);
@@ -298,15 +293,21 @@ impl Call<'_> {
             return false;
         }
         let now = self.coordinator.now();
+        let mut requests = mem::take(&mut self.open);
         for reply in &mut old.replies {
-            self.take_reply(reply, now);
+            if let Ok(at) = requests.binary_search_by_key(&reply.id.number, |open| open.number) {
+                self.take_reply(&mut requests[at], reply, now);
+            }
         }
+        requests.retain(|open| !open.batch.members.is_empty());
+        requests.append(&mut self.open);
+        self.open = requests;
         true
     }
 
     /// A pause that has doubled so often. Several copies have to get through before the caller
     /// gives up.
-    fn pause(&self, first: Duration, doublings: u32) -> Duration {
+    fn pause(&self, first: Nanos, doublings: u32) -> Nanos {
         let pause = first * (1 << doublings.min(10));
         pause
             .min(LONGEST_PAUSE)
@@ -317,7 +318,7 @@ impl Call<'_> {
     /// Sends a copy of the request. If that is not possible, it fails the items and returns false.
     fn send(&mut self, open: &mut Open, now: Timestamp) -> bool {
         let host = &self.coordinator.host;
-        let is_old = open.sent.get_or_insert(now).saturating_add(FIRST_SILENCE) < now;
+        let is_old = open.sent.get_or_insert(now).saturating_plus(FIRST_SILENCE) < now;
         if !mem::take(&mut open.is_answered) || is_old && !self.op.waits() {
             open.failures = open.failures.saturating_add(1);
             open.doubts = if mem::take(&mut open.is_redirected) {
@@ -332,49 +333,69 @@ impl Call<'_> {
         }
         // Multiples of the golden ratio spread evenly over the items.
         let fraction = u64::from(open.failures.wrapping_mul(0x9e37_79b9));
-        let item =
-            &self.items[open.indexes[((fraction * open.indexes.len() as u64) >> 32) as usize]];
+        let item = &self.items
+            [open.batch.members[((fraction * open.batch.members.len() as u64) >> 32) as usize]];
         let position = item.target.place.start();
         let is_here = host.has_shard_at(position);
+        let mut items = SmallVec::<[_; 16]>::new();
+        let mut summaries = SmallVec::<[_; 1]>::new();
+        for own in open.batch.parts(&self.items) {
+            match open.batch.form {
+                Form::Summaries => summaries.push(summarize(&self.items, own)),
+                Form::Items | Form::OldItems => items.push(&self.items[own[0]]),
+            }
+        }
+        let mut request = Request {
+            id: RequestId {
+                origin: self.coordinator.origin,
+                call: self.number,
+                number: open.number,
+            },
+            format: open.batch.format(),
+            expected: open.batch.node,
+            asks_leader: false,
+            op: &self.op,
+            earlier: self.earlier.as_deref(),
+            items: &items,
+            summaries: &summaries,
+        };
         // This node may be a leader that was deposed, and the courier may know better.
         let is_sent = (!is_here || !open.failures.is_multiple_of(2)) && {
             let leader = self.coordinator.leader(position, open);
-            open.request.asks_leader = leader.is_none() || open.failures > 0;
-            host.send(item.target.place.first(), leader, &open.request)
+            request.asks_leader = leader.is_none() || open.failures > 0;
+            host.send(item.target.place.first(), leader, &request)
         };
         if !is_sent && is_here {
-            host.serve(&open.request);
+            host.serve(&request);
         } else if !is_sent {
+            drop(items);
             self.fail(open, &AcquireError::NotForwarding);
             return false;
         }
-        let silence = self.pause(FIRST_SILENCE.min(item.ttl / 8), open.copies);
-        open.due = now.saturating_add(silence + (SILENCE_PER_CALL * self.load).min(LONGEST_PAUSE));
+        let silence = self.pause(FIRST_SILENCE.min(nanos(item.ttl) / 8), open.copies);
+        open.due = now
+            .saturating_plus(silence)
+            .saturating_plus((SILENCE_PER_CALL * self.load).min(LONGEST_PAUSE));
         open.copies = open.copies.saturating_add(1);
         true
     }
 
-    fn take_reply(&mut self, reply: &mut Reply, now: Timestamp) {
-        let Ok(at) = self
-            .open
-            .binary_search_by_key(&reply.id.number, |open| open.request.id.number)
-        else {
+    /// A request that is over loses its items.
+    fn take_reply(&mut self, open: &mut Open, reply: &mut Reply, now: Timestamp) {
+        if open.batch.members.is_empty() {
             return;
-        };
-        let open = &self.open[at];
-        let request = &open.request;
-        reply.node = reply.node.or(request.expected);
-        self.learn(request, reply);
-        if reply.format != request.format {
-            let open = self.open.remove(at);
+        }
+        reply.node = reply.node.or(open.batch.node);
+        self.learn(&open.batch, reply);
+        if reply.format != open.batch.format() {
             return self.ask(
-                open.indexes.iter().copied(),
+                open.batch.members.drain(..),
                 Form::OldItems,
                 now,
                 open.failures,
             );
         }
-        let is_under_way = reply.verdicts.len() != request.items.len() + request.summaries.len();
+        let is_under_way = reply.verdicts.len() != open.batch.count;
         let has_progress = reply
             .verdicts
             .iter()
@@ -382,25 +403,25 @@ impl Call<'_> {
         let is_misrouted = !has_progress && self.is_misrouted(open, reply);
         if is_under_way || is_misrouted || self.op.waits() && !has_progress {
             if is_under_way && self.op.waits() {
-                self.gives_up = now.saturating_add(self.patience);
+                self.gives_up = now.saturating_plus(self.patience);
             }
-            let age = now.saturating_duration_since(open.sent.unwrap_or(now));
-            let due = now.saturating_add(self.pause(age / 2, 0));
-            let open = &mut self.open[at];
+            let age = now.nanos_since(open.sent.unwrap_or(now));
+            let due = now.saturating_plus(self.pause(age / 2, 0));
+
             open.due = open.due.min(due);
             open.is_answered = is_under_way;
             open.is_redirected |= is_misrouted && !is_under_way;
             return;
         }
-        let open = self.open.remove(at);
-        let rest = self.take_verdicts(&open, reply, now);
+        let rest = self.take_verdicts(open, reply, now);
+        open.batch.members.clear();
         if rest.is_empty() {
             return;
         }
-        if has_progress || open.request.items.is_empty() {
+        if has_progress || open.batch.form == Form::Summaries {
             self.ask(rest.iter().copied(), Form::Items, now, 0);
         } else {
-            let due = now.saturating_add(self.pause(FIRST_PAUSE, open.failures));
+            let due = now.saturating_plus(self.pause(FIRST_PAUSE, open.failures));
             self.ask(
                 rest.iter().copied(),
                 Form::Items,
@@ -419,37 +440,29 @@ impl Call<'_> {
         {
             return false;
         }
-        if open.request.summaries.is_empty() {
+        if open.batch.form != Form::Summaries {
             return true;
         }
         let routes = self.coordinator.routes.lock();
         let is_there =
             |&index: &usize| routes.nodes.at(self.items[index].target.place.start()) == reply.node;
-        reply.node != open.request.expected
+        reply.node != open.batch.node
             && open.copies < MOST_SUMMARIES
-            && !open.indexes.iter().any(is_there)
+            && !open.batch.members.iter().any(is_there)
     }
 
     /// Adds the verdicts to the outcomes. Returns the items that have to be asked for again.
     fn take_verdicts(&mut self, open: &Open, reply: &Reply, now: Timestamp) -> Vec<usize> {
         let node = reply.node.filter(|_| reply.format == Format::Second);
         let mut rest = vec![];
-        let mut indexes = &open.indexes[..];
-        for (at, verdict) in reply.verdicts.iter().enumerate() {
-            let count = open.request.summaries.get(at).map_or(1, |summary| {
-                indexes
-                    .iter()
-                    .take_while(|&&index| self.items[index].id == summary.id)
-                    .count()
-            });
-            let own;
-            (own, indexes) = indexes.split_at(count);
+        let mut divided = vec![];
+        for (own, verdict) in open.batch.parts(&self.items).zip(&reply.verdicts) {
             let Verdict::Done(done) = verdict else {
                 rest.extend_from_slice(own);
                 continue;
             };
-            let until = open.sent.unwrap_or(now).saturating_add(done.lasts);
-            let at_most = now.saturating_add(done.lasts);
+            let until = open.sent.unwrap_or(now).saturating_plus(done.lasts);
+            let at_most = now.saturating_plus(done.lasts);
             for &index in own {
                 let of_outcome = self.outcome_of(index);
                 let outcome = &mut self.outcomes[of_outcome];
@@ -458,10 +471,13 @@ impl Call<'_> {
                 outcome.node = node.filter(|_| index == of_outcome && done.borders.is_empty());
                 outcome.add(done);
                 if !done.borders.is_empty() {
-                    self.gives_up = now.saturating_add(self.patience);
-                    self.add_pieces(index, &done.borders, &mut rest);
+                    self.gives_up = now.saturating_plus(self.patience);
+                    divided.push((index, &done.borders));
                 }
             }
+        }
+        for (index, borders) in divided {
+            self.add_pieces(index, borders, &mut rest);
         }
         rest
     }
@@ -490,8 +506,8 @@ impl Call<'_> {
         }
     }
 
-    fn learn(&self, request: &Request, reply: &Reply) {
-        let Some(node) = reply.node else {
+    fn learn(&self, batch: &Batch, reply: &Reply) {
+        let (Some(node), Some(said)) = (reply.node, &reply.routes) else {
             return;
         };
         let mut routes = self.coordinator.routes.lock();
@@ -501,29 +517,31 @@ impl Call<'_> {
             .iter()
             .any(|verdict| matches!(verdict, Verdict::Later))
         {
-            for (span, leader) in &reply.leaders {
+            for (span, leader) in &said.leaders {
                 routes.leaders.learn(span, *leader);
             }
         }
-        if reply.format == request.format {
-            for (item, verdict) in request.items.iter().zip(&reply.verdicts) {
+        if reply.format != batch.format() {
+            routes.note_old(node);
+        } else if batch.form != Form::Summaries {
+            for (&index, verdict) in batch.members.iter().zip(&reply.verdicts) {
                 if let Verdict::Elsewhere = verdict {
-                    routes.nodes.forget(item.target.place.start(), node);
+                    routes
+                        .nodes
+                        .forget(self.items[index].target.place.start(), node);
                 }
             }
-        } else {
-            routes.note_old(node);
         }
-        for span in &reply.serves {
+        for span in &said.serves {
             routes.nodes.learn(span, node);
         }
     }
 
     fn fail(&mut self, open: &Open, error: &AcquireError) {
-        for &index in &open.indexes {
+        for &index in &open.batch.members {
             let index = self.outcome_of(index);
             if self.outcomes[index].result.is_ok() {
-                self.outcomes[index].result = Err(error.clone());
+                self.outcomes[index].result = Err(Box::new(error.clone()));
             }
         }
     }
@@ -540,12 +558,14 @@ impl Outcome {
     #[inline]
     fn add(&mut self, done: &Done) {
         self.is_durable &= done.is_durable;
-        match (&self.result, &done.result) {
-            (_, Ok(Found::Nothing)) => {}
-            (Ok(Found::Nothing), _) | (Ok(_) | Err(AcquireError::Unanswered), Err(_)) => {
-                self.result = done.result.clone()
-            }
-            _ => {}
+        let counts = match (&self.result, &done.result) {
+            (Ok(Found::Nothing), Ok(found)) => !matches!(found, Found::Nothing),
+            (_, Ok(_)) => false,
+            (Ok(_), Err(_)) => true,
+            (Err(known), Err(_)) => **known == AcquireError::Unanswered,
+        };
+        if counts {
+            self.result.clone_from(&done.result);
         }
     }
 }

@@ -7,20 +7,19 @@ use std::sync::Weak;
 use std::task::Waker;
 use std::time::Duration;
 
-use smallvec::SmallVec;
-
 use super::delivery::Outcome;
+use super::locks::{Grant, Locks};
 use super::tasks::Running;
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::{
-    Answer, Bounds, Calling, Conditions, Confirmed, Detail, Ending, Target,
+    Answer, Bounds, Calling, Conditions, Confirmed, Detail, Ending,
 };
 use crate::error::{AcquireError, TransactionError};
-use crate::node::wire::{Earlier, Found, Item, MOST_ITEMS, Op, Seen};
+use crate::node::wire::{Earlier, Item, MOST_ITEMS, Op};
 use crate::queue::{SessionCore, Signal};
 use crate::sync::wake::wake_all;
 use crate::sync::{Arc, Mutex, MutexGuard};
-use crate::types::{FencingToken, HolderId, Interval, Key, Loss, Mode, OwnerId, Timestamp, Token};
+use crate::types::{FencingToken, HolderId, Interval, Key, Loss, Mode, OwnerId, Timestamp};
 
 /// An end or a rollback is repeated for so long at most.
 const LONGEST_ENDING: Duration = Duration::from_secs(300);
@@ -50,14 +49,9 @@ pub(super) struct State {
     pub(super) restarts: u64,
     /// Steps begin at 1, and go on after a restart.
     pub(super) next_step: u64,
-    /// The steps that were sent and are not held yet.
-    pub(super) asked: Vec<(u64, Target)>,
+    pub(super) locks: Locks,
     /// Its rollbacks and aborts that have no answer yet.
     pub(super) earlier: Option<Arc<Earlier>>,
-    /// By the first steps of their requests. They come before all steps that are asked.
-    pub(super) held: BTreeMap<u64, Grant>,
-    /// The steps in `held` of each key, in their order.
-    pub(super) steps: foldhash::HashMap<Key, SmallVec<[u64; 2]>>,
     /// The last step that has locked a range.
     pub(super) last_range: u64,
     /// The bounds of that range, unless a position was asked for since.
@@ -66,8 +60,6 @@ pub(super) struct State {
     failure: Option<(u64, TransactionError)>,
     pub(super) loss: Option<Loss>,
     pub(super) is_prepared: bool,
-    /// The steps of a lease are durable, and a downgrade replaces them.
-    is_transaction: bool,
     has_ended: bool,
     /// Its guard is gone, and has left the locks in place.
     pub(super) is_detached: bool,
@@ -106,111 +98,9 @@ pub(super) struct Reentry {
     pub(super) renewed_until: Option<Timestamp>,
 }
 
-/// A request that was granted.
-pub(super) struct Grant {
-    pub(super) key: Key,
-    /// With those of the key's earlier steps.
-    pub(super) mode: Mode,
-    /// A range has one for each shard, in the order of their steps.
-    pub(super) pieces: SmallVec<[Piece; 1]>,
-}
-
-#[derive(Clone)]
-pub(super) struct Piece {
-    pub(super) target: Target,
-    pub(super) step: u64,
-    pub(super) seen: Option<Seen>,
-    pub(super) token: Token,
-    /// `token`, or the token of an upgrade that was rolled back. A resource may have seen it.
-    pub(super) newest: Token,
-    pub(super) until: Timestamp,
-    /// Calls with a higher number have begun after `until` was set.
-    pub(super) noted: u64,
-}
-
-impl Piece {
-    /// Takes a later deadline, or an earlier one if the lock was shortened on its shard.
-    fn note(&mut self, outcome: &Outcome, number: u64) {
-        let is_shortened = outcome.call > self.noted && outcome.at_most < self.until;
-        if is_shortened || outcome.until > self.until {
-            self.until = outcome.until;
-            self.noted = number;
-        }
-        let token = match outcome.result {
-            Ok(Found::Lock(_, token)) => Some(token),
-            _ => self.seen.map(|seen| seen.token),
-        };
-        self.seen = outcome
-            .node
-            .zip(token)
-            .map(|(node, token)| Seen { node, token });
-    }
-}
-
-impl Grant {
-    /// The lowest of its pieces: no resource accepts it for longer than it should.
-    pub(super) fn token(&self) -> FencingToken {
-        let lowest = self.pieces.iter().map(|piece| piece.newest).min();
-        lowest.map_or(FencingToken::MIN, FencingToken::granted)
-    }
-
-    pub(super) fn lost(&self) -> TransactionError {
-        TransactionError::Lost {
-            key: self.key,
-            token: self.token(),
-        }
-    }
-}
-
 impl State {
     pub(super) fn check(&self) -> Result<(), TransactionError> {
         self.failure.map_or(Ok(()), |(_, error)| Err(error))
-    }
-
-    /// The last step of a key.
-    pub(super) fn grant_of(&self, key: Key) -> Option<(u64, &Grant)> {
-        let step = *self.steps.get(&key)?.last()?;
-        Some((step, self.held.get(&step)?))
-    }
-
-    /// Adds a step, or further pieces to it.
-    pub(super) fn hold(&mut self, step: u64, mut grant: Grant) {
-        debug_assert!(
-            (1..self.next_step).contains(&step),
-            "a step is noted before it is held"
-        );
-        self.until = grant
-            .pieces
-            .iter()
-            .map(|piece| piece.until)
-            .fold(self.until, Ord::min);
-        let steps = self.steps.entry(grant.key).or_default();
-        if let Some(last) = steps.last()
-            && let Some(before) = self.held.get_mut(last)
-        {
-            debug_assert!(*last <= step, "the steps of a key rise");
-            if *last == step {
-                return before.pieces.extend(grant.pieces);
-            }
-            grant.mode = grant.mode.join(before.mode);
-        }
-        steps.push(step);
-        self.held.insert(step, grant);
-        debug_assert!(self.steps.len() <= self.held.len(), "each key has a step");
-    }
-
-    /// Notes that a request which has named the token of a key has got this answer.
-    pub(super) fn note_upgrade(&mut self, key: Key, seen: Option<Seen>) {
-        for step in self.steps.get(&key).into_iter().flatten() {
-            for piece in self
-                .held
-                .get_mut(step)
-                .into_iter()
-                .flat_map(|grant| &mut grant.pieces)
-            {
-                piece.seen = seen;
-            }
-        }
     }
 
     /// Changes the calls that later requests bring along. Beyond the limit of a message, the oldest
@@ -226,104 +116,14 @@ impl State {
         }
     }
 
-    pub(super) fn take_key(&mut self, key: Key) -> BTreeMap<u64, Grant> {
-        let mut grants = BTreeMap::new();
-        for step in self.steps.remove(&key).unwrap_or_default() {
-            let grant = self.held.remove(&step);
-            debug_assert!(grant.is_some(), "each step of a key is held");
-            if let Some(grant) = grant {
-                grants.insert(step, grant);
-            }
-        }
-        grants
-    }
-
-    pub(super) fn item(&self, ttl: Duration, step: u64, target: &Target) -> Item {
-        let target = Target {
-            key: target.key,
-            place: target.place.clone(),
-            detail: Detail::None,
-        };
-        Item {
-            id: self.id,
-            ttl,
-            target,
-            step,
-            mode: Mode::Exclusive,
-            token: Token::NONE,
-            needs_step: false,
-            seen: None,
-        }
-    }
-
-    /// One for each piece of these steps.
-    #[inline(never)]
-    pub(super) fn items(&self, ttl: Duration, grants: &BTreeMap<u64, Grant>) -> Vec<Item> {
-        let mut items = Vec::with_capacity(grants.len());
-        for grant in grants.values() {
-            items.extend(grant.pieces.iter().map(|piece| Item {
-                token: piece.token,
-                needs_step: self.is_transaction,
-                seen: piece.seen,
-                ..self.item(ttl, piece.step, &piece.target)
-            }));
-        }
-        items
-    }
-
     /// Gives up the steps from `first` on. Returns their items.
-    fn take_from(&mut self, ttl: Duration, first: u64) -> Vec<Item> {
-        let held;
-        let asked;
-        if first == 0 {
-            held = mem::take(&mut self.held);
-            asked = mem::take(&mut self.asked);
-            self.steps.clear();
-        } else {
-            held = self.held.split_off(&first);
-            asked = self
-                .asked
-                .split_off(self.asked.partition_point(|own| own.0 < first));
-            for grant in held.values().rev() {
-                self.unlist_last_step(grant, first);
-            }
-        }
-        let mut items = self.items(ttl, &held);
-        for &(step, ref target) in &asked {
-            items.push(self.item(ttl, step, target));
-        }
-        debug_assert_eq!(
-            self.held.is_empty(),
-            self.steps.is_empty(),
-            "`steps` is the index of `held`"
-        );
-        if self.held.is_empty() {
+    fn take_from(&mut self, first: u64) -> Vec<Item> {
+        let items = self.locks.take_from(first);
+        if self.locks.is_empty() {
             self.until = NEVER;
             self.renew_at = NEVER;
         }
         items
-    }
-
-    /// Takes a grant that was given up out of `steps`. The key's last step before `first` inherits
-    /// its tokens.
-    fn unlist_last_step(&mut self, grant: &Grant, first: u64) {
-        let Some(steps) = self.steps.get_mut(&grant.key) else {
-            return;
-        };
-        let given_up = steps.pop();
-        debug_assert!(given_up >= Some(first), "earlier steps stay");
-        let Some(last) = steps.iter().rfind(|&&step| step < first) else {
-            self.steps.remove(&grant.key);
-            return;
-        };
-        let Some(kept) = self.held.get_mut(last) else {
-            return debug_assert!(false, "each step of a key is held");
-        };
-        for (old, new) in kept.pieces.iter_mut().zip(&grant.pieces) {
-            if old.target.key == new.target.key {
-                old.newest = old.newest.max(new.newest);
-            }
-        }
     }
 
     /// Notes for good that a step is lost. Returns the wakers of those who wait for that.
@@ -368,16 +168,15 @@ impl Coordinator {
             age: None,
             restarts: 0,
             next_step: 1,
-            asked: vec![],
+            locks: Locks::default(),
             earlier: None,
-            held: BTreeMap::new(),
-            steps: foldhash::HashMap::default(),
+
             last_range: 0,
             newest_range: None,
             failure: None,
             loss: None,
             is_prepared: false,
-            is_transaction: matches!(kind, Kind::Transaction),
+
             has_ended: false,
             is_detached: false,
             until: NEVER,
@@ -471,7 +270,7 @@ fn worst(items: &[Item], outcomes: &[Outcome]) -> Result<(), TransactionError> {
         .iter()
         .zip(errors)
         .filter_map(|(item, error)| Some((item, error?)));
-    let worst = failed.min_by_key(|(item, error)| match error {
+    let worst = failed.min_by_key(|&(item, error)| match &**error {
         AcquireError::Aborted { .. } => 0,
         AcquireError::Lapsed { token } if token.to_token() == item.token => 1,
         // The commit of its shard has found another lock lost.
@@ -499,38 +298,33 @@ impl Holder {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.state.lock().steps.len()
+        self.state.lock().locks.len()
     }
 
     pub(crate) fn token(&self, key: Key) -> Option<FencingToken> {
-        Some(self.state.lock().grant_of(key)?.1.token())
+        Some(self.state.lock().locks.grant_of(key)?.token)
     }
 
     /// In the order in which the keys were first locked.
     pub(crate) fn tokens(&self) -> Vec<(Key, FencingToken)> {
         let state = self.state.lock();
-        let mut tokens = Vec::with_capacity(state.steps.len());
-        for (&step, grant) in &state.held {
-            let is_first = state.steps[&grant.key][0] == step;
-            if is_first && let Some((_, last)) = state.grant_of(grant.key) {
-                tokens.push((grant.key, last.token()));
-            }
-        }
-        tokens
+        state
+            .locks
+            .by_key()
+            .map(|grant| (grant.key, grant.token))
+            .collect()
     }
 
     /// The newest token that covers a position of a space.
     pub(crate) fn token_at(&self, space: Key, position: &Interval) -> Option<FencingToken> {
         let state = self.state.lock();
         let mut newest = None;
-        for grant in state.held.values() {
-            for piece in &grant.pieces {
-                if let Detail::InSpace(bounds) = &piece.target.detail
-                    && bounds.space == space
-                    && position.starts_in(&bounds.interval)
-                {
-                    newest = newest.max(Some(FencingToken::granted(piece.newest)));
-                }
+        for (item, held) in state.locks.iter() {
+            if let Detail::InSpace(bounds) = &item.target.detail
+                && bounds.space == space
+                && position.starts_in(&bounds.interval)
+            {
+                newest = newest.max(Some(FencingToken::granted(held.newest)));
             }
         }
         newest
@@ -562,9 +356,8 @@ impl Holder {
     pub(super) fn lose(&self, loss: Loss) {
         let mut state = self.state.lock();
         let error = state
-            .held
-            .values()
-            .next()
+            .locks
+            .first()
             .map_or(TransactionError::Ended, Grant::lost);
         let wakers = state.fail(0, error, loss);
         drop(state);
@@ -609,7 +402,7 @@ impl Holder {
         self.check()?;
         // Also if an error follows: some shards may be prepared.
         self.state.lock().is_prepared = true;
-        self.ask_all(self.coordinator.patience(), Op::Prepare)
+        self.ask_until_safe(self.coordinator.patience(), Op::Prepare)
             .await
             .map(drop)
     }
@@ -663,7 +456,7 @@ impl Holder {
         if let Op::Confirm(Some(ttl)) = *op {
             state.longest_ttl = state.longest_ttl.max(ttl);
         }
-        Ok(state.items(self.ttl, &state.held))
+        Ok(state.locks.items())
     }
 
     /// Takes the outcomes of that call. Those of steps that were given up meanwhile don't count.
@@ -676,50 +469,44 @@ impl Holder {
         let now = self.coordinator.now();
         let mut state = self.state.lock();
         let number = self.coordinator.next_number();
-        let mut failures = vec![];
+        let mut failure = None;
         let mut answered = Ok(());
         let mut until = NEVER;
-        // The items and the pieces are both in the order of their steps.
-        let mut answers = items.iter().zip(outcomes).peekable();
-        for grant in state.held.values_mut() {
-            let mut loss_of_grant = None;
-            for piece in &mut grant.pieces {
-                while answers
-                    .next_if(|(item, _)| item.step < piece.step)
-                    .is_some()
-                {}
-                if let Some((item, outcome)) = answers.next_if(|(item, _)| item.step == piece.step)
+        // Both lists are in the order of their steps.
+        let mut at = 0;
+        for (item, held) in state.locks.iter_mut() {
+            at += items[at..]
+                .iter()
+                .take_while(|sent| sent.step < item.step)
+                .count();
+            if items.get(at).is_some_and(|sent| sent.step == item.step) {
+                let loss = if held.until <= now {
+                    Loss::Expired
+                } else {
+                    Loss::Revoked
+                };
+                match outcomes[at]
+                    .result
+                    .as_ref()
+                    .map_err(|error| error_of(item, error))
                 {
-                    let loss = if piece.until <= now {
-                        Loss::Expired
-                    } else {
-                        Loss::Revoked
-                    };
-                    match outcome
-                        .result
-                        .as_ref()
-                        .map_err(|error| error_of(item, error))
-                    {
-                        Ok(_) => piece.note(outcome, number),
-                        Err(TransactionError::Lost { .. }) => {
-                            _ = loss_of_grant.get_or_insert((piece.step, loss))
-                        }
-                        Err(aborted @ TransactionError::Aborted { .. }) => {
-                            failures.push((0, aborted, loss))
-                        }
-                        Err(error) => answered = Err(error),
+                    Ok(_) => held.note(item, &outcomes[at], number),
+                    Err(lost @ TransactionError::Lost { .. }) => {
+                        _ = failure.get_or_insert((held.grant, lost, loss))
                     }
+                    Err(aborted @ TransactionError::Aborted { .. }) => {
+                        failure = Some((0, aborted, loss))
+                    }
+                    Err(error) => answered = Err(error),
                 }
-                until = until.min(piece.until);
             }
-            if let Some((step, loss)) = loss_of_grant {
-                failures.push((step, grant.lost(), loss));
-            }
+            until = until.min(held.until);
         }
         state.until = until;
         let mut wakers = vec![];
-        for (step, error, loss) in failures {
-            wakers.extend(state.fail(step, error, loss));
+        if let Some((step, error, loss)) = failure {
+            let error = state.locks.grant(step).map_or(error, Grant::lost);
+            wakers = state.fail(step, error, loss);
         }
         drop(state);
         wake_all(wakers);
@@ -767,7 +554,7 @@ impl Holder {
     /// Gives up the steps from `first` on, and forgets their losses.
     pub(crate) fn roll_back(&self, first: u64) -> Ending {
         let mut state = self.state.lock();
-        let items = state.take_from(self.ttl, first);
+        let items = state.take_from(first);
         let steps = first..state.next_step;
         if state.failure.take_if(|(step, _)| *step >= first).is_some() {
             state.loss = None;
@@ -778,22 +565,28 @@ impl Holder {
     /// Releases the lock on a key. False if there is none. Unless it is known to have been in
     /// force, it counts as lost.
     pub(crate) async fn unlock(&self, key: Key) -> Result<bool, TransactionError> {
-        let (mut items, grants) = {
+        let (grant, grants) = {
             let mut state = self.state.lock();
-            let grants = state.take_key(key);
-            (state.items(self.ttl, &grants), grants)
+            (state.locks.grant_of(key), state.locks.take_key(key))
         };
-        let Some((&first, grant)) = grants.first_key_value() else {
+        let Some(grant) = grant else {
             return self.check().map(|()| false);
         };
         // A summary would have to have its other locks too.
-        for item in &mut items {
-            item.seen = None;
-        }
-        let unconfirmed = scopeguard::guard((), |()| {
-            let wakers = self.state.lock().fail(first, grant.lost(), Loss::Released);
+        let items = grants.iter().flat_map(|(_, items)| items);
+        let items: Vec<_> = items
+            .map(|item| Item {
+                seen: None,
+                ..item.clone()
+            })
+            .collect();
+        let unconfirmed = scopeguard::guard(grants, |grants| {
+            let wakers = self
+                .state
+                .lock()
+                .fail(grants[0].0, grant.lost(), Loss::Released);
             wake_all(wakers);
-            self.roll_back_each(&grants, &items);
+            self.roll_back_each(grants);
         });
         let coordinator = &self.coordinator;
         let outcomes = coordinator
@@ -805,26 +598,18 @@ impl Holder {
             )
             .await;
         worst(&items, &outcomes)?;
-        scopeguard::ScopeGuard::into_inner(unconfirmed);
-        for ending in self.roll_back_each(&grants, &items) {
+        for ending in self.roll_back_each(scopeguard::ScopeGuard::into_inner(unconfirmed)) {
             coordinator.await_ending(ending).await?;
         }
         Ok(true)
     }
 
-    /// Sends a rollback for each of these grants, which have those items.
-    fn roll_back_each(&self, grants: &BTreeMap<u64, Grant>, mut items: &[Item]) -> Vec<Ending> {
+    /// Sends a rollback for each grant, from its first step on.
+    fn roll_back_each(&self, grants: Vec<(u64, Vec<Item>)>) -> Vec<Ending> {
         let mut endings = vec![];
-        for (&first, grant) in grants {
-            let own;
-            (own, items) = items.split_at(grant.pieces.len());
-            if let Some(last) = own.last() {
-                endings.push(self.send_rollback(
-                    self.state.lock(),
-                    first..last.step + 1,
-                    own.to_vec(),
-                ));
-            }
+        for (first, items) in grants {
+            let last = items.last().map_or(first, |item| item.step);
+            endings.push(self.send_rollback(self.state.lock(), first..last + 1, items));
         }
         endings
     }
@@ -839,7 +624,7 @@ impl Holder {
         let mut state = self.state.lock();
         let before = state.check();
         let until = state.until;
-        let items = state.take_from(self.ttl, 0);
+        let items = state.take_from(0);
         let wakers = state.fail(0, error, loss);
         state.until = until;
         state.has_ended |= error == TransactionError::Ended;
@@ -888,6 +673,9 @@ impl Holder {
 
     /// Releases all locks of a guard that is dropped. Its work may not be done, so it is no commit.
     pub(crate) fn abandon(&self) {
+        if self.state.lock().has_ended {
+            return;
+        }
         let (items, _) = self.take_all(TransactionError::Ended, Loss::Released);
         if !items.is_empty() {
             self.give_up(Op::Abort, items);
@@ -904,7 +692,7 @@ impl Holder {
     /// Releases all locks, and begins again under a new id.
     pub(crate) fn restart(&self) {
         let mut state = self.state.lock();
-        let items = state.take_from(self.ttl, 0);
+        let items = state.take_from(0);
         let old = mem::replace(&mut state.id, self.coordinator.new_id(self.owner)).number();
         let earlier = state.earlier.clone();
         // A lock whose rollback is late may be on a node that the abort does not go to.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use scopeguard::{ScopeGuard, guard};
 
 use super::delivery::Outcome;
-use super::holder::{Grant, Holder, Kind, error_of};
+use super::holder::{Holder, Kind, error_of};
 use super::tasks::race;
 use super::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
 use super::{Coordinator, tally};
@@ -129,11 +129,11 @@ impl Coordinator {
         );
         let number = FIRST_ENTRY + self.next_number();
         let mut state = holder.state.lock();
-        let (_, grant) = state.grant_of(target.key)?;
-        let token = grant.token();
+        let grant = state.locks.grant_of(target.key)?;
+        let token = grant.token;
         // An upgrade that is under way may yet be rolled back.
         let settled = if state.is_upgrading {
-            state.held.values().next()?
+            state.locks.first()?
         } else {
             grant
         };
@@ -326,9 +326,7 @@ impl Holder {
     /// Sends a count of the tally to the lease's shard, in the background.
     fn send_count(&self, count: Range<u64>) -> Ending {
         debug_assert!(tally::is_count(&count), "a count undoes no request");
-        let state = self.state.lock();
-        let items = state.items(self.ttl, &state.held);
-        drop(state);
+        let items = self.state.lock().locks.items();
         // A renewal by token may have any TTL.
         self.coordinator
             .give_up(Op::Rollback(count), None, items, Duration::MAX, || ())
@@ -365,7 +363,7 @@ impl Holder {
 
     /// The mode of a lease, until it has ended.
     pub(crate) fn mode(&self) -> Option<Mode> {
-        Some(self.state.lock().held.last_key_value()?.1.mode)
+        Some(self.state.lock().locks.last()?.mode)
     }
 }
 
@@ -501,28 +499,13 @@ impl Entry {
         let needed = modes.reduce(Mode::join);
         let mut weaker = None;
         if let Some(mode) = needed
-            && let Some((_, held)) = state.grant_of(key)
+            && let Some(held) = state.locks.grant_of(key)
             && !mode.covers(held.mode)
             && !state.is_upgrading
-            && let Some(mut grant) = state.take_key(key).into_values().last()
         {
             let step = state.next_step;
-            let token = grant.token().to_token();
             state.next_step += 1;
-            for piece in &mut grant.pieces {
-                piece.step = step;
-            }
-            state.hold(step, Grant { mode, ..grant });
-            weaker = Some(Item {
-                id: state.id,
-                ttl: holder.ttl,
-                target: self.target.clone(),
-                step,
-                mode,
-                token,
-                needs_step: false,
-                seen: None,
-            });
+            weaker = state.locks.replace_steps(step, mode);
         }
         drop(state);
         let holder = Arc::clone(holder);

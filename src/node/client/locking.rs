@@ -9,14 +9,20 @@
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
+use std::pin::pin;
 use std::task::Poll;
 
 use scopeguard::{ScopeGuard, guard};
 use smallvec::SmallVec;
 
 use super::delivery::{Call, Outcome};
-use super::holder::{Grant, Holder, Kind, Piece, State};
+use super::holder::{Holder, Kind, State};
+use super::locks::{Held, Presence};
 use super::tasks::race;
+use super::upkeep::Watch;
+use super::{NEVER, deadlock};
+use crate::engine::ticks::nanos;
+
 use crate::engine::seam::coordination::{Bounds, Detail, Place, Target};
 use crate::error::{AcquireError, TransactionError};
 use crate::node::wire::{Ask, Found, Item, Op, Seen};
@@ -65,7 +71,8 @@ impl State {
     /// Whether a lock that is held answers the request. In a space, its token has to be above those
     /// of the holder's other locks there.
     fn covers(&self, target: &Target, mode: Mode) -> bool {
-        self.grant_of(target.key).is_some_and(|(step, grant)| {
+        self.locks.grant_of(target.key).is_some_and(|grant| {
+            let step = grant.step;
             let is_newest = match (&target.detail, &self.newest_range) {
                 (Detail::InSpace(bounds), Some(newest)) if step == self.last_range => {
                     bounds.interval == newest.interval
@@ -87,7 +94,7 @@ impl Holder {
         may_wait: bool,
     ) -> Result<Vec<FencingToken>, AcquireError> {
         self.check()?;
-        let keys: Vec<Key> = wanted.iter().map(|(target, _)| target.key).collect();
+        let keys: SmallVec<[Key; 1]> = wanted.iter().map(|(target, _)| target.key).collect();
         wanted.sort_unstable_by_key(|(target, _)| target.key);
         wanted.dedup_by(|later, first| {
             let is_same = later.0.key == first.0.key;
@@ -104,7 +111,7 @@ impl Holder {
             {
                 state.newest_range = target.is_range().then(|| Arc::clone(bounds));
             }
-            state.steps.reserve(wanted.len());
+            state.locks.reserve(wanted.len());
             state.next_step
         };
         let unfinished = guard((), |()| match self.kind {
@@ -122,66 +129,42 @@ impl Holder {
             wanted: wanted.into(),
             end: may_wait.then(|| start.saturating_add(self.coordinator.max_wait)),
         };
-        let locking = Box::pin(request.lock_in_order());
-        race(locking, async {
-            Err(Box::pin(self.interruption(first)).await)
-        })
-        .await?;
-        self.refresh(start, first, keys.len()).await?;
-
+        {
+            let mut locking = pin!(request.lock_in_order());
+            // The upgrade of a lease does not prolong it.
+            let mut watch = Watch::new(self, matches!(self.kind, Kind::Transaction) || first == 1);
+            poll_fn(|context| match locking.as_mut().poll(context) {
+                Poll::Pending => watch.poll(context).map(|error| Err(error.into())),
+                ready @ Poll::Ready(_) => ready,
+            })
+            .await?;
+        }
+        if self.needs_refresh(start, first, keys.len()) {
+            self.ask_all(self.coordinator.patience(), Op::Confirm(Some(self.ttl)))
+                .await?;
+        }
         let state = self.state.lock();
         state.check()?;
         ScopeGuard::into_inner(unfinished);
         let mut tokens = Vec::with_capacity(keys.len());
         for &key in &keys {
-            if let Some((_, grant)) = state.grant_of(key) {
-                tokens.push(grant.token());
+            if let Some(grant) = state.locks.grant_of(key) {
+                tokens.push(grant.token);
             }
         }
         Ok(tokens)
     }
 
-    /// Keeps the holder's locks alive during a request from that step on, until one is lost.
-    async fn interruption(self: &Arc<Self>, first: u64) -> AcquireError {
-        let _registered = guard((), |()| {
-            let waker = self.state.lock().waker.take();
-            drop(waker);
-        });
-        let failure = poll_fn(|context| {
-            let waker = context.waker().clone();
-            let old = self.state.lock().waker.replace(waker);
-            drop(old);
-            self.check().err().map_or(Poll::Pending, Poll::Ready)
-        });
-        // The upgrade of a lease does not prolong it.
-        if matches!(self.kind, Kind::Lease(..)) && first > 1 {
-            return failure.await.into();
-        }
-        let heartbeats = async {
-            self.send_heartbeats(super::NEVER).await;
-            TransactionError::Closed
-        };
-        race(failure, heartbeats).await.into()
-    }
-
-    /// Renews all locks at the end of a request, if one of them may have little time left.
-    async fn refresh(
-        &self,
-        start: Timestamp,
-        first: u64,
-        keys: usize,
-    ) -> Result<(), TransactionError> {
+    /// Whether a lock may have little time left at the end of a request.
+    fn needs_refresh(&self, start: Timestamp, first: u64, keys: usize) -> bool {
         let now = self.coordinator.now();
-        let left = self.state.lock().until.saturating_duration_since(now);
-        let was_slow = now.saturating_duration_since(start) > self.ttl / 3;
+        let ttl = nanos(self.ttl);
+        let state = self.state.lock();
+        let was_slow = now.nanos_since(start) > ttl / 3;
         // The keys of a set last for a TTL from the last grant.
         let has_gathered =
-            matches!(self.kind, Kind::Lease(..)) && self.next_step() > first + keys as u64;
-        if left.is_zero() || was_slow && left < self.ttl / 2 || has_gathered {
-            let renewal = self.ask_all(self.coordinator.patience(), Op::Confirm(Some(self.ttl)));
-            renewal.await?;
-        }
-        Ok(())
+            matches!(self.kind, Kind::Lease(..)) && state.next_step > first + keys as u64;
+        state.until <= now || was_slow && state.until.nanos_since(now) < ttl / 2 || has_gathered
     }
 
     fn ask<'c>(&'c self, items: &'c [Item], waits: bool) -> Call<'c> {
@@ -198,10 +181,19 @@ impl Holder {
             .call(op, self.earlier(), items, self.coordinator.patience())
     }
 
-    async fn end_of_wait(&self, item: &Item, end: Timestamp) -> AcquireError {
-        let left = end.saturating_duration_since(self.coordinator.now());
-        let deadlock = self.coordinator.within(left, self.deadlock(item)).await;
-        deadlock.unwrap_or(AcquireError::TimedOut)
+    /// Waits for the outcome of a request until the `end`, or until it is in a deadlock.
+    async fn wait(
+        &self,
+        call: &mut Call<'_>,
+        item: &Item,
+        end: Timestamp,
+    ) -> Result<Vec<Outcome>, AcquireError> {
+        let answer = poll_fn(|context| call.poll_until(end, context));
+        race(
+            async { answer.await.ok_or(AcquireError::TimedOut) },
+            async { Err(self.deadlock(item).await) },
+        )
+        .await
     }
 
     /// Notes if the refusal of that key shows that the holder has lost other locks.
@@ -210,8 +202,9 @@ impl Holder {
         let failure = match error {
             AcquireError::Aborted { by } => Some((0, TransactionError::Aborted { by })),
             AcquireError::Lapsed { .. } => state
+                .locks
                 .grant_of(key)
-                .map(|(step, grant)| (step, grant.lost())),
+                .map(|grant| (grant.step, grant.lost())),
             _ => None,
         };
         let wakers = failure.map(|(step, cause)| state.fail(step, cause, Loss::Expired));
@@ -234,30 +227,9 @@ struct Locking<'h> {
 
 impl Locking<'_> {
     async fn lock_in_order(&mut self) -> Result<(), AcquireError> {
-        // An empty range excludes nothing, and no shard would take it along.
-        if let Some(&(
-            Target {
-                key,
-                detail: Detail::InSpace(ref bounds),
-                ..
-            },
-            mode,
-        )) = self.wanted.front()
-            && bounds.interval.is_empty()
+        if matches!(self.wanted.front(), Some((Target { detail: Detail::InSpace(bounds), .. }, _)) if bounds.interval.is_empty())
         {
-            let step = self.begin_next(1)?[0].step;
-            let mut state = self.holder.state.lock();
-            state.check()?;
-            state.asked.clear();
-            state.last_range = step;
-            state.hold(
-                step,
-                Grant {
-                    key,
-                    mode,
-                    pieces: SmallVec::new(),
-                },
-            );
+            return self.hold_empty();
         }
         let mut window = usize::MAX;
         while !self.wanted.is_empty() {
@@ -273,10 +245,30 @@ impl Locking<'_> {
         Ok(())
     }
 
+    fn hold_empty(&mut self) -> Result<(), AcquireError> {
+        let item = &self.begin_next(1)?[0];
+        let mut state = self.holder.state.lock();
+        state.last_range = item.step;
+        let held = Held {
+            key: item.target.key,
+            grant: item.step,
+            mode: item.mode,
+            newest: FencingToken::MIN.to_token(),
+            until: NEVER,
+            noted: 0,
+            presence: Presence::Empty,
+        };
+        state.locks.hold(item.step, held);
+        Ok(())
+    }
+
     /// Gives each of so many first targets a step (invariant 1).
     fn begin_next(&mut self, count: usize) -> Result<Vec<Item>, AcquireError> {
         let holder = self.holder;
-        let renew_at = holder.coordinator.now().saturating_add(holder.ttl / 3);
+        let renew_at = holder
+            .coordinator
+            .now()
+            .saturating_plus(nanos(holder.ttl) / 3);
         let mut state = holder.state.lock();
         state.check()?;
         if state.is_prepared {
@@ -284,15 +276,18 @@ impl Locking<'_> {
         }
         state.renew_at = state.renew_at.min(renew_at);
         let count = count.min(self.wanted.len());
-        state.asked.reserve(count);
+
         let items = self.wanted.drain(..count).map(|(target, mode)| {
             let step = state.next_step;
             state.next_step += 1;
-            state.asked.push((step, target.clone()));
+
             // A range may be divided in another way this time. Its earlier step stays named.
-            let token = match state.grant_of(target.key) {
-                Some((_, grant)) if self.range.is_none() => grant.token().to_token(),
-                _ => Token::NONE,
+            let token = match self.range {
+                None => state
+                    .locks
+                    .grant_of(target.key)
+                    .map_or(Token::NONE, |grant| grant.token.to_token()),
+                Some(_) => Token::NONE,
             };
             Item {
                 id: state.id,
@@ -305,7 +300,9 @@ impl Locking<'_> {
                 seen: None,
             }
         });
-        Ok(items.collect())
+        let items: Vec<_> = items.collect();
+        state.locks.ask(&items);
+        Ok(items)
     }
 
     /// Puts the pieces of an item in front of the targets. Returns their number.
@@ -313,8 +310,8 @@ impl Locking<'_> {
         let pieces = item.target.divide(borders)?;
         let mut state = self.holder.state.lock();
         // Only the first shard could grant a late copy of that request.
-        if let Ok(at) = state.asked.binary_search_by_key(&item.step, |own| own.0) {
-            state.asked[at].1 = pieces[0].clone();
+        if let Some(asked) = state.locks.asked_mut(item.step) {
+            asked.target = pieces[0].clone();
         }
         let count = pieces.len();
         for piece in pieces.into_iter().rev() {
@@ -329,18 +326,25 @@ impl Locking<'_> {
         loop {
             let items = self.begin_next(1)?;
             let item = &items[0];
-            let outcomes = match self.end {
-                Some(end) => {
-                    race(async { Ok(holder.ask(&items, true).await) }, async {
-                        Err(Box::pin(holder.end_of_wait(item, end)).await)
-                    })
-                    .await?
-                }
-                None => holder.ask(&items, false).await,
+            let mut call = holder.ask(&items, self.end.is_some());
+            // Most waits are over before the search for a deadlock would begin.
+            let limit = self.end.map_or(NEVER, |end| {
+                end.min(
+                    holder
+                        .coordinator
+                        .now()
+                        .saturating_add(deadlock::FIRST_PAUSE),
+                )
+            });
+            let outcomes = match poll_fn(|context| call.poll_until(limit, context)).await {
+                Some(outcomes) => outcomes,
+                None => Box::pin(holder.wait(&mut call, item, self.end.unwrap_or(NEVER))).await?,
             };
             match &outcomes[0].result {
                 Ok(Found::Borders(borders)) => _ = self.divide(item, borders)?,
-                Err(error) => return Err(holder.note_refusal(item.target.key, error.clone())),
+                Err(error) => {
+                    return Err(holder.note_refusal(item.target.key, AcquireError::clone(error)));
+                }
                 Ok(_) => return self.hold(&items, &outcomes),
             }
         }
@@ -360,17 +364,14 @@ impl Locking<'_> {
                 return Ok(true);
             };
             let refusal = items.iter().zip(&outcomes).find_map(|(item, outcome)| {
-                Some((item.target.key, outcome.result.as_ref().err()?))
+                Some((item.target.key, &**outcome.result.as_ref().err()?))
             });
             match refusal {
                 None => (items, outcomes) = Box::pin(self.try_pieces(items, outcomes)).await?,
                 Some((_, AcquireError::Held { .. } | AcquireError::Delayed { .. }))
                     if self.end.is_some() =>
                 {
-                    holder
-                        .coordinator
-                        .await_ending(holder.roll_back(first))
-                        .await?;
+                    Box::pin(holder.coordinator.await_ending(holder.roll_back(first))).await?;
                     for item in items.into_iter().rev() {
                         self.wanted.push_front((item.target, item.mode));
                     }
@@ -407,39 +408,36 @@ impl Locking<'_> {
     fn hold(&self, items: &[Item], outcomes: &[Outcome]) -> Result<(), AcquireError> {
         let mut state = self.holder.state.lock();
         state.check()?;
-        let mut grants: SmallVec<[_; 16]> = items.iter().zip(outcomes).collect();
-        grants.sort_unstable_by_key(|(item, _)| item.step);
-        for &(item, outcome) in &grants {
-            let Ok(Found::Lock(key, token)) = outcome.result else {
+        let mut order: SmallVec<[_; 16]> = (0..items.len()).collect();
+        order.sort_unstable_by_key(|&at| items[at].step);
+        for &at in &order {
+            let item = &items[at];
+            let outcome = &outcomes[at];
+            let Ok(Found::Lock(ref key, token)) = outcome.result else {
                 return Err(AcquireError::Unanswered);
             };
             let seen = outcome.node.map(|node| Seen { node, token });
             if item.token != Token::NONE {
-                state.note_upgrade(item.target.key, seen);
+                state.locks.note_upgrade(item.target.key, seen);
             }
-            let target = Target {
-                key: key.unwrap_or(item.target.key),
-                ..item.target.clone()
-            };
-            let piece = Piece {
-                target,
-                step: item.step,
-                seen,
-                token,
+            state.until = state.until.min(outcome.until);
+            state.last_range = self.range.unwrap_or(state.last_range);
+            let held = Held {
+                key: item.target.key,
+                grant: self.range.unwrap_or(item.step),
+                mode: item.mode,
                 newest: token,
                 until: outcome.until,
                 noted: outcome.call,
+                presence: Presence::OnShard,
             };
-            let grant = Grant {
-                key: item.target.key,
-                mode: item.mode,
-                pieces: SmallVec::from_buf([piece]),
-            };
-            state.hold(self.range.unwrap_or(item.step), grant);
-        }
-        if let Some((last, _)) = grants.last() {
-            state.asked.retain(|own| own.0 > last.step);
-            state.last_range = self.range.unwrap_or(state.last_range);
+            if let Some(lock) = state.locks.hold(item.step, held) {
+                lock.target.key = key.as_deref().copied().unwrap_or(item.target.key);
+                lock.token = token;
+                lock.seen = seen;
+                // The steps of a lease are durable, and a downgrade replaces them.
+                lock.needs_step = matches!(self.holder.kind, Kind::Transaction);
+            }
         }
         Ok(())
     }

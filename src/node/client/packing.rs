@@ -22,8 +22,26 @@ pub(super) struct Batch {
     /// Their indexes in the call.
     pub(super) members: Indexes,
     /// The number of its items or summaries.
-    count: usize,
+    pub(super) count: usize,
     bytes: usize,
+}
+
+impl Batch {
+    pub(super) fn format(&self) -> Format {
+        if self.form == Form::OldItems {
+            Format::First
+        } else {
+            Format::Second
+        }
+    }
+
+    /// The members for which each of its items or summaries stands.
+    #[inline]
+    pub(super) fn parts(&self, items: &[Item]) -> impl Iterator<Item = &[usize]> {
+        self.members.chunk_by(|&one, &next| {
+            self.form == Form::Summaries && (self.count == 1 || items[one].id == items[next].id)
+        })
+    }
 }
 
 impl Coordinator {
@@ -70,6 +88,15 @@ impl Coordinator {
                     bytes,
                 }),
             }
+        }
+        // An old node expects them in the order of their shards.
+        for batch in batches
+            .iter_mut()
+            .filter(|batch| batch.form == Form::OldItems)
+        {
+            batch
+                .members
+                .sort_by_key(|&index| items[index].target.place.start());
         }
         // An end by name would spoil a summary that comes after it. And other nodes work on their
         // requests while this one does.

@@ -121,7 +121,7 @@ impl Coordinator {
     pub(crate) fn deadlines_in(&self, session: &SessionCore) -> impl Iterator<Item = Timestamp> {
         self.members(session).into_iter().filter_map(|holder| {
             let state = holder.state.lock();
-            (state.check().is_ok() && !state.held.is_empty()).then_some(state.until)
+            (state.check().is_ok() && !state.locks.is_empty()).then_some(state.until)
         })
     }
 

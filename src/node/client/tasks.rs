@@ -1,4 +1,4 @@
-//! Background work and timers, without a thread. A task is polled by the thread that wakes it: the
+//! Background work, without a thread. A task is polled by the thread that wakes it: the
 //! one that brings a reply, applies a journal's entry, or advances the node.
 
 use std::collections::BTreeMap;
@@ -7,14 +7,11 @@ use std::mem;
 use std::pin::{Pin, pin};
 use std::sync::Weak;
 use std::task::{Context, Poll, Wake, Waker};
-use std::time::Duration;
 
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::Answer;
 use crate::sync::shrink::shrink;
-use crate::sync::wake::wake_all;
 use crate::sync::{Arc, Mutex, Ordering};
-use crate::types::Timestamp;
 
 /// The tasks that are pending, by their numbers.
 pub(super) type Tasks = foldhash::HashMap<u64, Arc<Task>>;
@@ -90,83 +87,11 @@ impl Running {
     pub(crate) fn waker(&self) -> Waker {
         Arc::clone(&self.0).into()
     }
-
-    /// Later tasks have higher numbers.
-    pub(crate) fn number(&self) -> u64 {
-        self.0.number
-    }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
         self.0.end();
-    }
-}
-
-/// The futures that sleep. They share the node's alarms, which can't be cancelled.
-#[derive(Default)]
-pub(super) struct Timers {
-    sleeping: BTreeMap<(Timestamp, u64), Waker>,
-    alarm: Option<Timestamp>,
-}
-
-/// Wakes one future at a time that may change.
-pub(super) struct Timer<'c> {
-    coordinator: &'c Coordinator,
-    entry: Option<(Timestamp, u64)>,
-}
-
-impl Timer<'_> {
-    /// Ready once that time has come, or the node was dropped.
-    pub(super) fn poll(&mut self, at: Timestamp, context: &Context<'_>) -> Poll<()> {
-        let coordinator = self.coordinator;
-        if at <= coordinator.now() {
-            self.clear();
-            return Poll::Ready(());
-        }
-        if !self.is_set(at, context.waker()) {
-            self.clear();
-            let entry = *self.entry.insert((at, coordinator.next_number()));
-            let waker = context.waker().clone();
-            let mut timers = coordinator.timers.lock();
-            let old = timers.sleeping.insert(entry, waker);
-            debug_assert!(old.is_none(), "each timer has its own number");
-            if timers.alarm.is_none_or(|alarm| at < alarm) {
-                drop(timers);
-                coordinator.set_alarm();
-            }
-        }
-        // Afterwards: a close that comes later finds the waker.
-        if coordinator.is_closed() {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
-        }
-    }
-
-    /// Whether it wakes that waker by that time.
-    fn is_set(&self, at: Timestamp, waker: &Waker) -> bool {
-        self.entry.is_some_and(|entry| {
-            let timers = self.coordinator.timers.lock();
-            entry.0 <= at
-                && timers
-                    .sleeping
-                    .get(&entry)
-                    .is_some_and(|own| own.will_wake(waker))
-        })
-    }
-
-    fn clear(&mut self) {
-        if let Some(entry) = self.entry.take() {
-            let waker = self.coordinator.timers.lock().sleeping.remove(&entry);
-            drop(waker);
-        }
-    }
-}
-
-impl Drop for Timer<'_> {
-    fn drop(&mut self) {
-        self.clear();
     }
 }
 
@@ -219,63 +144,6 @@ impl Coordinator {
         answer
     }
 
-    pub(super) fn timer(&self) -> Timer<'_> {
-        Timer {
-            coordinator: self,
-            entry: None,
-        }
-    }
-
-    /// Returns false, at once, if the node was dropped.
-    pub(crate) async fn sleep_until(&self, at: Timestamp) -> bool {
-        let mut timer = self.timer();
-        poll_fn(|context| timer.poll(at, context)).await;
-        !self.is_closed()
-    }
-
-    /// The result of a future, unless that takes longer.
-    pub(super) async fn within<T>(
-        &self,
-        limit: Duration,
-        future: impl Future<Output = T>,
-    ) -> Option<T> {
-        let end = self.now().saturating_add(limit);
-        let timeout = async {
-            self.sleep_until(end).await;
-            None
-        };
-        race(async { Some(future.await) }, timeout).await
-    }
-
-    fn set_alarm(&self) {
-        let mut timers = self.timers.lock();
-        let first = timers
-            .sleeping
-            .first_key_value()
-            .map_or(NEVER, |(entry, _)| entry.0);
-        if first < timers.alarm.unwrap_or(NEVER) {
-            timers.alarm = Some(first);
-            drop(timers);
-            self.host.set_alarm(first);
-        }
-    }
-
-    /// Wakes the futures that are due. The alarm for that time has gone off.
-    pub(crate) fn fire(&self, alarm: Timestamp) {
-        let now = self.now().max(alarm);
-        let mut timers = self.timers.lock();
-        timers.alarm.take_if(|set| *set == alarm);
-        let mut due = vec![];
-        while let Some(first) = timers.sleeping.first_entry()
-            && first.key().0 <= now
-        {
-            due.push(first.remove());
-        }
-        drop(timers);
-        wake_all(due);
-        self.set_alarm();
-    }
-
     pub(crate) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::SeqCst)
     }
@@ -286,8 +154,7 @@ impl Coordinator {
         for task in pending.values() {
             task.end();
         }
-        let sleeping = mem::take(&mut self.timers.lock().sleeping);
-        wake_all(sleeping.into_values().collect());
+        self.wake_sleepers(NEVER);
     }
 }
 

@@ -1,9 +1,12 @@
 //! The background work of a holder: automatic renewal, and the watch for a loss.
 
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use super::holder::{Holder, Kind};
 use super::tasks::race;
+use super::timers::Timer;
+use crate::engine::seam::coordination::Boxed;
 use crate::error::TransactionError;
 use crate::queue::{Signal, add_watch};
 use crate::sync::Arc;
@@ -12,6 +15,60 @@ use crate::types::{Loss, Timestamp};
 /// The bounds of the pause between two checks of a watch or a wait.
 pub(super) const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
 pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
+/// Watches the locks of a holder during its request, and may keep them alive.
+pub(super) struct Watch<'h> {
+    holder: &'h Arc<Holder>,
+    renews: bool,
+    /// For the first heartbeat, which most requests don't wait for.
+    timer: Timer<'h>,
+    heartbeats: Option<Boxed<'h, ()>>,
+}
+
+impl<'h> Watch<'h> {
+    pub(super) fn new(holder: &'h Arc<Holder>, renews: bool) -> Self {
+        Self {
+            holder,
+            renews,
+            timer: holder.coordinator.timer(),
+            heartbeats: None,
+        }
+    }
+
+    /// Ready once a lock is lost.
+    pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<TransactionError> {
+        let holder = self.holder;
+        let waker = context.waker().clone();
+        let mut state = holder.state.lock();
+        let old = state.waker.replace(waker);
+        let due = state.renew_at;
+        drop(state);
+        drop(old);
+        if let Err(error) = holder.check() {
+            return Poll::Ready(error);
+        }
+        if !self.renews {
+            return Poll::Pending;
+        }
+        if self.heartbeats.is_none() {
+            ready!(self.timer.poll(due, context));
+        }
+        let heartbeats = self
+            .heartbeats
+            .get_or_insert_with(|| Box::pin(holder.send_heartbeats(super::NEVER)));
+        heartbeats
+            .as_mut()
+            .poll(context)
+            .map(|()| TransactionError::Closed)
+    }
+}
+
+impl Drop for Watch<'_> {
+    fn drop(&mut self) {
+        let waker = self.holder.state.lock().waker.take();
+        drop(waker);
+    }
+}
 
 impl Holder {
     /// Renews all locks three times in a TTL. No renewal reaches beyond the `end`.

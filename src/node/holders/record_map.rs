@@ -55,6 +55,7 @@ impl RecordMap {
         }
     }
 
+    #[inline]
     pub(super) fn contains_key(&self, id: &HolderId) -> bool {
         self.get(id).is_some()
     }

@@ -55,8 +55,15 @@ pub(super) struct Wait {
 #[derive(Default)]
 struct ByLog(SmallVec<[(Arc<Log>, Vec<Wanted>); 1]>);
 
-/// Journals, each with whether its inbox needs pruning.
-type Entered = SmallVec<[(Arc<Log>, bool); 1]>;
+type Entered = SmallVec<[(Arc<Log>, Duties); 1]>;
+
+/// The work that a new wait leaves until all locks are free.
+struct Duties {
+    needs_pruning: bool,
+    /// Otherwise that of an older wait comes first.
+    needs_alarm: bool,
+    cutters: Vec<Waker>,
+}
 
 impl ByLog {
     #[cfg_attr(not(debug_assertions), inline(always))]
@@ -106,7 +113,9 @@ impl Wait {
         let commit = self.commit.upgrade()?;
         let waker = commit.answer(result);
         // The last reference drops a waker, which must not happen under a lock.
-        discard(vec![commit]);
+        if let Some(last) = Arc::into_inner(commit) {
+            discard(vec![last]);
+        }
         waker
     }
 }
@@ -124,7 +133,10 @@ impl State {
 
 impl Log {
     pub(crate) fn set_timeout(&self, timeout: Duration) {
-        self.inbox.lock().timeout = timeout;
+        let mut inbox = self.inbox.lock();
+        inbox.timeout = timeout;
+        // The next wait sets one for the new timeout.
+        inbox.alarm = None;
     }
 
     pub(crate) fn let_flushes_commit(&self) {
@@ -419,21 +431,29 @@ impl JournalHandler<'_> {
                     commit,
                 });
             }
-            let needs_pruning = inbox.needs_pruning();
+            let duties = Duties {
+                needs_pruning: inbox.needs_pruning(),
+                needs_alarm: inbox
+                    .alarm
+                    .is_none_or(|set| set <= since || inbox.waits.len() == 1),
+                cutters: inbox.take_cutters(),
+            };
             drop(inbox);
-            logs.push((log, needs_pruning));
+            logs.push((log, duties));
         }
         (commit, logs)
     }
 
     fn follow_waits(self, logs: Entered) {
         let engine = self.engine;
-        for (log, needs_pruning) in logs {
-            if needs_pruning {
+        for (log, duties) in logs {
+            if duties.needs_pruning {
                 engine.with_cold(engine.time.now(), |thread| self.prune(&log, thread));
             }
-            log.wake_cutters();
-            self.watch_waits(&log);
+            wake_all(duties.cutters);
+            if duties.needs_alarm {
+                self.watch_waits(&log);
+            }
         }
     }
 
@@ -497,7 +517,7 @@ impl JournalHandler<'_> {
         }
         drop(inbox);
         let now = self.engine.time.now();
-        let mut wakers = vec![];
+        let mut wakers = Vec::with_capacity(waits.len());
         for wait in waits {
             if let Some(waker) = wait.answer(wait.outcome(state, now)) {
                 wakers.push(waker);

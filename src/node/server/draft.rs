@@ -11,14 +11,14 @@ use smallvec::SmallVec;
 use crate::engine::Engine;
 use crate::engine::seam::Commit;
 use crate::node::holders::Shard;
-use crate::node::wire::{Reply, Verdict};
+use crate::node::wire::{Reply, Request, Verdict};
 use crate::sync::Arc;
 
 /// A shard with a journal on which a verdict relies.
 pub(super) struct Reliance {
     pub(super) shard: Arc<Shard>,
     /// The index of the verdict.
-    pub(super) index: usize,
+    pub(super) index: u32,
     /// The shard has a further piece of a range. Without it, the verdict holds up to its start.
     pub(super) is_further: bool,
 }
@@ -27,16 +27,28 @@ pub(super) struct Reliance {
 pub(super) struct Draft {
     pub(super) reply: Reply,
     /// Those of one journal are together.
-    reliances: Vec<Reliance>,
+    pub(super) reliances: SmallVec<[Reliance; 6]>,
     /// Each with the indexes of its reliances.
     flushes: SmallVec<[(Arc<Commit>, Range<usize>); 1]>,
 }
 
 impl Draft {
-    pub(super) fn new(engine: &Engine, reply: Reply, mut reliances: Vec<Reliance>) -> Self {
+    #[inline]
+    pub(super) fn new(request: &Request<'_>) -> Self {
+        Self {
+            reply: Reply::pending(request.id, request.format),
+            reliances: SmallVec::new(),
+            flushes: SmallVec::new(),
+        }
+    }
+
+    /// Begins the flushes.
+    pub(super) fn flush(&mut self, engine: &Engine) {
+        let Self {
+            reliances, flushes, ..
+        } = self;
         let serial = |reliance: &Reliance| reliance.shard.logged().map(|(log, _)| log.serial);
-        reliances.sort_by_key(serial);
-        let mut flushes = SmallVec::new();
+        reliances.sort_unstable_by_key(serial);
         let mut first = 0;
         for of_log in reliances.chunk_by(|one, next| serial(one) == serial(next)) {
             if let (Some(journals), Some((log, _))) = (engine.journals(), of_log[0].shard.logged())
@@ -45,11 +57,6 @@ impl Draft {
                 flushes.push((flush, first..first + of_log.len()));
             }
             first += of_log.len();
-        }
-        Self {
-            reply,
-            reliances,
-            flushes,
         }
     }
 
@@ -66,7 +73,7 @@ impl Draft {
             // fails it.
             if own.iter().any(|own| own.shard.has_left()) || ready!(flushed).is_err() {
                 for reliance in own {
-                    withdraw(&mut self.reply.verdicts[reliance.index], reliance);
+                    withdraw(&mut self.reply.verdicts[reliance.index as usize], reliance);
                 }
             }
             self.flushes.pop();
@@ -81,7 +88,7 @@ fn withdraw(verdict: &mut Verdict, reliance: &Reliance) {
         Verdict::Done(done) if reliance.is_further => {
             let start = reliance.shard.span.start();
             if done.borders.first().is_none_or(|first| start < &**first) {
-                done.borders = vec![start.into()];
+                done.borders = [start.into()].into();
             }
         }
         _ => *verdict = Verdict::Later,

@@ -2,7 +2,6 @@
 
 use std::future::poll_fn;
 
-use super::draft::Draft;
 use super::serve::{Pieces, Serving, border_in, done};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::{Conditions, Detail, Place};
@@ -16,8 +15,8 @@ use crate::transaction::InSpace;
 use crate::types::{FencingToken, Key, Token};
 
 impl Serving<'_> {
-    /// Asks for the locks of one holder. `None` if one has to ask a queue, in which it may wait.
-    pub(super) fn lock(&mut self, pieces: &[Piece<'_>], ask: &Ask) -> Option<()> {
+    /// Asks for the locks of one holder. False if one has to ask a queue, in which it may wait.
+    pub(super) fn lock(&mut self, pieces: &[Piece<'_>], ask: &Ask) -> bool {
         let engine = self.engine;
         let address = self.address(pieces[0].item.id, pieces[0].item.ttl);
         address.ask_free(
@@ -32,9 +31,9 @@ impl Serving<'_> {
             },
         );
         for piece in pieces {
-            if let Verdict::Elsewhere = self.verdicts[piece.index] {
+            if let Verdict::Elsewhere = self.draft.reply.verdicts[piece.index] {
                 if ask.waits {
-                    return None;
+                    return false;
                 }
                 let asked = asked(engine, piece.item, ask);
                 let key = asked.key;
@@ -43,11 +42,11 @@ impl Serving<'_> {
                 self.add_answer(piece, ask, key, answer);
             }
         }
-        Some(())
+        true
     }
 
     /// Carries out a request that may wait for its lock.
-    pub(super) async fn wait_for_lock(mut self) -> Draft {
+    pub(super) async fn wait_for_lock(mut self) {
         let mut pieces = Pieces::new();
         self.find_pieces(&mut pieces);
         if let (Op::Lock(ask), Some(piece)) = (&self.request.op, pieces.first()) {
@@ -60,7 +59,7 @@ impl Serving<'_> {
             let answer = poll_fn(|context| lock.poll_answer(context, conditions.as_ref())).await;
             self.add_answer(piece, ask, key, answer);
         }
-        self.finish()
+        self.finish();
     }
 
     fn add_answer(
@@ -92,7 +91,7 @@ impl Serving<'_> {
 
     fn granted(&self, item: &Item, asked: Key, token: Token) -> Verdict {
         let key = self.address(item.id, item.ttl).key_of(asked, token);
-        let found = Found::Lock(Some(key).filter(|&key| key != item.target.key), token);
+        let found = Found::Lock((key != item.target.key).then(|| Box::new(key)), token);
         match self.engine.transactions().in_part().owned_until(key, token) {
             Ok(until) => Verdict::Done(self.safe_until(found, until)),
             // The repeat finds out why.

@@ -11,12 +11,16 @@
 //! A repeat that finds no job is carried out again, which is harmless. Of two copies that do so at
 //! once, one makes the job, and the other is its repeat. Only a job joins a queue.
 //!
+//! A draft is polled under the stripe of its job, which comes before the lock of a book. A job is
+//! dropped and answered outside of it.
+//!
 //! A job that waits for a lock flushes its shard about once a second. While that is overdue, its
 //! repeats get `Later`: this node may be deposed, and the key free on its successor.
 
 use std::collections::hash_map::Entry;
-use std::future::poll_fn;
 use std::mem;
+use std::sync::Weak;
+use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use super::Server;
@@ -25,7 +29,7 @@ use super::serve::Serving;
 use crate::engine::Engine;
 use crate::manager::Flush;
 use crate::node::client::Running;
-use crate::node::wire::{Format, Reply, Request, RequestId, Verdict};
+use crate::node::wire::{Reply, Request, RequestId, Verdict};
 use crate::sync::shrink::shrink;
 use crate::sync::wake::catch_panic;
 use crate::sync::{Arc, AtomicBool, MODELLED, Mutex, MutexGuard, Ordering};
@@ -37,8 +41,8 @@ const PROOF_PAUSE: Duration = Duration::from_secs(1);
 const SWEEP_PAUSE: Duration = Duration::from_secs(1);
 const STRIPES: usize = if MODELLED { 1 } else { 16 };
 
-type Respond = Box<dyn FnOnce(Reply) + Send>;
-type Stripe = foldhash::HashMap<RequestId, Job>;
+type Respond = Box<dyn FnOnce(&Server, &mut Reply) + Send>;
+type Stripe = foldhash::HashMap<RequestId, Box<Job>>;
 
 #[derive(Default)]
 pub(super) struct Jobs {
@@ -48,14 +52,36 @@ pub(super) struct Jobs {
 }
 
 struct Job {
-    format: Format,
+    /// Later jobs have higher ones.
+    number: u64,
     /// When its last copy came.
     heard: Timestamp,
     respond: Option<Respond>,
-    reply: Option<Box<Reply>>,
-    task: Running,
+    /// Set while it waits for a lock. The draft counts only afterwards.
+    waiter: Option<Running>,
+    draft: Draft,
     /// Set for a wait in a shard with a journal.
     proof: Option<Box<Proof>>,
+}
+
+impl Job {
+    fn has_reply(&self) -> bool {
+        self.waiter.is_none() && self.draft.is_ready() && self.respond.is_none()
+    }
+}
+
+/// Lets a job go on when one of its flushes has ended.
+struct Resumer {
+    server: Weak<Server>,
+    id: RequestId,
+}
+
+impl Wake for Resumer {
+    fn wake(self: Arc<Self>) {
+        if let Some(server) = self.server.upgrade() {
+            server.resume(self.id, &self.into());
+        }
+    }
 }
 
 impl Jobs {
@@ -69,14 +95,14 @@ impl Jobs {
     }
 
     /// Takes out these jobs, in an order that is the same in each run: origins are random.
-    fn take_if(&self, is_taken: impl Fn(&Job) -> bool) -> Vec<(RequestId, Job)> {
+    fn take_if(&self, is_taken: impl Fn(&Job) -> bool) -> Vec<(RequestId, Box<Job>)> {
         let mut taken = vec![];
         for stripe in &self.stripes {
             let mut stripe = stripe.lock();
             taken.extend(stripe.extract_if(|_, job| is_taken(job)));
             shrink(&mut stripe);
         }
-        taken.sort_by_key(|(_, job)| job.task.number());
+        taken.sort_by_key(|(_, job)| job.number);
         taken
     }
 }
@@ -102,26 +128,24 @@ impl Server {
     pub(in crate::node) fn receive(
         self: &Arc<Self>,
         engine: &Engine,
-        request: &Request,
-        respond: impl FnOnce(Reply) + Send + 'static,
+        request: &Request<'_>,
+        respond: impl FnOnce(&Self, &mut Reply) + Send + 'static,
     ) {
         let mut respond = Some(respond);
-        let reply = self.take(engine, request, &mut || Some(Box::new(respond.take()?)));
-        if let (Some(reply), Some(respond)) = (reply, respond) {
-            catch_panic(|| respond(reply));
+        if let Some(reply) =
+            &mut self.take(engine, request, &mut || Some(Box::new(respond.take()?)))
+            && let Some(respond) = respond
+        {
+            catch_panic(|| respond(self, reply));
         }
     }
 
     /// Takes a request, and returns its reply, or one that says that it is under way.
-    pub(in crate::node) fn poll(
-        self: &Arc<Self>,
-        engine: &Engine,
-        request: &Request,
-    ) -> Option<Reply> {
+    pub(in crate::node) fn poll(self: &Arc<Self>, engine: &Engine, request: &Request<'_>) -> Reply {
         // A new job may have ended at once.
         self.take(engine, request, &mut || None)
             .or_else(|| self.take_reply(request.id))
-            .or(Some(Reply::pending(request.id, request.format)))
+            .unwrap_or_else(|| Reply::pending(request.id, request.format))
     }
 
     /// Returns the reply that this copy can get at once. If it has to wait, the job takes its
@@ -129,7 +153,7 @@ impl Server {
     fn take(
         self: &Arc<Self>,
         engine: &Engine,
-        request: &Request,
+        request: &Request<'_>,
         responder: &mut dyn FnMut() -> Option<Respond>,
     ) -> Option<Reply> {
         let coordinator = engine.any_coordinator()?;
@@ -137,22 +161,25 @@ impl Server {
             if let Some(repeat) = self.repeat(engine, request, responder) {
                 return Some(repeat);
             }
-            let task = match Serving::new(self, engine, request).carry_out() {
-                Some(draft) if draft.is_ready() => return Some(draft.reply),
-                Some(draft) => coordinator.task(Arc::clone(self).finish(draft)),
-                None => coordinator.task(Arc::clone(self).wait(engine.share(), request.clone())),
-            };
-            let start = task.waker();
+            let mut draft = Draft::new(request);
+            let is_decided = Serving::new(self, engine, request, &mut draft).carry_out();
+            if is_decided && draft.is_ready() {
+                return Some(draft.reply);
+            }
+            let waiter = (!is_decided).then(|| coordinator.task(self.wait(engine, request)));
+            let start = waiter
+                .as_ref()
+                .map_or_else(|| self.resumer(request.id), Running::waker);
             match self.jobs.stripe(request.id).entry(request.id) {
                 Entry::Occupied(_) => continue,
-                Entry::Vacant(vacant) => vacant.insert(Job {
-                    format: request.format,
+                Entry::Vacant(vacant) => vacant.insert(Box::new(Job {
+                    number: coordinator.next_number(),
                     heard: engine.time.now(),
                     respond: responder(),
-                    reply: None,
-                    task,
+                    waiter,
+                    draft,
                     proof: None,
-                }),
+                })),
             };
             start.wake();
             self.sweep_later(engine);
@@ -164,36 +191,80 @@ impl Server {
         }
     }
 
-    async fn wait(self: Arc<Self>, engine: Arc<Engine>, request: Request) {
-        let draft = Serving::new(&self, &engine, &request).wait_for_lock().await;
-        self.finish(draft).await;
+    fn resumer(self: &Arc<Self>, id: RequestId) -> Waker {
+        Arc::new(Resumer {
+            server: Arc::downgrade(self),
+            id,
+        })
+        .into()
     }
 
-    async fn finish(self: Arc<Self>, mut draft: Draft) {
-        poll_fn(|context| draft.poll(context)).await;
-        let reply = draft.reply;
-        let mut stripe = self.jobs.stripe(reply.id);
-        let Entry::Occupied(mut job) = stripe.entry(reply.id) else {
-            return;
-        };
-        let Some(respond) = job.get_mut().respond.take() else {
-            job.get_mut().reply = Some(Box::new(reply));
-            return;
-        };
-        let job = job.remove();
-        drop(stripe);
-        drop(job);
-        catch_panic(|| respond(reply));
+    /// Waits for the lock of a request, and gives its job the draft.
+    #[inline(never)]
+    fn wait(
+        self: &Arc<Self>,
+        engine: &Engine,
+        request: &Request<'_>,
+    ) -> impl Future<Output = ()> + use<> {
+        let server = Arc::clone(self);
+        let engine = engine.share();
+        let Request {
+            id,
+            format,
+            expected,
+            asks_leader,
+            ..
+        } = *request;
+        let op = request.op.clone();
+        let item = request.items[0].clone();
+        async move {
+            let request = Request {
+                id,
+                format,
+                expected,
+                asks_leader,
+                op: &op,
+                earlier: None,
+                items: &[&item],
+                summaries: &[],
+            };
+            let mut draft = Draft::new(&request);
+            Serving::new(&server, &engine, &request, &mut draft)
+                .wait_for_lock()
+                .await;
+            let waiter = server.jobs.stripe(id).get_mut(&id).and_then(|job| {
+                mem::swap(&mut job.draft, &mut draft);
+                job.waiter.take()
+            });
+            drop(waiter);
+            server.resumer(id).wake();
+        }
     }
 
-    /// Ends a job that has its reply.
+    /// Polls the flushes of a job, and ends it if they are over and a copy waits.
+    fn resume(&self, id: RequestId, waker: &Waker) {
+        let mut stripe = self.jobs.stripe(id);
+        let Entry::Occupied(mut entry) = stripe.entry(id) else {
+            return;
+        };
+        let job = entry.get_mut();
+        if job.waiter.is_none()
+            && job.draft.poll(&Context::from_waker(waker)).is_ready()
+            && let Some(respond) = job.respond.take()
+        {
+            let mut job = entry.remove();
+            drop(stripe);
+            catch_panic(|| respond(self, &mut job.draft.reply));
+        }
+    }
+
+    /// Ends a job that has its reply, unless a copy waits for that.
     fn take_reply(&self, id: RequestId) -> Option<Reply> {
         let mut stripe = self.jobs.stripe(id);
-        let reply = stripe.get_mut(&id)?.reply.take()?;
-        let job = stripe.remove(&id);
+        stripe.get(&id).filter(|job| job.has_reply())?;
+        let job = stripe.remove(&id)?;
         drop(stripe);
-        drop(job);
-        Some(*reply)
+        Some(job.draft.reply)
     }
 
     /// If the request has a job, returns its reply, or one that says how it stands.
@@ -201,12 +272,12 @@ impl Server {
     fn repeat(
         &self,
         engine: &Engine,
-        request: &Request,
+        request: &Request<'_>,
         responder: &mut dyn FnMut() -> Option<Respond>,
     ) -> Option<Reply> {
         let mut stripe = self.jobs.stripe(request.id);
         let job = stripe.get_mut(&request.id)?;
-        if job.reply.is_some() {
+        if job.has_reply() {
             drop(stripe);
             return self.take_reply(request.id);
         }
@@ -227,7 +298,7 @@ impl Server {
             mem::swap(&mut job.proof, &mut proof);
         }
         if let Some(respond) = earlier {
-            catch_panic(|| respond(interim.clone()));
+            catch_panic(|| respond(self, &mut interim.clone()));
         }
         Some(interim)
     }
@@ -236,7 +307,7 @@ impl Server {
     fn next_proof(
         &self,
         engine: &Engine,
-        request: &Request,
+        request: &Request<'_>,
         last: Option<Proof>,
         now: Timestamp,
     ) -> Option<Proof> {
@@ -284,19 +355,10 @@ impl Server {
         {
             self.sweep_later(engine);
         }
-        for (
-            id,
-            Job {
-                format,
-                respond,
-                task,
-                ..
-            },
-        ) in idle
-        {
-            drop(task);
-            if let Some(respond) = respond {
-                catch_panic(|| respond(Reply::pending(id, format)));
+        for (id, mut job) in idle {
+            job.waiter = None;
+            if let Some(respond) = job.respond {
+                catch_panic(|| respond(self, &mut Reply::pending(id, job.draft.reply.format)));
             }
         }
     }

@@ -2,32 +2,43 @@
 
 use super::Server;
 use crate::engine::Engine;
-use crate::node::wire::{Borders, Format, MOST_BYTES, MOST_ITEMS, Reply, Request};
+use crate::node::wire::{Borders, Format, MOST_BYTES, MOST_ITEMS, Reply, Request, Routes};
 use crate::routing::Span;
 
 impl Server {
-    /// A reply without verdicts. It has all routes if the request `is_misrouted`, or was meant for
-    /// another node. `position` is that of a lock of the request.
-    pub(super) fn begin_reply(
+    /// Adds all routes if the request `is_misrouted`, or was meant for another node. `position` is
+    /// that of a lock of the request.
+    #[inline]
+    pub(super) fn add_routes(
         &self,
         engine: &Engine,
-        request: &Request,
+        request: &Request<'_>,
         position: &[u8],
         is_misrouted: bool,
-    ) -> Reply {
-        let mut reply = Reply::pending(request.id, request.format);
+        reply: &mut Reply,
+    ) {
         let is_expected = request.expected == Some(engine.origin);
         if !is_expected || request.format == Format::First {
             reply.node = Some(engine.origin);
         }
         if !is_expected || is_misrouted {
-            reply.serves = self.spans_from(position);
-            let leaders = self.logs.leaders_in(&self.routing.whole());
-            reply.leaders = fitting(leaders, position, |entry| &entry.0);
+            reply.routes = Some(self.all_routes(position));
         } else if request.asks_leader && !self.logs.is_empty() {
-            reply.leaders = self.logs.leaders_in(&self.routing.span_at(position));
+            let leaders = self.logs.leaders_in(&self.routing.span_at(position));
+            reply.routes = Some(Box::new(Routes {
+                serves: vec![],
+                leaders,
+            }));
         }
-        reply
+    }
+
+    #[cold]
+    fn all_routes(&self, position: &[u8]) -> Box<Routes> {
+        let leaders = self.logs.leaders_in(&self.routing.whole());
+        Box::new(Routes {
+            serves: self.spans_from(position),
+            leaders: fitting(leaders, position, |entry| &entry.0),
+        })
     }
 
     /// This node's spans, from that position on.
@@ -50,7 +61,7 @@ impl Server {
     pub(super) fn borders(&self, range: &Span, first: &[u8], room: &mut usize) -> Borders {
         let mut borders = vec![first.into()];
         let Some((_, rest)) = range.split_at_key(first).filter(|_| *room > 0) else {
-            return borders;
+            return borders.into();
         };
         let own = self.holders.shards_in(&rest);
         let logged = self.logs.leaders_in(&rest);
@@ -69,7 +80,7 @@ impl Server {
             }
             borders.push(border.into());
         }
-        borders
+        borders.into()
     }
 }
 

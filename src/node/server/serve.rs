@@ -14,9 +14,11 @@ use crate::engine::seam::coordination::Place;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::adapters::format_1;
 use crate::node::holders::{Address, Piece, Shard, Shards};
-use crate::node::wire::{Done, Format, Found, Item, MOST_BYTES, Op, Request, Verdict, WaitId};
+use crate::node::wire::{
+    Borders, Done, Format, Found, Item, MOST_BYTES, Op, Request, Verdict, WaitId,
+};
 use crate::sync::Arc;
-use crate::types::{Epoch, FencingToken, HolderId, Tick, Timestamp, Token};
+use crate::types::{Epoch, FencingToken, HolderId, Nanos, Tick, Timestamp, Token};
 
 /// With more pieces of ranges, the coordinator asks again for the rest.
 const MOST_PIECES: usize = 1 << 14;
@@ -27,20 +29,19 @@ pub(super) type Pieces<'r> = SmallVec<[Piece<'r>; 8]>;
 pub(super) struct Serving<'r> {
     pub(super) server: &'r Arc<Server>,
     pub(super) engine: &'r Engine,
-    pub(super) request: &'r Request,
+    pub(super) request: &'r Request<'r>,
     arrived: Timestamp,
-    pub(super) verdicts: Vec<Verdict>,
-    reliances: Vec<Reliance>,
+    pub(super) draft: &'r mut Draft,
     /// The bytes that the reply has left for borders.
     pub(super) room: usize,
 }
 
 pub(super) fn done(result: Result<Found, AcquireError>) -> Verdict {
     Verdict::Done(Done {
-        result,
-        lasts: Duration::ZERO,
+        result: result.map_err(Box::new),
+        lasts: Nanos::ZERO,
         is_durable: false,
-        borders: vec![],
+        borders: Borders::default(),
     })
 }
 
@@ -51,25 +52,34 @@ pub(super) fn lapsed(item: &Item) -> Verdict {
 
 impl<'r> Serving<'r> {
     #[inline]
-    pub(super) fn new(server: &'r Arc<Server>, engine: &'r Engine, request: &'r Request) -> Self {
+    pub(super) fn new(
+        server: &'r Arc<Server>,
+        engine: &'r Engine,
+        request: &'r Request<'r>,
+        draft: &'r mut Draft,
+    ) -> Self {
         let count = request.items.len() + request.summaries.len();
+        draft.reply.verdicts.reserve_exact(count);
+        for _ in 0..count {
+            draft.reply.verdicts.push(Verdict::Elsewhere);
+        }
         Self {
             server,
             engine,
             request,
             arrived: engine.time.precise_now(),
-            verdicts: (0..count).map(|_| Verdict::Elsewhere).collect(),
-            reliances: vec![],
+            draft,
             room: MOST_BYTES,
         }
     }
 
-    /// Carries out the request. `None` if it has to ask a queue, in which it may wait.
-    pub(super) fn carry_out(&mut self) -> Option<Draft> {
+    /// Carries out the request. False if it has to ask a queue, in which it may wait.
+    pub(super) fn carry_out(&mut self) -> bool {
         let request = self.request;
         if self.engine.is_closed() {
-            self.verdicts.fill(Verdict::Later);
-            return Some(self.finish());
+            self.draft.reply.verdicts.fill(Verdict::Later);
+            self.finish();
+            return true;
         }
         if let Some(earlier) = &request.earlier
             && let Some((id, ttl)) = request.holder()
@@ -78,13 +88,18 @@ impl<'r> Serving<'r> {
         }
         if request.items.is_empty() {
             self.judge_summaries();
-            return Some(self.finish());
+            self.finish();
+            return true;
         }
         let mut pieces = Pieces::new();
         self.find_pieces(&mut pieces);
         for own in pieces.chunk_by(|one, next| one.item.id == next.item.id) {
-            match &request.op {
-                Op::Lock(ask) => self.lock(own, ask)?,
+            match request.op {
+                Op::Lock(ask) => {
+                    if !self.lock(own, ask) {
+                        return false;
+                    }
+                }
                 Op::Probe(waits) => {
                     for piece in own {
                         self.add(piece, self.probe(piece.item, waits), false);
@@ -101,36 +116,44 @@ impl<'r> Serving<'r> {
         if !matches!(request.op, Op::Lock(_)) {
             self.add_borders(&pieces);
         }
-        Some(self.finish())
+        self.finish();
+        true
     }
 
-    pub(super) fn finish(&mut self) -> Draft {
+    pub(super) fn finish(&mut self) {
         let request = self.request;
         if request.format == Format::First {
-            for (verdict, item) in self.verdicts.iter_mut().zip(&request.items) {
+            for (verdict, item) in self.draft.reply.verdicts.iter_mut().zip(request.items) {
                 if let Verdict::Done(Done {
                     result: Ok(found), ..
                 }) = verdict
                 {
-                    format_1::adapt(found, &request.op, item);
+                    format_1::adapt(found, request.op, item);
                 }
             }
         }
-        let (position, is_misrouted) = match (request.items.first(), self.reliances.first()) {
+        let (position, is_misrouted) = match (request.items.first(), self.draft.reliances.first()) {
             (Some(item), _) => (
                 item.target.place.start(),
-                self.verdicts
+                self.draft
+                    .reply
+                    .verdicts
                     .iter()
                     .any(|own| matches!(own, Verdict::Elsewhere)),
             ),
             (None, Some(reliance)) => (reliance.shard.span.start(), false),
             (None, None) => (&[0; 4][..], false),
         };
-        let mut reply = self
-            .server
-            .begin_reply(self.engine, request, position, is_misrouted);
-        reply.verdicts = std::mem::take(&mut self.verdicts);
-        Draft::new(self.engine, reply, std::mem::take(&mut self.reliances))
+        self.server.add_routes(
+            self.engine,
+            request,
+            position,
+            is_misrouted,
+            &mut self.draft.reply,
+        );
+        if !self.draft.reliances.is_empty() {
+            self.draft.flush(self.engine);
+        }
     }
 
     /// Lists the pieces of each item, up to the first one that is not on this node. Those of one
@@ -193,9 +216,9 @@ impl<'r> Serving<'r> {
             .start_of(until.min(self.engine.time.last_tick()));
         Done {
             result: Ok(found),
-            lasts: until.saturating_duration_since(self.arrived),
+            lasts: until.nanos_since(self.arrived),
             is_durable: false,
-            borders: vec![],
+            borders: Borders::default(),
         }
     }
 
@@ -203,24 +226,24 @@ impl<'r> Serving<'r> {
         for (index, summary) in self.request.summaries.iter().enumerate() {
             let mut shards = Shards::new();
             let address = self.address(summary.id, summary.ttl);
-            let Some(until) = address.by_summary(&self.request.op, summary, &mut shards) else {
+            let Some(until) = address.by_summary(self.request.op, summary, &mut shards) else {
                 continue;
             };
             let mut done = self.safe_until(Found::Nothing, until);
             done.is_durable = true;
-            self.reliances.reserve(shards.len());
+
             for shard in shards {
                 if shard.logged().is_some() {
-                    self.reliances.push(Reliance {
+                    self.draft.reliances.push(Reliance {
                         shard,
-                        index,
+                        index: index as u32,
                         is_further: false,
                     });
                 } else {
                     done.is_durable = false;
                 }
             }
-            self.verdicts[index] = Verdict::Done(done);
+            self.draft.reply.verdicts[index] = Verdict::Done(done);
         }
     }
 
@@ -229,7 +252,7 @@ impl<'r> Serving<'r> {
         let first = pieces[0].item;
         let findings = self
             .address(first.id, first.ttl)
-            .by_name(&self.request.op, pieces);
+            .by_name(self.request.op, pieces);
         let mut own_losses = pieces.iter().zip(&findings);
         let has_own_loss = own_losses.any(|(piece, finding)| matches!(finding, Err(TransactionError::Lost { key, .. }) if *key == piece.item.target.key));
         for (piece, finding) in pieces.iter().zip(findings) {
@@ -263,7 +286,7 @@ impl<'r> Serving<'r> {
     pub(super) fn add(&mut self, piece: &Piece<'_>, mut verdict: Verdict, is_final: bool) {
         let is_logged =
             is_final && piece.shard.logged().is_some() && matches!(verdict, Verdict::Done(_));
-        let known = &mut self.verdicts[piece.index];
+        let known = &mut self.draft.reply.verdicts[piece.index];
         let is_further = !matches!(known, Verdict::Elsewhere);
         if let Verdict::Done(done) = &mut verdict {
             done.is_durable = is_logged;
@@ -274,9 +297,9 @@ impl<'r> Serving<'r> {
             return;
         }
         if is_logged {
-            self.reliances.push(Reliance {
+            self.draft.reliances.push(Reliance {
                 shard: Arc::clone(&piece.shard),
-                index: piece.index,
+                index: piece.index as u32,
                 is_further,
             });
         }
@@ -289,7 +312,7 @@ impl<'r> Serving<'r> {
             .filter_map(<[_]>::last)
         {
             if let Some(border) = border_in(last.item, &last.shard)
-                && let Verdict::Done(done) = &mut self.verdicts[last.index]
+                && let Verdict::Done(done) = &mut self.draft.reply.verdicts[last.index]
                 && done.borders.is_empty()
             {
                 done.borders =
@@ -312,7 +335,11 @@ impl<'r> Serving<'r> {
         let mut blockers = self.engine.waits().transactions_before(waiter);
         blockers.retain(|&id| id != item.id);
         done(Ok(Found::Waits(
-            self.server.probes.lock().waits_of(&blockers, waits.first()),
+            self.server
+                .probes
+                .lock()
+                .waits_of(&blockers, waits.first())
+                .into(),
         )))
     }
 }
@@ -340,7 +367,7 @@ fn extend(known: &mut Verdict, next: Verdict, border: &[u8]) -> bool {
             true
         }
         _ => {
-            done.borders = vec![border.into()];
+            done.borders = [border.into()].into();
             false
         }
     }

@@ -7,7 +7,7 @@ use crate::engine::seam::{Member, Op};
 use crate::error::AcquireError;
 use crate::node::call::{self, Call};
 use crate::node::holders::Shard;
-use crate::node::wire::{Done, Found, Item, Verdict};
+use crate::node::wire::{Borders, Done, Found, Item, Verdict};
 use crate::queue::Steps;
 use crate::table::BY_TOKEN;
 use crate::types::Token;
@@ -49,9 +49,9 @@ impl Serving<'_> {
                 result: Ok(seen.map_or(Found::Nothing, |seen| {
                     Found::Lease(seen.contents.owner, seen.mode)
                 })),
-                lasts: left.to_duration(),
+                lasts: left,
                 is_durable: false,
-                borders: vec![],
+                borders: Borders::default(),
             }),
         }
     }

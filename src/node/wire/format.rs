@@ -25,8 +25,8 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    Digest, Done, Earlier, Format, Item, MOST_ITEMS, Message, Reply, Request, RequestId, Summary,
-    Verdict,
+    Borders, Digest, Done, Earlier, Format, Item, MOST_ITEMS, Op, Reply, Request, RequestId, Serve,
+    Summary, Verdict,
 };
 use crate::engine::seam::coordination::{Detail, Place, Target};
 use crate::node::adapters::format_1::{self, Envelope};
@@ -34,7 +34,7 @@ use crate::node::bytes::{Reader, Writer};
 use crate::node::message::{DAMAGED, FOREIGN, MALFORMED};
 use crate::routing::{Routing, ShardError};
 use crate::sync::Arc;
-use crate::types::{HolderId, Mode, Token};
+use crate::types::{HolderId, Mode, Nanos, Token};
 
 const REPLY_MAGIC: [u8; 4] = *b"tnR2";
 
@@ -82,12 +82,25 @@ impl Holder {
 pub(in crate::node) fn write_request(
     fingerprint: u128,
     routing: Routing,
-    request: &Request,
+    request: &Request<'_>,
 ) -> Vec<u8> {
     if request.format == Format::First {
         return format_1::write_request(fingerprint, request);
     }
-    let mut out = Writer::unframed(64 + 80 * request.items.len());
+    let first = request.holder().map_or(0, |(id, _)| id.number());
+    let head = [request.expected.unwrap_or(0), first];
+    let names = request
+        .items
+        .iter()
+        .map(|item| 22 + item.target.place.start().len());
+    let bytes = names.sum::<usize>() + 16 * (1 + request.summaries.len());
+    format_1::write_envelope(fingerprint, routing, request.id, head, bytes, |out| {
+        write_content(out, request, Holder::before_first(first))
+    })
+}
+
+#[inline]
+fn write_content(out: &mut Writer, request: &Request<'_>, mut holder: Holder) {
     let has_summaries = !request.summaries.is_empty();
     out.put([pack([
         request.expected.is_some(),
@@ -95,56 +108,46 @@ pub(in crate::node) fn write_request(
         request.earlier.is_some(),
         has_summaries,
     ])]);
-    out.operation(&request.op);
+    out.operation(request.op);
     if let Some(earlier) = &request.earlier {
         out.list(&earlier.rollbacks, |out, steps| {
             out.numbers([steps.start, steps.end])
         });
         out.list(&earlier.aborts, |out, number| out.number(*number));
     }
-    let first = request.holder().map_or(0, |(id, _)| id.number());
-    let mut holder = Holder::before_first(first);
+
     if has_summaries {
-        out.list(&request.summaries, |out, summary| {
+        out.list(request.summaries, |out, summary| {
             holder.write_next(out, summary.id, summary.ttl);
             out.number(summary.last_step);
             out.put(summary.digest.0.to_le_bytes());
         });
     } else {
-        out.list(&request.items, |out, item| {
-            write_item(out, item, &mut holder)
+        out.list(request.items, |out, item| {
+            write_item(out, request.op, item, &mut holder)
         });
     }
-    let envelope = Envelope {
-        id: request.id,
-        head: [request.expected.unwrap_or(0), first],
-        content: out.as_bytes(),
-    };
-    format_1::write_envelope(fingerprint, routing, &envelope)
 }
 
-fn read_request(envelope: &Envelope<'_>, routing: Routing) -> Option<Request> {
+fn read_request(envelope: &Envelope<'_>, routing: Routing, serve: Serve<'_>) -> Option<()> {
     let reader = &mut Reader::unframed(envelope.content);
     let [expected, first] = envelope.head;
     let [expects, asks_leader, has_earlier, has_summaries] = unpack(reader.take()?)?;
     let op = reader.operation()?;
     let mut earlier = None;
     if has_earlier {
-        earlier = Some(Arc::new(Earlier {
+        earlier = Some(Earlier {
             rollbacks: reader.at_most(MOST_ITEMS, |reader| {
                 Some(reader.number()?..reader.number()?)
             })?,
             aborts: reader.at_most(MOST_ITEMS, Reader::number)?,
-        }));
+        });
     }
     let mut holder = Holder::before_first(first);
-    let mut items = vec![];
-    let mut summaries = SmallVec::new();
-    if has_summaries {
-        for _ in 0..reader
-            .size()
-            .filter(|&count| count <= MOST_ITEMS && op.takes_summaries())?
-        {
+    let mut items = SmallVec::<[_; 8]>::new();
+    let mut summaries = SmallVec::<[_; 1]>::new();
+    for _ in 0..reader.count(op.most_items())? {
+        if has_summaries {
             holder.read_next(reader)?;
             summaries.push(Summary {
                 id: holder.id,
@@ -152,29 +155,33 @@ fn read_request(envelope: &Envelope<'_>, routing: Routing) -> Option<Request> {
                 last_step: reader.number()?,
                 digest: Digest(reader.hash()?),
             });
+        } else {
+            items.push(read_item(reader, routing, &mut holder)?);
         }
-    } else {
-        items = reader.at_most(op.most_items(), |reader| {
-            read_item(reader, routing, &mut holder)
-        })?;
     }
-    if reader.len() > 0 {
+    if reader.len() > 0 || has_summaries && !op.takes_summaries() {
         return None;
     }
-    Some(Request {
+    let mut named = SmallVec::<[_; 8]>::new();
+    for item in &items {
+        named.push(item);
+    }
+    serve(&Request {
         id: envelope.id,
         format: Format::Second,
         expected: expects.then_some(expected),
         asks_leader,
-        op,
-        earlier,
-        items,
-        summaries,
-    })
+        op: &op,
+        earlier: earlier.as_ref(),
+        items: &named,
+        summaries: &summaries,
+    });
+    Some(())
 }
 
-fn write_item(out: &mut Writer, item: &Item, holder: &mut Holder) {
-    let Target { key, place, detail } = &item.target;
+fn write_item(out: &mut Writer, op: &Op, item: &Item, holder: &mut Holder) {
+    let Target { key, place, .. } = &item.target;
+    let detail = op.detail_of(&item.target);
     let has_holder = (item.id, item.ttl) != (holder.id, holder.ttl);
     let is_range = matches!(place, Place::Range(_));
     let is_named_by_place =
@@ -271,15 +278,14 @@ pub(in crate::node) fn write_reply(fingerprint: u128, reply: &Reply) -> Vec<u8> 
     out.put((fingerprint as u32).to_le_bytes());
     out.put(reply.id.origin.to_le_bytes());
     out.numbers([reply.id.call, reply.id.number]);
-    let has_routes = !reply.serves.is_empty() || !reply.leaders.is_empty();
-    out.put([pack([reply.node.is_some(), has_routes])]);
+    out.put([pack([reply.node.is_some(), reply.routes.is_some()])]);
     if let Some(node) = reply.node {
         out.number(node);
     }
-    if has_routes {
-        out.routes(reply);
+    if let Some(routes) = &reply.routes {
+        out.routes(routes);
     }
-    let mut lasts = Duration::ZERO;
+    let mut lasts = Nanos::ZERO;
     out.list(&reply.verdicts, |out, verdict| {
         write_verdict(out, verdict, &mut lasts)
     });
@@ -287,7 +293,7 @@ pub(in crate::node) fn write_reply(fingerprint: u128, reply: &Reply) -> Vec<u8> 
 }
 
 /// `lasts` is the time of the verdict before, which is not repeated.
-fn write_verdict(out: &mut Writer, verdict: &Verdict, lasts: &mut Duration) {
+fn write_verdict(out: &mut Writer, verdict: &Verdict, lasts: &mut Nanos) {
     let Verdict::Done(done) = verdict else {
         return out.put([matches!(verdict, Verdict::Later).into()]);
     };
@@ -296,7 +302,7 @@ fn write_verdict(out: &mut Writer, verdict: &Verdict, lasts: &mut Duration) {
     out.put([pack([done.is_durable, true, has_time, has_borders])]);
     out.result(&done.result);
     if has_time {
-        out.time(done.lasts);
+        out.nanos(done.lasts);
     }
     if has_borders {
         out.borders(&done.borders);
@@ -304,7 +310,7 @@ fn write_verdict(out: &mut Writer, verdict: &Verdict, lasts: &mut Duration) {
 }
 
 #[inline]
-fn read_verdict(reader: &mut Reader<'_>, lasts: &mut Duration) -> Option<Verdict> {
+fn read_verdict(reader: &mut Reader<'_>, lasts: &mut Nanos) -> Option<Verdict> {
     let [is_durable, is_done, has_time, has_borders] = match reader.take()? {
         [0] => return Some(Verdict::Elsewhere),
         [1] => return Some(Verdict::Later),
@@ -315,12 +321,12 @@ fn read_verdict(reader: &mut Reader<'_>, lasts: &mut Duration) -> Option<Verdict
     }
     let result = reader.result()?;
     if has_time {
-        *lasts = reader.time()?;
+        *lasts = reader.nanos()?;
     }
     let borders = if has_borders {
         reader.borders()?
     } else {
-        vec![]
+        Borders::default()
     };
     Some(Verdict::Done(Done {
         result,
@@ -330,6 +336,7 @@ fn read_verdict(reader: &mut Reader<'_>, lasts: &mut Duration) -> Option<Verdict
     }))
 }
 
+#[inline]
 fn read_reply(reader: &mut Reader<'_>, routing: Routing) -> Option<Reply> {
     let id = RequestId {
         origin: reader.hash()?,
@@ -342,28 +349,32 @@ fn read_reply(reader: &mut Reader<'_>, routing: Routing) -> Option<Reply> {
         reply.node = Some(reader.number()?);
     }
     if has_routes {
-        reader.routes(routing, &mut reply)?;
+        reply.routes = Some(reader.routes(routing)?);
     }
-    let mut lasts = Duration::ZERO;
-    reply.verdicts = reader.at_most(MOST_ITEMS, |reader| read_verdict(reader, &mut lasts))?;
+    let mut lasts = Nanos::ZERO;
+    let count = reader.count(MOST_ITEMS.min(reader.len()))?;
+    reply.verdicts.reserve_exact(count);
+    for _ in 0..count {
+        reply.verdicts.push(read_verdict(reader, &mut lasts)?);
+    }
     (reader.len() == 0).then_some(reply)
 }
 
-/// Reads a message of either format. `None` for bytes of another kind.
-#[inline]
+/// Reads a message of either format. A request goes to `serve`, and a reply to `take`. False for
+/// bytes of another kind.
 pub(in crate::node) fn read(
     fingerprint: u128,
     routing: Routing,
     bytes: &[u8],
-) -> Result<Option<Message>, ShardError> {
+    serve: Serve<'_>,
+    take: &dyn Fn(Reply),
+) -> Result<bool, ShardError> {
     if format_1::is_of_coordinator(bytes) {
-        return format_1::read(fingerprint, routing, bytes, |envelope| {
-            read_request(envelope, routing)
-        })
-        .map(Some);
+        return format_1::read(fingerprint, routing, bytes, read_request, serve, take)
+            .map(|()| true);
     }
     if !bytes.starts_with(&REPLY_MAGIC) {
-        return Ok(None);
+        return Ok(false);
     }
     let content = match bytes.split_last_chunk() {
         Some((content, sum)) if xxh3_64(content).to_le_bytes() == *sum => content,
@@ -373,8 +384,9 @@ pub(in crate::node) fn read(
     if reader.take() != Some(REPLY_MAGIC) || reader.small() != Some(fingerprint as u32) {
         return Err(FOREIGN);
     }
-    match read_reply(reader, routing) {
-        Some(reply) => Ok(Some(Message::Reply(reply))),
-        None => Err(MALFORMED),
-    }
+    let Some(reply) = read_reply(reader, routing) else {
+        return Err(MALFORMED);
+    };
+    take(reply);
+    Ok(true)
 }

@@ -14,7 +14,7 @@
 
 use std::ops::Bound;
 
-use super::{Ask, Borders, Found, MOST_ITEMS, MOST_WAITS, Op, Reply, WaitId};
+use super::{Ask, Borders, Found, MOST_ITEMS, MOST_WAITS, Op, Routes, WaitId};
 use crate::engine::seam::coordination::{Bounds, Conditions, Detail, TokenOp};
 use crate::error::{AcquireError, Cycle};
 use crate::node::bytes::{Reader, Writer};
@@ -88,6 +88,7 @@ impl Writer {
         }
     }
 
+    #[cold]
     fn refusal(&mut self, error: &AcquireError) {
         use crate::engine::ticks::nanos;
         match *error {
@@ -153,14 +154,13 @@ impl Writer {
         }
     }
 
-    /// The spans and the leaders of a reply.
-    pub(in crate::node) fn routes(&mut self, reply: &Reply) {
+    pub(in crate::node) fn routes(&mut self, routes: &Routes) {
         debug_assert!(
-            reply.serves.len().max(reply.leaders.len()) <= MOST_ITEMS,
+            routes.serves.len().max(routes.leaders.len()) <= MOST_ITEMS,
             "a receiver accepts that many spans"
         );
-        self.list(&reply.serves, Self::any_span);
-        self.list(&reply.leaders, |out, (span, leader)| {
+        self.list(&routes.serves, Self::any_span);
+        self.list(&routes.leaders, |out, (span, leader)| {
             out.any_span(span);
             out.number(*leader);
         });
@@ -170,12 +170,12 @@ impl Writer {
         self.list(borders, |out, border| out.whole_string(border));
     }
 
-    pub(in crate::node) fn result(&mut self, result: &Result<Found, AcquireError>) {
+    pub(in crate::node) fn result(&mut self, result: &Result<Found, Box<AcquireError>>) {
         match result {
             Ok(Found::Nothing) => self.put([0]),
             Ok(Found::Lock(Some(key), token)) => {
                 self.put([1]);
-                self.lock((*key, *token));
+                self.lock((**key, *token));
             }
             Ok(Found::Borders(borders)) if borders.len() == 1 => {
                 self.put([2]);
@@ -208,7 +208,7 @@ impl Reader<'_> {
         Some(self.option(|_| Some(()))?.is_some())
     }
 
-    pub(in crate::node) fn size(&mut self) -> Option<usize> {
+    fn size(&mut self) -> Option<usize> {
         Some(self.number()?.try_into().unwrap_or(usize::MAX))
     }
 
@@ -217,10 +217,7 @@ impl Reader<'_> {
         most: usize,
         mut read: impl FnMut(&mut Self) -> Option<T>,
     ) -> Option<Vec<T>> {
-        let count = self.size()?;
-        if count > most {
-            return None;
-        }
+        let count = self.count(most)?;
         let mut list = Vec::with_capacity(count.min(MOST_RESERVED));
         for _ in 0..count {
             list.push(read(self)?);
@@ -303,6 +300,7 @@ impl Reader<'_> {
         })
     }
 
+    #[cold]
     fn refusal(&mut self, code: u8) -> Option<AcquireError> {
         Some(match code {
             16 => AcquireError::Held {
@@ -359,16 +357,24 @@ impl Reader<'_> {
         })
     }
 
-    pub(in crate::node) fn routes(&mut self, routing: Routing, reply: &mut Reply) -> Option<()> {
-        reply.serves = self.at_most(MOST_ITEMS, |reader| reader.any_span(routing))?;
-        reply.leaders = self.at_most(MOST_ITEMS, |reader| {
-            Some((reader.any_span(routing)?, reader.number()?))
-        })?;
-        Some(())
+    pub(in crate::node) fn routes(&mut self, routing: Routing) -> Option<Box<Routes>> {
+        Some(Box::new(Routes {
+            serves: self.at_most(MOST_ITEMS, |reader| reader.any_span(routing))?,
+            leaders: self.at_most(MOST_ITEMS, |reader| {
+                Some((reader.any_span(routing)?, reader.number()?))
+            })?,
+        }))
+    }
+
+    /// The length of a list.
+    #[inline]
+    pub(in crate::node) fn count(&mut self, most: usize) -> Option<usize> {
+        self.size().filter(|&count| count <= most)
     }
 
     pub(in crate::node) fn borders(&mut self) -> Option<Borders> {
         self.at_most(MOST_ITEMS, |reader| Some(reader.whole_string()?.into()))
+            .map(Into::into)
     }
 
     pub(in crate::node) fn token_or_none(&mut self) -> Option<Token> {
@@ -378,12 +384,12 @@ impl Reader<'_> {
     }
 
     #[inline]
-    pub(in crate::node) fn result(&mut self) -> Option<Result<Found, AcquireError>> {
+    pub(in crate::node) fn result(&mut self) -> Option<Result<Found, Box<AcquireError>>> {
         Some(match self.take()? {
             [0] => Ok(Found::Nothing),
-            [1] => Ok(Found::Lock(Some(self.key()?), self.token()?)),
-            [2] => Ok(Found::Borders(vec![self.whole_string()?.into()])),
-            [3] => Ok(Found::Waits(self.waits()?)),
+            [1] => Ok(Found::Lock(Some(Box::new(self.key()?)), self.token()?)),
+            [2] => Ok(Found::Borders([self.whole_string()?.into()].into())),
+            [3] => Ok(Found::Waits(self.waits()?.into())),
             [4] => Ok(Found::Lease(OwnerId(self.number()?), self.mode()?)),
             [5] => Ok(Found::Epoch(self.epoch()?)),
             [6] => Ok(Found::Lock(
@@ -391,7 +397,7 @@ impl Reader<'_> {
                 FencingToken::new(self.hash()?).ok()?.to_token(),
             )),
             [7] => Ok(Found::Borders(self.borders()?)),
-            [code] => Err(self.refusal(code)?),
+            [code] => Err(Box::new(self.refusal(code)?)),
         })
     }
 }
