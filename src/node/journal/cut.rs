@@ -52,19 +52,37 @@ fn size_of_bounds(range: &SavedRange) -> usize {
         .sum()
 }
 
-/// Puts the spans that are led at the end, the lowest last. Neighbors in a delta share the bytes of
-/// their bounds.
-fn sort_downwards(spans: &mut Vec<Span>, led: &SpanMap<Led>) {
-    let mut ranks = Vec::with_capacity(spans.len());
-    spans.retain(|span| {
-        let Some(rank) = led.rank_of(span) else {
-            return true;
+/// The shards whose records a round reads.
+struct Marked<'l> {
+    led: &'l SpanMap<Led>,
+    /// A bit for the rank of each.
+    ranks: Vec<u64>,
+    /// The spans that are no shard of the journal, or are none any more.
+    others: Vec<Span>,
+}
+
+impl Marked<'_> {
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn add(&mut self, span: &Span) {
+        let Some(rank) = self.led.rank_of(span) else {
+            return self.others.push(span.clone());
         };
-        ranks.push(rank);
-        false
-    });
-    ranks.sort_unstable();
-    spans.extend(ranks.iter().rev().map(|&rank| led.span(rank).clone()));
+        if self.ranks.len() <= rank / 64 {
+            self.ranks.resize(rank / 64 + 1, 0);
+        }
+        self.ranks[rank / 64] |= 1 << (rank % 64);
+    }
+
+    /// Appends them, the lowest last. Neighbors in a delta share the bytes of their bounds.
+    fn list_in(mut self, spans: &mut Vec<Span>) {
+        spans.append(&mut self.others);
+        for (at, mut word) in self.ranks.into_iter().enumerate().rev() {
+            while let Some(bit) = word.checked_ilog2() {
+                word ^= 1 << bit;
+                spans.push(self.led.span(64 * at + bit as usize).clone());
+            }
+        }
+    }
 }
 
 /// The notes that a round has yet to read.
@@ -245,9 +263,17 @@ impl JournalHandler<'_> {
             records: std::mem::take(&mut inbox.records),
             sessions: std::mem::take(&mut inbox.sessions).into_values().collect(),
         };
+        let mut marked = Marked {
+            led,
+            ranks: vec![],
+            others: vec![],
+        };
         drop(inbox);
         round.keys.sort_unstable_by_key(|(key, _)| Reverse(*key));
-        sort_downwards(&mut round.records, led);
+        for span in round.records.drain(..) {
+            marked.add(&span);
+        }
+        marked.list_in(&mut round.records);
         round
     }
 

@@ -190,6 +190,9 @@ impl Log {
     pub(crate) fn note_records(&self, span: &Span) {
         let mut inbox = self.inbox.lock();
         inbox.records.push(span.clone());
+        if inbox.cutters.is_empty() {
+            return;
+        }
         let cutters = inbox.take_cutters();
         drop(inbox);
         wake_all(cutters);

@@ -38,6 +38,9 @@ impl Book {
         let Some(notes) = &mut self.notes else {
             return;
         };
+        if notes.recent.is_empty() && notes.released.is_empty() && notes.keys.is_empty() {
+            return;
+        }
         if !cut.has_ends || cut.is_new || notes.keys.len() > MANY_KEYS {
             notes.file_released();
             return notes.file_recent();

@@ -56,7 +56,7 @@ impl Recent {
     }
 
     /// Adds a grant whose name is among these. False if it has to be filed.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn add(&mut self, head: &Head, grant: &Grant, names: &Names) -> bool {
         for (_, own) in self.on(grant.key) {
             if own.token == grant.token || !own.mode.is_compatible(grant.mode) {
@@ -67,12 +67,11 @@ impl Recent {
             return false;
         }
         let name = self.names.add(names.get(grant.name));
-        // Unlike a push, this builds the entry in its place.
-        self.entries.extend(std::iter::once_with(|| Entry {
+        self.entries.push(Entry {
             head: head.clone(),
             grant: Grant { name, ..*grant },
             status: Status::Held,
-        }));
+        });
         true
     }
 
@@ -123,7 +122,7 @@ impl Recent {
 
     /// Drops the grants of a holder, if its end `frees` all that are held. Otherwise this changes
     /// nothing, and returns false.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn end(&mut self, id: HolderId, frees: impl Fn(LockName) -> bool) -> bool {
         let mut found = 0..0;
         for (at, own) in self.entries.iter().enumerate() {
