@@ -420,7 +420,7 @@ impl JournalHandler<'_> {
     /// Adds the holders that were noted since the round began, for the locks that the cut has read.
     /// Their notes stay for the next round.
     fn add_new_holders(self, log: &Log, state: &State, readings: &mut Readings) {
-        for (span, reading) in readings.by_span.iter_mut() {
+        for (span, reading) in &mut readings.by_span {
             let inbox = log.inbox.lock();
             if inbox.keys.is_empty() && inbox.spaces.is_empty() {
                 return;

@@ -14,6 +14,7 @@ use crate::types::{HolderId, Key, Token};
 pub(super) struct Listings {
     only: Option<(LockName, Listing)>,
     /// `None` while there is an `only` one. An empty map is larger, and slower to drop.
+    #[expect(clippy::box_collection, reason = "most records have none")]
     all: Option<Box<BTreeMap<LockName, Listing>>>,
 }
 

@@ -96,7 +96,7 @@ impl From<FullRow> for Row {
                     && all.is_sorted_by(|one, next| one.token < next.token) =>
             {
                 let leases = all.iter().map(|entry| (entry.token, PlainLease::of(entry)));
-                Self::Shared(SharedRow::new(leases, row.name))
+                Self::Shared(Box::new(SharedRow::new(leases, row.name)))
             }
             _ => Self::Full(Box::new(row)),
         }

@@ -24,7 +24,7 @@
 //! | 0, grant | index of its head; key; difference of the token; step; name. The flags have its mode |
 //! | 1, renewal | index of its head |
 //! | 2, release | differences of the owner and of the id's number; key; difference of the token |
-//! | 3, end | the end, which is shared unless the image adds to it. The flags say what it frees |
+//! | 3, end | the end, shared unless the image adds to it. The flags say what it frees |
 
 use super::{Known, Written};
 use crate::node::bytes::{MODES, Reader, Writer, index_of, shared_start};

@@ -19,17 +19,17 @@ impl SharedRow {
     pub(super) fn new(
         leases: impl Iterator<Item = (Token, PlainLease)>,
         name: Option<Arc<[u8]>>,
-    ) -> Box<Self> {
+    ) -> Self {
         let leases: BTreeMap<_, _> = leases.collect();
         let mut kinds = [0; KINDS];
         for lease in leases.values() {
             kinds[lease.mode.kind() as usize] += 1;
         }
-        Box::new(Self {
+        Self {
             leases,
             kinds,
             name,
-        })
+        }
     }
 
     fn insert(&mut self, token: Token, lease: PlainLease) {
@@ -74,7 +74,7 @@ impl Row {
             _ if new.lease.mode == Mode::Exclusive => *self = Self::Plain(new),
             Self::Plain(old) if old.token != new.token => {
                 let both = [(old.token, old.lease), (new.token, new.lease)];
-                *self = Self::Shared(SharedRow::new(both.into_iter(), new.name));
+                *self = Self::Shared(Box::new(SharedRow::new(both.into_iter(), new.name)));
             }
             Self::Free | Self::Plain(_) => *self = Self::Plain(new),
             Self::Shared(row) => row.insert(new.token, new.lease),
