@@ -38,7 +38,11 @@ impl Call<'_> {
         let transactions = self.engine.transactions().in_part();
         let confirmed = match ttl {
             Some(ttl) => transactions.renew(lock.id(), ttl, self.now),
-            None => transactions.owned_until(lock.key, lock.token),
+            None => {
+                // A note would make the journal read all holders of the key.
+                let _recording = self.engine.record(lock.key);
+                transactions.owned_until(lock.key, lock.token)
+            }
         };
         confirmed.map_err(|error| match error {
             // Only a range can be elsewhere while its record is served. The key of a lost one
