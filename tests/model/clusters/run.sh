@@ -146,6 +146,34 @@ check fails M_restored_node_votes_in_any_term -DANY_TERM
 check fails M_restored_node_votes_for_any_log -DANY_LOG
 check fails M_restored_node_is_sure_before_its_term_is -DEARLY_END
 
+model=order
+check holds order
+check holds order_in_format_1 -DFORMAT_1
+check fails M_order_rollback_is_not_carried -DNOT_CARRIED
+check fails M_order_rollback_is_dropped_before_it_is_durable -DDROPPED_EARLY
+check fails M_order_rollback_is_forgotten -DROLLBACK_FORGOTTEN
+check fails M_order_digest_has_no_token -DDIGEST_WITHOUT_TOKEN
+check fails M_order_summary_that_differs_is_a_loss -DNO_NAMES
+check fails M_order_verdict_is_not_durable -DVERDICT_NOT_DURABLE
+check fails M_order_in_format_1_names_no_step -DFORMAT_1 -DNAME_WITHOUT_STEP
+
+model=jobs
+check holds jobs
+check fails M_jobs_replace_each_other -DREPLACES
+check fails M_jobs_drop_the_earlier_copy -DEARLIER_DROPPED
+check fails M_jobs_are_not_polled_at_first -DNO_FIRST_POLL
+check fails M_jobs_are_not_polled_after_a_grant -DSILENT_GRANT
+check fails M_jobs_are_swept_without_a_reply -DSILENT_SWEEP
+check fails M_jobs_are_read_before_the_alarm_is_cleared -DALARM_CLEARED_LATE
+check fails M_jobs_are_added_after_the_close -DCLOSE_NOT_READ
+
+model=inbox
+check holds inbox
+check fails M_inbox_gets_its_waker_late -DLATE_WAKER
+check fails M_inbox_awaits_settled_requests -DAWAITS_ALL_SENT
+check fails M_inbox_keeps_its_count_after_replies -DSLEEPS_AFTER_REPLIES
+check fails M_inbox_only_counts_replies -DONLY_COUNTS
+
 model=skip
 check holds skip
 check fails M_skip_is_owed_by_copies_only -DONLY_COPIES
