@@ -1,7 +1,7 @@
 //! The messages between nodes, with any changes and a correct checksum: an export with transactions
 //! and sessions, the calls that their guards forward, and the answers. Each is taken or refused
 //! with a reason, and a close leaves nothing behind. The same for a coordinator's requests and
-//! replies.
+//! replies, in both formats.
 //!
 //! Most inputs are changes of the messages of this version. An input that begins with an export of
 //! a release is that export and further messages, each behind its length as a `u32`.
@@ -11,7 +11,6 @@
 #![no_main]
 
 use std::sync::mpsc;
-use std::task::{Context, Waker};
 use std::time::Duration;
 
 use arbitrary::{Arbitrary, Unstructured};
@@ -22,27 +21,35 @@ use tenure::{HolderId, LockManager, ManualClock, Mode, Node};
 
 use self::released::Setup;
 
+#[path = "../../tests/node/coordinator/exchange.rs"]
+mod exchange;
+#[path = "../../tests/node/coordinator/messages.rs"]
+mod messages;
 mod released;
 
 const CHECKSUM_BYTES: usize = 8;
 const TTL: Duration = Duration::from_secs(1);
 const LONG_NAME: &str = "a name of forty bytes, which has a hash.";
 
+/// Where to put which bytes.
+type Changes = Vec<(u16, Vec<u8>)>;
+
 #[derive(Arbitrary, Debug)]
 struct Input {
     has_ranges: bool,
-    coordinates: bool,
-    /// For the export, and then for each call and each answer: where to put which bytes.
-    changes: Vec<Vec<(u16, Vec<u8>)>>,
+    /// The variant of a coordinator's exchange, which then runs in place of the guards.
+    coordinates: Option<u8>,
+    /// For the export, and then for each call and each answer.
+    changes: Vec<Changes>,
 }
 
-fn change(mut bytes: Vec<u8>, changes: Option<Vec<(u16, Vec<u8>)>>) -> Vec<u8> {
+fn change(mut bytes: Vec<u8>, changes: Option<Changes>) -> Vec<u8> {
     bytes.truncate(bytes.len().saturating_sub(CHECKSUM_BYTES));
     for (at, new) in changes.into_iter().flatten() {
         let at = usize::from(at) % bytes.len();
         bytes.splice(at..bytes.len().min(at + new.len()), new);
     }
-    let checksum = if bytes.starts_with(b"tenureCO") {
+    let checksum = if bytes.starts_with(b"tenureCO") || bytes.starts_with(b"tnR2") {
         xxhash_rust::xxh3::xxh3_64(&bytes)
     } else {
         SipHasher24::new().hash(&bytes)
@@ -86,8 +93,8 @@ fn exchange(input: Input) {
         (Routing::Hashed { slots: 4 }, Span::slots(0..4))
     };
     let (clock, mut changes) = (ManualClock::new(), input.changes.into_iter());
-    if input.coordinates {
-        return coordinate(routing, &span, changes);
+    if let Some(variant) = input.coordinates {
+        return coordinate(variant, changes);
     }
     let [old, new] = [(); 2].map(|()| {
         let locks = LockManager::builder().clock(clock.clone()).driver(false);
@@ -95,7 +102,7 @@ fn exchange(input: Input) {
     });
     let (sender, calls) = mpsc::channel();
     old.forward_with(Duration::ZERO, move |call| {
-        _ = sender.send(call.into_bytes())
+        _ = sender.send(call.into_bytes());
     });
     old.open(&span, 1).unwrap();
 
@@ -148,66 +155,20 @@ fn exchange(input: Input) {
     assert!(old.is_empty() && new.is_empty());
 }
 
-/// Makes each kind of request, whatever the answers are.
-async fn lock_everything(client: &Node, owner: u64) {
-    let (mut transaction, space) = (
-        client.transaction(owner, TTL).with_age(owner),
-        client.space("space"),
-    );
-    let _ = transaction
-        .lock_all([(LONG_NAME, Mode::Shared), ("row", Mode::Shared)])
-        .await;
-    let _ = transaction.lock_range(&space, 1..9, Mode::Shared).await;
-    let _ = transaction
-        .lock_byte_range(&space, "a".., Mode::Exclusive)
-        .await;
-    let _ = transaction.unlock_async("row").await;
-    let _ = transaction.prepare_async().await;
-    let _ = transaction.commit_async().await;
-    if let Ok(mut lease) = client.acquire("lease", owner, TTL).lock_delay(TTL).await {
-        let _ = lease.downgrade_async().await;
-        let _ = lease.upgrade(TTL).await;
-    }
-}
-
-fn coordinate(
-    routing: Routing,
-    span: &Span,
-    mut changes: impl Iterator<Item = Vec<(u16, Vec<u8>)>>,
-) {
-    let clock = ManualClock::new();
-    let node = || {
-        Node::builder("fuzz", routing)
-            .locks(LockManager::builder().clock(clock.clone()).driver(false))
-    };
-    let (client, server) = (
-        node().coordinating().build().unwrap(),
-        node().build().unwrap(),
-    );
-    let (left, right) = span.split_at_key("m").or(span.split_at_slot(2)).unwrap();
-    server.open(left, 1).unwrap();
-    server.open(right, 2).unwrap();
-    let (sender, calls) = mpsc::channel();
-    client.forward_with(TTL, move |call| _ = sender.send(call.into_bytes()));
-    let mut callers = Vec::from([1, 2].map(|owner| Box::pin(lock_everything(&client, owner))));
-    for _ in 0..32 {
-        callers.retain_mut(|caller| {
-            caller
-                .as_mut()
-                .poll(&mut Context::from_waker(Waker::noop()))
-                .is_pending()
-        });
-        for call in calls.try_iter().take(64) {
-            if let Ok(Some(answer)) = server.receive(&change(call, changes.next())) {
-                let _ = client.receive(&change(answer, changes.next()));
-            }
+/// Changes whole messages, or only their contents. The length of a content may change too.
+fn coordinate(variant: u8, mut changes: impl Iterator<Item = Changes>) {
+    let keeps_heads = variant >> 7 == 0;
+    exchange::run(variant, |message| {
+        if keeps_heads {
+            messages::change_content(message, |content| {
+                for (at, new) in changes.next().into_iter().flatten() {
+                    let start = usize::from(at & 0xfff) % (content.len() + 1);
+                    let end = content.len().min(start + usize::from(at >> 12));
+                    content.splice(start..end, new);
+                }
+            });
+        } else {
+            *message = change(std::mem::take(message), changes.next());
         }
-        clock.advance(TTL / 32);
-        client.advance();
-        server.advance();
-    }
-    for shard in server.shards() {
-        server.close(shard.span).unwrap();
-    }
-    assert!(server.is_empty());
+    });
 }

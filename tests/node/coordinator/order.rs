@@ -3,11 +3,11 @@
 use std::pin::{Pin, pin};
 
 use tenure::Mode::{Exclusive, Shared};
-use tenure::{AcquireError, Mode, Space, Transaction};
+use tenure::{AcquireError, Mode, Space, Transaction, TransactionError};
 
 use crate::coordinator::timed::Place::{self, Key, Position};
 use crate::coordinator::timed::{Millis, QUIET, ROUND_TRIP, TTL, Target, Timed};
-use crate::coordinator::world::poll;
+use crate::coordinator::world::{World, poll};
 
 /// The delays of a message that is lost, late, very late, or repeated.
 const FAULTS: [&[Millis]; 4] = [&[], &[10], &[300], &[1, 30]];
@@ -213,6 +213,67 @@ fn the_late_end_of_an_attempt_leaves_the_locks_after_its_restart() {
         world.nodes[1].validate("j", token).unwrap();
         finish(world, transaction);
     });
+}
+
+#[test]
+fn a_request_that_overtakes_the_abort_of_a_restart_is_not_refused_by_the_old_lock() {
+    for (restarts, key) in [(1, "j"), (2, "j"), (1, "x"), (2, "x")] {
+        with_each_fault(|world, mut transaction, delays| {
+            // The abort itself does not go to the node of this key.
+            let savepoint = transaction.savepoint();
+            world.run(transaction.lock("x", Exclusive)).unwrap();
+            let old = transaction.token(key).unwrap();
+            world.delaying(&[300], || transaction.rollback_to(savepoint));
+            for _ in 0..restarts {
+                world.delaying(delays, || transaction.restart());
+            }
+            world.pass(ROUND_TRIP);
+            assert!(
+                world
+                    .run(transaction.lock(key, Exclusive).try_async())
+                    .unwrap()
+                    > old
+            );
+            world.pass(QUIET);
+            finish(world, transaction);
+        });
+    }
+}
+
+/// I1. That format carries no rollback.
+#[test]
+fn in_format_1_prepare_finds_a_lost_request_that_has_got_the_token_of_an_earlier_step() {
+    for is_lost in [false, true] {
+        let world = World::new(true);
+        world.network().has_format_1 = true;
+        let mut transaction = world.client().transaction(1, TTL);
+        let savepoint = transaction.savepoint();
+        let token = world.run(transaction.lock("k", Exclusive)).unwrap();
+        world.run(transaction.keep_alive_async()).unwrap();
+        transaction.rollback_to(savepoint);
+        let mut rollback = world.take().remove(0);
+        assert_eq!(
+            world.run_without_commits(transaction.lock("k", Exclusive)),
+            Ok(token)
+        );
+        if !is_lost {
+            world.commit();
+        }
+        world.relocate(1, 2);
+        world.commit();
+
+        let prepared = world.run(transaction.prepare_async());
+        match prepared {
+            Err(TransactionError::Lost { .. }) => assert!(is_lost),
+            other => assert_eq!((other, is_lost), (Ok(()), false)),
+        }
+        // The token alone does not show the loss.
+        let held = || world.nodes[2].holder("k").unwrap().map(|it| it.token);
+        assert_eq!(held(), Some(token));
+        rollback.to = 2;
+        world.deliver(&rollback);
+        assert_eq!(held().is_none(), is_lost);
+    }
 }
 
 /// Each meets a reader in the last shard: a new key, an upgrade, a mix of these with a key that the

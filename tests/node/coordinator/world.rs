@@ -10,6 +10,8 @@ use tenure::node::{LogReplica, Node, Routing, Span};
 use tenure::{Builder, HashSeed, LockManager, ManualClock};
 use tenure_test_support::patience;
 
+use crate::coordinator::messages::force_format_1;
+
 pub(crate) const TTL: Duration = Duration::from_secs(3);
 pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
 pub(crate) const STEP: Duration = Duration::from_millis(10);
@@ -47,6 +49,8 @@ pub(crate) struct Network {
     pub(crate) polls: bool,
     /// Routes by `Forwarded::leader` alone.
     pub(crate) follows_leaders: bool,
+    /// Each node answers like one of release 0.3.0.
+    pub(crate) has_format_1: bool,
     epoch: u64,
     /// The first two shards are one.
     is_merged: bool,
@@ -161,8 +165,11 @@ impl World {
             .unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    fn post(self: &Arc<Self>, message: Message) {
+    fn post(self: &Arc<Self>, mut message: Message) {
         let mut network = self.network();
+        if network.has_format_1 {
+            force_format_1(&mut message.bytes);
+        }
         network.longest = network.longest.max(message.bytes.len());
         if network.is_instant {
             drop(network);
@@ -263,6 +270,21 @@ impl World {
     pub(crate) fn run<T>(self: &Arc<Self>, future: impl Future<Output = T>) -> T {
         self.run_for(Duration::from_secs(100), pin!(future))
             .expect("it hangs")
+    }
+
+    /// Runs a future while no log commits, so that a failover loses its grants.
+    pub(crate) fn run_without_commits<T>(self: &Arc<Self>, future: impl Future<Output = T>) -> T {
+        let mut future = pin!(future);
+        loop {
+            if let Poll::Ready(output) = poll(future.as_mut()) {
+                return output;
+            }
+            let messages = self.take();
+            assert!(!messages.is_empty(), "it hangs");
+            for message in &messages {
+                self.deliver(message);
+            }
+        }
     }
 
     /// Makes a blocking call on another thread, and meanwhile repeats the `work`.

@@ -190,3 +190,18 @@ fn a_rollback_after_a_prepare_undoes_all_that_no_lost_request_can_count_on() {
         assert_eq!((group[1].len(), mode(&group[1])), (1, Some(Mode::Shared)));
     }
 }
+
+#[test]
+fn a_shared_lock_is_prepared_after_the_rollback_of_an_upgrade_between_two_failovers() {
+    for group in groups() {
+        let token = share(&group[0], 0);
+        group.commit(0);
+        group.take_over(1, 2);
+        assert!(lock(&group[1], 1, 1).unwrap() > token);
+        group.commit(1);
+        group.take_over(2, 3);
+        roll_back(&group[2], 1);
+        assert_eq!(prepare(&group, 2, [(LONG_NAME, token)]), Ok(()));
+        assert_eq!(mode(&group[2]), Some(Mode::Shared));
+    }
+}

@@ -1,0 +1,155 @@
+//! Each kind of call between a client and a server, on a network that changes messages. The fuzz
+//! target `forwarded` has this file too.
+
+use std::sync::mpsc::{Sender, channel};
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use tenure::Mode::{Exclusive, Shared};
+use tenure::node::{Journal, Node, Routing, Span};
+use tenure::{HashSeed, LockManager, ManualClock};
+
+use super::messages::force_format_1;
+
+const TTL: Duration = Duration::from_secs(1);
+const LONG_NAME: &str = "a name of forty bytes, which has a hash.";
+/// Enough for all calls, if no message is changed.
+const ROUNDS: u32 = 200;
+
+/// Goes on whatever the answers are. Returns whether its transaction has committed.
+async fn each_call(client: &Node, owner: u64) -> bool {
+    let space = client.space("space");
+    let mut transaction = client.transaction(owner, TTL).with_age(owner);
+    _ = transaction.lock("row", Exclusive).await;
+    // The next request carries the abort.
+    transaction.restart();
+    _ = transaction
+        .lock_all([(LONG_NAME, Shared), ("row", Shared)])
+        .await;
+    let savepoint = transaction.savepoint();
+    _ = transaction.lock("row", Exclusive).try_async().await;
+    _ = transaction.lock_range(&space, 1..9, Shared).await;
+    // The next request carries the rollback.
+    transaction.rollback_to(savepoint);
+    _ = transaction.keep_alive_async().await;
+    _ = transaction.lock_byte_range(&space, "a".., Exclusive).await;
+    _ = transaction.keep_alive_async().await;
+    _ = transaction.unlock_async("row").await;
+    _ = transaction.prepare_async().await;
+    let committed = transaction.commit_async().await;
+
+    if let Ok(mut lease) = client.acquire("lease", owner, TTL).lock_delay(TTL).await {
+        _ = lease.renew_async(TTL).await;
+        _ = lease.downgrade_async().await;
+        _ = lease.upgrade(TTL).await;
+    }
+    let session = client.session(owner, TTL).unwrap();
+    let _leases = [session.acquire("b").await, session.acquire("y").await];
+    _ = session.keep_alive_async().await;
+    _ = session.close_async().await;
+    committed.is_ok()
+}
+
+/// Only a changed message may get an error, and then it must change nothing (I11).
+fn deliver(
+    node: &Node,
+    sound: &[u8],
+    change: impl FnOnce(&mut Vec<u8>),
+    polls: bool,
+    replies: &Sender<Vec<u8>>,
+) {
+    let keys = ["row", LONG_NAME, "lease", "b", "y"];
+    let state = || {
+        (
+            node.len(),
+            node.waits_for().len(),
+            keys.map(|key| node.holders(key).ok()),
+        )
+    };
+    let message = &mut sound.to_vec();
+    change(message);
+    let before = (message != sound).then(state);
+    let replies = replies.clone();
+    let reply = move |bytes| _ = replies.send(bytes);
+    let received = if polls {
+        node.receive(message)
+            .map(|answer| answer.into_iter().for_each(reply))
+    } else {
+        node.receive_with(message, reply)
+    };
+    if let Err(error) = received {
+        assert_eq!(Some(state()), before, "{error}");
+    }
+}
+
+/// Runs two callers, and returns the number of their commits. The low four bits of `variant` choose
+/// the routing, the format, a journal, and `receive` in place of `receive_with`.
+pub(crate) fn run(variant: u8, mut change: impl FnMut(&mut Vec<u8>)) -> usize {
+    let [has_ranges, is_old, has_journal, polls] = [0, 1, 2, 3].map(|bit| variant >> bit & 1 == 1);
+    let (routing, shards) = if has_ranges {
+        (Routing::Ranges, [Span::keys("", "m"), Span::keys("m", "")])
+    } else {
+        (Routing::Hashed { slots: 4 }, [0..2, 2..4].map(Span::slots))
+    };
+    let clock = ManualClock::new();
+    let node = || {
+        let locks = LockManager::builder().clock(clock.clone()).driver(false);
+        Node::builder("bank", routing).locks(locks.hash_seed(HashSeed::new(7)))
+    };
+    let client = node().coordinating().build().unwrap();
+    let server = node().build().unwrap();
+    let journal = has_journal.then(|| Journal::new(&server));
+    for (shard, epoch) in shards.iter().zip(1..) {
+        match &journal {
+            Some(journal) => journal.lead(shard, epoch).unwrap(),
+            None => server.open(shard, epoch).unwrap(),
+        }
+    }
+    let (courier, requests) = channel();
+    let (responder, replies) = channel();
+    client.forward_with(TTL, move |call| _ = courier.send(call.into_bytes()));
+
+    let mut callers = Vec::from([1, 2].map(|owner| Box::pin(each_call(&client, owner))));
+    let mut commits = 0;
+    // Lets the callers go on, and says whether they have ended.
+    let mut pass = |time| {
+        clock.advance(time);
+        client.advance();
+        server.advance();
+        callers.retain_mut(|caller| {
+            let ended = caller
+                .as_mut()
+                .poll(&mut Context::from_waker(Waker::noop()));
+            ended
+                .map(|has_committed| commits += usize::from(has_committed))
+                .is_pending()
+        });
+        callers.is_empty()
+    };
+    for _ in 0..ROUNDS {
+        if pass(TTL / 32) {
+            break;
+        }
+        for mut request in requests.try_iter() {
+            if is_old {
+                force_format_1(&mut request);
+            }
+            deliver(&server, &request, &mut change, polls, &responder);
+        }
+        while let Some(journal) = &journal
+            && let Some(delta) = journal.cut()
+        {
+            journal.apply(&delta).unwrap();
+        }
+        for reply in replies.try_iter() {
+            deliver(&client, &reply, &mut change, polls, &responder);
+        }
+    }
+    // A changed request may have locked a key for years. Without replies, each call has to end.
+    assert!((0..ROUNDS).any(|_| pass(TTL)), "a caller hangs");
+    for shard in server.shards() {
+        server.close(shard.span).unwrap();
+    }
+    assert!(server.is_empty());
+    commits
+}

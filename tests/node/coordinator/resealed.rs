@@ -1,0 +1,166 @@
+//! Changed messages with correct checksums cause no panic and no hang (I11).
+//!
+//! `TENURE_TEST_SEEDS=10000` runs more seeds. Ids are random, so a fault may not show in each run.
+
+use std::cell::Cell;
+use std::panic::{self, catch_unwind};
+use std::pin::pin;
+
+use fastrand::Rng;
+use tenure::node::ShardError;
+use tenure_test_support::effort::sample;
+
+use crate::coordinator::exchange;
+use crate::coordinator::messages::{change_content, force_format_1, number, reseal};
+use crate::coordinator::world::{Message, TTL, World, poll};
+
+const MOST_ITEMS: usize = 2048;
+const MOST_WAITS: usize = 64;
+
+fn change(random: &mut Rng, bytes: &mut Vec<u8>) {
+    for _ in 0..random.usize(1..3) {
+        if bytes.is_empty() {
+            return;
+        }
+        // Flags and operations are at the start, and steps, modes and tokens at the end.
+        let near = random.usize(..bytes.len().min(8));
+        let at = [near, bytes.len() - 1 - near, random.usize(..bytes.len())][random.usize(..3)];
+        let rest_of_number = bytes[at..].iter().position(|&byte| byte < 0x80);
+        let end = at + rest_of_number.unwrap_or(0);
+        match random.u8(..8) {
+            0 | 1 => bytes[at] ^= 1 << random.u8(..8),
+            2 | 3 => bytes[at] = random.u8(..10),
+            4 => _ = bytes.splice(at..=end, number(random.u64(..34))),
+            5 => _ = bytes.splice(at..=end, number(u64::MAX >> random.u8(..3))),
+            6 => bytes.insert(at, random.u8(..)),
+            _ => _ = bytes.remove(at),
+        }
+    }
+}
+
+fn run(seed: u64) {
+    let mut random = Rng::with_seed(seed);
+    let rarity = random.u8(2..12);
+    exchange::run(seed as u8, |message| {
+        if random.u8(..rarity) > 0 {
+            return;
+        }
+        if random.u8(..8) == 0 {
+            reseal(message, |bytes| change(&mut random, bytes));
+        } else {
+            change_content(message, |bytes| change(&mut random, bytes));
+        }
+    });
+}
+
+#[test]
+fn changed_messages_cause_no_panic_and_no_hang() {
+    // The library catches the panics of its tasks and wakers. Only a hook sees those.
+    thread_local!(static HAS_PANICKED: Cell<bool> = const { Cell::new(false) });
+    let report = panic::take_hook();
+    panic::set_hook(Box::new(move |panic| {
+        HAS_PANICKED.set(true);
+        report(panic);
+    }));
+    let fails = |&seed: &u64| {
+        _ = catch_unwind(|| run(seed));
+        HAS_PANICKED.take()
+    };
+    let seeds = std::env::var("TENURE_TEST_SEEDS").map_or(sample(160), |it| it.parse().unwrap());
+    let failed: Vec<_> = (0..seeds).filter(fails).collect();
+    assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
+}
+
+#[test]
+fn resealed_messages_without_changes_work_in_both_formats() {
+    for variant in 0..16 {
+        let mut has_format_2 = false;
+        let commits = exchange::run(variant, |message| {
+            has_format_2 |= message.starts_with(b"tnR2");
+            change_content(message, |_| {});
+        });
+        assert_eq!((commits, has_format_2), (2, variant & 2 == 0), "{variant}");
+    }
+}
+
+/// The name of a list, its limit, the content before it, one entry, and the content behind it.
+type List<'l> = (&'l str, usize, &'l [u8], &'l [u8], &'l [u8]);
+
+/// Puts each list into the message, which has to be taken at the limit and refused beyond it.
+fn assert_limits(message: &Message, lists: &[List<'_>]) {
+    for &(name, most, before, entry, after) in lists {
+        let world = World::new(false);
+        let receive = |stated, count| {
+            let mut bytes = message.bytes.clone();
+            change_content(&mut bytes, |content| {
+                *content = [before, &number(stated), &entry.repeat(count), after].concat();
+            });
+            world.nodes[message.to].receive(&bytes)
+        };
+        for stated in [most as u64 + 1, u64::MAX] {
+            let answer = receive(stated, most + 1);
+            assert!(
+                matches!(answer, Err(ShardError::BadMessage { .. })),
+                "{name}"
+            );
+            assert_eq!(world.locks(), 0, "{name}");
+        }
+        receive(most as u64, most).expect(name);
+    }
+}
+
+/// A request and its reply.
+fn messages(is_old: bool) -> [Message; 2] {
+    let world = World::new(false);
+    assert!(poll(pin!(world.client().acquire("k", 1, TTL))).is_pending());
+    let mut request = world.take().remove(0);
+    if is_old {
+        force_format_1(&mut request.bytes);
+    }
+    world.deliver(&request);
+    [request, world.take().remove(0)]
+}
+
+#[test]
+fn a_list_beyond_its_limit_is_refused() {
+    let [request, reply] = messages(false);
+    let item = &[&[0][..], &[1; 16], &[1, b'k', 1]].concat();
+    assert_limits(
+        &request,
+        &[
+            ("items", MOST_ITEMS, &[0, 2], item, &[]),
+            ("items of a wait", 1, &[0, 0, 1, 0, 0], item, &[]),
+            ("summaries", MOST_ITEMS, &[8, 2], &[1; 12], &[]),
+            ("rollbacks", MOST_ITEMS, &[4, 2], &[1, 2], &[0, 0]),
+            ("aborts", MOST_ITEMS, &[4, 2, 0], &[1], &[0]),
+            ("waits of a probe", MOST_WAITS, &[0, 6], &[1; 4], &[0]),
+        ],
+    );
+    assert_limits(
+        &reply,
+        &[
+            ("verdicts", MOST_ITEMS, &[0], &[1], &[]),
+            ("spans", MOST_ITEMS, &[2], &[1, 0], &[0, 0]),
+            ("leaders", MOST_ITEMS, &[2, 0], &[1, 0, 1], &[0]),
+            ("borders", MOST_ITEMS, &[0, 1, 10, 0], &[1, b'k'], &[]),
+            ("pieces", MOST_ITEMS, &[0, 1, 2, 7], &[1, b'k'], &[]),
+            ("waits", MOST_WAITS, &[0, 1, 2, 3], &[1; 4], &[]),
+            ("cycle", MOST_ITEMS, &[0, 1, 2, 21], &[1; 17], &[]),
+        ],
+    );
+}
+
+#[test]
+fn a_list_beyond_its_limit_is_refused_in_format_1() {
+    // Requests and replies have the same head.
+    let [_, message] = messages(true);
+    let item = &[&[1; 19][..], &[1, 1, b'k', 0, 1, 0, 0, 0]].concat();
+    assert_limits(
+        &message,
+        &[
+            ("items", MOST_ITEMS, &[0, 0, 2], item, &[]),
+            ("items of a wait", 1, &[0, 0, 0, 1, 0, 0], item, &[]),
+            ("verdicts", MOST_ITEMS, &[1, 1, 0, 0], &[1], &[]),
+        ],
+    );
+}
