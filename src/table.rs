@@ -450,7 +450,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Adds a lease to the expired ones, if they are collected.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn keep_expired(&self, lease: &Contents) {
         // Of an exported lease, only the copy has expired.
         if let Some(expired) = &self.expired

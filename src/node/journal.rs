@@ -7,8 +7,8 @@
 //!    dirty before its call returns. The records of holders by id keep their own notes
 //!    (`records.rs`).
 //! 2. *Cut* (`cut.rs`, `holders.rs`): the leader reads the noted state, compares it with the
-//!    *image* (the committed state of the shard), and makes a *delta* of the differences. The records
-//!    add most of their changes as *operations* on single leases (`operation.rs`).
+//!    *image* (the committed state of the shard), and makes a *delta* of the differences. The
+//!    records add most of their changes as *operations* on single leases (`operation.rs`).
 //! 3. *Apply* (`log.rs`, `sequence.rs`, `image.rs`): each replica, the leader too, applies a
 //!    committed delta to its image.
 //! 4. *Wait* (`waits.rs`): a caller learns that the image has its lock.

@@ -238,16 +238,23 @@ impl<L: Layout> Table<L> {
         local.observed || self.has_journals()
     }
 
+    /// A call by id notes only the release of its own lease.
+    #[cold]
+    #[inline(never)]
+    fn note_end_for_journal(&self, local: &mut Local, key: Key, loss: Loss) {
+        if loss == Loss::Released {
+            self.note_change(local, key);
+        } else {
+            self.note_side_effect(local, key);
+        }
+    }
+
     /// Called after a lease of the key has ended. If the key has a mark, or the manager has
     /// observers, the end goes on the thread's list, and the queue is notified when the operation
     /// is over.
     pub(super) fn note_end(&self, local: &mut Local, note: LeaseEnd) {
         if self.has_journals() {
-            if note.loss == Loss::Released {
-                self.note_change(local, note.key);
-            } else {
-                self.note_side_effect(local, note.key);
-            }
+            self.note_end_for_journal(local, note.key, note.loss);
         }
         if local.observed || self.find_mark(local, note.key, note.hash).is_some() {
             local.lease_ends.push(note);

@@ -21,7 +21,7 @@
 //!
 //! | kind | further fields |
 //! |---|---|
-//! | 0, grant | index of its head; key; difference of the token; step; name. The flags have its mode |
+//! | 0, grant | index of its head; key; difference of the token; step; name. Its mode is a flag |
 //! | 1, renewal | index of its head |
 //! | 2, release | differences of the owner and of the id's number; key; difference of the token |
 //! | 3, end | the end, shared unless the image adds to it. The flags say what it frees |

@@ -161,7 +161,7 @@ impl ShardCut<'_> {
         end: &Arc<End>,
         locks: impl ExactSizeIterator<Item = LockName> + Clone,
     ) -> bool {
-        let can_end = |lock @ (key, token): LockName| {
+        let is_releasable = |lock @ (key, token): LockName| {
             let row = self.reading.row(key);
             self.image.takes_release(end.id, lock)
                 && row.is_none_or(|row| row.has_plain(token) || row.deadline(token).is_none())
@@ -169,7 +169,7 @@ impl ShardCut<'_> {
         let is_possible = self.has_all_operations()
             && !self.is_full()
             && self.image.count_of(end.id) == locks.len()
-            && locks.clone().all(can_end);
+            && locks.clone().all(is_releasable);
         if !is_possible {
             return false;
         }
