@@ -185,14 +185,14 @@ impl ShardCut<'_> {
     /// Takes back the grants and releases for which `takes` returns true.
     pub(crate) fn take_back(&mut self, mut takes: impl FnMut(Key, HolderId) -> bool) {
         let operations = &mut self.output.operations;
-        let taken = operations
+        let removed = operations
             .list
             .extract_if(self.first_operation.., |own| match own {
                 Operation::Grant { head, grant } => takes(grant.key, operations.heads[*head].id),
                 Operation::Release { id, lock, .. } => takes(lock.0, *id),
                 Operation::Renew { .. } | Operation::End { .. } => false,
             });
-        self.output.size -= OPERATION_SIZE * taken.count();
+        self.output.size -= OPERATION_SIZE * removed.count();
     }
 
     /// Lets the releases count for the commits whose ends have to wait for a later delta.
