@@ -22,11 +22,12 @@
 //   call          a call and its verdict
 //   message       their bytes
 // Holders on other machines
-//   by_id         the public API of transactions and sessions by id
-//   holders       their records, one for each holder and shard
-//   ends          the transactions by id that have ended
-//   coordinator   takes the locks of a guard on whichever nodes serve them
-//   coordination  serves the requests of coordinators
+//   client        the coordinator: takes the locks of a guard on whichever nodes serve them
+//   wire          its requests and their replies
+//   server        serves those requests
+//   holders       the records, one for each holder and shard, and their evaluator
+//   adapters      transactions and sessions by id; the messages of release 0.3.0
+//   ends          the holders that have ended
 // Replication
 //   journal       turns locks into deltas, deltas into images, and an image into an open shard
 //   log           `LogReplica`: a journal with a protocol that decides who leads
@@ -36,7 +37,6 @@
 
 mod adapters;
 mod builder;
-mod by_id;
 mod bytes;
 mod call;
 mod client;
@@ -65,8 +65,8 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use self::adapters::by_id::{confirmation, lock, part};
 pub use self::builder::NodeBuilder;
-pub(crate) use self::by_id::{confirmation, lock, part};
 pub use self::export::Export;
 pub use self::forward::Forwarded;
 use self::handler::NodeHandler;

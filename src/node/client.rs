@@ -7,18 +7,19 @@
 //! | file | job |
 //! |---|---|
 //! | `seam.rs` | the calls of guards |
-//! | `holder.rs` | the locks of one holder; heartbeat, prepare, rollback and end |
+//! | `holder.rs`, `locks.rs` | heartbeat, prepare, rollback and end of one holder; its locks |
 //! | `locking.rs` | a request for locks |
 //! | `deadlock.rs` | the search for a cycle across nodes |
 //! | `upkeep.rs` | automatic renewal, and the watch for a loss |
 //! | `leases.rs`, `sessions.rs` | the holders of leases, and the sessions that have them |
 //! | `tally.rs` | the entries of a reentrant lease, as its shard counts them |
-//! | `protocol.rs` | requests and replies |
-//! | `delivery.rs`, `routes.rs` | one request for each node, repeated until it is answered |
-//! | `tasks.rs` | background work and timers, without a thread |
+//! | `delivery.rs` | a request for each node, repeated until it is answered |
+//! | `packing.rs`, `routes.rs` | which items travel together, and in which form |
+//! | `tasks.rs`, `timers.rs` | background work, without a thread |
 //!
-//! `node/server.rs` has the side that serves, and `manager/coordinated.rs` that of the
-//! guards.
+//! `node/wire.rs` has the messages, `node/server.rs` the side that serves, and
+//! `manager/coordinated.rs` that of the guards.
+//!
 //!
 //! # The states of a step
 //!
@@ -38,13 +39,14 @@
 //! 1. *A step is noted before it is sent, and is never used again once it is given up.* So an end
 //!    reaches each shard that may grant it. That shard releases the lock, or remembers the end and
 //!    refuses the late request. `tests/model/clusters/coordinator.pml` checks this.
-//! 2. *Each call names its tokens.* A failover may lose a grant that was not durable, and a late
-//!    request may then be granted anew. Only the token shows that. A transaction names its steps
-//!    too, since two of them may have got one token.
+//! 2. *Each call names its tokens and steps, or has their digest.* A failover may lose a grant
+//!    that was not durable, and a late request may then be granted anew. Only the token shows that.
 //! 3. *A deadline counts from before its request was first sent.* So no delay makes it too late.
 //! 4. *Only the coordinator renews.* So the locks of one that has crashed end within their TTL.
 //! 5. *Only a caller releases, and never a timer.* A shard knows no session and no `max_hold`, and
 //!    may have told a later deadline to a caller that has the token.
+//! 6. *Each request brings the holder's rollbacks and aborts that are not durable yet.* A node
+//!    carries them out first. So no call overtakes them, and no two steps get one token.
 //!
 //! # Locks
 //!

@@ -7,16 +7,13 @@
 //! | `book.rs`, `record_map.rs` | the records of one shard, and how they split and merge |
 //! | `ended.rs` | the index of the transactions that have ended |
 //! | `call.rs` | a call for one transaction, and the operations on one of its locks |
-//! | `request.rs` | a request for a lock |
+//! | `evaluate.rs` | the *evaluator*: checks, renewals and rollbacks in one book |
+//! | `request.rs`, `commit.rs` | its grants; its commits |
 //! | `request/across.rs` | a request for a range that lies in several shards |
-//! | `orders.rs` | heartbeat, rollback, prepare, commit and abort |
+//! | `verdicts.rs` | its answers to a coordinator |
+//! | `adapters.rs` | calls by id and forwarded calls, above the evaluator |
 //! | `pieces.rs` | whether an absent piece of a range was released or lost |
-//! | `inherited.rs` | locks of which a failover may have lost a step |
-//! | `missed.rs` | losses that only the names of a call have shown |
 //! | `absent.rs` | holders that have no record here, and yet are not new |
-//! | `fast.rs` | the same calls for a transaction that has never waited |
-//! | `receive.rs` | calls that another node has forwarded |
-//! | `coordinated.rs` | further calls for the requests of a coordinator |
 //! | `entered.rs` | calls by token for a coordinator's reentrant leases |
 //! | `moves.rs` | export and import; locks that come from a guard, or go to one |
 //! | `cut.rs` | the changes for a journal |
@@ -49,6 +46,7 @@
 //! split, a merge, or a range in several shards. Wakers are postponed throughout.
 
 mod absent;
+mod adapters;
 mod book;
 mod call;
 mod commit;
@@ -56,12 +54,8 @@ mod cut;
 mod ended;
 mod entered;
 mod evaluate;
-mod inherited;
-mod missed;
 mod moves;
-mod orders;
 mod pieces;
-mod receive;
 mod record;
 mod record_map;
 mod request;
@@ -79,12 +73,12 @@ use crossbeam_utils::CachePadded;
 use foldhash::fast::{FixedState, RandomState};
 
 use self::absent::Absent;
+pub(super) use self::adapters::orders::{CLOSED, Location, Named, Outcome};
 pub(super) use self::book::Shard;
 use self::book::State;
 pub(super) use self::call::Address;
 use self::ended::Ended;
 use self::entered::Entered;
-pub(super) use self::orders::{CLOSED, Location, Named, Outcome};
 pub(super) use self::request::{Asked, Pending, Progress, Target};
 pub(super) use self::verdicts::{Piece, Shards};
 use super::exported::{SavedHolders, SavedTransaction};

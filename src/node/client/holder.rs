@@ -1,4 +1,4 @@
-//! The locks of one holder, and the calls for all of them.
+//! One holder, and the calls for all its locks.
 
 use std::collections::BTreeMap;
 use std::mem;

@@ -31,8 +31,7 @@ pub(super) struct Lock {
     /// The identities of the requests that it has answered, in the order of their steps. A lock of
     /// a guard has none.
     pub(super) steps: Steps,
-    /// The bytes of a key that needs them to be routed. The table drops them with the lease. The
-    /// fast path copies them only for a journal.
+    /// The bytes of a key that needs them to be routed. The table drops them with the lease.
     pub(super) name: Option<Arc<[u8]>>,
     /// The journal's image may list it.
     pub(super) is_shipped: bool,

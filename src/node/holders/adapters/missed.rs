@@ -3,11 +3,11 @@
 //! The shard remembers them for later calls that name no locks. That of a `prepare` stays on this
 //! node. That of a commit is an end, and moves with the shard.
 
-use super::book::Shard;
-use super::call::{Call, Scope};
 use super::orders::Named;
 use crate::error::TransactionError;
 use crate::node::ends::Ending;
+use crate::node::holders::book::Shard;
+use crate::node::holders::call::{Call, Scope};
 use crate::queue::LockName;
 use crate::routing::Routing;
 use crate::sync::Arc;
@@ -16,7 +16,7 @@ impl Call<'_> {
     /// If the error is for a lock that a program has named: that lock, and the shards that have to
     /// remember its loss.
     #[cold]
-    pub(super) fn missed(
+    pub(in crate::node::holders) fn missed(
         &self,
         scope: Scope<'_>,
         named: Named<'_>,
@@ -48,7 +48,7 @@ impl Call<'_> {
 
     /// Lets later calls find a loss that only the names of a `prepare` have shown.
     #[cold]
-    pub(super) fn note_missed(&mut self, lock: LockName, shards: &[Arc<Shard>]) {
+    pub(in crate::node::holders) fn note_missed(&mut self, lock: LockName, shards: &[Arc<Shard>]) {
         // A late copy may name a lock that was given up in force.
         if self.holder.has_stale_names || !self.ends.is_empty() {
             return;
@@ -64,7 +64,7 @@ impl Call<'_> {
     }
 
     /// Forgets that loss. The coordinator may have given up its step, which no record knows.
-    pub(super) fn forget_missed(&mut self) {
+    pub(in crate::node::holders) fn forget_missed(&mut self) {
         if self.is_prepared {
             self.holder.has_stale_names = true;
             self.each_record(None, |call, _, book| {
@@ -77,7 +77,7 @@ impl Call<'_> {
 
     /// Lets the repeats of a commit find a loss that only its names have shown.
     #[cold]
-    pub(super) fn end_missed(&self, lock: LockName, shards: &[Arc<Shard>]) {
+    pub(in crate::node::holders) fn end_missed(&self, lock: LockName, shards: &[Arc<Shard>]) {
         let until = self.generation_of_end();
         for shard in shards {
             shard.visit(|_, book| {

@@ -3,16 +3,16 @@
 
 use std::slice;
 
-use super::Holders;
-use super::book::{Book, Shard};
-use super::call::{Call, Scope};
 use super::orders::{Location, Named};
-use super::record::Lock;
 use crate::engine::Engine;
 use crate::engine::seam::{Member, Op};
 use crate::error::TransactionError;
 use crate::node::call::Call as Forwarded;
 use crate::node::ends::Ending;
+use crate::node::holders::Holders;
+use crate::node::holders::book::{Book, Shard};
+use crate::node::holders::call::{Call, Scope};
+use crate::node::holders::record::Lock;
 use crate::queue::{LockName, Steps};
 use crate::sync::Arc;
 use crate::transaction::handler::{lost, moved};
@@ -274,7 +274,7 @@ impl Call<'_> {
     /// Lists the live locks that a coordinator names before the `detach` of their guard has
     /// arrived.
     #[inline(never)]
-    pub(super) fn adopt_named(&mut self, named: Named<'_>) {
+    pub(in crate::node::holders) fn adopt_named(&mut self, named: Named<'_>) {
         // Without a record, or with one that an import has made.
         let may_lack = self.holder.shards.is_empty() || self.holder.is_published;
         if !may_lack || !self.ends.is_empty() || !self.engine.shards().has_exported() {

@@ -19,13 +19,13 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
-use super::Holders;
-use super::book::{Book, Shard};
-use super::call::{Address, Away, Call, Scope};
-use super::commit::{Drafts, Names, Survey};
 use crate::engine::seam::{Answers, Commit, Op};
 use crate::error::TransactionError;
 use crate::node::ends::{End, Ending, fingerprint};
+use crate::node::holders::Holders;
+use crate::node::holders::book::{Book, Shard};
+use crate::node::holders::call::{Address, Away, Call, Scope};
+use crate::node::holders::commit::{Drafts, Names, Survey};
 use crate::node::released::Released;
 use crate::queue::LockName;
 use crate::routing::{NotServed, Routing, ShardState, Span};
@@ -229,7 +229,7 @@ impl Call<'_> {
     /// Like [`each_record`](Self::each_record), if `f` removes no record. With a span, its time
     /// does not depend on the transaction's other shards.
     #[inline]
-    pub(super) fn read_records(
+    pub(in crate::node::holders) fn read_records(
         &mut self,
         scope: Scope<'_>,
         mut f: impl FnMut(&mut Self, &Arc<Shard>, &mut Book),
@@ -283,7 +283,7 @@ impl Call<'_> {
         (first < Tick::ENDLESS).then_some(first)
     }
 
-    pub(super) fn keep_alive(&mut self, scope: Scope<'_>) -> Answer {
+    pub(in crate::node::holders) fn keep_alive(&mut self, scope: Scope<'_>) -> Answer {
         self.check_not_aborted()?;
         let op = Op::Renew(self.holder.core.ttl);
         let mut survey = Survey::default();
@@ -311,7 +311,11 @@ impl Call<'_> {
         })
     }
 
-    pub(super) fn prepare(&mut self, scope: Scope<'_>, named: Named<'_>) -> Answer {
+    pub(in crate::node::holders) fn prepare(
+        &mut self,
+        scope: Scope<'_>,
+        named: Named<'_>,
+    ) -> Answer {
         self.check_not_aborted()?;
         // A shard may have brought a wound to a node where the transaction was prepared.
         if let [wound, ..] =
@@ -575,7 +579,11 @@ impl Call<'_> {
         !commits.is_empty()
     }
 
-    pub(super) fn commit(&mut self, scope: Scope<'_>, named: Named<'_>) -> Answer {
+    pub(in crate::node::holders) fn commit(
+        &mut self,
+        scope: Scope<'_>,
+        named: Named<'_>,
+    ) -> Answer {
         // The abort of other shards does not change the answer to a repeat.
         if let Err(aborted) = self.check_not_aborted()
             && (scope.span.is_none() || !self.has_committed_in(scope))
@@ -693,7 +701,7 @@ impl Call<'_> {
         shards
     }
 
-    pub(super) fn abort(&mut self, scope: Scope<'_>) -> Answer {
+    pub(in crate::node::holders) fn abort(&mut self, scope: Scope<'_>) -> Answer {
         let mut has_record = false;
         self.each_record(None, |_, _, book| has_record |= book.is_serving());
         // After a commit that has failed, or that was for other shards, the rest is aborted.
@@ -732,7 +740,7 @@ impl Call<'_> {
 
     /// Rolls these steps back, and returns the served shards with a record. Each of them has to
     /// refuse the late requests, since the call does not say where those were sent.
-    pub(super) fn undo(&mut self, steps: &Range<u64>) -> Vec<Arc<Shard>> {
+    pub(in crate::node::holders) fn undo(&mut self, steps: &Range<u64>) -> Vec<Arc<Shard>> {
         let mut shards = vec![];
         self.roll_back_records(steps, &mut |call, shard, book| {
             book.note_changed(call.id);
@@ -741,7 +749,11 @@ impl Call<'_> {
         shards
     }
 
-    pub(super) fn rollback(&mut self, scope: Scope<'_>, steps: &Range<u64>) -> Answer {
+    pub(in crate::node::holders) fn rollback(
+        &mut self,
+        scope: Scope<'_>,
+        steps: &Range<u64>,
+    ) -> Answer {
         self.check_not_aborted()?;
         if self.has_committed() {
             return Err(TransactionError::Ended);

@@ -7,9 +7,9 @@ pub(crate) mod part;
 use std::time::Duration;
 
 use self::part::TransactionPart;
-use super::Node;
 use crate::error::AcquireError;
 use crate::manager::Session;
+use crate::node::Node;
 use crate::types::HolderId;
 
 /// # Holders by id

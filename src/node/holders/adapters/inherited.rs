@@ -12,11 +12,11 @@
 //!
 //! A coordinating node names its steps, and needs none of this.
 
-use super::book::{Book, Shard};
-use super::call::{Call, Scope};
-use super::record::{Lock, Record};
 use crate::error::TransactionError;
 use crate::node::ends::fingerprint;
+use crate::node::holders::book::{Book, Shard};
+use crate::node::holders::call::{Call, Scope};
+use crate::node::holders::record::{Lock, Record};
 use crate::queue::LockName;
 use crate::sync::Arc;
 use crate::transaction::handler::{lost, moved};
@@ -31,13 +31,13 @@ fn mark(key: Key) -> LockName {
 }
 
 impl Lock {
-    pub(super) fn inherited(&self) -> Option<Mode> {
+    pub(in crate::node::holders) fn inherited(&self) -> Option<Mode> {
         self.rare.as_ref()?.inherited
     }
 
     /// Gives it a higher token. If the old one was inherited as a shared lock at most, it is listed
     /// twice, which each format of journals can store. No lost step with it has asked for more.
-    pub(super) fn upgrade(&mut self, token: Token) {
+    pub(in crate::node::holders) fn upgrade(&mut self, token: Token) {
         let old = std::mem::replace(&mut self.token, token);
         let was_shared = self
             .inherited()
@@ -54,7 +54,12 @@ impl Lock {
 
 impl Record {
     /// Runs when a lock has arrived in the mode `held`. That of a range may not be known yet.
-    pub(super) fn inherit(&mut self, shard: &Shard, key: Key, held: Option<Mode>) {
+    pub(in crate::node::holders) fn inherit(
+        &mut self,
+        shard: &Shard,
+        key: Key,
+        held: Option<Mode>,
+    ) {
         if shard.journal.is_none() && !self.has_released(mark(key)) {
             return;
         }
@@ -71,7 +76,7 @@ impl Record {
     }
 
     /// Runs before an export, which may go to a node without a journal.
-    pub(super) fn mark_inherited(&mut self) {
+    pub(in crate::node::holders) fn mark_inherited(&mut self) {
         for at in 0..self.locks().len() {
             let lock = &self.locks()[at];
             if lock.inherited().is_some() {
@@ -83,7 +88,7 @@ impl Record {
 
 impl Call<'_> {
     /// Prepares the inherited locks among those `named`, or all if none is.
-    pub(super) fn keep_all_inherited(
+    pub(in crate::node::holders) fn keep_all_inherited(
         &mut self,
         scope: Scope<'_>,
         named: &[LockName],
@@ -112,7 +117,7 @@ impl Call<'_> {
     }
 
     /// Lets no rollback take the inherited mode of a lock. Fails if one has.
-    pub(super) fn keep_inherited(
+    pub(in crate::node::holders) fn keep_inherited(
         &self,
         book: &mut Book,
         named: LockName,
@@ -154,7 +159,7 @@ impl Call<'_> {
 
     /// Fails until the step [`PREPARED`] of a lock is durable, if it has one. The sender of a
     /// forwarded `prepare` asks again.
-    pub(super) fn check_kept_durably(
+    pub(in crate::node::holders) fn check_kept_durably(
         &self,
         shard: &Shard,
         named: LockName,
