@@ -26,7 +26,7 @@
 //   wire          its requests and their replies
 //   server        serves those requests
 //   holders       the records, one for each holder and shard, and their evaluator
-//   adapters      transactions and sessions by id; the messages of release 0.3.0
+//   adapters      transactions and sessions by id
 //   ends          the holders that have ended
 // Replication
 //   journal       turns locks into deltas, deltas into images, and an image into an open shard

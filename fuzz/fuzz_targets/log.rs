@@ -36,7 +36,7 @@ impl Script<'_> {
         frame.extend(xxh3_64(frame).to_le_bytes());
     }
 
-    /// Overwrites a few bytes of the delta at the end of the frame, which has a checksum of its own.
+    /// Overwrites a few bytes of the delta at the end of the frame, which has its own checksum.
     fn change_delta(&mut self, frame: &mut [u8]) {
         let Some(start @ 1..) = frame.windows(MAGIC.len()).rposition(|part| part == MAGIC) else {
             return;

@@ -112,8 +112,8 @@ impl Forwarded {
         match engine.upgrade() {
             Some(engine) => {
                 _ = dispatch(&engine, *fingerprint, *routing, bytes, &mut |_| {
-                    is_request = true
-                })?
+                    is_request = true;
+                })?;
             }
             None => _ = format::read(*fingerprint, *routing, bytes, &mut |_| (), &drop)?,
         }
@@ -274,7 +274,7 @@ impl Node {
         let answer = dispatch(engine, fingerprint, self.routing, bytes, &mut |request| {
             if let Some(reply) = reply.take() {
                 self.server.receive(engine, request, move |server, answer| {
-                    reply(format::write_reply(server.fingerprint, answer))
+                    reply(format::write_reply(server.fingerprint, answer));
                 });
             }
         })?;

@@ -135,6 +135,17 @@ struct Holder {
     turn: Option<Vec<Waker>>,
     /// A rollback has met a lock that it could not change, since a shard was exported.
     has_unsettled: bool,
+    plain: Plain,
+}
+
+/// What the general path has found at the end of its last call, for `adapters/fast.rs`.
+#[derive(Clone, Copy, Debug, Default)]
+struct Plain {
+    /// The transaction is plain, and its records are kept for long enough, up to this reading of
+    /// the clock. 0 if it is not plain.
+    until: Timestamp,
+    is_prepared: bool,
+    has_age: bool,
 }
 
 #[cold]

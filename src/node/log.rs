@@ -173,7 +173,8 @@ impl LogReplica {
     ///
     /// Await the result, or call its `wait` or `now`. Ignore a proposal that fails: it comes again.
     /// A follower has none. A change that a caller waits for is proposed at once, and any other
-    /// within a few ticks of the node's clock.
+    /// within a few ticks of the node's clock. The grants of a coordinator's transaction wait for
+    /// its `prepare` or heartbeat, and for 50 ms at most.
     pub fn next_proposal(&self) -> NextProposal {
         NextProposal {
             shared: Arc::clone(&self.0),

@@ -342,7 +342,7 @@ impl OutboxHandler<'_> {
         drop(calls);
         sent.retain(|(_, call)| !self.answer_here(call));
         call_each(sent, |(courier, call)| {
-            (courier.send)(Parcel::Call(Box::new(call)))
+            (courier.send)(Parcel::Call(Box::new(call)));
         });
         self.set_alarm();
     }

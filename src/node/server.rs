@@ -117,7 +117,7 @@ impl Host for Arc<Server> {
                 coordinator.receive(std::mem::replace(
                     reply,
                     Reply::pending(reply.id, reply.format),
-                ))
+                ));
             });
         }
     }

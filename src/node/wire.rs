@@ -4,10 +4,11 @@
 //! out for the items that it serves, and gives a *verdict* on each.
 //!
 //! A call for all locks of a holder sends each node a [`Summary`] in place of the items. If the
-//! records there have other locks, as after a move or a loss, the coordinator sends the items. Their
-//! verdicts say which lock is lost, and where the others are.
+//! records there have other locks, as after a move or a loss, the coordinator sends the items.
+//! Their verdicts say which lock is lost, and where the others are.
 
 pub(super) mod format;
+pub(super) mod format_1;
 pub(super) mod parts;
 
 use std::ops::Range;

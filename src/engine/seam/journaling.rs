@@ -51,6 +51,8 @@ pub(crate) enum Core {
 #[derive(Clone, Debug)]
 pub(crate) enum RangeChange {
     Begun,
+    /// It has come from another node, and an image may have it already.
+    Restored,
     Changed,
     Listed(Core),
     Ended,

@@ -14,6 +14,7 @@ use super::{LockedSpace, SpaceHandler, contents};
 use crate::checkpoint::{Bounds, SavedRange};
 use crate::clock::limits::LONGEST_TTL;
 use crate::engine::Seen;
+use crate::engine::seam::RangeChange;
 use crate::engine::ticks::nanos;
 use crate::queue::{LockName, RangeLock};
 use crate::routing::Span;
@@ -116,6 +117,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
                     locked.begin(saved.name(), lock);
                 }
             }
+            locked.note_present(saved.name(), || RangeChange::Restored);
         });
     }
 

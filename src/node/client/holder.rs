@@ -52,6 +52,7 @@ pub(super) struct State {
     pub(super) locks: Locks,
     /// Its rollbacks and aborts that have no answer yet.
     pub(super) earlier: Option<Arc<Earlier>>,
+    attempt: Option<Arc<Attempt>>,
     /// The last step that has locked a range.
     pub(super) last_range: u64,
     /// The bounds of that range, unless a position was asked for since.
@@ -84,6 +85,27 @@ pub(super) struct State {
     /// They end with the holder.
     pub(super) renewal: Option<Running>,
     pub(super) watch: Option<Running>,
+}
+
+/// One id of a transaction, which its rollbacks and its abort share. Later requests bring that
+/// abort along until all these are over: a rollback may be for a node that the abort misses.
+struct Attempt {
+    holder: Weak<Holder>,
+    number: u64,
+}
+
+impl Attempt {
+    fn change_earlier(&self, change: impl FnOnce(&mut Earlier)) {
+        if let Some(holder) = self.holder.upgrade() {
+            holder.state.lock().change_earlier(change);
+        }
+    }
+}
+
+impl Drop for Attempt {
+    fn drop(&mut self) {
+        self.change_earlier(|earlier| earlier.aborts.retain(|&own| own != self.number));
+    }
 }
 
 /// What a lease needs for its tally (`tally.rs`).
@@ -170,6 +192,7 @@ impl Coordinator {
             next_step: 1,
             locks: Locks::default(),
             earlier: None,
+            attempt: None,
 
             last_range: 0,
             newest_range: None,
@@ -491,11 +514,11 @@ impl Holder {
                     .map_err(|error| error_of(item, error))
                 {
                     Ok(_) => held.note(item, &outcomes[at], number),
-                    Err(lost @ TransactionError::Lost { .. }) => {
-                        _ = failure.get_or_insert((held.grant, lost, loss))
+                    Err(error @ TransactionError::Lost { .. }) => {
+                        _ = failure.get_or_insert((held.grant, error, loss));
                     }
                     Err(aborted @ TransactionError::Aborted { .. }) => {
-                        failure = Some((0, aborted, loss))
+                        failure = Some((0, aborted, loss));
                     }
                     Err(error) => answered = Err(error),
                 }
@@ -536,19 +559,23 @@ impl Holder {
         }
         state.change_earlier(|earlier| earlier.rollbacks.push(steps.clone()));
         let ttl = state.longest_ttl;
+        let attempt = self.attempt(&mut state);
         drop(state);
         let op = Op::Rollback(steps.clone());
-        let answered = self.on_answer(move |earlier| earlier.rollbacks.retain(|own| *own != steps));
+        let answered =
+            move || attempt.change_earlier(|earlier| earlier.rollbacks.retain(|own| *own != steps));
         self.coordinator.give_up(op, None, items, ttl, answered)
     }
 
-    fn on_answer<F: FnOnce(&mut Earlier)>(&self, change: F) -> impl FnOnce() + use<F> {
-        let holder = Weak::clone(&self.me);
-        move || {
-            if let Some(holder) = holder.upgrade() {
-                holder.state.lock().change_earlier(change);
-            }
-        }
+    fn attempt(&self, state: &mut State) -> Arc<Attempt> {
+        let number = state.id.number();
+        let new = || {
+            Arc::new(Attempt {
+                holder: Weak::clone(&self.me),
+                number,
+            })
+        };
+        Arc::clone(state.attempt.get_or_insert_with(new))
     }
 
     /// Gives up the steps from `first` on, and forgets their losses.
@@ -693,12 +720,10 @@ impl Holder {
     pub(crate) fn restart(&self) {
         let mut state = self.state.lock();
         let items = state.take_from(0);
+        let attempt = self.attempt(&mut state);
+        state.attempt = None;
         let old = mem::replace(&mut state.id, self.coordinator.new_id(self.owner)).number();
         let earlier = state.earlier.clone();
-        // A lock whose rollback is late may be on a node that the abort does not go to.
-        let has_rollbacks = earlier
-            .as_ref()
-            .is_some_and(|own| !own.rollbacks.is_empty());
         state.change_earlier(|earlier| {
             earlier.rollbacks.clear();
             earlier.aborts.push(old);
@@ -709,8 +734,7 @@ impl Holder {
         state.loss = None;
         state.is_prepared = false;
         drop(state);
-        let answered = self
-            .on_answer(move |earlier| earlier.aborts.retain(|&own| own != old || has_rollbacks));
+        let answered = move || drop(attempt);
         self.coordinator
             .give_up(Op::Abort, earlier, items, ttl, answered);
     }

@@ -283,10 +283,7 @@ impl Locking<'_> {
 
             // A range may be divided in another way this time. Its earlier step stays named.
             let token = match self.range {
-                None => state
-                    .locks
-                    .grant_of(target.key)
-                    .map_or(Token::NONE, |grant| grant.token.to_token()),
+                None => state.locks.token_of(target.key),
                 Some(_) => Token::NONE,
             };
             Item {
@@ -363,6 +360,13 @@ impl Locking<'_> {
             let Some(first) = items.iter().map(|item| item.step).min() else {
                 return Ok(true);
             };
+            for (item, outcome) in items.iter().zip(&outcomes) {
+                if let Ok(Found::Lock(_, token)) = outcome.result
+                    && item.token != Token::NONE
+                {
+                    holder.state.lock().locks.note_token(item.target.key, token);
+                }
+            }
             let refusal = items.iter().zip(&outcomes).find_map(|(item, outcome)| {
                 Some((item.target.key, &**outcome.result.as_ref().err()?))
             });

@@ -7,6 +7,7 @@ use std::ops::Range;
 use smallvec::SmallVec;
 
 use super::delivery::Outcome;
+use crate::engine::seam::coordination::Place;
 use crate::error::TransactionError;
 use crate::node::wire::{Found, Item, Seen};
 use crate::types::{FencingToken, Key, Mode, Timestamp, Token};
@@ -82,6 +83,13 @@ impl Held {
             Ok(Found::Lock(_, token)) => Some(token),
             _ => item.seen.map(|seen| seen.token),
         };
+        // An upgrade that was given up may have changed it. The guard of a lease keeps its own.
+        if let Some(token) = token
+            && item.needs_step
+            && !matches!(item.target.place, Place::Range(_))
+        {
+            self.newest = self.newest.max(token);
+        }
         item.seen = outcome
             .node
             .zip(token)
@@ -235,6 +243,26 @@ impl Locks {
             for at in self.pieces(grant) {
                 self.items[at].seen = seen;
             }
+        }
+    }
+
+    /// The index of the last step of a key that is no range.
+    #[inline]
+    fn last_of(&self, key: Key) -> Option<usize> {
+        self.pieces(*self.grants.get(&key)?.last()?).next_back()
+    }
+
+    /// The token that this step has got. A failover may have undone a later one that was given up.
+    #[inline]
+    pub(super) fn token_of(&self, key: Key) -> Token {
+        self.last_of(key)
+            .map_or(Token::NONE, |at| self.items[at].token)
+    }
+
+    /// Notes the token of an upgrade that is given up.
+    pub(super) fn note_token(&mut self, key: Key, token: Token) {
+        if let Some(at) = self.last_of(key) {
+            self.held[at].newest = self.held[at].newest.max(token);
         }
     }
 

@@ -61,19 +61,19 @@ impl Coordinator {
             } else {
                 item.size()
             };
-            let last = batches
+            let newest = batches
                 .iter_mut()
                 .rfind(|batch| batch.node == node && batch.form == form);
-            match last {
+            match newest {
                 // A summary has to have all locks of its holder.
                 Some(batch)
                     if form == Form::Summaries
                         && batch
                             .members
                             .last()
-                            .is_some_and(|&last| items[last].id == item.id) =>
+                            .is_some_and(|&before| items[before].id == item.id) =>
                 {
-                    batch.members.push(index)
+                    batch.members.push(index);
                 }
                 Some(batch) if batch.bytes + bytes <= MOST_BYTES && batch.count < MOST_ITEMS => {
                     batch.count += 1;

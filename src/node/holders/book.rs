@@ -9,9 +9,10 @@
 //! | left | are forwarded. No directory has the book: it lives as long as a holder lists it | |
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::hash::BuildHasher;
 
 use foldhash::SharedSeed;
-use foldhash::fast::{RandomState, SeedableRandomState};
+use foldhash::fast::{FixedState, RandomState, SeedableRandomState};
 use smallvec::{SmallVec, smallvec};
 
 use super::ended::Ended;
@@ -33,6 +34,8 @@ const RECENT: usize = 64;
 #[derive(Debug)]
 pub(in crate::node) struct Shard {
     pub(in crate::node) span: Span,
+    /// The [`hash_of_start`] of its span.
+    pub(super) start: u64,
     pub(super) journal: Option<Arc<Log>>,
     /// Set when it no longer serves its records under this span.
     is_gone: AtomicBool,
@@ -79,6 +82,8 @@ pub(super) struct Notes {
     span: Span,
     /// The journal knows that there are some.
     pub(super) is_queued: bool,
+    /// It knows of some that can wait.
+    pub(super) is_deferred: bool,
     /// Some were made before a split, and may be of the other half.
     pub(super) has_foreign: bool,
     /// The transactions whose lock on a key has begun, changed or ended. One may come twice.
@@ -106,12 +111,17 @@ pub(super) struct Release {
 impl Notes {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn add(&mut self, id: HolderId, key: Key) {
+        self.push(id, key);
+        self.queue();
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn push(&mut self, id: HolderId, key: Key) {
         debug_assert!(self.recent.len() <= RECENT, "further notes are in the map");
         if self.recent.len() == RECENT {
             self.file_recent();
         }
         self.recent.push((key, id));
-        self.queue();
     }
 
     /// Takes back the note of a lock that no cut has read. Called after its release.
@@ -179,6 +189,12 @@ impl Notes {
     }
 }
 
+/// Tells most spans apart without a comparison of their bytes.
+#[inline]
+pub(super) fn hash_of_start(span: &Span) -> u64 {
+    FixedState::default().hash_one(span.start())
+}
+
 /// The order of the notes decides which locks get into a full delta. A simulation has to replay
 /// that, and sorting them would slow down each cut.
 fn hasher_of_notes(engine: &Engine) -> SeedableRandomState {
@@ -195,6 +211,7 @@ impl Shard {
             journal,
             span: span.clone(),
             is_queued: false,
+            is_deferred: false,
             has_foreign: false,
             keys: HashMap::with_hasher(hasher_of_notes(engine)),
             recent: vec![],
@@ -207,6 +224,7 @@ impl Shard {
             ..Book::default()
         };
         Arc::new(Self {
+            start: hash_of_start(&span),
             span,
             journal,
             is_gone: AtomicBool::new(false),
@@ -307,6 +325,19 @@ impl Book {
     pub(super) fn note(&mut self, id: HolderId, key: Key) {
         if let Some(notes) = &mut self.notes {
             notes.add(id, key);
+        }
+    }
+
+    /// Notes a grant that needs no delta of its own. The journal gets it with the next change of
+    /// this book, with the next wait for this shard, or after a short time.
+    #[inline]
+    pub(super) fn note_later(&mut self, engine: &Engine, id: HolderId, key: Key) {
+        let Some(notes) = &mut self.notes else {
+            return;
+        };
+        notes.push(id, key);
+        if !notes.is_queued && !std::mem::replace(&mut notes.is_deferred, true) {
+            notes.journal.defer_records(engine, &notes.span);
         }
     }
 

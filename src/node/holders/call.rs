@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::book::{Book, Shard, State};
 use super::record::{Lock, Record};
-use super::{Holder, Holders};
+use super::{Holder, Holders, Plain};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Conditions;
 use crate::engine::seam::{Answers, Op, Route};
@@ -125,10 +125,19 @@ impl Holder {
             has_stale_names: false,
             turn: None,
             has_unsettled: false,
+            plain: Plain::default(),
         }
     }
 
-    /// The tick until which it is kept after a call: a little more than a TTL.
+    /// The reading of the clock from which that tick is less than a TTL away.
+    #[inline]
+    pub(super) fn needs_call_at(&self, engine: &Engine, kept_until: Tick) -> Timestamp {
+        let end = engine.time.start_of(kept_until.saturating_sub(1));
+        end.saturating_minus(nanos(self.core.ttl))
+    }
+
+    /// The tick until which it is kept after a call: a little more than a TTL, so that the fast
+    /// paths need not renew that.
     #[inline]
     pub(super) fn kept_after_call(&self, engine: &Engine, now: Timestamp) -> Tick {
         let time = &engine.time;
@@ -184,9 +193,12 @@ impl Holders {
             call.use_ranges();
         }
         call.refresh_if_stale();
+        // Before its ends are read: an import lists those, *then* raises the generation.
+        let generation = call.holder.generation;
         let kept_until = call.begin(now, kept_for);
         f(&mut call);
         call.finish();
+        call.holder.plain = call.find_plain(generation, kept_until);
 
         let is_needed = call.is_needed();
         drop(call);
@@ -307,6 +319,31 @@ impl<'c> Call<'c> {
         !self.holder.shards.is_empty()
             || self.holder.turn.is_some()
             || self.ends.is_empty() && self.has_own_facts()
+    }
+
+    /// What the fast paths may rely on, if the records are kept until that tick.
+    #[inline]
+    fn find_plain(&self, generation: u64, kept_until: Tick) -> Plain {
+        let holder = &*self.holder;
+        debug_assert!(
+            holder.turn.is_none() || holder.is_published,
+            "a transaction that waits is published"
+        );
+        let state = holder.core.state.lock();
+        let is_plain = !holder.is_published
+            && !holder.has_ranges
+            && self.ends.is_empty()
+            && state.undone.is_empty();
+        let until = holder.needs_call_at(self.engine, kept_until);
+        Plain {
+            until: if is_plain && holder.generation == generation {
+                until
+            } else {
+                Timestamp::ZERO
+            },
+            is_prepared: state.phase != Phase::Active,
+            has_age: state.age.is_some(),
+        }
     }
 
     /// Whether the node knows something that no record says.

@@ -68,6 +68,7 @@ impl Book {
             cut.remember_releases(&notes.ends);
         }
         notes.is_queued = cut.is_unfinished;
+        notes.is_deferred = false;
     }
 
     /// Makes the image's records of these transactions agree with the book.

@@ -36,13 +36,12 @@ impl Call<'_> {
     #[inline(never)]
     pub(super) fn confirm_lock(&self, lock: &Lock, ttl: Option<Duration>) -> Until {
         let transactions = self.engine.transactions().in_part();
-        let confirmed = match ttl {
-            Some(ttl) => transactions.renew(lock.id(), ttl, self.now),
-            None => {
-                // A note would make the journal read all holders of the key.
-                let _recording = self.engine.record(lock.key);
-                transactions.owned_until(lock.key, lock.token)
-            }
+        let confirmed = if let Some(ttl) = ttl {
+            transactions.renew(lock.id(), ttl, self.now)
+        } else {
+            // A note would make the journal read all holders of the key.
+            let _recording = self.engine.record(lock.key);
+            transactions.owned_until(lock.key, lock.token)
         };
         confirmed.map_err(|error| match error {
             // Only a range can be elsewhere while its record is served. The key of a lost one

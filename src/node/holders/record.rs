@@ -31,7 +31,8 @@ pub(super) struct Lock {
     /// The identities of the requests that it has answered, in the order of their steps. A lock of
     /// a guard has none.
     pub(super) steps: Steps,
-    /// The bytes of a key that needs them to be routed. The table drops them with the lease.
+    /// The bytes of a key that needs them to be routed. The table drops them with the lease. The
+    /// fast path copies them only for a journal.
     pub(super) name: Option<Arc<[u8]>>,
     /// The journal's image may list it.
     pub(super) is_shipped: bool,
@@ -282,6 +283,18 @@ impl Record {
         Self {
             core,
             locks: Locks::Many(vec![]),
+            prolonged: Tick::ZERO,
+            is_changed: false,
+            rare: None,
+        }
+    }
+
+    /// One with its first lock.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn of(core: Arc<TransactionCore>, lock: Lock) -> Self {
+        Self {
+            core,
+            locks: Locks::One(lock),
             prolonged: Tick::ZERO,
             is_changed: false,
             rare: None,

@@ -60,6 +60,8 @@ pub(in crate::node) struct Asked {
     pub(in crate::node) upgrades: Option<FencingToken>,
     /// The token of another holder's lease, whose place the lock takes.
     pub(in crate::node) succeeds: Option<FencingToken>,
+    /// Its holder counts on it only after a heartbeat or `prepare`, so the journal may get it then.
+    pub(in crate::node) is_provisional: bool,
 }
 
 /// A request that has the turn of its transaction, and waits.
@@ -370,13 +372,12 @@ impl Call<'_> {
     #[cold]
     fn refusal(&self, asked: &Asked) -> AcquireError {
         let shards = self.engine.shards();
-        let refusal = match &asked.target {
-            Target::InSpace(place) => place.check(self.engine, asked.mode).err(),
-            _ => {
-                let given = asked.name().map_or(Given::Pinned, Given::Bytes);
-                let _pin = shards.pin_given(asked.key, given);
-                shards.check_grant(asked.key).err()
-            }
+        let refusal = if let Target::InSpace(place) = &asked.target {
+            place.check(self.engine, asked.mode).err()
+        } else {
+            let given = asked.name().map_or(Given::Pinned, Given::Bytes);
+            let _pin = shards.pin_given(asked.key, given);
+            shards.check_grant(asked.key).err()
         };
         let refusal = refusal
             .or_else(|| self.with_position(asked, |position| shards.refusal_at(position).into()));
@@ -421,7 +422,11 @@ impl Call<'_> {
             if matches!(mode, Mode::Permit { .. }) {
                 core.state.lock().has_permit = true;
             }
-            book.note(self.id, key);
+            if asked.is_provisional {
+                book.note_later(engine, self.id, key);
+            } else {
+                book.note(self.id, key);
+            }
         }
         Some(granted)
     }

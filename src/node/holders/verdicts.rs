@@ -337,6 +337,10 @@ impl Call<'_> {
             // Locks may have arrived since the wound.
             self.abort_records(None, shards);
         }
+        let named = &pieces
+            .iter()
+            .map(|piece| fingerprint(piece.lock()))
+            .collect();
         let mut of_node = None;
         let mut by_shard = foldhash::HashMap::default();
         for (piece, finding) in pieces.iter().zip(&mut findings) {
@@ -344,8 +348,8 @@ impl Call<'_> {
             let commits = match piece.item.target.key.space_of_lock() {
                 Some(_) => by_shard
                     .entry(Arc::as_ptr(&piece.shard))
-                    .or_insert_with(|| self.commits(Some(&piece.shard))),
-                None => of_node.get_or_insert_with(|| self.commits(None)),
+                    .or_insert_with(|| self.commits(Some(&piece.shard), named)),
+                None => of_node.get_or_insert_with(|| self.commits(None, named)),
             };
             let released = match (self.check_released(piece, commits), committed) {
                 (Err(_), Err(error)) | (_, Err(error @ TransactionError::Lost { .. })) => {
@@ -409,7 +413,7 @@ impl Call<'_> {
 
     /// Reads the holder's ends in one shard, or in all. The former takes time in the number of all
     /// ends of the shard.
-    fn commits(&self, shard: Option<&Shard>) -> Commits {
+    fn commits(&self, shard: Option<&Shard>, named: &foldhash::HashSet<u64>) -> Commits {
         let book = shard.map(Shard::lock);
         let in_shard = book
             .iter()
@@ -421,7 +425,9 @@ impl Call<'_> {
             .filter(|end| shard.is_none() && !end.is_stray);
         let mut commits = Commits::default();
         for end in in_shard.chain(in_all).filter(|end| end.id == self.id) {
-            end.add_to(&mut commits.released);
+            for &lock in end.released.iter().filter(|lock| named.contains(lock)) {
+                commits.released.add(lock, end.rest_of(lock));
+            }
             commits.lost = commits.lost.into_iter().chain(end.lost()).min();
         }
         commits

@@ -268,6 +268,11 @@ impl JournalHandler<'_> {
             ranks: vec![],
             others: vec![],
         };
+        if !inbox.deferred.is_empty() {
+            for wait in &inbox.waits {
+                wait.spans().for_each(|span| marked.add(span));
+            }
+        }
         drop(inbox);
         round.keys.sort_unstable_by_key(|(key, _)| Reverse(*key));
         for span in round.records.drain(..) {

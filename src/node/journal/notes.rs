@@ -6,7 +6,8 @@
 //!   takes the same way.
 //! - A lock in a space goes to the inbox at once, under the lock of the space.
 //! - The transaction of a guard goes there right after it has published a lock.
-//! - A shard goes there with the first note in its records.
+//! - A shard goes there with the first note in its records. If that note can wait, the shard is
+//!   *deferred*: a round reads it if one of its waits is for that shard, or after an alarm.
 //! - A session goes there right after its deadline has changed, for each span in its book.
 //!
 //! A cut adds its span to the book, *then* reads the deadline. A heartbeat changes the deadline,
@@ -36,6 +37,8 @@ use crate::types::{Key, Tick};
 
 /// The notes of the threads are taken after this time, unless a cut comes first.
 const DELAY: Duration = Duration::from_millis(1);
+/// A deferred shard is read after this time at the latest.
+const DEFERRAL: Duration = Duration::from_millis(50);
 /// An inbox with fewer keys is not pruned.
 const FEW_KEYS: usize = 4096;
 
@@ -51,6 +54,8 @@ pub(super) struct Inbox {
     pub(super) sessions: BTreeMap<u64, Arc<SessionCore>>,
     /// The shards whose records have notes.
     pub(super) records: Vec<Span>,
+    /// Those whose notes can wait. An alarm is set while there are any.
+    pub(super) deferred: Vec<Span>,
     /// The number of rounds that have begun.
     pub(super) rounds: u64,
     /// A flush waits for a delta even if nothing has changed, and so proves the lead.
@@ -176,6 +181,7 @@ impl Inbox {
         }
         match change {
             RangeChange::Listed(core) => core.add_to(&mut note.cores, lock.0),
+            RangeChange::Restored => note.is_new = false,
             RangeChange::Ended if note.is_new => _ = notes.remove(&lock),
             _ => {}
         }
@@ -196,6 +202,30 @@ impl Log {
         let cutters = inbox.take_cutters();
         drop(inbox);
         wake_all(cutters);
+    }
+
+    /// Notes that the records of a shard have changes that can wait.
+    pub(crate) fn defer_records(self: &Arc<Self>, engine: &Engine, span: &Span) {
+        let mut inbox = self.inbox.lock();
+        inbox.deferred.push(span.clone());
+        if inbox.deferred.len() > 1 {
+            return;
+        }
+        drop(inbox);
+        let log = Arc::downgrade(self);
+        let tick = engine
+            .time
+            .after(engine.time.tick_of(engine.time.now()), DEFERRAL);
+        engine.expiry().alarm(tick, move |_| {
+            let _postponed = postpone();
+            if let Some(log) = log.upgrade() {
+                let mut inbox = log.inbox.lock();
+                let deferred = std::mem::take(&mut inbox.deferred);
+                inbox.records.extend(deferred);
+                drop(inbox);
+                log.wake_cutters();
+            }
+        });
     }
 
     /// The number of items in its inbox.

@@ -99,6 +99,14 @@ impl Wanted {
 }
 
 impl Wait {
+    /// The spans whose records its round has to read. The note of a key leads to its records.
+    pub(super) fn spans(&self) -> impl Iterator<Item = &Span> {
+        self.wanted.iter().filter_map(|wanted| match wanted {
+            Wanted::At(..) => None,
+            Wanted::In(span, _) | Wanted::Recorded(span, _) => Some(span),
+        })
+    }
+
     /// The first deadline of its locks in the images.
     fn outcome(&self, state: &State, now: Timestamp) -> Result<Timestamp, CommitFailure> {
         let mut until = Timestamp::MAX;

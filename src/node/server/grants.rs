@@ -38,7 +38,7 @@ impl Serving<'_> {
                 let asked = asked(engine, piece.item, ask);
                 let key = asked.key;
                 let answer =
-                    PartLock::new(address, asked).try_with(conditions(piece.item, ask).as_ref());
+                    PartLock::new(address, asked).try_slow(conditions(piece.item, ask).as_ref());
                 self.add_answer(piece, ask, key, answer);
             }
         }
@@ -91,6 +91,8 @@ impl Serving<'_> {
 
     fn granted(&self, item: &Item, asked: Key, token: Token) -> Verdict {
         let key = self.address(item.id, item.ttl).key_of(asked, token);
+        // A look at a queue is no change for its journal.
+        let _recording = self.engine.record(key);
         let found = Found::Lock((key != item.target.key).then(|| Box::new(key)), token);
         match self.engine.transactions().in_part().owned_until(key, token) {
             Ok(until) => Verdict::Done(self.safe_until(found, until)),
@@ -144,6 +146,7 @@ fn asked(engine: &Engine, item: &Item, ask: &Ask) -> Asked {
         max_hold: None,
         upgrades: FencingToken::new(item.token.0).ok(),
         succeeds: None,
+        is_provisional: ask.lease.is_none(),
     }
 }
 

@@ -22,7 +22,7 @@ impl Server {
             reply.node = Some(engine.origin);
         }
         if !is_expected || is_misrouted {
-            reply.routes = Some(self.all_routes(position));
+            reply.routes = Some(Box::new(self.all_routes(position)));
         } else if request.asks_leader && !self.logs.is_empty() {
             let leaders = self.logs.leaders_in(&self.routing.span_at(position));
             reply.routes = Some(Box::new(Routes {
@@ -33,12 +33,12 @@ impl Server {
     }
 
     #[cold]
-    fn all_routes(&self, position: &[u8]) -> Box<Routes> {
+    fn all_routes(&self, position: &[u8]) -> Routes {
         let leaders = self.logs.leaders_in(&self.routing.whole());
-        Box::new(Routes {
+        Routes {
             serves: self.spans_from(position),
             leaders: fitting(leaders, position, |entry| &entry.0),
-        })
+        }
     }
 
     /// This node's spans, from that position on.

@@ -3,11 +3,11 @@
 //! `parts.rs` has the parts. Each message, item and verdict begins with a byte of flags, which say
 //! which of its fields in brackets follow. A reader refuses a flag that it does not know.
 //!
-//! A request travels in an envelope (`adapters/format_1.rs`). The head of that has the expected
+//! A request travels in an envelope (`wire/format_1.rs`). The head of that has the expected
 //! node, and the number of the first holder.
 //!
-//! - request: flags, operation, \[list of rollbacks as two steps, list of aborted numbers\], list of
-//!   items or of summaries
+//! - request: flags, operation, \[list of rollbacks as two steps, list of aborted numbers\], list
+//!   of items or of summaries
 //! - item: flags, \[holder\], key, place, \[detail\], step, \[mode\], \[token\]
 //! - summary: holder, last step, digest in eight bytes
 //! - holder: owner, its number XOR that of the holder before, TTL
@@ -29,9 +29,9 @@ use super::{
     Summary, Verdict,
 };
 use crate::engine::seam::coordination::{Detail, Place, Target};
-use crate::node::adapters::format_1::{self, Envelope};
 use crate::node::bytes::{Reader, Writer};
 use crate::node::message::{DAMAGED, FOREIGN, MALFORMED};
+use crate::node::wire::format_1::{self, Envelope};
 use crate::routing::{Routing, ShardError};
 use crate::sync::Arc;
 use crate::types::{HolderId, Mode, Nanos, Token};
@@ -95,7 +95,7 @@ pub(in crate::node) fn write_request(
         .map(|item| 22 + item.target.place.start().len());
     let bytes = names.sum::<usize>() + 16 * (1 + request.summaries.len());
     format_1::write_envelope(fingerprint, routing, request.id, head, bytes, |out| {
-        write_content(out, request, Holder::before_first(first))
+        write_content(out, request, Holder::before_first(first));
     })
 }
 
@@ -111,7 +111,7 @@ fn write_content(out: &mut Writer, request: &Request<'_>, mut holder: Holder) {
     out.operation(request.op);
     if let Some(earlier) = &request.earlier {
         out.list(&earlier.rollbacks, |out, steps| {
-            out.numbers([steps.start, steps.end])
+            out.numbers([steps.start, steps.end]);
         });
         out.list(&earlier.aborts, |out, number| out.number(*number));
     }
@@ -124,7 +124,7 @@ fn write_content(out: &mut Writer, request: &Request<'_>, mut holder: Holder) {
         });
     } else {
         out.list(request.items, |out, item| {
-            write_item(out, request.op, item, &mut holder)
+            write_item(out, request.op, item, &mut holder);
         });
     }
 }
@@ -287,7 +287,7 @@ pub(in crate::node) fn write_reply(fingerprint: u128, reply: &Reply) -> Vec<u8> 
     }
     let mut lasts = Nanos::ZERO;
     out.list(&reply.verdicts, |out, verdict| {
-        write_verdict(out, verdict, &mut lasts)
+        write_verdict(out, verdict, &mut lasts);
     });
     out.finish()
 }

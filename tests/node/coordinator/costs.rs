@@ -6,7 +6,7 @@ use tenure::Mode::{Exclusive, Shared};
 use tenure::node::Span;
 use tenure::{AcquireError, Transaction};
 
-use crate::coordinator::timed::Place::Position;
+use crate::coordinator::timed::Place::{Key, Position};
 use crate::coordinator::timed::{Cost, ROUND_TRIP, TTL, Timed};
 
 /// A few round trips, or a few commits for each server.
@@ -92,7 +92,7 @@ fn an_upgrade_does_not_grow_with_the_locks() {
 #[test]
 fn an_unlock_does_not_grow_with_the_locks() {
     assert_constant(&async |it| {
-        assert_eq!(it.as_mut().unwrap().unlock_async(row(0)).await, Ok(true))
+        assert_eq!(it.as_mut().unwrap().unlock_async(row(0)).await, Ok(true));
     });
 }
 
@@ -232,4 +232,26 @@ fn no_piece_of_a_range_waits_for_the_node_of_another() {
         assert_eq!(world.mode_at(Position(at)), Some(Shared), "{at}");
     }
     world.run(lock).unwrap();
+}
+
+#[test]
+fn a_request_does_not_grow_with_the_restarts_after_refusals() {
+    let [few, many] = [2, 100].map(|restarts| {
+        let world = Timed::new();
+        let _reader = world.reader(&[Key("b")]);
+        let mut transaction = world.client().transaction(1, TTL);
+        for _ in 0..restarts {
+            world
+                .run(transaction.lock("b", Exclusive).try_async())
+                .unwrap_err();
+            transaction.restart();
+        }
+        world
+            .measure(async { transaction.lock("c", Exclusive).await.unwrap() })
+            .1
+    });
+    assert!(
+        many.message_bytes <= few.message_bytes + 32,
+        "{few:?} grows to {many:?}"
+    );
 }

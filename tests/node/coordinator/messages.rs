@@ -1,5 +1,5 @@
 //! Changes a coordinator's messages, and gives them correct checksums. The fuzz target `forwarded`
-//! has this file too. `src/node/adapters/format_1.rs` describes the envelope.
+//! has this file too. `src/node/wire/format_1.rs` describes the envelope.
 
 use std::ops::Range;
 

@@ -178,7 +178,7 @@ fn a_late_request_that_was_cancelled_leaves_the_next_lock_of_its_key() {
     with_each_fault(|world, mut transaction, delays| {
         let mut cancelled = transaction.lock("k", Exclusive);
         world.delaying(delays, || {
-            assert!(poll(Pin::new(&mut cancelled)).is_pending())
+            assert!(poll(Pin::new(&mut cancelled)).is_pending());
         });
         world.delaying(&[], || drop(cancelled));
         let token = world.run(transaction.lock("k", Shared)).unwrap();
@@ -376,4 +376,46 @@ fn a_cancelled_request_leaves_the_other_leases_of_a_session() {
     world.run(session.keep_alive_async()).unwrap();
     world.settle();
     world.nodes[1].validate("j", lease.token()).unwrap();
+}
+
+#[test]
+fn the_token_of_a_key_is_valid_after_a_refused_request_has_upgraded_it() {
+    let world = Timed::new();
+    let _reader = world.reader(&[Key("b")]);
+    let mut transaction = world.client().transaction(1, TTL);
+    world.run(transaction.lock("y", Shared)).unwrap();
+    let both = transaction.lock_all([("b", Exclusive), ("y", Exclusive)]);
+    world.run(both.try_async()).unwrap_err();
+    world.settle();
+    world.nodes[2]
+        .validate("y", transaction.token("y").unwrap())
+        .unwrap();
+}
+
+#[test]
+fn a_range_that_commits_while_a_piece_moves_stays_free_after_a_failover() {
+    let keys = tenure::node::Span::keys;
+    for delay in 0..12 {
+        let world = Timed::new();
+        let space = world.client().space("names");
+        let mut scan = world.client().transaction(1, TTL);
+        world
+            .run(scan.lock_byte_range(&space, "b".."h", Exclusive))
+            .unwrap();
+        let leader = &world.logs[0][0];
+        world
+            .run(leader.split(keys("", "e"), keys("e", "i")))
+            .unwrap();
+        world.run(leader.move_to(keys("e", "i"), 1)).unwrap();
+        world.pass(10);
+        world.run(scan.prepare_async()).unwrap();
+        let _back = world.logs[1][1].move_to(keys("e", "i"), 0);
+        world.pass(delay);
+        world.run(scan.commit_async()).unwrap();
+        world.pass(100);
+        leader.deposed();
+        world.logs[0][2].elected(2);
+        world.pass(30);
+        assert_eq!(world.locks(), 0, "after {delay} ms");
+    }
 }

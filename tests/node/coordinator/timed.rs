@@ -125,7 +125,7 @@ impl Timed {
             let node = node.build().unwrap();
             let courier = courier.clone();
             node.forward_with(Duration::from_millis(PATIENCE), move |call| {
-                _ = courier.send((at, call))
+                _ = courier.send((at, call));
             });
             node
         };
@@ -245,7 +245,7 @@ impl Timed {
                         from: to,
                         to: from,
                         bytes,
-                    })
+                    });
                 };
                 self.nodes[to].receive_with(&bytes, reply).unwrap();
             }

@@ -360,6 +360,7 @@ fn prepare_finds_a_grant_that_a_failover_has_lost() {
     let world = World::new(true);
     let mut transaction = world.client().transaction(1, TTL);
     world.run(transaction.lock("j", Exclusive)).unwrap();
+    world.run(transaction.keep_alive_async()).unwrap();
     world.network().is_instant = true;
     let token = transaction.try_lock("k", Exclusive).unwrap();
     world.relocate(1, 2);

@@ -100,6 +100,7 @@ impl<'n> TransactionPart<'n> {
             max_hold: self.max_hold,
             upgrades: None,
             succeeds: None,
+            is_provisional: false,
         };
         PartLock::new(self.address, asked)
     }
@@ -179,7 +180,19 @@ impl<'n> PartLock<'n> {
     /// See [`TransactionPart::lock`].
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn wait(mut self) -> Result<FencingToken, AcquireError> {
-        self.block(None)
+        self.ask_fast().map_or_else(|| self.block(None), Ok)
+    }
+
+    /// The token, if the request is new and the table grants it at once.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn ask_fast(&mut self) -> Option<FencingToken> {
+        if !matches!(self.stage, Stage::New) {
+            return None;
+        }
+        let token = self.address.ask_fast(&self.asked)?;
+        // The old stage has nothing to drop.
+        std::mem::forget(std::mem::replace(&mut self.stage, Stage::Done));
+        Some(token)
     }
 
     /// Blocks the thread until the lock is granted, for `timeout` of real time at most.
@@ -191,7 +204,8 @@ impl<'n> PartLock<'n> {
         if timeout.is_zero() && matches!(self.stage, Stage::New) {
             return self.try_now().map_err(as_timeout);
         }
-        self.block(Instant::now().checked_add(timeout))
+        let token = self.ask_fast();
+        token.map_or_else(|| self.block(Instant::now().checked_add(timeout)), Ok)
     }
 
     fn block(&mut self, deadline: Option<Instant>) -> Answer {
@@ -213,10 +227,10 @@ impl<'n> PartLock<'n> {
     /// See [`TransactionPart::try_lock`].
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn try_now(mut self) -> Result<FencingToken, AcquireError> {
-        self.try_with(None)
+        self.ask_fast().map_or_else(|| self.try_slow(None), Ok)
     }
 
-    pub(in crate::node) fn try_with(&mut self, conditions: Option<&Conditions>) -> Answer {
+    pub(in crate::node) fn try_slow(&mut self, conditions: Option<&Conditions>) -> Answer {
         if !matches!(self.stage, Stage::New) {
             return self.block(Some(Instant::now()));
         }
@@ -273,7 +287,10 @@ impl Future for PartLock<'_> {
 
     /// Polls the lock. Does not panic: after it has resolved, it stays pending.
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.poll_answer(context, None)
+        match self.ask_fast() {
+            Some(token) => Poll::Ready(Ok(token)),
+            None => self.poll_answer(context, None),
+        }
     }
 }
 

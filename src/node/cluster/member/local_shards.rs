@@ -19,6 +19,7 @@
 //! entry of its own, as `Changing`. It closes each shard that another entry has taken first. Only
 //! then does the node get a term again.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::Arc;
@@ -465,9 +466,9 @@ impl LocalShards {
             return Ok(());
         }
         for (&blob_range, records) in &blob_ranges {
-            if !self.received.contains_key(&blob_range) {
+            if let Entry::Vacant(vacant) = self.received.entry(blob_range) {
                 match blobs::fetch_exports(store, blob_range) {
-                    Ok(exports) => _ = self.received.insert(blob_range, exports),
+                    Ok(exports) => _ = vacant.insert(exports),
                     Err(error) => self.shared.report(error),
                 }
             }

@@ -27,10 +27,10 @@ use std::time::{Duration, Instant};
 use super::blobs::{self, Blobs, Items};
 use super::outbox::{Message, Outbox};
 use crate::node::Span;
-use crate::node::adapters::format_1::is_of_coordinator;
 use crate::node::cluster::map::record::{BlobRange, Phase};
 use crate::node::cluster::map::{Link, Map};
 use crate::node::cluster::{MAX_VALUE, SessionId, Store, StoreError};
+use crate::node::wire::format_1::is_of_coordinator;
 
 /// More answers to one session are dropped. One batch has fewer requests.
 const MOST_ANSWERS: usize = 1 << 17;

@@ -53,6 +53,7 @@ impl Call<'_> {
         if self.holder.has_stale_names || !self.ends.is_empty() {
             return;
         }
+        // The fast paths don't read it.
         self.publish();
         for shard in shards {
             shard.visit(|shard, book| {

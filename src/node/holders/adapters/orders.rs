@@ -132,7 +132,10 @@ impl Address<'_> {
         if self.may_miss_failure(&[]) {
             return self.call_checked(&|call, scope| call.keep_alive(scope));
         }
-        self.call(&|call, scope| call.keep_alive(scope))
+        match self.renew_fast(None) {
+            Some(outcome) => Ok(outcome),
+            None => self.call(&|call, scope| call.keep_alive(scope)),
+        }
     }
 
     pub(in crate::node) fn rollback(self, steps: &Range<u64>) -> Answer {
@@ -143,14 +146,20 @@ impl Address<'_> {
         if self.may_miss_failure(named.locks) {
             return self.call_checked(&|call, scope| call.prepare(scope, named));
         }
-        self.call(&|call, scope| call.prepare(scope, named))
+        match self.renew_fast(Some(named.locks)) {
+            Some(outcome) => Ok(outcome),
+            None => self.call(&|call, scope| call.prepare(scope, named)),
+        }
     }
 
     pub(in crate::node) fn commit(self, named: Named<'_>) -> Answer {
         if self.may_miss_failure(named.locks) {
             return self.call_checked(&|call, scope| call.commit(scope, named));
         }
-        self.call(&|call, scope| call.commit(scope, named))
+        match self.commit_fast(named.locks) {
+            Some(outcome) => Ok(outcome),
+            None => self.call(&|call, scope| call.commit(scope, named)),
+        }
     }
 
     pub(in crate::node) fn abort(self) -> Answer {

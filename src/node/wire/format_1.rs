@@ -128,7 +128,7 @@ pub(in crate::node) fn write_request(fingerprint: u128, request: &Request<'_>) -
 pub(in crate::node) fn adapt(found: &mut Found, op: &Op, item: &Item) {
     match (&mut *found, op) {
         (Found::Lock(key, _), Op::Lock(_)) => {
-            _ = key.get_or_insert_with(|| Box::new(item.target.key))
+            _ = key.get_or_insert_with(|| Box::new(item.target.key));
         }
         (Found::Lock(..), _) => *found = Found::Nothing,
         (Found::Borders(borders), _) => *borders = borders[..1].into(),
