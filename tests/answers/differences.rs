@@ -211,18 +211,6 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         sequels: &[],
     },
     Difference {
-        reason: "The same after a hand-over: no record says that the earlier leads lost nothing.",
-        releases: &["0.3.0"],
-        facts: &[
-            Is(TransactionById),
-            HasJournals,
-            After(Move),
-            AfterUndoneUpgrade,
-        ],
-        changes: &["prepare: Ok -> Lost"],
-        sequels: &["keep_alive: Ok -> Lost"],
-    },
-    Difference {
         reason: "A former leader reported a wound that a failover may have undone.",
         releases: &["0.2.0"],
         facts: &[Is(TransactionById), HasJournals, After(Wound), ShardHasLeft],

@@ -18,9 +18,9 @@ use std::sync::Arc;
 
 use super::delta::{Changes, Delta, Section, Source, Start, Version};
 use super::image::{Image, of_key, range_within};
-use super::operation::{Operation, Operations};
+use super::operation::Operation;
 use super::reading::{Reading, SIZE};
-use super::records::ShardCut;
+use super::records::{Output, ShardCut};
 use super::row::{FullRow, Patch, Row};
 use super::{InFlight, JournalHandler, Led, Log, Pins, State};
 use crate::checkpoint::SavedRange;
@@ -32,7 +32,7 @@ use crate::routing::{Span, SpanMap};
 use crate::sync::Ordering;
 use crate::sync::shrink::shrink;
 use crate::sync::wake::postpone;
-use crate::types::{HolderId, Key, Timestamp, Token};
+use crate::types::{Key, Timestamp, Token};
 
 /// About the bytes of a lock in a space without its bounds, and of a holder.
 const RANGE_SIZE: usize = 120;
@@ -104,20 +104,6 @@ pub(super) struct Round {
 struct Readings {
     by_span: BTreeMap<Span, Reading>,
     size: usize,
-}
-
-/// The delta that a cut is making.
-#[derive(Default)]
-pub(super) struct Output {
-    pub(super) format: u32,
-    sections: Vec<Section>,
-    pub(super) operations: Operations,
-    /// The index of each holder's last head.
-    pub(super) last_heads: foldhash::HashMap<HolderId, usize>,
-    /// About its bytes.
-    pub(super) size: usize,
-    /// The shards whose records have more for the next one.
-    left: Vec<Span>,
 }
 
 impl Round {

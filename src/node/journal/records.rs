@@ -5,9 +5,9 @@ mod operations;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::cut::Output;
-use super::delta::{Header, Holder, HolderChange};
+use super::delta::{Header, Holder, HolderChange, Section};
 use super::image::{Image, Record, of_key};
+use super::operation::Operations;
 use super::reading::{Reading, SIZE};
 use super::row::Row;
 use super::{JournalHandler, Pins};
@@ -19,6 +19,20 @@ use crate::types::{HolderId, Key, Mode, OwnerId, Timestamp, Token};
 
 /// About the bytes of a change or an end, without its locks.
 const CHANGE_SIZE: usize = 150;
+
+/// The delta that a cut is making.
+#[derive(Default)]
+pub(super) struct Output {
+    pub(super) format: u32,
+    pub(super) sections: Vec<Section>,
+    pub(super) operations: Operations,
+    /// The index of each holder's last head.
+    pub(super) last_heads: foldhash::HashMap<HolderId, usize>,
+    /// About its bytes.
+    pub(super) size: usize,
+    /// The shards whose records have more for the next one.
+    pub(super) left: Vec<Span>,
+}
 
 /// The cut of one shard, after it has read the keys and spaces that were noted in the inbox.
 pub(crate) struct ShardCut<'c> {
