@@ -8,7 +8,7 @@
 //!    (`records.rs`).
 //! 2. *Cut* (`cut.rs`, `holders.rs`): the leader reads the noted state, compares it with the
 //!    *image* (the committed state of the shard), and makes a *delta* of the differences. The
-//!    records add most of their changes as *operations* on single leases (`operation.rs`).
+//!    records add most of their changes as *operations* on single leases (`delta/operation.rs`).
 //! 3. *Apply* (`log.rs`, `sequence.rs`, `image.rs`): each replica, the leader too, applies a
 //!    committed delta to its image.
 //! 4. *Wait* (`waits.rs`): a caller learns that the image has its lock.
@@ -62,7 +62,6 @@ mod image;
 mod listed;
 mod log;
 mod notes;
-mod operation;
 mod raft;
 mod reading;
 mod records;
@@ -77,6 +76,7 @@ use std::fmt;
 
 pub use self::api::{Journal, JournalShard, NextDelta};
 use self::cut::Round;
+pub(crate) use self::delta::operation::Head;
 pub(crate) use self::delta::{
     Base, Changes, Delta, FORMAT, Header, Holder, HolderChange, Home, Listing, Section,
     SessionState, Source, Start, Version,
@@ -86,7 +86,6 @@ pub(crate) use self::format_choice::{OldLogs, PORTABLE};
 use self::image::Image;
 use self::notes::Inbox;
 pub(super) use self::notes::note_range;
-pub(crate) use self::operation::Head;
 pub use self::raft::RaftEpochs;
 pub(crate) use self::records::{Likely, ShardCut};
 pub(crate) use self::row::{FullRow, Row};

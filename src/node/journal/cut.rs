@@ -16,9 +16,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::delta::operation::Operation;
 use super::delta::{Changes, Delta, Section, Source, Start, Version};
 use super::image::{Image, of_key, range_within};
-use super::operation::Operation;
 use super::reading::{Reading, SIZE};
 use super::records::{Output, ShardCut};
 use super::row::{FullRow, Patch, Row};

@@ -3,13 +3,15 @@
 //! Times are readings of the leader's clock, in nanoseconds. That holds for the fields of `Saved`
 //! and [`SavedRange`] too, which count from the moment of saving elsewhere.
 
+pub(super) mod operation;
+
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use super::operation::Operations;
+use self::operation::Operations;
 use super::row::{Patch, Row};
 use crate::checkpoint::{Bounds, SavedRange};
 use crate::node::ends::End;

@@ -52,7 +52,7 @@ use std::sync::Arc;
 
 use foldhash::fast::RandomState;
 
-use super::operation::{Frees, Grant, Head, Names, Operation, Operations};
+use super::delta::operation::{Frees, Grant, Head, Names, Operation, Operations};
 use super::{
     Base, Changes, Delta, FORMAT, FullRow, Header, Holder, HolderChange, Home, Listing, Log, Row,
     Section, SessionState, Source, Start, Version,

@@ -11,12 +11,12 @@ use std::time::Duration;
 use foldhash::fast::RandomState;
 
 use self::recent::Recent;
+use super::delta::operation::{Frees, Operation, Operations};
 use super::delta::{
     Changes, Delta, Header, Holder, HolderChange, Home, LAST_TIME, Listing, Section, SessionState,
     Start, Version, shifted,
 };
 use super::listed::{Listed, Listings};
-use super::operation::{Frees, Operation, Operations};
 use super::row::Row;
 use crate::checkpoint::{Bounds, SavedRange};
 use crate::engine::seam::SessionEnd;

@@ -15,10 +15,10 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, atomic};
 use std::time::Duration;
 
+use super::delta::operation::{Operation, Operations};
 use super::delta::{Base, Delta, FORMAT, Section, Start, Version};
 use super::image::{Image, has_key, range_within};
 use super::notes::Inbox;
-use super::operation::{Operation, Operations};
 use super::sequence::{Edges, Sequence};
 use super::{JournalHandler, Led, Log, OldLogs, PORTABLE, Pins, State};
 use crate::routing::{Record, Router, ShardError, ShardJournal, Span, SpanMap};

@@ -5,9 +5,9 @@ mod operations;
 use std::ops::Range;
 use std::sync::Arc;
 
+use super::delta::operation::Operations;
 use super::delta::{Header, Holder, HolderChange, Section};
 use super::image::{Image, Record, of_key};
-use super::operation::Operations;
 use super::reading::{Reading, SIZE};
 use super::row::Row;
 use super::{JournalHandler, Pins};

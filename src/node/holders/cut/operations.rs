@@ -1,4 +1,5 @@
-//! The notes that a cut ships as operations (`journal/operation.rs`), without reading their keys.
+//! The notes that a cut ships as operations (`journal/delta/operation.rs`), without reading
+//! their keys.
 //!
 //! A key with a row has no grant in the same delta. The row may be read later than the grant, and
 //! is applied before it.

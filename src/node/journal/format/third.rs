@@ -28,7 +28,7 @@
 
 use super::{Known, Written};
 use crate::node::bytes::{MODES, Reader, Writer, index_of, shared_start};
-use crate::node::journal::operation::{Frees, Grant, Head, Names, Operation, Operations};
+use crate::node::journal::delta::operation::{Frees, Grant, Head, Names, Operation, Operations};
 use crate::node::journal::row::Patch;
 use crate::node::journal::{Changes, Delta, Log, Section, Start, State, Version};
 use crate::routing::Span;

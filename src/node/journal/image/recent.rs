@@ -8,7 +8,7 @@
 //! the journal has no pin of its name.
 
 use super::Image;
-use crate::node::journal::operation::{Grant, Head, Names};
+use crate::node::journal::delta::operation::{Grant, Head, Names};
 use crate::queue::LockName;
 use crate::types::{HolderId, Key, Timestamp};
 

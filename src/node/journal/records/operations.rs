@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{CHANGE_SIZE, Likely, ShardCut, size_of_rest};
 use crate::node::ends::{End, Ending, fingerprint};
 use crate::node::journal::HolderChange;
-use crate::node::journal::operation::{Frees, Grant, Head, Operation};
+use crate::node::journal::delta::operation::{Frees, Grant, Head, Operation};
 use crate::queue::LockName;
 use crate::types::{HolderId, Key, Mode, Timestamp};
 
