@@ -227,7 +227,7 @@ fn the_failovers_of_logs_replay() {
 #[test]
 fn a_failover_within_a_backlog_of_several_entries_replays() {
     assert_replays_paused(&["partly"], async |_, trace| {
-        const LOCKS: usize = 6000;
+        const LOCKS: usize = 12_000;
         let node = || Node::builder("bank", Routing::Hashed { slots: 1 }).tokio_time();
         let servers = [node(), node()].map(|node| node.coordinating().build().expect("valid"));
         connect(&servers[0], &servers);
