@@ -53,7 +53,8 @@ impl Node {
     /// A session's requests have no steps: the repeat of one that was granted is refused by that
     /// lease, or waits for it. If requests may be repeated, use a transaction.
     ///
-    /// The sessions of a [coordinating](super::NodeBuilder::coordinating) node need none of this.
+    /// The sessions of a [coordinating](crate::node::NodeBuilder::coordinating) node need none of
+    /// this.
     ///
     /// # Errors
     ///
