@@ -38,7 +38,7 @@ impl<'m> Transaction<'m> {
     /// Those of [`LockManager::try_acquire`](crate::LockManager::try_acquire).
     /// [`Lapsed`](AcquireError::Lapsed) if the transaction has lost any of its locks, and
     /// [`Aborted`](AcquireError::Aborted): then [`restart`](Self::restart) it. Otherwise its other
-    /// locks stay.
+    /// locks stay. A coordinating node may find a loss only at the next heartbeat or `prepare`.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn try_lock(&mut self, key: impl ToKey, mode: Mode) -> Result<FencingToken, AcquireError> {
         self.ask(&key, mode).answer_now()

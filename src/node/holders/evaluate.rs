@@ -1,8 +1,8 @@
 //! The evaluator: what a call does to the record of one holder in one book.
 //!
 //! It says of each lock until when it is held, or that it is lost. It guesses nothing about other
-//! shards, and sends nothing. A lock that it can't answer for is listed as *away*. `request.rs` has
-//! its grants, and `commit.rs` its commits.
+//! shards, and forwards only a wound. A lock that it can't answer for is listed as *away*.
+//! `request.rs` has its grants, and `commit.rs` its commits.
 
 use std::ops::Range;
 use std::time::Duration;
