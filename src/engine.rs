@@ -197,17 +197,21 @@ impl<L: Layout> Engine<L> {
             .with_routes(options.routes)
             .with_names(options.introspection);
         let table = table.with_capacity_limit(options.max_leases.is_some());
-        let is_node = table.routes.is_some();
+        let role = match &*table.routes {
+            _ if options.coordinates => observe::Role::Coordinator,
+            Some(_) => observe::Role::Node,
+            None => observe::Role::Manager,
+        };
         let identity = identity::Identity::new()?;
         let id = identity.id();
-        // The fast paths may skip tokens, and ask no coordinator.
-        let has_fast_paths = !options.origin.exact && !options.coordinates;
+        // The fast paths may skip tokens.
+        let has_fast_paths = !options.origin.exact;
         let base = Base {
             seed: options.seed,
             timers: Timers::new(&options.time),
             time: options.time,
             table: table.keeping_expired(options.keep_expired),
-            observers: Observers::new(options.introspection, has_fast_paths.then_some(id), is_node),
+            observers: Observers::new(options.introspection, has_fast_paths.then_some(id), role),
             capacity: Capacity::new(options.max_leases, L::MAX_LEASES),
             shards: Shards::new(),
             seam: Seam::new(),
@@ -302,6 +306,12 @@ impl<L: Layout> Engine<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn take_fast(&self) -> Option<Box<ThreadState>> {
         thread_state::take_if(|state| state.is_of(self.observers.fast_id()))
+    }
+
+    /// The same for the lock of a record. A thread that serves several nodes turns between them.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn take_recorded(&self) -> Option<Box<ThreadState>> {
+        thread_state::take_or_switch(self.observers.recorded_id())
     }
 
     /// Runs `f` on this thread's state, if that is in the slot and the engine has fast paths. `f`

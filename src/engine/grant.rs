@@ -123,7 +123,8 @@ impl<L: Layout> Engine<L> {
     fn restamp(&self, state: Box<ThreadState>, ttl: Duration) -> Option<Box<ThreadState>> {
         // The clock may be user code.
         thread_state::put_back(state);
-        self.take_stamped(self.time.now(), ttl)
+        let now = self.time.now();
+        self.stamped(self.take_fast()?, now, ttl)
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
@@ -132,10 +133,14 @@ impl<L: Layout> Engine<L> {
         (acquired, cell)
     }
 
-    /// Takes the thread's state, with a stamp for that TTL. `None` if there is no fast path for it.
+    /// Gives the thread's state a stamp for that TTL. It puts the state back if the TTL is not valid.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn take_stamped(&self, now: Timestamp, ttl: Duration) -> Option<Box<ThreadState>> {
-        let mut state = self.take_fast()?;
+    fn stamped(
+        &self,
+        mut state: Box<ThreadState>,
+        now: Timestamp,
+        ttl: Duration,
+    ) -> Option<Box<ThreadState>> {
         if state.last.is_of(now, ttl) || self.stamp(&mut state, now, ttl) {
             return Some(state);
         }
@@ -368,7 +373,7 @@ impl<L: Layout> Engine<L> {
         given: Given<'_>,
         gate: &KnownGate,
     ) -> Option<Acquired> {
-        let mut state = self.take_stamped(now, plain.ttl)?;
+        let mut state = self.stamped(self.take_recorded()?, now, plain.ttl)?;
         let hash = self.table.hash(plain.key);
         let ask = plain.ask(hash, state.last.stamp.deadline, Mode::Exclusive);
         let checks = Checks::Recorded(given, gate);

@@ -39,7 +39,9 @@ pub(crate) struct Observers {
     has_streams: AtomicBool,
     /// The id that the fast paths look for in the thread's state.
     fast_id: AtomicU64,
-    /// `fast_id` while the engine is not observed.
+    /// Replaces `fast_id` for the locks of records. A coordinating node has only these fast paths.
+    recorded_id: AtomicU64,
+    /// `recorded_id` while the engine is not observed.
     unobserved_id: u64,
     /// Replaces `fast_id` for the grants that write no label. Under introspection, none takes these
     /// paths.
@@ -47,26 +49,35 @@ pub(crate) struct Observers {
     /// Replaces `fast_id` for the grants that write no label and pass no gate. A node never takes
     /// that path.
     ungated_id: AtomicU64,
-    is_node: bool,
+    role: Role,
     introspection: bool,
+}
+
+/// The kinds of engines, which differ in their fast paths.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    Manager,
+    Node,
+    Coordinator,
 }
 
 impl Observers {
     /// `fast_id` is the engine's id, unless its settings rule out the fast paths for good.
-    pub(super) fn new(introspection: bool, fast_id: Option<u64>, is_node: bool) -> Self {
+    pub(super) fn new(introspection: bool, fast_id: Option<u64>, role: Role) -> Self {
         let is_on = introspection && REPORTS_ENDS;
         let observers = Self {
             streams: Mutex::new(vec![]),
             on: AtomicBool::new(is_on),
             has_streams: AtomicBool::new(false),
             fast_id: AtomicU64::new(NO_FAST_PATHS),
+            recorded_id: AtomicU64::new(NO_FAST_PATHS),
             unobserved_id: match fast_id {
                 Some(id) if !is_on => id,
                 _ => NO_FAST_PATHS,
             },
             unlabelled_id: AtomicU64::new(NO_FAST_PATHS),
             ungated_id: AtomicU64::new(NO_FAST_PATHS),
-            is_node,
+            role,
             introspection,
         };
         observers.set_fast_id(observers.unobserved_id);
@@ -95,12 +106,22 @@ impl Observers {
         self.ungated_id.load(Ordering::Relaxed)
     }
 
+    #[inline]
+    pub(super) fn recorded_id(&self) -> u64 {
+        self.recorded_id.load(Ordering::Relaxed)
+    }
+
     fn set_fast_id(&self, id: u64) {
+        self.recorded_id.store(id, Ordering::SeqCst);
+        // The other fast paths ask no coordinator.
+        if self.role == Role::Coordinator {
+            return;
+        }
         self.fast_id.store(id, Ordering::SeqCst);
         if !self.introspection {
             self.unlabelled_id.store(id, Ordering::SeqCst);
         }
-        if !self.introspection && !self.is_node {
+        if !self.introspection && self.role == Role::Manager {
             self.ungated_id.store(id, Ordering::SeqCst);
         }
     }

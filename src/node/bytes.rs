@@ -72,11 +72,16 @@ pub(super) struct Frame {
 }
 
 fn checksum(bytes: &[u8], is_compact: bool) -> [u8; 8] {
-    if is_compact {
-        xxh3_64(bytes).to_le_bytes()
-    } else {
-        SipHasher24::new().hash(bytes).to_le_bytes()
+    #[inline(never)]
+    fn sip(bytes: &[u8]) -> u64 {
+        SipHasher24::new().hash(bytes)
     }
+    let sum = if is_compact {
+        xxh3_64(bytes)
+    } else {
+        sip(bytes)
+    };
+    sum.to_le_bytes()
 }
 
 /// A stored length makes room for so many items at most.
@@ -147,6 +152,7 @@ pub(super) struct Writer {
 
 impl Writer {
     /// Begins a frame.
+    #[inline]
     pub(super) fn new(frame: Frame, format: u32, capacity: usize) -> Self {
         debug_assert!(
             (1..=frame.known).contains(&format),
@@ -214,6 +220,9 @@ impl Writer {
     fn long_number(&mut self, mut number: u64) {
         if !self.is_compact {
             return self.put(number.to_le_bytes());
+        }
+        if number >> 14 == 0 {
+            return self.put([number as u8 | 0x80, (number >> 7) as u8]);
         }
         if number >> 56 != 0 {
             self.put((spread(number) | CONTINUED).to_le_bytes());
@@ -295,6 +304,7 @@ impl Writer {
         }
     }
 
+    #[inline]
     pub(super) fn time(&mut self, time: Duration) {
         self.nanos(nanos(time));
     }
@@ -361,24 +371,38 @@ pub(super) struct Reader<'b> {
 
 impl<'b> Reader<'b> {
     /// Checks a frame, and returns its format and a reader of its content.
+    #[inline]
     pub(super) fn new(bytes: &'b [u8], frame: Frame) -> Result<(u32, Self), ShardError> {
-        let rest = bytes.strip_prefix(&frame.magic);
-        let rest = rest.ok_or(ShardError::NotAnExport)?;
-        let (format, rest) = rest.split_first_chunk().ok_or(ShardError::Damaged)?;
+        let (format, reader) = Self::enclosed(bytes, frame)?;
+        match bytes.split_last_chunk() {
+            Some((summed, sum)) if checksum(summed, reader.is_compact) == *sum => {
+                Ok((format, reader))
+            }
+            _ => Err(ShardError::Damaged),
+        }
+    }
+
+    /// The same for a frame within another one, whose checksum has covered it.
+    #[inline]
+    pub(super) fn enclosed(bytes: &'b [u8], frame: Frame) -> Result<(u32, Self), ShardError> {
+        let Some(rest) = bytes.strip_prefix(&frame.magic) else {
+            return Err(ShardError::NotAnExport);
+        };
+        let Some((format, rest)) = rest.split_first_chunk() else {
+            return Err(ShardError::Damaged);
+        };
         // This comes first, since a later format may have another checksum.
         let found = u32::from_le_bytes(*format);
         let known = frame.known;
         if !(1..=known).contains(&found) {
             return Err(ShardError::Format { found, known });
         }
-        let is_compact = found >= frame.compact_from;
-        let (rest, sum) = rest.split_last_chunk().ok_or(ShardError::Damaged)?;
-        if checksum(&bytes[..bytes.len() - size_of_val(sum)], is_compact) != *sum {
+        let Some((content, _sum)) = rest.split_last_chunk::<8>() else {
             return Err(ShardError::Damaged);
-        }
+        };
         let reader = Self {
-            bytes: rest,
-            is_compact,
+            bytes: content,
+            is_compact: found >= frame.compact_from,
             last: vec![],
         };
         Ok((found, reader))
@@ -437,13 +461,14 @@ impl<'b> Reader<'b> {
     }
 
     /// A list of hashes.
-    pub(super) fn hashes(&mut self) -> Option<Box<[u64]>> {
+    #[inline]
+    pub(super) fn hashes(&mut self) -> Option<impl Iterator<Item = u64> + use<'b>> {
         let count = usize::try_from(self.number()?).ok()?;
         let bytes = self
             .bytes
             .split_off(..count.checked_mul(size_of::<u64>())?)?;
         let hashes = bytes.as_chunks().0.iter();
-        Some(hashes.map(|hash| u64::from_le_bytes(*hash)).collect())
+        Some(hashes.map(|hash| u64::from_le_bytes(*hash)))
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
@@ -462,25 +487,32 @@ impl<'b> Reader<'b> {
         if !self.is_compact {
             return self.hash();
         }
-        if let Some(word) = self.bytes.first_chunk().copied().map(u64::from_le_bytes)
-            && let ends @ 1.. = !word & CONTINUED
-        {
+        if let [low, high @ ..0x80, ref rest @ ..] = *self.bytes {
+            self.bytes = rest;
+            return Some(u64::from(low & 0x7f) | u64::from(high) << 7);
+        }
+        let Some((word, rest)) = self.bytes.split_first_chunk() else {
+            return self.last_number();
+        };
+        let word = u64::from_le_bytes(*word);
+        if let ends @ 1.. = !word & CONTINUED {
             self.bytes = &self.bytes[ends.trailing_zeros() as usize / 8 + 1..];
             return Some(gather(word & (ends ^ (ends - 1))));
         }
-        let mut number = 0;
-        for shift in (0..u64::BITS).step_by(7) {
-            let [byte] = self.take()?;
-            let bits = u64::from(byte & 0x7f);
-            if bits << shift >> shift != bits {
-                return None;
-            }
-            number |= bits << shift;
-            if byte < 0x80 {
-                return Some(number);
-            }
-        }
-        None
+        let (high, rest) = match *rest {
+            [ninth @ ..0x80, ref rest @ ..] => (ninth, rest),
+            [ninth, tenth @ ..=1, ref rest @ ..] => (ninth & 0x7f | tenth << 7, rest),
+            _ => return None,
+        };
+        self.bytes = rest;
+        Some(gather(word) | u64::from(high) << 56)
+    }
+
+    /// A number within the last seven bytes.
+    fn last_number(&mut self) -> Option<u64> {
+        let length = self.bytes.iter().position(|&byte| byte < 0x80)? + 1;
+        let bytes = self.bytes.split_off(..length)?.iter();
+        Some(bytes.rfold(0, |high, byte| high << 7 | u64::from(byte & 0x7f)))
     }
 
     pub(super) fn small(&mut self) -> Option<u32> {
@@ -535,14 +567,17 @@ impl<'b> Reader<'b> {
         }
     }
 
+    #[inline]
     pub(super) fn time(&mut self) -> Option<Duration> {
         self.number().map(Duration::from_nanos)
     }
 
+    #[inline]
     pub(super) fn token(&mut self) -> Option<Token> {
         Some(FencingToken::new(self.number()?).ok()?.to_token())
     }
 
+    #[inline]
     pub(super) fn nanos(&mut self) -> Option<Nanos> {
         self.number().map(Nanos)
     }

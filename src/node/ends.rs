@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
+use smallvec::SmallVec;
+
 use super::released::{Released, Rest};
 use crate::checkpoint::Bounds;
 use crate::engine::ticks::nanos;
@@ -21,6 +23,9 @@ pub(crate) fn fingerprint((key, token): LockName) -> u64 {
 fn mix(word: u64) -> u64 {
     (word ^ word >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
+
+/// The [`fingerprint`]s of some locks. Most ends have few in one journal.
+pub(crate) type Fingerprints = SmallVec<[u64; 4]>;
 
 /// How a transaction has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +62,7 @@ pub(crate) struct End {
     pub(crate) id: HolderId,
     pub(crate) ending: Ending,
     /// The [`fingerprint`]s of the locks that its commit has found in force.
-    pub(crate) released: Box<[u64]>,
+    pub(crate) released: Fingerprints,
     /// It is in no shard. It refuses late requests, and confirms nothing: a failover may have
     /// undone its releases.
     pub(crate) is_stray: bool,
@@ -70,7 +75,8 @@ impl End {
     /// ends of its shard, so those of a large transaction stay small.
     pub(crate) const FEW_LOCKS: usize = 32;
 
-    pub(crate) fn new(id: HolderId, ending: Ending, released: Box<[u64]>) -> Self {
+    #[inline]
+    pub(crate) fn new(id: HolderId, ending: Ending, released: Fingerprints) -> Self {
         Self {
             id,
             ending,
@@ -141,6 +147,8 @@ impl Eq for End {}
 /// A generation is stored in lists of so many ends. They take half of the memory of an ended
 /// transaction, and a list that grew would leave holes in the heap.
 const CHUNK: usize = 256;
+/// The first list of a generation has room for so many, and grows by this factor.
+const GROWTH: usize = 4;
 
 /// The ends of a shard, in *generations* that are dropped together. In an export, the times are
 /// those of a clock whose origin is the moment of the export.
@@ -173,9 +181,14 @@ impl Ends {
         let at = self.0.partition_point(|(time, _)| *time <= until);
         let last = self.0[..at].last_mut().filter(|(time, _)| *time == until);
         let mut chunk = match last {
-            Some((_, ends)) if ends.len() < CHUNK => return ends.push(end),
+            Some((_, ends)) if ends.len() < CHUNK => {
+                if ends.len() == ends.capacity() {
+                    ends.reserve_exact((GROWTH * ends.len()).min(CHUNK) - ends.len());
+                }
+                return ends.push(end);
+            }
             Some(_) => Vec::with_capacity(CHUNK),
-            None => vec![],
+            None => Vec::with_capacity(GROWTH),
         };
         chunk.push(end);
         self.0.insert(at, (until, chunk));

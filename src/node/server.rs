@@ -7,11 +7,12 @@
 //! | `jobs.rs` | requests whose replies have to wait, and their repeats |
 //! | `serve.rs` | takes a request to the evaluator of each shard |
 //! | `grants.rs`, `tokens.rs` | requests for locks; calls by token |
-//! | `draft.rs` | verdicts that wait for their journals |
+//! | `draft.rs`, `flushes.rs` | verdicts that wait for their journals; the jobs of each flush |
 //! | `routes.rs` | what a reply says about the places of shards |
 //! | `probes.rs` | what waiting holders have said, for the search for deadlocks |
 
 mod draft;
+mod flushes;
 mod grants;
 mod jobs;
 mod probes;

@@ -179,7 +179,17 @@ pub(crate) fn wake_one(waker: Waker) {
 
 #[cold]
 fn wake_later(waker: Waker) {
-    wake_all(vec![waker]);
+    let Some(waker) = unless_postponed(waker, |later, waker| later.wakes.push(waker)) else {
+        return;
+    };
+    if WAKING.try_with(Delay::begin) != Ok(false) {
+        return finish_waking(vec![waker]);
+    }
+    let mut waker = Some(waker);
+    let _ = NEXT.try_with(|next| next.borrow_mut().extend(waker.take()));
+    let _ = WAKING.try_with(|waking| waking.set(Delay::Pending));
+    // Only a model's thread that is ending has no list.
+    waker.into_iter().for_each(wake);
 }
 
 #[inline(never)]

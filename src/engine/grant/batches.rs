@@ -40,7 +40,10 @@ impl<L: Layout> Engine<L> {
         let mut now = self.time.now();
         for (key, hash) in keys.iter().zip(hashes) {
             let plain = plain(*key);
-            let simple = match self.take_stamped(now, plain.ttl) {
+            let simple = match self
+                .take_fast()
+                .and_then(|state| self.stamped(state, now, plain.ttl))
+            {
                 Some(mut state) => {
                     let answer = self.ask_chain(&mut state, *hash, &plain, Given::Pinned);
                     self.conclude(state, answer, false)

@@ -222,8 +222,10 @@ impl<L: Layout> Engine<L> {
         deadline: Tick,
         token: Token,
     ) -> bool {
-        self.release_by_word(now, handle, None, deadline, token)
-            || self.release_in_place(handle, token, now)
+        let take = || self.take_recorded();
+        self.time.is_before(now, deadline)
+            && take().is_some_and(|state| self.release_by_word_with(state, handle, None, token))
+            || take().is_some_and(|state| self.release_in_place_with(state, handle, token, now))
     }
 
     /// Releases the first of these live leases, as long as each is in its lane, or its bucket is as
@@ -278,24 +280,36 @@ impl<L: Layout> Engine<L> {
         token: Token,
     ) -> bool {
         if self.time.is_before(now, deadline)
-            && let Some(mut state) = self.take_fast()
+            && let Some(state) = self.take_fast()
         {
-            let cell = cell.unwrap_or_else(
-                #[inline(always)]
-                || self.table.cell(handle.cell()),
-            );
-            if Table::<L>::release_by_grant_word(&mut state, handle, token, cell) {
-                if state.is_limited {
-                    unlikely();
-                    self.finish_limited(state, cell);
-                } else {
-                    thread_state::put_back(state);
-                }
-                return true;
-            }
-            unlikely();
-            thread_state::put_back(state);
+            return self.release_by_word_with(state, handle, cell, token);
         }
+        false
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn release_by_word_with(
+        &self,
+        mut state: Box<ThreadState>,
+        handle: Handle,
+        cell: Option<Cell<'_>>,
+        token: Token,
+    ) -> bool {
+        let cell = cell.unwrap_or_else(
+            #[inline(always)]
+            || self.table.cell(handle.cell()),
+        );
+        if Table::<L>::release_by_grant_word(&mut state, handle, token, cell) {
+            if state.is_limited {
+                unlikely();
+                self.finish_limited(state, cell);
+            } else {
+                thread_state::put_back(state);
+            }
+            return true;
+        }
+        unlikely();
+        thread_state::put_back(state);
         false
     }
 
@@ -399,9 +413,20 @@ impl<L: Layout> Engine<L> {
     /// Releases a live lease whose cell is as the handle saw it, anywhere in its bucket.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn release_in_place(&self, handle: Handle, token: Token, now: Timestamp) -> bool {
-        let Some(mut state) = self.take_fast() else {
+        let Some(state) = self.take_fast() else {
             return false;
         };
+        self.release_in_place_with(state, handle, token, now)
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn release_in_place_with(
+        &self,
+        mut state: Box<ThreadState>,
+        handle: Handle,
+        token: Token,
+        now: Timestamp,
+    ) -> bool {
         let released = self
             .table
             .release_in_place(&mut state, handle, token, |deadline| {

@@ -29,9 +29,7 @@ use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::Place;
 use crate::engine::ticks::nanos;
 use crate::error::AcquireError;
-use crate::node::wire::{
-    Done, Earlier, Format, Found, Item, Op, Reply, Request, RequestId, Verdict,
-};
+use crate::node::wire::{Earlier, Format, Found, Item, Op, Reply, Request, RequestId, Verdict};
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
 use crate::sync::wake::wake_one;
@@ -461,19 +459,24 @@ impl Call<'_> {
                 rest.extend_from_slice(own);
                 continue;
             };
-            let until = open.sent.unwrap_or(now).saturating_plus(done.lasts);
-            let at_most = now.saturating_plus(done.lasts);
+            let outcome = Outcome {
+                result: done.result.clone(),
+                until: open.sent.unwrap_or(now).saturating_plus(done.lasts),
+                at_most: now.saturating_plus(done.lasts),
+                is_durable: done.is_durable,
+                call: self.number,
+                node: node.filter(|_| done.borders.is_empty()),
+            };
             for &index in own {
-                let of_outcome = self.outcome_of(index);
-                let outcome = &mut self.outcomes[of_outcome];
-                outcome.until = outcome.until.min(until);
-                outcome.at_most = outcome.at_most.min(at_most);
-                outcome.node = node.filter(|_| index == of_outcome && done.borders.is_empty());
-                outcome.add(done);
-                if !done.borders.is_empty() {
-                    self.gives_up = now.saturating_plus(self.patience);
-                    divided.push((index, &done.borders));
+                // The further pieces of a range are asked for after the verdict on its first.
+                match index.checked_sub(self.outcomes.len()) {
+                    None => self.outcomes[index] = outcome.clone(),
+                    Some(further) => self.outcomes[self.further[further]].add(&outcome),
                 }
+            }
+            if !done.borders.is_empty() {
+                self.gives_up = now.saturating_plus(self.patience);
+                divided.extend(own.iter().map(|&index| (index, &done.borders)));
             }
         }
         for (index, borders) in divided {
@@ -554,18 +557,20 @@ impl Call<'_> {
 }
 
 impl Outcome {
-    /// Adds the result of one shard. An error of any piece counts.
-    #[inline]
-    fn add(&mut self, done: &Done) {
-        self.is_durable &= done.is_durable;
-        let counts = match (&self.result, &done.result) {
+    /// Adds that of a further piece. An error of any piece counts.
+    fn add(&mut self, piece: &Self) {
+        self.until = self.until.min(piece.until);
+        self.at_most = self.at_most.min(piece.at_most);
+        self.is_durable &= piece.is_durable;
+        self.node = None;
+        let counts = match (&self.result, &piece.result) {
             (Ok(Found::Nothing), Ok(found)) => !matches!(found, Found::Nothing),
             (_, Ok(_)) => false,
             (Ok(_), Err(_)) => true,
             (Err(known), Err(_)) => **known == AcquireError::Unanswered,
         };
         if counts {
-            self.result.clone_from(&done.result);
+            self.result.clone_from(&piece.result);
         }
     }
 }

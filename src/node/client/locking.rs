@@ -276,28 +276,27 @@ impl Locking<'_> {
         }
         state.renew_at = state.renew_at.min(renew_at);
         let count = count.min(self.wanted.len());
-
-        let items = self.wanted.drain(..count).map(|(target, mode)| {
-            let step = state.next_step;
-            state.next_step += 1;
-
+        let mut items = Vec::with_capacity(count);
+        while items.len() < count
+            && let Some((target, mode)) = self.wanted.pop_front()
+        {
             // A range may be divided in another way this time. Its earlier step stays named.
             let token = match self.range {
                 None => state.locks.token_of(target.key),
                 Some(_) => Token::NONE,
             };
-            Item {
+            items.push(Item {
                 id: state.id,
                 ttl: holder.ttl,
                 target,
-                step,
+                step: state.next_step,
                 mode,
                 token,
                 needs_step: false,
                 seen: None,
-            }
-        });
-        let items: Vec<_> = items.collect();
+            });
+            state.next_step += 1;
+        }
         state.locks.ask(&items);
         Ok(items)
     }

@@ -55,7 +55,11 @@ impl Coordinator {
     ) {
         for index in chosen {
             let item = &items[index];
-            let (node, form) = self.destination(item, least);
+            let (node, form) = match (item.seen, least) {
+                (Some(seen), Form::Summaries) => (Some(seen.node), Form::Summaries),
+                _ => self.destination(item),
+            };
+            let form = form.max(least);
             let bytes = if form == Form::Summaries {
                 0
             } else {
@@ -103,20 +107,17 @@ impl Coordinator {
         batches.sort_by_key(|batch| (batch.form, batch.node == Some(self.origin)));
     }
 
-    #[inline]
-    fn destination(&self, item: &Item, least: Form) -> (Option<u64>, Form) {
-        if let (Some(seen), Form::Summaries) = (item.seen, least) {
-            return (Some(seen.node), Form::Summaries);
-        }
+    /// The node of an item that travels by its name, and the shortest form that this node reads.
+    fn destination(&self, item: &Item) -> (Option<u64>, Form) {
         let position = item.target.place.start();
         if self.host.has_shard_at(position) {
-            return (Some(self.origin), least.max(Form::Items));
+            return (Some(self.origin), Form::Items);
         }
         let routes = self.routes.lock();
         let node = routes.nodes.at(position);
         match node.map(|node| routes.format_of(node)) {
             Some(Format::First) => (node, Form::OldItems),
-            _ => (node, least.max(Form::Items)),
+            _ => (node, Form::Items),
         }
     }
 }

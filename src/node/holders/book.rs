@@ -20,7 +20,7 @@ use super::record::{Lock, Record, Waiting};
 use super::record_map::RecordMap;
 use crate::engine::Engine;
 use crate::error::TransactionError;
-use crate::node::ends::{End, Ending, Ends};
+use crate::node::ends::{End, Ending, Ends, Fingerprints};
 use crate::node::journal::Log;
 use crate::queue::{Acquired, LockName, Phase};
 use crate::routing::{KnownGate, ShardJournal, Span};
@@ -485,7 +485,7 @@ impl Book {
         id: HolderId,
         ending: Ending,
     ) {
-        let end = Arc::new(End::new(id, ending, Box::default()));
+        let end = Arc::new(End::new(id, ending, Fingerprints::new()));
         self.add_end(until, &ended.list(&end, 1));
     }
 

@@ -12,7 +12,7 @@ use crate::engine::seam::coordination::Conditions;
 use crate::engine::seam::{Answers, Op, Route};
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
-use crate::node::ends::{End, Ending, Ends};
+use crate::node::ends::{End, Ending, Ends, Fingerprints};
 use crate::node::released::{Released, Rest};
 use crate::queue::{LockName, Phase, Steps, TransactionCore};
 use crate::routing::{ShardedLockReadGuard, Span};
@@ -799,7 +799,7 @@ impl<'c> Call<'c> {
         self.record_in_all(further);
         let until = self.generation_of_end();
         let mut shards = vec![];
-        let new = Arc::new(End::new(self.id, Ending::Aborted(by), Box::default()));
+        let new = Arc::new(End::new(self.id, Ending::Aborted(by), Fingerprints::new()));
         self.each_record(None, |call, shard, book| {
             if !book.is_serving() {
                 call.refuse_waiting(book, &|_| true);

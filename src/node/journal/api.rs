@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::next::NextDelta;
+use super::format::Framing;
 use super::{Delta, Edges, FORMAT, JournalHandler, Log, PORTABLE, format};
 use crate::error::DurableError;
 use crate::manager::{Durable, Flush};
@@ -95,8 +96,8 @@ pub struct Journal(Arc<Handle>);
 struct Handle {
     node: Node,
     log: Arc<Log>,
-    /// The last delta that it has cut, with its bytes. The leader need not read these again.
-    last_cut: Mutex<Option<(Vec<u8>, Delta)>>,
+    /// The last delta that it has cut. The leader need not read that again.
+    last_cut: Mutex<Option<(Edges, Delta)>>,
 }
 
 impl Drop for Handle {
@@ -189,7 +190,16 @@ impl Journal {
     /// Applies a delta or snapshot that was made at least `age` ago. That time is taken off its
     /// locks.
     pub(in crate::node) fn apply_aged(&self, bytes: &[u8], age: Nanos) -> Result<(), ShardError> {
-        let delta = self.read(bytes).inspect_err(|error| {
+        self.apply_framed(bytes, Framing::Bare, age)
+    }
+
+    /// Applies a delta that the checksum of its entry has covered.
+    pub(in crate::node) fn apply_enclosed(&self, bytes: &[u8]) -> Result<(), ShardError> {
+        self.apply_framed(bytes, Framing::Enclosed, Nanos::ZERO)
+    }
+
+    fn apply_framed(&self, bytes: &[u8], framing: Framing, age: Nanos) -> Result<(), ShardError> {
+        let delta = self.read_framed(bytes, framing).inspect_err(|error| {
             if *error != ShardError::NotADelta {
                 let edges = Edges::new(bytes, format::HEAD);
                 self.0.log.fail_to_read(edges, error.clone());
@@ -211,8 +221,13 @@ impl Journal {
     }
 
     pub(in crate::node) fn read(&self, bytes: &[u8]) -> Result<Delta, ShardError> {
-        let parse = || format::read(self.0.node.fingerprint, bytes, &self.0.log);
-        let own = self.0.last_cut.lock().take_if(|(own, _)| own == bytes);
+        self.read_framed(bytes, Framing::Bare)
+    }
+
+    fn read_framed(&self, bytes: &[u8], framing: Framing) -> Result<Delta, ShardError> {
+        let (format, reader) = format::open(self.0.node.fingerprint, bytes, framing)?;
+        let parse = || format::read(format, reader, &self.0.log);
+        let own = self.0.last_cut.lock().take_if(|(own, _)| own.are_of(bytes));
         if let Some((_, delta)) = own {
             debug_assert!(parse().is_ok_and(|read| read.is_like(&delta)), "{delta:?}");
             return Ok(delta);
@@ -273,7 +288,7 @@ impl Journal {
     pub fn cut(&self) -> Option<Vec<u8>> {
         let delta = self.handler().cut(&self.0.log)?;
         let bytes = format::write(self.0.node.fingerprint, &delta);
-        *self.0.last_cut.lock() = Some((bytes.clone(), delta));
+        *self.0.last_cut.lock() = Some((Edges::new(&bytes, format::HEAD), delta));
         Some(bytes)
     }
 

@@ -127,9 +127,25 @@ pub(super) fn write(fingerprint: u128, delta: &Delta) -> Vec<u8> {
     out.finish()
 }
 
-/// Time and memory are linear in the number of bytes.
-pub(super) fn read(fingerprint: u128, bytes: &[u8], log: &Log) -> Result<Delta, ShardError> {
-    let (format, mut reader) = Reader::new(bytes, FRAME).map_err(|error| match error {
+/// Whether the checksum of a delta has to be checked.
+#[derive(Clone, Copy)]
+pub(super) enum Framing {
+    Bare,
+    /// It is part of an entry whose checksum was right.
+    Enclosed,
+}
+
+/// Checks the frame of a delta, and returns its format and a reader for [`read`].
+pub(super) fn open(
+    fingerprint: u128,
+    bytes: &[u8],
+    framing: Framing,
+) -> Result<(u32, Reader<'_>), ShardError> {
+    let opened = match framing {
+        Framing::Bare => Reader::new(bytes, FRAME),
+        Framing::Enclosed => Reader::enclosed(bytes, FRAME),
+    };
+    let (format, mut reader) = opened.map_err(|error| match error {
         ShardError::NotAnExport if has_damaged_magic(fingerprint, bytes) => ShardError::Damaged,
         ShardError::NotAnExport => ShardError::NotADelta,
         other => other,
@@ -140,6 +156,11 @@ pub(super) fn read(fingerprint: u128, bytes: &[u8], log: &Log) -> Result<Delta, 
     {
         return Err(ShardError::ForeignExport);
     }
+    Ok((format, reader))
+}
+
+/// Time and memory are linear in the number of bytes.
+pub(super) fn read(format: u32, mut reader: Reader<'_>, log: &Log) -> Result<Delta, ShardError> {
     match reader.delta(format, log) {
         Some(delta) if reader.len() == 0 => Ok(delta),
         _ => Err(ShardError::malformed("its fields do not fill its bytes")),
@@ -502,7 +523,7 @@ impl Reader<'_> {
 
     /// The index of an earlier part or of a row. The inner `None` says that the bytes follow.
     #[expect(clippy::option_option, reason = "the outer one is the error")]
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn reference(&mut self) -> Option<Option<usize>> {
         if !self.is_compact {
             return Some(None);
@@ -556,7 +577,7 @@ impl Reader<'_> {
             [3] => Ending::of_commit(None, &Released::from_slice(&self.released()?)),
             _ => return None,
         };
-        Some(Arc::new(End::new(id, ending, self.hashes()?)))
+        Some(Arc::new(End::new(id, ending, self.hashes()?.collect())))
     }
 
     fn released(&mut self) -> Option<Vec<(u64, Rest)>> {

@@ -11,6 +11,8 @@
 //! - No delta commits for as long as the timeout. It fails, and until one commits, further waits
 //!   fail at once.
 //!
+//! The flushes of a coordinator's requests share one wait for each round, and so its outcome.
+//!
 //! A wait enters the inbox under the read lock of the map. A shard closes under its write lock, and
 //! *then* fails its waits.
 
@@ -49,6 +51,15 @@ pub(super) struct Wait {
     wanted: Vec<Wanted>,
     /// Its caller may have dropped it.
     commit: Weak<Commit>,
+    kind: Kind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Locks,
+    Flush,
+    /// A flush that others join until its round begins.
+    SharedFlush,
 }
 
 /// The parts of a wait.
@@ -298,22 +309,41 @@ impl JournalHandler<'_> {
                 None => Wanted::In(span.clone(), None),
             });
         }
-        let (commit, logs) = self.enter(by_log, Timestamp::MAX, false);
+        let (commit, logs) = self.enter(by_log, Timestamp::MAX, Kind::Locks);
         self.follow_waits(logs);
         commit
     }
 
     /// Waits for all changes in these shards of one journal, like a flush of each. Afterwards the
     /// caller checks that none of them has closed.
+    ///
+    /// Other callers may get the same result. It has one waker, and fails if any of their shards
+    /// closes.
+    #[inline]
     pub(crate) fn flush_shards<'s>(
         self,
         log: &Arc<Log>,
         spans: impl Iterator<Item = &'s Span>,
     ) -> Arc<Commit> {
+        let wanted = spans.map(|span| Wanted::In(span.clone(), None));
+        let mut inbox = log.inbox.lock();
+        let next = inbox.rounds + 1;
+        // Its first caller has asked for the round, and has set the alarm.
+        if let Some(last) = inbox.waits.back_mut()
+            && (last.kind, last.round) == (Kind::SharedFlush, next)
+            && let Some(commit) = last.commit.upgrade()
+        {
+            last.wanted.extend(wanted);
+            return commit;
+        }
+        drop(inbox);
+        self.begin_shared_flush(log, wanted.collect())
+    }
+
+    fn begin_shared_flush(self, log: &Arc<Log>, wanted: Vec<Wanted>) -> Arc<Commit> {
         let _postponed = postpone();
-        let wanted = spans.map(|span| Wanted::In(span.clone(), None)).collect();
         let by_log = ByLog(SmallVec::from_buf([(Arc::clone(log), wanted)]));
-        let (commit, logs) = self.enter(by_log, Timestamp::MAX, true);
+        let (commit, logs) = self.enter(by_log, Timestamp::MAX, Kind::SharedFlush);
         self.follow_waits(logs);
         commit
     }
@@ -382,7 +412,10 @@ impl JournalHandler<'_> {
         let _postponed = postpone();
         let map = self.node.routes.map();
         let mut by_log = ByLog::default();
-        let is_flush = matches!(required[..], [Wanted::In(_, None)]);
+        let kind = match required[..] {
+            [Wanted::In(_, None)] => Kind::Flush,
+            _ => Kind::Locks,
+        };
         for (targets, is_strict) in [(required, true), (optional, false)] {
             for wanted in targets {
                 if let Err(why) = self.divide(&map, wanted, is_strict, &mut by_log) {
@@ -394,14 +427,14 @@ impl JournalHandler<'_> {
             let keys = wanted.iter().filter_map(|wanted| Some(wanted.lock()?.0));
             log.inbox.lock().add_keys(keys);
         }
-        let (commit, logs) = self.enter(by_log, until, is_flush);
+        let (commit, logs) = self.enter(by_log, until, kind);
         drop(map);
         self.follow_waits(logs);
         commit
     }
 
     /// Puts the parts of a wait into their inboxes.
-    fn enter(self, by_log: ByLog, until: Timestamp, is_flush: bool) -> (Arc<Commit>, Entered) {
+    fn enter(self, by_log: ByLog, until: Timestamp, kind: Kind) -> (Arc<Commit>, Entered) {
         debug_assert!(
             by_log
                 .0
@@ -431,12 +464,13 @@ impl JournalHandler<'_> {
                     let remaining = inbox.waits.len();
                     inbox.waits.reserve(remaining);
                 }
-                inbox.needs_commit |= is_flush && inbox.flushes_commit;
+                inbox.needs_commit |= kind != Kind::Locks && inbox.flushes_commit;
                 inbox.waits.push_back(Wait {
                     round,
                     since,
                     wanted,
                     commit,
+                    kind,
                 });
             }
             let duties = Duties {

@@ -4,7 +4,6 @@
 //! shards. A verdict whose flush fails becomes `Later`.
 
 use std::ops::Range;
-use std::task::{Context, Poll, ready};
 
 use smallvec::SmallVec;
 
@@ -48,7 +47,9 @@ impl Draft {
             reliances, flushes, ..
         } = self;
         let serial = |reliance: &Reliance| reliance.shard.logged().map(|(log, _)| log.serial);
-        reliances.sort_unstable_by_key(serial);
+        if !reliances.is_sorted_by_key(serial) {
+            reliances.sort_unstable_by_key(serial);
+        }
         let mut first = 0;
         for of_log in reliances.chunk_by(|one, next| serial(one) == serial(next)) {
             if let (Some(journals), Some((log, _))) = (engine.journals(), of_log[0].shard.logged())
@@ -64,21 +65,26 @@ impl Draft {
         self.flushes.is_empty()
     }
 
-    /// Ready once the reply is final.
-    pub(super) fn poll(&mut self, context: &Context<'_>) -> Poll<()> {
+    /// Takes the results of the flushes that have ended. Returns one that has not, unless the reply
+    /// is final.
+    pub(super) fn next_flush(&mut self) -> Option<&Arc<Commit>> {
         while let Some((flush, own)) = self.flushes.last() {
             let own = &self.reliances[own.clone()];
-            let flushed = flush.poll(context);
+            let flushed = flush.now();
             // The flush has to be one of the lead that has got the call. A shard that closes later
             // fails it.
-            if own.iter().any(|own| own.shard.has_left()) || ready!(flushed).is_err() {
+            if flushed.is_some_and(|flushed| flushed.is_err())
+                || own.iter().any(|own| own.shard.has_left())
+            {
                 for reliance in own {
                     withdraw(&mut self.reply.verdicts[reliance.index as usize], reliance);
                 }
+            } else if flushed.is_none() {
+                break;
             }
             self.flushes.pop();
         }
-        Poll::Ready(())
+        self.flushes.last().map(|(flush, _)| flush)
     }
 }
 

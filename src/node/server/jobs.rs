@@ -20,11 +20,12 @@
 use std::collections::hash_map::Entry;
 use std::mem;
 use std::sync::Weak;
-use std::task::{Context, Wake, Waker};
+use std::task::Wake;
 use std::time::Duration;
 
 use super::Server;
 use super::draft::Draft;
+use super::flushes::{FlushId, Flushes};
 use super::serve::Serving;
 use crate::engine::Engine;
 use crate::manager::Flush;
@@ -42,11 +43,12 @@ const SWEEP_PAUSE: Duration = Duration::from_secs(1);
 const STRIPES: usize = if MODELLED { 1 } else { 16 };
 
 type Respond = Box<dyn FnOnce(&Server, &mut Reply) + Send>;
-type Stripe = foldhash::HashMap<RequestId, Box<Job>>;
+type Stripe = foldhash::HashMap<RequestId, Job>;
 
 #[derive(Default)]
 pub(super) struct Jobs {
     stripes: [Mutex<Stripe>; STRIPES],
+    flushes: Flushes,
     /// A sweep clears it, *then* reads the jobs. A call adds a job, *then* sets it.
     has_alarm: AtomicBool,
 }
@@ -70,16 +72,18 @@ impl Job {
     }
 }
 
-/// Lets a job go on when one of its flushes has ended.
+/// Lets the jobs of a flush go on when that has ended.
 struct Resumer {
     server: Weak<Server>,
-    id: RequestId,
+    flush: FlushId,
 }
 
 impl Wake for Resumer {
     fn wake(self: Arc<Self>) {
         if let Some(server) = self.server.upgrade() {
-            server.resume(self.id, &self.into());
+            for id in server.jobs.flushes.take(self.flush) {
+                server.resume(id);
+            }
         }
     }
 }
@@ -95,7 +99,7 @@ impl Jobs {
     }
 
     /// Takes out these jobs, in an order that is the same in each run: origins are random.
-    fn take_if(&self, is_taken: impl Fn(&Job) -> bool) -> Vec<(RequestId, Box<Job>)> {
+    fn take_if(&self, is_taken: impl Fn(&Job) -> bool) -> Vec<(RequestId, Job)> {
         let mut taken = vec![];
         for stripe in &self.stripes {
             let mut stripe = stripe.lock();
@@ -167,21 +171,27 @@ impl Server {
                 return Some(draft.reply);
             }
             let waiter = (!is_decided).then(|| coordinator.task(self.wait(engine, request)));
-            let start = waiter
-                .as_ref()
-                .map_or_else(|| self.resumer(request.id), Running::waker);
-            match self.jobs.stripe(request.id).entry(request.id) {
-                Entry::Occupied(_) => continue,
-                Entry::Vacant(vacant) => vacant.insert(Box::new(Job {
-                    number: coordinator.next_number(),
-                    heard: engine.time.now(),
-                    respond: responder(),
-                    waiter,
-                    draft,
-                    proof: None,
-                })),
+            let start = waiter.as_ref().map(Running::waker);
+            let heard = engine.time.now();
+            let mut stripe = self.jobs.stripe(request.id);
+            let Entry::Vacant(vacant) = stripe.entry(request.id) else {
+                continue;
             };
-            start.wake();
+            let job = vacant.insert(Job {
+                number: coordinator.next_number(),
+                heard,
+                respond: responder(),
+                waiter,
+                draft,
+                proof: None,
+            });
+            let is_over = self.follow_flushes(request.id, job);
+            drop(stripe);
+            match start {
+                Some(start) => start.wake(),
+                None if is_over => self.resume(request.id),
+                None => {}
+            }
             self.sweep_later(engine);
             // Afterwards: a close that comes later finds the job.
             if coordinator.is_closed() {
@@ -189,14 +199,6 @@ impl Server {
             }
             return None;
         }
-    }
-
-    fn resumer(self: &Arc<Self>, id: RequestId) -> Waker {
-        Arc::new(Resumer {
-            server: Arc::downgrade(self),
-            id,
-        })
-        .into()
     }
 
     /// Waits for the lock of a request, and gives its job the draft.
@@ -237,19 +239,35 @@ impl Server {
                 job.waiter.take()
             });
             drop(waiter);
-            server.resumer(id).wake();
+            server.resume(id);
         }
     }
 
-    /// Polls the flushes of a job, and ends it if they are over and a copy waits.
-    fn resume(&self, id: RequestId, waker: &Waker) {
+    /// Whether the reply of a job is final. If not, its waiter or its next flush will resume it.
+    fn follow_flushes(self: &Arc<Self>, id: RequestId, job: &mut Job) -> bool {
+        if job.waiter.is_some() {
+            return false;
+        }
+        let resumer = |flush| {
+            let server = Arc::downgrade(self);
+            Arc::new(Resumer { server, flush }).into()
+        };
+        while let Some(flush) = job.draft.next_flush() {
+            if self.jobs.flushes.join(flush, id, resumer).is_pending() {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Ends a job if its reply is final, and a copy waits.
+    fn resume(self: &Arc<Self>, id: RequestId) {
         let mut stripe = self.jobs.stripe(id);
         let Entry::Occupied(mut entry) = stripe.entry(id) else {
             return;
         };
         let job = entry.get_mut();
-        if job.waiter.is_none()
-            && job.draft.poll(&Context::from_waker(waker)).is_ready()
+        if self.follow_flushes(id, job)
             && let Some(respond) = job.respond.take()
         {
             let mut job = entry.remove();

@@ -26,6 +26,7 @@ use crate::types::{FencingToken, Interval, OwnerId, Token};
 const MOST_RESERVED: usize = 64;
 
 impl Writer {
+    #[inline]
     pub(in crate::node) fn numbers<const N: usize>(&mut self, numbers: [u64; N]) {
         for number in numbers {
             self.number(number);

@@ -260,8 +260,13 @@ impl Address<'_> {
                 count += 1;
             }
         }
-        (unmatched.bits == 0)
-            .then(|| End::new(self.id, Ending::Committed, released[..count].into()))
+        (unmatched.bits == 0).then(|| {
+            End::new(
+                self.id,
+                Ending::Committed,
+                SmallVec::from_slice(&released[..count]),
+            )
+        })
     }
 
     /// A shard that is exported, split or merged during the call is left to the general path. That

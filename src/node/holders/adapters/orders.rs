@@ -21,7 +21,7 @@ use smallvec::SmallVec;
 
 use crate::engine::seam::{Answers, Commit, Op};
 use crate::error::TransactionError;
-use crate::node::ends::{End, Ending, fingerprint};
+use crate::node::ends::{End, Ending, Fingerprints, fingerprint};
 use crate::node::holders::Holders;
 use crate::node::holders::book::{Book, Shard};
 use crate::node::holders::call::{Address, Away, Call, Scope};
@@ -688,7 +688,7 @@ impl Call<'_> {
             }
         }
         if found.is_err() && self.ends.is_empty() {
-            let end = End::new(self.id, Ending::Committed, Box::default());
+            let end = End::new(self.id, Ending::Committed, Fingerprints::new());
             self.holders.ended.add_stray(&end, until);
         }
         self.ends = self.holders.ended.of(self.id);

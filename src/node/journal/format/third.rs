@@ -422,23 +422,23 @@ impl Decoder<'_, '_> {
         let Operations { heads, list, names } = operations;
         let tag = self.reader.number()?;
         let has_time = tag & HAS_TIME != 0;
-        match (tag & KIND, tag & !(KIND | HAS_TIME)) {
+        list.push(match (tag & KIND, tag & !(KIND | HAS_TIME)) {
             (GRANT, _) => {
                 let deadline = read_time(self.reader, has_time, &mut self.last.deadline)?;
-                list.push(Operation::Grant {
+                Operation::Grant {
                     head: self.index_below(heads.len())?,
                     grant: self.grant(tag, deadline, names)?,
-                });
+                }
             }
-            (RENEW, 0) => list.push(Operation::Renew {
+            (RENEW, 0) => Operation::Renew {
                 until: read_time(self.reader, has_time, &mut self.last.deadline)?,
                 head: self.index_below(heads.len())?,
-            }),
-            (RELEASE, 0) => list.push(Operation::Release {
+            },
+            (RELEASE, 0) => Operation::Release {
                 id: self.id()?,
                 lock: (self.reader.key()?, self.token()?),
                 is_remembered: tag & IS_REMEMBERED != 0,
-            }),
+            },
             (END, flags) => {
                 let until = read_time(self.reader, has_time, &mut self.last.remembered_until)?;
                 let (frees, end) = match flags {
@@ -447,10 +447,10 @@ impl Decoder<'_, '_> {
                     FREES_ALL_AS_RELEASED => (Frees::AllAsReleased, self.reader.whole_end()?),
                     _ => return None,
                 };
-                list.push(Operation::End { frees, until, end });
+                Operation::End { frees, until, end }
             }
             _ => return None,
-        }
+        });
         Some(())
     }
 

@@ -198,7 +198,7 @@ impl Replica {
         self.clock_offset = Some(now.signed() - step.time.signed());
         match &step.action {
             Action::Stay => {}
-            Action::Delta(delta) => setup.journal.apply(delta)?,
+            Action::Delta(delta) => setup.journal.apply_enclosed(delta)?,
             Action::Split(left, right) => {
                 self.reshape(setup, &left.join_or_fail(right)?, &[left, right]);
             }
