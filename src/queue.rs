@@ -475,7 +475,10 @@ impl KeyQueue {
                 return false;
             }
         }
-        let own = self.holders.iter().filter(|holder| holder.owner == owner);
+        let own = self
+            .holders
+            .unordered()
+            .filter(|holder| holder.owner == owner);
         for (permits, holder) in (1..).zip(own) {
             let has_all_permits = request.mode == Mode::Permit { of: permits };
             if has_all_permits || !request.mode.is_compatible(holder.mode) {

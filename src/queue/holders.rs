@@ -2,16 +2,21 @@
 
 mod numbering;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Weak;
 use std::time::Duration;
 
 pub(crate) use self::numbering::{Lead, Numbered, Numbering};
+use foldhash::fast::FixedState;
+use smallvec::SmallVec;
+
 use super::entries::{Entries, Entry};
 use super::light::{self, Light, Lights};
 use super::waiter::Waiter;
 use super::{Request, SessionCore, Signal};
 use crate::sync::Arc;
+use crate::sync::shrink::shrink;
 use crate::table::{BY_TOKEN, Contents, FIRST_ENTRY, UNKNOWN_TIME, table_can_hold};
 use crate::types::{KINDS, Key, Loss, Mode, OwnerId, Tick, Timestamp, Token, are_compatible};
 
@@ -628,8 +633,8 @@ impl HolderDue {
 /// An index of many leases: by owner, and by the tick at which a lease is due.
 #[derive(Debug, Default)]
 struct HolderIndex {
-    /// Owners and tokens.
-    owners: BTreeSet<(OwnerId, Token)>,
+    /// Owners and tokens. The first reentrant request makes this.
+    owners: OnceCell<BTreeSet<(OwnerId, Token)>>,
     /// Deadlines and tokens, for each kind of mode.
     deadlines: [BTreeSet<(Tick, Token)>; KINDS],
     /// Ticks of [`Holder::maintain`], and tokens.
@@ -663,7 +668,7 @@ impl HolderIndex {
 pub(crate) struct Holders {
     lights: Lights,
     /// Boxed, because the map allocates for several leases at once, and most queues have one.
-    by_token: BTreeMap<Token, Box<Holder>>,
+    by_token: HashMap<Token, Box<Holder>, FixedState>,
     index: Option<Box<HolderIndex>>,
     /// The number of leases in each kind of mode.
     kinds: [usize; KINDS],
@@ -774,9 +779,26 @@ impl Holders {
             .map(|holder| &**holder)
     }
 
-    /// In the order of their tokens.
+    /// In the order of their tokens. It sorts them.
+    #[inline(never)]
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Holder> {
+        let mut sorted: SmallVec<[_; 4]> = self.unordered().collect();
+        sorted.sort_unstable_by_key(|holder| holder.token);
+        sorted.into_iter()
+    }
+
+    /// In an order that must decide nothing.
+    #[inline]
+    pub(super) fn unordered(&self) -> impl Iterator<Item = &Holder> {
         self.by_token.values().map(|holder| &**holder)
+    }
+
+    /// One of the leases, which is the same in each run.
+    pub(crate) fn any(&self) -> Option<&Holder> {
+        match &self.index {
+            Some(index) => self.get(index.deadlines.iter().find_map(BTreeSet::first)?.1),
+            None => self.unordered().min_by_key(|holder| holder.token),
+        }
     }
 
     /// A list of the leases, for a caller that changes them one by one.
@@ -795,14 +817,15 @@ impl Holders {
             self.upgraded.insert(holder.token);
         }
         if let Some(index) = &mut self.index {
-            index.owners.insert((holder.owner, holder.token));
+            if let Some(owners) = index.owners.get_mut() {
+                owners.insert((holder.owner, holder.token));
+            }
             index.add(&HolderDue::of(&holder));
         }
         self.by_token.insert(holder.token, Box::new(holder));
         if self.index.is_none() && self.by_token.len() >= MANY {
             let mut index = HolderIndex::default();
-            for holder in self.iter() {
-                index.owners.insert((holder.owner, holder.token));
+            for holder in self.unordered() {
                 index.add(&HolderDue::of(holder));
             }
             self.index = Some(Box::new(index));
@@ -814,8 +837,11 @@ impl Holders {
         self.upgraded.remove(&holder.token);
         self.count(&holder, -1);
         if let Some(index) = &mut self.index {
-            index.owners.remove(&(holder.owner, holder.token));
+            if let Some(owners) = index.owners.get_mut() {
+                owners.remove(&(holder.owner, holder.token));
+            }
             index.remove(&HolderDue::of(&holder));
+            shrink(&mut self.by_token);
         }
         if self.by_token.len() < MANY / 2 {
             self.index = None;
@@ -952,13 +978,16 @@ impl Holders {
     pub(crate) fn entered_by(&self, request: &Request) -> Option<Token> {
         let owner = request.plain.owner;
         let entered = if let Some(index) = &self.index {
+            let all = || self.unordered().map(|own| (own.owner, own.token)).collect();
             let own = index
                 .owners
+                .get_or_init(all)
                 .range((owner, Token::NONE)..=(owner, Token::ABOVE_ALL));
             let mut own = own.filter_map(|&(_, token)| self.get(token));
             own.find(|holder| holder.is_entered_by(request))
         } else {
-            self.iter().find(|holder| holder.is_entered_by(request))
+            let entered = self.unordered().filter(|own| own.is_entered_by(request));
+            entered.min_by_key(|holder| holder.token)
         };
         Some(entered?.token)
     }
@@ -996,7 +1025,7 @@ impl Holders {
                 }
             }
         } else {
-            for holder in self.iter() {
+            for holder in self.unordered() {
                 if holder.is_of(kinds) && holder.token != but {
                     last = last.max(Some((holder.until(), holder.token)));
                 }
@@ -1031,11 +1060,12 @@ impl Holders {
                 }
             }
         } else {
-            for holder in self.iter() {
+            for holder in self.unordered() {
                 if let Some(loss) = holder.over(tick) {
                     over.push((holder.token, loss));
                 }
             }
+            over.sort_unstable_by_key(|&(token, _)| token);
         }
         over
     }
@@ -1051,11 +1081,12 @@ impl Holders {
                 tokens.push(token);
             }
         } else {
-            for holder in self.iter() {
+            for holder in self.unordered() {
                 if holder.visit.is_some_and(|visit| visit <= tick) {
                     tokens.push(holder.token);
                 }
             }
+            tokens.sort_unstable();
         }
         tokens
     }
@@ -1073,7 +1104,7 @@ impl Holders {
                 next = next.min(visit);
             }
         } else if !self.are_light() {
-            for holder in self.iter() {
+            for holder in self.unordered() {
                 let visit = holder.visit.unwrap_or(Tick::ENDLESS);
                 next = next.min(holder.deadline).min(visit);
             }

@@ -106,7 +106,6 @@ pub(crate) struct RangeTable {
     /// Each with its serial number in the index.
     locks: HashMap<LockName, (u64, RangeLock), RandomState>,
     held: Index<LockName>,
-    /// With a `BTreeSet`, the operation `crowd_position` takes 5 % more instructions.
     deadlines: BTreeSet<(Tick, LockName)>,
     serial: u64,
     /// The transaction that has all locks, if that is known; or 0. It needs no search for a

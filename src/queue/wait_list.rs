@@ -43,8 +43,8 @@ struct ListItem {
     waiter: Arc<Waiter>,
 }
 
-/// These are the B-trees of `std`, despite their code. A hand-over removes the first waiter, and
-/// in a `BTreeMap` that would shift more memory the longer the queue is (`.ci/hand-over`).
+/// A hand-over removes the first waiter. That must not take longer in a long queue
+/// (`.ci/hand-over`).
 #[derive(Debug, Default)]
 struct Many {
     by_number: BTreeMap<u64, ListItem>,

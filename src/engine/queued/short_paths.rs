@@ -466,9 +466,9 @@ impl<L: Layout> LockedQueue<'_, L> {
             return false;
         }
         let holders = &self.queue.holders;
-        if let Some(oldest) = holders.iter().next()
-            && !first.is_compatible(oldest.mode)
-            && oldest.until() > self.thread.tick
+        if let Some(holder) = holders.any()
+            && !first.is_compatible(holder.mode)
+            && holder.until() > self.thread.tick
             && holders.next_due().is_none_or(|due| due > self.thread.tick)
         {
             return true;

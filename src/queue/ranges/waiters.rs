@@ -14,7 +14,7 @@
 //! these are. A waiter that passes is a group by itself. So is a waiter whose own transaction has a
 //! lock that would exclude the others of its group.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 
 use foldhash::fast::RandomState;
 
@@ -22,7 +22,7 @@ use super::index::Index;
 use super::{LockName, RangeLock, RangeTable};
 use crate::queue::Waiter;
 use crate::sync::Arc;
-use crate::sync::shrink::shrink;
+use crate::sync::shrink::{shrink, shrinks};
 use crate::types::{Interval, Mode};
 
 /// Up to this many locks of a waiter's transaction are checked one by one.
@@ -45,23 +45,46 @@ struct Group {
     interval: Interval,
     mode: Mode,
     passes: bool,
-    /// By their numbers. Never empty.
-    members: BTreeMap<u64, (Arc<Waiter>, RangeAsk)>,
+    /// The numbers of its waiters, in their order. One that has left stays while it is between two
+    /// others, and while most have not.
+    numbers: VecDeque<u64>,
+    /// The number of its waiters. Never 0.
+    len: usize,
 }
+
+#[derive(Debug)]
+struct Member {
+    group: u64,
+    entry: (Arc<Waiter>, RangeAsk),
+}
+
+/// By the numbers of their waiters.
+type Members = HashMap<u64, Member, RandomState>;
 
 impl Group {
     fn first(&self) -> u64 {
-        debug_assert!(
-            !self.members.is_empty(),
-            "a group goes with its last member"
-        );
-        self.members
-            .first_key_value()
-            .map_or(u64::MAX, |member| *member.0)
+        debug_assert!(self.len > 0, "a group goes with its last member");
+        self.numbers.front().copied().unwrap_or(u64::MAX)
     }
 
     fn last(&self) -> u64 {
-        self.members.last_key_value().map_or(0, |member| *member.0)
+        self.numbers.back().copied().unwrap_or(0)
+    }
+
+    /// Drops the numbers of waiters that have left, as far as [`numbers`](Self::numbers) requires.
+    fn drop_numbers(&mut self, has_left: impl Fn(u64) -> bool) {
+        while self.numbers.len() > self.len && has_left(self.first()) {
+            self.numbers.pop_front();
+        }
+        while self.numbers.len() > self.len && has_left(self.last()) {
+            self.numbers.pop_back();
+        }
+        if self.numbers.len() > 2 * self.len {
+            self.numbers.retain(|&number| !has_left(number));
+        }
+        if let Some(capacity) = shrinks(self.numbers.len(), self.numbers.capacity()) {
+            self.numbers.shrink_to(capacity);
+        }
     }
 
     fn excludes(&self, ask: &RangeAsk) -> bool {
@@ -80,8 +103,7 @@ pub(super) struct Waiters {
     index: Index<u64>,
     /// The groups that further waiters may join.
     open: HashMap<(Interval, Mode), u64, RandomState>,
-    /// The group of each waiter, by its number.
-    by_number: HashMap<u64, u64, RandomState>,
+    by_number: Members,
     /// The groups whose first waiters may be next, in the order in which they are tried.
     candidates: BTreeSet<(u64, u64)>,
     serial: u64,
@@ -90,6 +112,12 @@ pub(super) struct Waiters {
 impl Waiters {
     pub(super) fn is_empty(&self) -> bool {
         self.groups.is_empty()
+    }
+
+    /// The waiter with that number, if it is in that group.
+    fn member(&self, group: u64, number: u64) -> Option<&(Arc<Waiter>, RangeAsk)> {
+        let member = self.by_number.get(&number)?;
+        (member.group == group).then_some(&member.entry)
     }
 
     /// Visits the groups that exclude that interval and mode, until `visit` returns something.
@@ -174,8 +202,8 @@ impl RangeTable {
             return None;
         }
         self.waiters.find(&ask.interval, ask.mode, |_, group| {
-            let (&first, (_, ask)) = group.members.first_key_value()?;
-            (first < number).then_some((first, ask))
+            let first = Some(group.first()).filter(|&first| first < number)?;
+            Some((first, &self.waiter(first)?.1))
         })
     }
 
@@ -245,7 +273,7 @@ impl RangeTable {
     pub(crate) fn waiters_like(&self, ask: &RangeAsk) -> usize {
         let open = self.waiters.open.get(&(ask.interval.clone(), ask.mode));
         let group = open.and_then(|id| self.waiters.groups.get(id));
-        group.map_or(0, |group| group.members.len())
+        group.map_or(0, |group| group.len)
     }
 
     /// Whether a lock of the request's transaction would exclude it, if the lock were another
@@ -311,11 +339,18 @@ impl RangeTable {
                 interval: ask.interval.clone(),
                 mode: ask.mode,
                 passes: ask.passes,
-                members: BTreeMap::new(),
+                numbers: VecDeque::new(),
+                len: 0,
             }
         });
-        waiters.by_number.insert(waiter.number(), id);
-        group.members.insert(waiter.number(), (waiter, ask));
+        let number = waiter.number();
+        let before = group.numbers.iter().rposition(|&other| other < number);
+        group.numbers.insert(before.map_or(0, |at| at + 1), number);
+        group.len += 1;
+        let entry = (waiter, ask);
+        waiters
+            .by_number
+            .insert(number, Member { group: id, entry });
         id
     }
 
@@ -331,18 +366,20 @@ impl RangeTable {
 
     /// The waiter with that number, and its request.
     pub(crate) fn waiter(&self, number: u64) -> Option<&(Arc<Waiter>, RangeAsk)> {
-        let id = self.waiters.by_number.get(&number)?;
-        self.waiters.groups.get(id)?.members.get(&number)
+        Some(&self.waiters.by_number.get(&number)?.entry)
     }
 
     /// Takes a waiter out. Unless it `was_granted`, the waiters behind it may be next.
     pub(crate) fn remove_waiter(&mut self, number: u64, was_granted: bool) -> Option<Arc<Waiter>> {
         let waiters = &mut self.waiters;
-        let id = waiters.by_number.remove(&number)?;
+        let Member {
+            group: id,
+            entry: (waiter, ask),
+        } = waiters.by_number.remove(&number)?;
         let group = waiters.groups.get_mut(&id)?;
         let was_first = group.first() == number;
-        let (waiter, ask) = group.members.remove(&number)?;
-        if group.members.is_empty() {
+        group.len -= 1;
+        if group.len == 0 {
             waiters.groups.remove(&id);
             waiters.index.remove(ask.mode, &ask.interval, id);
             let like = (ask.interval.clone(), ask.mode);
@@ -351,8 +388,12 @@ impl RangeTable {
             }
             shrink(&mut waiters.groups);
             shrink(&mut waiters.open);
-        } else if was_first {
-            waiters.candidates.insert(turn(id, group));
+        } else {
+            let members = &waiters.by_number;
+            group.drop_numbers(|number| members.get(&number).is_none_or(|own| own.group != id));
+            if was_first {
+                waiters.candidates.insert(turn(id, group));
+            }
         }
         shrink(&mut waiters.by_number);
         if was_first && !was_granted {
@@ -368,8 +409,8 @@ impl RangeTable {
         while !self.waiters.candidates.is_empty()
             && let Some((_, id)) = self.waiters.candidates.pop_first()
         {
-            let group = self.waiters.groups.get(&id);
-            if let Some((&number, first)) = group.and_then(|group| group.members.first_key_value())
+            if let Some(number) = self.waiters.groups.get(&id).map(Group::first)
+                && let Some(first) = self.waiter(number)
                 && self.admits(&first.1, number)
             {
                 return Some(first.clone());
@@ -388,8 +429,7 @@ impl RangeTable {
 
     /// In no order.
     pub(crate) fn waiters(&self) -> impl Iterator<Item = &(Arc<Waiter>, RangeAsk)> {
-        let groups = self.waiters.groups.values();
-        groups.flat_map(|group| group.members.values())
+        self.waiters.by_number.values().map(|member| &member.entry)
     }
 
     /// The waiters that this interval and mode exclude.
@@ -399,7 +439,10 @@ impl RangeTable {
         mode: Mode,
     ) -> impl Iterator<Item = &(Arc<Waiter>, RangeAsk)> + use<'_> {
         let groups = self.waiters.excluding(interval, mode).into_iter();
-        groups.flat_map(|(_, group)| group.members.values())
+        groups.flat_map(move |(id, group)| {
+            let numbers = group.numbers.iter();
+            numbers.filter_map(move |&number| self.waiters.member(id, number))
+        })
     }
 
     /// Of each group that blocks that waiter, the last member before it. That member waits for
@@ -409,11 +452,13 @@ impl RangeTable {
         if ask.passes {
             return vec![];
         }
-        let own = self.waiters.by_number.get(&number);
+        let own = self.waiters.by_number.get(&number).map(|own| own.group);
         let mut nearest = vec![];
         for (id, group) in self.waiters.excluding(&ask.interval, ask.mode) {
-            if let Some((_, (waiter, _))) = group.members.range(..number).next_back() {
-                nearest.push((waiter, Some(&id) == own));
+            let before = group.numbers.partition_point(|&other| other < number);
+            let mut earlier = group.numbers.range(..before).rev();
+            if let Some((waiter, _)) = earlier.find_map(|&other| self.waiters.member(id, other)) {
+                nearest.push((waiter, Some(id) == own));
             }
         }
         nearest
