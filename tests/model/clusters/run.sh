@@ -167,6 +167,12 @@ check fails M_jobs_are_swept_without_a_reply -DSILENT_SWEEP
 check fails M_jobs_are_read_before_the_alarm_is_cleared -DALARM_CLEARED_LATE
 check fails M_jobs_are_added_after_the_close -DCLOSE_NOT_READ
 
+model=flushes
+check holds flushes
+check fails M_flushes_are_joined_after_their_round_began -DJOINS_ANY_ROUND
+check fails M_flushes_are_listed_after_their_end -DRESULT_NOT_READ
+check fails M_flushes_get_their_waker_before_their_place -DLISTED_LATE
+
 model=inbox
 check holds inbox
 check fails M_inbox_gets_its_waker_late -DLATE_WAKER
