@@ -406,7 +406,10 @@ impl<L: Layout> LockedSpace<'_, L> {
     /// Sets the deadline, emits the event of a renewal, and returns the deadline.
     fn set_deadline(&mut self, name: LockName, deadline: Tick) -> Tick {
         self.state.table.set_deadline(name, deadline);
-        self.note_present(name, || RangeChange::Changed);
+        // A record ships one heartbeat for all its locks.
+        if self.thread.recorded != Some(name.0) {
+            self.note_present(name, || RangeChange::Changed);
+        }
         if self.thread.observed
             && let Some(lock) = self.state.table.get(name)
         {

@@ -459,19 +459,18 @@ impl Call<'_> {
                 rest.extend_from_slice(own);
                 continue;
             };
-            let outcome = Outcome {
-                result: done.result.clone(),
-                until: open.sent.unwrap_or(now).saturating_plus(done.lasts),
-                at_most: now.saturating_plus(done.lasts),
-                is_durable: done.is_durable,
-                call: self.number,
-                node: node.filter(|_| done.borders.is_empty()),
-            };
+            let until = open.sent.unwrap_or(now).saturating_plus(done.lasts);
+            let at_most = now.saturating_plus(done.lasts);
+            let has_result = !matches!(done.result, Ok(Found::Nothing));
             for &index in own {
-                // The further pieces of a range are asked for after the verdict on its first.
-                match index.checked_sub(self.outcomes.len()) {
-                    None => self.outcomes[index] = outcome.clone(),
-                    Some(further) => self.outcomes[self.further[further]].add(&outcome),
+                let of_outcome = self.outcome_of(index);
+                let outcome = &mut self.outcomes[of_outcome];
+                outcome.until = outcome.until.min(until);
+                outcome.at_most = outcome.at_most.min(at_most);
+                outcome.is_durable &= done.is_durable;
+                outcome.node = node.filter(|_| index == of_outcome && done.borders.is_empty());
+                if has_result {
+                    outcome.add(&done.result);
                 }
             }
             if !done.borders.is_empty() {
@@ -557,20 +556,16 @@ impl Call<'_> {
 }
 
 impl Outcome {
-    /// Adds that of a further piece. An error of any piece counts.
-    fn add(&mut self, piece: &Self) {
-        self.until = self.until.min(piece.until);
-        self.at_most = self.at_most.min(piece.at_most);
-        self.is_durable &= piece.is_durable;
-        self.node = None;
-        let counts = match (&self.result, &piece.result) {
-            (Ok(Found::Nothing), Ok(found)) => !matches!(found, Found::Nothing),
+    /// Adds the result of one shard. An error of any piece counts.
+    #[inline]
+    fn add(&mut self, result: &Result<Found, Box<AcquireError>>) {
+        let counts = match (&self.result, result) {
+            (Ok(Found::Nothing), _) | (Ok(_), Err(_)) => true,
             (_, Ok(_)) => false,
-            (Ok(_), Err(_)) => true,
             (Err(known), Err(_)) => **known == AcquireError::Unanswered,
         };
         if counts {
-            self.result.clone_from(&piece.result);
+            self.result.clone_from(result);
         }
     }
 }

@@ -363,7 +363,10 @@ impl Locking<'_> {
                 if let Ok(Found::Lock(_, token)) = outcome.result
                     && item.token != Token::NONE
                 {
-                    holder.state.lock().locks.note_token(item.target.key, token);
+                    let locks = &mut holder.state.lock().locks;
+                    locks.note_token(item.target.key, token);
+                    let seen = outcome.node.map(|node| Seen { node, token });
+                    locks.note_upgrade(item.target.key, seen);
                 }
             }
             let refusal = items.iter().zip(&outcomes).find_map(|(item, outcome)| {

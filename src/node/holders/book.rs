@@ -611,11 +611,11 @@ fn release(
         if is_key && !has_ended {
             engine.note_side_effect(lock.key);
         }
-    } else if has_ended && lock.earlier().is_empty() {
+    } else if has_ended {
         notes.released.push(Release {
             id,
             lock: lock.id(),
-            is_plain: was_plain && lock.is_shipped_alone,
+            is_plain: was_plain && lock.is_shipped_alone && lock.earlier().is_empty(),
             precedes_end: false,
         });
         notes.queue();

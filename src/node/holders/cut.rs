@@ -279,10 +279,12 @@ impl Book {
             if let Some(lock) = record.get_mut(key) {
                 lock.is_shipped = true;
                 let kept_steps = cut.known_steps(id, lock.id(), &lock.steps);
+                let kept_tokens = cut.known_tokens(id, key, lock.earlier());
                 let listing = Listing {
                     kept_steps,
                     steps: lock.steps[kept_steps..].into(),
-                    earlier: lock.earlier().to_vec(),
+                    kept_tokens,
+                    earlier: lock.earlier()[kept_tokens..].to_vec(),
                     home: if cut.has_ends && is_lost(engine, lock) {
                         lock.span(engine).map(Home::span)
                     } else {

@@ -13,11 +13,15 @@ use super::record::{Lock, Record};
 use crate::error::TransactionError;
 use crate::node::ends::{Ending, fingerprint};
 use crate::node::released::Released;
-use crate::node::wire::{Digest, Earlier, Item, Op, Summary};
+use crate::node::wire::{Digest, Earlier, Format, Item, Op, Request, Summary};
 use crate::queue::{LockName, TransactionCore};
 use crate::sync::Arc;
 use crate::transaction::handler::{lost, moved};
 use crate::types::{HolderId, Key, Tick, Token};
+
+/// A request renews so many locks for each one that it names, at most. A call for a large record
+/// takes many requests, and would otherwise take time in the square of its locks.
+const RENEWALS_PER_NAME: usize = 32;
 
 pub(in crate::node) type Shards = SmallVec<[Arc<Shard>; 8]>;
 
@@ -117,7 +121,12 @@ impl Address<'_> {
     }
 
     /// Carries out an operation for these pieces of the holder's locks, and judges each.
-    pub(in crate::node) fn by_name(self, op: &Op, pieces: &[Piece<'_>]) -> Vec<Finding> {
+    pub(in crate::node) fn by_name(
+        self,
+        request: &Request<'_>,
+        pieces: &[Piece<'_>],
+    ) -> Vec<Finding> {
+        let op = request.op;
         let mut shards: Shards = pieces.iter().map(|own| Arc::clone(&own.shard)).collect();
         shards.sort_by(|one, other| one.span.start().cmp(other.span.start()));
         shards.dedup_by_key(|shard| Arc::as_ptr(shard));
@@ -128,7 +137,7 @@ impl Address<'_> {
                 call.abort_records(None, &shards);
                 pieces.iter().map(|piece| call.check_ended(piece)).collect()
             }
-            _ => call.confirm_named(op, pieces),
+            _ => call.confirm_named(request, pieces),
         })
     }
 
@@ -282,10 +291,18 @@ impl Call<'_> {
 
 /// Calls by name.
 impl Call<'_> {
-    fn confirm_named(&mut self, op: &Op, pieces: &[Piece<'_>]) -> Vec<Finding> {
+    fn confirm_named(&mut self, request: &Request<'_>, pieces: &[Piece<'_>]) -> Vec<Finding> {
+        let op = request.op;
         let ttl = self.begin_confirmation(op);
+        let renewed = match ttl {
+            // In format 1, a record may have locks whose rollbacks are still on their way.
+            Ok(Some(ttl)) if request.format == Format::Second => self.renew_records(pieces, ttl),
+            _ => foldhash::HashSet::default(),
+        };
         let mut findings = Vec::with_capacity(pieces.len());
         for piece in pieces {
+            let is_renewed = renewed.contains(&Arc::as_ptr(&piece.shard));
+            let ttl = ttl.map(|ttl| ttl.filter(|_| !is_renewed));
             let mut book = piece.shard.lock();
             let mut finding = ttl.and_then(|ttl| self.confirm_piece(piece, &book, ttl));
             // A hand-over may have upgraded the lock.
@@ -300,6 +317,34 @@ impl Call<'_> {
             findings.push(finding.map_err(|error| self.explain(error)));
         }
         findings
+    }
+
+    /// Renews whole records, so that a journal gets one heartbeat for each and not each lock.
+    /// Returns their shards. It leaves out a record of which the pieces are a small part.
+    fn renew_records(
+        &mut self,
+        pieces: &[Piece<'_>],
+        ttl: Duration,
+    ) -> foldhash::HashSet<*const Shard> {
+        let mut counts = foldhash::HashMap::<_, usize>::default();
+        for piece in pieces {
+            *counts.entry(Arc::as_ptr(&piece.shard)).or_default() += 1;
+        }
+        let mut renewed = foldhash::HashSet::default();
+        for Piece { shard, .. } in pieces {
+            let Some(count) = counts.remove(&Arc::as_ptr(shard)) else {
+                continue;
+            };
+            let mut book = shard.lock();
+            let is_small = |record: &Record| record.locks().len() <= RENEWALS_PER_NAME * count;
+            if book.is_serving()
+                && book.record(self.id).is_some_and(is_small)
+                && self.confirm_record(shard, &mut book, Some(ttl)).is_ok()
+            {
+                renewed.insert(Arc::as_ptr(shard));
+            }
+        }
+        renewed
     }
 
     fn confirm_piece(&self, piece: &Piece<'_>, book: &Book, ttl: Option<Duration>) -> Finding {

@@ -641,7 +641,7 @@ impl JournalHandler<'_> {
             {
                 old.remaining = old.remaining.max(until.since_origin());
             }
-            if range != old {
+            if range != old && !reading.freed_ranges.contains(&lock) {
                 changes.ranges.push((lock, range));
             }
         }

@@ -193,11 +193,22 @@ pub(crate) struct Listing {
     /// In a change: so many first steps of the lock in the image come before these.
     pub(crate) kept_steps: usize,
     pub(crate) steps: Steps,
+    /// In a change of format 3: so many first earlier tokens come before these. They are those of
+    /// the holder's lock on that key in the image, which may be the one that this replaces.
+    pub(crate) kept_tokens: usize,
     /// Its tokens from before upgrades, in their order.
     pub(crate) earlier: Vec<Token>,
     /// Its key may not say where it is, and a split has to give its loss to the right half. A delta
     /// has this only for a lock that is lost. An image takes it from the row or range otherwise.
     pub(crate) home: Option<Home>,
+}
+
+impl Listing {
+    /// False for the lock of a guard.
+    #[inline]
+    pub(super) fn is_by_id(&self) -> bool {
+        !self.steps.is_empty()
+    }
 }
 
 /// The position of a lock.

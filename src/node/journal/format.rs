@@ -76,6 +76,8 @@ pub(super) const HEAD: usize = 52;
 /// The shared parts that were written, each with its number.
 #[derive(Default)]
 struct Written<'d> {
+    /// The format is 3 or later.
+    keeps_tokens: bool,
     /// The last head of each holder.
     heads: HashMap<Holder, (u64, &'d HolderChange), RandomState>,
     head_count: u64,
@@ -87,6 +89,8 @@ struct Written<'d> {
 /// The shared parts that were read. The heads have no locks.
 #[derive(Default)]
 struct Known {
+    /// The format is 3 or later.
+    keeps_tokens: bool,
     heads: Vec<HolderChange>,
     ends: Vec<Arc<End>>,
 }
@@ -376,6 +380,10 @@ impl Writer {
                 out.number(listing.kept_steps as u64);
             }
             out.steps(&listing.steps);
+            debug_assert!(written.keeps_tokens || listing.kept_tokens == 0);
+            if written.keeps_tokens {
+                out.number(listing.kept_tokens as u64);
+            }
             out.list(&listing.earlier, |out, token| out.token(*token));
             if out.is_compact {
                 out.option(listing.home.as_ref(), |out, home| out.span(&home.to_span()));
@@ -645,7 +653,9 @@ impl Reader<'_> {
         let mut change = self.head(known)?;
         change.unlisted = self.list(Self::lock)?;
         for _ in 0..self.number()? {
-            change.listed.push((self.listed(rows)?, self.listing()?));
+            change
+                .listed
+                .push((self.listed(rows)?, self.listing(known)?));
         }
         change.released = self.released()?;
         if !self.is_compact {
@@ -662,7 +672,7 @@ impl Reader<'_> {
         Some((*key, row.only_token()?))
     }
 
-    fn listing(&mut self) -> Option<Listing> {
+    fn listing(&mut self, known: &Known) -> Option<Listing> {
         Some(Listing {
             kept_steps: if self.is_compact {
                 self.number()?.try_into().ok()?
@@ -670,6 +680,11 @@ impl Reader<'_> {
                 0
             },
             steps: self.steps()?,
+            kept_tokens: if known.keeps_tokens {
+                self.number()?.try_into().ok()?
+            } else {
+                0
+            },
             earlier: self.list(|reader| reader.number().map(Token))?,
             home: if self.is_compact {
                 self.option(Self::span)?.map(Home::span)

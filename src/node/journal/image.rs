@@ -407,7 +407,7 @@ impl Image {
         routes.at(key, None, |at| routes.routing.span_at(at))
     }
 
-    fn change_holder(&mut self, change: HolderChange, routing: Routing) {
+    fn change_holder(&mut self, mut change: HolderChange, routing: Routing) {
         debug_assert!(self.is_filed(), "a holder changes after its grants");
         let holder = change.holder;
         self.purge_by(change.kept_until);
@@ -415,6 +415,17 @@ impl Image {
         record.ttl = change.ttl;
         record.kept_until = change.kept_until;
         record.header.update(change.header);
+        // An upgrade unlists the lock that has these.
+        for ((key, _), listing) in &mut change.listed {
+            let kept = std::mem::take(&mut listing.kept_tokens);
+            if kept > 0
+                && let Some((_, old)) = record.locks.of_key(*key).next()
+            {
+                listing
+                    .earlier
+                    .splice(..0, old.earlier.iter().copied().take(kept));
+            }
+        }
         for lock @ (key, _) in change.unlisted {
             record.locks.remove(lock);
             if record.locks.of_key(key).next().is_none() {

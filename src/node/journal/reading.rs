@@ -22,6 +22,8 @@ pub(super) struct Reading {
     pub(super) rows: Vec<(Key, Row)>,
     pub(super) sorted: usize,
     pub(super) ranges: BTreeMap<LockName, Option<SavedRange>>,
+    /// Those of the ranges that are over, and that an end in this section frees.
+    pub(super) freed_ranges: BTreeSet<LockName>,
     /// The sessions and the guards that have or had one of these locks.
     pub(super) holders: BTreeMap<Holder, Touched>,
     /// The keys that the records have read, and whose other holders are not among these yet.

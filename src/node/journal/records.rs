@@ -5,7 +5,7 @@ mod operations;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::delta::operation::Operations;
+use super::delta::operation::{Operation, Operations};
 use super::delta::{Header, Holder, HolderChange, Section};
 use super::image::{Image, Record, of_key};
 use super::reading::{Reading, SIZE};
@@ -205,6 +205,16 @@ impl ShardCut<'_> {
         pairs.take_while(|(known, own)| known == own).count()
     }
 
+    /// The same for its tokens from before upgrades.
+    pub(crate) fn known_tokens(&self, id: HolderId, key: Key, earlier: &[Token]) -> usize {
+        match self.listed(id, key).next() {
+            Some((_, known)) if self.has_all_operations() && earlier.starts_with(known) => {
+                known.len()
+            }
+            _ => 0,
+        }
+    }
+
     /// Takes out the rollbacks that the change need not repeat.
     pub(crate) fn new_rollbacks(&self, id: HolderId, mut all: Vec<Range<u64>>) -> Vec<Range<u64>> {
         if self.has_ends
@@ -252,6 +262,15 @@ impl ShardCut<'_> {
         if self.reading.unwatched.is_empty() && self.reading.holders.is_empty() {
             return;
         }
+        // The records know nothing more of a holder whose end they have added.
+        let operations = self.output.operations.list[self.first_operation..].iter();
+        let ended: foldhash::HashSet<_> = operations
+            .filter_map(|operation| match operation {
+                Operation::End { end, .. } => Some(Holder::of_transaction(end.id)),
+                _ => None,
+            })
+            .collect();
+        let is_by_id = |holder| is_by_id(holder) || ended.contains(&holder);
         for key in std::mem::take(&mut self.reading.unwatched) {
             for holder in self.image.holders_of(key) {
                 if holder.is_session || !is_by_id(holder) {

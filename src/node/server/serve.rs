@@ -252,7 +252,7 @@ impl<'r> Serving<'r> {
         let first = pieces[0].item;
         let findings = self
             .address(first.id, first.ttl)
-            .by_name(self.request.op, pieces);
+            .by_name(self.request, pieces);
         let mut own_losses = pieces.iter().zip(&findings);
         let has_own_loss = own_losses.any(|(piece, finding)| matches!(finding, Err(TransactionError::Lost { key, .. }) if *key == piece.item.target.key));
         for (piece, finding) in pieces.iter().zip(findings) {

@@ -8,6 +8,7 @@ use tenure::{AcquireError, Transaction};
 
 use crate::coordinator::timed::Place::{Key, Position};
 use crate::coordinator::timed::{Cost, ROUND_TRIP, TTL, Timed};
+use crate::coordinator::world::poll;
 
 /// A few round trips, or a few commits for each server.
 const FEW: usize = 6;
@@ -17,16 +18,22 @@ fn row(number: usize) -> String {
     format!("k{number:039}")
 }
 
-/// The cost of a call by a transaction with so many durable locks in one shard.
-fn cost_with(
-    locks: usize,
-    one_by_one: bool,
-    call: &impl AsyncFn(&mut Option<Transaction<'_>>),
-) -> Cost {
-    let world = Timed::new();
+/// How a transaction has got its locks.
+#[derive(Clone, Copy, Debug)]
+enum History {
+    AllAtOnce,
+    OneByOne,
+    /// It has read its rows, and then written all but the first.
+    Upgrades,
+    /// It has a range, and a position for each row.
+    InSpace,
+}
+
+/// A transaction with so many durable rows in one shard.
+fn transaction_with(world: &Timed, locks: usize, history: History) -> Transaction<'_> {
     let mut transaction = world.client().transaction(1, TTL);
     let rows = (0..locks).map(|at| (row(at), [Shared, Exclusive][at % 2]));
-    if one_by_one {
+    if let History::OneByOne = history {
         for (key, mode) in rows {
             world.run(transaction.lock(key, mode)).unwrap();
         }
@@ -34,21 +41,49 @@ fn cost_with(
         world.run(transaction.lock_all(rows)).unwrap();
     }
     world.run(transaction.keep_alive_async()).unwrap();
+    match history {
+        History::AllAtOnce | History::OneByOne => return transaction,
+        History::Upgrades => {
+            let rows = (1..locks).map(|at| (row(at), Exclusive));
+            world.run(transaction.lock_all(rows)).unwrap();
+        }
+        History::InSpace => {
+            let space = world.client().space("names");
+            let range = transaction.lock_byte_range(&space, "m".."n", Shared);
+            world.run(range).unwrap();
+            for at in 0..locks {
+                let position = transaction.lock_bytes(&space, row(at), Exclusive);
+                world.run(position).unwrap();
+            }
+        }
+    }
+    world.run(transaction.keep_alive_async()).unwrap();
+    transaction
+}
+
+fn cost_with(
+    locks: usize,
+    history: History,
+    call: &impl AsyncFn(&mut Option<Transaction<'_>>),
+) -> Cost {
+    let world = Timed::new();
+    let transaction = transaction_with(&world, locks, history);
     world.pass(100);
     world.measure(call(&mut Some(transaction))).1
 }
 
-/// Compares the costs of a call with 2 locks and with 200. Larger numbers take a few more bytes.
+/// Compares the costs of a call with 3 locks and with 200. Larger numbers take a few more bytes.
 #[track_caller]
 fn assert_constant(call: &impl AsyncFn(&mut Option<Transaction<'_>>)) {
-    for one_by_one in [false, true] {
-        let [few, many] = [2, 200].map(|locks| cost_with(locks, one_by_one, call));
+    use History::{AllAtOnce, InSpace, OneByOne, Upgrades};
+    for history in [AllAtOnce, OneByOne, Upgrades, InSpace] {
+        let [few, many] = [3, 200].map(|locks| cost_with(locks, history, call));
         assert!(
             many.messages <= few.messages
                 && many.commits <= few.commits
                 && many.message_bytes <= few.message_bytes + 32
                 && many.log_bytes <= few.log_bytes + 32,
-            "{few:?} grows to {many:?}"
+            "{history:?}: {few:?} grows to {many:?}"
         );
     }
 }
@@ -94,6 +129,58 @@ fn an_unlock_does_not_grow_with_the_locks() {
     assert_constant(&async |it| {
         assert_eq!(it.as_mut().unwrap().unlock_async(row(0)).await, Ok(true));
     });
+}
+
+#[test]
+fn a_heartbeat_after_a_refused_upgrade_does_not_grow_with_the_locks() {
+    let [few, many] = [2, 200].map(|locks| {
+        let world = Timed::new();
+        let _reader = world.reader(&[Key("b")]);
+        let mut transaction = transaction_with(&world, locks, History::AllAtOnce);
+        let both = transaction.lock_all([("b".to_owned(), Exclusive), (row(0), Exclusive)]);
+        world.run(both.try_async()).unwrap_err();
+        world.measure(transaction.keep_alive_async()).1
+    });
+    assert!(
+        many.message_bytes + many.log_bytes <= few.message_bytes + few.log_bytes + 32,
+        "{few:?} grows to {many:?}"
+    );
+}
+
+#[test]
+fn a_heartbeat_that_names_its_locks_logs_none_of_them() {
+    let [few, many] = [2, 200].map(|locks| {
+        let world = Timed::new();
+        let mut transaction = transaction_with(&world, locks, History::InSpace);
+        // The shard grants this upgrade, and takes it back. So the digests differ.
+        let upgrade = transaction.lock(row(0), Exclusive).into_future();
+        assert!(poll(pin!(upgrade)).is_pending());
+        let (beat, cost) = world.measure(transaction.keep_alive_async());
+        beat.unwrap();
+        cost
+    });
+    assert!(many.message_bytes > 10 * few.message_bytes, "{many:?}");
+    assert!(
+        many.log_bytes <= few.log_bytes + 32,
+        "{few:?} grows to {many:?}"
+    );
+}
+
+#[test]
+fn an_upgrade_does_not_grow_with_the_earlier_ones_that_were_rolled_back() {
+    let world = Timed::new();
+    let mut transaction = world.client().transaction(1, TTL);
+    world.run(transaction.lock("k", Shared)).unwrap();
+    let mut retry = || {
+        let (_, cost) = world.measure(async {
+            let savepoint = transaction.savepoint();
+            transaction.lock("k", Exclusive).await.unwrap();
+            transaction.rollback_to(savepoint);
+        });
+        cost.log_bytes
+    };
+    let costs: Vec<_> = (0..100).map(|_| retry()).collect();
+    assert!(costs[99] <= costs[2] + 32, "{costs:?}");
 }
 
 #[test]

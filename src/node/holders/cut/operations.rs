@@ -7,8 +7,8 @@
 use super::Changed;
 use crate::engine::Engine;
 use crate::engine::ticks::nanos;
-use crate::node::holders::book::{Book, Notes, Release};
-use crate::node::holders::record::Record;
+use crate::node::holders::book::{Book, Notes};
+use crate::node::holders::record::{Lock, Record};
 use crate::node::holders::record_map::RecordMap;
 use crate::node::journal::{Head, ShardCut};
 use crate::queue::Phase;
@@ -52,7 +52,7 @@ impl Book {
             cut,
             changed,
         };
-        if !notes.released.is_empty() {
+        if !notes.released.is_empty() || shipper.cut.has_read_ranges() {
             shipper.add_ends_of_all(notes, records);
             shipper.add_releases(notes, records);
         }
@@ -134,31 +134,37 @@ impl Shipper<'_, '_> {
             recent,
             ..
         } = notes;
-        let is_noted = |&Release {
-                            id, lock: (key, _), ..
-                        }: &Release| {
-            recent.contains(&(key, id)) || keys.get(&key).is_some_and(|ids| ids.contains(&id))
-        };
         // Both lists are in the order of their calls.
         let mut left = vec![];
+        let mut freed_ranges = foldhash::HashSet::default();
+        let is_noted = |key, id| {
+            recent.contains(&(key, id)) || keys.get(&key).is_some_and(|ids| ids.contains(&id))
+        };
         let mut groups = released.chunk_by(|one, next| one.id == next.id).peekable();
         ends.retain(|(until, end)| {
             while let Some(other) = groups.next_if(|own| !own[own.len() - 1].precedes_end) {
                 left.extend_from_slice(other);
             }
-            let Some(own) = groups.next_if(|own| own[0].id == end.id) else {
-                return true;
-            };
-            let is_taken = !records.contains_key(&end.id)
-                && !own.iter().any(is_noted)
-                && self
-                    .cut
-                    .add_end_of_all(*until, end, own.iter().map(|note| note.lock));
-            if !is_taken {
-                left.extend_from_slice(own);
+            let own = groups
+                .next_if(|own| own[0].id == end.id)
+                .unwrap_or_default();
+            let leases = own.iter().map(|note| note.lock);
+            let is_settled = !records.contains_key(&end.id)
+                && !leases.clone().any(|(key, _)| is_noted(key, end.id));
+            if is_settled && let Some(ranges) = self.cut.add_end_of_all(*until, end, leases) {
+                freed_ranges.extend(ranges.into_iter().map(|(key, _)| (key, end.id)));
+                return false;
             }
-            !is_taken
+            left.extend_from_slice(own);
+            true
         });
+        if !freed_ranges.is_empty() {
+            recent.retain(|note| !freed_ranges.contains(note));
+            keys.retain(|&key, ids| {
+                ids.retain(|id| !freed_ranges.contains(&(key, *id)));
+                !ids.is_empty()
+            });
+        }
         left.extend(groups.flatten());
         released.clear();
         released.append(&mut left);
@@ -200,12 +206,12 @@ impl Shipper<'_, '_> {
             return false;
         };
         let head = self.head(id, record);
-        // Each of its locks is read in this round, with the deadline that it has then.
-        let is_new = record.is_changed
-            && record.is_plain()
-            && record.locks().iter().all(|lock| !lock.is_shipped);
+        // Each of its locks is read in this round, with the deadline that it has then. A range may
+        // have been read with its space before.
+        let is_unread = |lock: &Lock| !lock.is_shipped && lock.rare.is_none();
+        let is_new = record.is_changed && record.is_plain() && record.locks().iter().all(is_unread);
         let lock = record.get_mut(key);
-        let Some(lock) = lock.filter(|lock| !lock.is_shipped && lock.rare.is_none()) else {
+        let Some(lock) = lock.filter(|lock| is_unread(lock)) else {
             return false;
         };
         if !matches!(lock.steps[..], [step] if self.cut.add_grant(&head, key, lock.likely(), step))

@@ -50,7 +50,7 @@ pub(in crate::node::journal) enum Operation {
 pub(in crate::node::journal) enum Frees {
     /// Those for whose release it [stands](End::stands_for_release). Format 2 has only this.
     Named,
-    /// All that were taken by id.
+    /// All that were taken by id, and its ranges too.
     All,
     /// The same, and the image adds them to the end's released locks.
     AllAsReleased,

@@ -1,5 +1,6 @@
 //! The effects of operations on an image, and the conditions under which a cut may use them.
 
+use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
@@ -70,14 +71,42 @@ impl Image {
 
     /// Whether a release can stand for the end of that lease.
     pub(in crate::node::journal) fn takes_release(&self, id: HolderId, lock: LockName) -> bool {
+        self.can_free(id, lock) && self.names_of(id, lock).nth(1).is_none()
+    }
+
+    /// Whether an end that frees all locks of the holder frees that lease.
+    pub(in crate::node::journal) fn can_free(&self, id: HolderId, lock: LockName) -> bool {
         let (key, token) = lock;
         let Some(record) = self.records.get(&Holder::of_transaction(id)) else {
             let mut recent = self.recent.on(key);
             return recent.any(|(own, grant)| own == id && grant.token == token);
         };
-        let listing = record.locks.get(lock);
-        listing.is_some_and(|listing| !listing.steps.is_empty() && listing.earlier.is_empty())
+        record.locks.get(lock).is_some_and(Listing::is_by_id)
             && self.rows.get(&key).is_some_and(|row| row.has_plain(token))
+    }
+
+    /// The ranges that such an end frees.
+    pub(in crate::node::journal) fn ranges_of(
+        &self,
+        id: HolderId,
+    ) -> impl Iterator<Item = LockName> {
+        let record = self.records.get(&Holder::of_transaction(id));
+        let listed = record.into_iter().flat_map(|record| record.locks.iter());
+        listed
+            .filter(|(lock, listing)| listing.is_by_id() && self.ranges.contains_key(lock))
+            .map(|(&lock, _)| lock)
+    }
+
+    /// A lock of the holder under each token that it has had.
+    pub(in crate::node::journal) fn names_of(
+        &self,
+        id: HolderId,
+        lock @ (key, _): LockName,
+    ) -> impl Iterator<Item = LockName> {
+        let record = self.records.get(&Holder::of_transaction(id));
+        let listing = record.and_then(|record| record.locks.get(lock));
+        let earlier = listing.into_iter().flat_map(|listing| &listing.earlier);
+        earlier.map(move |&token| (key, token)).chain([lock])
     }
 
     /// The number of locks that it lists for a transaction.
@@ -166,11 +195,10 @@ impl Image {
         let mut released = end.released.to_vec();
         if let Some(record) = self.record(Holder::of_transaction(end.id)) {
             for (&lock, listing) in record.locks.iter() {
-                let row = self.row(lock.0);
-                if !listing.steps.is_empty()
-                    && (row.has_plain(lock.1) || self.deadline(lock).is_none())
-                {
-                    released.push(fingerprint(lock));
+                let is_freed =
+                    self.row(lock.0).has_plain(lock.1) || self.ranges.contains_key(&lock);
+                if listing.is_by_id() && (is_freed || self.deadline(lock).is_none()) {
+                    released.extend(self.names_of(end.id, lock).map(fingerprint));
                 }
             }
         }
@@ -183,6 +211,7 @@ impl Image {
         let name = names.get(grant.name).map(Arc::from);
         let listing = Listing {
             kept_steps: 0,
+            kept_tokens: 0,
             steps: SmallVec::from_buf([(grant.step, grant.mode)]),
             earlier: vec![],
             home: name.clone().map(Home::Name),
@@ -217,11 +246,13 @@ impl Image {
             .locks
             .retain(|lock @ (key, token), listing| {
                 let is_released = if frees_all {
-                    !listing.steps.is_empty()
+                    listing.is_by_id()
                 } else {
                     end.stands_for_release(lock)
                 };
-                let is_freed = is_released && free(&mut self.rows, lock, freed);
+                let is_freed = is_released
+                    && (free(&mut self.rows, lock, freed)
+                        || frees_all && self.ranges.remove(&lock).is_some());
                 let has_lease = || {
                     self.rows
                         .get(&key)
@@ -234,6 +265,10 @@ impl Image {
                 }
                 is_live
             });
+        // A map that has become empty may keep some memory.
+        if self.ranges.is_empty() {
+            self.ranges = BTreeMap::new();
+        }
         if record.get().locks.is_empty() {
             record.remove();
             return;

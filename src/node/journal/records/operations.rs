@@ -151,35 +151,51 @@ impl ShardCut<'_> {
         is_possible
     }
 
+    /// Whether the cut has read locks in spaces.
+    #[inline]
+    pub(crate) fn has_read_ranges(&self) -> bool {
+        !self.reading.ranges.is_empty()
+    }
+
     /// Adds an end in place of the releases of these leases, if the image lists just these for its
-    /// holder. The holder has no other change in this cut.
+    /// holder, and ranges that the cut has found over. Returns those ranges. The holder has no other
+    /// change in this cut.
     ///
-    /// Their keys may have rows too: a lease is over for good, whenever its row was read.
+    /// The keys may have rows too: a lease is over for good, whenever its row was read.
     pub(crate) fn add_end_of_all(
         &mut self,
         until: Timestamp,
         end: &Arc<End>,
-        locks: impl ExactSizeIterator<Item = LockName> + Clone,
-    ) -> bool {
+        leases: impl ExactSizeIterator<Item = LockName> + Clone,
+    ) -> Option<Vec<LockName>> {
         let is_releasable = |lock @ (key, token): LockName| {
             let row = self.reading.row(key);
-            self.image.takes_release(end.id, lock)
+            self.image.can_free(end.id, lock)
                 && row.is_none_or(|row| row.has_plain(token) || row.deadline(token).is_none())
         };
-        let is_possible = self.has_all_operations()
-            && !self.is_full()
-            && self.image.count_of(end.id) == locks.len()
-            && locks.clone().all(is_releasable);
-        if !is_possible {
-            return false;
+        if !self.has_all_operations() || self.is_full() {
+            return None;
         }
-        let (frees, end) = match without_locks(end, locks) {
+        let mut ranges = vec![];
+        if self.has_read_ranges() {
+            let is_over = |lock: &LockName| matches!(self.reading.ranges.get(lock), Some(None));
+            ranges.extend(self.image.ranges_of(end.id).filter(is_over));
+        }
+        let count = leases.len() + ranges.len();
+        if count == 0 || self.image.count_of(end.id) != count || !leases.clone().all(is_releasable)
+        {
+            return None;
+        }
+        self.reading.freed_ranges.extend(&ranges);
+        let locks = leases.chain(ranges.iter().copied());
+        let names = locks.flat_map(|lock| self.image.names_of(end.id, lock));
+        let (frees, end) = match without_locks(end, names) {
             Some(rest) => (Frees::AllAsReleased, Arc::new(rest)),
             None => (Frees::All, Arc::clone(end)),
         };
         self.output.size += size_of_end(&end);
         self.push(Operation::End { frees, until, end });
-        true
+        Some(ranges)
     }
 
     /// Takes back the grants and releases for which `takes` returns true.

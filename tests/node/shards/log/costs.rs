@@ -1,6 +1,6 @@
 //! An entry has what has changed, whatever else its keys, holders and shards have.
 
-use tenure::{HolderId, Mode, TransactionPart};
+use tenure::{FencingToken, HolderId, Mode, TransactionPart};
 
 use super::*;
 
@@ -99,6 +99,79 @@ fn a_heartbeat_logs_no_lock_and_prolongs_all() {
         bytes
     });
     assert!(many < one + 8, "{many}, {one}");
+}
+
+/// Durable locks of the transaction: rows that it has read and then written, and ranges. Returns
+/// the rows with their first tokens.
+fn read_and_write(logs: &mut Logs, node: &Node, count: u64) -> Vec<(String, FencingToken)> {
+    let space = node.space("names");
+    let mut rows = vec![];
+    for at in 0..count {
+        let row = format!("{KEY}/{at}");
+        let read = part(node, 1).at_step(3 * at).try_lock(&row, Mode::Shared);
+        logs.settle();
+        let write = part(node, 1).at_step(3 * at + 1);
+        write.try_lock(&row, Mode::Exclusive).unwrap();
+        let scan = part(node, 1).at_step(3 * at + 2);
+        let range = row.clone()..format!("{row}!");
+        let range = scan.lock_byte_range(&space, range, Mode::Shared);
+        range.wait().unwrap();
+        rows.push((row, read.unwrap()));
+    }
+    logs.settle();
+    rows
+}
+
+#[test]
+fn a_heartbeat_prolongs_ranges_and_upgrades_on_the_followers() {
+    let mut logs = Logs::new();
+    let node = logs.node(0);
+    read_and_write(&mut logs, &node, 20);
+    logs.clock.advance(HOUR / 2);
+    part(&node, 1).keep_alive().wait().unwrap();
+    assert!(logs.bytes() < 200);
+    logs.clock.advance(3 * HOUR / 4);
+    logs.elect(1);
+    assert_eq!(logs.node(1).len(), 40, "I5");
+}
+
+#[test]
+fn a_short_end_frees_ranges_and_upgrades_and_confirms_each_token_on_the_next_leader() {
+    for count in [1, 20] {
+        let mut logs = Logs::new();
+        let node = logs.node(0);
+        let rows = read_and_write(&mut logs, &node, count);
+        part(&node, 1).commit(rows.clone()).wait().unwrap();
+        assert!(logs.bytes() < 200);
+        logs.restart_from_snapshot(1);
+        logs.elect(1);
+        let next = logs.node(1);
+        assert_eq!(next.len(), 0);
+        part(&next, 1).commit(rows).wait().unwrap();
+    }
+}
+
+#[test]
+fn the_next_leader_knows_each_token_of_a_lock_that_was_upgraded_often() {
+    let mut logs = Logs::new();
+    let node = logs.node(0);
+    let mut tokens = vec![
+        part(&node, 1)
+            .at_step(1)
+            .try_lock(KEY, Mode::Shared)
+            .unwrap(),
+    ];
+    for step in 2..6 {
+        let write = part(&node, 1).at_step(step).try_lock(KEY, Mode::Exclusive);
+        tokens.push(write.unwrap());
+        logs.settle();
+        part(&node, 1).rollback(step..step + 1).wait().unwrap();
+    }
+    logs.settle();
+    logs.elect(1);
+    let next = logs.node(1);
+    let named = tokens.iter().map(|&token| (KEY, token));
+    part(&next, 1).commit(named).wait().unwrap();
 }
 
 #[test]
