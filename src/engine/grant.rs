@@ -133,7 +133,7 @@ impl<L: Layout> Engine<L> {
         (acquired, cell)
     }
 
-    /// Gives the thread's state a stamp for that TTL. It puts the state back if the TTL is not valid.
+    /// Gives the thread's state a stamp for that TTL. It puts the state back if that is invalid.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn stamped(
         &self,

@@ -34,6 +34,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use siphasher::sip::SipHasher24;
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::ShardError;
@@ -462,13 +463,16 @@ impl<'b> Reader<'b> {
 
     /// A list of hashes.
     #[inline]
-    pub(super) fn hashes(&mut self) -> Option<impl Iterator<Item = u64> + use<'b>> {
+    pub(super) fn hashes<const N: usize>(&mut self) -> Option<SmallVec<[u64; N]>> {
         let count = usize::try_from(self.number()?).ok()?;
         let bytes = self
             .bytes
             .split_off(..count.checked_mul(size_of::<u64>())?)?;
-        let hashes = bytes.as_chunks().0.iter();
-        Some(hashes.map(|hash| u64::from_le_bytes(*hash)))
+        let mut hashes = SmallVec::from_elem(0, count);
+        for (hash, bytes) in hashes.iter_mut().zip(bytes.as_chunks().0) {
+            *hash = u64::from_le_bytes(*bytes);
+        }
+        Some(hashes)
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]

@@ -129,6 +129,8 @@ struct Holder {
     has_ranges: bool,
     /// A `prepare` without a span has found no record.
     is_empty_part: bool,
+    /// A rollback without a span has found no record, on a node that serves only some keys.
+    is_stranger: bool,
     /// It may have given up a lock since a `prepare`, whose late copy still names that lock.
     has_stale_names: bool,
     /// One request at a time asks for a lock. While one waits, these wait for their turn.

@@ -136,13 +136,16 @@ impl ShardMap {
 
     /// In the order of their spans.
     pub(crate) fn overlapping<'m>(&'m self, span: &'m Span) -> impl Iterator<Item = &'m Record> {
-        let above = (
-            Bound::Excluded(Position::new(span.start())),
-            Bound::Unbounded,
-        );
-        let later = self.records().range(above).map(|(_, record)| record);
-        let first = self.find(span.start()).into_iter();
-        first.chain(later.take_while(|record| span.has(record.span.start())))
+        let first = self.find(span.start());
+        // Most spans are within one shard, and need no second search.
+        let is_all = first.is_some_and(|first| first.span.contains(span));
+        let later = (!is_all).then(|| {
+            let start = Bound::Excluded(Position::new(span.start()));
+            self.records().range((start, Bound::Unbounded))
+        });
+        let later = later.into_iter().flatten().map(|(_, record)| record);
+        let later = later.take_while(|record| span.has(record.span.start()));
+        first.into_iter().chain(later)
     }
 
     /// The shard with exactly that span, if it is in one of these states.

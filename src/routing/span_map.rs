@@ -179,8 +179,9 @@ impl<T> SpanMap<T> {
         self.entries.iter_mut().map(|entry| &mut entry.1)
     }
 
+    /// The [rank](Self::rank_of) of the span with that position.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn rank_at(&self, position: &[u8]) -> Option<usize> {
+    pub(crate) fn rank_at(&self, position: &[u8]) -> Option<usize> {
         match self.index.get() {
             Some(index) => Some(index.rank_at(position)? as usize),
             None => self.rank_at_slow(position),
@@ -223,9 +224,13 @@ impl<T> SpanMap<T> {
     }
 
     pub(crate) fn find_mut(&mut self, position: &[u8]) -> Option<(&Span, &mut T)> {
-        let rank = self.rank_at(position)?;
+        Some(self.at_mut(self.rank_at(position)?))
+    }
+
+    /// The entry with that [rank](Self::rank_of).
+    pub(crate) fn at_mut(&mut self, rank: usize) -> (&Span, &mut T) {
         let (span, value) = &mut *self.entries[rank];
-        Some((span, value))
+        (span, value)
     }
 
     /// The value of exactly that span.
@@ -241,17 +246,18 @@ impl<T> SpanMap<T> {
     }
 
     /// The ranks of the spans that overlap this one.
-    fn ranks_in(&self, span: &Span) -> Range<usize> {
-        overlapping_ranks(&self, span)
+    pub(crate) fn ranks_in(&self, span: &Span) -> Range<usize> {
+        match self.rank_of(span) {
+            Some(rank) => rank..rank + 1,
+            None => overlapping_ranks(&self, span),
+        }
     }
 
     /// In the order of their spans.
     pub(crate) fn overlapping<'m>(&'m self, span: &'m Span) -> impl Iterator<Item = &'m (Span, T)> {
-        let ranks = match self.rank_of(span) {
-            Some(rank) => rank..rank + 1,
-            None => self.ranks_in(span),
-        };
-        self.entries.range(ranks).map(|entry| &**entry)
+        self.entries
+            .range(self.ranks_in(span))
+            .map(|entry| &**entry)
     }
 
     /// Whether its spans together have all of this one.
@@ -302,7 +308,7 @@ impl<T> SpanMap<T> {
     /// Adds an entry that overlaps no other.
     #[inline(never)]
     pub(crate) fn insert(&mut self, span: Span, value: T) {
-        debug_assert!(self.ranks_in(&span).is_empty());
+        debug_assert!(overlapping_ranks(&&*self, &span).is_empty());
         self.drop_index();
         let rank = count_before(&&*self, span.start());
         self.entries.insert(rank, Box::new((span, value)));
@@ -312,7 +318,7 @@ impl<T> SpanMap<T> {
     #[inline(never)]
     pub(crate) fn remove(&mut self, span: &Span) -> Vec<(Span, T)> {
         self.drop_index();
-        let ranks = self.ranks_in(span);
+        let ranks = overlapping_ranks(&&*self, span);
         let mut removed = Vec::with_capacity(ranks.len());
         for entry in self.entries.drain(ranks) {
             removed.push(*entry);

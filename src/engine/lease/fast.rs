@@ -222,10 +222,16 @@ impl<L: Layout> Engine<L> {
         deadline: Tick,
         token: Token,
     ) -> bool {
-        let take = || self.take_recorded();
-        self.time.is_before(now, deadline)
-            && take().is_some_and(|state| self.release_by_word_with(state, handle, None, token))
-            || take().is_some_and(|state| self.release_in_place_with(state, handle, token, now))
+        if self.time.is_before(now, deadline)
+            && let Some(state) = self.take_recorded()
+            && self.release_by_word_with(state, handle, None, token)
+        {
+            return true;
+        }
+        let Some(state) = self.take_recorded() else {
+            return false;
+        };
+        self.release_in_place_with(state, handle, token, now)
     }
 
     /// Releases the first of these live leases, as long as each is in its lane, or its bucket is as

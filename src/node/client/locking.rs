@@ -227,7 +227,9 @@ struct Locking<'h> {
 
 impl Locking<'_> {
     async fn lock_in_order(&mut self) -> Result<(), AcquireError> {
-        if matches!(self.wanted.front(), Some((Target { detail: Detail::InSpace(bounds), .. }, _)) if bounds.interval.is_empty())
+        if let Some((target, _)) = self.wanted.front()
+            && let Detail::InSpace(bounds) = &target.detail
+            && bounds.interval.is_empty()
         {
             return self.hold_empty();
         }

@@ -367,13 +367,14 @@ impl Book {
         step: (u64, Mode),
         place: Place<'_>,
     ) {
+        let is_logged = self.notes.is_some();
         let Some(record) = self.record_mut(id) else {
             return debug_assert!(false, "a request makes its record first");
         };
         match record.get_mut(key) {
             Some(lock) if lock.token >= granted.token => {}
             Some(lock) => {
-                lock.upgrade(granted.token);
+                lock.upgrade(granted.token, is_logged);
                 lock.handle = granted.handle;
                 lock.deadline = granted.deadline;
             }
@@ -400,11 +401,15 @@ impl Book {
 
     /// Lets a record take the answer that its request has got from another thread. A wound is
     /// taken by [`Call`](super::call::Call).
-    #[inline(never)]
+    #[inline]
     pub(super) fn catch_up(&mut self, id: HolderId) {
-        if self.waiting.is_empty() {
-            return;
+        if !self.waiting.is_empty() {
+            self.catch_up_slow(id);
         }
+    }
+
+    #[inline(never)]
+    fn catch_up_slow(&mut self, id: HolderId) {
         let waiting = self.record(id).and_then(Record::waiting).cloned();
         if let Some(waiting) = waiting.filter(|waiting| waiting.waiter.is_answered()) {
             self.stop_waiting(id, &waiting);
@@ -527,10 +532,15 @@ impl Book {
             if part.is_idle() && !record.is_idle() && !part.has_past() {
                 continue;
             }
-            // Its heartbeat was for these locks only.
+            // Its heartbeat was for these locks only. But the note of a key does not make a cut
+            // read a range. So one with a range stays, and a merge may prolong too much in the log.
             if record.prolonged > Tick::ZERO {
                 for lock in part.locks() {
                     self.note(id, lock.key);
+                }
+                if part.locks().iter().any(|lock| lock.extent().is_some()) {
+                    part.prolonged = record.prolonged;
+                    part.is_changed = true;
                 }
             }
             if let Some(waiting) = part.waiting() {
@@ -538,7 +548,10 @@ impl Book {
             }
             let is_changed = std::mem::take(&mut part.is_changed);
             match self.records.get_mut(&id) {
-                Some(known) => known.absorb(engine, &part, span),
+                Some(known) => {
+                    known.absorb(engine, &part, span);
+                    known.prolonged = known.prolonged.max(part.prolonged);
+                }
                 None => _ = self.records.insert_with(id, || part),
             }
             if is_changed {

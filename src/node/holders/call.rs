@@ -5,6 +5,7 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use super::book::{Book, Shard, State};
+use super::ended::EndsOfHolder;
 use super::record::{Lock, Record};
 use super::{Holder, Holders, Plain};
 use crate::engine::Engine;
@@ -88,7 +89,7 @@ pub(super) struct Call<'c> {
     /// A reading of the clock.
     pub(super) now: Timestamp,
     /// The ends of the transaction that the node knows.
-    pub(super) ends: Vec<Arc<End>>,
+    pub(super) ends: EndsOfHolder,
     pub(super) is_prepared: bool,
     /// The locks for which the call has to be forwarded.
     pub(super) away: Vec<Away>,
@@ -122,6 +123,7 @@ impl Holder {
             is_published: false,
             has_ranges: false,
             is_empty_part: false,
+            is_stranger: false,
             has_stale_names: false,
             turn: None,
             has_unsettled: false,
@@ -225,7 +227,7 @@ impl<'c> Call<'c> {
             id,
             holder,
             now: Timestamp::ZERO,
-            ends: vec![],
+            ends: EndsOfHolder::new(),
             is_prepared: false,
             away: vec![],
             why_not_durable: None,

@@ -47,7 +47,10 @@ impl Survey {
             self.fail(lost(key, token));
         }
         for lock in record.locks() {
-            lock.names().for_each(|name| self.locks.push(name));
+            for &token in lock.earlier() {
+                self.locks.push((lock.key, token));
+            }
+            self.locks.push(lock.id());
         }
     }
 
@@ -100,22 +103,22 @@ fn locks_besides(book: &Book, id: HolderId, known: &[LockName]) -> Vec<LockName>
 }
 
 impl Call<'_> {
-    /// Checks the locks of a record, and adds them to the end that it shares.
+    /// Checks the locks of a record in a serving book, and adds them to the end that it shares.
     pub(super) fn survey_for_commit(
         &self,
         shard: &Arc<Shard>,
-        book: &Book,
+        record: &Record,
         survey: &mut Survey,
         drafts: &mut Drafts,
     ) {
-        debug_assert!(book.is_serving(), "only a serving book commits");
-        let record = &book.records[&self.id];
-        let mut recent = (0..drafts.len()).rev().take(End::FEW_LOCKS);
-        let at = recent.find(|&at| drafts[at].has_room(shard, record.locks().len()));
-        let at = at.unwrap_or_else(|| {
+        let first = drafts.len().saturating_sub(End::FEW_LOCKS);
+        let has_room = |draft: &Draft| draft.has_room(shard, record.locks().len());
+        let at = if let Some(at) = drafts[first..].iter().rposition(has_room) {
+            first + at
+        } else {
             drafts.push(Draft::default());
             drafts.len() - 1
-        });
+        };
         let draft = &mut drafts[at];
         draft.shards.push(Arc::clone(shard));
         if !record.is_plain() {
@@ -175,7 +178,11 @@ impl Call<'_> {
         for draft in drafts.iter_mut() {
             draft.unchecked.sort_unstable();
             let ending = Ending::of_commit(draft.lost, &draft.notes);
-            let new = Arc::new(End::new(self.id, ending, draft.released[..].into()));
+            let new = Arc::new(End::new(
+                self.id,
+                ending,
+                SmallVec::from_slice(&draft.released),
+            ));
             // Counted in advance, and once more for as long as this call lists it.
             let mut counted = draft.shards.len() as u32;
             let end = ended.list(&new, counted + 1);

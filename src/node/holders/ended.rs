@@ -8,12 +8,16 @@ use std::sync::atomic::Ordering::Relaxed;
 use crossbeam_utils::CachePadded;
 use foldhash::fast::RandomState;
 use hashbrown::HashTable;
+use smallvec::SmallVec;
 
 use super::{STRIPES, stripe_of};
 use crate::node::ends::{End, Ending, Ends};
 use crate::sync::shrink::shrinks;
 use crate::sync::{Arc, Mutex};
 use crate::types::{HolderId, Timestamp};
+
+/// Most holders have one end on a node, or none.
+pub(super) type EndsOfHolder = SmallVec<[Arc<End>; 2]>;
 
 type Stripe = HashTable<Arc<End>>;
 
@@ -36,9 +40,9 @@ impl Ended {
     }
 
     #[inline]
-    pub(super) fn of(&self, id: HolderId) -> Vec<Arc<End>> {
+    pub(super) fn of(&self, id: HolderId) -> EndsOfHolder {
         let stripe = self.stripes[stripe_of(id)].lock();
-        let mut ends = vec![];
+        let mut ends = EndsOfHolder::new();
         for end in stripe.iter_hash(self.hasher.hash_one(id)) {
             if end.id == id {
                 ends.push(Arc::clone(end));

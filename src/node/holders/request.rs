@@ -508,7 +508,8 @@ impl Call<'_> {
             .map(FencingToken::to_token)
             .filter(|&token| record.find((key, token)).is_none())
         {
-            return Err(self.missing((key, token)).into());
+            let upgraded = further.kept_upgrade(self.id, (asked.key, token));
+            return Err(self.missing((key, upgraded.unwrap_or(token))).into());
         }
         let mut request = Request::in_mode(self.plain(key), asked.mode);
         if let Some(lock) = record.get(key) {

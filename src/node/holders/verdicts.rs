@@ -186,26 +186,45 @@ impl Address<'_> {
 /// Calls by summary.
 impl Call<'_> {
     /// Adds the locks of a record to the digest.
+    #[inline]
     fn compare(&self, shard: &Arc<Shard>, record: &Record, found: &mut Comparison<'_>) {
         let before = found.digest;
         for lock in record.locks() {
-            let known = lock
-                .steps
-                .partition_point(|step| step.0 <= found.summary.last_step);
-            if known == 0
-                || lock.rare.is_some() && !self.compare_borders(shard, lock, &mut found.digest)
+            if lock.rare.is_none()
+                && let [(step, _)] = lock.steps[..]
             {
-                continue;
-            }
-            for &(step, _) in &lock.steps[..known] {
-                // A lock keeps some steps that were rolled back, beside one that stands.
-                if lock.steps.len() == 1 || !record.core.state.lock().undone.contains(step) {
+                if step <= found.summary.last_step {
                     found.digest.add(lock.id(), step);
                 }
+            } else {
+                self.compare_steps(shard, record, lock, found);
             }
         }
         if found.digest != before {
             found.shards.push(Arc::clone(shard));
+        }
+    }
+
+    /// Adds a range, or a lock that has answered several requests.
+    #[inline(never)]
+    fn compare_steps(
+        &self,
+        shard: &Shard,
+        record: &Record,
+        lock: &Lock,
+        found: &mut Comparison<'_>,
+    ) {
+        let known = lock
+            .steps
+            .partition_point(|step| step.0 <= found.summary.last_step);
+        if known == 0 || !self.compare_borders(shard, lock, &mut found.digest) {
+            return;
+        }
+        for &(step, _) in &lock.steps[..known] {
+            // A lock keeps some steps that were rolled back, beside one that stands.
+            if lock.steps.len() == 1 || !record.core.state.lock().undone.contains(step) {
+                found.digest.add(lock.id(), step);
+            }
         }
     }
 
@@ -267,8 +286,9 @@ impl Call<'_> {
             call.refuse_waiting(book, &|_| true);
             is_whole &= book.is_serving();
             if book.is_serving() {
-                call.compare(shard, &book.records[&call.id], found);
-                call.survey_for_commit(shard, book, &mut survey, &mut drafts);
+                let record = &book.records[&call.id];
+                call.compare(shard, record, found);
+                call.survey_for_commit(shard, record, &mut survey, &mut drafts);
             }
         });
         if !found.is_equal() || survey.error.is_some() {
@@ -446,7 +466,7 @@ impl Call<'_> {
                 self.record_in(shard, &mut book);
                 book.catch_up(self.id);
                 self.refuse_waiting(&mut book, &|_| true);
-                self.survey_for_commit(shard, &book, &mut survey, &mut drafts);
+                self.survey_for_commit(shard, &book.records[&self.id], &mut survey, &mut drafts);
             }
         }
         if survey.error == Some(TransactionError::AuthorityLost) {

@@ -102,7 +102,8 @@ pub(super) struct Round {
 /// The readings of a cut, by shard.
 #[derive(Default)]
 struct Readings {
-    by_span: BTreeMap<Span, Reading>,
+    /// By the rank of the shard among those that are led.
+    by_rank: BTreeMap<usize, Box<(Span, Reading)>>,
     size: usize,
 }
 
@@ -116,13 +117,13 @@ impl Round {
 }
 
 impl Readings {
-    /// The reading of a shard, and the size of all.
-    fn of(&mut self, span: Span) -> (&mut Reading, &mut usize) {
-        let reading = self.by_span.entry(span).or_insert_with_key(|span| {
+    /// The reading of the shard with that rank, and the size of all.
+    fn of(&mut self, rank: usize, span: &Span) -> (&mut Reading, &mut usize) {
+        let entry = self.by_rank.entry(rank).or_insert_with(|| {
             self.size += size_of_head(span);
-            Reading::default()
+            Box::new((span.clone(), Reading::default()))
         });
-        (reading, &mut self.size)
+        (&mut entry.1, &mut self.size)
     }
 }
 
@@ -317,7 +318,7 @@ impl JournalHandler<'_> {
             }
         }
         self.add_new_holders(log, state, &mut readings);
-        let Readings { by_span, size } = readings;
+        let Readings { by_rank, size } = readings;
         output.size = size;
         let shards = round.records.len().min(SIZE / 70);
         output.sections.reserve(shards);
@@ -328,7 +329,8 @@ impl JournalHandler<'_> {
             output.operations.names.reserve(NAMES_SIZE * shards);
         }
         state.readings += 1;
-        for (span, mut reading) in by_span {
+        for entry in by_rank.into_values() {
+            let (span, mut reading) = *entry;
             self.finish(state, span, &mut reading, output);
         }
         // Each call leaves it empty.
@@ -411,7 +413,7 @@ impl JournalHandler<'_> {
     /// Adds the holders that were noted since the round began, for the locks that the cut has read.
     /// Their notes stay for the next round.
     fn add_new_holders(self, log: &Log, state: &State, readings: &mut Readings) {
-        for (span, reading) in &mut readings.by_span {
+        for (span, reading) in readings.by_rank.values_mut().map(|entry| &mut **entry) {
             let inbox = log.inbox.lock();
             if inbox.keys.is_empty() && inbox.spaces.is_empty() {
                 return;
@@ -449,8 +451,8 @@ impl JournalHandler<'_> {
             return;
         };
         let spans = session.book.lock().spans.clone();
-        for (span, _) in spans.iter().flat_map(|span| state.led.overlapping(span)) {
-            let (reading, size) = readings.of(span.clone());
+        for rank in spans.iter().flat_map(|span| state.led.ranks_in(span)) {
+            let (reading, size) = readings.of(rank, state.led.span(rank));
             reading.holders.entry(holder).or_default().core = Some(core.clone());
             *size += HOLDER_SIZE;
         }
@@ -464,14 +466,15 @@ impl JournalHandler<'_> {
         if pin.is_none() && self.node.routes.needs_name(key) {
             return;
         }
-        let found = (self.node.routes).at(key, None, |at| state.led.find_mut(at));
-        let Some((span, led)) = found.flatten() else {
+        let found = (self.node.routes).at(key, None, |at| state.led.rank_at(at));
+        let Some(rank) = found.flatten() else {
             return;
         };
+        let (span, led) = state.led.at_mut(rank);
         let Some(image) = state.images.get(span) else {
             return;
         };
-        let (reading, size) = readings.of(span.clone());
+        let (reading, size) = readings.of(rank, span);
         *size += self.read_key_into(reading, image, &mut led.pins, key, cores);
     }
 
@@ -576,7 +579,8 @@ impl JournalHandler<'_> {
             log.inbox.lock().spaces.remove(&space).unwrap_or_default()
         });
         for (lock, note, range) in noted {
-            for (span, _) in state.led.overlapping(&note.span) {
+            for rank in state.led.ranks_in(&note.span) {
+                let span = state.led.span(rank);
                 let Some(image) = state.images.get(span) else {
                     continue;
                 };
@@ -584,7 +588,7 @@ impl JournalHandler<'_> {
                     .as_ref()
                     .and_then(|range| range_within(range, span, self.node.routes));
                 let bytes = part.as_ref().map_or(0, size_of_bounds);
-                let (reading, size) = readings.of(span.clone());
+                let (reading, size) = readings.of(rank, span);
                 let cores = self.identify_all(&note.cores);
                 *size += RANGE_SIZE + bytes + HOLDER_SIZE * reading.touch(lock.0, image, cores);
                 reading.ranges.insert(lock, part);

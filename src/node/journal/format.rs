@@ -585,7 +585,7 @@ impl Reader<'_> {
             [3] => Ending::of_commit(None, &Released::from_slice(&self.released()?)),
             _ => return None,
         };
-        Some(Arc::new(End::new(id, ending, self.hashes()?.collect())))
+        Some(Arc::new(End::new(id, ending, self.hashes()?)))
     }
 
     fn released(&mut self) -> Option<Vec<(u64, Rest)>> {

@@ -153,7 +153,10 @@ fn asked(engine: &Engine, item: &Item, ask: &Ask) -> Asked {
 /// The verdict on a request for a lock that has failed.
 fn refused(error: AcquireError) -> Verdict {
     match error {
-        AcquireError::NotServed { state: ShardState::Unrouted, .. } => done(Err(AcquireError::Unroutable)),
+        AcquireError::NotServed {
+            state: ShardState::Unrouted,
+            ..
+        } => done(Err(AcquireError::Unroutable)),
         AcquireError::NotServed { .. }
         | AcquireError::Moved { .. }
         | AcquireError::AuthorityLost

@@ -254,7 +254,10 @@ impl<'r> Serving<'r> {
             .address(first.id, first.ttl)
             .by_name(self.request, pieces);
         let mut own_losses = pieces.iter().zip(&findings);
-        let has_own_loss = own_losses.any(|(piece, finding)| matches!(finding, Err(TransactionError::Lost { key, .. }) if *key == piece.item.target.key));
+        let has_own_loss = own_losses.any(|(piece, finding)| match finding {
+            Err(TransactionError::Lost { key, .. }) => *key == piece.item.target.key,
+            _ => false,
+        });
         for (piece, finding) in pieces.iter().zip(findings) {
             let verdict = match finding {
                 // A `prepare` that has lost a lock promises nothing.

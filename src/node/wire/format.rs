@@ -144,39 +144,42 @@ fn read_request(envelope: &Envelope<'_>, routing: Routing, serve: Serve<'_>) -> 
         });
     }
     let mut holder = Holder::before_first(first);
-    let mut items = SmallVec::<[_; 8]>::new();
-    let mut summaries = SmallVec::<[_; 1]>::new();
-    for _ in 0..reader.count(op.most_items())? {
-        if has_summaries {
-            holder.read_next(reader)?;
-            summaries.push(Summary {
-                id: holder.id,
-                ttl: holder.ttl,
-                last_step: reader.number()?,
-                digest: Digest(reader.hash()?),
+    let count = reader.count(op.most_items())?;
+    let mut finish = |reader: &Reader<'_>, items: &[&Item], summaries: &[Summary]| {
+        (reader.len() == 0).then(|| {
+            serve(&Request {
+                id: envelope.id,
+                format: Format::Second,
+                expected: expects.then_some(expected),
+                asks_leader,
+                op: &op,
+                earlier: earlier.as_ref(),
+                items,
+                summaries,
             });
-        } else {
+        })
+    };
+    if !has_summaries {
+        let mut items = SmallVec::<[_; 8]>::new();
+        for _ in 0..count {
             items.push(read_item(reader, routing, &mut holder)?);
         }
+        return finish(reader, &items.iter().collect::<SmallVec<[_; 8]>>(), &[]);
     }
-    if reader.len() > 0 || has_summaries && !op.takes_summaries() {
+    if !op.takes_summaries() {
         return None;
     }
-    let mut named = SmallVec::<[_; 8]>::new();
-    for item in &items {
-        named.push(item);
+    let mut summaries = SmallVec::<[_; 1]>::new();
+    for _ in 0..count {
+        holder.read_next(reader)?;
+        summaries.push(Summary {
+            id: holder.id,
+            ttl: holder.ttl,
+            last_step: reader.number()?,
+            digest: Digest(reader.hash()?),
+        });
     }
-    serve(&Request {
-        id: envelope.id,
-        format: Format::Second,
-        expected: expects.then_some(expected),
-        asks_leader,
-        op: &op,
-        earlier: earlier.as_ref(),
-        items: &named,
-        summaries: &summaries,
-    });
-    Some(())
+    finish(reader, &[], &summaries)
 }
 
 fn write_item(out: &mut Writer, op: &Op, item: &Item, holder: &mut Holder) {

@@ -8,6 +8,7 @@ mod leads;
 mod mistakes;
 mod ranges;
 mod replays;
+mod strangers;
 mod threads;
 
 use std::time::Duration;

@@ -35,13 +35,14 @@ impl Lock {
         self.rare.as_ref()?.inherited
     }
 
-    /// Gives it a higher token. If the old one was inherited as a shared lock at most, it is listed
-    /// twice, which each format of journals can store. No lost step with it has asked for more.
-    pub(in crate::node::holders) fn upgrade(&mut self, token: Token) {
+    /// Gives it a higher token. The old one is listed twice if no lost step with it can have asked
+    /// for more than a shared lock. Each format of journals can store that.
+    pub(in crate::node::holders) fn upgrade(&mut self, token: Token, is_logged: bool) {
         let old = std::mem::replace(&mut self.token, token);
+        // The steps that this lead has answered reach the journal no later than the upgrade.
         let was_shared = self
             .inherited()
-            .is_some_and(|mode| Mode::Shared.covers(mode));
+            .map_or(is_logged, |mode| Mode::Shared.covers(mode));
         self.rare()
             .earlier
             .extend(std::iter::repeat_n(old, 1 + usize::from(was_shared)));

@@ -181,7 +181,34 @@ impl Call<'_> {
         Ok(shards)
     }
 
-    /// Lets a node that serves only some keys answer for these. No journal has that answer.
+    /// One served shard of each journal. On a node that serves only some keys, these remember the
+    /// rollback or abort of an unknown holder, so that their next leaders refuse its late requests.
+    #[cold]
+    fn shards_for_stranger(&self) -> Vec<Arc<Shard>> {
+        // With a record, it would no longer be sent to the shard in which it has failed.
+        let failure = self.holders.check_failures(self.engine, self.id, |_| true);
+        if failure.is_err() {
+            return vec![];
+        }
+        let mut shards = self.logged_shards(Scope::default());
+        let mut seen = foldhash::HashSet::default();
+        shards.retain(|shard| shard.lock().is_serving() && seen.insert(shard.journal_id()));
+        shards
+    }
+
+    /// Whether all that it has here is in the [`shards_for_stranger`](Self::shards_for_stranger).
+    /// Its locks may then be on any other node.
+    fn is_stranger(&mut self) -> bool {
+        if self.holder.is_stranger {
+            self.each_record(None, |call, _, book| {
+                call.holder.is_stranger &= !book.is_serving() || book.records[&call.id].is_idle();
+            });
+        }
+        self.holder.is_stranger
+    }
+
+    /// Lets a node that serves only some keys answer for these. The call is not durable, since it
+    /// may be meant for a shard that another node leads.
     fn answer_for_own_keys(&mut self, refusal: NotServed) -> Result<(), NotServed> {
         self.why_not_durable = Some(refusal.into());
         self.holders.check_serves_any(self.engine)
@@ -471,7 +498,8 @@ impl Call<'_> {
                 let Location { position, is_here } = (named.locate)(at);
                 let is_outside = match (scope.span, &position) {
                     (Some(span), Some(position)) => !span.has(position),
-                    (None, None) => departed.contains(&fingerprint(lock)),
+                    // Its shard may have come back without that commit.
+                    (None, None) => !is_lost && departed.contains(&fingerprint(lock)),
                     _ => false,
                 };
                 let has_piece = key.space_of_lock().is_some()
@@ -609,13 +637,14 @@ impl Call<'_> {
         if has_rests || self.holder.has_ranges {
             self.find_remainders(scope);
         }
+        let is_stranger = self.is_stranger();
         let mut survey = Survey::of(named);
         let mut drafts = Drafts::new();
         self.each_record(scope.span, |call, shard, book| {
             call.refuse_waiting(book, &|_| true);
             if book.is_serving() {
                 call.note_all_other_pieces(shard, book);
-                call.survey_for_commit(shard, book, &mut survey, &mut drafts);
+                call.survey_for_commit(shard, &book.records[&call.id], &mut survey, &mut drafts);
             } else {
                 call.note_all_away(shard, &book.records[&call.id], Op::Commit);
             }
@@ -647,7 +676,7 @@ impl Call<'_> {
         self.ends = self.holders.ended.of(self.id);
         let answers = self.forward_in(scope, Op::Commit);
         let mut unknown = Ok(());
-        if !survey.has_record || scope.span.is_some() || !is_new {
+        if !survey.has_record || is_stranger || scope.span.is_some() || !is_new {
             let has_answer = answers.is_some() || !is_new || checked.is_err();
             unknown = self.commit_unknown(scope, &mut shards, has_answer);
         }
@@ -717,9 +746,15 @@ impl Call<'_> {
         if !has_record && !self.is_aborted_by_coordinator() && self.has_committed_in(scope) {
             return Err(TransactionError::Ended);
         }
-        let is_known = has_record || self.ends.iter().any(|end| !end.is_stray);
+        let is_listed = self.ends.iter().any(|end| !end.is_stray);
+        let is_stranger = if has_record {
+            self.is_stranger()
+        } else {
+            let is_strangers = |end: &Arc<End>| end.is_stray && end.ending == Ending::Aborted(None);
+            !is_listed || self.ends.iter().any(is_strangers)
+        };
         let further = match scope.span {
-            None if is_known => Ok(vec![]),
+            None if !is_stranger => Ok(vec![]),
             _ => self.shards_for_unknown(scope),
         };
         // No shard has the commit of a part without locks.
@@ -731,7 +766,16 @@ impl Call<'_> {
         {
             return Err(TransactionError::Ended);
         }
+        let is_repeat = self.is_aborted_by_coordinator();
+        if further.is_err() && !is_listed {
+            self.record_in_all(&self.shards_for_stranger());
+        }
         let mut shards = self.abort_records(None, further.as_deref().unwrap_or_default());
+        // This tells a repeat that the listed ends are those of a stranger.
+        if further.is_err() && !is_repeat && !shards.is_empty() {
+            let end = End::new(self.id, Ending::Aborted(None), Fingerprints::new());
+            self.holders.ended.add_stray(&end, self.generation_of_end());
+        }
         let answers = self.forward_in(scope, Op::Abort(None));
         if let (None, Err(refusal)) = (&answers, further) {
             self.answer_for_own_keys(refusal)?;
@@ -768,13 +812,19 @@ impl Call<'_> {
             return Err(TransactionError::Ended);
         }
         self.record_in_all(scope.shards);
+        let is_stranger = self.is_stranger();
         let mut shards = self.undo(steps);
         let mut further = Ok(());
-        if shards.is_empty() {
-            further = self.shards_for_unknown(scope).map(|found| {
+        if shards.is_empty() || is_stranger && scope.span.is_none() {
+            let found = self.shards_for_unknown(scope).unwrap_or_else(|refusal| {
+                further = Err(refusal);
+                self.shards_for_stranger()
+            });
+            self.holder.is_stranger = further.is_err();
+            if !found.is_empty() {
                 self.record_in_all(&found);
                 shards = self.undo(steps);
-            });
+            }
         }
         if further.is_err() && self.away.is_empty() {
             // The next nodes may have locks of these steps that this one never had.

@@ -8,10 +8,10 @@ use super::{Asked, Attempt, Progress, Target};
 use crate::error::AcquireError;
 use crate::node::holders::book::{Book, Shard, State};
 use crate::node::holders::call::{Call, is_divided};
-use crate::queue::Request;
+use crate::queue::{LockName, Request};
 use crate::routing::{ShardState, Span};
 use crate::sync::{Arc, MutexGuard};
-use crate::types::FencingToken;
+use crate::types::{FencingToken, HolderId, Token};
 
 /// The books of a request after the first.
 #[derive(Default)]
@@ -19,6 +19,16 @@ pub(super) struct FurtherBooks<'s> {
     pub(super) books: Vec<(&'s Arc<Shard>, MutexGuard<'s, Book>)>,
     /// Set if a part of the range has no book that serves. Only a repeat can be answered then.
     refusal: Option<AcquireError>,
+}
+
+impl FurtherBooks<'_> {
+    /// The token of an upgrade of that range which has reached the log of one of these books, but
+    /// not that of the first. What is lost is that upgrade, whichever of its shards has kept it.
+    #[cold]
+    pub(super) fn kept_upgrade(&self, id: HolderId, lock: LockName) -> Option<Token> {
+        let pieces = (self.books.iter()).filter_map(|(_, book)| book.record(id)?.find(lock));
+        pieces.map(|piece| piece.token).max()
+    }
 }
 
 impl Call<'_> {

@@ -31,14 +31,17 @@ fn without_locks(end: &End, locks: impl Iterator<Item = LockName>) -> Option<End
     if end.released.len() <= End::FEW_LOCKS {
         return None;
     }
-    let mut known: foldhash::HashSet<_> = locks.map(fingerprint).collect();
+    let mut rest: foldhash::HashSet<_> = end.released.iter().copied().collect();
+    let known: foldhash::HashSet<_> = locks.map(fingerprint).collect();
+    if !known.iter().all(|lock| rest.remove(lock)) {
+        return None;
+    }
     let rest = end
         .released
         .iter()
         .copied()
-        .filter(|lock| !known.remove(lock));
-    let rest = End::new(end.id, end.ending.clone(), rest.collect());
-    known.is_empty().then_some(rest)
+        .filter(|lock| rest.contains(lock));
+    Some(End::new(end.id, end.ending.clone(), rest.collect()))
 }
 
 impl ShardCut<'_> {
@@ -158,8 +161,8 @@ impl ShardCut<'_> {
     }
 
     /// Adds an end in place of the releases of these leases, if the image lists just these for its
-    /// holder, and ranges that the cut has found over. Returns those ranges. The holder has no other
-    /// change in this cut.
+    /// holder, and ranges that the cut has found over. Returns those ranges. The holder has no
+    /// other change in this cut.
     ///
     /// The keys may have rows too: a lease is over for good, whenever its row was read.
     pub(crate) fn add_end_of_all(

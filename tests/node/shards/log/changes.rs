@@ -8,7 +8,11 @@ use super::*;
 
 impl Logs {
     #[track_caller]
-    fn outcome(&mut self, at: usize, ask: impl Fn(&LogReplica) -> Change) -> Result<(), LogError> {
+    pub(super) fn outcome(
+        &mut self,
+        at: usize,
+        ask: impl Fn(&LogReplica) -> Change,
+    ) -> Result<(), LogError> {
         let change = ask(self.replica(at));
         self.settle();
         change.now().expect("it needs no timer")

@@ -136,6 +136,24 @@ fn a_heartbeat_prolongs_ranges_and_upgrades_on_the_followers() {
 }
 
 #[test]
+fn a_heartbeat_of_ranges_survives_a_split_before_its_cut() {
+    let mut logs = Logs::new();
+    let node = logs.node(0);
+    read_and_write(&mut logs, &node, 2);
+    logs.clock.advance(HOUR / 2);
+    let _split = logs.replica(0).split(left(), right());
+    let entry = logs.proposal(0);
+    part(&node, 1).keep_alive().wait().unwrap();
+    logs.commit(entry);
+    logs.deliver();
+    assert_eq!(logs.replica(0).shards(), [left(), right()]);
+    logs.settle();
+    logs.clock.advance(3 * HOUR / 4);
+    logs.elect(1);
+    assert_eq!(logs.node(1).len(), 4, "I5");
+}
+
+#[test]
 fn a_short_end_frees_ranges_and_upgrades_and_confirms_each_token_on_the_next_leader() {
     for count in [1, 20] {
         let mut logs = Logs::new();
