@@ -172,7 +172,7 @@ fn an_upgrade_does_not_grow_with_the_earlier_ones_that_were_rolled_back() {
     let mut transaction = world.client().transaction(1, TTL);
     world.run(transaction.lock("k", Shared)).unwrap();
     let mut retry = || {
-        let (_, cost) = world.measure(async {
+        let ((), cost) = world.measure(async {
             let savepoint = transaction.savepoint();
             transaction.lock("k", Exclusive).await.unwrap();
             transaction.rollback_to(savepoint);
