@@ -87,7 +87,7 @@ use self::image::Image;
 use self::notes::Inbox;
 pub(super) use self::notes::note_range;
 pub use self::raft::RaftEpochs;
-pub(crate) use self::records::{Likely, ShardCut};
+pub(crate) use self::records::{Likely, NotedEnd, ShardCut};
 pub(crate) use self::row::{FullRow, Row};
 pub(crate) use self::sequence::Edges;
 use self::sequence::Sequence;

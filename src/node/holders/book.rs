@@ -21,7 +21,7 @@ use super::record_map::RecordMap;
 use crate::engine::Engine;
 use crate::error::TransactionError;
 use crate::node::ends::{End, Ending, Ends, Fingerprints};
-use crate::node::journal::Log;
+use crate::node::journal::{Log, NotedEnd};
 use crate::queue::{Acquired, LockName, Phase};
 use crate::routing::{KnownGate, ShardJournal, Span};
 use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, Ordering};
@@ -94,7 +94,7 @@ pub(super) struct Notes {
     pub(super) released: Vec<Release>,
     /// Those whose record [is changed](Record::is_changed), and some that have ended.
     pub(super) changed: Vec<HolderId>,
-    pub(super) ends: Vec<(Timestamp, Arc<End>)>,
+    pub(super) ends: Vec<NotedEnd>,
 }
 
 /// The note of a release that has ended its lease.
@@ -162,20 +162,25 @@ impl Notes {
             first -= 1;
             stands_for_all = stands_for_all && note.is_plain && end.stands_for_release(note.lock);
         }
+        let has_releases = stands_for_all && first < self.released.len();
         if stands_for_all {
             self.released.truncate(first);
         } else if let Some(last) = self.released[first..].last_mut() {
             last.precedes_end = true;
         }
-        self.ends.push((until, Arc::clone(end)));
+        self.ends.push(NotedEnd {
+            until,
+            end: Arc::clone(end),
+            has_releases,
+        });
         self.queue();
     }
 
-    /// Moves the recent notes to the map.
+    /// Moves the recent notes to the map. Two of a kind stay, since one may be taken back.
     pub(super) fn file_recent(&mut self) {
         for (key, id) in self.recent.drain(..) {
             let holders = self.keys.entry(key).or_default();
-            if holders.last() != Some(&id) {
+            if !holders.ends_with(&[id, id]) {
                 holders.push(id);
             }
         }
@@ -510,7 +515,7 @@ impl Book {
             ended.unlist(end);
         }
         if let Some(notes) = &mut self.notes {
-            notes.ends.retain(|(until, _)| *until > now);
+            notes.ends.retain(|own| own.until > now || own.has_releases);
             notes.ends.shrink_to_fit();
             notes.released.shrink_to_fit();
         }
@@ -621,7 +626,7 @@ fn release(
         if !matches!(released, Err(TransactionError::Moved { .. })) {
             notes.take_back(id, lock.key);
         }
-        if is_key && !has_ended {
+        if is_key && !was_plain {
             engine.note_side_effect(lock.key);
         }
     } else if has_ended {

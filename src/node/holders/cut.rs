@@ -77,7 +77,7 @@ impl Book {
         cut.file_recent();
         let mut ends = vec![];
         if let Some(notes) = self.notes.as_ref().filter(|_| !cut.is_unfinished) {
-            ends.extend(notes.ends.iter().map(|(_, end)| end.id));
+            ends.extend(notes.ends.iter().map(|own| own.end.id));
             ends.sort_unstable();
         }
         // A guard may have given up a lock just before its `detach`.
@@ -316,8 +316,8 @@ impl Book {
         };
         let mut released = Released::default();
         if !has_end && let Some(notes) = &self.notes {
-            for (_, end) in notes.ends.iter().filter(|(_, end)| end.id == id) {
-                end.add_to(&mut released);
+            for noted in notes.ends.iter().filter(|own| own.end.id == id) {
+                noted.end.add_to(&mut released);
             }
         }
         for key in keys {

@@ -201,7 +201,6 @@ impl Holders {
             }
             for (name, steps) in &locks {
                 let mut lock = Lock::adopted(engine, *name, steps.clone());
-                lock.is_shipped = true;
                 if let Some(home) = homes.get(name) {
                     lock.rare().home = Some(home.clone());
                 }
@@ -430,8 +429,7 @@ impl Holders {
         self.call_with(engine, id, NewCore::OfGuard(core), None, &mut |call| {
             call.holder.is_published = true;
             for (name, steps) in locks {
-                let mut lock = Lock::adopted(engine, *name, steps.clone());
-                lock.is_shipped = true;
+                let lock = Lock::adopted(engine, *name, steps.clone());
                 if lock.extent().is_some() {
                     call.use_ranges();
                 }

@@ -75,7 +75,7 @@ impl Lock {
         }
     }
 
-    /// One that was granted elsewhere. It is found by its token.
+    /// One that was granted elsewhere. It is found by its token, and any image may have it.
     pub(super) fn adopted(engine: &Engine, name: LockName, mut steps: Steps) -> Self {
         let (key, token) = name;
         steps.sort_by_key(|step| step.0);
@@ -85,6 +85,7 @@ impl Lock {
             deadline: Tick::ZERO,
         };
         let mut lock = Self::new(key, &granted, steps);
+        lock.is_shipped = true;
         if engine.spaces().of(key).is_some() {
             lock.rare().extent = engine.forwarding().span_of(name);
         } else {

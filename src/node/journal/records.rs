@@ -12,6 +12,7 @@ use super::reading::{Reading, SIZE};
 use super::row::Row;
 use super::{JournalHandler, Pins};
 use crate::checkpoint::Bounds;
+use crate::node::ends::End;
 use crate::queue::LockName;
 use crate::routing::Span;
 use crate::table::Handle;
@@ -58,6 +59,16 @@ pub(crate) struct Likely<'l> {
     pub(crate) token: Token,
     pub(crate) handle: Handle,
     pub(crate) name: Option<&'l Arc<[u8]>>,
+}
+
+/// An end that no delta has yet.
+#[derive(Clone, Debug)]
+pub(crate) struct NotedEnd {
+    /// It is remembered until then.
+    pub(crate) until: Timestamp,
+    pub(crate) end: Arc<End>,
+    /// It is the only note of some releases. So the image needs it even after that time.
+    pub(crate) has_releases: bool,
 }
 
 impl ShardCut<'_> {

@@ -10,7 +10,7 @@ use crate::engine::ticks::nanos;
 use crate::node::holders::book::{Book, Notes};
 use crate::node::holders::record::{Lock, Record};
 use crate::node::holders::record_map::RecordMap;
-use crate::node::journal::{Head, ShardCut};
+use crate::node::journal::{Head, NotedEnd, ShardCut};
 use crate::queue::Phase;
 use crate::sync::shrink::shrink;
 use crate::types::{HolderId, Key, Tick, Timestamp};
@@ -141,7 +141,7 @@ impl Shipper<'_, '_> {
             recent.contains(&(key, id)) || keys.get(&key).is_some_and(|ids| ids.contains(&id))
         };
         let mut groups = released.chunk_by(|one, next| one.id == next.id).peekable();
-        ends.retain(|(until, end)| {
+        ends.retain(|NotedEnd { until, end, .. }| {
             while let Some(other) = groups.next_if(|own| !own[own.len() - 1].precedes_end) {
                 left.extend_from_slice(other);
             }

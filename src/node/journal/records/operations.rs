@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{CHANGE_SIZE, Likely, ShardCut, size_of_rest};
+use super::{CHANGE_SIZE, Likely, NotedEnd, ShardCut, size_of_rest};
 use crate::node::ends::{End, Ending, fingerprint};
 use crate::node::journal::HolderChange;
 use crate::node::journal::delta::operation::{Frees, Grant, Head, Operation};
@@ -216,7 +216,7 @@ impl ShardCut<'_> {
 
     /// Lets the releases count for the commits whose ends have to wait for a later delta.
     #[cold]
-    pub(crate) fn remember_releases(&mut self, ends: &[(Timestamp, Arc<End>)]) {
+    pub(crate) fn remember_releases(&mut self, ends: &[NotedEnd]) {
         let mut released = None;
         for operation in &mut self.output.operations.list[self.first_operation..] {
             if let Operation::Release {
@@ -225,23 +225,22 @@ impl ShardCut<'_> {
                 ..
             } = operation
             {
-                let released: &mut foldhash::HashSet<_> = released.get_or_insert_with(|| {
-                    ends.iter().flat_map(|(_, end)| &end.released).collect()
-                });
+                let released: &mut foldhash::HashSet<_> = released
+                    .get_or_insert_with(|| ends.iter().flat_map(|own| &own.end.released).collect());
                 *is_remembered |= released.contains(&fingerprint(*lock));
             }
         }
     }
 
-    /// Takes the ends that fit, each with the time until which it is remembered.
+    /// Takes the ends that fit.
     #[inline]
-    pub(crate) fn add_ends(&mut self, ends: &mut Vec<(Timestamp, Arc<End>)>) {
+    pub(crate) fn add_ends(&mut self, ends: &mut Vec<NotedEnd>) {
         let mut count = 0;
         while count < ends.len() && (count == 0 || !self.is_overfull()) {
-            self.output.size += size_of_end(&ends[count].1);
+            self.output.size += size_of_end(&ends[count].end);
             count += 1;
         }
-        for (until, end) in ends.drain(..count) {
+        for NotedEnd { until, end, .. } in ends.drain(..count) {
             if self.has_ends {
                 self.output.operations.list.push(Operation::End {
                     frees: Frees::Named,
