@@ -526,7 +526,7 @@ impl World {
         let shards = 0..self.cluster.shards.len();
         for _ in 0..2 {
             shards.clone().for_each(|at| self.rest(at));
-            self.logs().drain();
+            self.logs().catch_up_all();
             self.poll_durables();
             assert!(
                 self.durables.is_empty(),

@@ -467,6 +467,15 @@ impl Logs {
         }
     }
 
+    /// The same, and a replica that has skipped the last entry gets its snapshot. What that
+    /// remembers takes its time from now on.
+    pub(crate) fn catch_up_all(&mut self) {
+        self.drain();
+        for log in 0..LOGS {
+            (0..NODES).for_each(|node| self.catch_up(log, node));
+        }
+    }
+
     /// Does the next thing that brings a leader to rest: an apply, a commit or a cut. `None` if it
     /// is at rest.
     pub(crate) fn advance(
