@@ -194,8 +194,8 @@ impl Ends {
         self.0.insert(at, (until, chunk));
     }
 
-    /// Each end, with the time until which it is remembered.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Timestamp, &Arc<End>)> {
+    /// Each end, with the time until which it is remembered. The oldest come first.
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (Timestamp, &Arc<End>)> {
         let generations = self.0.iter();
         generations.flat_map(|(until, ends)| ends.iter().map(move |end| (*until, end)))
     }

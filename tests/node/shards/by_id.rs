@@ -386,6 +386,17 @@ fn a_repeated_commit_of_a_range_reports_no_loss_after_its_shard_has_left() {
 }
 
 #[test]
+fn a_commit_that_is_repeated_for_longer_than_its_ttl_finds_no_loss() {
+    let net = Net::new(HASHED, ALL);
+    let token = part(&net[0], 1).try_lock("a", Mode::Exclusive).unwrap();
+    let all = Span::from(ALL);
+    net.pass(100, || {
+        let commit = part(&net[0], 1).within(&all).commit([("a", token)]);
+        assert_eq!(commit.now(), Some(Ok(())));
+    });
+}
+
+#[test]
 fn a_late_heartbeat_makes_no_loss_of_a_committed_piece_of_a_range() {
     let (net, [left, right], lock) = with_divided_range();
     net.hand_over(&left, 0, 1);

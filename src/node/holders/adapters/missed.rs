@@ -5,7 +5,7 @@
 
 use super::orders::Named;
 use crate::error::TransactionError;
-use crate::node::ends::Ending;
+use crate::node::ends::{Ending, fingerprint};
 use crate::node::holders::book::Shard;
 use crate::node::holders::call::{Call, Scope};
 use crate::queue::LockName;
@@ -74,6 +74,35 @@ impl Call<'_> {
                 }
             });
         }
+    }
+
+    /// Keeps the ends that have released these locks in a shard for a further TTL. The repeats of a
+    /// commit may go on for longer than one, and would then take the locks for lost.
+    #[cold]
+    pub(in crate::node::holders) fn prolong_ends(&self, shard: &Arc<Shard>, locks: &[LockName]) {
+        let until = self.generation_of_end();
+        shard.visit(|_, book| {
+            let mut wanted: foldhash::HashSet<_> = locks.iter().copied().map(fingerprint).collect();
+            let mut older = vec![];
+            // Most repeats find their end among the newest.
+            for (generation, end) in book.ends.iter().rev() {
+                let before = wanted.len();
+                if before == 0 || !book.is_serving() {
+                    break;
+                }
+                if end.id == self.id {
+                    for lock in &end.released {
+                        wanted.remove(lock);
+                    }
+                }
+                if wanted.len() < before && generation < until {
+                    older.push(Arc::clone(end));
+                }
+            }
+            for end in older {
+                book.add_end(until, &self.holders.ended.list(&end, 1));
+            }
+        });
     }
 
     /// Lets the repeats of a commit find a loss that only its names have shown.
