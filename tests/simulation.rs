@@ -152,6 +152,17 @@ fn the_rest_of_a_range_that_is_lost_in_part_ends() {
     }
 }
 
+/// In both seeds, a guard releases a lock that has moved without its transaction, before any cut.
+#[test]
+fn the_release_of_an_adopted_lock_is_logged() {
+    for (seed, subject) in [
+        (542, Subject::JournaledFaults),
+        (796, Subject::JournaledMoves),
+    ] {
+        simulator::run(&Script::from_bytes(&seeds::bytes(seed, BYTES)), subject);
+    }
+}
+
 /// One run has a trial takeover after each step. In each other run, a leader fails after one of the
 /// steps.
 #[test]

@@ -101,3 +101,18 @@ fn a_malformed_delta_with_a_right_checksum_changes_nothing() {
         before = journal.snapshot().unwrap();
     }
 }
+
+#[test]
+fn a_commit_frees_its_locks_in_a_log_that_has_stalled_for_longer_than_their_ttl() {
+    for group in Group::of_each_routing() {
+        let token = part(&group[0], 1).try_lock("a", Mode::Exclusive).unwrap();
+        group.commit(0);
+        assert_eq!(
+            part(&group[0], 1).commit([("a", token)]).now(),
+            Some(Ok(()))
+        );
+        group.net.pass(100, || ());
+        group.commit(0);
+        assert_eq!(group.counts(), [0; 3]);
+    }
+}
