@@ -144,6 +144,18 @@ fn journals_keep_what_they_have_acknowledged() {
     simulate(30, JOURNAL_EVENTS, |script| on_subjects(&script, true));
 }
 
+/// In a long script, a later change of a key makes up for one that the journal has missed.
+#[test]
+fn short_scripts_leave_nothing_in_a_journal() {
+    const STEPS: usize = 10;
+    simulate(10, &["failover with locks"], |Script { setting, steps }| {
+        let parts = steps.chunks(STEPS).map(<[Step]>::to_vec);
+        parts
+            .flat_map(|steps| on_subjects(&Script { setting, steps }, true))
+            .collect()
+    });
+}
+
 /// In both seeds, the shards of a range meet on one node after one of them has lost its piece.
 #[test]
 fn the_rest_of_a_range_that_is_lost_in_part_ends() {
