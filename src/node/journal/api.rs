@@ -96,8 +96,8 @@ pub struct Journal(Arc<Handle>);
 struct Handle {
     node: Node,
     log: Arc<Log>,
-    /// The last delta that it has cut. The leader need not read that again.
-    last_cut: Mutex<Option<(Edges, Delta)>>,
+    /// The last delta that it has cut, with its bytes. The leader need not read these again.
+    last_cut: Mutex<Option<(Vec<u8>, Delta)>>,
 }
 
 impl Drop for Handle {
@@ -227,7 +227,7 @@ impl Journal {
     fn read_framed(&self, bytes: &[u8], framing: Framing) -> Result<Delta, ShardError> {
         let (format, reader) = format::open(self.0.node.fingerprint, bytes, framing)?;
         let parse = || format::read(format, reader, &self.0.log);
-        let own = self.0.last_cut.lock().take_if(|(own, _)| own.are_of(bytes));
+        let own = self.0.last_cut.lock().take_if(|(own, _)| own == bytes);
         if let Some((_, delta)) = own {
             debug_assert!(parse().is_ok_and(|read| read.is_like(&delta)), "{delta:?}");
             return Ok(delta);
@@ -288,7 +288,7 @@ impl Journal {
     pub fn cut(&self) -> Option<Vec<u8>> {
         let delta = self.handler().cut(&self.0.log)?;
         let bytes = format::write(self.0.node.fingerprint, &delta);
-        *self.0.last_cut.lock() = Some((Edges::new(&bytes, format::HEAD), delta));
+        *self.0.last_cut.lock() = Some((bytes.clone(), delta));
         Some(bytes)
     }
 

@@ -40,11 +40,6 @@ impl Edges {
         }
     }
 
-    /// Whether an entry that is not damaged is the same one.
-    pub(super) fn are_of(&self, bytes: &[u8]) -> bool {
-        bytes.starts_with(&self.head) && self.tail.as_ref() == bytes.last_chunk()
-    }
-
     fn fit(&self, bytes: &[u8]) -> bool {
         bytes.starts_with(&self.head) || self.tail.as_ref() == bytes.last_chunk()
     }

@@ -32,7 +32,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use rustix::process::{Pid, Signal, geteuid, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, geteuid, kill_process, waitid};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -958,6 +958,11 @@ impl Running {
     fn signal(&self, signal: Signal) {
         let server = pid(self.server.id());
         kill_process(server, signal).expect("a signal to a child of ours");
+        if signal == Signal::STOP {
+            // On a busy machine, its threads run on for a while.
+            let stopped = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            waitid(WaitId::Pid(server), stopped).expect("the state of a child of ours");
+        }
         for child in children(self.server.id()) {
             // It may have ended since.
             let _ = kill_process(pid(child), signal);
