@@ -76,33 +76,34 @@ impl Call<'_> {
         }
     }
 
-    /// Keeps the ends that have released these locks in a shard for a further TTL. The repeats of a
-    /// commit may go on for longer than one, and would then take the locks for lost.
+    /// Keeps the ends that have released these locks in the scope for a further TTL. The repeats of
+    /// a commit may go on for longer than one, and would then take the locks for lost.
     #[cold]
-    pub(in crate::node::holders) fn prolong_ends(&self, shard: &Arc<Shard>, locks: &[LockName]) {
+    pub(in crate::node::holders) fn prolong_ends(&self, scope: Scope<'_>, locks: &[LockName]) {
         let until = self.generation_of_end();
-        shard.visit(|_, book| {
-            let mut wanted: foldhash::HashSet<_> = locks.iter().copied().map(fingerprint).collect();
-            let mut older = vec![];
-            // Most repeats find their end among the newest.
-            for (generation, end) in book.ends.iter().rev() {
-                let before = wanted.len();
-                if before == 0 || !book.is_serving() {
-                    break;
-                }
-                if end.id == self.id {
-                    for lock in &end.released {
-                        wanted.remove(lock);
+        let named: foldhash::HashSet<_> = locks.iter().copied().map(fingerprint).collect();
+        for shard in scope.shards {
+            shard.visit(|_, book| {
+                let mut found = foldhash::HashSet::<u64>::default();
+                let mut older = vec![];
+                // Most repeats find their end among the newest.
+                for (generation, end) in book.ends.iter().rev() {
+                    let before = found.len();
+                    if before == named.len() || !book.is_serving() {
+                        break;
+                    }
+                    if end.id == self.id {
+                        found.extend(end.released.iter().filter(|lock| named.contains(lock)));
+                    }
+                    if found.len() > before && generation < until {
+                        older.push(Arc::clone(end));
                     }
                 }
-                if wanted.len() < before && generation < until {
-                    older.push(Arc::clone(end));
+                for end in older {
+                    book.add_end(until, &self.holders.ended.list(&end, 1));
                 }
-            }
-            for end in older {
-                book.add_end(until, &self.holders.ended.list(&end, 1));
-            }
-        });
+            });
+        }
     }
 
     /// Lets the repeats of a commit find a loss that only its names have shown.

@@ -674,9 +674,7 @@ impl Call<'_> {
             self.end_missed(lock, &shards);
         }
         if !is_new && !survey.has_record && checked.is_ok() && scope.span.is_some() {
-            for shard in scope.shards {
-                self.prolong_ends(shard, named.locks);
-            }
+            self.prolong_ends(scope, named.locks);
         }
         self.ends = self.holders.ended.of(self.id);
         let answers = self.forward_in(scope, Op::Commit);
