@@ -32,6 +32,8 @@
 //   journal       turns locks into deltas, deltas into images, and an image into an open shard
 //   log           `LogReplica`: a journal with a protocol that decides who leads
 //   cluster       nodes that share a map of shards in a store
+// Retries
+//   pacing        measured timeouts, backoff, jitter and budgets
 // Formats
 //   bytes         the frames, numbers and strings of exports, messages, deltas and entries
 
@@ -52,6 +54,7 @@ mod log;
 mod message;
 mod moves;
 pub(crate) mod outbox;
+mod pacing;
 mod released;
 pub(crate) mod seam;
 mod served;
