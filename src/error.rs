@@ -188,6 +188,9 @@ pub enum AcquireError {
     /// A coordinating node does not serve the key, and has no way to reach other nodes: see
     /// [`forward_with`](crate::Node::forward_with).
     NotForwarding,
+    /// The key's node gets more requests than it can serve, so this one was refused. The locks that
+    /// the caller had are not affected. Try again after a pause, or shed the work.
+    Overloaded,
 }
 
 impl AcquireError {
@@ -582,6 +585,9 @@ impl fmt::Display for AcquireError {
                  the shard here",
             ),
             Self::Unanswered => unanswered(f),
+            Self::Overloaded => f.write_str(
+                "the key's node gets more requests than it can serve: try again after a pause",
+            ),
             Self::Held {
                 owner,
                 token,
