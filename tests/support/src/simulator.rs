@@ -1,10 +1,11 @@
-//! The simulator. It has two judges, and `seeds.rs` runs both.
+//! The simulator. It has three parts, and `seeds.rs` runs the seeds of each.
 //!
+//! - [`load`] gives servers and disks a finite capacity, and judges rates, waits and deadlocks.
 //! - [`remote`] judges remote callers only by what they were told, through any failover.
 //! - [`run`] runs one script of local callers on every subject, and compares each answer and each
 //!   lock with one specification. The rest of this comment is about that.
 //!
-//! The fuzz target `simulation` runs both too.
+//! The fuzz target `simulation` runs the last two too.
 //!
 //! | file | job |
 //! |---|---|
@@ -84,6 +85,7 @@ mod failovers;
 mod groups;
 pub mod layout;
 mod leases;
+pub mod load;
 mod logs;
 pub mod remote;
 mod replica;

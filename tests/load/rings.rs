@@ -1,0 +1,91 @@
+//! Rings across three servers: each transaction holds a key, and waits for that of the next.
+
+use tenure::AcquireError;
+use tenure_test_support::effort::is_sample;
+use tenure_test_support::simulator::load::{Millis, SECOND, Setting, Task, World};
+
+/// The members have their own keys after so long.
+const SET_UP: Millis = 100;
+
+/// A member's end: the time of its error, or `None` for a commit.
+type End = Option<(Millis, AcquireError)>;
+
+/// The last member asks at that time, and the others after the set-up.
+fn start_ring(world: &World, length: usize, closed: Millis) -> Vec<Task<End>> {
+    let start = world.now() + SET_UP;
+    let member = |at| {
+        world.spawn(async move |world| {
+            let mut member = world.begin(at).auto_renew(600 * SECOND);
+            member.write(at).await.unwrap();
+            let next = (at + 1) % length;
+            world
+                .sleep_until(if next == 0 { closed } else { start })
+                .await;
+            if let Err(error) = member.write(next).await {
+                return Some((world.now(), error));
+            }
+            member.commit().await.unwrap();
+            None
+        })
+    };
+    (0..length).map(member).collect()
+}
+
+/// Checks that just one member fails, within that time after the moment.
+async fn assert_broken(ring: Vec<Task<End>>, moment: Millis, limit: Millis) {
+    let length = ring.len();
+    let failures: Vec<_> = Task::join(ring).await.into_iter().flatten().collect();
+    let (time, error) = failures.iter().min_by_key(|it| it.0).expect("one fails");
+    let time = time.saturating_sub(moment);
+    println!("a ring of {length}, from {moment} ms on: broken after {time} ms");
+    let AcquireError::Deadlock { cycle } = error else {
+        panic!("{error:?}");
+    };
+    assert!(time <= limit, "{time} ms for a ring of {length}");
+    assert_eq!((failures.len(), cycle.waits.len()), (1, length));
+}
+
+/// The ring is closed when all other members have waited for so long.
+fn ring(setting: Setting, length: usize, waited: Millis, limit: Millis) {
+    setting.run(async move |world| {
+        let closed = world.now() + SET_UP + waited;
+        assert_broken(start_ring(world, length, closed), closed, limit).await;
+    });
+}
+
+#[test]
+fn a_ring_of_8_is_broken_within_50_ms() {
+    ring(Setting::new(3, 8), 8, 0, 50);
+}
+
+#[test]
+fn a_ring_of_8_is_broken_within_50_ms_after_a_long_wait() {
+    for waited in [30_000, 7_777, 1_234, 100] {
+        ring(Setting::new(3, 8), 8, waited, 50);
+    }
+}
+
+#[test]
+fn a_ring_of_64_is_broken_within_300_ms() {
+    ring(Setting::new(3, 64), 64, 0, 300);
+}
+
+#[test]
+fn a_ring_of_64_is_broken_within_300_ms_after_a_long_wait() {
+    ring(Setting::new(3, 64), 64, 30_500, 300);
+}
+
+#[test]
+fn rings_of_each_length_are_broken_on_shared_clients() {
+    for length in (2..=64).step_by(if is_sample() { 11 } else { 1 }) {
+        let limit = if length <= 8 { 50 } else { 300 };
+        ring(Setting::new(3, 1 + length % 4), length, 0, limit);
+    }
+}
+
+#[test]
+fn a_ring_of_640_is_broken_within_300_ms() {
+    for waited in [0, 2_500] {
+        ring(Setting::new(3, 8), 640, waited, 300);
+    }
+}
