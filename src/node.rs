@@ -138,6 +138,7 @@ pub struct Node {
     holders: Arc<holders::Holders>,
     server: Arc<server::Server>,
     logs: Arc<log::Directory>,
+    repeats: Arc<log::SharedThrottle>,
     old_logs: journal::OldLogs,
     routing: Routing,
     name: Arc<str>,

@@ -267,6 +267,7 @@ impl NodeBuilder {
             holders,
             locks,
             logs,
+            repeats: std::sync::Arc::default(),
             old_logs: super::journal::OldLogs::default(),
             routing: self.routing,
             name: self.cluster.into(),

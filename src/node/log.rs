@@ -7,6 +7,7 @@
 //! | `state.rs`, `transit.rs` | the replicated state besides the locks |
 //! | `replica.rs`, `setup.rs`, `shared.rs` | one replica: its role, options, lock and alarms |
 //! | `candidate.rs`, `lead.rs`, `proposal.rs` | what it proposes, and when it repeats that |
+//! | `meter.rs` | how long its proposals take to commit |
 //! | `serving.rs`, `requests.rs`, `shipments.rs` | the leader's shards, and their changes |
 //! | `directory.rs` | the logs of one node |
 //!
@@ -46,6 +47,7 @@ mod entry;
 mod error;
 mod format;
 mod lead;
+mod meter;
 mod next;
 mod proposal;
 mod replica;
@@ -68,6 +70,7 @@ pub(super) use self::directory::Directory;
 pub use self::error::LogError;
 pub use self::next::NextProposal;
 pub use self::proposal::Proposal;
+pub(super) use self::proposal::SharedThrottle;
 use self::replica::Replica;
 use self::requests::Request;
 use self::shared::Shared;

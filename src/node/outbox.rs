@@ -5,6 +5,7 @@
 //! | this file | the outbox: a call is sent, repeated and answered |
 //! | `../call.rs` | a call, and its verdict |
 //! | `receive.rs`, `transactions.rs` | the node that serves the lock carries the call out |
+//! | `repeats.rs` | when a call is sent again |
 //! | `receipts.rs` | the releases that this node has carried out |
 //!
 //! A call names one lock. The *courier*, a transport that the embedder provides, carries it, and
@@ -13,6 +14,7 @@
 //! | the call | event | becomes |
 //! |---|---|---|
 //! | due | its shard is here again | carried out here |
+//! | due | its last copy may still be queued | due a little later |
 //! | due | otherwise | sent; due again after a timeout |
 //! | sent | the verdict `Later` | due after a pause that doubles |
 //! | sent | a verdict for a part of a range | a new call for the rest |
@@ -27,6 +29,7 @@
 
 mod receipts;
 mod receive;
+mod repeats;
 mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,7 +38,9 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use self::receipts::Receipts;
+use self::repeats::{Repeats, pause_after_refusal};
 use super::call::{Call, Verdict};
+use super::pacing::Copies;
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Place;
 use crate::engine::seam::{Answers, Failure, Member, Op, Route};
@@ -47,12 +52,6 @@ use crate::types::{Interval, Mode, Nanos, Tick, Timestamp};
 
 /// A call that has had no verdict for so long is given up.
 const PATIENCE: Duration = Duration::from_secs(300);
-const FIRST_PAUSE: Duration = Duration::from_millis(10);
-const FIRST_SILENCE: Duration = Duration::from_millis(250);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// Each call that is pending lengthens the wait for a verdict by this, so that a busy courier is
-/// not flooded with repeats.
-const SILENCE_PER_CALL: Duration = Duration::from_micros(50);
 
 /// What a courier carries.
 pub(crate) enum Parcel {
@@ -87,6 +86,7 @@ struct Calls {
     count: u64,
     /// The tick of the next alarm.
     alarm: Option<Tick>,
+    repeats: Repeats,
 }
 
 struct Pending {
@@ -100,6 +100,8 @@ struct Pending {
     heard: Tick,
     due: Tick,
     tries: u32,
+    /// Those since the last reply.
+    copies: Copies,
 }
 
 impl Outbox {
@@ -286,6 +288,7 @@ impl OutboxHandler<'_> {
                 heard: tick,
                 due: tick,
                 tries: 0,
+                copies: Copies::NONE,
             });
         }
         self.send(numbers);
@@ -317,21 +320,23 @@ impl OutboxHandler<'_> {
         let Some(courier) = self.courier() else {
             return self.outbox.close();
         };
-        let tick = time.tick_of(time.now());
+        let now = time.now();
+        let tick = time.tick_of(now);
         let mut calls = self.outbox.calls.lock();
-        let busy = SILENCE_PER_CALL * u32::try_from(calls.by_number.len()).unwrap_or(u32::MAX);
-        let Calls { by_number, due, .. } = &mut *calls;
+        let Calls {
+            by_number,
+            due,
+            repeats,
+            ..
+        } = &mut *calls;
+        let count = by_number.len();
         let mut sent = vec![];
         for &number in numbers {
             let Some(pending) = by_number.get_mut(&number) else {
                 continue;
             };
-            let silence = if pending.tries == 0 {
-                FIRST_SILENCE
-            } else {
-                LONGEST_PAUSE
-            };
-            let silence = pending.call.pause(silence) + busy;
+            pending.copies.add(now);
+            let silence = repeats.silence(&pending.call, pending.copies.count, count);
             due.remove(&(pending.due, number));
             pending.due = time.after(tick, silence);
             pending.tries += 1;
@@ -362,7 +367,7 @@ impl OutboxHandler<'_> {
         } else {
             return false;
         };
-        self.answer(call.origin, call.number, verdict);
+        self.settle(call.number, verdict);
         true
     }
 
@@ -391,11 +396,31 @@ impl OutboxHandler<'_> {
     fn repeat_due(self, alarm: Tick) {
         self.outbox.calls.lock().alarm.take_if(|set| *set == alarm);
         let time = &self.engine.time;
-        let tick = time.tick_of(time.precise_now());
+        let now = time.precise_now();
+        let tick = time.tick_of(now);
         self.repeat(&|calls| {
             let due = calls.due.range(..=(tick, u64::MAX));
-            due.map(|&(_, number)| number).collect()
+            let mut numbers: Vec<_> = due.map(|&(_, number)| number).collect();
+            numbers.retain(|&number| !self.hold_back(calls, number, now));
+            numbers
         });
+    }
+
+    /// Postpones a call that is due, if it may be only slow. False if it is sent or given up now.
+    fn hold_back(self, calls: &mut Calls, number: u64, now: Timestamp) -> bool {
+        let time = &self.engine.time;
+        let tick = time.tick_of(now);
+        let count = calls.by_number.len();
+        if let Some(pending) = calls.by_number.get_mut(&number)
+            && !self.is_useless(pending, tick)
+            && let Some(delay) = (calls.repeats).delay(&pending.call, pending.copies, now, count)
+        {
+            calls.due.remove(&(pending.due, number));
+            pending.due = time.after(tick, delay).max(tick + 1);
+            calls.due.insert((pending.due, number));
+            return true;
+        }
+        false
     }
 
     /// Retries the calls for a shard that has just thawed, arrived or left.
@@ -422,13 +447,13 @@ impl OutboxHandler<'_> {
 
     /// Sends the calls with the selected numbers again, or gives them up.
     #[inline(never)]
-    fn repeat(self, select: &dyn Fn(&Calls) -> Vec<u64>) {
+    fn repeat(self, select: &dyn Fn(&mut Calls) -> Vec<u64>) {
         let time = &self.engine.time;
         let tick = time.tick_of(time.precise_now());
         let mut calls = self.outbox.calls.lock();
         let mut numbers = vec![];
         let mut useless = vec![];
-        for number in select(&calls) {
+        for number in select(&mut calls) {
             let pending = calls.by_number.get(&number);
             if !pending.is_some_and(|pending| self.is_useless(pending, tick)) {
                 numbers.push(number);
@@ -447,20 +472,31 @@ impl OutboxHandler<'_> {
     /// Takes the verdict for the call with that number. One for another node, or for no call, is
     /// dropped.
     pub(crate) fn answer(self, origin: u64, number: u64, verdict: Verdict) {
-        let time = &self.engine.time;
-        let tick = time.tick_of(time.now());
-        let mut calls = self.outbox.calls.lock();
         if origin != self.engine.origin {
             return;
         }
+        let now = self.engine.time.now();
+        let mut calls = self.outbox.calls.lock();
+        let pending = calls.by_number.get(&number);
+        let copies = pending.map_or(Copies::NONE, |pending| pending.copies);
+        calls.repeats.note_verdict(number, copies, now);
+        drop(calls);
+        self.settle(number, verdict);
+    }
+
+    /// Acts on a verdict of this node or another.
+    fn settle(self, number: u64, verdict: Verdict) {
+        let time = &self.engine.time;
+        let tick = time.tick_of(time.now());
+        let mut calls = self.outbox.calls.lock();
         let Some(mut pending) = calls.remove(number) else {
             return;
         };
+        pending.copies = Copies::NONE;
         let (left, next, stamp) = match verdict {
             Verdict::Done { left, next, stamp } => (left, next, stamp),
             Verdict::Later => {
-                let pause = FIRST_PAUSE * (1 << pending.tries.saturating_sub(1).min(7));
-                let pause = pending.call.pause(pause.min(LONGEST_PAUSE));
+                let pause = pause_after_refusal(&pending.call, pending.tries);
                 pending.heard = tick;
                 pending.due = time.after(tick, pause).max(tick + 1);
                 let answers = pending.answers.upgrade();

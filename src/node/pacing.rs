@@ -2,13 +2,17 @@
 //!
 //! Nothing here reads a clock or a random source, so simulations replay exactly.
 
+mod latency;
 #[cfg(test)]
 mod tests;
+mod throttle;
 
 use std::time::Duration;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+pub(super) use self::latency::Latency;
+pub(super) use self::throttle::{Copies, Throttle};
 use crate::engine::ticks::nanos;
 
 /// The smoothed time of a round trip, and its mean deviation, as in RFC 6298.

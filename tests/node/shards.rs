@@ -16,6 +16,7 @@ mod losses;
 mod names;
 mod net;
 mod pieces;
+mod repeats;
 mod routing;
 mod spaces;
 mod terms;

@@ -277,7 +277,8 @@ impl Journal {
     ///
     /// Returns `None` if nothing has, and while the last delta has not been applied. So changes
     /// gather while the log is busy. Propose each delta until it has committed, again if need be,
-    /// or else [`resign`](Self::resign).
+    /// or else [`resign`](Self::resign). The journal repeats nothing itself. Repeat after a
+    /// failure, or with pauses that grow: a fixed timeout floods a log that is only slow.
     ///
     /// The time counts as a change of a shard with locks, once a second at most. So a replay gives
     /// them [no new TTL](crate::manual::guarantees#time-at-a-failover).

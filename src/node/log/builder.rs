@@ -59,11 +59,14 @@ impl LogBuilder {
     ///
     /// | after so many times the patience | |
     /// |---|---|
-    /// | a quarter, and then up to 1 | a proposal is repeated |
+    /// | a quarter, and then up to 4 | a proposal is repeated, within a budget of the node |
     /// | 1 or more | an idle log with locks gets an entry with the time |
     /// | 2 | an [elected](LogReplica::elected) replica takes over from a silent leader |
     /// | 3 | a [hand-over](LogReplica::hand_over) is taken back |
     /// | 10 | waits fail, and a leader without a commit closes its shards |
+    ///
+    /// The replica measures its commits. On a [slow log](crate::manual::replication#slow-logs), it
+    /// waits longer before it repeats, takes over or gives up.
     pub fn patience(mut self, patience: Duration) -> Self {
         self.patience = patience.clamp(Duration::from_millis(1), Duration::from_secs(86_400));
         self

@@ -63,6 +63,14 @@ impl Candidate {
         matches!(self.stage, Stage::Quiet(_) | Stage::Probed(_))
     }
 
+    /// When it applied the last claim or step, if it stands by and no probe has followed.
+    pub(super) fn quiet_since(&self) -> Option<Timestamp> {
+        match self.stage {
+            Stage::Quiet(since) => Some(since),
+            _ => None,
+        }
+    }
+
     /// Another replica's claim has had an effect, or a journal's delta.
     pub(super) fn note_claim(&mut self, now: Timestamp) {
         self.pending = None;
@@ -94,19 +102,19 @@ impl Candidate {
             let body = self.next_entry(setup, state, timer)?;
             self.pending = Some(Repeated::new(setup.proposal(body), timer));
         }
-        self.pending.as_mut()?.take(timer)
+        self.pending.as_mut()?.take(&setup.node.repeats, timer)
     }
 
     fn next_entry(&self, setup: &Setup, state: &State, timer: &mut Timer) -> Option<Body<'static>> {
         debug_assert!(self.pending.is_none(), "one entry at a time is proposed");
         match self.stage {
             Stage::Quiet(since) if !state.has_yielded => {
-                let is_due = timer.has_passed(since, setup.patience);
+                let is_due = timer.has_passed(since, timer.commit_time());
                 return is_due.then_some(Body::Probe(state.tip));
             }
             Stage::Probed(since) if !state.has_yielded => {
                 // A takeover of many locks may take longer than the patience, on each replica.
-                let patience = setup.patience * (1 << state.silent_leads.min(MOST_DOUBLINGS));
+                let patience = timer.commit_time() * (1 << state.silent_leads.min(MOST_DOUBLINGS));
                 if !timer.has_passed(since, patience) {
                     return None;
                 }
@@ -127,10 +135,7 @@ impl Candidate {
 
     pub(super) fn check(&self, setup: &Setup, state: &State) -> Result<(), LogError> {
         new_shards(setup, state)?;
-        let is_overdue = self
-            .pending
-            .as_ref()
-            .is_some_and(|pending| pending.has_timed_out(setup.patience));
+        let is_overdue = self.pending.as_ref().is_some_and(Repeated::has_timed_out);
         if self.stage == Stage::TimedOut || is_overdue {
             return Err(LogError::NotCommitted);
         }

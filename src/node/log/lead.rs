@@ -40,10 +40,8 @@ impl Lead {
         }
     }
 
-    pub(super) fn has_timed_out(&self, setup: &Setup) -> bool {
-        self.step
-            .as_ref()
-            .is_some_and(|step| step.has_timed_out(setup.patience))
+    pub(super) fn has_timed_out(&self) -> bool {
+        self.step.as_ref().is_some_and(Repeated::has_timed_out)
     }
 
     /// Called when its step has had its effect on the state.
@@ -84,7 +82,7 @@ impl Lead {
             self.step = step.map(|step| Repeated::new(step, timer));
         }
         match &mut self.step {
-            Some(step) => step.take(timer),
+            Some(step) => step.take(&setup.node.repeats, timer),
             None => requests.message(setup, state, timer),
         }
     }

@@ -3,12 +3,27 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::node::pacing::{Copies, Throttle, backoff, jitter};
+use crate::sync::Mutex;
 use crate::types::Timestamp;
 
 /// A wait fails after so many times the patience.
 pub(super) const TIMEOUT: u32 = 10;
-/// A proposal is handed out so often at least, so that a pause of the process is no timeout.
-const LEAST_COPIES: u32 = 4;
+/// On a slow log, it fails after so many times the measured timeout.
+const SLOW_TIMEOUT: u32 = 4;
+/// A proposal is reviewed so often at least, so that a pause of the process is no timeout.
+const LEAST_REVIEWS: u32 = 6;
+/// In a long outage, the pauses grow to so many times the patience.
+const LONGEST_PAUSE: u32 = 4;
+
+/// Limits the repeats of all logs of a node, which may share a disk. No other lock is taken under
+/// this one.
+pub(in crate::node) type SharedThrottle = Mutex<Throttle<8>>;
+
+/// The time without a commit after which waits fail, and a leader closes its shards.
+pub(super) fn time_limit(patience: Duration, timeout: Duration) -> Duration {
+    (patience * TIMEOUT).max(timeout * SLOW_TIMEOUT)
+}
 
 /// An entry that a [`LogReplica`](crate::node::LogReplica) wants to have in a log.
 ///
@@ -58,51 +73,98 @@ impl fmt::Debug for Proposal {
 pub(super) struct Timer {
     pub(super) now: Timestamp,
     pub(super) patience: Duration,
+    /// The measured time after which a commit is overdue.
+    pub(super) timeout: Duration,
+    /// The id of the replica's log.
+    pub(super) log: u64,
     pub(super) next: Option<Timestamp>,
 }
 
 impl Timer {
+    /// The time to allow for a commit of another replica.
+    pub(super) fn commit_time(&self) -> Duration {
+        self.patience.max(self.timeout)
+    }
+
     /// Whether that much time has passed. If not, the replica is asked again when it has.
     pub(super) fn has_passed(&mut self, since: Timestamp, length: Duration) -> bool {
         let due = since.saturating_add(length);
         if due > self.now {
-            self.next = Some(self.next.map_or(due, |next| next.min(due)));
+            self.wake_at(due);
         }
         due <= self.now
+    }
+
+    fn wake_at(&mut self, due: Timestamp) {
+        self.next = Some(self.next.map_or(due, |next| next.min(due)));
     }
 }
 
 /// A proposal that is handed out until its owner drops it.
 pub(super) struct Repeated {
     proposal: Proposal,
-    first: Timestamp,
-    last: Timestamp,
-    copies: u32,
+    copies: Copies,
+    /// It is reviewed four times in a patience, whether or not that yields a copy.
+    reviewed: Timestamp,
+    reviews: u32,
+    has_timed_out: bool,
 }
 
 impl Repeated {
     pub(super) fn new(proposal: Proposal, timer: &Timer) -> Self {
         Self {
             proposal,
-            first: timer.now,
-            last: timer.now,
-            copies: 0,
+            copies: Copies::NONE,
+            reviewed: timer.now,
+            reviews: 0,
+            has_timed_out: false,
         }
     }
 
-    /// A copy, if one is due. The pauses grow, so that a slow log is not flooded.
-    pub(super) fn take(&mut self, timer: &mut Timer) -> Option<Proposal> {
-        debug_assert!(self.first <= self.last, "a copy comes after the first");
-        let pause = timer.patience / 4 * self.copies.min(4);
-        if !timer.has_passed(self.last, pause) {
-            return None;
+    /// A copy, if one is due.
+    pub(super) fn take(
+        &mut self,
+        throttle: &SharedThrottle,
+        timer: &mut Timer,
+    ) -> Option<Proposal> {
+        if self.copies.count > 0 {
+            if timer.has_passed(self.reviewed, timer.patience / 4) {
+                self.review(timer);
+            }
+            if self.reviews == 0 || !self.is_due(throttle, timer) {
+                return None;
+            }
         }
-        self.last = timer.now;
-        self.copies = self.copies.saturating_add(1);
+        self.copies.add(timer.now);
         Some(self.proposal.clone())
     }
 
-    pub(super) fn has_timed_out(&self, patience: Duration) -> bool {
-        self.copies >= LEAST_COPIES && self.first.saturating_add(patience * TIMEOUT) <= self.last
+    pub(super) fn has_timed_out(&self) -> bool {
+        self.has_timed_out
+    }
+
+    #[cold]
+    fn review(&mut self, timer: &mut Timer) {
+        self.reviewed = timer.now;
+        self.reviews = self.reviews.saturating_add(1);
+        let age = timer.now.saturating_duration_since(self.copies.first);
+        self.has_timed_out =
+            self.reviews >= LEAST_REVIEWS && age >= time_limit(timer.patience, timer.timeout);
+        timer.wake_at(timer.now.saturating_add(timer.patience / 4));
+    }
+
+    #[cold]
+    fn is_due(&self, throttle: &SharedThrottle, timer: &mut Timer) -> bool {
+        let Copies { first, last, count } = self.copies;
+        // The answer of another log takes a commit there, and one here.
+        let commits = if self.proposal.log == timer.log { 1 } else { 2 };
+        let timeout = timer.timeout * commits;
+        // So a pause prolongs an outage by a quarter at most.
+        let longest = (last.saturating_duration_since(first) / 4)
+            .clamp(timer.patience, timer.patience * LONGEST_PAUSE)
+            .max(timeout * 2);
+        let pause = backoff(timeout.max(timer.patience / 4), count - 1, longest);
+        timer.has_passed(last, jitter(pause, timer.log, count))
+            && (throttle.lock()).admits(self.copies, timer.now, timeout, timer.patience)
     }
 }

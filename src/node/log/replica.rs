@@ -8,6 +8,7 @@ use super::candidate::Candidate;
 use super::change::Reply;
 use super::error::LogError;
 use super::lead::Lead;
+use super::meter::Meter;
 use super::proposal::{Proposal, TIMEOUT, Timer};
 use super::requests::{Request, Requests};
 use super::setup::Setup;
@@ -21,6 +22,7 @@ const INSPECTIONS: u32 = TIMEOUT / INSPECTION;
 #[derive(Default)]
 pub(super) struct Replica {
     pub(super) state: State,
+    pub(super) meter: Meter,
     role: Role,
     requests: Requests,
     /// The checksums of the last entries, to compare them with their repeats.
@@ -99,7 +101,7 @@ impl Replica {
         self.unasked = 0;
         self.check_history().ok()?;
         if let Role::Leader(lead) = &self.role
-            && lead.has_timed_out(setup)
+            && lead.has_timed_out()
         {
             let next = Role::Candidate(Candidate::timed_out(lead.name));
             let why = self.refused.clone().unwrap_or(LogError::NotCommitted);
@@ -135,7 +137,7 @@ impl Replica {
         if let Some(log) = self.misrouted {
             return Err(LogError::Misrouted { log });
         }
-        self.requests.shipments.check(setup)?;
+        self.requests.shipments.check()?;
         if self.state.leader.is_none() && !self.is_elected() {
             return Err(self.not_leader());
         }

@@ -111,7 +111,7 @@ impl Requests {
         timer: &mut Timer,
     ) -> Option<Proposal> {
         if let Stage::Offered { offer, .. } = &mut self.stage
-            && let Some(offer) = offer.take(timer)
+            && let Some(offer) = offer.take(&setup.node.repeats, timer)
         {
             return Some(offer);
         }
@@ -207,9 +207,7 @@ impl Requests {
     ) -> Result<Next, LogError> {
         match (&self.stage, &self.queue[0].0) {
             (Stage::New, _) => self.begin(setup, state, timer),
-            (Stage::Offered { offer, .. }, &Request::Move { to, .. })
-                if offer.has_timed_out(setup.patience) =>
-            {
+            (Stage::Offered { offer, .. }, &Request::Move { to, .. }) if offer.has_timed_out() => {
                 self.fail_moves_to(to, state);
                 Ok(Next::Again)
             }
@@ -217,7 +215,9 @@ impl Requests {
                 self.send_off(setup, state, span.clone(), to)
             }
             (Stage::Flushing { .. }, _) => Ok(self.after_flushes()),
-            (&Stage::Yielded(since), _) if timer.has_passed(since, setup.patience * HAND_OVER) => {
+            (&Stage::Yielded(since), _)
+                if timer.has_passed(since, timer.commit_time() * HAND_OVER) =>
+            {
                 Ok(self.thaw(setup.whole(), Ok(())))
             }
             _ => Ok(Next::Wait),
@@ -301,7 +301,7 @@ impl Requests {
             matches!(self.stage, Stage::Accepted(peer) if peer == to),
             "a span is served until its target has answered"
         );
-        if self.shipments.has_timed_out(setup, to) {
+        if self.shipments.has_timed_out(to) {
             return Err(unanswered(to.id));
         }
         if state.departures.contains_key(&to) {

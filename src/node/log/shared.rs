@@ -72,9 +72,14 @@ impl Shared {
         let mut timer = Timer {
             now: self.setup.node.now(),
             patience: self.setup.patience,
+            timeout: locked.replica.meter.timeout(),
+            log: self.setup.id,
             next: None,
         };
         let proposal = locked.replica.proposal(&self.setup, &mut timer);
+        if let Some(own) = proposal.as_ref().filter(|own| own.log == self.setup.id) {
+            locked.replica.meter.note_proposal(own, timer.now);
+        }
         let set = locked.wakes_at.filter(|&set| set > timer.now);
         if let Some(next) = timer.next.filter(|&next| set.is_none_or(|set| next < set)) {
             locked.wakes_at = Some(next);

@@ -34,12 +34,12 @@ impl Shipments {
                 let piece = departure.piece(to, state.leads, shipment.offset);
                 Repeated::new(setup.message(state, to.id, Message::Piece(piece)), timer)
             });
-            if piece.has_timed_out(setup.patience) {
+            if piece.has_timed_out() {
                 for caller in shipment.callers.drain(..) {
                     caller.send(Err(unanswered(to)));
                 }
             }
-            piece.take(timer)
+            piece.take(&setup.node.repeats, timer)
         })
     }
 
@@ -69,13 +69,13 @@ impl Shipments {
         }
     }
 
-    pub(super) fn has_timed_out(&self, setup: &Setup, to: Peer) -> bool {
+    pub(super) fn has_timed_out(&self, to: Peer) -> bool {
         let piece = self.0.get(&to).and_then(|shipment| shipment.piece.as_ref());
-        piece.is_some_and(|piece| piece.has_timed_out(setup.patience))
+        piece.is_some_and(Repeated::has_timed_out)
     }
 
-    pub(super) fn check(&self, setup: &Setup) -> Result<(), LogError> {
-        let silent = self.0.keys().find(|&&to| self.has_timed_out(setup, to));
+    pub(super) fn check(&self) -> Result<(), LogError> {
+        let silent = self.0.keys().find(|&&to| self.has_timed_out(to));
         silent.map_or(Ok(()), |&to| Err(unanswered(to)))
     }
 }

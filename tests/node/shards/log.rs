@@ -8,6 +8,7 @@ mod leads;
 mod mistakes;
 mod ranges;
 mod replays;
+mod slow;
 mod strangers;
 mod threads;
 

@@ -98,6 +98,7 @@ impl Replica {
         }
         let Entry { log, body } = format::read_entry(&setup.node, bytes)?;
         let checksum = format::checksum_of(bytes);
+        self.meter.note_entry(setup, checksum);
         match body {
             Body::Message(from, message) if log == setup.id => {
                 self.apply_message(setup, from, &message)?;
@@ -224,7 +225,13 @@ impl Replica {
         self.state.extend_chain(checksum);
         match &mut self.role {
             Role::Follower => {}
-            Role::Candidate(candidate) => candidate.note_step(now),
+            Role::Candidate(candidate) => {
+                if let Some(since) = candidate.quiet_since() {
+                    self.meter
+                        .note_gap(setup, now.saturating_duration_since(since));
+                }
+                candidate.note_step(now);
+            }
             Role::Leader(lead) => {
                 lead.note_step(setup, &self.state, &step.action);
                 self.requests.note_step(&step.action, now);

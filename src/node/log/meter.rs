@@ -1,0 +1,101 @@
+//! Measures how long a replica's proposals take to commit.
+//!
+//! All copies of a proposal have the same bytes. So the commit of a repeated one gives no sample:
+//! its first copy may have been lost. A second commit shows that the log was only slow, and then
+//! the time of the first one counts.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::format::checksum_of;
+use super::proposal::{Proposal, time_limit};
+use super::setup::Setup;
+use crate::node::pacing::{Copies, Latency};
+use crate::types::Timestamp;
+
+/// So many proposals are remembered. One may commit after its replica has gone on to the next.
+const REMEMBERED: usize = 8;
+
+#[derive(Default)]
+pub(super) struct Meter {
+    latency: Latency,
+    /// The newest first.
+    proposed: VecDeque<Proposed>,
+}
+
+struct Proposed {
+    checksum: u64,
+    copies: Copies,
+    stage: Stage,
+}
+
+enum Stage {
+    UnderWay,
+    /// One of several copies has committed, so long after the first was proposed.
+    Ambiguous(Duration),
+    Measured,
+}
+
+impl Meter {
+    /// The time after which a commit is overdue.
+    pub(super) fn timeout(&self) -> Duration {
+        self.latency.timeout()
+    }
+
+    /// Notes the time between two steps of another replica, in which the second has committed. A
+    /// standby of a busy log proposes nothing, and learns only so that the log is fast again.
+    pub(super) fn note_gap(&mut self, setup: &Setup, gap: Duration) {
+        self.adjust(setup, |latency| latency.note_upper_bound(gap));
+    }
+
+    /// Notes a copy of a proposal for the replica's own log.
+    pub(super) fn note_proposal(&mut self, proposal: &Proposal, now: Timestamp) {
+        let checksum = checksum_of(&proposal.bytes);
+        if (self.proposed.front()).is_none_or(|last| last.checksum != checksum) {
+            self.proposed.truncate(REMEMBERED - 1);
+            self.proposed.push_front(Proposed {
+                checksum,
+                copies: Copies::NONE,
+                stage: Stage::UnderWay,
+            });
+        }
+        self.proposed[0].copies.add(now);
+    }
+
+    /// Notes an entry of any replica, with or without an effect.
+    #[inline]
+    pub(super) fn note_entry(&mut self, setup: &Setup, checksum: u64) {
+        let Some(at) = (self.proposed.iter()).position(|own| own.checksum == checksum) else {
+            return;
+        };
+        let own = &mut self.proposed[at];
+        let now = setup.node.now();
+        let throttle = &setup.node.repeats;
+        let sample = match std::mem::replace(&mut own.stage, Stage::Measured) {
+            Stage::UnderWay => {
+                throttle.lock().note_answer(own.copies, now);
+                let elapsed = now.saturating_duration_since(own.copies.first);
+                if own.copies.count > 1 {
+                    own.stage = Stage::Ambiguous(elapsed);
+                    return;
+                }
+                elapsed
+            }
+            Stage::Ambiguous(elapsed) => {
+                throttle.lock().note_duplicate(now);
+                elapsed
+            }
+            Stage::Measured => return throttle.lock().note_duplicate(now),
+        };
+        self.adjust(setup, |latency| latency.note(sample, setup.patience));
+    }
+
+    /// Changes the estimate, and with it the timeout of the journal's waits.
+    fn adjust(&mut self, setup: &Setup, change: impl FnOnce(&mut Latency)) {
+        let before = self.timeout();
+        change(&mut self.latency);
+        if before.max(self.timeout()) > setup.patience {
+            (setup.journal).set_timeout(time_limit(setup.patience, self.timeout()));
+        }
+    }
+}
