@@ -33,7 +33,7 @@ mod background;
 mod base;
 mod capacity;
 pub(crate) mod checkpoint;
-mod deadlock;
+pub(crate) mod deadlock;
 mod expiry;
 mod grant;
 mod hooks;

@@ -73,7 +73,7 @@ pub(crate) use self::signal::Signal;
 use self::tickets::Line;
 pub(crate) use self::tickets::{LightRequest, Ticket, TicketState, Tickets};
 pub(crate) use self::transaction::{
-    Age, HolderCache, Phase, Published, Rank, Steps, TransactionCore, Undone, Work,
+    Age, HolderCache, Order, Phase, Published, Rank, Standing, Steps, TransactionCore, Undone, Work,
 };
 pub(crate) use self::wait_list::RankQuery;
 use self::wait_list::{Class, WaitList};
@@ -115,6 +115,11 @@ pub(crate) struct Request {
 }
 
 impl Request {
+    #[inline]
+    pub(crate) fn order(&self) -> Order {
+        self.work.as_ref().map_or(Order::InTurn, |work| work.order)
+    }
+
     #[inline]
     pub(crate) fn plain(plain: PlainRequest) -> Self {
         Self {
@@ -664,12 +669,15 @@ pub(crate) struct Queues {
     max: usize,
 }
 
+/// The number of the first waiter. Lower ones are for waiters that have come with their shard.
+pub(crate) const FIRST_NUMBER: u64 = 1 << 63;
+
 impl Queues {
     pub(crate) fn new(max_per_key: usize, max: usize) -> Self {
         Self {
             stripes: Box::new(std::array::from_fn(|_| CachePadded::default())),
             lanes: Lanes::new(),
-            next_number: AtomicU64::new(0),
+            next_number: AtomicU64::new(FIRST_NUMBER),
             waiting: AtomicUsize::new(0),
             max_per_key,
             max,

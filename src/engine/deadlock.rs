@@ -2,12 +2,13 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | this file | the steps of a new wait, and the choice of a victim |
+//! | this file | the steps of a new wait |
+//! | `victim.rs` | the choice of a victim |
 //! | `search.rs` | the search for a cycle |
 //! | `owners.rs` | the waiters of each owner, for detection outside of transactions |
 //! | `sets.rs` | the waits of `acquire_all` beside transactions |
 //! | `prevention.rs` | wait-die and wound-wait |
-//! | `edges.rs` | the graph, for a detector of the embedder's |
+//! | `edges.rs` | the graph, for a detector that sees several managers |
 //!
 //! A cycle is broken in the first of these ways that applies:
 //!
@@ -35,15 +36,17 @@ mod owners;
 mod prevention;
 mod search;
 mod sets;
+mod victim;
 
-use std::cmp::Reverse;
 use std::collections::VecDeque;
 
+pub(crate) use self::edges::Obstacle;
 use self::owners::Owners;
 use self::search::{Found, Search};
+pub(crate) use self::victim::{Candidate, choose, choose_to_pass};
 use super::{Denied, Engine, report};
 use crate::error::{AcquireError, Cycle};
-use crate::queue::{Age, Entered, Request, WaitPolicy, Waiter, Work};
+use crate::queue::{Entered, Request, WaitPolicy, Waiter, Work};
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, MODELLED, Mutex};
 use crate::table::Layout;
@@ -176,36 +179,37 @@ impl Detector {
         request.work.is_some() || self.policy.max_depth >= 2 && self.goes_by_age()
     }
 
+    /// Whether older transactions wound younger ones.
+    pub(crate) fn wounds(&self) -> bool {
+        self.policy.prevention == Some(Prevention::WoundWait)
+    }
+
+    /// The rule for a cycle that a request closes: that of its coordinator, or else this manager's.
+    pub(crate) fn rule_for(&self, wanted: Victim) -> Victim {
+        if wanted == Victim::default() {
+            self.policy.victim
+        } else {
+            wanted
+        }
+    }
+
     /// The index of the waiter that fails. The first one has closed the cycle.
     fn choose(&self, cycle: &[Arc<Waiter>]) -> usize {
-        let mut youngest: Option<usize> = None;
-        let mut preferred: Option<usize> = None;
-        for (index, waiter) in cycle.iter().enumerate() {
+        let is_reported = |waiter: &Arc<Waiter>| victim::reported(waiter).is_some();
+        let has_local = !cycle.iter().all(is_reported);
+        let mut candidates = vec![];
+        for waiter in cycle {
+            let mut candidate = Candidate::of(waiter);
+            // Times of the cluster are below all numbers. Only a restart makes it count as so old.
+            if has_local && is_reported(waiter) && !candidate.standing.was_restarted {
+                candidate.standing.begun = waiter.number();
+            }
             // Without detection, other acquisitions do not expect to fail.
-            if !self.is_on() && waiter.request.work.is_none() {
-                continue;
-            }
-            if youngest.is_none_or(|other| youth(waiter) >= youth(&cycle[other])) {
-                youngest = Some(index);
-            }
-            // A transaction that has an age of its own fails only in favour of older ones. So the
-            // oldest gets through, unless it is the only transaction of the cycle.
-            let age = age_of(waiter);
-            if age.given.is_some() || age.was_restarted {
-                continue;
-            }
-            let is_preferred = match self.policy.victim {
-                Victim::Youngest => false,
-                Victim::Requester => preferred.is_none(),
-                Victim::FewestLocks => {
-                    preferred.is_none_or(|other| cost_of(waiter) < cost_of(&cycle[other]))
-                }
-            };
-            if is_preferred {
-                preferred = Some(index);
-            }
+            let may_fail = self.is_on() || waiter.request.work.is_some();
+            candidates.push(may_fail.then_some(candidate));
         }
-        preferred.or(youngest).unwrap_or(0)
+        let wanted = Candidate::of(&cycle[0]).standing.rule;
+        choose(self.rule_for(wanted), &candidates)
     }
 
     /// Frees the memory of waiters that have ended.
@@ -355,7 +359,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
             return false;
         };
         for lock in locks {
-            if self.is_awaited(lock, waiter) {
+            if self.is_awaited(lock, Some(waiter)) {
                 return true;
             }
         }
@@ -363,7 +367,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     }
 
     /// Whether a waiter other than this one may wait for that lock.
-    fn is_awaited(self, lock: (Key, Token), own: &Arc<Waiter>) -> bool {
+    fn is_awaited(self, lock: (Key, Token), own: Option<&Arc<Waiter>>) -> bool {
         match self.engine.spaces().of(lock.0) {
             Some(space) => !self.engine.spaces().blocked_by(&space, lock, 1).is_empty(),
             None => self.engine.queues().is_awaited(lock.0, own),
@@ -410,19 +414,22 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         for (waiter, next) in waits_of(cycle) {
             is_behind.push(waiter.request.is_in_space() && spaces.is_only_behind(waiter, next));
         }
-        // Of several such waiters in a row, this picks the one whose lock is awaited.
-        for (at, waiter) in cycle.iter().enumerate() {
-            let previous = (at + cycle.len() - 1) % cycle.len();
-            if is_behind[at] && !is_behind[previous] {
-                spaces.let_pass(waiter);
-                return true;
-            }
+        let passing = choose_to_pass(&is_behind);
+        passing.inspect(|&at| self.let_pass(&cycle[at])).is_some()
+    }
+
+    /// From now on, a waiter in a space waits for locks only.
+    pub(crate) fn let_pass(self, waiter: &Arc<Waiter>) {
+        if let Some(core) = waiter.request.core()
+            && let Some(remote) = &mut core.state.lock().remote
+        {
+            remote.passing = Some(waiter.number());
         }
-        false
+        self.engine.spaces().let_pass(waiter);
     }
 
     /// Answers a waiter with `Deadlock`, unless it has its answer already.
-    fn fail_victim(self, victim: &Arc<Waiter>, cycle: &Cycle) -> bool {
+    pub(crate) fn fail_victim(self, victim: &Arc<Waiter>, cycle: &Cycle) -> bool {
         let error = AcquireError::Deadlock {
             cycle: Box::new(cycle.clone()),
         };
@@ -476,26 +483,6 @@ fn cycle_of(waiters: &[Arc<Waiter>]) -> Cycle {
         .map(|waiter| (waiter.request.plain.owner, waiter.key()))
         .collect();
     Cycle { waits }
-}
-
-/// The age of the waiter's transaction. Any other waiter has the default.
-fn age_of(waiter: &Waiter) -> Age {
-    let work = waiter.request.work.as_ref();
-    work.map(|work| work.age).unwrap_or_default()
-}
-
-/// A sort key that is greater for a younger waiter. Those that were given no age are the youngest.
-#[inline(never)]
-fn youth(waiter: &Waiter) -> impl Ord + use<> {
-    let Age { given, number, .. } = age_of(waiter);
-    let arrival = number.unwrap_or_else(|| waiter.number());
-    (given.is_none(), waiter.request.rank(), arrival)
-}
-
-/// A sort key for the work that a victim loses: the number of its locks, and then its age.
-fn cost_of(waiter: &Waiter) -> impl Ord + use<> {
-    let locks = waiter.request.work.as_ref().map_or(0, |work| work.locks);
-    (locks, Reverse(youth(waiter)))
 }
 
 /// Whether a transaction has neither a lock nor an earlier position in the queue.

@@ -260,7 +260,7 @@ impl Retry {
     /// Returns the sleeps of one acquisition that begins now.
     fn delays<'m>(&self, locks: &'m LockManager) -> Delays<'m> {
         let seed = if locks.engine.time.is_simulated() {
-            let number = locks.engine.queues().take_number();
+            let number = locks.engine.queues().take_number() - crate::queue::FIRST_NUMBER;
             locks.engine.seed.derive(&number.to_le_bytes()).get() as u64
         } else {
             fastrand::u64(..)

@@ -9,7 +9,8 @@
 //! | `seam.rs` | the calls of guards |
 //! | `holder.rs`, `locks.rs` | heartbeat, prepare, rollback and end of one holder; its locks |
 //! | `locking.rs` | a request for locks |
-//! | `deadlock.rs` | the search for a cycle across nodes |
+//! | `waiting.rs`, `stamps.rs` | a wait and its turn; the time of the cluster |
+//! | `deadlock.rs`, `probes.rs` | the search for a cycle across nodes; that of release 0.3.0 |
 //! | `upkeep.rs` | automatic renewal, and the watch for a loss |
 //! | `leases.rs`, `sessions.rs` | the holders of leases, and the sessions that have them |
 //! | `tally.rs` | the entries of a reentrant lease, as its shard counts them |
@@ -59,31 +60,35 @@ mod holder;
 mod leases;
 mod locking;
 mod locks;
-mod timers;
-
 mod packing;
+mod probes;
 mod routes;
 mod seam;
 mod sessions;
+mod stamps;
 pub(crate) mod tally;
 mod tasks;
+mod timers;
 mod upkeep;
+mod waiting;
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use self::deadlock::BusyNodes;
 use self::delivery::Inboxes;
 use self::leases::Leases;
 use self::routes::Routes;
 use self::sessions::Sessions;
+pub(crate) use self::stamps::Stamps;
 pub(crate) use self::tasks::Running;
 use self::tasks::Tasks;
 use self::timers::Timers;
 use crate::engine::seam::coordination::Place;
 use crate::node::wire::Request;
-use crate::sync::{AtomicBool, Mutex};
-use crate::types::Timestamp;
+use crate::sync::{Arc, AtomicBool, Mutex};
+use crate::types::{Timestamp, Victim};
 
 /// How long a call waits for a shard of this node, if the node has no courier.
 const LOCAL_PATIENCE: Duration = Duration::from_secs(10);
@@ -118,6 +123,10 @@ pub(crate) struct Coordinator {
     tick: Duration,
     /// The longest wait for a lock.
     max_wait: Duration,
+    /// The rule of its own node.
+    victim: Victim,
+    stamps: Arc<Stamps>,
+    busy: Mutex<BusyNodes>,
     count: AtomicU64,
     /// Set before the tasks and timers are dropped. A new one is listed, *then* reads this.
     is_closed: AtomicBool,
@@ -135,12 +144,17 @@ impl Coordinator {
         origin: u64,
         tick: Duration,
         max_wait: Duration,
+        victim: Victim,
+        stamps: Arc<Stamps>,
     ) -> Self {
         Self {
             host,
             origin,
             tick,
             max_wait,
+            victim,
+            stamps,
+            busy: Mutex::default(),
             count: AtomicU64::new(1),
             tasks: Mutex::default(),
             timers: Mutex::default(),
@@ -159,6 +173,14 @@ impl Coordinator {
 
     pub(crate) fn now(&self) -> Timestamp {
         self.host.now()
+    }
+
+    /// The origin of the node with that position, if it is known.
+    fn node_at(&self, position: &[u8]) -> Option<u64> {
+        if self.host.has_shard_at(position) {
+            return Some(self.origin);
+        }
+        self.routes.lock().nodes.at(position)
     }
 
     /// How long a caller waits for an answer.

@@ -9,24 +9,35 @@
 //! | `grants.rs`, `tokens.rs` | requests for locks; calls by token |
 //! | `draft.rs`, `flushes.rs` | verdicts that wait for their journals; the jobs of each flush |
 //! | `routes.rs` | what a reply says about the places of shards |
-//! | `probes.rs` | what waiting holders have said, for the search for deadlocks |
+//! | `waiting.rs`, `waits.rs` | requests that wait; their turns, and where holders wait |
+//! | `placeholders.rs` | the places of ranges that wait across shards |
+//! | `proofs.rs` | the flushes that show waiters that this node still leads |
+//! | `graph.rs`, `probes.rs` | answers to a search for deadlocks; to that of release 0.3.0 |
 
 mod draft;
 mod flushes;
 mod grants;
+mod graph;
 mod jobs;
+mod placeholders;
 mod probes;
+mod proofs;
 mod routes;
 mod serve;
 mod tokens;
+mod waiting;
+mod waits;
 
 use std::sync::Weak;
 use std::time::Duration;
 
 use self::jobs::Jobs;
+use self::placeholders::Placeholders;
 use self::probes::Probes;
+use self::proofs::Proofs;
+use self::waits::Waits;
 use super::Routing;
-use super::client::{Coordinator, Host};
+use super::client::{Coordinator, Host, Stamps};
 use super::holders::Holders;
 use super::log::Directory;
 use super::outbox::Parcel;
@@ -35,7 +46,7 @@ use crate::engine::Engine;
 use crate::engine::seam::coordination::Place;
 use crate::sync::wake::{catch_panic, run_unless_postponed};
 use crate::sync::{Arc, Mutex};
-use crate::types::{Nanos, Timestamp};
+use crate::types::{Nanos, Timestamp, Victim};
 
 /// See the head of this file.
 pub(super) struct Server {
@@ -46,6 +57,10 @@ pub(super) struct Server {
     pub(super) fingerprint: u128,
     jobs: Jobs,
     probes: Mutex<Probes>,
+    waits: Mutex<Waits>,
+    placeholders: Placeholders,
+    proofs: Proofs,
+    stamps: Arc<Stamps>,
 }
 
 impl Server {
@@ -58,6 +73,10 @@ impl Server {
         fingerprint: u128,
         max_wait: Duration,
     ) -> Arc<Self> {
+        let stamps = Arc::new(Stamps::default());
+        if !engine.time.is_simulated() {
+            stamps.set_to_time_of_day(engine.time.precise_now());
+        }
         let server = Arc::new(Self {
             engine: engine.weak_share(),
             holders: Arc::clone(holders),
@@ -66,10 +85,22 @@ impl Server {
             fingerprint,
             jobs: Jobs::default(),
             probes: Mutex::default(),
+            waits: Mutex::default(),
+            placeholders: Placeholders::default(),
+            proofs: Proofs::default(),
+            stamps: Arc::clone(&stamps),
         });
         let host = Box::new(Arc::clone(&server));
         let origin = engine.origin;
-        let coordinator = Arc::new(Coordinator::new(host, origin, engine.time.tick(), max_wait));
+        let victim = engine.detector.rule_for(Victim::default());
+        let coordinator = Arc::new(Coordinator::new(
+            host,
+            origin,
+            engine.time.tick(),
+            max_wait,
+            victim,
+            stamps,
+        ));
         let is_first = engine.node_state().coordinator.set(coordinator).is_ok();
         debug_assert!(is_first, "a node has one coordinator");
         server
@@ -139,5 +170,6 @@ impl Host for Arc<Server> {
 
     fn close(&self) {
         self.jobs.clear();
+        self.proofs.clear();
     }
 }

@@ -10,6 +10,7 @@
 pub(super) mod format;
 pub(super) mod format_1;
 pub(super) mod parts;
+pub(super) mod waits;
 
 use std::ops::Range;
 use std::time::Duration;
@@ -17,10 +18,12 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::waits::{Graph, Queued, Search, Turn};
 use crate::engine::seam::coordination::{Conditions, Detail, Place, Target, TokenOp};
 use crate::error::AcquireError;
 use crate::queue::LockName;
 use crate::routing::Span;
+use crate::sync::Arc;
 
 use crate::types::{Epoch, HolderId, Key, Mode, Nanos, OwnerId, Token};
 
@@ -140,9 +143,11 @@ pub(crate) struct Ask {
     pub(crate) age: Option<u64>,
     /// Set for a lease. Its grant is durable before the reply.
     pub(crate) lease: Option<Conditions>,
+    /// Set in format 2 for a wait, and for the pieces of a range that waits.
+    pub(crate) turn: Option<Turn>,
 }
 
-/// One wait of a holder. The greatest in a cycle gives way.
+/// One wait of a holder, in a probe. The greatest in a cycle gives way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WaitId {
     pub(crate) age: u64,
@@ -159,11 +164,17 @@ pub(crate) enum Op {
     Commit,
     Abort,
     Rollback(Range<u64>),
-    /// Says that the holder depends on these waits (`deadlock.rs`). The item without a token is the
+    /// Says that the holder depends on these waits (`probes.rs`). The item without a token is the
     /// lock that it waits for.
     Probe(Vec<WaitId>),
     /// The item's id only distinguishes the call from others.
     ByToken(TokenOp),
+    /// A step of the search for a deadlock.
+    Search(Arc<Search>),
+    /// Waits a while for a wound of the item's holder.
+    Watch,
+    /// Gives a range its placeholders, for the turn that has begun at this step.
+    KeepPlace(u64),
 }
 
 impl Op {
@@ -177,7 +188,7 @@ impl Op {
 
     /// The part of a target that its requests need.
     pub(crate) fn detail_of<'t>(&self, target: &'t Target) -> &'t Detail {
-        if let Self::Lock(_) = self {
+        if let Self::Lock(_) | Self::KeepPlace(_) = self {
             &target.detail
         } else {
             &Detail::None
@@ -189,7 +200,12 @@ impl Op {
     }
 
     pub(crate) fn waits(&self) -> bool {
-        matches!(self, Self::Lock(Ask { waits: true, .. }))
+        matches!(self, Self::Lock(Ask { waits: true, .. }) | Self::Watch)
+    }
+
+    /// The others are not sent to a node of release 0.3.0, and find nothing there.
+    pub(crate) fn is_in_format_1(&self) -> bool {
+        !matches!(self, Self::Search(_) | Self::Watch | Self::KeepPlace(_))
     }
 }
 
@@ -245,6 +261,8 @@ pub(crate) struct Reply {
     /// The origin of the node that replies. `None` stands for the expected one.
     pub(crate) node: Option<u64>,
     pub(crate) routes: Option<Box<Routes>>,
+    /// Set while the request waits.
+    pub(crate) queued: Option<Box<Queued>>,
     /// One for each item or summary, or none while the request is under way.
     pub(crate) verdicts: Verdicts,
 }
@@ -265,6 +283,7 @@ impl Reply {
             format,
             node: None,
             routes: None,
+            queued: None,
             verdicts: Verdicts::new(),
         }
     }
@@ -300,6 +319,7 @@ pub(crate) enum Found {
     Borders(Borders),
     /// The waits on which the blockers of a waiter depend.
     Waits(Box<[WaitId]>),
+    Graph(Box<Graph>),
     Lease(OwnerId, Mode),
     /// The release by token has to name it.
     Epoch(Epoch),

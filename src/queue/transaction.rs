@@ -23,6 +23,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Weak;
+use std::task::Waker;
 use std::time::Duration;
 
 use foldhash::fast::RandomState;
@@ -30,7 +31,7 @@ use smallvec::SmallVec;
 
 use super::{LockName, Waiter};
 use crate::sync::{Arc, Mutex};
-use crate::types::{HolderId, Key, Mode, OwnerId, Tick, Token};
+use crate::types::{HolderId, Key, Mode, OwnerId, Tick, Token, Victim};
 
 /// The steps at which a lock was asked for by id, each with its mode.
 pub(crate) type Steps = SmallVec<[(u64, Mode); 1]>;
@@ -83,6 +84,8 @@ pub(crate) struct Published {
     pub(crate) has_guard_elsewhere: bool,
     /// Its coordinator sends heartbeats while it waits, so a wait renews nothing.
     pub(crate) is_coordinated: bool,
+    /// Set once it has waited for a coordinator.
+    pub(crate) remote: Option<Box<Remote>>,
     /// The steps that its coordinator has rolled back.
     pub(crate) undone: Undone,
     /// Its records are kept up to this tick, or for as long as one has a lock.
@@ -119,6 +122,28 @@ pub(crate) struct Published {
     pub(crate) was_cut_short: bool,
     /// The cell of its timer, which is set to `renew_at` or earlier.
     pub(crate) timer: Option<u32>,
+}
+
+/// What only the transaction of a coordinator has.
+#[derive(Debug, Default)]
+pub(crate) struct Remote {
+    /// As of its last wait.
+    pub(crate) standing: Option<Standing>,
+    /// The number of its last waiter that was let pass.
+    pub(crate) passing: Option<u64>,
+    /// Woken when it is aborted.
+    pub(crate) watch: Option<Waker>,
+}
+
+/// What the choice of a victim needs to know about a whole transaction, besides a given age.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Standing {
+    /// Lower for one that has begun earlier.
+    pub(crate) begun: u64,
+    pub(crate) locks: usize,
+    pub(crate) was_restarted: bool,
+    /// For a cycle that it closes.
+    pub(crate) rule: Victim,
 }
 
 /// Ranges of steps, in their order. No two meet.
@@ -251,6 +276,17 @@ pub(crate) struct Work {
     pub(crate) position: Option<u64>,
     /// The lock is a position or a range of a space.
     pub(crate) is_in_space: bool,
+    pub(crate) order: Order,
+}
+
+/// How a request stands to the waiters of its space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Order {
+    InTurn,
+    /// It is a piece of a range, of which another piece was let pass.
+    Passing,
+    /// It keeps the place of a range that waits in another shard, and is never granted.
+    Placeholder,
 }
 
 /// The transactions of one owner that have published a lock on one key, by its token. A search

@@ -264,6 +264,7 @@ impl TransactionHandler<'_> {
         }
         let waiter = state.waiter.upgrade();
         let is_by_id = state.is_by_id;
+        let watch = state.remote.as_mut().and_then(|remote| remote.watch.take());
         drop(state);
         locks.sort_unstable();
         if let Some(waiter) = waiter
@@ -291,6 +292,9 @@ impl TransactionHandler<'_> {
         drop(call);
         if is_by_id {
             self.follow_later(core, Op::Abort(by));
+        }
+        if let Some(watch) = watch {
+            run_unless_postponed(move || watch.wake());
         }
         true
     }

@@ -30,7 +30,7 @@ use crate::error::{AcquireError, TransactionError};
 use crate::manager::coordinated::{Pending, as_timeout};
 use crate::manager::remote::Wait;
 use crate::queue::{
-    Acquired, Entered, LockName, PlainRequest, RangeAsk, Request, WaitPolicy, Waiter, Work,
+    Acquired, Entered, LockName, Order, PlainRequest, RangeAsk, Request, WaitPolicy, Waiter, Work,
 };
 use crate::sync::Arc;
 use crate::sync::hint::unlikely;
@@ -647,6 +647,7 @@ impl<'t> LockRequest<'t> {
             locks,
             position,
             is_in_space,
+            order: Order::InTurn,
         });
         Ok(request)
     }

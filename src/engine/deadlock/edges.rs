@@ -2,13 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use super::{Blocker, BlockerQuery, WaitHandler, cycle_of};
-use crate::queue::{HolderCache, Waiter};
+use super::{Blocker, BlockerQuery, FEW_LOCKS, WaitHandler, cycle_of};
+use crate::queue::{FIRST_NUMBER, HolderCache, TransactionCore, Waiter};
 use crate::snapshot::WaitEdge;
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
 use crate::table::Layout;
-use crate::types::{HolderId, Key};
+use crate::types::{HolderId, Key, Token};
+
+/// A transaction in the way of a waiter.
+pub(crate) struct Obstacle {
+    pub(crate) core: Arc<TransactionCore>,
+    /// That of its lock, or [`Token::NONE`] if it is an earlier waiter.
+    pub(crate) token: Token,
+    /// It is an earlier waiter in a space.
+    pub(crate) may_pass: bool,
+}
 
 impl<L: Layout> WaitHandler<'_, L> {
     /// The edges of all waiters, in the order of their arrival.
@@ -34,7 +43,7 @@ impl<L: Layout> WaitHandler<'_, L> {
                     waits_for: owner,
                     key: waiter.key(),
                     mode: waiter.request.mode,
-                    number: waiter.number(),
+                    number: waiter.number().wrapping_sub(FIRST_NUMBER),
                     age: now.saturating_duration_since(waiter.since),
                 });
             }
@@ -42,45 +51,86 @@ impl<L: Layout> WaitHandler<'_, L> {
         edges
     }
 
-    /// The transactions that a waiter waits for, directly or behind other waiters.
-    pub(crate) fn transactions_before(self, waiter: Arc<Waiter>) -> Vec<HolderId> {
+    /// The transactions that a waiter waits for, as far as they have published their locks. `None`
+    /// if it has its answer.
+    pub(crate) fn obstacles(self, waiter: &Arc<Waiter>) -> Option<Vec<Obstacle>> {
         let _postponed = postpone();
         let mut holders = HolderCache::default();
+        let mut found: Vec<Obstacle> = vec![];
+        for blocker in self.blockers(waiter, BlockerQuery::Cycles, usize::MAX)? {
+            let may_pass = matches!(blocker, Blocker::Waiter(_));
+            let (core, token) = match blocker {
+                Blocker::Waiter(ahead)
+                | Blocker::Lease {
+                    behind: Some(ahead),
+                    ..
+                } if ahead.request.core().is_some() => (ahead.request.core().cloned(), Token::NONE),
+                Blocker::Waiter(_) => continue,
+                Blocker::Lease {
+                    owner, key, token, ..
+                } => (
+                    holders.get(&self.engine.transactions, owner, (key, token)),
+                    token,
+                ),
+            };
+            if let Some(core) = core
+                && found.last().is_none_or(|last| last.core.id != core.id)
+            {
+                found.push(Obstacle {
+                    core,
+                    token,
+                    may_pass,
+                });
+            }
+        }
+        Some(found)
+    }
+
+    /// The transactions that a waiter waits for, directly or behind other waiters.
+    pub(crate) fn transactions_before(self, waiter: Arc<Waiter>) -> Vec<HolderId> {
         let mut ids = vec![];
         let mut open = vec![waiter];
         let mut seen = BTreeSet::new();
         while let Some(waiter) = open.pop() {
-            let blockers = self.blockers(&waiter, BlockerQuery::Cycles, usize::MAX);
-            for blocker in blockers.unwrap_or_default() {
-                match blocker {
-                    Blocker::Lease {
-                        owner, key, token, ..
-                    } => {
-                        let core = holders.get(&self.engine.transactions, owner, (key, token));
-                        if let Some(core) = core {
-                            ids.push(core.id_in(&core.state.lock()));
-                        }
-                    }
-                    Blocker::Waiter(ahead) => {
-                        if seen.insert(ahead.number()) {
-                            open.push(ahead);
-                        }
-                    }
+            for Obstacle { core, token, .. } in self.obstacles(&waiter).unwrap_or_default() {
+                match core.waiter().filter(|_| token == Token::NONE) {
+                    Some(ahead) if seen.insert(ahead.number()) => open.push(ahead),
+                    Some(_) => {}
+                    None => ids.push(core.id_in(&core.state.lock())),
                 }
             }
         }
         ids
     }
 
-    /// Answers the waiter of that key and number with `Deadlock`. False if it waits no more.
-    pub(crate) fn fail_waiter(self, key: Key, number: u64) -> bool {
+    /// False if no waiter waits for the transaction, apart from those that came after its own.
+    pub(crate) fn may_be_awaited(self, core: &TransactionCore) -> bool {
+        let _postponed = postpone();
+        let own = core.waiter();
+        let work = own.as_ref().and_then(|own| own.request.work.as_ref());
+        let has_many = core.state.lock().locks.len() > FEW_LOCKS;
+        if has_many || work.is_some_and(|work| work.position.is_some()) {
+            return self.engine.queues().waiting() > usize::from(own.is_some());
+        }
+        let mut locks = core.locks().into_iter();
+        locks.any(|lock| self.is_awaited(lock, own.as_ref()))
+    }
+
+    /// The waiter of that key and number.
+    pub(crate) fn waiter(self, key: Key, number: u64) -> Option<Arc<Waiter>> {
         let engine = self.engine;
         let _postponed = postpone();
         let waiter = match engine.spaces().of(key) {
             Some(space) => engine.spaces().waiter(&space, number),
             None => engine.queues().waiter(key, number),
         };
-        let waiter = waiter.filter(|waiter| waiter.key() == key);
+        waiter.filter(|waiter| waiter.key() == key)
+    }
+
+    /// Answers the waiter of an [edge](Self::edges) with `Deadlock`. False if it waits no more.
+    pub(crate) fn fail_waiter(self, key: Key, number: u64) -> bool {
+        let _postponed = postpone();
+        let waiter = self.waiter(key, number.wrapping_add(FIRST_NUMBER));
         waiter.is_some_and(|waiter| {
             self.fail_victim(&waiter, &cycle_of(std::slice::from_ref(&waiter)))
         })

@@ -90,9 +90,10 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 
     /// Whether the key has another waiter than this one.
-    pub(in crate::engine) fn is_awaited(self, key: Key, own: &Arc<Waiter>) -> bool {
+    pub(in crate::engine) fn is_awaited(self, key: Key, own: Option<&Arc<Waiter>>) -> bool {
+        let is_other = |other| own.is_none_or(|own| Arc::as_ptr(own) != other);
         let has_other = self.read_queue(key, |queue| {
-            !queue.line.is_empty() || queue.waiters().any(|other| !Arc::ptr_eq(other, own))
+            !queue.line.is_empty() || queue.waiters().map(Arc::as_ptr).any(is_other)
         });
         has_other == Some(true)
     }

@@ -8,7 +8,7 @@ use crate::engine::Denied;
 use crate::engine::queued::RequestHandler;
 use crate::engine::ticks::BadTtl;
 use crate::error::{AcquireError, Remedy};
-use crate::queue::{Acquired, Entered, LockName, RangeAsk, RangeLock, Request, Waiter};
+use crate::queue::{Acquired, Entered, LockName, Order, RangeAsk, RangeLock, Request, Waiter};
 use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::table::{FIRST_ENTRY, Handle, Layout};
@@ -35,8 +35,10 @@ impl<L: Layout> RequestHandler<'_, L> {
         own: Option<&(impl ExactSizeIterator<Item = LockName> + Clone)>,
     ) -> Result<Entered, AcquireError> {
         match self.engine.spaces().enter(space, asked, own)? {
-            Entered::Waiting(waiter) => Ok(self.engine.waits().begin(waiter)?),
-            granted @ Entered::Granted(_) => Ok(granted),
+            Entered::Waiting(waiter) if waiter.request.order() != Order::Placeholder => {
+                Ok(self.engine.waits().begin(waiter)?)
+            }
+            entered => Ok(entered),
         }
     }
 }
@@ -84,7 +86,9 @@ impl<L: Layout> SpaceHandler<'_, L> {
             if locked.ask_of(waiter).is_none() {
                 return false;
             }
-            locked.base.metrics.gave_up(locked.thread);
+            if waiter.request.order() != Order::Placeholder {
+                locked.base.metrics.gave_up(locked.thread);
+            }
             if let Some(error) = error {
                 locked.thread.wake_later(waiter.answer(Err(error)));
             }
@@ -138,9 +142,10 @@ impl<L: Layout> LockedSpace<'_, L> {
         self.enter_shard(&ask.interval)?;
         let table = &self.state.table;
         let mut ask = ask.clone();
-        ask.passes = table.has_to_pass(&ask, own.clone());
+        let order = request.order();
+        ask.passes = order == Order::Passing || table.has_to_pass(&ask, own.clone());
         let position = request.work.as_ref().and_then(|work| work.position);
-        if table.admits(&ask, position.unwrap_or(u64::MAX)) {
+        if order != Order::Placeholder && table.admits(&ask, position.unwrap_or(u64::MAX)) {
             match self.grant(request, &ask) {
                 Err(AcquireError::AuthorityLost) if waits_for_authority => self.stall(),
                 Err(AcquireError::TokensNotReserved { .. }) if *may_wait => self.stall(),

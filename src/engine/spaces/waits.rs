@@ -55,7 +55,9 @@ impl<L: Layout> SpaceHandler<'_, L> {
             let table = &locked.state.table;
             let nearest = table.nearest_ahead(ask, waiter.number());
             let of_ahead = ahead.request.core().map(|core| core.id);
-            if !nearest.iter().any(|(other, _)| Arc::ptr_eq(other, ahead)) {
+            // It may be behind a placeholder of that transaction.
+            let is_ahead = |other: &Waiter| other.request.core().map(|core| core.id) == of_ahead;
+            if !nearest.iter().any(|(other, _)| is_ahead(other)) {
                 return false;
             }
             let conflict = table.find_conflict(ask, |_, lock| {

@@ -1,89 +1,347 @@
-//! The search for a cycle of waits across nodes, by edge chasing. Each node finds the cycles within
-//! itself at once.
+//! The search for a cycle of waits across nodes. Each node finds the cycles within itself at once.
 //!
-//! A holder that waits sends *probes*. A probe tells the nodes of its locks on which waits it
-//! depends, its own among them. It asks the node of its wait what the blockers there have said, and
-//! the next probe passes that on. A holder that gets its own wait back is in a cycle.
+//! The coordinator of each waiter searches for the cycles through it. No node keeps a graph, so no
+//! failover loses one, and a node that serves needs no courier. Each step is one round trip:
 //!
-//! A holder passes on only waits that are greater than its own. So only the greatest of a cycle
-//! comes back, and there is one victim: the youngest, or the one with the fewest restarts.
+//! | step | asks | goes on if |
+//! |---|---|---|
+//! | wait | the node of the key | that acknowledges a place in its queue |
+//! | *announce* | the nodes of its locks: these now lead to its wait | a lock has a waiter |
+//! | *follow*, repeatedly | the nodes where its blockers wait, for their waits | they lead back |
+//! | *confirm* | the leaders of all waits of that cycle | each wait and edge is the same |
+//! | *break* | the node of the victim, which answers that | always: there may be a further cycle |
+//!
+//! After the first steps, a node sends all its waits. So the number of round trips does not grow
+//! with the length of the cycle.
+//!
+//! # Invariants
+//!
+//! 1. *Each cycle is found.* A holder joins its queue, *then* announces, *then* follows. Take the
+//!    member whose announcement is the last to reach a lock of the cycle. That lock has its waiter
+//!    by then, and the search finds all waits and announcements.
+//! 2. *A cycle was real.* Each of its waits is read twice, and all first readings come before all
+//!    second ones. No step waits twice under one stamp, so all existed between the two.
+//! 3. *A cycle has one victim.* The choice depends only on what its waits had when they began. So
+//!    all members that find it choose the same wait.
+//! 4. *No move and no failover hides a cycle.* A waiter that joins another queue begins anew. Each
+//!    waiter repeats its announcement, and searches again if a node did not have it.
+//!
+//! `tests/model/clusters/deadlock.pml` checks these.
+//!
+//! While cycles are frequent, a holder announces its wait along with the request, and reads the
+//! *busy* nodes in the same round trip. It takes the other steps all the same.
 
+mod graph;
+
+use std::future::poll_fn;
+use std::task::Poll;
 use std::time::Duration;
 
+use self::graph::{Known, Remedy};
+use super::Coordinator;
+use super::delivery::Outcome;
 use super::holder::Holder;
-use crate::error::{AcquireError, Cycle};
-use crate::node::wire::{Found, Item, MOST_WAITS, Op, WaitId};
-use crate::types::{Mode, Token};
+use super::waiting::News;
+use crate::engine::seam::coordination::{Detail, Place, Target};
+use crate::engine::ticks::nanos;
+use crate::node::wire::waits::{Break, Graph, Question, Queued, Search, Stamp, Wait, WaitAddress};
+use crate::node::wire::{Found, Item, MOST_ITEMS, Op};
+use crate::sync::{Arc, Mutex};
+use crate::types::{HolderId, Key, Timestamp, Token};
 
-pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(20);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// A node that is silent must not delay the next probe until the others have dropped this one.
-const LONGEST_PROBE: Duration = Duration::from_secs(2);
+/// Between two announcements. A node forgets one after several times as long.
+const PAUSE: Duration = Duration::from_secs(1);
+/// A waiter also searches after so many of these pauses: a waiter without a coordinator, or one
+/// that returns to its place, may have closed a cycle.
+const PAUSES_PER_SEARCH: u32 = 4;
+/// In the first steps of a search, a node sends all its waits if it has no more than these.
+const FEW_WAITS: usize = 64;
+const FIRST_STEPS: usize = 3;
+/// A search reads so many busy nodes at most.
+const MOST_BUSY: usize = 8;
+/// A cycle has to be broken within this, and twice the time of its confirmation.
+const GRACE: Duration = Duration::from_millis(20);
 
-impl Holder {
-    /// Resolves if the wait for that item has to give way. It has lasted for the first pause.
-    pub(super) async fn deadlock(&self, awaited: &Item) -> AcquireError {
-        // No cycle goes through a holder without locks. A permit may come from any of its holders.
-        if self.len() == 0 || matches!(awaited.mode, Mode::Permit { .. }) {
-            return std::future::pending().await;
-        }
-        let age = {
-            let state = self.state.lock();
-            state.age.unwrap_or(u64::MAX - state.restarts)
-        };
-        let own = WaitId {
-            age,
-            id: awaited.id,
-            step: awaited.step,
-        };
-        let coordinator = &self.coordinator;
-        let mut waits = vec![own];
-        let mut pause = Duration::ZERO;
-        while coordinator
-            .sleep_until(coordinator.now().saturating_add(pause))
-            .await
-        {
-            debug_assert!(
-                waits[0] == own && waits.len() <= MOST_WAITS,
-                "a probe begins with its own wait, and fits into a message"
-            );
-            let items = self.probed(awaited);
-            let probe = coordinator.call(
-                Op::Probe(waits.clone()),
-                None,
-                &items,
-                coordinator.patience().min(LONGEST_PROBE),
-            );
-            pause = (pause.max(FIRST_PAUSE) * 5 / 4).min(LONGEST_PAUSE);
-            let Some(Ok(Found::Waits(ahead))) = probe.await.pop().map(|outcome| outcome.result)
-            else {
-                continue;
-            };
-            if ahead.contains(&own) {
-                let waits = vec![(self.owner, awaited.target.key)];
-                return AcquireError::Deadlock {
-                    cycle: Box::new(Cycle { waits }),
-                };
-            }
-            waits.truncate(1);
-            for wait in ahead {
-                if wait > own && waits.len() < MOST_WAITS {
-                    waits.push(wait);
-                }
-            }
-        }
-        AcquireError::Closed
+/// A place on each node that recent searches have led to, with its origin and the time.
+pub(super) type BusyNodes = Vec<(u64, Place, Timestamp)>;
+
+impl Coordinator {
+    pub(super) fn busy_nodes(&self) -> Vec<Place> {
+        let oldest = self.now().saturating_sub(PAUSE);
+        let mut busy = self.busy.lock();
+        busy.retain(|&(.., noted)| noted >= oldest);
+        busy.iter().map(|(_, place, _)| place.clone()).collect()
     }
 
-    /// An item for each span with a lock, and last the one that is awaited.
-    fn probed(&self, awaited: &Item) -> Vec<Item> {
-        let mut items = self.state.lock().locks.items();
-        items.sort_by(|one, other| one.target.place.start().cmp(other.target.place.start()));
-        items.dedup_by(|one, other| one.target.place == other.target.place);
-        items.push(Item {
+    fn note_busy(&self, nodes: Vec<(u64, Place)>) {
+        let now = self.now();
+        let mut busy = self.busy.lock();
+        for (node, place) in nodes {
+            busy.retain(|&(own, ..)| own != node);
+            busy.insert(0, (node, place, now));
+            busy.truncate(MOST_BUSY);
+        }
+    }
+}
+
+/// The searches of one wait.
+pub(super) struct Detection<'w> {
+    holder: &'w Holder,
+    awaited: &'w Item,
+    placeholders: Option<&'w Item>,
+    news: &'w Mutex<News>,
+    /// For one step. A silent node must not hold up the search on the others for long.
+    patience: Duration,
+    /// A step has had no answer, so a cycle may have been missed.
+    is_incomplete: bool,
+}
+
+/// The answers to an announcement.
+#[derive(Default)]
+struct Announced {
+    is_awaited: bool,
+    is_new: bool,
+}
+
+impl<'w> Detection<'w> {
+    pub(super) fn new(
+        holder: &'w Holder,
+        awaited: &'w Item,
+        placeholders: Option<&'w Item>,
+        news: &'w Mutex<News>,
+    ) -> Self {
+        Self {
+            holder,
+            awaited,
+            placeholders,
+            news,
+            patience: PAUSE,
+            is_incomplete: false,
+        }
+    }
+
+    /// Ends only when the node is dropped.
+    pub(super) async fn run(mut self) {
+        let coordinator = &self.holder.coordinator;
+        let is_early = self.news.lock().queued.is_none() && self.holder.expects_cycle();
+        if is_early {
+            self.announce().await;
+        }
+        let mut last = self.next_queue(None).await;
+        if is_early || self.may_leave_node(&last) && self.announce().await.is_awaited {
+            self.search().await;
+        }
+        for pauses in 1.. {
+            let moved = coordinator.within(PAUSE, self.next_queue(Some(last.arrived)));
+            let moved = moved.await;
+            if coordinator.is_closed() {
+                return;
+            }
+            last = self.news.lock().queued.unwrap_or(last);
+            let is_due = std::mem::take(&mut self.is_incomplete)
+                || moved.is_some()
+                || pauses % PAUSES_PER_SEARCH == 0;
+            let announced = self.announce().await;
+            if announced.is_awaited && (is_due || announced.is_new) {
+                self.search().await;
+            }
+            if moved.is_none() {
+                self.holder.find_moved_locks();
+            }
+        }
+    }
+
+    /// The acknowledgement of another arrival than that one.
+    async fn next_queue(&self, last: Option<Stamp>) -> Queued {
+        poll_fn(|_| match self.news.lock().queued {
+            Some(queued) if Some(queued.arrived) != last => Poll::Ready(queued),
+            _ => Poll::Pending,
+        })
+        .await
+    }
+
+    /// False if the node of the wait has all that a search could find.
+    fn may_leave_node(&self, queued: &Queued) -> bool {
+        let node = (self.holder.coordinator).node_at(self.awaited.target.place.start());
+        let locks = self.holder.state.lock().locks.one_for_each_node();
+        let is_there = |lock: &Item| lock.seen.is_some_and(|seen| Some(seen.node) == node);
+        queued.has_announcements || self.placeholders.is_some() || !locks.iter().all(is_there)
+    }
+
+    fn item(&self, id: HolderId, key: Key, place: Place, step: u64) -> Item {
+        let detail = Detail::None;
+        Item {
+            id,
+            target: Target { key, place, detail },
+            step,
             token: Token::NONE,
-            ..awaited.clone()
-        });
-        items
+            needs_step: false,
+            seen: None,
+            ..*self.awaited
+        }
+    }
+
+    /// An item that asks for the wait of a holder.
+    fn item_at(&self, id: HolderId, place: Place) -> Item {
+        self.item(id, self.awaited.target.key, place, 0)
+    }
+
+    fn item_of(&self, wait: &Wait) -> Item {
+        self.item(wait.id, wait.key, wait.address.place.clone(), wait.number)
+    }
+
+    /// The items with which a search begins, and the most waits that it asks a node for.
+    fn first_items(&self) -> (Vec<Item>, usize) {
+        let mut places = self.holder.coordinator.busy_nodes();
+        let most = if places.is_empty() { 0 } else { FEW_WAITS };
+        places.insert(0, self.awaited.target.place.first());
+        let item = |place| self.item_at(self.awaited.id, place);
+        (places.into_iter().map(item).collect(), most)
+    }
+
+    /// Takes one step. Returns the answer for each item, with the origin of its node.
+    async fn ask(&mut self, question: Question, items: &[Item]) -> Vec<(Option<u64>, Graph)> {
+        let coordinator = &self.holder.coordinator;
+        let sent = coordinator.stamps.at(coordinator.now());
+        let op = Op::Search(Arc::new(Search { sent, question }));
+        let outcomes = coordinator.call(op, None, items, self.patience).await;
+        if outcomes.iter().any(|outcome| outcome.result.is_err()) {
+            self.is_incomplete = true;
+            self.patience = self.patience.saturating_mul(2).min(coordinator.patience());
+        }
+        let now = coordinator.now();
+        let graph_of = |outcome: Outcome| {
+            if let Ok(Found::Graph(graph)) = outcome.result {
+                coordinator.stamps.observe(graph.read, now);
+                return (outcome.node, *graph);
+            }
+            self.news.lock().needs_probes |= outcome.result.is_ok();
+            (None, Graph::default())
+        };
+        outcomes.into_iter().map(graph_of).collect()
+    }
+
+    /// Says where the holder waits. If the answers happen to show a cycle, it breaks that.
+    async fn announce(&mut self) -> Announced {
+        let id = self.awaited.id;
+        let (mut items, most) = self.first_items();
+        let first_lock = items.len();
+        let locks = self.holder.state.lock().locks.one_for_each_node();
+        for lock in locks.iter().chain(self.placeholders) {
+            items.push(self.item_at(id, lock.target.place.clone()));
+        }
+        let address = WaitAddress {
+            place: self.awaited.target.place.first(),
+            step: self.awaited.step,
+        };
+        let answers = self.ask(Question::Announce { address, most }, &items).await;
+        let own_node = answers[0].0;
+        let mut announced = Announced {
+            is_awaited: self.placeholders.is_some(),
+            is_new: false,
+        };
+        let mut watched = vec![];
+        let mut known = Known::default();
+        for (at, (node, graph)) in answers.into_iter().enumerate() {
+            // Of a range on several nodes, only the first one's answer is here.
+            announced.is_awaited |= graph.is_awaited || node.is_none();
+            announced.is_new |= graph.is_new || node.is_none();
+            if graph.wounds && at >= first_lock && node != own_node {
+                watched.push(self.item_at(id, items[at].target.place.first()));
+            }
+            known.add(node, graph.waits);
+        }
+        if announced.is_new {
+            self.news.lock().watched = Some(watched);
+        }
+        if let Ok(cycle) = self.walk(&mut known) {
+            self.break_cycle(&cycle).await;
+        }
+        announced
+    }
+
+    /// A cycle through this wait, or else the items for the next step.
+    fn walk(&self, known: &mut Known) -> Result<Vec<Wait>, Vec<Item>> {
+        let walk = known.walk(self.awaited.id, self.awaited.step);
+        self.news.lock().needs_probes |= walk.meets_old_wait;
+        if walk.nodes.len() > 1 {
+            self.holder.coordinator.note_busy(walk.nodes);
+        }
+        let next = walk.unknown.into_iter();
+        walk.cycle
+            .ok_or_else(|| next.map(|(id, place)| self.item_at(id, place)).collect())
+    }
+
+    /// Breaks all cycles through this wait.
+    async fn search(&mut self) {
+        let mut last = vec![];
+        while let Some(cycle) = self.find_cycle().await {
+            let names = cycle.iter().map(|wait| (wait.id, wait.address.step));
+            let names: Vec<_> = names.collect();
+            self.break_cycle(&cycle).await;
+            // A deposed leader may go on showing a wait that no leader confirms.
+            if names == last {
+                self.is_incomplete = true;
+                return;
+            }
+            last = names;
+        }
+    }
+
+    async fn find_cycle(&mut self) -> Option<Vec<Wait>> {
+        let mut known = Known::default();
+        let (mut items, mut most) = self.first_items();
+        let mut steps = 0;
+        while !items.is_empty() {
+            for (node, graph) in self.ask(Question::Follow { most }, &items).await {
+                known.add(node, graph.waits);
+            }
+            match self.walk(&mut known) {
+                Ok(cycle) => return Some(cycle),
+                Err(next) => items = next,
+            }
+            steps += 1;
+            most = if steps < FIRST_STEPS {
+                FEW_WAITS
+            } else {
+                MOST_ITEMS
+            };
+        }
+        None
+    }
+
+    /// Confirms a cycle, and ends one of its waits.
+    async fn break_cycle(&mut self, cycle: &[Wait]) {
+        let coordinator = &self.holder.coordinator;
+        let start = coordinator.now();
+        let items: Vec<_> = cycle.iter().map(|wait| self.item_of(wait)).collect();
+        let answers = self.ask(Question::Confirm, &items).await;
+        let again = answers.iter().map(|(_, graph)| graph.waits.first());
+        if !graph::is_unchanged(cycle, again) {
+            return;
+        }
+        let Remedy { at, next, error } = graph::remedy(cycle);
+        let time = coordinator.now().saturating_duration_since(start);
+        let grace = nanos(time.saturating_mul(2).saturating_add(GRACE));
+        let order = Break {
+            step: cycle[at].address.step,
+            next,
+            until: Stamp(answers[at].1.read.0.saturating_add(grace.0)),
+            cycle: error,
+        };
+        self.ask(Question::Break(order), &items[at..=at]).await;
+    }
+}
+
+impl Holder {
+    /// Checks the locks in the background, if one of them has to stand for others in an
+    /// announcement. Their shards may no longer share its node.
+    fn find_moved_locks(&self) {
+        let state = self.state.lock();
+        let has_others = state.locks.one_for_each_node().len() < state.locks.iter().count();
+        drop(state);
+        if has_others {
+            drop(self.share().spawn_confirm(None));
+        }
     }
 }

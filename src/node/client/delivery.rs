@@ -6,6 +6,7 @@
 //! | a request gets | then |
 //! |---|---|
 //! | no reply | it is repeated after a pause that doubles, to the node of another of its items |
+//! | an acknowledgement | it waits in a queue; the next copy goes at once, to get the grant |
 //! | a reply without verdicts | it is under way there; the repeat fetches its verdicts |
 //! | `Done` | the item has its result, or the rest of its range goes on |
 //! | `Elsewhere`, `Later` | the item goes into a new request; after a pause, if none was done |
@@ -29,6 +30,7 @@ use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::Place;
 use crate::engine::ticks::nanos;
 use crate::error::AcquireError;
+use crate::node::wire::waits::Queued;
 use crate::node::wire::{Earlier, Format, Found, Item, Op, Reply, Request, RequestId, Verdict};
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
@@ -109,6 +111,8 @@ pub(super) struct Call<'c> {
     /// The number of calls and items under way, when it began.
     load: u64,
     timer: Timer<'c>,
+    /// The last acknowledgement of its wait, until the caller takes it.
+    queued: Option<Box<Queued>>,
 }
 
 impl Coordinator {
@@ -157,6 +161,7 @@ impl Coordinator {
             gives_up: now.saturating_add(patience),
             load: (calls + items.len()) as u64,
             timer: self.timer(),
+            queued: None,
         };
         call.ask(0..items.len(), form, now, 0);
         call
@@ -249,6 +254,21 @@ impl Call<'_> {
         }
     }
 
+    pub(super) fn take_queued(&mut self) -> Option<Queued> {
+        self.queued.take().map(|queued| *queued)
+    }
+
+    /// Whether it is known to wait in a queue, or its node would not say so.
+    pub(super) fn may_be_queued(&self) -> bool {
+        self.queued.is_some() || self.is_in_format_1()
+    }
+
+    pub(super) fn is_in_format_1(&self) -> bool {
+        self.open
+            .iter()
+            .any(|open| open.batch.form == Form::OldItems)
+    }
+
     /// Puts these items into requests.
     fn ask(
         &mut self,
@@ -262,6 +282,9 @@ impl Call<'_> {
             .pack(&self.items, chosen, least, &mut batches);
         self.open.reserve_exact(batches.len());
         for batch in batches.drain(..) {
+            if batch.form == Form::OldItems && !self.op.is_in_format_1() {
+                continue;
+            }
             self.requests += 1;
             self.open.push(Open {
                 number: self.requests,
@@ -407,6 +430,17 @@ impl Call<'_> {
             let due = now.saturating_plus(self.pause(age / 2, 0));
 
             open.due = open.due.min(due);
+            if let Some(queued) = reply.queued.take() {
+                if queued.needs_copy {
+                    open.due = now;
+                }
+                if let Op::Lock(ask) = &mut self.op
+                    && let Some(turn) = &mut ask.turn
+                {
+                    turn.ticket.get_or_insert(queued.ticket);
+                }
+                self.queued = Some(queued);
+            }
             open.is_answered = is_under_way;
             open.is_redirected |= is_misrouted && !is_under_way;
             return;

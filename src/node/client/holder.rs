@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::delivery::Outcome;
 use super::locks::{Grant, Locks};
 use super::tasks::Running;
+use super::waiting::Waited;
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::{
     Answer, Bounds, Calling, Conditions, Confirmed, Detail, Ending,
@@ -38,6 +39,8 @@ pub(crate) struct Holder {
     pub(crate) owner: OwnerId,
     pub(super) ttl: Duration,
     pub(super) kind: Kind,
+    /// A restart keeps it.
+    pub(super) begun: Timestamp,
     pub(super) state: Mutex<State>,
 }
 
@@ -50,6 +53,7 @@ pub(super) struct State {
     /// Steps begin at 1, and go on after a restart.
     pub(super) next_step: u64,
     pub(super) locks: Locks,
+    pub(super) waited: Waited,
     /// Its rollbacks and aborts that have no answer yet.
     pub(super) earlier: Option<Arc<Earlier>>,
     attempt: Option<Arc<Attempt>>,
@@ -191,6 +195,7 @@ impl Coordinator {
             restarts: 0,
             next_step: 1,
             locks: Locks::default(),
+            waited: Waited::default(),
             earlier: None,
             attempt: None,
 
@@ -222,6 +227,7 @@ impl Coordinator {
             owner,
             ttl,
             kind,
+            begun: self.stamps.distinct(self.now()),
             state,
         })
     }
@@ -318,6 +324,13 @@ impl Holder {
 
     pub(crate) fn next_step(&self) -> u64 {
         self.state.lock().next_step
+    }
+
+    /// A step that is for no lock.
+    pub(super) fn take_step(&self) -> u64 {
+        let mut state = self.state.lock();
+        state.next_step += 1;
+        state.next_step - 1
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -548,7 +561,7 @@ impl Holder {
     }
 
     /// Sends the rollback of these steps. Each later request brings it along, until it is durable.
-    fn send_rollback(
+    pub(super) fn send_rollback(
         &self,
         mut state: MutexGuard<'_, State>,
         steps: Range<u64>,

@@ -4,8 +4,9 @@
 //! behind that one in the order of the keys, waits for it, and tries the rest again. So two
 //! requests never wait for each other (Havender, 1968).
 //!
-//! The pieces of a range are asked for in the same way, each at a step of its own. But the first
-//! piece goes alone, so that a range that is refused there troubles no other shard.
+//! `locking/ranges.rs` has the ranges that lie in several shards.
+
+mod ranges;
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -15,12 +16,11 @@ use std::task::Poll;
 use scopeguard::{ScopeGuard, guard};
 use smallvec::SmallVec;
 
+use super::NEVER;
 use super::delivery::{Call, Outcome};
 use super::holder::{Holder, Kind, State};
 use super::locks::{Held, Presence};
-use super::tasks::race;
 use super::upkeep::Watch;
-use super::{NEVER, deadlock};
 use crate::engine::ticks::nanos;
 
 use crate::engine::seam::coordination::{Bounds, Detail, Place, Target};
@@ -127,6 +127,7 @@ impl Holder {
                 .is_some_and(|(target, _)| target.is_range())
                 .then_some(first),
             wanted: wanted.into(),
+            placeholders: None,
             end: may_wait.then(|| start.saturating_add(self.coordinator.max_wait)),
         };
         {
@@ -143,8 +144,9 @@ impl Holder {
             self.ask_all(self.coordinator.patience(), Op::Confirm(Some(self.ttl)))
                 .await?;
         }
-        let state = self.state.lock();
+        let mut state = self.state.lock();
         state.check()?;
+        state.waited.end_turn(&keys);
         ScopeGuard::into_inner(unfinished);
         let mut tokens = Vec::with_capacity(keys.len());
         for &key in &keys {
@@ -167,38 +169,10 @@ impl Holder {
         state.until <= now || was_slow && state.until.nanos_since(now) < ttl / 2 || has_gathered
     }
 
-    fn ask<'c>(&'c self, items: &'c [Item], waits: bool) -> Call<'c> {
-        let lease = match self.kind {
-            Kind::Lease(conditions, _) => Some(conditions),
-            Kind::Transaction => None,
-        };
-        let op = Op::Lock(Ask {
-            waits,
-            age: self.state.lock().age,
-            lease,
-        });
-        self.coordinator
-            .call(op, self.earlier(), items, self.coordinator.patience())
-    }
-
-    /// Waits for the outcome of a request until the `end`, or until it is in a deadlock.
-    async fn wait(
-        &self,
-        call: &mut Call<'_>,
-        item: &Item,
-        end: Timestamp,
-    ) -> Result<Vec<Outcome>, AcquireError> {
-        let answer = poll_fn(|context| call.poll_until(end, context));
-        race(
-            async { answer.await.ok_or(AcquireError::TimedOut) },
-            async { Err(self.deadlock(item).await) },
-        )
-        .await
-    }
-
     /// Notes if the refusal of that key shows that the holder has lost other locks.
     fn note_refusal(&self, key: Key, error: AcquireError) -> AcquireError {
         let mut state = self.state.lock();
+        state.waited.end_turn(&[key]);
         let failure = match error {
             AcquireError::Aborted { by } => Some((0, TransactionError::Aborted { by })),
             AcquireError::Lapsed { .. } => state
@@ -221,11 +195,36 @@ struct Locking<'h> {
     wanted: VecDeque<(Target, Mode)>,
     /// The first step, if it is for a range.
     range: Option<u64>,
+    /// The item of its placeholders, if it is a range that waits across shards.
+    placeholders: Option<Box<Item>>,
     /// It may wait until then.
     end: Option<Timestamp>,
 }
 
-impl Locking<'_> {
+impl<'h> Locking<'h> {
+    fn ask<'c>(&self, items: &'c [Item], waits: bool) -> Call<'c>
+    where
+        'h: 'c,
+    {
+        let holder = self.holder;
+        let lease = match holder.kind {
+            Kind::Lease(conditions, _) => Some(conditions),
+            Kind::Transaction => None,
+        };
+        let mut state = holder.state.lock();
+        let has_turn = waits || self.placeholders.is_some();
+        let op = Op::Lock(Ask {
+            waits,
+            age: state.age,
+            lease,
+            turn: has_turn.then(|| holder.turn_for(&mut state, &items[0])),
+        });
+        let earlier = state.earlier.clone();
+        drop(state);
+        let coordinator = &holder.coordinator;
+        coordinator.call(op, earlier, items, coordinator.patience())
+    }
+
     async fn lock_in_order(&mut self) -> Result<(), AcquireError> {
         if let Some((target, _)) = self.wanted.front()
             && let Detail::InSpace(bounds) = &target.detail
@@ -242,7 +241,9 @@ impl Locking<'_> {
                 }
                 window = FIRST_WINDOW;
             }
-            self.lock_first().await?;
+            if let Some(whole) = self.lock_first().await? {
+                return Box::pin(self.lock_pieces(*whole)).await;
+            }
         }
         Ok(())
     }
@@ -318,33 +319,36 @@ impl Locking<'_> {
         Ok(count)
     }
 
-    /// Locks the first key or piece, and waits for it if it may.
-    async fn lock_first(&mut self) -> Result<(), AcquireError> {
+    /// Locks the first key or piece, and waits for it if it may. If that lies in several shards, it
+    /// divides it instead, and returns its item.
+    async fn lock_first(&mut self) -> Result<Option<Box<Item>>, AcquireError> {
         let holder = self.holder;
-        loop {
-            let items = self.begin_next(1)?;
-            let item = &items[0];
-            let mut call = holder.ask(&items, self.end.is_some());
-            // Most waits are over before the search for a deadlock would begin.
-            let limit = self.end.map_or(NEVER, |end| {
-                end.min(
-                    holder
-                        .coordinator
-                        .now()
-                        .saturating_add(deadlock::FIRST_PAUSE),
-                )
-            });
-            let outcomes = match poll_fn(|context| call.poll_until(limit, context)).await {
-                Some(outcomes) => outcomes,
-                None => Box::pin(holder.wait(&mut call, item, self.end.unwrap_or(NEVER))).await?,
-            };
-            match &outcomes[0].result {
-                Ok(Found::Borders(borders)) => _ = self.divide(item, borders)?,
-                Err(error) => {
-                    return Err(holder.note_refusal(item.target.key, AcquireError::clone(error)));
-                }
-                Ok(_) => return self.hold(&items, &outcomes),
+        let items = self.begin_next(1)?;
+        let item = &items[0];
+        let end = self.end.unwrap_or(NEVER);
+        let mut call = self.ask(&items, self.end.is_some());
+        // Most requests never join a queue.
+        let prompt = poll_fn(|context| match call.poll_until(end, context) {
+            Poll::Pending
+                if self.end.is_some() && (call.may_be_queued() || holder.expects_cycle()) =>
+            {
+                Poll::Ready(None)
             }
+            other => other,
+        });
+        let outcomes = match prompt.await {
+            Some(outcomes) => outcomes,
+            None => {
+                Box::pin(holder.wait(&mut call, item, self.placeholders.as_deref(), end)).await?
+            }
+        };
+        match &outcomes[0].result {
+            Ok(Found::Borders(borders)) => {
+                self.divide(item, borders)?;
+                Ok(Some(Box::new(item.clone())))
+            }
+            Err(error) => Err(holder.note_refusal(item.target.key, AcquireError::clone(error))),
+            Ok(_) => self.hold(&items, &outcomes).map(|()| None),
         }
     }
 
@@ -352,7 +356,7 @@ impl Locking<'_> {
     async fn try_together(&mut self, count: usize) -> Result<bool, AcquireError> {
         let holder = self.holder;
         let mut items = self.begin_next(count)?;
-        let mut outcomes = holder.ask(&items, false).await;
+        let mut outcomes = self.ask(&items, false).await;
         loop {
             let settled = count_settled(&items, &outcomes);
             self.hold(&items[..settled], &outcomes[..settled])?;
@@ -406,7 +410,7 @@ impl Locking<'_> {
                 all.push((item, outcome));
             }
         }
-        let outcomes = self.holder.ask(&pieces, false).await;
+        let outcomes = self.ask(&pieces, false).await;
         all.extend(pieces.into_iter().zip(outcomes));
         all.sort_by(|one, other| one.0.target.place.start().cmp(other.0.target.place.start()));
         Ok(all.into_iter().unzip())

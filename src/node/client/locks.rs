@@ -193,6 +193,14 @@ impl Locks {
         items
     }
 
+    /// One of those locks for each node, and each whose node is not known.
+    pub(super) fn one_for_each_node(&self) -> Vec<Item> {
+        let mut nodes = foldhash::HashSet::default();
+        let items = self.iter().map(|(item, _)| item);
+        let firsts = items.filter(|item| item.seen.is_none_or(|seen| nodes.insert(seen.node)));
+        firsts.cloned().collect()
+    }
+
     /// Notes requests before they are sent.
     pub(super) fn ask(&mut self, items: &[Item]) {
         let known = self.items.len();

@@ -151,7 +151,7 @@ impl Coordinator {
     }
 
     /// The result of a future, unless that takes longer.
-    pub(super) async fn within<T>(
+    pub(crate) async fn within<T>(
         &self,
         limit: Duration,
         future: impl Future<Output = T>,

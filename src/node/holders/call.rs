@@ -7,9 +7,9 @@ use std::time::Duration;
 use super::book::{Book, Shard, State};
 use super::ended::EndsOfHolder;
 use super::record::{Lock, Record};
+use super::waits::Queueing;
 use super::{Holder, Holders, Plain};
 use crate::engine::Engine;
-use crate::engine::seam::coordination::Conditions;
 use crate::engine::seam::{Answers, Op, Route};
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
@@ -101,8 +101,8 @@ pub(super) struct Call<'c> {
     /// It is a forwarded commit, which its sender repeats until all locks are released. To forward
     /// it again would bring it back to this shard without end.
     pub(super) is_repeated_by_sender: bool,
-    /// The options of the lease that a coordinator asks for.
-    pub(super) conditions: Option<Conditions>,
+    /// The options of the lock that a coordinator asks for.
+    pub(super) queueing: Option<Queueing>,
     /// The ranges that it has released, of which other records may have pieces.
     divided: Vec<(LockName, Rest)>,
     /// See [`find_remainders`](Self::find_remainders). Each has the rest that its release leaves.
@@ -233,7 +233,7 @@ impl<'c> Call<'c> {
             why_not_durable: None,
             keeps_tokens: false,
             is_repeated_by_sender: false,
-            conditions: None,
+            queueing: None,
             divided: vec![],
             remainders: Released::default(),
             first_position: vec![],

@@ -19,7 +19,7 @@ use super::book::{Book, Place, Shard, State};
 use super::call::{Address, Call};
 use super::record::{Lock, Record, Waiting};
 use super::verdicts::Piece;
-use crate::engine::seam::coordination::Conditions;
+use super::waits::Queueing;
 use crate::engine::{Conflict, Engine};
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{
@@ -175,7 +175,7 @@ impl Address<'_> {
         asked: &Asked,
         may_wait: bool,
         waker: Option<&Waker>,
-        conditions: Option<&Conditions>,
+        queueing: Option<&Queueing>,
     ) -> Attempt {
         let engine = self.engine;
         // Before the holder is made, which would keep that TTL.
@@ -186,7 +186,7 @@ impl Address<'_> {
             return Err(AcquireError::Closed);
         }
         let attempt = (self.holders).call(engine, self.id, self.ttl, |call| {
-            call.conditions = conditions.copied();
+            call.queueing = queueing.copied();
             call.ask(asked, may_wait)
         });
         match (attempt, waker) {
@@ -219,7 +219,7 @@ impl Address<'_> {
         });
     }
 
-    fn plain(self, key: Key) -> PlainRequest {
+    pub(super) fn plain(self, key: Key) -> PlainRequest {
         PlainRequest {
             key,
             owner: self.id.owner(),
@@ -265,7 +265,7 @@ impl Address<'_> {
 impl Call<'_> {
     /// Fails unless the transaction may be granted a lock at that step.
     #[inline(never)]
-    fn check_request(&self, step: u64) -> Result<(), AcquireError> {
+    pub(super) fn check_request(&self, step: u64) -> Result<(), AcquireError> {
         self.check_not_aborted()?;
         if self.has_committed() || self.holder.core.state.lock().undone.contains(step) {
             return Err(AcquireError::Aborted { by: None });
@@ -404,7 +404,7 @@ impl Call<'_> {
         let is_special = self.is_prepared
             || asked.names_token()
             || !table_can_hold(mode)
-            || self.conditions.is_some();
+            || (self.queueing.as_ref()).is_some_and(|own| own.conditions.is_some());
         if is_special || key.space_of_lock().is_some() || record.get(key).is_some() {
             return None;
         }
@@ -661,6 +661,8 @@ impl Call<'_> {
         );
         let mut state = core.state.lock();
         state.upgrading = request.upgrade.map(|_| key);
+        let queueing = self.queueing.unwrap_or_default();
+        let order = queueing.publish(&mut state);
         let given = state.age;
         let locks = state.locks.len();
         let own = state.locks.iter().map(|(&key, &token)| (key, token));
@@ -673,7 +675,7 @@ impl Call<'_> {
             let given = asked.name().map_or(Given::Pinned, Given::Bytes);
             request.name = self.engine.shards().pin_given(key, given);
         }
-        if let Some(conditions) = &self.conditions {
+        if let Some(conditions) = &queueing.conditions {
             request.plain.at_least = conditions.at_least;
             request.options.lock_delay = conditions.lock_delay;
             request.options.min_hold = conditions.min_hold;
@@ -690,7 +692,8 @@ impl Call<'_> {
                 ..Age::default()
             },
             locks,
-            position: None,
+            position: queueing.position,
+            order,
             is_in_space: place.is_some(),
         });
         let own = own.as_ref().map(|own| own.iter().copied());

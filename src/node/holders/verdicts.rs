@@ -73,7 +73,7 @@ struct Commits {
 impl Address<'_> {
     /// Only a request for a lock reports a bad TTL.
     #[inline]
-    fn evaluate<R>(self, f: impl FnMut(&mut Call<'_>) -> R) -> R {
+    pub(super) fn evaluate<R>(self, f: impl FnMut(&mut Call<'_>) -> R) -> R {
         let ttl = self.engine.time.nearest_ttl(self.ttl);
         self.holders.call(self.engine, self.id, ttl, f)
     }
@@ -141,17 +141,10 @@ impl Address<'_> {
         })
     }
 
-    fn core(self) -> Option<Arc<TransactionCore>> {
+    pub(super) fn core(self) -> Option<Arc<TransactionCore>> {
         Some(Arc::clone(
             &self.holders.stripe(self.id).get(&self.id)?.core,
         ))
-    }
-
-    /// From now on, a wait of the transaction does not renew its locks here.
-    pub(in crate::node) fn leave_renewal_to_coordinator(self) {
-        if let Some(core) = self.core() {
-            core.state.lock().is_coordinated = true;
-        }
     }
 
     /// Lets waiters find the transaction by its locks, if the node knows it.

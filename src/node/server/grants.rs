@@ -1,14 +1,12 @@
 //! The verdicts on requests for locks.
 
-use std::future::poll_fn;
-
-use super::serve::{Pieces, Serving, border_in, done};
+use super::serve::{Serving, border_in, done};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::{Conditions, Detail, Place};
 use crate::error::AcquireError;
-use crate::node::holders::{Asked, Piece, Target};
+use crate::node::holders::{Asked, Piece, Queueing, Target};
 use crate::node::lock::PartLock;
-use crate::node::wire::{Ask, Found, Item, Op, Verdict};
+use crate::node::wire::{Ask, Found, Item, Verdict};
 use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::transaction::InSpace;
@@ -37,32 +35,24 @@ impl Serving<'_> {
                 }
                 let asked = asked(engine, piece.item, ask);
                 let key = asked.key;
-                let answer =
-                    PartLock::new(address, asked).try_slow(conditions(piece.item, ask).as_ref());
+                let mut queueing = Queueing {
+                    conditions: conditions(piece.item, ask),
+                    ..Queueing::default()
+                };
+                if let Some(turn) = &ask.turn
+                    && let Target::InSpace(_) = asked.target
+                {
+                    queueing.position = self.server.waits.lock().number_of(address.id, turn.since);
+                    queueing.has_placeholders = true;
+                }
+                let answer = PartLock::new(address, asked).try_slow(Some(&queueing));
                 self.add_answer(piece, ask, key, answer);
             }
         }
         true
     }
 
-    /// Carries out a request that may wait for its lock.
-    pub(super) async fn wait_for_lock(mut self) {
-        let mut pieces = Pieces::new();
-        self.find_pieces(&mut pieces);
-        if let (Op::Lock(ask), Some(piece)) = (&self.request.op, pieces.first()) {
-            let address = self.address(piece.item.id, piece.item.ttl);
-            address.leave_renewal_to_coordinator();
-            let asked = asked(self.engine, piece.item, ask);
-            let key = asked.key;
-            let mut lock = PartLock::new(address, asked);
-            let conditions = conditions(piece.item, ask);
-            let answer = poll_fn(|context| lock.poll_answer(context, conditions.as_ref())).await;
-            self.add_answer(piece, ask, key, answer);
-        }
-        self.finish();
-    }
-
-    fn add_answer(
+    pub(super) fn add_answer(
         &mut self,
         piece: &Piece<'_>,
         ask: &Ask,
@@ -103,7 +93,7 @@ impl Serving<'_> {
 }
 
 /// The options of a lease, if the request is its first one and has any.
-fn conditions(item: &Item, ask: &Ask) -> Option<Conditions> {
+pub(super) fn conditions(item: &Item, ask: &Ask) -> Option<Conditions> {
     ask.lease
         .filter(|own| *own != Conditions::default() && item.token == Token::NONE)
 }
@@ -124,7 +114,7 @@ fn is_key_at_place(engine: &Engine, item: &Item) -> bool {
 }
 
 #[inline]
-fn asked(engine: &Engine, item: &Item, ask: &Ask) -> Asked {
+pub(super) fn asked(engine: &Engine, item: &Item, ask: &Ask) -> Asked {
     let mut key = item.target.key;
     let target = match &item.target.detail {
         Detail::Name(name) if engine.shards().wants_name_of(key) => {

@@ -3,6 +3,7 @@
 //!
 //! | the job | event | then |
 //! |---|---|---|
+//! | new | it joins a queue | the copy gets an acknowledgement, and the next one waits |
 //! | runs | a repeat | the earlier copy gets a reply without verdicts, and the repeat waits |
 //! | runs | it ends, and a copy waits | that copy gets the reply; the job is gone |
 //! | runs | it ends, and no copy waits | the reply is kept for the next repeat |
@@ -13,9 +14,6 @@
 //!
 //! A draft is polled under the stripe of its job, which comes before the lock of a book. A job is
 //! dropped and answered outside of it.
-//!
-//! A job that waits for a lock flushes its shard about once a second. While that is overdue, its
-//! repeats get `Later`: this node may be deposed, and the key free on its successor.
 
 use std::collections::hash_map::Entry;
 use std::mem;
@@ -28,9 +26,8 @@ use super::draft::Draft;
 use super::flushes::{FlushId, Flushes};
 use super::serve::Serving;
 use crate::engine::Engine;
-use crate::manager::Flush;
 use crate::node::client::Running;
-use crate::node::wire::{Reply, Request, RequestId, Verdict};
+use crate::node::wire::{Format, Reply, Request, RequestId};
 use crate::sync::shrink::shrink;
 use crate::sync::wake::catch_panic;
 use crate::sync::{Arc, AtomicBool, MODELLED, Mutex, MutexGuard, Ordering};
@@ -38,7 +35,6 @@ use crate::types::Timestamp;
 
 /// A coordinator repeats a request several times within this.
 const IDLE: Duration = Duration::from_secs(5);
-const PROOF_PAUSE: Duration = Duration::from_secs(1);
 const SWEEP_PAUSE: Duration = Duration::from_secs(1);
 const STRIPES: usize = if MODELLED { 1 } else { 16 };
 
@@ -62,8 +58,6 @@ struct Job {
     /// Set while it waits for a lock. The draft counts only afterwards.
     waiter: Option<Running>,
     draft: Draft,
-    /// Set for a wait in a shard with a journal.
-    proof: Option<Box<Proof>>,
 }
 
 impl Job {
@@ -108,21 +102,6 @@ impl Jobs {
         }
         taken.sort_by_key(|(_, job)| job.number);
         taken
-    }
-}
-
-/// The last flush of a shard in which a job waits. It shows that this node still leads there.
-struct Proof {
-    flush: Flush,
-    began: Timestamp,
-}
-
-impl Proof {
-    fn has_failed_or_is_overdue(&self, now: Timestamp) -> bool {
-        match self.flush.now() {
-            Some(result) => result.is_err(),
-            None => self.began.saturating_add(PROOF_PAUSE / 2) <= now,
-        }
     }
 }
 
@@ -183,7 +162,6 @@ impl Server {
                 respond: responder(),
                 waiter,
                 draft,
-                proof: None,
             });
             let is_over = self.follow_flushes(request.id, job);
             drop(stripe);
@@ -197,8 +175,28 @@ impl Server {
             if coordinator.is_closed() {
                 self.jobs.clear();
             }
-            return None;
+            if is_decided || request.format == Format::First {
+                return None;
+            }
+            return self.acknowledge(engine, request);
         }
+    }
+
+    /// Tells the first copy of a request that it waits, if it does.
+    #[inline(never)]
+    fn acknowledge(&self, engine: &Engine, request: &Request<'_>) -> Option<Reply> {
+        let mut reply = self.interim(engine, request, None);
+        reply.queued.as_ref()?;
+        let mut stripe = self.jobs.stripe(request.id);
+        let job = stripe
+            .get_mut(&request.id)
+            .filter(|job| job.waiter.is_some())?;
+        let Some(respond) = job.respond.take() else {
+            return Some(reply);
+        };
+        drop(stripe);
+        catch_panic(|| respond(self, &mut reply));
+        None
     }
 
     /// Waits for the lock of a request, and gives its job the draft.
@@ -232,7 +230,7 @@ impl Server {
             };
             let mut draft = Draft::new(&request);
             Serving::new(&server, &engine, &request, &mut draft)
-                .wait_for_lock()
+                .wait()
                 .await;
             let waiter = server.jobs.stripe(id).get_mut(&id).and_then(|job| {
                 mem::swap(&mut job.draft, &mut draft);
@@ -300,53 +298,17 @@ impl Server {
             return self.take_reply(request.id);
         }
         let now = engine.time.precise_now();
-        job.heard = now;
-        let last = job.proof.take().map(|proof| *proof);
+        let before = mem::replace(&mut job.heard, now);
         let earlier = responder().and_then(|respond| job.respond.replace(respond));
         drop(stripe);
-        let mut proof = self.next_proof(engine, request, last, now).map(Box::new);
-        let mut interim = Reply::pending(request.id, request.format);
-        if proof
-            .as_ref()
-            .is_some_and(|proof| proof.has_failed_or_is_overdue(now))
-        {
-            interim.verdicts.push(Verdict::Later);
-        }
-        if let Some(job) = self.jobs.stripe(request.id).get_mut(&request.id) {
-            mem::swap(&mut job.proof, &mut proof);
-        }
+        let interim = self.interim(engine, request, Some(before));
         if let Some(respond) = earlier {
             catch_panic(|| respond(self, &mut interim.clone()));
         }
         Some(interim)
     }
 
-    /// The flush that is to show that this node still leads the shard in which a request waits.
-    fn next_proof(
-        &self,
-        engine: &Engine,
-        request: &Request<'_>,
-        last: Option<Proof>,
-        now: Timestamp,
-    ) -> Option<Proof> {
-        if !request.op.waits() {
-            return None;
-        }
-        let item = request.items.first()?;
-        let shard = self.holders.shard_at(item.target.place.start())?;
-        shard.logged()?;
-        if let Some(last) = last
-            && (last.flush.now().is_none() || now < last.began.saturating_add(PROOF_PAUSE))
-        {
-            return Some(last);
-        }
-        Some(Proof {
-            flush: Flush::new(engine, shard.span.clone()),
-            began: now,
-        })
-    }
-
-    /// Makes sure that idle jobs and old probes are dropped.
+    /// Makes sure that idle jobs and what is known of old waits are dropped.
     pub(super) fn sweep_later(self: &Arc<Self>, engine: &Engine) {
         let has_alarm = &self.jobs.has_alarm;
         if !has_alarm.load(Ordering::SeqCst) && !has_alarm.swap(true, Ordering::SeqCst) {
@@ -363,8 +325,7 @@ impl Server {
         let oldest = engine.time.now().saturating_sub(IDLE);
         self.jobs.has_alarm.store(false, Ordering::SeqCst);
         let idle = self.jobs.take_if(|job| job.heard < oldest);
-        let has_probes = self.probes.lock().keep_since(oldest);
-        if has_probes
+        if self.keep_waits_since(engine, oldest)
             || self
                 .jobs
                 .stripes

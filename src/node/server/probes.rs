@@ -1,4 +1,4 @@
-//! The last probe of each holder that waits (`client/deadlock.rs`).
+//! The last probe of each holder that waits (`client/probes.rs`).
 
 use std::collections::BTreeMap;
 
@@ -23,6 +23,15 @@ impl Probes {
                 waits: waits.to_vec(),
             },
         );
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether that holder relies on others to pass on its probes.
+    pub(super) fn has(&self, id: HolderId) -> bool {
+        self.0.contains_key(&id)
     }
 
     /// The waits on which these holders depend, from `own` upwards.

@@ -1,7 +1,7 @@
 //! Takes a coordinator's request to the evaluator of each shard, and collects the verdicts.
 //!
-//! Each verdict waits for the journal of its shard (`draft.rs`), but that on a probe, and the grant
-//! of a transaction, which `prepare` confirms.
+//! Each verdict waits for the journal of its shard (`draft.rs`), but those about waits, and the
+//! grant of a transaction, which `prepare` confirms.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub(super) struct Serving<'r> {
     pub(super) server: &'r Arc<Server>,
     pub(super) engine: &'r Engine,
     pub(super) request: &'r Request<'r>,
-    arrived: Timestamp,
+    pub(super) arrived: Timestamp,
     pub(super) draft: &'r mut Draft,
     /// The bytes that the reply has left for borders.
     pub(super) room: usize,
@@ -85,6 +85,9 @@ impl<'r> Serving<'r> {
             && let Some((id, ttl)) = request.holder()
         {
             self.address(id, ttl).catch_up(earlier);
+            if self.server.placeholders.is_used() {
+                self.withdraw_placeholders();
+            }
         }
         if request.items.is_empty() {
             self.judge_summaries();
@@ -93,6 +96,9 @@ impl<'r> Serving<'r> {
         }
         let mut pieces = Pieces::new();
         self.find_pieces(&mut pieces);
+        if let Op::Search(search) = request.op {
+            self.search(&mut pieces, search);
+        }
         for own in pieces.chunk_by(|one, next| one.item.id == next.item.id) {
             match request.op {
                 Op::Lock(ask) => {
@@ -110,7 +116,15 @@ impl<'r> Serving<'r> {
                         self.add(piece, self.by_token(piece.item, *op, &piece.shard), true);
                     }
                 }
-                _ => self.judge_pieces(own),
+                Op::Search(_) => break,
+                Op::Watch => return false,
+                Op::KeepPlace(since) => self.keep_place(own, *since),
+                _ => {
+                    self.judge_pieces(own);
+                    if self.server.placeholders.is_used() {
+                        self.withdraw_placeholders_of(own[0].item.id);
+                    }
+                }
             }
         }
         if !matches!(request.op, Op::Lock(_)) {

@@ -6,8 +6,8 @@
 //! A request travels in an envelope (`wire/format_1.rs`). The head of that has the expected
 //! node, and the number of the first holder.
 //!
-//! - request: flags, operation, \[list of rollbacks as two steps, list of aborted numbers\], list
-//!   of items or of summaries
+//! - request: flags, operation, \[turn\], \[list of rollbacks as two steps, list of aborted
+//!   numbers\], list of items or of summaries
 //! - item: flags, \[holder\], key, place, \[detail\], step, \[mode\], \[token\]
 //! - summary: holder, last step, digest in eight bytes
 //! - holder: owner, its number XOR that of the holder before, TTL
@@ -16,7 +16,7 @@
 //! A reply is the magic `tnR2`, four bytes of the cluster's fingerprint, the origin of its
 //! coordinator in eight bytes, its content, and XXH3 of all that.
 //!
-//! - content: call, number, flags, \[node\], \[routes\], list of verdicts
+//! - content: call, number, flags, \[node\], \[routes\], \[acknowledgement\], list of verdicts
 //! - verdict: 0 elsewhere; 1 later; or flags, result, \[time that it lasts\], \[list of borders\]
 
 use std::time::Duration;
@@ -102,13 +102,21 @@ pub(in crate::node) fn write_request(
 #[inline]
 fn write_content(out: &mut Writer, request: &Request<'_>, mut holder: Holder) {
     let has_summaries = !request.summaries.is_empty();
+    let turn = match request.op {
+        Op::Lock(ask) => ask.turn.as_ref(),
+        _ => None,
+    };
     out.put([pack([
         request.expected.is_some(),
         request.asks_leader,
         request.earlier.is_some(),
         has_summaries,
+        turn.is_some(),
     ])]);
     out.operation(request.op);
+    if let Some(turn) = turn {
+        out.turn(turn);
+    }
     if let Some(earlier) = &request.earlier {
         out.list(&earlier.rollbacks, |out, steps| {
             out.numbers([steps.start, steps.end]);
@@ -132,8 +140,13 @@ fn write_content(out: &mut Writer, request: &Request<'_>, mut holder: Holder) {
 fn read_request(envelope: &Envelope<'_>, routing: Routing, serve: Serve<'_>) -> Option<()> {
     let reader = &mut Reader::unframed(envelope.content);
     let [expected, first] = envelope.head;
-    let [expects, asks_leader, has_earlier, has_summaries] = unpack(reader.take()?)?;
-    let op = reader.operation()?;
+    let [expects, asks_leader, has_earlier, has_summaries, has_turn] = unpack(reader.take()?)?;
+    let mut op = reader.operation(routing)?;
+    match &mut op {
+        _ if !has_turn => {}
+        Op::Lock(ask) => ask.turn = Some(reader.turn()?),
+        _ => return None,
+    }
     let mut earlier = None;
     if has_earlier {
         earlier = Some(Earlier {
@@ -281,12 +294,19 @@ pub(in crate::node) fn write_reply(fingerprint: u128, reply: &Reply) -> Vec<u8> 
     out.put((fingerprint as u32).to_le_bytes());
     out.put(reply.id.origin.to_le_bytes());
     out.numbers([reply.id.call, reply.id.number]);
-    out.put([pack([reply.node.is_some(), reply.routes.is_some()])]);
+    out.put([pack([
+        reply.node.is_some(),
+        reply.routes.is_some(),
+        reply.queued.is_some(),
+    ])]);
     if let Some(node) = reply.node {
         out.number(node);
     }
     if let Some(routes) = &reply.routes {
         out.routes(routes);
+    }
+    if let Some(queued) = &reply.queued {
+        out.queued(queued);
     }
     let mut lasts = Nanos::ZERO;
     out.list(&reply.verdicts, |out, verdict| {
@@ -313,7 +333,7 @@ fn write_verdict(out: &mut Writer, verdict: &Verdict, lasts: &mut Nanos) {
 }
 
 #[inline]
-fn read_verdict(reader: &mut Reader<'_>, lasts: &mut Nanos) -> Option<Verdict> {
+fn read_verdict(reader: &mut Reader<'_>, routing: Routing, lasts: &mut Nanos) -> Option<Verdict> {
     let [is_durable, is_done, has_time, has_borders] = match reader.take()? {
         [0] => return Some(Verdict::Elsewhere),
         [1] => return Some(Verdict::Later),
@@ -322,7 +342,7 @@ fn read_verdict(reader: &mut Reader<'_>, lasts: &mut Nanos) -> Option<Verdict> {
     if !is_done {
         return None;
     }
-    let result = reader.result()?;
+    let result = reader.result(routing)?;
     if has_time {
         *lasts = reader.nanos()?;
     }
@@ -347,18 +367,23 @@ fn read_reply(reader: &mut Reader<'_>, routing: Routing) -> Option<Reply> {
         number: reader.number()?,
     };
     let mut reply = Reply::pending(id, Format::Second);
-    let [has_node, has_routes] = unpack(reader.take()?)?;
+    let [has_node, has_routes, is_queued] = unpack(reader.take()?)?;
     if has_node {
         reply.node = Some(reader.number()?);
     }
     if has_routes {
         reply.routes = Some(reader.routes(routing)?);
     }
+    if is_queued {
+        reply.queued = Some(Box::new(reader.queued()?));
+    }
     let mut lasts = Nanos::ZERO;
     let count = reader.count(MOST_ITEMS.min(reader.len()))?;
     reply.verdicts.reserve_exact(count);
     for _ in 0..count {
-        reply.verdicts.push(read_verdict(reader, &mut lasts)?);
+        reply
+            .verdicts
+            .push(read_verdict(reader, routing, &mut lasts)?);
     }
     (reader.len() == 0).then_some(reply)
 }

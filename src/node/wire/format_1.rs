@@ -192,7 +192,10 @@ fn read_reply(reader: &mut Reader<'_>, id: RequestId, routing: Routing) -> Optio
         format: Format::First,
         node: Some(reader.number()?),
         routes: Some(reader.routes(routing)?),
-        verdicts: reader.at_most(MOST_ITEMS, read_verdict)?.into(),
+        queued: None,
+        verdicts: reader
+            .at_most(MOST_ITEMS, |reader| read_verdict(reader, routing))?
+            .into(),
     };
     (reader.len() == 0).then_some(reply)
 }
@@ -204,7 +207,7 @@ fn read_request(
     serve: Serve<'_>,
 ) -> Option<()> {
     let expected = reader.option(Reader::number)?;
-    let op = &reader.operation()?;
+    let op = &reader.operation(routing).filter(Op::is_in_format_1)?;
     let items = reader.at_most(op.most_items(), |reader| read_item(reader, routing))?;
     let items = &items.iter().collect::<Vec<_>>();
     let request = Request {
@@ -237,12 +240,12 @@ fn read_item(reader: &mut Reader<'_>, routing: Routing) -> Option<Item> {
     })
 }
 
-fn read_verdict(reader: &mut Reader<'_>) -> Option<Verdict> {
+fn read_verdict(reader: &mut Reader<'_>, routing: Routing) -> Option<Verdict> {
     Some(match reader.take()? {
         [0] => Verdict::Elsewhere,
         [1] => Verdict::Later,
         [2] => Verdict::Done(Done {
-            result: reader.result()?,
+            result: reader.result(routing)?,
             lasts: reader.nanos()?,
             is_durable: reader.is_set()?,
             borders: reader

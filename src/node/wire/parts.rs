@@ -3,12 +3,13 @@
 //!
 //! - operation: 0 lock, flag "waits", option of age, option of (least token, lock-delay, minimum
 //!   hold); 1 confirm, option of TTL; 2 prepare; 3 commit; 4 abort; 5 roll back, two steps; 6
-//!   probe, waits; 7 validate, 8 renew, 9 release by token, option of epoch
+//!   probe, waits; 7 validate, 8 renew, 9 release by token, option of epoch. In format 2 also: 10
+//!   a search (`waits.rs`); 11 watch; 12 keep a place, step
 //! - detail: 0; 1 and a name; 2, the name of a space as a key, start, option of end, flag "numeric"
 //! - routes: list of spans, list of (span, leader `u64`)
 //! - result: 0; 1 a lock; 2 a border; 3 waits; 4 a lease, owner, mode; 5 an epoch; or from 16 on an
 //!   error with its fields, see [`Writer::refusal`]. In format 2 also: 6 a token in eight bytes; 7
-//!   a list of borders
+//!   a list of borders; 8 a graph
 //! - span: 0 and two slots as `u64`; 1 and one key; 2 and two keys
 //! - waits: list of: age, id, step
 
@@ -16,7 +17,7 @@ use std::ops::Bound;
 
 use super::{Ask, Borders, Found, MOST_ITEMS, MOST_WAITS, Op, Routes, WaitId};
 use crate::engine::seam::coordination::{Bounds, Conditions, Detail, TokenOp};
-use crate::error::{AcquireError, Cycle};
+use crate::error::AcquireError;
 use crate::node::bytes::{Reader, Writer};
 use crate::routing::{Routing, Span};
 use crate::sync::Arc;
@@ -80,6 +81,12 @@ impl Writer {
                 self.put([6]);
                 self.waits(waits);
             }
+            Op::Search(search) => {
+                self.put([10]);
+                self.search(search);
+            }
+            Op::Watch => self.put([11]),
+            Op::KeepPlace(since) => self.numbers([12, *since]),
             Op::ByToken(TokenOp::Validate) => self.put([7]),
             Op::ByToken(TokenOp::Renew) => self.put([8]),
             Op::ByToken(TokenOp::Release(epoch)) => {
@@ -107,13 +114,7 @@ impl Writer {
             AcquireError::TooYoung { older } => self.numbers([20, older.0]),
             AcquireError::Deadlock { ref cycle } => {
                 self.put([21]);
-                self.list(
-                    &cycle.waits[..cycle.waits.len().min(MOST_ITEMS)],
-                    |out, &(owner, key)| {
-                        out.number(owner.0);
-                        out.key(key);
-                    },
-                );
+                self.cycle(cycle);
             }
             AcquireError::TtlTooShort { ttl, min } => {
                 self.numbers([22, nanos(ttl).0, nanos(min).0]);
@@ -199,6 +200,10 @@ impl Writer {
                 self.put([7]);
                 self.borders(borders);
             }
+            Ok(Found::Graph(graph)) => {
+                self.put([8]);
+                self.graph(graph);
+            }
             Err(error) => self.refusal(error),
         }
     }
@@ -254,12 +259,13 @@ impl Reader<'_> {
         })
     }
 
-    pub(in crate::node) fn operation(&mut self) -> Option<Op> {
+    pub(in crate::node) fn operation(&mut self, routing: Routing) -> Option<Op> {
         Some(match self.take()? {
             [0] => Op::Lock(Ask {
                 waits: self.is_set()?,
                 age: self.option(Self::number)?,
                 lease: self.option(Self::conditions)?,
+                turn: None,
             }),
             [1] => Op::Confirm(self.option(Self::time)?),
             [2] => Op::Prepare,
@@ -270,6 +276,9 @@ impl Reader<'_> {
             [7] => Op::ByToken(TokenOp::Validate),
             [8] => Op::ByToken(TokenOp::Renew),
             [9] => Op::ByToken(TokenOp::Release(self.option(Self::epoch)?)),
+            [10] => Op::Search(Arc::new(self.search(routing)?)),
+            [11] => Op::Watch,
+            [12] => Op::KeepPlace(self.number()?),
             _ => return None,
         })
     }
@@ -319,14 +328,9 @@ impl Reader<'_> {
             20 => AcquireError::TooYoung {
                 older: OwnerId(self.number()?),
             },
-            21 => {
-                let waits = self.at_most(MOST_ITEMS, |reader| {
-                    Some((OwnerId(reader.number()?), reader.key()?))
-                })?;
-                AcquireError::Deadlock {
-                    cycle: Box::new(Cycle { waits }),
-                }
-            }
+            21 => AcquireError::Deadlock {
+                cycle: Box::new(self.cycle()?),
+            },
             22 => AcquireError::TtlTooShort {
                 ttl: self.time()?,
                 min: self.time()?,
@@ -385,7 +389,10 @@ impl Reader<'_> {
     }
 
     #[inline]
-    pub(in crate::node) fn result(&mut self) -> Option<Result<Found, Box<AcquireError>>> {
+    pub(in crate::node) fn result(
+        &mut self,
+        routing: Routing,
+    ) -> Option<Result<Found, Box<AcquireError>>> {
         Some(match self.take()? {
             [0] => Ok(Found::Nothing),
             [1] => Ok(Found::Lock(Some(Box::new(self.key()?)), self.token()?)),
@@ -398,6 +405,7 @@ impl Reader<'_> {
                 FencingToken::new(self.hash()?).ok()?.to_token(),
             )),
             [7] => Ok(Found::Borders(self.borders()?)),
+            [8] => Ok(Found::Graph(Box::new(self.graph(routing)?))),
             [code] => Err(Box::new(self.refusal(code)?)),
         })
     }

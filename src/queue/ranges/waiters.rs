@@ -12,7 +12,7 @@
 //! Waiters for the same interval in the same mode form a *group*, in which only the first can be
 //! next. So the end of a lock takes time in the number of groups that it has blocked, however long
 //! these are. A waiter that passes is a group by itself. So is a waiter whose own transaction has a
-//! lock that would exclude the others of its group.
+//! lock that would exclude the others of its group, and a [placeholder](Order::Placeholder).
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 
@@ -20,7 +20,7 @@ use foldhash::fast::RandomState;
 
 use super::index::Index;
 use super::{LockName, RangeLock, RangeTable};
-use crate::queue::Waiter;
+use crate::queue::{Order, Waiter};
 use crate::sync::Arc;
 use crate::sync::shrink::{shrink, shrinks};
 use crate::types::{Interval, Mode};
@@ -317,7 +317,8 @@ impl RangeTable {
         ask: RangeAsk,
         own: Option<impl ExactSizeIterator<Item = LockName>>,
     ) -> u64 {
-        let is_alone = ask.passes || self.meets_own(&ask, own);
+        let is_placeholder = waiter.request.order() == Order::Placeholder;
+        let is_alone = ask.passes || is_placeholder || self.meets_own(&ask, own);
         self.add_to_group(waiter, ask, is_alone)
     }
 
@@ -411,6 +412,7 @@ impl RangeTable {
         {
             if let Some(number) = self.waiters.groups.get(&id).map(Group::first)
                 && let Some(first) = self.waiter(number)
+                && first.0.request.order() != Order::Placeholder
                 && self.admits(&first.1, number)
             {
                 return Some(first.clone());

@@ -11,10 +11,11 @@ use smallvec::SmallVec;
 
 use super::part::TransactionPart;
 use crate::engine::block_on::block_on;
-use crate::engine::seam::coordination::Conditions;
 use crate::error::AcquireError;
 use crate::manager::coordinated::as_timeout;
-use crate::node::holders::{Address, Asked, Pending, Progress, Target};
+use crate::node::holders::{Address, Asked, Pending, Progress, Queueing, Target};
+use crate::queue::Waiter;
+use crate::sync::Arc;
 use crate::table::Given;
 use crate::transaction::{ByteRange, Shape, Space};
 use crate::types::{FencingToken, Key, Mode, ToKey};
@@ -230,13 +231,20 @@ impl<'n> PartLock<'n> {
         self.ask_fast().map_or_else(|| self.try_slow(None), Ok)
     }
 
-    pub(in crate::node) fn try_slow(&mut self, conditions: Option<&Conditions>) -> Answer {
+    pub(in crate::node) fn try_slow(&mut self, queueing: Option<&Queueing>) -> Answer {
         if !matches!(self.stage, Stage::New) {
             return self.block(Some(Instant::now()));
         }
-        match self.advance(self.address.ask(&self.asked, false, None, conditions)) {
+        match self.advance(self.address.ask(&self.asked, false, None, queueing)) {
             Poll::Ready(answer) => answer,
             Poll::Pending => Err(AcquireError::TimedOut),
+        }
+    }
+
+    pub(in crate::node) fn waiter(&self) -> Option<&Arc<Waiter>> {
+        match &self.stage {
+            Stage::Waiting(pending) => Some(pending.waiter()),
+            Stage::New | Stage::Done => None,
         }
     }
 
@@ -259,14 +267,13 @@ impl<'n> PartLock<'n> {
     pub(in crate::node) fn poll_answer(
         &mut self,
         context: &Context<'_>,
-        conditions: Option<&Conditions>,
+        queueing: Option<&Queueing>,
     ) -> Poll<Answer> {
         loop {
             let attempt = match &self.stage {
-                Stage::New => {
-                    self.address
-                        .ask(&self.asked, true, Some(context.waker()), conditions)
-                }
+                Stage::New => self
+                    .address
+                    .ask(&self.asked, true, Some(context.waker()), queueing),
                 Stage::Waiting(pending) => {
                     ready!(pending.waiter().poll_answered(context));
                     self.address.finish(pending, false)

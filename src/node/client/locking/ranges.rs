@@ -1,0 +1,102 @@
+//! A range that lies in several shards. Each *piece* is asked for at a step of its own.
+//!
+//! The first piece goes alone, so that a range that is refused there troubles no other shard. As on
+//! a manager, a range that waits holds none of its pieces, and later requests wait behind all of
+//! them. So after a refusal it:
+//!
+//! 1. gives back the pieces that it has,
+//! 2. leaves a *placeholder* in each of its shards (`server/placeholders.rs`),
+//! 3. waits for the piece that was refused, and then tries the others again.
+//!
+//! Only earlier requests can refuse it again, and those that it waits for.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use scopeguard::guard;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::{FIRST_WINDOW, Locking};
+use crate::error::AcquireError;
+use crate::node::client::tasks::race;
+use crate::node::wire::{Item, Op};
+
+/// Between two repeats of the placeholders. A node drops them after several times as long.
+const PAUSE: Duration = Duration::from_secs(1);
+/// The longest pause after a refusal.
+const MOST_TICKS: u32 = 16;
+
+impl Locking<'_> {
+    /// Locks the pieces into which the range of that item was divided.
+    pub(super) async fn lock_pieces(&mut self, whole: Item) -> Result<(), AcquireError> {
+        let holder = self.holder;
+        let coordinator = &holder.coordinator;
+        if self.try_together(1).await? && self.try_rest(usize::MAX).await? {
+            return Ok(());
+        }
+        let first = whole.step;
+        let since = holder.turn_for(&mut holder.state.lock(), &whole).since;
+        self.give_back(first);
+        let step = holder.take_step();
+        let items = [Item { step, ..whole }];
+        self.placeholders = Some(Box::new(items[0].clone()));
+        let _withdrawal = guard(items.to_vec(), |items| {
+            holder.send_rollback(holder.state.lock(), step..step + 1, items);
+        });
+        let place = || coordinator.call(Op::KeepPlace(since), None, &items, PAUSE);
+        place().await;
+        let repeats = async {
+            while (coordinator.sleep_until(coordinator.now().saturating_add(PAUSE))).await {
+                place().await;
+            }
+            Err(AcquireError::Closed)
+        };
+        race(self.wait_for_pieces(), repeats).await
+    }
+
+    async fn wait_for_pieces(&mut self) -> Result<(), AcquireError> {
+        let coordinator = &self.holder.coordinator;
+        let mut refusals = 0;
+        loop {
+            let first = self.holder.next_step();
+            self.range = Some(first);
+            while self.lock_first().await?.is_some() {}
+            if self.try_rest(FIRST_WINDOW).await? {
+                return Ok(());
+            }
+            self.give_back(first);
+            // Two ranges that both pass could go on refusing each other in step.
+            refusals += 1;
+            let random = xxh3_64_with_seed(self.wanted[0].0.place.start(), first) as u32;
+            let pause = coordinator.tick * (random % refusals.min(MOST_TICKS));
+            (coordinator.sleep_until(coordinator.now().saturating_add(pause))).await;
+        }
+    }
+
+    /// Tries all pieces that are left, at first so many. False if it has to wait for the next one.
+    async fn try_rest(&mut self, mut window: usize) -> Result<bool, AcquireError> {
+        while !self.wanted.is_empty() {
+            if !self.try_together(window).await? {
+                return Ok(false);
+            }
+            window = window.saturating_mul(2);
+        }
+        Ok(true)
+    }
+
+    /// Gives back the pieces from that step on. They are tried last.
+    fn give_back(&mut self, first: u64) {
+        let key = self.wanted[0].0.key;
+        let state = self.holder.state.lock();
+        let held = state.locks.iter().filter(|(item, _)| item.step >= first);
+        let mut held: VecDeque<_> = held
+            .map(|(item, _)| (item.target.clone(), item.mode))
+            .collect();
+        drop(state);
+        for (target, _) in &mut held {
+            target.key = key;
+        }
+        self.wanted.append(&mut held);
+        drop(self.holder.roll_back(first));
+    }
+}

@@ -1,0 +1,169 @@
+//! One wait for a lock: its turn, and the work that goes on beside it.
+//!
+//! The node of the key acknowledges the wait with a *ticket*. Each later request for that lock has
+//! the ticket, so the holder keeps its turn after a timeout, and on the shard's next node
+//! (`server/waits.rs`).
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
+
+use super::deadlock::Detection;
+use super::delivery::{Call, Outcome};
+use super::holder::{Holder, State};
+use super::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
+use crate::engine::seam::coordination::Boxed;
+use crate::error::AcquireError;
+use crate::node::wire::waits::{Queued, Stamp, Turn};
+use crate::node::wire::{Item, Op};
+use crate::queue::Standing;
+use crate::sync::Mutex;
+use crate::types::{Key, Mode, Timestamp};
+
+/// What a holder keeps of its waits.
+#[derive(Default)]
+pub(super) struct Waited {
+    /// That of the last wait, until this has its answer.
+    turn: Option<KeptTurn>,
+    /// It has ever been in a queue.
+    has_queued: bool,
+}
+
+#[derive(Clone, Copy)]
+struct KeptTurn {
+    key: Key,
+    /// A restart ends the turn.
+    restarts: u64,
+    since: u64,
+    ticket: Option<Stamp>,
+}
+
+impl Waited {
+    #[inline]
+    pub(super) fn end_turn(&mut self, keys: &[Key]) {
+        self.turn.take_if(|turn| keys.contains(&turn.key));
+    }
+}
+
+/// What the futures of one wait tell each other. One task polls them all, so it needs no waker.
+#[derive(Default)]
+pub(super) struct News {
+    /// The last acknowledgement.
+    pub(super) queued: Option<Queued>,
+    /// A node or a coordinator of release 0.3.0 may be part of a cycle.
+    pub(super) needs_probes: bool,
+    /// Set when the nodes that may wound the holder are known: a lock on each of them.
+    pub(super) watched: Option<Vec<Item>>,
+}
+
+impl Holder {
+    /// The turn for a request that may wait: the last one, if that was for the same key.
+    #[inline]
+    pub(super) fn turn_for(&self, state: &mut State, item: &Item) -> Turn {
+        let new = KeptTurn {
+            key: item.target.key,
+            restarts: state.restarts,
+            since: item.step,
+            ticket: None,
+        };
+        let turn = &mut state.waited.turn;
+        turn.take_if(|kept| kept.key != new.key || kept.restarts != new.restarts);
+        let KeptTurn { since, ticket, .. } = *turn.get_or_insert(new);
+        Turn {
+            since,
+            ticket,
+            standing: Standing {
+                begun: self.coordinator.stamps.at(self.begun).0,
+                locks: state.locks.len(),
+                was_restarted: state.restarts > 0,
+                rule: self.coordinator.victim,
+            },
+        }
+    }
+
+    /// Whether its next wait may well close a cycle.
+    #[inline]
+    pub(super) fn expects_cycle(&self) -> bool {
+        let has_queued = self.state.lock().waited.has_queued;
+        has_queued && !self.coordinator.busy_nodes().is_empty()
+    }
+
+    /// Waits for the outcome of a request until the `end`. `placeholders` is the item of those.
+    pub(super) async fn wait(
+        &self,
+        call: &mut Call<'_>,
+        item: &Item,
+        placeholders: Option<&Item>,
+        end: Timestamp,
+    ) -> Result<Vec<Outcome>, AcquireError> {
+        let news = Mutex::new(News::default());
+        // No cycle begins at a holder that is in the way of nothing.
+        let is_in_way = self.len() > 0 || placeholders.is_some();
+        let mut detection = pin!(Detection::new(self, item, placeholders, &news).run());
+        let mut probes = None;
+        let mut watches: Vec<Boxed<'_, ()>> = vec![];
+        poll_fn(|context| {
+            let answer = call.poll_until(end, context);
+            if let Some(queued) = call.take_queued() {
+                self.note_queued(&queued);
+                news.lock().queued = Some(queued);
+            }
+            if let Poll::Ready(answer) = answer {
+                return Poll::Ready(answer.ok_or(AcquireError::TimedOut));
+            }
+            if !is_in_way {
+                return Poll::Pending;
+            }
+            if detection.as_mut().poll(context).is_ready() {
+                return Poll::Ready(Err(AcquireError::Closed));
+            }
+            let watched = news.lock().watched.take();
+            if let Some(watched) = watched {
+                let watch = |lock| Box::pin(self.watch_for_wound(lock)) as _;
+                watches = watched.into_iter().map(watch).collect();
+            }
+            watches.retain_mut(|watch| watch.as_mut().poll(context).is_pending());
+            let needs_probes = news.lock().needs_probes || call.is_in_format_1();
+            // A permit may come from any of its holders.
+            if needs_probes && probes.is_none() && !matches!(item.mode, Mode::Permit { .. }) {
+                probes = Some(Box::pin(self.send_probes(item)));
+            }
+            match &mut probes {
+                Some(probes) => probes.as_mut().poll(context).map(Err),
+                None => Poll::Pending,
+            }
+        })
+        .await
+    }
+
+    fn note_queued(&self, queued: &Queued) {
+        let coordinator = &self.coordinator;
+        coordinator
+            .stamps
+            .observe(queued.arrived, coordinator.now());
+        let waited = &mut self.state.lock().waited;
+        waited.has_queued = true;
+        if let Some(turn) = &mut waited.turn {
+            turn.ticket.get_or_insert(queued.ticket);
+        }
+    }
+
+    /// Checks the holder's locks as soon as the node of this one has wounded it.
+    async fn watch_for_wound(&self, lock: Item) {
+        let coordinator = &self.coordinator;
+        let items = [lock];
+        loop {
+            let start = coordinator.now();
+            let watch = coordinator.call(Op::Watch, None, &items, coordinator.patience());
+            let mut pause = SHORTEST_PAUSE;
+            if watch.await[0].result.is_err() {
+                // The holder notes the result, which ends its wait.
+                let _ = self.confirm(None).await;
+                pause = LONGEST_PAUSE;
+            }
+            if !coordinator.sleep_until(start.saturating_add(pause)).await {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! What the waits of a coordinator need of its holder.
+
+use std::task::{Context, Poll};
+
+use super::Holders;
+use super::call::Address;
+use crate::engine::Engine;
+use crate::engine::seam::coordination::Conditions;
+use crate::error::AcquireError;
+use crate::queue::{Age, Entered, LockName, Order, Published, Request, Standing, Waiter, Work};
+use crate::sync::Arc;
+use crate::transaction::{InSpace, enter_request};
+use crate::types::{HolderId, Key, Mode};
+
+/// The options of a coordinator's request that only a queue needs.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::node) struct Queueing {
+    pub(in crate::node) conditions: Option<Conditions>,
+    /// Its number among the waiters, unless it is a newcomer.
+    pub(in crate::node) position: Option<u64>,
+    pub(in crate::node) standing: Option<Standing>,
+    /// It is a piece of a range that waits across shards.
+    pub(in crate::node) has_placeholders: bool,
+    /// From now on, a wait of the transaction does not renew its locks here.
+    pub(in crate::node) is_coordinated: bool,
+}
+
+impl Queueing {
+    /// Notes what other threads have to know of the request.
+    pub(super) fn publish(&self, state: &mut Published) -> Order {
+        state.is_coordinated |= self.is_coordinated;
+        if self.standing.is_some() {
+            state.remote.get_or_insert_default().standing = self.standing;
+        }
+        let passing = state.remote.as_ref().and_then(|remote| remote.passing);
+        if self.has_placeholders && passing.is_some() && passing == self.position {
+            Order::Passing
+        } else {
+            Order::InTurn
+        }
+    }
+}
+
+impl Holders {
+    /// Whether the node knows the holder, and that has not given up the step.
+    pub(in crate::node) fn may_ask(&self, engine: &Engine, id: HolderId, step: u64) -> bool {
+        let mut may_ask = false;
+        self.call_if_known(engine, id, |call| {
+            may_ask = call.check_request(step).is_ok();
+        });
+        may_ask
+    }
+}
+
+impl Address<'_> {
+    /// Adds a waiter that is never granted. The caller has to take it out.
+    pub(in crate::node) fn add_placeholder(
+        self,
+        key: Key,
+        place: &InSpace,
+        (step, mode): (u64, Mode),
+    ) -> Option<Arc<Waiter>> {
+        place.check(self.engine, mode).ok()?;
+        let core = self.evaluate(|call| {
+            call.check_request(step).ok()?;
+            Some(Arc::clone(&call.holder.core))
+        })?;
+        let mut request = Request::in_mode(self.plain(key), mode);
+        request.work = Some(Work {
+            core: Some(core),
+            age: Age::default(),
+            locks: 0,
+            position: None,
+            is_in_space: true,
+            order: Order::Placeholder,
+        });
+        let own = None::<&std::iter::Empty<LockName>>;
+        match enter_request(self.engine, request, Some(place), own, true).ok()? {
+            Entered::Waiting(waiter) => Some(waiter),
+            Entered::Granted(_) => None,
+        }
+    }
+
+    /// Ready once the transaction is aborted. This leaves its waker, *then* checks. An abort sets
+    /// the phase and takes the waker, under the same lock.
+    pub(in crate::node) fn poll_abort(self, context: &Context<'_>) -> Poll<AcquireError> {
+        if let Some(core) = self.core() {
+            let waker = context.waker().clone();
+            let mut state = core.state.lock();
+            let old = state.remote.get_or_insert_default().watch.replace(waker);
+            drop(state);
+            drop(old);
+        }
+        match self.evaluate(|call| call.check_not_aborted()) {
+            Ok(()) => Poll::Pending,
+            Err(error) => Poll::Ready(error.into()),
+        }
+    }
+}

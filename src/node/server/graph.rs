@@ -1,0 +1,205 @@
+//! The answers to a search for a deadlock (`client/deadlock.rs`). Each edge is read from its queue
+//! when it is asked for, so none has to be withdrawn.
+
+use std::collections::VecDeque;
+use std::sync::Weak;
+
+use super::serve::{Serving, done};
+use super::waits::Present;
+use crate::engine::deadlock::{Candidate, Obstacle};
+use crate::engine::seam::coordination::Place;
+use crate::node::holders::Piece;
+use crate::node::wire::waits::{Break, Edge, Graph, Question, Search, Wait, WaitAddress};
+use crate::node::wire::{Found, Item};
+use crate::queue::{TransactionCore, Waiter};
+use crate::sync::Arc;
+use crate::types::HolderId;
+
+/// No less than the size of a wait or an edge in a message, besides its place.
+const WAIT_BYTES: usize = 96;
+const EDGE_BYTES: usize = 48;
+
+/// The numbers of the waiters that a reply has.
+type Listed = foldhash::HashSet<u64>;
+type Waiters = VecDeque<Arc<Waiter>>;
+
+fn id_of(core: &TransactionCore) -> HolderId {
+    core.id_in(&core.state.lock())
+}
+
+impl Serving<'_> {
+    #[cold]
+    pub(super) fn search(&mut self, pieces: &mut [Piece<'_>], search: &Search) {
+        let server = self.server;
+        server.stamps.observe(search.sent, self.arrived);
+        // The order of ids is not the same in each run.
+        pieces.sort_by_key(|piece| piece.index);
+        let mut listed = Listed::default();
+        for (at, piece) in pieces.iter().enumerate() {
+            let item = piece.item;
+            let here = item.target.place.first();
+            let mut graph = Box::new(Graph {
+                read: server.stamps.at(self.arrived),
+                ..Graph::default()
+            });
+            let mut needs_proof = false;
+            if let Question::Announce { address, .. } = &search.question {
+                self.announce(item, address, &mut graph);
+            }
+            match &search.question {
+                Question::Announce { most, .. } | Question::Follow { most } => {
+                    let own = self.present(item.id).map(|wait| wait.waiter);
+                    self.follow(own.as_slice(), &here, &mut listed, &mut graph);
+                    if at + 1 == pieces.len() && self.room > 0 {
+                        let all = server.waits.lock().all_with_locks(*most);
+                        self.follow(&all, &here, &mut listed, &mut graph);
+                    }
+                }
+                Question::Confirm => {
+                    graph.waits.extend(self.named(item).map(|(_, wait)| wait));
+                    needs_proof = !server.proofs.is_recent(self.engine, &piece.shard);
+                }
+                Question::Break(order) => self.break_wait(item, order),
+            }
+            self.add(piece, done(Ok(Found::Graph(graph))), needs_proof);
+        }
+        server.sweep_later(self.engine);
+    }
+
+    fn present(&self, id: HolderId) -> Option<Present> {
+        self.server.waits.lock().of(id).cloned()
+    }
+
+    /// Lets the holder's locks lead to its wait, and *then* looks for their waiters.
+    fn announce(&self, item: &Item, address: &WaitAddress, graph: &mut Graph) {
+        let Some(core) = self.address(item.id, item.ttl).publish() else {
+            return;
+        };
+        let mut waits = self.server.waits.lock();
+        // Its core leads to a wait on this node.
+        if (waits.of(item.id)).is_none_or(|wait| wait.address.step != address.step) {
+            graph.is_new = waits.announce(item.id, address, self.arrived);
+        }
+        drop(waits);
+        graph.is_awaited = self.engine.waits().may_be_awaited(&core);
+        graph.wounds = self.engine.detector.wounds() && core.rank().is_some();
+    }
+
+    /// Adds these waiters and those that they lead to: the first one, and then as many as fit.
+    fn follow(
+        &mut self,
+        firsts: &[Weak<Waiter>],
+        here: &Place,
+        listed: &mut Listed,
+        graph: &mut Graph,
+    ) {
+        let mut open: Waiters = firsts.iter().filter_map(Weak::upgrade).collect();
+        while let Some(waiter) = open.pop_front() {
+            // No search could ask for a waiter without a coordinator.
+            let is_remote = |core: &Arc<_>| self.present(id_of(core)).is_some();
+            let is_full = self.room == 0 && !graph.waits.is_empty();
+            if !(is_full && waiter.request.core().is_some_and(is_remote))
+                && listed.insert(waiter.number())
+            {
+                graph.waits.extend(self.read(&waiter, here, &mut open));
+            }
+        }
+    }
+
+    /// The wait of a waiter that is in its queue. Its blockers that wait here are added to `next`.
+    fn read(&mut self, waiter: &Arc<Waiter>, here: &Place, next: &mut Waiters) -> Option<Wait> {
+        let id = id_of(waiter.request.core()?);
+        let own = self.describe(waiter, here)?;
+        let Candidate { rank, mut standing } = Candidate::of(waiter);
+        standing.rule = self.engine.detector.rule_for(standing.rule);
+        let mut bytes = WAIT_BYTES + own.address.place.start().len();
+        let mut wait = Wait {
+            id,
+            address: own.address,
+            key: waiter.key(),
+            number: waiter.number(),
+            arrived: own.arrived,
+            age: rank.map(|(age, _)| age),
+            standing,
+            is_old: own.is_old,
+            edges: vec![],
+        };
+        for obstacle in self.engine.waits().obstacles(waiter)? {
+            let to = id_of(&obstacle.core);
+            bytes += EDGE_BYTES;
+            if let Some(address) = self.address_of(&obstacle, here, next) {
+                bytes += address.place.start().len();
+                wait.edges.push(Edge {
+                    to,
+                    address,
+                    token: obstacle.token,
+                    may_pass: obstacle.may_pass,
+                });
+            } else {
+                wait.is_old |= self.server.probes.lock().has(to);
+            }
+        }
+        self.room = self.room.saturating_sub(bytes);
+        Some(wait)
+    }
+
+    /// Where a blocker waits, if it may.
+    fn address_of(&self, of: &Obstacle, here: &Place, next: &mut Waiters) -> Option<WaitAddress> {
+        if let Some(waiter) = of.core.waiter()
+            && let Some(wait) = self.describe(&waiter, here)
+        {
+            next.push_back(waiter);
+            return Some(wait.address);
+        }
+        let id = id_of(&of.core);
+        self.server.waits.lock().announced(id).cloned()
+    }
+
+    /// `None` if its coordinator has gone on to a later step, or has yet to be acknowledged.
+    fn describe(&self, waiter: &Arc<Waiter>, here: &Place) -> Option<Present> {
+        let core = waiter.request.core()?;
+        let id = id_of(core);
+        let weak = Arc::downgrade(waiter);
+        if core.state.lock().is_coordinated {
+            let waits = self.server.waits.lock();
+            let wait = waits.of(id).filter(|wait| wait.waiter.ptr_eq(&weak))?;
+            let last = waits.announced(id).map_or(0, |address| address.step);
+            return (last <= wait.address.step).then(|| wait.clone());
+        }
+        Some(Present {
+            waiter: weak,
+            address: WaitAddress {
+                place: here.clone(),
+                // It has no steps. This tells it from the next wait with its number.
+                step: waiter.since.as_nanos(),
+            },
+            ticket: <_>::default(),
+            arrived: <_>::default(),
+            is_old: false,
+            is_victim: false,
+        })
+    }
+
+    /// The waiter whose number is the step of the item.
+    fn named(&mut self, item: &Item) -> Option<(Arc<Waiter>, Wait)> {
+        let waiter = self.engine.waits().waiter(item.target.key, item.step)?;
+        let wait = self.read(&waiter, &item.target.place.first(), &mut Waiters::new())?;
+        (wait.id == item.id).then_some((waiter, wait))
+    }
+
+    fn break_wait(&mut self, item: &Item, order: &Break) {
+        let (next, token) = order.next;
+        if let Some((waiter, wait)) = self.named(item)
+            && wait.address.step == order.step
+            && wait.edge_to(next).is_some_and(|edge| edge.token == token)
+            && self.server.stamps.at(self.arrived) <= order.until
+        {
+            if let Some(cycle) = &order.cycle {
+                self.server.waits.lock().mark_victim(item.id);
+                self.engine.waits().fail_victim(&waiter, cycle);
+            } else {
+                self.engine.waits().let_pass(&waiter);
+            }
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! The *placeholders* of a range that waits across shards (`client/locking/ranges.rs`): in each
+//! shard, a waiter that is never granted. Later requests wait behind it.
+//!
+//! They have a step of their own, and go with its rollback. A request adds them, *then* checks the
+//! step. A rollback is noted, *then* looks for them. The lock of the holder orders the two.
+
+use std::collections::BTreeMap;
+
+use super::serve::{Serving, done};
+use crate::engine::Engine;
+use crate::engine::seam::coordination::{Bounds, Detail};
+use crate::node::holders::Piece;
+use crate::node::wire::Found;
+use crate::queue::Waiter;
+use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
+use crate::transaction::InSpace;
+use crate::types::{HolderId, Timestamp};
+
+/// See the head of this file. No waiter joins or leaves under its lock.
+#[derive(Default)]
+pub(super) struct Placeholders {
+    /// By holder and step.
+    all: Mutex<BTreeMap<(HolderId, u64), OfRange>>,
+    /// Written under that lock.
+    is_used: AtomicBool,
+}
+
+#[derive(Default)]
+struct OfRange {
+    heard: Timestamp,
+    /// By the first position of their pieces.
+    waiters: BTreeMap<Box<[u8]>, Arc<Waiter>>,
+}
+
+impl Placeholders {
+    #[inline]
+    pub(super) fn has(&self, id: HolderId) -> bool {
+        self.is_used() && !self.steps_of(id).is_empty()
+    }
+
+    #[inline]
+    pub(super) fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::SeqCst)
+    }
+
+    fn steps_of(&self, id: HolderId) -> Vec<u64> {
+        let all = self.all.lock();
+        let own = all.range((id, 0)..=(id, u64::MAX));
+        own.map(|(&(_, step), _)| step).collect()
+    }
+
+    fn change<R>(&self, range: (HolderId, u64), change: impl FnOnce(&mut OfRange) -> R) -> R {
+        let mut all = self.all.lock();
+        self.is_used.store(true, Ordering::SeqCst);
+        change(all.entry(range).or_default())
+    }
+
+    /// Drops those that were not repeated since then. Returns whether any are left.
+    pub(super) fn keep_since(&self, engine: &Engine, oldest: Timestamp) -> bool {
+        let mut idle = vec![];
+        let mut all = self.all.lock();
+        all.retain(|_, range| {
+            if range.heard < oldest {
+                idle.extend(range.waiters.values().cloned());
+            }
+            range.heard >= oldest
+        });
+        self.is_used.store(!all.is_empty(), Ordering::SeqCst);
+        drop(all);
+        // In an order that is the same in each run.
+        idle.sort_by_key(|waiter| waiter.number());
+        for waiter in &idle {
+            engine.waits().leave(waiter, None);
+        }
+        self.is_used()
+    }
+}
+
+impl Serving<'_> {
+    /// Gives each piece of one holder's range its placeholder, for the turn that began at `since`.
+    #[cold]
+    pub(super) fn keep_place(&mut self, pieces: &[Piece<'_>], since: u64) {
+        let id = pieces[0].item.id;
+        // The range's own requests come before its placeholders.
+        let next = self.engine.queues().take_number();
+        let mut waits = self.server.waits.lock();
+        let number = waits.number_of(id, since).unwrap_or(next);
+        waits.keep_turn(id, since, number, self.arrived);
+        drop(waits);
+        for piece in pieces {
+            // Only the order depends on it, and the next repeat tries again.
+            let _ = self.add_placeholder(piece);
+            self.add(piece, done(Ok(Found::Nothing)), false);
+        }
+        self.withdraw_placeholders_of(id);
+        self.server.sweep_later(self.engine);
+    }
+
+    fn add_placeholder(&self, piece: &Piece<'_>) -> Option<()> {
+        let item = piece.item;
+        let Detail::InSpace(whole) = &item.target.detail else {
+            return None;
+        };
+        let span = item.target.place.to_span().within(&piece.shard.span)?;
+        span.as_keys()?;
+        let placeholders = &self.server.placeholders;
+        let known = placeholders.change((item.id, item.step), |range| {
+            range.heard = self.arrived;
+            range.waiters.get(span.start()).cloned()
+        });
+        if known.is_some_and(|waiter| !waiter.is_answered()) {
+            return Some(());
+        }
+        let bounds = Bounds {
+            space: whole.space,
+            interval: span.positions(),
+            is_numeric: false,
+        };
+        let (key, place) = InSpace::of(self.engine, &bounds);
+        let address = self.address(item.id, item.ttl);
+        let waiter = address.add_placeholder(key, &place, (item.step, item.mode))?;
+        let replaced = placeholders.change((item.id, item.step), |range| {
+            range.waiters.insert(span.start().into(), waiter)
+        });
+        if let Some(replaced) = replaced {
+            self.engine.waits().leave(&replaced, None);
+        }
+        Some(())
+    }
+
+    /// Drops the placeholders that the holders of this request have given up.
+    #[cold]
+    pub(super) fn withdraw_placeholders(&self) {
+        if let Some((id, _)) = self.request.holder()
+            && let Some(earlier) = self.request.earlier
+        {
+            for &number in &earlier.aborts {
+                self.withdraw_placeholders_of(HolderId::new(id.owner(), number));
+            }
+            self.withdraw_placeholders_of(id);
+        }
+    }
+
+    #[cold]
+    pub(super) fn withdraw_placeholders_of(&self, id: HolderId) {
+        let placeholders = &self.server.placeholders;
+        for step in placeholders.steps_of(id) {
+            if self.server.holders.may_ask(self.engine, id, step) {
+                continue;
+            }
+            let range = placeholders.all.lock().remove(&(id, step));
+            for waiter in range.unwrap_or_default().waiters.values() {
+                self.engine.waits().leave(waiter, None);
+            }
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! What a node knows about the waits of coordinators: their turns in its queues, and where the
+//! holders of its locks wait. Nothing of it is logged. The coordinators say it again to the next
+//! leader.
+//!
+//! A queue is in the order of its waiters' numbers. A request gets:
+//!
+//! | if | the number |
+//! |---|---|
+//! | its turn has waited here before | that it had |
+//! | it has a ticket, from the shard's last node | of that ticket, below those of all newcomers |
+//! | neither | that comes next |
+//!
+//! No other lock is taken inside the lock of [`Waits`], and no waiter is dropped there.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Weak;
+
+use crate::node::wire::waits::{Queued, Stamp, Turn, WaitAddress};
+use crate::queue::{FIRST_NUMBER, Waiter};
+use crate::sync::shrink::shrink;
+use crate::types::{HolderId, Timestamp};
+
+/// See the head of this file.
+#[derive(Default)]
+pub(super) struct Waits {
+    present: foldhash::HashMap<HolderId, Present>,
+    /// Those of them whose holders have locks, by their arrival.
+    with_locks: BTreeMap<Stamp, Weak<Waiter>>,
+    turns: foldhash::HashMap<HolderId, KnownTurn>,
+    /// The numbers that were made of tickets, while a waiter may have them.
+    taken: BTreeSet<u64>,
+    announced: foldhash::HashMap<HolderId, Announcement>,
+}
+
+/// A request that is in a queue.
+#[derive(Clone)]
+pub(super) struct Present {
+    pub(super) waiter: Weak<Waiter>,
+    pub(super) address: WaitAddress,
+    pub(super) ticket: Stamp,
+    pub(super) arrived: Stamp,
+    /// It has come in format 1.
+    pub(super) is_old: bool,
+    /// A search across nodes has chosen it.
+    pub(super) is_victim: bool,
+}
+
+struct KnownTurn {
+    since: u64,
+    number: u64,
+    used: Timestamp,
+}
+
+struct Announcement {
+    address: WaitAddress,
+    heard: Timestamp,
+}
+
+impl Waits {
+    /// The number that a turn has had here.
+    pub(super) fn number_of(&self, id: HolderId, since: u64) -> Option<u64> {
+        let known = self.turns.get(&id).filter(|known| known.since == since)?;
+        Some(known.number)
+    }
+
+    /// The number for a request that may wait, unless it is a newcomer.
+    pub(super) fn position(&mut self, id: HolderId, turn: &Turn, now: Timestamp) -> Option<u64> {
+        let number = self.number_of(id, turn.since).or_else(|| {
+            // Two nodes may have made the same ticket.
+            let first = turn.ticket?.0.min(FIRST_NUMBER / 2).max(1);
+            (first..FIRST_NUMBER).find(|&number| self.taken.insert(number))
+        })?;
+        self.keep_turn(id, turn.since, number, now);
+        Some(number)
+    }
+
+    pub(super) fn keep_turn(&mut self, id: HolderId, since: u64, number: u64, used: Timestamp) {
+        // A late copy of an earlier request changes nothing.
+        if self.turns.get(&id).is_none_or(|known| known.since <= since) {
+            let turn = KnownTurn {
+                since,
+                number,
+                used,
+            };
+            self.turns.insert(id, turn);
+        }
+    }
+
+    pub(super) fn end_turn(&mut self, id: HolderId, since: u64) {
+        if self.number_of(id, since).is_some() {
+            self.turns.remove(&id);
+        }
+    }
+
+    pub(super) fn enter(&mut self, id: HolderId, wait: Present, has_locks: bool) {
+        if has_locks {
+            self.with_locks.insert(wait.arrived, wait.waiter.clone());
+        }
+        if let Some(old) = self.present.insert(id, wait) {
+            self.with_locks.remove(&old.arrived);
+        }
+    }
+
+    /// Takes out the request of that step.
+    pub(super) fn leave(&mut self, id: HolderId, step: u64, now: Timestamp) -> Option<Present> {
+        self.of(id).filter(|wait| wait.address.step == step)?;
+        let wait = self.present.remove(&id)?;
+        self.with_locks.remove(&wait.arrived);
+        if let Some(turn) = self.turns.get_mut(&id) {
+            turn.used = now;
+        }
+        Some(wait)
+    }
+
+    pub(super) fn of(&self, id: HolderId) -> Option<&Present> {
+        self.present.get(&id)
+    }
+
+    pub(super) fn mark_victim(&mut self, id: HolderId) {
+        if let Some(wait) = self.present.get_mut(&id) {
+            wait.is_victim = true;
+        }
+    }
+
+    /// The waiters that have locks, if there are no more than `most`.
+    pub(super) fn all_with_locks(&self, most: usize) -> Vec<Weak<Waiter>> {
+        if self.with_locks.len() > most {
+            return vec![];
+        }
+        self.with_locks.values().cloned().collect()
+    }
+
+    pub(super) fn acknowledgement(&self, id: HolderId, step: u64) -> Option<Queued> {
+        let wait = self.of(id).filter(|wait| wait.address.step == step)?;
+        Some(Queued {
+            ticket: wait.ticket,
+            arrived: wait.arrived,
+            has_announcements: !self.announced.is_empty(),
+            needs_copy: false,
+        })
+    }
+
+    /// Notes where a holder waits. False if that is no news.
+    pub(super) fn announce(&mut self, id: HolderId, at: &WaitAddress, heard: Timestamp) -> bool {
+        let known = self.announced(id).map(|known| known.step);
+        if known <= Some(at.step) {
+            let address = at.clone();
+            self.announced.insert(id, Announcement { address, heard });
+        }
+        known < Some(at.step)
+    }
+
+    /// Where the holder has last said that it waits. That wait may be over.
+    pub(super) fn announced(&self, id: HolderId) -> Option<&WaitAddress> {
+        Some(&self.announced.get(&id)?.address)
+    }
+
+    /// Drops what was not used since then. Returns whether anything is left.
+    pub(super) fn keep_since(&mut self, oldest: Timestamp) -> bool {
+        self.announced.retain(|_, own| own.heard >= oldest);
+        self.turns
+            .retain(|id, turn| turn.used >= oldest || self.present.contains_key(id));
+        let numbers = self.turns.values().map(|turn| turn.number);
+        self.taken = numbers.filter(|&number| number < FIRST_NUMBER).collect();
+        shrink(&mut self.announced);
+        shrink(&mut self.turns);
+        shrink(&mut self.present);
+        !self.announced.is_empty() || !self.turns.is_empty()
+    }
+}

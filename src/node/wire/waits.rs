@@ -1,0 +1,324 @@
+//! The messages about waits, and their bytes. Only format 2 has them.
+//!
+//! A *stamp* is a time of the cluster (`client/stamps.rs`), in eight bytes.
+//!
+//! - turn: step, option of ticket, standing
+//! - standing: stamp, locks, flag "restarted", rule for victims from 0 to 2
+//! - acknowledgement: ticket, stamp, flags "has announcements" and "needs a copy"
+//! - search: stamp, then 0 announce, address, most waits; 1 follow, most waits; 2 confirm; 3 break,
+//!   step, id and token of the next member, stamp, option of a list of (owner, key)
+//! - graph: stamp, flags "awaited", "new" and "wounds", list of waits
+//! - wait: id, address, key, number, stamp, option of age, standing, flag "old", list of edges
+//! - edge: id, address, token or 0, flag "may pass"
+//! - address: span, step
+
+use super::MOST_ITEMS;
+use crate::engine::seam::coordination::Place;
+use crate::error::Cycle;
+use crate::node::bytes::{Reader, Writer};
+use crate::queue::Standing;
+use crate::routing::Routing;
+use crate::types::{HolderId, Key, OwnerId, Token, Victim};
+
+/// A time of the cluster, in nanoseconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Stamp(pub(crate) u64);
+
+/// What a request for a lock says about its wait.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Turn {
+    /// The step at which the holder has first asked for this lock. Requests with the same step
+    /// share a place in the queue.
+    pub(crate) since: u64,
+    /// When it first joined a queue, if that was acknowledged.
+    pub(crate) ticket: Option<Stamp>,
+    pub(crate) standing: Standing,
+}
+
+/// The acknowledgement of a request that waits.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Queued {
+    pub(crate) ticket: Stamp,
+    /// When it joined the queue that it is in now.
+    pub(crate) arrived: Stamp,
+    /// A holder of a lock on this node may wait on another one.
+    pub(crate) has_announcements: bool,
+    /// No copy of the request is there to get the grant.
+    pub(crate) needs_copy: bool,
+}
+
+/// Where a holder waits, and with which request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct WaitAddress {
+    pub(crate) place: Place,
+    pub(crate) step: u64,
+}
+
+/// A step of the search for a deadlock (`client/deadlock.rs`).
+#[derive(Clone, Debug)]
+pub(crate) struct Search {
+    pub(crate) sent: Stamp,
+    pub(crate) question: Question,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Question {
+    /// Says where the holder of the items waits, and then follows it.
+    Announce { address: WaitAddress, most: usize },
+    /// Asks for the wait of each item's holder, and for those on this node that it leads to. If no
+    /// more than `most` holders of locks wait here, it asks for all of them.
+    Follow { most: usize },
+    /// Asks a leader for each item's waiter alone. The item has the waiter's number as its step.
+    Confirm,
+    /// Ends the wait of such an item.
+    Break(Break),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Break {
+    /// It has no effect unless the waiter is at this step,
+    pub(crate) step: u64,
+    /// still has this edge,
+    pub(crate) next: (HolderId, Token),
+    /// and this time has not passed.
+    pub(crate) until: Stamp,
+    /// The error of the victim. Without one, the waiter passes those before it.
+    pub(crate) cycle: Option<Cycle>,
+}
+
+/// A part of the wait-for graph of one node.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Graph {
+    pub(crate) read: Stamp,
+    /// A waiter here may wait for the holder that has announced its wait.
+    pub(crate) is_awaited: bool,
+    /// The node did not have that announcement.
+    pub(crate) is_new: bool,
+    /// The node may wound that holder.
+    pub(crate) wounds: bool,
+    pub(crate) waits: Vec<Wait>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Wait {
+    pub(crate) id: HolderId,
+    pub(crate) address: WaitAddress,
+    pub(crate) key: Key,
+    /// That of its waiter.
+    pub(crate) number: u64,
+    pub(crate) arrived: Stamp,
+    pub(crate) age: Option<u64>,
+    pub(crate) standing: Standing,
+    /// It is or leads to a wait that only the probes of release 0.3.0 follow.
+    pub(crate) is_old: bool,
+    /// To those of its blockers that may wait themselves. Locks come before earlier waiters.
+    pub(crate) edges: Vec<Edge>,
+}
+
+impl Wait {
+    pub(crate) fn edge_to(&self, id: HolderId) -> Option<&Edge> {
+        self.edges.iter().find(|edge| edge.to == id)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Edge {
+    pub(crate) to: HolderId,
+    /// The last that this node knows.
+    pub(crate) address: WaitAddress,
+    /// That of the lock in the way, or [`Token::NONE`] for an earlier waiter.
+    pub(crate) token: Token,
+    /// The earlier waiter is in a space.
+    pub(crate) may_pass: bool,
+}
+
+impl Writer {
+    fn stamp(&mut self, stamp: Stamp) {
+        self.put(stamp.0.to_le_bytes());
+    }
+
+    fn standing(&mut self, standing: &Standing) {
+        self.stamp(Stamp(standing.begun));
+        self.number(standing.locks as u64);
+        let rule = match standing.rule {
+            Victim::Requester => 0,
+            Victim::Youngest => 1,
+            Victim::FewestLocks => 2,
+        };
+        self.put([standing.was_restarted.into(), rule]);
+    }
+
+    pub(super) fn turn(&mut self, turn: &Turn) {
+        self.number(turn.since);
+        self.option(turn.ticket, Self::stamp);
+        self.standing(&turn.standing);
+    }
+
+    pub(super) fn queued(&mut self, queued: &Queued) {
+        self.stamp(queued.ticket);
+        self.stamp(queued.arrived);
+        self.put([queued.has_announcements, queued.needs_copy].map(u8::from));
+    }
+
+    fn wait_address(&mut self, address: &WaitAddress) {
+        self.any_span(&address.place.to_span());
+        self.number(address.step);
+    }
+
+    pub(super) fn cycle(&mut self, cycle: &Cycle) {
+        let waits = &cycle.waits[..cycle.waits.len().min(MOST_ITEMS)];
+        self.list(waits, |out, &(owner, key)| {
+            out.number(owner.0);
+            out.key(key);
+        });
+    }
+
+    #[cold]
+    pub(super) fn search(&mut self, search: &Search) {
+        self.stamp(search.sent);
+        match &search.question {
+            Question::Announce { address, most } => {
+                self.put([0]);
+                self.wait_address(address);
+                self.number(*most as u64);
+            }
+            Question::Follow { most } => self.numbers([1, *most as u64]),
+            Question::Confirm => self.put([2]),
+            Question::Break(order) => {
+                self.numbers([3, order.step]);
+                self.id(order.next.0);
+                self.token(order.next.1);
+                self.stamp(order.until);
+                self.option(order.cycle.as_ref(), Self::cycle);
+            }
+        }
+    }
+
+    #[cold]
+    pub(super) fn graph(&mut self, graph: &Graph) {
+        self.stamp(graph.read);
+        self.put([graph.is_awaited, graph.is_new, graph.wounds].map(u8::from));
+        self.list(&graph.waits, |out, wait| {
+            out.id(wait.id);
+            out.wait_address(&wait.address);
+            out.key(wait.key);
+            out.number(wait.number);
+            out.stamp(wait.arrived);
+            out.option(wait.age, Self::number);
+            out.standing(&wait.standing);
+            out.put([wait.is_old.into()]);
+            out.list(&wait.edges, |out, edge| {
+                out.id(edge.to);
+                out.wait_address(&edge.address);
+                out.token(edge.token);
+                out.put([edge.may_pass.into()]);
+            });
+        });
+    }
+}
+
+impl Reader<'_> {
+    fn stamp(&mut self) -> Option<Stamp> {
+        self.hash().map(Stamp)
+    }
+
+    fn standing(&mut self) -> Option<Standing> {
+        Some(Standing {
+            begun: self.hash()?,
+            locks: self.count(usize::MAX)?,
+            was_restarted: self.is_set()?,
+            rule: match self.take()? {
+                [0] => Victim::Requester,
+                [1] => Victim::Youngest,
+                [2] => Victim::FewestLocks,
+                _ => return None,
+            },
+        })
+    }
+
+    pub(super) fn turn(&mut self) -> Option<Turn> {
+        Some(Turn {
+            since: self.number()?,
+            ticket: self.option(Self::stamp)?,
+            standing: self.standing()?,
+        })
+    }
+
+    pub(super) fn queued(&mut self) -> Option<Queued> {
+        Some(Queued {
+            ticket: self.stamp()?,
+            arrived: self.stamp()?,
+            has_announcements: self.is_set()?,
+            needs_copy: self.is_set()?,
+        })
+    }
+
+    fn wait_address(&mut self, routing: Routing) -> Option<WaitAddress> {
+        Some(WaitAddress {
+            place: Place::of(self.any_span(routing)?).first(),
+            step: self.number()?,
+        })
+    }
+
+    pub(super) fn cycle(&mut self) -> Option<Cycle> {
+        let waits = self.at_most(MOST_ITEMS, |reader| {
+            Some((OwnerId(reader.number()?), reader.key()?))
+        })?;
+        Some(Cycle { waits })
+    }
+
+    #[cold]
+    pub(super) fn search(&mut self, routing: Routing) -> Option<Search> {
+        let sent = self.stamp()?;
+        let question = match self.take()? {
+            [0] => Question::Announce {
+                address: self.wait_address(routing)?,
+                most: self.count(MOST_ITEMS)?,
+            },
+            [1] => Question::Follow {
+                most: self.count(MOST_ITEMS)?,
+            },
+            [2] => Question::Confirm,
+            [3] => Question::Break(Break {
+                step: self.number()?,
+                next: (self.id()?, self.token_or_none()?),
+                until: self.stamp()?,
+                cycle: self.option(Self::cycle)?,
+            }),
+            _ => return None,
+        };
+        Some(Search { sent, question })
+    }
+
+    #[cold]
+    pub(super) fn graph(&mut self, routing: Routing) -> Option<Graph> {
+        Some(Graph {
+            read: self.stamp()?,
+            is_awaited: self.is_set()?,
+            is_new: self.is_set()?,
+            wounds: self.is_set()?,
+            waits: self.at_most(self.len(), |reader| reader.wait(routing))?,
+        })
+    }
+
+    fn wait(&mut self, routing: Routing) -> Option<Wait> {
+        Some(Wait {
+            id: self.id()?,
+            address: self.wait_address(routing)?,
+            key: self.key()?,
+            number: self.number()?,
+            arrived: self.stamp()?,
+            age: self.option(Self::number)?,
+            standing: self.standing()?,
+            is_old: self.is_set()?,
+            edges: self.at_most(self.len(), |reader| {
+                Some(Edge {
+                    to: reader.id()?,
+                    address: reader.wait_address(routing)?,
+                    token: reader.token_or_none()?,
+                    may_pass: reader.is_set()?,
+                })
+            })?,
+        })
+    }
+}
