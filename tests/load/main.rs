@@ -1,6 +1,13 @@
 //! A cluster under contention, under overload and after faults, in simulated time and with the
 //! library's default settings. `--nocapture` shows the figure of each test.
 
+mod failovers;
+mod judges;
+mod logs;
 mod overload;
+mod random;
 mod rings;
 mod transfers;
+mod turns;
+mod victims;
+mod waits;

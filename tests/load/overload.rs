@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use tenure::AcquireError;
 use tenure_test_support::simulator::load::{Millis, SECOND, Setting, Task, World};
 
 const TTL: Duration = Duration::from_secs(10);
@@ -55,7 +56,8 @@ impl Callers {
                 self.0.borrow_mut().grants += 1;
                 _ = lease.release_async().await;
             }
-            Some(Err(_)) => {
+            Some(Err(error)) => {
+                assert_eq!(error, AcquireError::Overloaded);
                 let mut answers = self.0.borrow_mut();
                 answers.refusals += 1;
                 answers.slowest_refusal = answers.slowest_refusal.max(world.now() - asked);
@@ -139,8 +141,8 @@ fn a_server_without_a_log_recovers_from_a_stall() {
     recovers(setting, 60 * SECOND);
 }
 
-/// The grants of 20 s at that rate, beside 20 leases that have to be kept.
-fn grants_at(setting: Setting, rate: u64) -> u64 {
+/// The answers of 20 s at that rate, beside 20 leases that have to be kept.
+fn answers_at(setting: Setting, rate: u64) -> Answers {
     setting.run(async move |world| {
         let holders = hold_leases(world, 20, TTL).await;
         let callers = Callers::start(world, rate);
@@ -151,14 +153,16 @@ fn grants_at(setting: Setting, rate: u64) -> u64 {
         let traffic = world.cluster().take_traffic();
         println!("{rate} callers a second, 20 s: {answers:?}, {lost} leases lost, {traffic:?}");
         assert_eq!(lost, 0);
-        answers.grants
+        answers
     })
 }
 
 fn bears_overload(setting: Setting) {
+    let answers = answers_at(setting, 3 * CAPACITY);
     // No peak is above the capacity.
-    let grants = grants_at(setting, 3 * CAPACITY);
-    assert!(10 * grants >= 8 * 20 * CAPACITY, "{grants} grants");
+    assert!(10 * answers.grants >= 8 * 20 * CAPACITY);
+    // Nine in ten of the others are refused before they give up.
+    assert!(answers.refusals >= 9 * answers.timeouts);
 }
 
 #[test]
@@ -174,5 +178,6 @@ fn many_clients_keep_their_grants_and_leases_at_three_times_the_capacity() {
 #[test]
 fn no_caller_is_refused_just_below_the_capacity() {
     let rate = CAPACITY * 9 / 10;
-    assert!(grants_at(slow_server(4), rate) >= 20 * rate * 99 / 100);
+    let answers = answers_at(slow_server(4), rate);
+    assert_eq!((answers.refusals, answers.timeouts), (0, 0));
 }

@@ -1,8 +1,10 @@
 //! Rings across three servers: each transaction holds a key, and waits for that of the next.
 
 use tenure::AcquireError;
-use tenure_test_support::effort::is_sample;
+use tenure_test_support::effort::{is_sample, variants};
 use tenure_test_support::simulator::load::{Millis, SECOND, Setting, Task, World};
+
+use crate::failovers::Change;
 
 /// The members have their own keys after so long.
 const SET_UP: Millis = 100;
@@ -87,5 +89,44 @@ fn rings_of_each_length_are_broken_on_shared_clients() {
 fn a_ring_of_640_is_broken_within_300_ms() {
     for waited in [0, 2_500] {
         ring(Setting::new(3, 8), 640, waited, 300);
+    }
+}
+
+#[test]
+fn a_ring_is_broken_if_the_servers_are_polled() {
+    let setting = Setting {
+        polls: true,
+        ..Setting::new(3, 8)
+    };
+    // An answer waits for the next poll, which comes within about a second.
+    ring(setting, 8, 0, 300);
+    ring(setting, 8, 7_777, 3 * SECOND);
+}
+
+#[test]
+fn a_ring_is_broken_without_logs() {
+    let setting = Setting {
+        has_logs: false,
+        ..Setting::new(3, 8)
+    };
+    ring(setting, 8, 0, 50);
+}
+
+#[test]
+fn no_change_of_a_server_loses_a_ring() {
+    for change in Change::ALL {
+        for shard in 0..3 {
+            // The ring is closed at 1,000 ms.
+            for &moment in variants(&[500, 998, 1000, 1001, 1002, 1004, 1008], shard) {
+                print!("{change:?} of shard {shard} at {moment} ms: ");
+                Setting::new(3, 4).run(async move |world| {
+                    let ring = start_ring(world, 8, 1000);
+                    world.sleep_until(moment).await;
+                    change.make(world, shard).await;
+                    // Only a timer finds a server that has crashed.
+                    assert_broken(ring, 1000, 5 * SECOND).await;
+                });
+            }
+        }
     }
 }

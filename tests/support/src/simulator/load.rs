@@ -23,7 +23,7 @@ mod world;
 
 pub use self::caller::Caller;
 pub use self::cluster::{Cluster, Traffic};
-pub use self::history::{History, Target};
+pub use self::history::{History, Lock, RequestId, Target};
 pub use self::setting::Setting;
 pub use self::tasks::Task;
 pub use self::world::World;

@@ -32,7 +32,10 @@ impl Grants<'_> {
         let id = history.borrow_mut().ask(owner, locks);
         let pending = scopeguard::guard(id, |id| history.borrow_mut().end(id));
         let answer = request.await;
-        answer.inspect_err(|error| history.borrow_mut().refuse(id, error))?;
+        if let Err(AcquireError::Deadlock { cycle }) = &answer {
+            history.borrow_mut().deadlock(id, &cycle.waits);
+        }
+        answer?;
         history.borrow_mut().grant(id);
         self.ids.push(ScopeGuard::into_inner(pending));
         Ok(())

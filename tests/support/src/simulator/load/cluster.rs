@@ -248,8 +248,12 @@ impl Cluster {
 
     /// Changes the leader of a log, without a hand-over.
     pub fn elect(&mut self, log: usize, server: usize) {
-        self.disturb(0);
         self.leading_replica(log).deposed();
+        self.claim(log, server);
+    }
+
+    pub(super) fn claim(&mut self, log: usize, server: usize) {
+        self.disturb(0);
         self.leaders[log] = server;
         self.leading_replica(log).elected(server as u64);
     }

@@ -22,7 +22,9 @@ enum Obstacle {
 }
 
 impl History {
-    pub(super) fn judge_deadlock(&mut self, victim: RequestId, cycle: &[(OwnerId, Key)]) {
+    /// Judges the `Deadlock` with which that request has just failed.
+    pub fn deadlock(&mut self, victim: RequestId, cycle: &[(OwnerId, Key)]) {
+        self.deadlocks += 1;
         let owners: BTreeSet<_> = cycle.iter().map(|wait| wait.0).collect();
         let fault = if cycle.len() < 2 || owners.len() < cycle.len() || cycle[0].0 != victim.0 {
             "names no whole cycle"

@@ -1,14 +1,17 @@
 //! The requests of all transactions and their answers, as the callers have seen them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
-use tenure::{AcquireError, Key, Mode, OwnerId};
+use tenure::{Key, Mode, OwnerId};
 
 use super::{Cluster, Millis, SECOND};
 
 /// For so long after a fault, a server may still go by a request that is over: the manual gives a
 /// waiter whose cancellation is lost six seconds to leave its queue.
 const AFTERMATH: Millis = 6 * SECOND;
+/// With `receive`, an answer waits for the next request, which comes within about a second.
+const LONGEST_POLL: Millis = 1500;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Target {
@@ -19,13 +22,19 @@ pub enum Target {
 }
 
 /// A lock that a caller has asked for.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Lock {
-    pub(super) target: Target,
+#[derive(Clone, Copy)]
+pub struct Lock {
+    pub target: Target,
     /// Shared or exclusive.
-    pub(super) mode: Mode,
+    pub mode: Mode,
     /// `None` for a range, which has a key in each shard.
-    pub(super) key: Option<Key>,
+    pub key: Option<Key>,
+}
+
+impl fmt::Debug for Lock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} {:?}", self.mode, self.target)
+    }
 }
 
 impl Lock {
@@ -58,7 +67,7 @@ impl Request {
 }
 
 /// An owner, and the index of one of its requests.
-pub(super) type RequestId = (OwnerId, usize);
+pub type RequestId = (OwnerId, usize);
 
 struct Commit {
     confirmed: Millis,
@@ -67,7 +76,7 @@ struct Commit {
 
 #[derive(Default)]
 pub struct History {
-    pub(super) now: Millis,
+    pub now: Millis,
     /// The longest time that a server may need at present to learn of a caller's action.
     pub(super) lag: Millis,
     pub(super) requests: BTreeMap<OwnerId, Vec<Request>>,
@@ -75,7 +84,7 @@ pub struct History {
     pub(super) broken: BTreeSet<Vec<RequestId>>,
     pub(super) findings: Vec<String>,
     commits: Vec<Commit>,
-    deadlocks: usize,
+    pub(super) deadlocks: usize,
 }
 
 impl History {
@@ -98,10 +107,19 @@ impl History {
             .unwrap_or(0)
     }
 
-    pub(super) fn assert_no_findings(&self) {
-        if let Some(first) = self.findings.first() {
-            panic!("{first} (the first of {} findings)", self.findings.len());
+    /// A line for each request that waits or is held.
+    pub fn open_requests(&self) -> String {
+        let mut lines = vec![format!("at {} ms:", self.now)];
+        for (owner, requests) in &self.requests {
+            let open = requests.iter().filter(|request| request.ended.is_none());
+            lines.extend(open.map(|request| format!("    owner {owner}: {request:?}")));
         }
+        lines.join("\n")
+    }
+
+    /// The faults that the judges have found.
+    pub fn findings(&self) -> &[String] {
+        &self.findings
     }
 
     pub(super) fn observe(&mut self, cluster: &Cluster) {
@@ -109,6 +127,7 @@ impl History {
         let setting = &cluster.setting;
         self.lag = match cluster.disturbed_until {
             Some(end) if self.now <= end + AFTERMATH => AFTERMATH,
+            _ if setting.polls => LONGEST_POLL,
             _ => {
                 let queued = setting.message_time * cluster.traffic.longest_queue as u64;
                 2 * setting.latency + setting.commit_time + queued
@@ -124,13 +143,13 @@ impl History {
         &mut self.requests.get_mut(&owner).unwrap()[index]
     }
 
-    pub(super) fn new_owner(&mut self) -> OwnerId {
+    pub fn new_owner(&mut self) -> OwnerId {
         let owner = OwnerId::from(self.requests.len() as u64 + 1);
         self.requests.insert(owner, vec![]);
         owner
     }
 
-    pub(super) fn ask(&mut self, owner: OwnerId, locks: Vec<Lock>) -> RequestId {
+    pub fn ask(&mut self, owner: OwnerId, locks: Vec<Lock>) -> RequestId {
         let requests = self.requests.get_mut(&owner).unwrap();
         requests.push(Request {
             locks,
@@ -141,24 +160,17 @@ impl History {
         (owner, requests.len() - 1)
     }
 
-    pub(super) fn grant(&mut self, id: RequestId) {
+    pub fn grant(&mut self, id: RequestId) {
         self.request_mut(id).granted = Some(self.now);
     }
 
-    pub(super) fn refuse(&mut self, id: RequestId, error: &AcquireError) {
-        if let AcquireError::Deadlock { cycle } = error {
-            self.deadlocks += 1;
-            self.judge_deadlock(id, &cycle.waits);
-        }
-    }
-
-    pub(super) fn end(&mut self, id: RequestId) {
+    pub fn end(&mut self, id: RequestId) {
         self.request_mut(id).ended = Some(self.now);
     }
 
     /// A commit says that each lock was in force from its grant to its release. So no other commit
     /// may say that of a lock that excludes it (I1).
-    pub(super) fn commit(&mut self, requests: Vec<RequestId>) {
+    pub fn commit(&mut self, requests: Vec<RequestId>) {
         let mut findings = vec![];
         for own in requests.iter().map(|&id| self.request(id)) {
             let is_recent = |commit: &&Commit| Some(commit.confirmed) > own.granted;

@@ -54,7 +54,9 @@ impl Setting {
             world.tick();
         }
         world.tasks.cancel_all();
-        world.history().assert_no_findings();
+        if let [first, others @ ..] = world.history().findings() {
+            panic!("{first}\nand {} more findings", others.len());
+        }
         main.take().unwrap()
     }
 }
@@ -114,6 +116,16 @@ impl World {
             Poll::Pending => timer.as_mut().poll(context).map(|()| None),
         })
         .await
+    }
+
+    /// Changes a log's leader. The old one learns of that from the log, with the new one's name.
+    pub async fn displace(&self, log: usize, server: usize) -> Result<(), LogError> {
+        let old = self.cluster().leading_replica(log).clone();
+        self.cluster().claim(log, server);
+        let ready = self.cluster().leading_replica(log).ready();
+        ready.await?;
+        old.deposed();
+        Ok(())
     }
 
     /// Makes a planned change of a log's leader.

@@ -1,0 +1,175 @@
+//! The order of waiters.
+
+use tenure::Mode::{Exclusive, Shared};
+use tenure_test_support::simulator::load::Target::{self, Key, Range};
+use tenure_test_support::simulator::load::{Millis, SECOND, Setting, Task, World};
+
+use crate::failovers::Change;
+
+/// Each of so many callers holds its target for 10 ms, again and again.
+fn start_writers(world: &World, count: usize, target: fn(usize) -> Target) {
+    for caller in 1..=count {
+        world.spawn(async move |world| {
+            loop {
+                let mut writer = world.begin(caller);
+                writer.lock(target(caller), Exclusive).await.unwrap();
+                world.sleep(10).await;
+                writer.commit().await.unwrap();
+            }
+        });
+    }
+}
+
+fn loop_of_short_waits(wanted: Target, written: fn(usize) -> Target) {
+    Setting::new(3, 21).run(async move |world| {
+        start_writers(world, 20, written);
+        world.sleep(500).await;
+        let mut caller = world.begin(0);
+        for waits in 1..=100 {
+            if let Some(answer) = world.timeout(100, caller.lock(wanted, Exclusive)).await {
+                println!("granted in wait {waits}");
+                // The 20 that are ahead take 12 ms each.
+                assert!(waits <= 3);
+                return answer.unwrap();
+            }
+        }
+        panic!("it starves for 100 waits");
+    });
+}
+
+#[test]
+fn a_loop_of_short_waits_keeps_its_turn() {
+    loop_of_short_waits(Key(0), |_| Key(0));
+}
+
+#[test]
+fn a_loop_of_short_waits_for_a_range_keeps_its_turn() {
+    loop_of_short_waits(Range(2, 7), |_| Range(5, 5));
+}
+
+/// Twelve callers join a queue. The holder commits so long after the change.
+fn keeps_the_order(change: Change, pause: Millis) {
+    for clients in [13, 1] {
+        Setting::new(3, clients).run(async move |world| {
+            let mut holder = world.begin(0);
+            holder.write(0).await.unwrap();
+            let waiter = |place: usize| {
+                world.spawn(async move |world| {
+                    // Neither the ages nor the nodes are in the order of the queue.
+                    let caller = 1 + place * 5 % 12;
+                    world.sleep(caller as u64).await;
+                    let mut waiter = world.begin(caller);
+                    world.sleep(173 * place as u64).await;
+                    waiter.write(0).await.unwrap();
+                    (world.now(), place)
+                })
+            };
+            let waiters: Vec<_> = (0..12).map(waiter).collect();
+            world.sleep(2_500).await;
+            change.make(world, 0).await;
+            world.sleep(pause).await;
+            holder.commit().await.unwrap();
+            let mut grants = Task::join(waiters).await;
+            grants.sort_unstable();
+            let order: Vec<_> = grants.iter().map(|grant| grant.1).collect();
+            println!("{change:?}, {clients} clients: {order:?}");
+            assert!(order.is_sorted());
+        });
+    }
+}
+
+#[test]
+fn waiters_keep_their_turns_through_a_hand_over() {
+    keeps_the_order(Change::HandOver, 3 * SECOND);
+    keeps_the_order(Change::HandOver, 50);
+}
+
+#[test]
+fn waiters_keep_their_turns_through_a_move() {
+    keeps_the_order(Change::Move, 3 * SECOND);
+    keeps_the_order(Change::Move, 50);
+}
+
+#[test]
+fn waiters_keep_their_turns_through_an_election() {
+    keeps_the_order(Change::Election, 3 * SECOND);
+    keeps_the_order(Change::Election, 50);
+}
+
+#[test]
+fn waiters_keep_their_turns_through_a_crash() {
+    keeps_the_order(Change::Crash, 5 * SECOND);
+}
+
+/// Reads all three shards, and returns the time of its grant.
+fn start_scan(world: &World) -> Task<Millis> {
+    world.spawn(async |world| {
+        let mut scan = world.begin(0);
+        scan.lock(Range(1, 28), Shared).await.unwrap();
+        let granted = world.now();
+        scan.commit().await.unwrap();
+        granted
+    })
+}
+
+#[test]
+fn a_writer_inserts_under_a_scan_that_waits_for_it() {
+    for held in [5, 15, 25] {
+        for inserted in [6, 16, 26] {
+            Setting::new(3, 2).run(async move |world| {
+                let mut writer = world.begin(1);
+                writer.lock(Range(held, held), Exclusive).await.unwrap();
+                let scan = start_scan(world);
+                world.sleep(200).await;
+                let asked = world.now();
+                let answer = writer.lock(Range(inserted, inserted), Exclusive).await;
+                let time = world.now() - asked;
+                println!("holds {held}, inserts {inserted}: {answer:?} after {time} ms");
+                assert!(answer.is_ok() && time <= 50 && !scan.is_finished());
+                writer.commit().await.unwrap();
+                scan.await;
+            });
+        }
+    }
+}
+
+#[test]
+fn no_later_writer_passes_a_scan_that_waits() {
+    for held in [25, 15, 5] {
+        for wanted in [6, 16, 26] {
+            Setting::new(3, 3).run(async move |world| {
+                let mut holder = world.begin(1);
+                holder.lock(Range(held, held), Exclusive).await.unwrap();
+                let scan = start_scan(world);
+                world.sleep(200).await;
+                let later = world.spawn(async move |world| {
+                    let mut writer = world.begin(2);
+                    writer.lock(Range(wanted, wanted), Exclusive).await.unwrap();
+                    world.now()
+                });
+                world.sleep(200).await;
+                holder.commit().await.unwrap();
+                assert!(
+                    scan.await < later.await,
+                    "{wanted} passes a scan that waits for {held}"
+                );
+            });
+        }
+    }
+}
+
+#[test]
+fn a_stream_of_writers_does_not_starve_a_scan() {
+    Setting::new(3, 4).run(async |world| {
+        start_writers(world, 18, |caller| {
+            Range(2 + caller % 9 * 3, 2 + caller % 9 * 3)
+        });
+        world.sleep(200).await;
+        let asked = world.now();
+        let granted = world.timeout(5 * SECOND, start_scan(world)).await;
+        let time = granted.expect("it starves") - asked;
+        println!("granted after {time} ms");
+        // In each shard, two writers are ahead of it.
+        assert!(time <= 150);
+    });
+}
