@@ -157,10 +157,11 @@ fn a_stall_queues_few_repeats_and_the_rate_returns_within_ten_seconds() {
 fn hundreds_of_logs_recover_within_a_few_commits() {
     let mut disk = Disk::new(1, 450);
     disk.run(30 * SECOND);
-    for (stall, recovery) in [(2, 10), (60, 10), (120, 30)] {
+    for (stall, recovery) in [(2, 10), (60, 10), (180, 30)] {
         disk.is_stalled = true;
         disk.run(stall * SECOND);
         disk.is_stalled = false;
+        assert_eq!(disk.nodes[0].shards().is_empty(), stall == 180);
         let rates: Vec<_> = (0..recovery).map(|_| disk.run(SECOND)).collect();
         println!("450 logs, {stall} s: {rates:?} locks");
         assert!(disk.run(10 * SECOND) >= 450);
