@@ -25,6 +25,8 @@ pub mod peer;
 pub mod plan;
 #[cfg(feature = "plot")]
 pub mod plot;
+#[cfg(feature = "plot")]
+pub mod processes;
 pub mod real;
 #[cfg(feature = "rocksdb")]
 pub mod rocksdb;

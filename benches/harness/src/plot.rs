@@ -1,5 +1,7 @@
 //! Bar charts of ratios to `tenure`.
 
+pub mod curves;
+
 use std::error::Error;
 use std::path::Path;
 

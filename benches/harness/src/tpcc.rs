@@ -8,7 +8,7 @@
 
 #[cfg(feature = "lock-db")]
 mod lock_db;
-mod script;
+pub(crate) mod script;
 mod striped;
 mod terminals;
 #[cfg(test)]

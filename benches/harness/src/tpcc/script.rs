@@ -17,20 +17,20 @@ use tenure::Mode::{self, Exclusive, IntentionExclusive, IntentionShared, Shared}
 
 use crate::attempt::Step;
 
-pub(super) const TERMINALS: usize = 64;
+pub(crate) const TERMINALS: usize = 64;
 
 /// The transactions of one terminal, which repeats them.
-pub(super) type Tape = Arc<[Box<[Step]>]>;
+pub(crate) type Tape = Arc<[Box<[Step]>]>;
 
-pub(super) struct Script {
-    pub(super) tapes: Vec<Tape>,
+pub(crate) struct Script {
+    pub(crate) tapes: Vec<Tape>,
     /// The number of rows that have a counter.
-    pub(super) counters: usize,
+    pub(crate) counters: usize,
 }
 
 impl Script {
     /// With so many transactions for each terminal.
-    pub(super) fn new(warehouses: u32, transactions: usize) -> Self {
+    pub(crate) fn new(warehouses: u32, transactions: usize) -> Self {
         let mut writer = Writer {
             rng: SmallRng::seed_from_u64(1),
             warehouses,
