@@ -202,6 +202,7 @@ pub mod manual {
     page!(coordination, "../docs/coordination.md");
     page!(fencing, "../docs/fencing.md");
     page!(forwarding, "../docs/forwarding.md");
+    page!(overload, "../docs/overload.md");
     page!(guarantees, "../docs/guarantees.md");
     page!(guide, "../docs/guide.md");
     page!(performance, "../docs/performance.md");

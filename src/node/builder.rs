@@ -38,6 +38,7 @@ pub struct NodeBuilder {
     coordinates: bool,
     tokio_time: bool,
     max_wait: Duration,
+    max_pending_requests: usize,
 }
 
 impl NodeBuilder {
@@ -55,6 +56,7 @@ impl NodeBuilder {
             coordinates: false,
             tokio_time: false,
             max_wait: Duration::from_secs(60),
+            max_pending_requests: 1 << 18,
         }
     }
 
@@ -196,6 +198,17 @@ impl NodeBuilder {
         self
     }
 
+    /// Sets how many requests of coordinators may wait on this node, for a lock or for a commit.
+    /// Default: 262,144.
+    ///
+    /// At the limit, requests for further locks fail with
+    /// [`Overloaded`](crate::AcquireError::Overloaded). Renewals and releases are taken up to twice
+    /// the limit, and have to wait beyond that. See [overload](crate::manual::overload).
+    pub fn max_pending_requests(mut self, requests: usize) -> Self {
+        self.max_pending_requests = requests;
+        self
+    }
+
     /// The advice for the first option that is out of range.
     fn bad_option(&self) -> Option<&'static str> {
         if !self.routing.is_valid() {
@@ -204,6 +217,8 @@ impl NodeBuilder {
             Some("choose from 8 to 24 `epoch_bits`")
         } else if self.limit == Some(0) {
             Some("`max_leases_per_shard` has to be 1 or more")
+        } else if self.max_pending_requests == 0 {
+            Some("`max_pending_requests` has to be 1 or more")
         } else if self.locks.has_reservation() {
             Some("its tokens come from epochs, so leave out the `reservation`")
         } else {
@@ -262,6 +277,7 @@ impl NodeBuilder {
                 self.routing,
                 fingerprint,
                 self.max_wait,
+                self.max_pending_requests,
             ),
             fingerprint,
             holders,

@@ -15,6 +15,8 @@
 //! | `leases.rs`, `sessions.rs` | the holders of leases, and the sessions that have them |
 //! | `tally.rs` | the entries of a reentrant lease, as its shard counts them |
 //! | `delivery.rs` | a request for each node, repeated until it is answered |
+//! | `heartbeats.rs` | a renewal whose answer may come after its caller has left |
+//! | `peers.rs` | flow control: which copies may go to a slow or silent node |
 //! | `packing.rs`, `routes.rs` | which items travel together, and in which form |
 //! | `tasks.rs`, `timers.rs` | background work, without a thread |
 //!
@@ -56,11 +58,13 @@
 
 mod deadlock;
 mod delivery;
+mod heartbeats;
 mod holder;
 mod leases;
 mod locking;
 mod locks;
 mod packing;
+mod peers;
 mod probes;
 mod routes;
 mod seam;
@@ -79,6 +83,7 @@ use std::time::Duration;
 use self::deadlock::BusyNodes;
 use self::delivery::Inboxes;
 use self::leases::Leases;
+use self::peers::Peers;
 use self::routes::Routes;
 use self::sessions::Sessions;
 pub(crate) use self::stamps::Stamps;
@@ -134,6 +139,9 @@ pub(crate) struct Coordinator {
     timers: Mutex<Timers>,
     inboxes: Mutex<Inboxes>,
     routes: Mutex<Routes>,
+    peers: Mutex<Peers>,
+    /// The number of clean-ups that have outlasted the patience.
+    overdue: AtomicU64,
     leases: Mutex<Leases>,
     sessions: Mutex<Sessions>,
 }
@@ -160,6 +168,8 @@ impl Coordinator {
             timers: Mutex::default(),
             inboxes: Mutex::default(),
             routes: Mutex::default(),
+            peers: Mutex::default(),
+            overdue: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
             leases: Mutex::default(),
             sessions: Mutex::default(),

@@ -4,7 +4,7 @@
 //! | file | job |
 //! |---|---|
 //! | this file | the node as the host of its coordinator |
-//! | `jobs.rs` | requests whose replies have to wait, and their repeats |
+//! | `jobs.rs`, `limit.rs` | requests whose replies have to wait, and their repeats; their limit |
 //! | `serve.rs` | takes a request to the evaluator of each shard |
 //! | `grants.rs`, `tokens.rs` | requests for locks; calls by token |
 //! | `draft.rs`, `flushes.rs` | verdicts that wait for their journals; the jobs of each flush |
@@ -19,6 +19,7 @@ mod flushes;
 mod grants;
 mod graph;
 mod jobs;
+mod limit;
 mod placeholders;
 mod probes;
 mod proofs;
@@ -72,6 +73,7 @@ impl Server {
         routing: Routing,
         fingerprint: u128,
         max_wait: Duration,
+        max_jobs: usize,
     ) -> Arc<Self> {
         let stamps = Arc::new(Stamps::default());
         if !engine.time.is_simulated() {
@@ -83,7 +85,7 @@ impl Server {
             logs: Arc::clone(logs),
             routing,
             fingerprint,
-            jobs: Jobs::default(),
+            jobs: Jobs::new(max_jobs),
             probes: Mutex::default(),
             waits: Mutex::default(),
             placeholders: Placeholders::default(),

@@ -225,6 +225,8 @@ pub(crate) struct Request<'r> {
     pub(crate) expected: Option<u64>,
     /// The sender is not sure who leads the log of its first lock.
     pub(crate) asks_leader: bool,
+    /// It is not the first copy. Format 1 does not say.
+    pub(crate) is_repeat: bool,
     pub(crate) op: &'r Op,
     /// Only a request for one holder has these.
     pub(crate) earlier: Option<&'r Earlier>,
@@ -261,6 +263,10 @@ pub(crate) struct Reply {
     /// The origin of the node that replies. `None` stands for the expected one.
     pub(crate) node: Option<u64>,
     pub(crate) routes: Option<Box<Routes>>,
+    /// It answers a copy that was not the first, so its time is no round trip.
+    pub(crate) is_for_repeat: bool,
+    /// For about so long, the node has kept that copy. The rest of the round trip was on the way.
+    pub(crate) held_millis: u32,
     /// Set while the request waits.
     pub(crate) queued: Option<Box<Queued>>,
     /// One for each item or summary, or none while the request is under way.
@@ -276,6 +282,19 @@ pub(crate) struct Routes {
 }
 
 impl Reply {
+    #[inline]
+    pub(crate) fn held(&self) -> Nanos {
+        Nanos(u64::from(self.held_millis) * 1_000_000)
+    }
+
+    /// A short time is not worth its bytes.
+    #[inline]
+    pub(crate) fn set_held(&mut self, time: Nanos) {
+        if time >= Nanos(10_000_000) {
+            self.held_millis = u32::try_from(time.0 / 1_000_000).unwrap_or(u32::MAX);
+        }
+    }
+
     /// The reply to a request that is under way.
     pub(crate) fn pending(id: RequestId, format: Format) -> Self {
         Self {
@@ -283,6 +302,8 @@ impl Reply {
             format,
             node: None,
             routes: None,
+            is_for_repeat: false,
+            held_millis: 0,
             queued: None,
             verdicts: Verdicts::new(),
         }

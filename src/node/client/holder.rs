@@ -1,13 +1,16 @@
 //! One holder, and the calls for all its locks.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::mem;
 use std::ops::Range;
 use std::sync::Weak;
+use std::sync::atomic::Ordering;
 use std::task::Waker;
 use std::time::Duration;
 
 use super::delivery::Outcome;
+use super::heartbeats::Caller;
 use super::locks::{Grant, Locks};
 use super::tasks::Running;
 use super::waiting::Waited;
@@ -24,6 +27,8 @@ use crate::types::{FencingToken, HolderId, Interval, Key, Loss, Mode, OwnerId, T
 
 /// An end or a rollback is repeated for so long at most.
 const LONGEST_ENDING: Duration = Duration::from_secs(300);
+/// So many of them go on beyond the patience. The locks of further ones are left to expire.
+const MOST_OVERDUE: u64 = 1 << 16;
 
 #[derive(Debug)]
 pub(crate) enum Kind {
@@ -244,13 +249,28 @@ impl Coordinator {
     ) -> Ending {
         debug_assert!(!op.waits(), "an end waits in no queue");
         let coordinator = Arc::clone(self);
+        let patience = self.patience();
         let limit = ttl
             .saturating_mul(2)
             .min(LONGEST_ENDING)
-            .saturating_add(self.patience());
+            .saturating_add(patience);
         self.spawn(Err(TransactionError::Closed), async move {
             let start = coordinator.now();
-            let outcomes = coordinator.call(op, earlier, &items, limit).await;
+            let mut call = coordinator.call(op, earlier, &items, limit);
+            let overdue = start.saturating_add(patience);
+            let outcomes = if let Some(outcomes) =
+                poll_fn(|context| call.poll_until(overdue, context)).await
+            {
+                outcomes
+            } else {
+                let count = scopeguard::guard(&coordinator.overdue, |count| {
+                    count.fetch_sub(1, Ordering::Relaxed);
+                });
+                if count.fetch_add(1, Ordering::Relaxed) >= MOST_OVERDUE {
+                    return Err(TransactionError::Unanswered);
+                }
+                (&mut call).await
+            };
             match worst(&items, &outcomes) {
                 // A shard remembers an end for the TTL. A later repeat finds its locks gone.
                 Err(TransactionError::Lost { .. })
@@ -416,16 +436,20 @@ impl Holder {
         ttl.min(limit.saturating_duration_since(self.coordinator.now()))
     }
 
-    /// Runs [`confirm`](Self::confirm) in the background.
+    /// Like [`confirm`](Self::confirm), but in the background, where a late answer still counts.
     pub(crate) fn spawn_confirm(
         self: &Arc<Self>,
         ttl: Option<Duration>,
     ) -> Answer<Result<Confirmed, TransactionError>> {
         let holder = Arc::clone(self);
-        self.coordinator
-            .spawn(Err(TransactionError::Closed), async move {
-                holder.confirm(ttl).await
-            })
+        let (answer, mut caller) = Caller::new();
+        self.coordinator.start(Box::pin(async move {
+            let patience = holder.coordinator.patience_for(&Op::Confirm(ttl));
+            let op = Op::Confirm(ttl.map(|ttl| holder.within_limit(ttl)));
+            let confirmed = holder.ask_until_safe(patience, op, Some(&mut caller)).await;
+            caller.tell(confirmed);
+        }));
+        answer
     }
 
     pub(crate) async fn keep_alive(
@@ -438,7 +462,7 @@ impl Holder {
         self.check()?;
         // Also if an error follows: some shards may be prepared.
         self.state.lock().is_prepared = true;
-        self.ask_until_safe(self.coordinator.patience(), Op::Prepare)
+        self.ask_until_safe(self.coordinator.patience(), Op::Prepare, None)
             .await
             .map(drop)
     }
@@ -452,13 +476,15 @@ impl Holder {
             matches!(op, Op::Confirm(_) | Op::Prepare),
             "the call keeps the locks"
         );
-        Box::pin(self.ask_until_safe(patience, op))
+        Box::pin(self.ask_until_safe(patience, op, None))
     }
 
+    /// A `caller` is told when the patience has passed, and the call then listens on.
     async fn ask_until_safe(
         &self,
         patience: Duration,
         op: Op,
+        mut caller: Option<&mut Caller>,
     ) -> Result<Confirmed, TransactionError> {
         let coordinator = &self.coordinator;
         let end = coordinator.now().saturating_add(patience);
@@ -466,9 +492,14 @@ impl Holder {
             let items = self.begin_call(&op)?;
             let start = coordinator.now();
             let left = end.saturating_duration_since(start);
-            let outcomes = coordinator
-                .call(op.clone(), self.earlier(), &items, left)
-                .await;
+            let mut call = coordinator.call(op.clone(), self.earlier(), &items, left);
+            let outcomes = match &mut caller {
+                Some(caller) => {
+                    let overdue = |early: &[Outcome]| caller.tell(self.end_call(&items, early));
+                    coordinator.await_heartbeat(&mut call, &op, overdue).await
+                }
+                None => (&mut call).await,
+            };
             let confirmed = self.end_call(&items, &outcomes)?;
             if confirmed
                 .until
@@ -589,6 +620,14 @@ impl Holder {
             })
         };
         Arc::clone(state.attempt.get_or_insert_with(new))
+    }
+
+    /// Gives up the newest steps, which no node has seen.
+    #[cold]
+    pub(super) fn forget_unsent(&self, items: &[Item]) {
+        if let Some(first) = items.iter().map(|item| item.step).min() {
+            self.state.lock().take_from(first);
+        }
     }
 
     /// Gives up the steps from `first` on, and forgets their losses.

@@ -213,16 +213,23 @@ impl<'h> Locking<'h> {
         };
         let mut state = holder.state.lock();
         let has_turn = waits || self.placeholders.is_some();
+        let turn = has_turn.then(|| holder.turn_for(&mut state, &items[0]));
+        let has_place = self.placeholders.is_some() || turn.is_some_and(|own| own.ticket.is_some());
+        let is_new_work = state.locks.is_empty() && !has_place;
         let op = Op::Lock(Ask {
             waits,
             age: state.age,
             lease,
-            turn: has_turn.then(|| holder.turn_for(&mut state, &items[0])),
+            turn,
         });
         let earlier = state.earlier.clone();
         drop(state);
         let coordinator = &holder.coordinator;
-        coordinator.call(op, earlier, items, coordinator.patience())
+        let mut call = coordinator.call(op, earlier, items, coordinator.patience());
+        if is_new_work {
+            call.mark_as_new_work(holder);
+        }
+        call
     }
 
     async fn lock_in_order(&mut self) -> Result<(), AcquireError> {

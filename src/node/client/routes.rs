@@ -1,7 +1,7 @@
-//! What replies have said about other nodes. It only decides which items travel together, and in
-//! which format: the courier finds the node, and a wrong entry costs one more request.
+//! What replies have said about other nodes. It only decides which items travel together, in
+//! which format and how soon: the courier finds the node, and a wrong entry costs one more request.
 
-use crate::node::wire::Format;
+use crate::node::wire::{Format, Reply, Verdict};
 use crate::routing::{Span, SpanMap};
 
 /// With more entries, all are forgotten.
@@ -18,6 +18,26 @@ pub(super) struct Routes {
 }
 
 impl Routes {
+    /// Takes the routes of a reply.
+    pub(super) fn learn(&mut self, reply: &Reply) {
+        let (Some(node), Some(said)) = (reply.node, &reply.routes) else {
+            return;
+        };
+        // A deposed leader names itself.
+        if !reply
+            .verdicts
+            .iter()
+            .any(|verdict| matches!(verdict, Verdict::Later))
+        {
+            for (span, leader) in &said.leaders {
+                self.leaders.learn(span, *leader);
+            }
+        }
+        for span in &said.serves {
+            self.nodes.learn(span, node);
+        }
+    }
+
     pub(super) fn format_of(&self, node: u64) -> Format {
         if self.old.contains(&node) {
             Format::First

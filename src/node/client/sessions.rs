@@ -3,14 +3,17 @@
 //! It prolongs the session only when all have answered, so a session that is cut off expires.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
+use super::delivery::Outcome;
+use super::heartbeats::Caller;
 use super::holder::{Holder, Kind};
 use super::tasks::Running;
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::{Answer, Confirmed, Ending};
 use crate::error::TransactionError;
-use crate::node::wire::Op;
+use crate::node::wire::{Item, Op};
 use crate::queue::SessionCore;
 use crate::sync::Arc;
 use crate::types::{HolderId, Loss, Tick, Timestamp, Token};
@@ -130,8 +133,7 @@ impl Coordinator {
         self: &Arc<Self>,
         session: &Arc<SessionCore>,
     ) -> Answer<Result<Confirmed, TransactionError>> {
-        let check = Arc::clone(self).confirm_members(Arc::clone(session), None, Tick::ZERO);
-        self.spawn(Err(TransactionError::Closed), check)
+        self.confirm_members(session, None, Tick::ZERO)
     }
 
     /// Renews the leases of a session, and then makes the session last until that tick.
@@ -144,20 +146,19 @@ impl Coordinator {
         if let Some(members) = self.sessions.lock().get_mut(&session.id) {
             members.heartbeats += 1;
         }
-        let renewal = Arc::clone(self).confirm_members(Arc::clone(session), Some(ttl), deadline);
-        self.spawn(Err(TransactionError::Closed), renewal)
+        self.confirm_members(session, Some(ttl), deadline)
     }
 
-    async fn confirm_members(
-        self: Arc<Self>,
-        session: Arc<SessionCore>,
+    fn confirm_members(
+        self: &Arc<Self>,
+        session: &Arc<SessionCore>,
         ttl: Option<Duration>,
         deadline: Tick,
-    ) -> Result<Confirmed, TransactionError> {
+    ) -> Answer<Result<Confirmed, TransactionError>> {
         let op = Op::Confirm(ttl);
         let mut items = vec![];
         let mut asked = vec![];
-        for holder in self.members(&session) {
+        for holder in self.members(session) {
             debug_assert_eq!(
                 holder.session().map(|own| own.id),
                 Some(session.id),
@@ -167,13 +168,37 @@ impl Coordinator {
             items.extend(holder.begin_call(&op).unwrap_or_default());
             asked.push((holder, first..items.len()));
         }
-        let outcomes = self
-            .call(op.clone(), None, &items, self.patience_for(&op))
-            .await;
+        let (answer, mut caller) = Caller::new();
+        let coordinator = Arc::clone(self);
+        let session = Arc::clone(session);
+        self.start(Box::pin(async move {
+            let mut conclude = |outcomes: &[Outcome]| {
+                caller.tell(coordinator.conclude(&session, deadline, &asked, &items, outcomes));
+            };
+            let mut call =
+                coordinator.call(op.clone(), None, &items, coordinator.patience_for(&op));
+            let outcomes = coordinator
+                .await_heartbeat(&mut call, &op, &mut conclude)
+                .await;
+            conclude(&outcomes);
+        }));
+        answer
+    }
+
+    /// Gives each lease that was `asked` its outcomes. If all have answered, the session lasts
+    /// until the `deadline`.
+    fn conclude(
+        &self,
+        session: &SessionCore,
+        deadline: Tick,
+        asked: &[(Arc<Holder>, Range<usize>)],
+        items: &[Item],
+        outcomes: &[Outcome],
+    ) -> Result<Confirmed, TransactionError> {
         let mut answered = Ok(());
         let mut is_durable = true;
         for (holder, own) in asked {
-            match holder.end_call(&items[own.clone()], &outcomes[own]) {
+            match holder.end_call(&items[own.clone()], &outcomes[own.clone()]) {
                 Ok(confirmed) => is_durable &= confirmed.is_durable,
                 Err(error @ (TransactionError::Unanswered | TransactionError::Closed)) => {
                     answered = Err(error);
@@ -184,12 +209,12 @@ impl Coordinator {
         if answered.is_ok() {
             session.keep_alive(self.present_tick(), deadline);
         }
-        if self.is_over(&session) {
+        if self.is_over(session) {
             return Err(TransactionError::Ended);
         }
         let until = self
-            .deadlines_in(&session)
-            .fold(self.deadline_of(&session), Ord::min);
+            .deadlines_in(session)
+            .fold(self.deadline_of(session), Ord::min);
         answered.map(|()| Confirmed {
             until: Some(until),
             is_durable,

@@ -96,7 +96,11 @@ impl Drop for Running {
 }
 
 impl Coordinator {
-    fn start(self: &Arc<Self>, future: Pin<Box<dyn Future<Output = ()> + Send>>) -> Arc<Task> {
+    /// Polls a future now, and goes on to its end.
+    pub(super) fn start(
+        self: &Arc<Self>,
+        future: Pin<Box<dyn Future<Output = ()> + Send>>,
+    ) -> Arc<Task> {
         let task = Arc::new(Task {
             coordinator: Arc::downgrade(self),
             number: self.next_number(),

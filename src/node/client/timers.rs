@@ -182,7 +182,9 @@ impl Coordinator {
     /// Wakes the futures that are due. The alarm for that time has gone off.
     pub(crate) fn fire(&self, alarm: Timestamp) {
         self.timers.lock().alarm.take_if(|set| *set == alarm);
-        self.wake_sleepers(self.now().max(alarm));
+        let now = self.now().max(alarm);
+        self.fire_peers(alarm, now);
+        self.wake_sleepers(now);
         self.set_alarm();
     }
 

@@ -75,10 +75,11 @@ impl Holder {
     pub(super) async fn send_heartbeats(self: &Arc<Self>, end: Timestamp) {
         let coordinator = &self.coordinator;
         let period = (self.ttl / 3).max(coordinator.tick);
+        let mut own_turn = Timestamp::ZERO;
         loop {
             let now = coordinator.now();
             let next = now.saturating_add(period);
-            let due = self.state.lock().renew_at;
+            let due = self.state.lock().renew_at.max(own_turn);
             if due > now {
                 if !coordinator.sleep_until(due.min(next)).await {
                     return;
@@ -89,7 +90,11 @@ impl Holder {
             if ttl.is_zero() {
                 return;
             }
-            self.state.lock().renew_at = next;
+            own_turn = next;
+            // One that is cut short does not stand for the heartbeat of a wait.
+            if ttl == self.ttl {
+                self.state.lock().renew_at = next;
+            }
             // It goes on if the request ends that has sent it.
             match self.spawn_confirm(Some(ttl)).await {
                 Ok(_) | Err(TransactionError::Unanswered) => {}
@@ -105,10 +110,17 @@ impl Holder {
     pub(crate) fn auto_renew(self: &Arc<Self>, max_hold: Duration, is_limit: bool) {
         let holder = Arc::clone(self);
         let end = self.coordinator.now().saturating_add(max_hold);
-
+        let mut state = self.state.lock();
         if is_limit {
-            self.state.lock().held_until = end;
+            state.held_until = end;
         }
+        // A slow grant has used up a part of the TTL, and no heartbeat has covered it.
+        if !state.locks.is_empty() {
+            state.renew_at = state
+                .renew_at
+                .min(state.until.saturating_sub(self.ttl / 3 * 2));
+        }
+        drop(state);
         let renewal = self.coordinator.run(async move {
             let limit = async {
                 if holder.coordinator.sleep_until(end).await

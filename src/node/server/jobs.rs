@@ -12,6 +12,8 @@
 //! A repeat that finds no job is carried out again, which is harmless. Of two copies that do so at
 //! once, one makes the job, and the other is its repeat. Only a job joins a queue.
 //!
+//! The number of jobs has a limit (`limit.rs`). The repeat of a job is always taken.
+//!
 //! A draft is polled under the stripe of its job, which comes before the lock of a book. A job is
 //! dropped and answered outside of it.
 
@@ -24,9 +26,10 @@ use std::time::Duration;
 use super::Server;
 use super::draft::Draft;
 use super::flushes::{FlushId, Flushes};
+use super::limit::Limit;
 use super::serve::Serving;
 use crate::engine::Engine;
-use crate::node::client::Running;
+use crate::node::client::{Host, Running};
 use crate::node::wire::{Format, Reply, Request, RequestId};
 use crate::sync::shrink::shrink;
 use crate::sync::wake::catch_panic;
@@ -41,8 +44,8 @@ const STRIPES: usize = if MODELLED { 1 } else { 16 };
 type Respond = Box<dyn FnOnce(&Server, &mut Reply) + Send>;
 type Stripe = foldhash::HashMap<RequestId, Job>;
 
-#[derive(Default)]
 pub(super) struct Jobs {
+    limit: Limit,
     stripes: [Mutex<Stripe>; STRIPES],
     flushes: Flushes,
     /// A sweep clears it, *then* reads the jobs. A call adds a job, *then* sets it.
@@ -55,6 +58,8 @@ struct Job {
     /// When its last copy came.
     heard: Timestamp,
     respond: Option<Respond>,
+    /// The copy that waits in `respond` is not the first.
+    is_repeat: bool,
     /// Set while it waits for a lock. The draft counts only afterwards.
     waiter: Option<Running>,
     draft: Draft,
@@ -75,14 +80,24 @@ struct Resumer {
 impl Wake for Resumer {
     fn wake(self: Arc<Self>) {
         if let Some(server) = self.server.upgrade() {
+            let now = server.now();
             for id in server.jobs.flushes.take(self.flush) {
-                server.resume(id);
+                server.resume(id, now);
             }
         }
     }
 }
 
 impl Jobs {
+    pub(super) fn new(limit: usize) -> Self {
+        Self {
+            limit: Limit::new(limit),
+            stripes: Default::default(),
+            flushes: Flushes::default(),
+            has_alarm: AtomicBool::new(false),
+        }
+    }
+
     fn stripe(&self, id: RequestId) -> MutexGuard<'_, Stripe> {
         self.stripes[id.call as usize % STRIPES].lock()
     }
@@ -100,6 +115,7 @@ impl Jobs {
             taken.extend(stripe.extract_if(|_, job| is_taken(job)));
             shrink(&mut stripe);
         }
+        self.limit.remove(taken.len());
         taken.sort_by_key(|(_, job)| job.number);
         taken
     }
@@ -119,6 +135,7 @@ impl Server {
             &mut self.take(engine, request, &mut || Some(Box::new(respond.take()?)))
             && let Some(respond) = respond
         {
+            reply.is_for_repeat = request.is_repeat;
             catch_panic(|| respond(self, reply));
         }
     }
@@ -126,9 +143,12 @@ impl Server {
     /// Takes a request, and returns its reply, or one that says that it is under way.
     pub(in crate::node) fn poll(self: &Arc<Self>, engine: &Engine, request: &Request<'_>) -> Reply {
         // A new job may have ended at once.
-        self.take(engine, request, &mut || None)
+        let mut reply = self
+            .take(engine, request, &mut || None)
             .or_else(|| self.take_reply(request.id))
-            .unwrap_or_else(|| Reply::pending(request.id, request.format))
+            .unwrap_or_else(|| Reply::pending(request.id, request.format));
+        reply.is_for_repeat = request.is_repeat;
+        reply
     }
 
     /// Returns the reply that this copy can get at once. If it has to wait, the job takes its
@@ -144,6 +164,11 @@ impl Server {
             if let Some(repeat) = self.repeat(engine, request, responder) {
                 return Some(repeat);
             }
+            if self.jobs.limit.is_reached()
+                && let Some(refusal) = self.refusal(engine, &self.jobs.limit, request)
+            {
+                return Some(refusal);
+            }
             let mut draft = Draft::new(request);
             let is_decided = Serving::new(self, engine, request, &mut draft).carry_out();
             if is_decided && draft.is_ready() {
@@ -156,10 +181,12 @@ impl Server {
             let Entry::Vacant(vacant) = stripe.entry(request.id) else {
                 continue;
             };
+            self.jobs.limit.add();
             let job = vacant.insert(Job {
                 number: coordinator.next_number(),
                 heard,
                 respond: responder(),
+                is_repeat: request.is_repeat,
                 waiter,
                 draft,
             });
@@ -167,7 +194,7 @@ impl Server {
             drop(stripe);
             match start {
                 Some(start) => start.wake(),
-                None if is_over => self.resume(request.id),
+                None if is_over => self.resume(request.id, heard),
                 None => {}
             }
             self.sweep_later(engine);
@@ -194,6 +221,7 @@ impl Server {
         let Some(respond) = job.respond.take() else {
             return Some(reply);
         };
+        reply.is_for_repeat = job.is_repeat;
         drop(stripe);
         catch_panic(|| respond(self, &mut reply));
         None
@@ -223,6 +251,7 @@ impl Server {
                 format,
                 expected,
                 asks_leader,
+                is_repeat: false,
                 op: &op,
                 earlier: None,
                 items: &[&item],
@@ -237,7 +266,7 @@ impl Server {
                 job.waiter.take()
             });
             drop(waiter);
-            server.resume(id);
+            server.resume(id, server.now());
         }
     }
 
@@ -259,7 +288,7 @@ impl Server {
     }
 
     /// Ends a job if its reply is final, and a copy waits.
-    fn resume(self: &Arc<Self>, id: RequestId) {
+    fn resume(self: &Arc<Self>, id: RequestId, now: Timestamp) {
         let mut stripe = self.jobs.stripe(id);
         let Entry::Occupied(mut entry) = stripe.entry(id) else {
             return;
@@ -270,7 +299,11 @@ impl Server {
         {
             let mut job = entry.remove();
             drop(stripe);
-            catch_panic(|| respond(self, &mut job.draft.reply));
+            self.jobs.limit.remove(1);
+            let reply = &mut job.draft.reply;
+            reply.is_for_repeat = job.is_repeat;
+            reply.set_held(now.nanos_since(job.heard));
+            catch_panic(|| respond(self, reply));
         }
     }
 
@@ -280,6 +313,7 @@ impl Server {
         stripe.get(&id).filter(|job| job.has_reply())?;
         let job = stripe.remove(&id)?;
         drop(stripe);
+        self.jobs.limit.remove(1);
         Some(job.draft.reply)
     }
 
@@ -299,11 +333,15 @@ impl Server {
         }
         let now = engine.time.precise_now();
         let before = mem::replace(&mut job.heard, now);
+        let was_repeat = mem::replace(&mut job.is_repeat, request.is_repeat);
         let earlier = responder().and_then(|respond| job.respond.replace(respond));
         drop(stripe);
         let interim = self.interim(engine, request, Some(before));
         if let Some(respond) = earlier {
-            catch_panic(|| respond(self, &mut interim.clone()));
+            let mut reply = interim.clone();
+            reply.is_for_repeat = was_repeat;
+            reply.set_held(now.nanos_since(before));
+            catch_panic(|| respond(self, &mut reply));
         }
         Some(interim)
     }
@@ -337,7 +375,10 @@ impl Server {
         for (id, mut job) in idle {
             job.waiter = None;
             if let Some(respond) = job.respond {
-                catch_panic(|| respond(self, &mut Reply::pending(id, job.draft.reply.format)));
+                let mut reply = Reply::pending(id, job.draft.reply.format);
+                reply.is_for_repeat = job.is_repeat;
+                reply.set_held(engine.time.now().nanos_since(job.heard));
+                catch_panic(|| respond(self, &mut reply));
             }
         }
     }

@@ -16,7 +16,8 @@
 //! A reply is the magic `tnR2`, four bytes of the cluster's fingerprint, the origin of its
 //! coordinator in eight bytes, its content, and XXH3 of all that.
 //!
-//! - content: call, number, flags, \[node\], \[routes\], \[acknowledgement\], list of verdicts
+//! - content: call, number, flags, \[node\], \[routes\], \[acknowledgement\], \[milliseconds for
+//!   which the request was held\], list of verdicts
 //! - verdict: 0 elsewhere; 1 later; or flags, result, \[time that it lasts\], \[list of borders\]
 
 use std::time::Duration;
@@ -112,6 +113,7 @@ fn write_content(out: &mut Writer, request: &Request<'_>, mut holder: Holder) {
         request.earlier.is_some(),
         has_summaries,
         turn.is_some(),
+        request.is_repeat,
     ])]);
     out.operation(request.op);
     if let Some(turn) = turn {
@@ -140,7 +142,14 @@ fn write_content(out: &mut Writer, request: &Request<'_>, mut holder: Holder) {
 fn read_request(envelope: &Envelope<'_>, routing: Routing, serve: Serve<'_>) -> Option<()> {
     let reader = &mut Reader::unframed(envelope.content);
     let [expected, first] = envelope.head;
-    let [expects, asks_leader, has_earlier, has_summaries, has_turn] = unpack(reader.take()?)?;
+    let [
+        expects,
+        asks_leader,
+        has_earlier,
+        has_summaries,
+        has_turn,
+        is_repeat,
+    ] = unpack(reader.take()?)?;
     let mut op = reader.operation(routing)?;
     match &mut op {
         _ if !has_turn => {}
@@ -165,6 +174,7 @@ fn read_request(envelope: &Envelope<'_>, routing: Routing, serve: Serve<'_>) -> 
                 format: Format::Second,
                 expected: expects.then_some(expected),
                 asks_leader,
+                is_repeat,
                 op: &op,
                 earlier: earlier.as_ref(),
                 items,
@@ -298,6 +308,8 @@ pub(in crate::node) fn write_reply(fingerprint: u128, reply: &Reply) -> Vec<u8> 
         reply.node.is_some(),
         reply.routes.is_some(),
         reply.queued.is_some(),
+        reply.is_for_repeat,
+        reply.held_millis > 0,
     ])]);
     if let Some(node) = reply.node {
         out.number(node);
@@ -307,6 +319,9 @@ pub(in crate::node) fn write_reply(fingerprint: u128, reply: &Reply) -> Vec<u8> 
     }
     if let Some(queued) = &reply.queued {
         out.queued(queued);
+    }
+    if reply.held_millis > 0 {
+        out.number(reply.held_millis.into());
     }
     let mut lasts = Nanos::ZERO;
     out.list(&reply.verdicts, |out, verdict| {
@@ -367,7 +382,8 @@ fn read_reply(reader: &mut Reader<'_>, routing: Routing) -> Option<Reply> {
         number: reader.number()?,
     };
     let mut reply = Reply::pending(id, Format::Second);
-    let [has_node, has_routes, is_queued] = unpack(reader.take()?)?;
+    let [has_node, has_routes, is_queued, is_for_repeat, was_held] = unpack(reader.take()?)?;
+    reply.is_for_repeat = is_for_repeat;
     if has_node {
         reply.node = Some(reader.number()?);
     }
@@ -376,6 +392,9 @@ fn read_reply(reader: &mut Reader<'_>, routing: Routing) -> Option<Reply> {
     }
     if is_queued {
         reply.queued = Some(Box::new(reader.queued()?));
+    }
+    if was_held {
+        reply.held_millis = reader.number()?.try_into().ok()?;
     }
     let mut lasts = Nanos::ZERO;
     let count = reader.count(MOST_ITEMS.min(reader.len()))?;

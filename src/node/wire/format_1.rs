@@ -188,6 +188,8 @@ pub(in crate::node) fn read(
 
 fn read_reply(reader: &mut Reader<'_>, id: RequestId, routing: Routing) -> Option<Reply> {
     let reply = Reply {
+        is_for_repeat: false,
+        held_millis: 0,
         id,
         format: Format::First,
         node: Some(reader.number()?),
@@ -214,6 +216,7 @@ fn read_request(
         id,
         format: Format::First,
         expected,
+        is_repeat: false,
         asks_leader: true,
         op,
         earlier: None,

@@ -128,6 +128,8 @@ impl Writer {
             AcquireError::NotInSpace => self.put([29]),
             AcquireError::Prepared => self.put([30]),
             AcquireError::Unroutable => self.put([31]),
+            // Not in format 1.
+            AcquireError::Overloaded => self.put([33]),
             // The coordinator finds the other errors itself, or is told to try later.
             _ => self.put([32]),
         }
@@ -358,6 +360,7 @@ impl Reader<'_> {
             30 => AcquireError::Prepared,
             31 => AcquireError::Unroutable,
             32 => AcquireError::Unanswered,
+            33 => AcquireError::Overloaded,
             _ => return None,
         })
     }

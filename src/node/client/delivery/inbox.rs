@@ -1,0 +1,137 @@
+//! Takes replies to their calls, and wakes those.
+//!
+//! A call empties its inbox and leaves its waker in one step. So a reply or a nudge either is found
+//! by the call, or finds the waker (`inbox.pml` and `window.pml` in `tests/model/clusters`).
+
+use std::mem;
+use std::task::Waker;
+
+use super::{Admission, Call};
+use crate::node::client::Coordinator;
+use crate::node::wire::{Reply, Verdict};
+use crate::sync::shrink::shrink;
+use crate::sync::wake::wake_one;
+use crate::types::Timestamp;
+
+/// By the numbers of their calls.
+pub(crate) type Inboxes = foldhash::HashMap<u64, Inbox>;
+
+#[derive(Default)]
+pub(crate) struct Inbox {
+    /// Each with the time of its arrival, unless it was cut from the reply to a bundle.
+    replies: Vec<(Reply, Option<Timestamp>)>,
+    waker: Option<Waker>,
+    /// Replies that settle their requests wake the call only when so many are here.
+    awaited: usize,
+    /// A request of the call has got a slot.
+    is_nudged: bool,
+}
+
+impl Coordinator {
+    #[inline]
+    pub(super) fn open_inbox(&self, call: u64) {
+        let old = self.inboxes.lock().insert(call, Inbox::default());
+        debug_assert!(old.is_none(), "each call has its own number");
+    }
+
+    /// If the call `is_unfinished`, its unread replies still say something about their nodes.
+    #[inline]
+    pub(super) fn close_inbox(&self, call: u64, is_unfinished: bool) {
+        let mut inboxes = self.inboxes.lock();
+        let inbox = inboxes.remove(&call);
+        shrink(&mut inboxes);
+        drop(inboxes);
+        if is_unfinished && let Some(inbox) = inbox {
+            for (reply, arrived) in inbox.replies {
+                self.post(reply, arrived);
+            }
+        }
+    }
+
+    /// Takes a reply. One for another node is dropped.
+    #[inline]
+    pub(crate) fn receive(&self, reply: Reply) {
+        if reply.id.origin == self.origin {
+            self.post(reply, Some(self.now()));
+        }
+    }
+
+    pub(crate) fn post(&self, reply: Reply, arrived: Option<Timestamp>) {
+        let mut inboxes = self.inboxes.lock();
+        let Some(inbox) = inboxes.get_mut(&reply.id.call) else {
+            drop(inboxes);
+            if let Some(now) = arrived {
+                self.receive_stray(reply, now);
+            }
+            return;
+        };
+        let is_done =
+            |verdict: &Verdict| matches!(verdict, Verdict::Done(done) if done.borders.is_empty());
+        let is_settled = reply.routes.is_none()
+            && !reply.verdicts.is_empty()
+            && reply.verdicts.iter().all(is_done);
+        if inbox.replies.is_empty() {
+            inbox.replies.reserve_exact(inbox.awaited);
+        }
+        inbox.replies.push((reply, arrived));
+        let is_due = !is_settled || inbox.replies.len() >= inbox.awaited;
+        let waker = inbox.waker.take_if(|_| is_due);
+        drop(inboxes);
+        if let Some(waker) = waker {
+            wake_one(waker);
+        }
+    }
+
+    /// Tells a call that one of its requests has a slot.
+    pub(crate) fn nudge(&self, call: u64) {
+        let waker = self.inboxes.lock().get_mut(&call).and_then(|inbox| {
+            inbox.is_nudged = true;
+            inbox.waker.take()
+        });
+        if let Some(waker) = waker {
+            wake_one(waker);
+        }
+    }
+}
+
+impl Call<'_> {
+    /// Empties the inbox, and leaves a waker. False if there was nothing.
+    pub(super) fn take_replies(&mut self, waker: Option<&Waker>) -> bool {
+        // The slot of one node must not wait for the reply of another.
+        let has_slot = self
+            .open
+            .iter()
+            .any(|open| open.admission == Admission::InSlot);
+        let mut old = Inbox {
+            replies: vec![],
+            waker: waker.cloned(),
+            awaited: if has_slot { 1 } else { self.open.len() },
+            is_nudged: false,
+        };
+        if let Some(inbox) = self.coordinator.inboxes.lock().get_mut(&self.number) {
+            mem::swap(inbox, &mut old);
+        }
+        if old.replies.is_empty() && !old.is_nudged {
+            return false;
+        }
+        let now = self.coordinator.now();
+        let mut requests = mem::take(&mut self.open);
+        if old.is_nudged {
+            for open in requests
+                .iter_mut()
+                .filter(|open| open.admission == Admission::Waiting)
+            {
+                open.due = open.due.min(now);
+            }
+        }
+        for (reply, arrived) in &mut old.replies {
+            if let Ok(at) = requests.binary_search_by_key(&reply.id.number, |open| open.number) {
+                self.take_reply(&mut requests[at], reply, *arrived, now);
+            }
+        }
+        requests.retain(|open| !open.batch.members.is_empty());
+        requests.append(&mut self.open);
+        self.open = requests;
+        true
+    }
+}

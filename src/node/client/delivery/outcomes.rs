@@ -1,0 +1,128 @@
+//! Adds up the verdicts on each item of a call.
+
+use super::{Call, Open};
+use crate::engine::seam::coordination::Place;
+use crate::error::AcquireError;
+use crate::node::wire::{Format, Found, Reply, Verdict};
+use crate::types::Timestamp;
+
+/// The result of a call for one item.
+#[derive(Clone, Debug)]
+pub(crate) struct Outcome {
+    pub(crate) result: Result<Found, Box<AcquireError>>,
+    /// The lock is safe until then.
+    pub(crate) until: Timestamp,
+    pub(crate) is_durable: bool,
+    /// Its shard has promised no more than this, however long the messages took.
+    pub(crate) at_most: Timestamp,
+    /// The number of the call.
+    pub(crate) call: u64,
+    /// The node that has answered for all of the item, if it reads summaries.
+    pub(crate) node: Option<u64>,
+}
+
+impl Outcome {
+    /// Adds the result of one shard. An error of any piece counts.
+    #[inline]
+    fn add(&mut self, result: &Result<Found, Box<AcquireError>>) {
+        let counts = match (&self.result, result) {
+            (Ok(Found::Nothing), _) | (Ok(_), Err(_)) => true,
+            (_, Ok(_)) => false,
+            (Err(known), Err(_)) => **known == AcquireError::Unanswered,
+        };
+        if counts {
+            self.result.clone_from(result);
+        }
+    }
+
+    fn fail(&mut self, error: &AcquireError) {
+        if self.result.is_ok() {
+            self.result = Err(Box::new(error.clone()));
+        }
+    }
+}
+
+impl Call<'_> {
+    /// Adds the verdicts to the outcomes. Returns the items that have to be asked for again.
+    pub(super) fn take_verdicts(
+        &mut self,
+        open: &Open,
+        reply: &Reply,
+        now: Timestamp,
+    ) -> Vec<usize> {
+        let node = reply.node.filter(|_| reply.format == Format::Second);
+        let mut rest = vec![];
+        let mut divided = vec![];
+        for (own, verdict) in open.batch.parts(&self.items).zip(&reply.verdicts) {
+            let Verdict::Done(done) = verdict else {
+                rest.extend_from_slice(own);
+                continue;
+            };
+            let until = open.sent.saturating_plus(done.lasts);
+            let at_most = now.saturating_plus(done.lasts);
+            let has_result = !matches!(done.result, Ok(Found::Nothing));
+            for &index in own {
+                let of_outcome = self.outcome_of(index);
+                let outcome = &mut self.outcomes[of_outcome];
+                outcome.until = outcome.until.min(until);
+                outcome.at_most = outcome.at_most.min(at_most);
+                outcome.is_durable &= done.is_durable;
+                outcome.node = node.filter(|_| index == of_outcome && done.borders.is_empty());
+                if has_result {
+                    outcome.add(&done.result);
+                }
+            }
+            if !done.borders.is_empty() {
+                self.gives_up = self.gives_up.max(now.saturating_plus(self.patience));
+                divided.extend(own.iter().map(|&index| (index, &done.borders)));
+            }
+        }
+        for (index, borders) in divided {
+            self.add_pieces(index, borders, &mut rest);
+        }
+        rest
+    }
+
+    fn outcome_of(&self, index: usize) -> usize {
+        index
+            .checked_sub(self.outcomes.len())
+            .map_or(index, |at| self.further[at])
+    }
+
+    /// Makes an item of each piece of a range behind the first border.
+    #[cold]
+    fn add_pieces(&mut self, index: usize, borders: &[Box<[u8]>], rest: &mut Vec<usize>) {
+        for span in self.items[index]
+            .target
+            .place
+            .divide(borders)
+            .into_iter()
+            .skip(1)
+        {
+            let mut piece = self.items[index].clone();
+            piece.target.place = Place::Range(span);
+            rest.push(self.items.len());
+            self.further.push(self.outcome_of(index));
+            self.items.to_mut().push(piece);
+        }
+    }
+
+    /// Ends a request with that error for its items.
+    #[cold]
+    pub(super) fn fail(&mut self, open: &Open, error: &AcquireError) {
+        self.abandon(open);
+        for &index in &open.batch.members {
+            let index = self.outcome_of(index);
+            self.outcomes[index].fail(error);
+        }
+    }
+
+    /// The outcomes that the call would have if it gave up now.
+    pub(crate) fn outcomes_so_far(&self) -> Vec<Outcome> {
+        let mut outcomes = self.outcomes.clone();
+        for &index in self.open.iter().flat_map(|open| &open.batch.members) {
+            outcomes[self.outcome_of(index)].fail(&AcquireError::Unanswered);
+        }
+        outcomes
+    }
+}

@@ -1,0 +1,305 @@
+//! Decides when a copy of a request may go to one node.
+//!
+//! | the node is | because | new work | renewals and clean-ups | other calls |
+//! |---|---|---|---|---|
+//! | calm | | goes | go | go |
+//! | slow | its window is limited | waits for a slot | go in bundles | go |
+//! | overloaded | it is slow, and callers give up | gets a slot soon, or is refused | go in bundles | go |
+//! | silent | no reply for a timeout | is never refused | clean-ups join a bundle that waits | go |
+//!
+//! A copy that has had no reply is repeated by the first of these rules that applies:
+//!
+//! 1. While the node answers copies that were sent before it, it is in the queue, and not repeated.
+//! 2. A renewal or clean-up goes alone if the node is not slow and the budget pays, or in a bundle.
+//! 3. If the node has answered a later copy, this one is lost, and is repeated.
+//! 4. It is repeated if the budget pays, as one probe for all requests, or if it is urgent.
+
+use super::bundles::{Part, Pool, Shared};
+use super::line::Line;
+use super::window::{MEMORY, Sample, TARGET, Window};
+use super::{Due, Ticket};
+use crate::engine::ticks::nanos;
+use crate::node::pacing::{RetryBudget, RoundTrip};
+use crate::types::{Nanos, Timestamp};
+
+/// The bounds of a node's timeout. It drops a request of which it hears nothing for 5 s.
+pub(crate) const SHORTEST_TIMEOUT: Nanos = Nanos(250_000_000);
+const LONGEST_TIMEOUT: Nanos = Nanos(3_000_000_000);
+/// New work waits so long for a slot of an overloaded node. A caller that retries can't spin.
+const GRACE: Nanos = Nanos(50_000_000);
+/// The bounds of the time between two bundles of repeats.
+const SHORTEST_GATHERING: Nanos = Nanos(20_000_000);
+const LONGEST_GATHERING: Nanos = Nanos(1_000_000_000);
+
+/// A copy that is due.
+pub(crate) struct Outgoing {
+    pub(crate) ticket: Ticket,
+    pub(crate) class: Class,
+    /// When the copy before it was sent, if that has had no reply.
+    pub(crate) unanswered: Option<Timestamp>,
+    /// It has been held back for as long as its caller can afford.
+    pub(crate) is_urgent: bool,
+    /// The least time that its call waits for a reply.
+    pub(crate) pause: Nanos,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Class {
+    /// The first locks of a holder.
+    NewWork,
+    /// It may wait for so long to share a message.
+    Shared(Shared, Nanos),
+    Other,
+}
+
+pub(crate) enum Clearance {
+    Go,
+    GoInSlot,
+    /// In the bundle that leaves then.
+    Share(Shared, Timestamp),
+    /// It waits for a slot.
+    Wait,
+    /// It has to ask again after its pause.
+    Hold,
+}
+
+/// See the head of this file.
+#[derive(Default)]
+pub(crate) struct Peer {
+    round_trip: RoundTrip,
+    budget: RetryBudget<10, 10>,
+    window: Window,
+    line: Line,
+    renewals: Pool,
+    clean_ups: Pool,
+    /// When its last reply has come.
+    heard: Option<Timestamp>,
+    /// When the newest copy was sent that it has answered.
+    newest_answered: Timestamp,
+    /// When the first copy since that reply was due.
+    asked: Option<Timestamp>,
+    /// The end of its last silence.
+    answers_since: Timestamp,
+    probed: Timestamp,
+    overloaded_until: Timestamp,
+}
+
+impl Peer {
+    /// The time after which a reply is overdue, as measured.
+    #[inline]
+    pub(crate) fn measured_timeout(&self) -> Nanos {
+        nanos(self.round_trip.timeout()).min(LONGEST_TIMEOUT)
+    }
+
+    pub(crate) fn timeout(&self) -> Nanos {
+        self.measured_timeout().max(SHORTEST_TIMEOUT)
+    }
+
+    #[inline]
+    fn silence(&self, now: Timestamp) -> Nanos {
+        now.nanos_since(self.asked.unwrap_or(now))
+    }
+
+    #[inline]
+    pub(crate) fn is_silent(&self, now: Timestamp) -> bool {
+        self.silence(now) >= SHORTEST_TIMEOUT && self.silence(now) >= self.timeout()
+    }
+
+    /// Whether copies wait here.
+    #[inline]
+    pub(super) fn has_backlog(&self) -> bool {
+        !self.line.is_empty() || self.renewals.due.is_some() || self.clean_ups.due.is_some()
+    }
+
+    /// Lets the first copy of a request go, and returns its timeout, if the node is calm.
+    #[inline]
+    pub(crate) fn clear_fast(&mut self, now: Timestamp) -> Option<Nanos> {
+        if self.window.is_limited() || self.has_backlog() {
+            return None;
+        }
+        self.asked.get_or_insert(now);
+        Some(self.measured_timeout())
+    }
+
+    pub(crate) fn clear_slow(&mut self, copy: &Outgoing, now: Timestamp) -> Clearance {
+        self.window.open_if_idle(now);
+        if let Some(sent) = copy.unanswered {
+            self.asked.get_or_insert(now);
+            if !copy.is_urgent && self.holds_repeat(copy, sent, now) {
+                return Clearance::Hold;
+            }
+        }
+        let clearance = match copy.class {
+            Class::NewWork if self.window.is_limited() => {
+                if !self.line.enter(copy.ticket, &self.window, now) {
+                    self.window.note_need(now);
+                    return Clearance::Wait;
+                }
+                Clearance::GoInSlot
+            }
+            Class::Shared(op, longest) => self.share(op, longest, copy.unanswered.is_some(), now),
+            // It may wait for its lock, which is no silence.
+            Class::Other => return Clearance::Go,
+            Class::NewWork => Clearance::Go,
+        };
+        self.asked.get_or_insert(now);
+        clearance
+    }
+
+    fn holds_repeat(&mut self, copy: &Outgoing, sent: Timestamp, now: Timestamp) -> bool {
+        if sent < self.newest_answered {
+            return false;
+        }
+        let recently = self.measured_timeout().max(copy.pause);
+        if self
+            .heard
+            .is_some_and(|heard| heard > sent && now.nanos_since(heard) < recently)
+        {
+            return true;
+        }
+        if matches!(copy.class, Class::Shared(..)) || self.budget.try_spend() {
+            return false;
+        }
+        let is_probe = now.nanos_since(self.probed) >= recently / 2;
+        if is_probe {
+            self.probed = now;
+        }
+        !is_probe
+    }
+
+    fn share(&mut self, op: Shared, longest: Nanos, is_repeat: bool, now: Timestamp) -> Clearance {
+        let mut interval = self.window.delay() / 2;
+        let has_company = self.pool(op).due.is_some();
+        let is_calm = !self.window.is_limited();
+        if is_repeat && is_calm && !has_company && self.budget.try_spend() {
+            return Clearance::Go;
+        }
+        // No caller waits for these. Others go at once: their shards may have a new node.
+        let is_background = matches!(op, Shared::Abort | Shared::Rollback(..));
+        if is_repeat || is_background && has_company && self.is_silent(now) {
+            interval = interval.max(self.silence(now) / 4).max(SHORTEST_GATHERING);
+        } else if is_calm {
+            return Clearance::Go;
+        }
+        let interval = interval.min(longest).min(LONGEST_GATHERING);
+        let pool = self.pool(op);
+        if pool.gathers(interval, now) {
+            Clearance::Share(op, pool.left.saturating_plus(interval).max(now))
+        } else {
+            Clearance::Go
+        }
+    }
+
+    fn pool(&mut self, op: Shared) -> &mut Pool {
+        match op {
+            Shared::Confirm(_) => &mut self.renewals,
+            _ => &mut self.clean_ups,
+        }
+    }
+
+    pub(crate) fn add_part(&mut self, ticket: Ticket, part: Part, due: Timestamp) {
+        self.pool(part.op).add(ticket, part, due);
+    }
+
+    /// The time at which new work is refused that begins to wait now, if the node is overloaded.
+    pub(crate) fn refusal_time(&mut self, patience: Nanos, now: Timestamp) -> Option<Timestamp> {
+        if let Some(came) = self.line.first_came()
+            && self.waited_since(came, now) > patience / 2
+        {
+            self.note_overload(now);
+        }
+        (now < self.overloaded_until).then(|| now.saturating_plus(GRACE))
+    }
+
+    /// The part of a wait for a slot that no silence explains.
+    fn waited_since(&self, came: Timestamp, now: Timestamp) -> Nanos {
+        if self.is_silent(now) {
+            Nanos::ZERO
+        } else {
+            now.nanos_since(came.max(self.answers_since))
+        }
+    }
+
+    pub(crate) fn note_overload(&mut self, now: Timestamp) {
+        self.overloaded_until = now.saturating_plus(MEMORY);
+    }
+
+    /// Frees the slot of a request, or its place in the line.
+    pub(crate) fn leave(&mut self, ticket: Ticket) {
+        self.line.leave(ticket);
+    }
+
+    /// The same, because its caller gives up.
+    pub(crate) fn give_up(&mut self, ticket: Ticket, now: Timestamp) {
+        if let Some(came) = self.line.leave(ticket)
+            && self.waited_since(came, now) >= TARGET
+        {
+            self.note_overload(now);
+        }
+    }
+
+    /// Takes any reply to a copy that was sent then.
+    #[inline]
+    pub(crate) fn note_reply(&mut self, sent: Timestamp, arrived: Timestamp) {
+        if self.is_silent(arrived) {
+            self.answers_since = arrived;
+            for due in [&mut self.renewals.due, &mut self.clean_ups.due]
+                .into_iter()
+                .flatten()
+            {
+                *due = arrived;
+            }
+        }
+        self.heard = Some(arrived);
+        self.newest_answered = self.newest_answered.max(sent);
+        self.note_success();
+    }
+
+    #[inline]
+    pub(crate) fn note_success(&mut self) {
+        self.asked = None;
+        self.budget.note_success();
+    }
+
+    /// Takes the time that a request has needed, with its commit.
+    #[inline]
+    pub(crate) fn note_round_trip(&mut self, time: Nanos) {
+        self.round_trip
+            .note(time.min(LONGEST_TIMEOUT).to_duration());
+    }
+
+    #[inline]
+    pub(crate) fn note_delay(&mut self, sample: Sample) {
+        self.window
+            .note(sample, sample.arrived < self.overloaded_until);
+    }
+
+    pub(super) fn note_stray(&mut self, sample: Sample, is_wasted: bool) {
+        self.note_round_trip(sample.arrived.nanos_since(sample.sent));
+        self.note_delay(sample);
+        if is_wasted && self.window.is_late() {
+            self.note_overload(sample.arrived);
+        }
+    }
+
+    /// Collects what may leave now, renewals first.
+    pub(super) fn take_due(&mut self, node: Option<u64>, now: Timestamp, due: &mut Due) {
+        for pool in [&mut self.renewals, &mut self.clean_ups] {
+            let gathered = now.nanos_since(pool.left);
+            if let Some(parts) = pool.take_due(now) {
+                if parts.len() > 1 && self.window.would_fill(parts.len(), gathered) {
+                    self.window.note_need(now);
+                }
+                due.parts.push((node, parts));
+            }
+            due.again_at(pool.due);
+        }
+        if !self.line.is_empty() {
+            self.window.note_need(now);
+            let next = self
+                .line
+                .admit(&self.window, self.timeout(), now, &mut due.admitted);
+            due.again_at(next);
+        }
+    }
+}
