@@ -21,6 +21,8 @@ const CALM_CYCLE: Millis = 300;
 const REPAIRED_CYCLE: Millis = 5 * SECOND;
 /// All transactions commit within this time after the last step. It is below `max_wait`.
 const FINISH: Millis = 45 * SECOND;
+/// A transaction that is a victim more often is in a livelock. A run has 28 of them at most.
+const MOST_DEADLOCKS: usize = 200;
 
 const EVENTS: &[&str] = &[
     "a cycle of two",
@@ -98,6 +100,7 @@ impl Program {
         if has_wounds {
             caller = caller.with_age(age);
         }
+        let mut deadlocks = 0;
         loop {
             let event = match self.lock(world, &mut caller, &mut notes).await {
                 Ok(()) => {
@@ -116,6 +119,12 @@ impl Program {
                 }
                 Err(error) => panic!("owner {} is told {error:?}", caller.owner()),
             };
+            deadlocks += usize::from(event.contains("cycle"));
+            assert!(
+                deadlocks <= MOST_DEADLOCKS,
+                "owner {} starves",
+                caller.owner()
+            );
             notes.insert(event);
             caller.restart();
             world.sleep(self.work.max(1)).await;
@@ -271,7 +280,7 @@ impl Plan {
                         .push(world.spawn(async move |world| it.run(world, age, is_calm).await));
                 }
                 Step::Cause(it) => {
-                    faults.push(world.spawn(async move |world| it.cause(world).await))
+                    faults.push(world.spawn(async move |world| it.cause(world).await));
                 }
                 Step::Pause(time) => world.sleep(time).await,
             }

@@ -1,6 +1,6 @@
 //! Judges deadlocks by the history of the callers.
 //!
-//! A caller does not see its place in a queue, a grant that is on its way, or the parts of a request
+//! A caller does not see its place in a queue, a grant on its way, or the parts of a request
 //! that it has already. So a `Deadlock` is accepted if its cycle *may* have existed, and a cycle
 //! counts as missed only if it *must* exist.
 

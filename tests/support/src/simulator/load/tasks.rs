@@ -1,4 +1,4 @@
-//! An executor on simulated time. It polls a task only when that was woken, so a lost wake-up shows.
+//! An executor on simulated time. It polls a task only once it is woken, so a lost wake-up shows.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
