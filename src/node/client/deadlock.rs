@@ -41,7 +41,6 @@ use self::graph::{Known, Remedy};
 use super::Coordinator;
 use super::delivery::Outcome;
 use super::holder::Holder;
-use super::waiting::News;
 use crate::engine::seam::coordination::{Detail, Place, Target};
 use crate::engine::ticks::nanos;
 use crate::node::wire::waits::{Break, Graph, Question, Queued, Search, Stamp, Wait, WaitAddress};
@@ -82,6 +81,17 @@ impl Coordinator {
             busy.truncate(MOST_BUSY);
         }
     }
+}
+
+/// What the futures of one wait tell each other. One task polls them all, so it needs no waker.
+#[derive(Default)]
+pub(super) struct News {
+    /// The last acknowledgement.
+    pub(super) queued: Option<Queued>,
+    /// A node or a coordinator of release 0.3.0 may be part of a cycle.
+    pub(super) needs_probes: bool,
+    /// Set when the nodes that may wound the holder are known: a lock on each of them.
+    pub(super) watched: Option<Vec<Item>>,
 }
 
 /// The searches of one wait.

@@ -8,7 +8,7 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
 
-use super::deadlock::Detection;
+use super::deadlock::{Detection, News};
 use super::delivery::{Call, Outcome};
 use super::holder::{Holder, State};
 use super::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
@@ -43,17 +43,6 @@ impl Waited {
     pub(super) fn end_turn(&mut self, keys: &[Key]) {
         self.turn.take_if(|turn| keys.contains(&turn.key));
     }
-}
-
-/// What the futures of one wait tell each other. One task polls them all, so it needs no waker.
-#[derive(Default)]
-pub(super) struct News {
-    /// The last acknowledgement.
-    pub(super) queued: Option<Queued>,
-    /// A node or a coordinator of release 0.3.0 may be part of a cycle.
-    pub(super) needs_probes: bool,
-    /// Set when the nodes that may wound the holder are known: a lock on each of them.
-    pub(super) watched: Option<Vec<Item>>,
 }
 
 impl Holder {

@@ -173,6 +173,14 @@ check fails M_flushes_are_joined_after_their_round_began -DJOINS_ANY_ROUND
 check fails M_flushes_are_listed_after_their_end -DRESULT_NOT_READ
 check fails M_flushes_get_their_waker_before_their_place -DLISTED_LATE
 
+model=deadlock
+check holds deadlock
+check fails M_deadlock_is_announced_before_the_wait -DANNOUNCES_FIRST
+check fails M_deadlock_is_followed_before_the_announcement -DFOLLOWS_FIRST
+check fails M_deadlock_is_announced_once -DANNOUNCES_ONCE
+check fails M_deadlock_is_not_confirmed -DNOT_CONFIRMED
+check fails M_deadlock_fails_its_finder -DSEARCHER_FAILS
+
 model=inbox
 check holds inbox
 check fails M_inbox_gets_its_waker_late -DLATE_WAKER
