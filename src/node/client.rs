@@ -9,7 +9,7 @@
 //! | `seam.rs` | the calls of guards |
 //! | `holder.rs`, `locks.rs` | heartbeat, prepare, rollback and end of one holder; its locks |
 //! | `locking.rs` | a request for locks |
-//! | `waiting.rs`, `stamps.rs` | a wait and its turn; the time of the cluster |
+//! | `waiting.rs`, `turns.rs`, `stamps.rs` | a wait; its turn; the time of the cluster |
 //! | `deadlock.rs`, `probes.rs` | the search for a cycle across nodes; that of release 0.3.0 |
 //! | `upkeep.rs` | automatic renewal, and the watch for a loss |
 //! | `leases.rs`, `sessions.rs` | the holders of leases, and the sessions that have them |
@@ -73,6 +73,7 @@ mod stamps;
 pub(crate) mod tally;
 mod tasks;
 mod timers;
+mod turns;
 mod upkeep;
 mod waiting;
 
@@ -183,14 +184,6 @@ impl Coordinator {
 
     pub(crate) fn now(&self) -> Timestamp {
         self.host.now()
-    }
-
-    /// The origin of the node with that position, if it is known.
-    fn node_at(&self, position: &[u8]) -> Option<u64> {
-        if self.host.has_shard_at(position) {
-            return Some(self.origin);
-        }
-        self.routes.lock().nodes.at(position)
     }
 
     /// How long a caller waits for an answer.

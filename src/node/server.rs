@@ -10,12 +10,14 @@
 //! | `draft.rs`, `flushes.rs` | verdicts that wait for their journals; the jobs of each flush |
 //! | `routes.rs` | what a reply says about the places of shards |
 //! | `waiting.rs`, `waits.rs` | requests that wait; their turns, and where holders wait |
+//! | `gatherings.rs` | the order of waiters that come back after a move |
 //! | `placeholders.rs` | the places of ranges that wait across shards |
 //! | `proofs.rs` | the flushes that show waiters that this node still leads |
 //! | `graph.rs`, `probes.rs` | answers to a search for deadlocks; to that of release 0.3.0 |
 
 mod draft;
 mod flushes;
+mod gatherings;
 mod grants;
 mod graph;
 mod jobs;
@@ -32,6 +34,7 @@ mod waits;
 use std::sync::Weak;
 use std::time::Duration;
 
+use self::gatherings::Gatherings;
 use self::jobs::Jobs;
 use self::placeholders::Placeholders;
 use self::probes::Probes;
@@ -60,6 +63,7 @@ pub(super) struct Server {
     probes: Mutex<Probes>,
     waits: Mutex<Waits>,
     placeholders: Placeholders,
+    gatherings: Gatherings,
     proofs: Proofs,
     stamps: Arc<Stamps>,
 }
@@ -89,6 +93,7 @@ impl Server {
             probes: Mutex::default(),
             waits: Mutex::default(),
             placeholders: Placeholders::default(),
+            gatherings: Gatherings::default(),
             proofs: Proofs::default(),
             stamps: Arc::clone(&stamps),
         });

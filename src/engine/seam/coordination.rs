@@ -247,7 +247,7 @@ pub(crate) struct LeaseRequest {
     pub(crate) session: Option<Arc<SessionCore>>,
     pub(crate) is_reentrant: bool,
     pub(crate) may_wait: bool,
-    /// It waits anew after `max_wait`, as a campaign does.
+    /// It waits beyond `max_wait`, as a campaign does.
     pub(crate) is_persistent: bool,
 }
 

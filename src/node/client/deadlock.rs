@@ -138,7 +138,7 @@ impl<'w> Detection<'w> {
             self.announce().await;
         }
         let mut last = self.next_queue(None).await;
-        if is_early || self.may_leave_node(&last) && self.announce().await.is_awaited {
+        if is_early || last.needs_search && self.announce().await.is_awaited {
             self.search().await;
         }
         for pauses in 1.. {
@@ -168,14 +168,6 @@ impl<'w> Detection<'w> {
             _ => Poll::Pending,
         })
         .await
-    }
-
-    /// False if the node of the wait has all that a search could find.
-    fn may_leave_node(&self, queued: &Queued) -> bool {
-        let node = (self.holder.coordinator).node_at(self.awaited.target.place.start());
-        let locks = self.holder.state.lock().locks.one_for_each_node();
-        let is_there = |lock: &Item| lock.seen.is_some_and(|seen| Some(seen.node) == node);
-        queued.has_announcements || self.placeholders.is_some() || !locks.iter().all(is_there)
     }
 
     fn item(&self, id: HolderId, key: Key, place: Place, step: u64) -> Item {

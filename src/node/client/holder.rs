@@ -13,7 +13,7 @@ use super::delivery::Outcome;
 use super::heartbeats::Caller;
 use super::locks::{Grant, Locks};
 use super::tasks::Running;
-use super::waiting::Waited;
+use super::turns::Waited;
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::{
     Answer, Bounds, Calling, Conditions, Confirmed, Detail, Ending,

@@ -54,6 +54,12 @@ impl Coordinator {
         targets: &[Target],
         request: &LeaseRequest,
     ) -> Result<(Arc<Holder>, Vec<FencingToken>), AcquireError> {
+        let longest_wait = if request.is_persistent {
+            Duration::MAX
+        } else {
+            self.max_wait
+        };
+        let longest_wait = request.may_wait.then_some(longest_wait);
         for _ in 0..ATTEMPTS {
             let kind = Kind::Lease(request.conditions, request.session.clone());
             let holder = guard(self.holder(request.owner, request.ttl, kind), |holder| {
@@ -62,7 +68,7 @@ impl Coordinator {
             holder.join_session();
             let heartbeats = holder.heartbeats();
             let wanted = targets.iter().map(|target| (target.clone(), request.mode));
-            let mut tokens = holder.lock(wanted.collect(), request.may_wait).await;
+            let mut tokens = holder.lock(wanted.collect(), longest_wait).await;
             // A heartbeat of the session has missed this lease.
             if tokens.is_ok() && holder.heartbeats() > heartbeats {
                 let renewed = holder
@@ -88,15 +94,7 @@ impl Coordinator {
     ) -> Result<Entry, AcquireError> {
         let new = async {
             let targets = std::slice::from_ref(&target);
-            let (holder, _) = loop {
-                match self.acquire_all(targets, &request).await {
-                    Err(AcquireError::TimedOut) if request.is_persistent => {}
-                    acquired => break acquired?,
-                }
-                // Even a `max_wait` of zero must not make it spin.
-                self.sleep_until(self.now().saturating_add(SHORTEST_PAUSE))
-                    .await;
-            };
+            let (holder, _) = self.acquire_all(targets, &request).await?;
             let first = self.enter(&holder, &target, request.mode, true);
             first.ok_or(AcquireError::SessionOver)
         };
@@ -544,7 +542,10 @@ impl Entry {
             holder.send_count(tally::entered());
         });
         let tokens = match holder
-            .lock(vec![(self.target.clone(), mode)], may_wait)
+            .lock(
+                vec![(self.target.clone(), mode)],
+                may_wait.then_some(holder.coordinator.max_wait),
+            )
             .await
         {
             Err(held @ AcquireError::Held { .. }) => {

@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
+use std::time::Duration;
 
 use scopeguard::{ScopeGuard, guard};
 use smallvec::SmallVec;
@@ -91,7 +92,7 @@ impl Holder {
     pub(crate) async fn lock(
         self: &Arc<Self>,
         mut wanted: Vec<(Target, Mode)>,
-        may_wait: bool,
+        longest_wait: Option<Duration>,
     ) -> Result<Vec<FencingToken>, AcquireError> {
         self.check()?;
         let keys: SmallVec<[Key; 1]> = wanted.iter().map(|(target, _)| target.key).collect();
@@ -128,7 +129,7 @@ impl Holder {
                 .then_some(first),
             wanted: wanted.into(),
             placeholders: None,
-            end: may_wait.then(|| start.saturating_add(self.coordinator.max_wait)),
+            end: longest_wait.map(|time| start.saturating_add(time)),
         };
         {
             let mut locking = pin!(request.lock_in_order());

@@ -160,7 +160,8 @@ impl CoordinatedHolder for Holder {
 
     fn lock(&self, wanted: Vec<(Target, Mode)>, may_wait: bool) -> Asking<Vec<FencingToken>> {
         let holder = self.share();
-        Box::pin(async move { Holder::lock(&holder, wanted, may_wait).await })
+        let longest_wait = may_wait.then_some(self.coordinator.max_wait);
+        Box::pin(async move { Holder::lock(&holder, wanted, longest_wait).await })
     }
 
     fn unlock(&self, key: Key) -> Calling<'_, bool> {

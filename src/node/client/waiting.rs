@@ -1,8 +1,4 @@
-//! One wait for a lock: its turn, and the work that goes on beside it.
-//!
-//! The node of the key acknowledges the wait with a *ticket*. Each later request for that lock has
-//! the ticket, so the holder keeps its turn after a timeout, and on the shard's next node
-//! (`server/waits.rs`).
+//! One wait for a lock, and the work beside it: the search for deadlocks, and the watch for wounds.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -14,60 +10,23 @@ use super::holder::{Holder, State};
 use super::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
 use crate::engine::seam::coordination::Boxed;
 use crate::error::AcquireError;
-use crate::node::wire::waits::{Queued, Stamp, Turn};
+use crate::node::wire::waits::{Queued, Turn};
 use crate::node::wire::{Item, Op};
 use crate::queue::Standing;
 use crate::sync::Mutex;
-use crate::types::{Key, Mode, Timestamp};
-
-/// What a holder keeps of its waits.
-#[derive(Default)]
-pub(super) struct Waited {
-    /// That of the last wait, until this has its answer.
-    turn: Option<KeptTurn>,
-    /// It has ever been in a queue.
-    has_queued: bool,
-}
-
-#[derive(Clone, Copy)]
-struct KeptTurn {
-    key: Key,
-    /// A restart ends the turn.
-    restarts: u64,
-    since: u64,
-    ticket: Option<Stamp>,
-}
-
-impl Waited {
-    #[inline]
-    pub(super) fn end_turn(&mut self, keys: &[Key]) {
-        self.turn.take_if(|turn| keys.contains(&turn.key));
-    }
-}
+use crate::types::{Mode, Timestamp};
 
 impl Holder {
-    /// The turn for a request that may wait: the last one, if that was for the same key.
+    /// The turn for a request that may wait.
     #[inline]
     pub(super) fn turn_for(&self, state: &mut State, item: &Item) -> Turn {
-        let new = KeptTurn {
-            key: item.target.key,
-            restarts: state.restarts,
-            since: item.step,
-            ticket: None,
+        let standing = Standing {
+            begun: self.coordinator.stamps.at(self.begun).0,
+            locks: state.locks.len(),
+            was_restarted: state.restarts > 0,
+            rule: self.coordinator.victim,
         };
-        let turn = &mut state.waited.turn;
-        turn.take_if(|kept| kept.key != new.key || kept.restarts != new.restarts);
-        let KeptTurn { since, ticket, .. } = *turn.get_or_insert(new);
-        Turn {
-            since,
-            ticket,
-            standing: Standing {
-                begun: self.coordinator.stamps.at(self.begun).0,
-                locks: state.locks.len(),
-                was_restarted: state.restarts > 0,
-                rule: self.coordinator.victim,
-            },
-        }
+        state.waited.turn_for(item, state.restarts, standing)
     }
 
     /// Whether its next wait may well close a cycle.
@@ -130,11 +89,7 @@ impl Holder {
         coordinator
             .stamps
             .observe(queued.arrived, coordinator.now());
-        let waited = &mut self.state.lock().waited;
-        waited.has_queued = true;
-        if let Some(turn) = &mut waited.turn {
-            turn.ticket.get_or_insert(queued.ticket);
-        }
+        self.state.lock().waited.note_ticket(queued.ticket);
     }
 
     /// Checks the holder's locks as soon as the node of this one has wounded it.

@@ -2,8 +2,8 @@
 
 use std::task::{Context, Poll};
 
-use super::Holders;
 use super::call::Address;
+use super::{Holders, Shard};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Conditions;
 use crate::error::AcquireError;
@@ -42,6 +42,13 @@ impl Queueing {
 }
 
 impl Holders {
+    /// Whether a holder that waits here has just so many keys on this node, and no range.
+    pub(in crate::node) fn has_keys(&self, id: HolderId, count: usize) -> bool {
+        let stripe = self.stripe(id);
+        let holder = stripe.get(&id).filter(|holder| !holder.has_ranges);
+        holder.is_some_and(|holder| holder.core.state.lock().locks.len() == count)
+    }
+
     /// Whether the node knows the holder, and that has not given up the step.
     pub(in crate::node) fn may_ask(&self, engine: &Engine, id: HolderId, step: u64) -> bool {
         let mut may_ask = false;
@@ -56,6 +63,7 @@ impl Address<'_> {
     /// Adds a waiter that is never granted. The caller has to take it out.
     pub(in crate::node) fn add_placeholder(
         self,
+        shard: &Arc<Shard>,
         key: Key,
         place: &InSpace,
         (step, mode): (u64, Mode),
@@ -63,6 +71,9 @@ impl Address<'_> {
         place.check(self.engine, mode).ok()?;
         let core = self.evaluate(|call| {
             call.check_request(step).ok()?;
+            // The record keeps the holder known, so that its wait can be announced here.
+            let mut book = Some(shard.lock()).filter(|book| book.is_serving())?;
+            call.record_in(shard, &mut book);
             Some(Arc::clone(&call.holder.core))
         })?;
         let mut request = Request::in_mode(self.plain(key), mode);

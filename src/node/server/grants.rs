@@ -6,6 +6,7 @@ use crate::engine::seam::coordination::{Conditions, Detail, Place};
 use crate::error::AcquireError;
 use crate::node::holders::{Asked, Piece, Queueing, Target};
 use crate::node::lock::PartLock;
+use crate::node::wire::waits::Turn;
 use crate::node::wire::{Ask, Found, Item, Verdict};
 use crate::routing::ShardState;
 use crate::sync::Arc;
@@ -15,6 +16,16 @@ use crate::types::{FencingToken, Key, Token};
 impl Serving<'_> {
     /// Asks for the locks of one holder. False if one has to ask a queue, in which it may wait.
     pub(super) fn lock(&mut self, pieces: &[Piece<'_>], ask: &Ask) -> bool {
+        let is_back = matches!(
+            ask.turn,
+            Some(Turn {
+                ticket: Some(_),
+                ..
+            })
+        );
+        if ask.waits && (is_back || self.server.gatherings.has_any()) {
+            return false;
+        }
         let engine = self.engine;
         let address = self.address(pieces[0].item.id, pieces[0].item.ttl);
         address.ask_free(

@@ -9,7 +9,7 @@ use super::waits::Present;
 use crate::engine::deadlock::{Candidate, Obstacle};
 use crate::engine::seam::coordination::Place;
 use crate::node::holders::Piece;
-use crate::node::wire::waits::{Break, Edge, Graph, Question, Search, Wait, WaitAddress};
+use crate::node::wire::waits::{Break, Edge, Graph, Question, Search, Stamp, Wait, WaitAddress};
 use crate::node::wire::{Found, Item};
 use crate::queue::{TransactionCore, Waiter};
 use crate::sync::Arc;
@@ -173,10 +173,9 @@ impl Serving<'_> {
                 // It has no steps. This tells it from the next wait with its number.
                 step: waiter.since.as_nanos(),
             },
-            ticket: <_>::default(),
-            arrived: <_>::default(),
+            ticket: Stamp::default(),
+            arrived: Stamp::default(),
             is_old: false,
-            is_victim: false,
         })
     }
 
@@ -195,7 +194,6 @@ impl Serving<'_> {
             && self.server.stamps.at(self.arrived) <= order.until
         {
             if let Some(cycle) = &order.cycle {
-                self.server.waits.lock().mark_victim(item.id);
                 self.engine.waits().fail_victim(&waiter, cycle);
             } else {
                 self.engine.waits().let_pass(&waiter);

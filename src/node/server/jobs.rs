@@ -3,7 +3,7 @@
 //!
 //! | the job | event | then |
 //! |---|---|---|
-//! | new | it joins a queue | the copy gets an acknowledgement, and the next one waits |
+//! | runs | it has joined a queue | the copy gets an acknowledgement, and the next one waits |
 //! | runs | a repeat | the earlier copy gets a reply without verdicts, and the repeat waits |
 //! | runs | it ends, and a copy waits | that copy gets the reply; the job is gone |
 //! | runs | it ends, and no copy waits | the reply is kept for the next repeat |
@@ -30,7 +30,8 @@ use super::limit::Limit;
 use super::serve::Serving;
 use crate::engine::Engine;
 use crate::node::client::{Host, Running};
-use crate::node::wire::{Format, Reply, Request, RequestId};
+use crate::node::wire::waits::Queued;
+use crate::node::wire::{Reply, Request, RequestId};
 use crate::sync::shrink::shrink;
 use crate::sync::wake::catch_panic;
 use crate::sync::{Arc, AtomicBool, MODELLED, Mutex, MutexGuard, Ordering};
@@ -146,7 +147,7 @@ impl Server {
         let mut reply = self
             .take(engine, request, &mut || None)
             .or_else(|| self.take_reply(request.id))
-            .unwrap_or_else(|| Reply::pending(request.id, request.format));
+            .unwrap_or_else(|| self.interim(engine, request, None));
         reply.is_for_repeat = request.is_repeat;
         reply
     }
@@ -202,29 +203,30 @@ impl Server {
             if coordinator.is_closed() {
                 self.jobs.clear();
             }
-            if is_decided || request.format == Format::First {
-                return None;
-            }
-            return self.acknowledge(engine, request);
+            return None;
         }
     }
 
-    /// Tells the first copy of a request that it waits, if it does.
-    #[inline(never)]
-    fn acknowledge(&self, engine: &Engine, request: &Request<'_>) -> Option<Reply> {
-        let mut reply = self.interim(engine, request, None);
-        reply.queued.as_ref()?;
+    /// Tells the copy of a request that waits here that it is in its queue.
+    pub(super) fn acknowledge(&self, engine: &Engine, request: &Request<'_>, queued: Queued) {
+        let mut reply = Reply::pending(request.id, request.format);
         let mut stripe = self.jobs.stripe(request.id);
-        let job = stripe
-            .get_mut(&request.id)
-            .filter(|job| job.waiter.is_some())?;
+        let Some(job) = stripe.get_mut(&request.id) else {
+            return;
+        };
         let Some(respond) = job.respond.take() else {
-            return Some(reply);
+            return;
         };
         reply.is_for_repeat = job.is_repeat;
+        reply.set_held(engine.time.now().nanos_since(job.heard));
         drop(stripe);
+        reply.queued = Some(Box::new(Queued {
+            needs_copy: true,
+            ..queued
+        }));
+        let position = request.items[0].target.place.start();
+        self.add_routes(engine, request, position, false, &mut reply);
         catch_panic(|| respond(self, &mut reply));
-        None
     }
 
     /// Waits for the lock of a request, and gives its job the draft.

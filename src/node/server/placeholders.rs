@@ -118,7 +118,7 @@ impl Serving<'_> {
         };
         let (key, place) = InSpace::of(self.engine, &bounds);
         let address = self.address(item.id, item.ttl);
-        let waiter = address.add_placeholder(key, &place, (item.step, item.mode))?;
+        let waiter = address.add_placeholder(&piece.shard, key, &place, (item.step, item.mode))?;
         let replaced = placeholders.change((item.id, item.step), |range| {
             range.waiters.insert(span.start().into(), waiter)
         });

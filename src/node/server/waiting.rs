@@ -1,4 +1,8 @@
 //! The requests that wait: for a lock, or for a wound.
+//!
+//! Each copy of a request gets one reply. So after an acknowledgement, the grant has to wait for
+//! the next copy. To spare short waits that round trip, only a wait that may be in a cycle across
+//! nodes is acknowledged at once.
 
 use std::future::poll_fn;
 use std::time::Duration;
@@ -17,10 +21,12 @@ use crate::node::wire::waits::{Queued, WaitAddress};
 use crate::node::wire::{Ask, Format, Found, Item, Op, Reply, Request, Verdict};
 use crate::queue::Waiter;
 use crate::sync::Arc;
-use crate::types::Timestamp;
+use crate::types::{Key, Timestamp};
 
 /// No message says that a watch is no longer needed. So it ends after this, and may be sent anew.
 const LONGEST_WATCH: Duration = Duration::from_millis(500);
+/// Any other wait is acknowledged after this.
+const SHORT_WAIT: Duration = Duration::from_millis(20);
 
 impl Serving<'_> {
     /// Carries out a request that may wait.
@@ -38,8 +44,54 @@ impl Serving<'_> {
     async fn wait_for_lock(&mut self, piece: &Piece<'_>, ask: &Ask) {
         let item = piece.item;
         let engine = self.engine;
-        let waits = &self.server.waits;
-        let address = self.address(item.id, item.ttl);
+        let server = self.server;
+        let asked = asked(engine, item, ask);
+        let key = asked.key;
+        let queueing = self.queueing(item, ask, key);
+        server.gatherings.pass(key, queueing.position).await;
+        let mut lock = PartLock::new(self.address(item.id, item.ttl), asked);
+        let leave = || {
+            let now = engine.time.now();
+            server.waits.lock().leave(item.id, item.step, now)
+        };
+        let unanswered = guard((), |()| _ = leave());
+        let mut acknowledgement = None;
+        let answer = poll_fn(|context| {
+            let answer = lock.poll_answer(context, Some(&queueing));
+            if lock
+                .waiter()
+                .is_some_and(|waiter| self.note_waiter(item, ask, waiter))
+            {
+                acknowledgement = Some(Box::pin(self.acknowledge(item, ask)));
+            }
+            acknowledgement
+                .take_if(|own| answer.is_ready() || own.as_mut().poll(context).is_ready());
+            answer
+        })
+        .await;
+        drop(acknowledgement);
+        ScopeGuard::into_inner(unanswered);
+        let wait = leave();
+        match answer {
+            // Others wait for the victim, and it has changed nothing that has to be durable.
+            Err(error @ AcquireError::Deadlock { .. })
+                if server.proofs.is_recent(engine, &piece.shard) =>
+            {
+                self.add(piece, done(Err(error)), false);
+            }
+            answer => self.add_answer(piece, ask, key, answer),
+        }
+        // The shard has left. If it comes back, so do the waiters of its other nodes.
+        if let (Verdict::Later, Some(turn), Some(wait)) =
+            (&self.draft.reply.verdicts[0], ask.turn, wait)
+        {
+            server.waits.lock().end_turn(item.id, turn.since);
+            self.draft.reply.queued = Some(Box::new(wait.queued()));
+        }
+    }
+
+    /// Finds the place of a request in its queue.
+    fn queueing(&self, item: &Item, ask: &Ask, key: Key) -> Queueing {
         let mut queueing = Queueing {
             conditions: conditions(item, ask),
             has_placeholders: self.server.placeholders.has(item.id),
@@ -47,50 +99,40 @@ impl Serving<'_> {
             ..Queueing::default()
         };
         if let Some(turn) = &ask.turn {
-            queueing.position = waits.lock().position(item.id, turn, self.arrived);
+            let mut waits = self.server.waits.lock();
+            let has_moved = turn.ticket.is_some() && waits.number_of(item.id, turn.since).is_none();
+            queueing.position = waits.position(item.id, turn, self.arrived);
             queueing.standing = Some(turn.standing);
-        }
-        let asked = asked(engine, item, ask);
-        let key = asked.key;
-        let mut lock = PartLock::new(address, asked);
-        let leave = || {
-            let now = engine.time.now();
-            waits.lock().leave(item.id, item.step, now)
-        };
-        let unanswered = guard((), |()| _ = leave());
-        let answer = poll_fn(|context| {
-            let answer = lock.poll_answer(context, Some(&queueing));
-            if let Some(waiter) = lock.waiter() {
-                self.note_waiter(item, ask, waiter);
+            drop(waits);
+            if has_moved {
+                self.server.gather(self.engine, key);
             }
-            answer
-        })
-        .await;
-        ScopeGuard::into_inner(unanswered);
-        let is_victim = leave().is_some_and(|wait| wait.is_victim);
-        let may_return = ask.lease.is_none() && answer == Err(AcquireError::Aborted { by: None });
-        if let Some(turn) = ask
-            .turn
-            .filter(|_| !may_return && !queueing.has_placeholders)
-        {
-            waits.lock().end_turn(item.id, turn.since);
         }
-        match answer {
-            // The search has made sure that this node leads.
-            Err(error @ AcquireError::Deadlock { .. }) if is_victim => {
-                self.add(piece, done(Err(error)), false);
-            }
-            answer => self.add_answer(piece, ask, key, answer),
-        }
+        queueing
     }
 
-    fn note_waiter(&self, item: &Item, ask: &Ask, waiter: &Arc<Waiter>) {
+    async fn acknowledge(&self, item: &Item, ask: &Ask) {
+        let Some(queued) = self.server.acknowledgement(item, ask) else {
+            return;
+        };
+        if !queued.needs_search
+            && let Some(coordinator) = self.engine.any_coordinator()
+        {
+            coordinator
+                .sleep_until(self.arrived.saturating_add(SHORT_WAIT))
+                .await;
+        }
+        self.server.acknowledge(self.engine, self.request, queued);
+    }
+
+    /// False if the waiter is known.
+    fn note_waiter(&self, item: &Item, ask: &Ask, waiter: &Arc<Waiter>) -> bool {
         let stamps = &self.server.stamps;
         let now = self.engine.time.precise_now();
         let weak = Arc::downgrade(waiter);
         let mut waits = self.server.waits.lock();
         if (waits.of(item.id)).is_some_and(|known| known.waiter.ptr_eq(&weak)) {
-            return;
+            return false;
         }
         let ticket = ask.turn.and_then(|turn| turn.ticket);
         stamps.observe(ticket.unwrap_or_default(), now);
@@ -104,19 +146,21 @@ impl Serving<'_> {
             ticket: ticket.unwrap_or(arrived),
             arrived,
             is_old: self.request.format == Format::First,
-            is_victim: false,
         };
         let has_locks = ask.turn.is_some_and(|turn| turn.standing.locks > 0);
         waits.enter(item.id, wait, has_locks);
         if let Some(turn) = &ask.turn {
             waits.keep_turn(item.id, turn.since, waiter.number(), now);
         }
+        true
     }
 
     /// Its verdict is a hint. The coordinator then checks its locks.
     async fn wait_for_wound(&mut self, piece: &Piece<'_>) {
         let address = self.address(piece.item.id, piece.item.ttl);
         if let Some(coordinator) = self.engine.any_coordinator() {
+            self.server
+                .acknowledge(self.engine, self.request, Queued::default());
             let wound = poll_fn(|context| address.poll_abort(context));
             let error = coordinator.within(LONGEST_WATCH, wound).await;
             self.add(piece, done(error.map_or(Ok(Found::Nothing), Err)), false);
@@ -138,31 +182,30 @@ impl Server {
         let Some(item) = request.items.first().filter(|_| request.op.waits()) else {
             return reply;
         };
-        let position = item.target.place.start();
-        let Some(before) = before else {
-            let queued = match request.op {
-                Op::Watch => Some(Queued::default()),
-                _ => self.acknowledgement(item),
-            };
-            if let Some(mut queued) = queued {
-                queued.needs_copy = true;
-                reply.queued = Some(Box::new(queued));
-                self.add_routes(engine, request, position, false, &mut reply);
-            }
-            return reply;
-        };
-        let shard = self.holders.shard_at(position);
-        if shard.is_some_and(|shard| self.proofs.is_in_doubt(engine, &shard, before)) {
+        if let Some(before) = before
+            && let Some(shard) = self.holders.shard_at(item.target.place.start())
+            && self.proofs.is_in_doubt(engine, &shard, before)
+        {
             reply.verdicts.push(Verdict::Later);
-        } else {
-            reply.queued = self.acknowledgement(item).map(Box::new);
+        } else if let Op::Lock(ask) = request.op {
+            reply.queued = self.acknowledgement(item, ask).map(Box::new);
         }
         reply
     }
 
-    fn acknowledgement(&self, item: &Item) -> Option<Queued> {
-        let mut queued = self.waits.lock().acknowledgement(item.id, item.step)?;
-        queued.has_announcements |= !self.probes.lock().is_empty();
+    /// `None` unless the request is in its queue, and has come in format 2.
+    fn acknowledgement(&self, item: &Item, ask: &Ask) -> Option<Queued> {
+        let locks = ask.turn?.standing.locks;
+        let waits = self.waits.lock();
+        let wait = waits
+            .of(item.id)
+            .filter(|own| own.address.step == item.step);
+        let mut queued = wait?.queued();
+        let leads_away = waits.has_announcements();
+        drop(waits);
+        let leads_away = leads_away || !self.probes.lock().is_empty();
+        queued.needs_search = self.placeholders.has(item.id)
+            || locks > 0 && (leads_away || !self.holders.has_keys(item.id, locks));
         Some(queued)
     }
 

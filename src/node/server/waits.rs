@@ -41,8 +41,16 @@ pub(super) struct Present {
     pub(super) arrived: Stamp,
     /// It has come in format 1.
     pub(super) is_old: bool,
-    /// A search across nodes has chosen it.
-    pub(super) is_victim: bool,
+}
+
+impl Present {
+    pub(super) fn queued(&self) -> Queued {
+        Queued {
+            ticket: self.ticket,
+            arrived: self.arrived,
+            ..Queued::default()
+        }
+    }
 }
 
 struct KnownTurn {
@@ -116,12 +124,6 @@ impl Waits {
         self.present.get(&id)
     }
 
-    pub(super) fn mark_victim(&mut self, id: HolderId) {
-        if let Some(wait) = self.present.get_mut(&id) {
-            wait.is_victim = true;
-        }
-    }
-
     /// The waiters that have locks, if there are no more than `most`.
     pub(super) fn all_with_locks(&self, most: usize) -> Vec<Weak<Waiter>> {
         if self.with_locks.len() > most {
@@ -130,14 +132,9 @@ impl Waits {
         self.with_locks.values().cloned().collect()
     }
 
-    pub(super) fn acknowledgement(&self, id: HolderId, step: u64) -> Option<Queued> {
-        let wait = self.of(id).filter(|wait| wait.address.step == step)?;
-        Some(Queued {
-            ticket: wait.ticket,
-            arrived: wait.arrived,
-            has_announcements: !self.announced.is_empty(),
-            needs_copy: false,
-        })
+    /// Whether a holder of a lock on this node may wait on another one.
+    pub(super) fn has_announcements(&self) -> bool {
+        !self.announced.is_empty()
     }
 
     /// Notes where a holder waits. False if that is no news.

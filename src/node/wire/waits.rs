@@ -4,7 +4,7 @@
 //!
 //! - turn: step, option of ticket, standing
 //! - standing: stamp, locks, flag "restarted", rule for victims from 0 to 2
-//! - acknowledgement: ticket, stamp, flags "has announcements" and "needs a copy"
+//! - acknowledgement: ticket, stamp, flags "needs a search" and "needs a copy"
 //! - search: stamp, then 0 announce, address, most waits; 1 follow, most waits; 2 confirm; 3 break,
 //!   step, id and token of the next member, stamp, option of a list of (owner, key)
 //! - graph: stamp, flags "awaited", "new" and "wounds", list of waits
@@ -41,8 +41,8 @@ pub(crate) struct Queued {
     pub(crate) ticket: Stamp,
     /// When it joined the queue that it is in now.
     pub(crate) arrived: Stamp,
-    /// A holder of a lock on this node may wait on another one.
-    pub(crate) has_announcements: bool,
+    /// It may have closed a cycle that this node does not see.
+    pub(crate) needs_search: bool,
     /// No copy of the request is there to get the grant.
     pub(crate) needs_copy: bool,
 }
@@ -157,7 +157,7 @@ impl Writer {
     pub(super) fn queued(&mut self, queued: &Queued) {
         self.stamp(queued.ticket);
         self.stamp(queued.arrived);
-        self.put([queued.has_announcements, queued.needs_copy].map(u8::from));
+        self.put([queued.needs_search, queued.needs_copy].map(u8::from));
     }
 
     fn wait_address(&mut self, address: &WaitAddress) {
@@ -248,7 +248,7 @@ impl Reader<'_> {
         Some(Queued {
             ticket: self.stamp()?,
             arrived: self.stamp()?,
-            has_announcements: self.is_set()?,
+            needs_search: self.is_set()?,
             needs_copy: self.is_set()?,
         })
     }

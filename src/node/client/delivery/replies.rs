@@ -6,6 +6,7 @@ use super::sending::FIRST_PAUSE;
 use super::{Admission, Call, Open, Stage};
 use crate::node::client::packing::{Batch, Form};
 use crate::node::client::peers::{SHORTEST_TIMEOUT, Sample};
+use crate::node::wire::waits::Queued;
 use crate::node::wire::{Format, Op, Reply, Verdict};
 use crate::types::{Nanos, Timestamp};
 
@@ -43,6 +44,9 @@ impl Call<'_> {
                 now,
                 open.failures,
             );
+        }
+        if let Some(queued) = &reply.queued {
+            self.note_queued(**queued);
         }
         if reply.verdicts.len() != open.batch.count {
             return self.note_under_way(open, reply, now);
@@ -124,7 +128,7 @@ impl Call<'_> {
         }
     }
 
-    fn note_under_way(&mut self, open: &mut Open, reply: &mut Reply, now: Timestamp) {
+    fn note_under_way(&mut self, open: &mut Open, reply: &Reply, now: Timestamp) {
         if self.op.waits() {
             self.gives_up = now.saturating_plus(self.patience);
         }
@@ -135,18 +139,25 @@ impl Call<'_> {
         }
         open.is_acknowledged = true;
         open.bounces = 0;
-        if let Some(queued) = reply.queued.take() {
-            if queued.needs_copy {
-                open.due = open.due.min(now);
-                open.stage = Stage::Queued;
-            }
-            if let Op::Lock(ask) = &mut self.op
-                && let Some(turn) = &mut ask.turn
-            {
-                turn.ticket.get_or_insert(queued.ticket);
-            }
-            self.queued = Some(queued);
+        if reply
+            .queued
+            .as_ref()
+            .is_some_and(|queued| queued.needs_copy)
+        {
+            open.due = open.due.min(now);
+            open.stage = Stage::Queued;
         }
+    }
+
+    /// Gives the later copies of a wait their ticket.
+    #[cold]
+    fn note_queued(&mut self, queued: Queued) {
+        if let Op::Lock(ask) = &mut self.op
+            && let Some(turn) = &mut ask.turn
+        {
+            turn.ticket.get_or_insert(queued.ticket);
+        }
+        self.queued = Some(Box::new(queued));
     }
 
     /// The request was turned away. Its pauses begin anew, however long it has waited for its lock.
