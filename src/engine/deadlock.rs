@@ -435,10 +435,14 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         };
         let has_failed = self.fail(victim, error);
         if has_failed {
-            self.engine.detector.keep(cycle);
-            report::deliver(vec![self.engine.metrics.deadlock(cycle)]);
+            self.count_deadlock(cycle);
         }
         has_failed
+    }
+
+    pub(crate) fn count_deadlock(self, cycle: &Cycle) {
+        self.engine.detector.keep(cycle);
+        report::deliver(vec![self.engine.metrics.deadlock(cycle)]);
     }
 
     /// Answers a waiter with that error. False if it has its answer already.

@@ -11,6 +11,8 @@
 //! | *confirm* | the leaders of all waits of that cycle | each wait and edge is the same |
 //! | *break* | the node of the victim, which answers that | always: there may be a further cycle |
 //!
+//! A holder that is the victim itself fails at once, and tells that node in the background.
+//!
 //! After the first steps, a node sends all its waits. So the number of round trips does not grow
 //! with the length of the cycle.
 //!
@@ -33,7 +35,7 @@
 
 mod graph;
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -43,6 +45,7 @@ use super::delivery::Outcome;
 use super::holder::Holder;
 use crate::engine::seam::coordination::{Detail, Place, Target};
 use crate::engine::ticks::nanos;
+use crate::error::Cycle;
 use crate::node::wire::waits::{Break, Graph, Question, Queued, Search, Stamp, Wait, WaitAddress};
 use crate::node::wire::{Found, Item, MOST_ITEMS, Op};
 use crate::sync::{Arc, Mutex};
@@ -56,17 +59,23 @@ const PAUSES_PER_SEARCH: u32 = 4;
 /// In the first steps of a search, a node sends all its waits if it has no more than these.
 const FEW_WAITS: usize = 64;
 const FIRST_STEPS: usize = 3;
-/// A search reads so many busy nodes at most.
+/// A node is busy for so long after a cycle. A search reads so many of them at most.
+const BUSY_TIME: Duration = Duration::from_secs(5);
 const MOST_BUSY: usize = 8;
 /// A cycle has to be broken within this, and twice the time of its confirmation.
 const GRACE: Duration = Duration::from_millis(20);
 
-/// A place on each node that recent searches have led to, with its origin and the time.
+/// A place on each node that recent cycles have led through, with its origin and the time.
 pub(super) type BusyNodes = Vec<(u64, Place, Timestamp)>;
 
 impl Coordinator {
+    fn search(&self, question: Question) -> Op {
+        let sent = self.stamps.at(self.now());
+        Op::Search(Arc::new(Search { sent, question }))
+    }
+
     pub(super) fn busy_nodes(&self) -> Vec<Place> {
-        let oldest = self.now().saturating_sub(PAUSE);
+        let oldest = self.now().saturating_sub(BUSY_TIME);
         let mut busy = self.busy.lock();
         busy.retain(|&(.., noted)| noted >= oldest);
         busy.iter().map(|(_, place, _)| place.clone()).collect()
@@ -90,6 +99,8 @@ pub(super) struct News {
     pub(super) queued: Option<Queued>,
     /// A node or a coordinator of release 0.3.0 may be part of a cycle.
     pub(super) needs_probes: bool,
+    /// The holder is its victim.
+    pub(super) cycle: Option<Cycle>,
     /// Set when the nodes that may wound the holder are known: a lock on each of them.
     pub(super) watched: Option<Vec<Item>>,
 }
@@ -204,10 +215,10 @@ impl<'w> Detection<'w> {
     /// Takes one step. Returns the answer for each item, with the origin of its node.
     async fn ask(&mut self, question: Question, items: &[Item]) -> Vec<(Option<u64>, Graph)> {
         let coordinator = &self.holder.coordinator;
-        let sent = coordinator.stamps.at(coordinator.now());
-        let op = Op::Search(Arc::new(Search { sent, question }));
+        let op = coordinator.search(question);
         let outcomes = coordinator.call(op, None, items, self.patience).await;
         if outcomes.iter().any(|outcome| outcome.result.is_err()) {
+            coordinator.busy.lock().clear();
             self.is_incomplete = true;
             self.patience = self.patience.saturating_mul(2).min(coordinator.patience());
         }
@@ -266,7 +277,7 @@ impl<'w> Detection<'w> {
     fn walk(&self, known: &mut Known) -> Result<Vec<Wait>, Vec<Item>> {
         let walk = known.walk(self.awaited.id, self.awaited.step);
         self.news.lock().needs_probes |= walk.meets_old_wait;
-        if walk.nodes.len() > 1 {
+        if walk.cycle.is_some() {
             self.holder.coordinator.note_busy(walk.nodes);
         }
         let next = walk.unknown.into_iter();
@@ -312,6 +323,19 @@ impl<'w> Detection<'w> {
         None
     }
 
+    /// Lets the node of this wait count the deadlock that it has failed with.
+    fn report(&self, cycle: Cycle) {
+        let coordinator = Arc::clone(&self.holder.coordinator);
+        let Item {
+            id, step, target, ..
+        } = self.awaited;
+        let items = [self.item(*id, target.key, target.place.first(), *step)];
+        drop(self.holder.coordinator.spawn((), async move {
+            let op = coordinator.search(Question::Report(cycle));
+            coordinator.call(op, None, &items, PAUSE).await;
+        }));
+    }
+
     /// Confirms a cycle, and ends one of its waits.
     async fn break_cycle(&mut self, cycle: &[Wait]) {
         let coordinator = &self.holder.coordinator;
@@ -323,6 +347,13 @@ impl<'w> Detection<'w> {
             return;
         }
         let Remedy { at, next, error } = graph::remedy(cycle);
+        if cycle[at].id == self.awaited.id
+            && let Some(error) = error
+        {
+            self.report(error.clone());
+            self.news.lock().cycle = Some(error);
+            return pending().await;
+        }
         let time = coordinator.now().saturating_duration_since(start);
         let grace = nanos(time.saturating_mul(2).saturating_add(GRACE));
         let order = Break {

@@ -1,8 +1,8 @@
 //! A holder's turn in a queue.
 //!
-//! The node of the key acknowledges a wait with a *ticket*. Each later request for that lock has
-//! the ticket, so the holder keeps its turn after a timeout, and on the shard's next node
-//! (`server/waits.rs`).
+//! The node of the key acknowledges a wait with the time at which it has *joined*. Each later
+//! request for that lock has this time, so the holder keeps its turn after a timeout, and on the
+//! shard's next node (`server/waits.rs`).
 
 use crate::node::wire::Item;
 use crate::node::wire::waits::{Stamp, Turn};
@@ -24,7 +24,7 @@ struct KeptTurn {
     /// A restart ends the turn.
     restarts: u64,
     since: u64,
-    ticket: Option<Stamp>,
+    joined: Option<Stamp>,
 }
 
 impl Waited {
@@ -34,23 +34,23 @@ impl Waited {
         let key = item.target.key;
         self.turn
             .take_if(|kept| kept.key != key || kept.restarts != restarts);
-        let KeptTurn { since, ticket, .. } = *self.turn.get_or_insert(KeptTurn {
+        let KeptTurn { since, joined, .. } = *self.turn.get_or_insert(KeptTurn {
             key,
             restarts,
             since: item.step,
-            ticket: None,
+            joined: None,
         });
         Turn {
             since,
-            ticket,
+            joined,
             standing,
         }
     }
 
-    pub(super) fn note_ticket(&mut self, ticket: Stamp) {
+    pub(super) fn note_joined(&mut self, joined: Stamp) {
         self.has_queued = true;
         if let Some(turn) = &mut self.turn {
-            turn.ticket.get_or_insert(ticket);
+            turn.joined.get_or_insert(joined);
         }
     }
 

@@ -49,7 +49,7 @@ impl Holder {
         let is_in_way = self.len() > 0 || placeholders.is_some();
         let mut detection = pin!(Detection::new(self, item, placeholders, &news).run());
         let mut probes = None;
-        let mut watches: Vec<Boxed<'_, ()>> = vec![];
+        let mut wounds: Vec<Boxed<'_, ()>> = vec![];
         poll_fn(|context| {
             let answer = call.poll_until(end, context);
             if let Some(queued) = call.take_queued() {
@@ -65,12 +65,17 @@ impl Holder {
             if detection.as_mut().poll(context).is_ready() {
                 return Poll::Ready(Err(AcquireError::Closed));
             }
+            let cycle = news.lock().cycle.take().map(Box::new);
+            if let Some(cycle) = cycle {
+                self.state.lock().waited.end_turn(&[item.target.key]);
+                return Poll::Ready(Err(AcquireError::Deadlock { cycle }));
+            }
             let watched = news.lock().watched.take();
             if let Some(watched) = watched {
                 let watch = |lock| Box::pin(self.watch_for_wound(lock)) as _;
-                watches = watched.into_iter().map(watch).collect();
+                wounds = watched.into_iter().map(watch).collect();
             }
-            watches.retain_mut(|watch| watch.as_mut().poll(context).is_pending());
+            wounds.retain_mut(|watch| watch.as_mut().poll(context).is_pending());
             let needs_probes = news.lock().needs_probes || call.is_in_format_1();
             // A permit may come from any of its holders.
             if needs_probes && probes.is_none() && !matches!(item.mode, Mode::Permit { .. }) {
@@ -89,7 +94,7 @@ impl Holder {
         coordinator
             .stamps
             .observe(queued.arrived, coordinator.now());
-        self.state.lock().waited.note_ticket(queued.ticket);
+        self.state.lock().waited.note_joined(queued.joined);
     }
 
     /// Checks the holder's locks as soon as the node of this one has wounded it.

@@ -19,7 +19,7 @@ impl Serving<'_> {
         let is_back = matches!(
             ask.turn,
             Some(Turn {
-                ticket: Some(_),
+                joined: Some(_),
                 ..
             })
         );

@@ -8,6 +8,7 @@ use super::serve::{Serving, done};
 use super::waits::Present;
 use crate::engine::deadlock::{Candidate, Obstacle};
 use crate::engine::seam::coordination::Place;
+use crate::error::Cycle;
 use crate::node::holders::Piece;
 use crate::node::wire::waits::{Break, Edge, Graph, Question, Search, Stamp, Wait, WaitAddress};
 use crate::node::wire::{Found, Item};
@@ -60,6 +61,7 @@ impl Serving<'_> {
                     needs_proof = !server.proofs.is_recent(self.engine, &piece.shard);
                 }
                 Question::Break(order) => self.break_wait(item, order),
+                Question::Report(cycle) => self.take_report(item, cycle),
             }
             self.add(piece, done(Ok(Found::Graph(graph))), needs_proof);
         }
@@ -173,7 +175,7 @@ impl Serving<'_> {
                 // It has no steps. This tells it from the next wait with its number.
                 step: waiter.since.as_nanos(),
             },
-            ticket: Stamp::default(),
+            joined: Stamp::default(),
             arrived: Stamp::default(),
             is_old: false,
         })
@@ -184,6 +186,19 @@ impl Serving<'_> {
         let waiter = self.engine.waits().waiter(item.target.key, item.step)?;
         let wait = self.read(&waiter, &item.target.place.first(), &mut Waiters::new())?;
         (wait.id == item.id).then_some((waiter, wait))
+    }
+
+    /// Counts a deadlock, unless another member has chosen that victim too.
+    fn take_report(&self, item: &Item, cycle: &Cycle) {
+        let wait = self
+            .present(item.id)
+            .filter(|own| own.address.step == item.step);
+        let waits = self.engine.waits();
+        if let Some(waiter) = wait.and_then(|wait| wait.waiter.upgrade()) {
+            waits.fail_victim(&waiter, cycle);
+        } else if self.server.waits.lock().note_victim(item.id, item.step) {
+            waits.count_deadlock(cycle);
+        }
     }
 
     fn break_wait(&mut self, item: &Item, order: &Break) {

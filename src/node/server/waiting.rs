@@ -71,6 +71,9 @@ impl Serving<'_> {
         .await;
         drop(acknowledgement);
         ScopeGuard::into_inner(unanswered);
+        if let Err(AcquireError::Deadlock { .. }) = answer {
+            server.waits.lock().note_victim(item.id, item.step);
+        }
         let wait = leave();
         match answer {
             // Others wait for the victim, and it has changed nothing that has to be durable.
@@ -100,7 +103,7 @@ impl Serving<'_> {
         };
         if let Some(turn) = &ask.turn {
             let mut waits = self.server.waits.lock();
-            let has_moved = turn.ticket.is_some() && waits.number_of(item.id, turn.since).is_none();
+            let has_moved = turn.joined.is_some() && waits.number_of(item.id, turn.since).is_none();
             queueing.position = waits.position(item.id, turn, self.arrived);
             queueing.standing = Some(turn.standing);
             drop(waits);
@@ -134,8 +137,8 @@ impl Serving<'_> {
         if (waits.of(item.id)).is_some_and(|known| known.waiter.ptr_eq(&weak)) {
             return false;
         }
-        let ticket = ask.turn.and_then(|turn| turn.ticket);
-        stamps.observe(ticket.unwrap_or_default(), now);
+        let joined = ask.turn.and_then(|turn| turn.joined);
+        stamps.observe(joined.unwrap_or_default(), now);
         let arrived = stamps.at(stamps.distinct(now));
         let wait = Present {
             waiter: weak,
@@ -143,7 +146,7 @@ impl Serving<'_> {
                 place: item.target.place.first(),
                 step: item.step,
             },
-            ticket: ticket.unwrap_or(arrived),
+            joined: joined.unwrap_or(arrived),
             arrived,
             is_old: self.request.format == Format::First,
         };

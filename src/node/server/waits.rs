@@ -7,7 +7,7 @@
 //! | if | the number |
 //! |---|---|
 //! | its turn has waited here before | that it had |
-//! | it has a ticket, from the shard's last node | of that ticket, below those of all newcomers |
+//! | it has joined on the shard's last node | made of that time, below those of all newcomers |
 //! | neither | that comes next |
 //!
 //! No other lock is taken inside the lock of [`Waits`], and no waiter is dropped there.
@@ -27,7 +27,7 @@ pub(super) struct Waits {
     /// Those of them whose holders have locks, by their arrival.
     with_locks: BTreeMap<Stamp, Weak<Waiter>>,
     turns: foldhash::HashMap<HolderId, KnownTurn>,
-    /// The numbers that were made of tickets, while a waiter may have them.
+    /// The numbers that were made of times, while a waiter may have them.
     taken: BTreeSet<u64>,
     announced: foldhash::HashMap<HolderId, Announcement>,
 }
@@ -37,7 +37,7 @@ pub(super) struct Waits {
 pub(super) struct Present {
     pub(super) waiter: Weak<Waiter>,
     pub(super) address: WaitAddress,
-    pub(super) ticket: Stamp,
+    pub(super) joined: Stamp,
     pub(super) arrived: Stamp,
     /// It has come in format 1.
     pub(super) is_old: bool,
@@ -46,7 +46,7 @@ pub(super) struct Present {
 impl Present {
     pub(super) fn queued(&self) -> Queued {
         Queued {
-            ticket: self.ticket,
+            joined: self.joined,
             arrived: self.arrived,
             ..Queued::default()
         }
@@ -57,6 +57,8 @@ struct KnownTurn {
     since: u64,
     number: u64,
     used: Timestamp,
+    /// Its deadlock was counted.
+    was_victim: bool,
 }
 
 struct Announcement {
@@ -74,8 +76,8 @@ impl Waits {
     /// The number for a request that may wait, unless it is a newcomer.
     pub(super) fn position(&mut self, id: HolderId, turn: &Turn, now: Timestamp) -> Option<u64> {
         let number = self.number_of(id, turn.since).or_else(|| {
-            // Two nodes may have made the same ticket.
-            let first = turn.ticket?.0.min(FIRST_NUMBER / 2).max(1);
+            // Two nodes may have given the same time.
+            let first = turn.joined?.0.clamp(1, FIRST_NUMBER / 2);
             (first..FIRST_NUMBER).find(|&number| self.taken.insert(number))
         })?;
         self.keep_turn(id, turn.since, number, now);
@@ -89,6 +91,7 @@ impl Waits {
                 since,
                 number,
                 used,
+                was_victim: false,
             };
             self.turns.insert(id, turn);
         }
@@ -98,6 +101,12 @@ impl Waits {
         if self.number_of(id, since).is_some() {
             self.turns.remove(&id);
         }
+    }
+
+    /// Notes that the request at that step was a victim. False if that is no news, or too late.
+    pub(super) fn note_victim(&mut self, id: HolderId, step: u64) -> bool {
+        let turn = self.turns.get_mut(&id).filter(|turn| turn.since <= step);
+        turn.is_some_and(|turn| !std::mem::replace(&mut turn.was_victim, true))
     }
 
     pub(super) fn enter(&mut self, id: HolderId, wait: Present, has_locks: bool) {

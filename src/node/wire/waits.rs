@@ -2,11 +2,12 @@
 //!
 //! A *stamp* is a time of the cluster (`client/stamps.rs`), in eight bytes.
 //!
-//! - turn: step, option of ticket, standing
+//! - turn: step, option of a stamp, standing
 //! - standing: stamp, locks, flag "restarted", rule for victims from 0 to 2
-//! - acknowledgement: ticket, stamp, flags "needs a search" and "needs a copy"
+//! - acknowledgement: two stamps, flags "needs a search" and "needs a copy"
 //! - search: stamp, then 0 announce, address, most waits; 1 follow, most waits; 2 confirm; 3 break,
-//!   step, id and token of the next member, stamp, option of a list of (owner, key)
+//!   step, id and token of the next member, stamp, option of a cycle; 4 report, cycle
+//! - cycle: list of (owner, key)
 //! - graph: stamp, flags "awaited", "new" and "wounds", list of waits
 //! - wait: id, address, key, number, stamp, option of age, standing, flag "old", list of edges
 //! - edge: id, address, token or 0, flag "may pass"
@@ -31,14 +32,14 @@ pub(crate) struct Turn {
     /// share a place in the queue.
     pub(crate) since: u64,
     /// When it first joined a queue, if that was acknowledged.
-    pub(crate) ticket: Option<Stamp>,
+    pub(crate) joined: Option<Stamp>,
     pub(crate) standing: Standing,
 }
 
 /// The acknowledgement of a request that waits.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Queued {
-    pub(crate) ticket: Stamp,
+    pub(crate) joined: Stamp,
     /// When it joined the queue that it is in now.
     pub(crate) arrived: Stamp,
     /// It may have closed a cycle that this node does not see.
@@ -72,6 +73,8 @@ pub(crate) enum Question {
     Confirm,
     /// Ends the wait of such an item.
     Break(Break),
+    /// Says that the item's request has failed with this cycle, on its coordinator.
+    Report(Cycle),
 }
 
 #[derive(Clone, Debug)]
@@ -150,12 +153,12 @@ impl Writer {
 
     pub(super) fn turn(&mut self, turn: &Turn) {
         self.number(turn.since);
-        self.option(turn.ticket, Self::stamp);
+        self.option(turn.joined, Self::stamp);
         self.standing(&turn.standing);
     }
 
     pub(super) fn queued(&mut self, queued: &Queued) {
-        self.stamp(queued.ticket);
+        self.stamp(queued.joined);
         self.stamp(queued.arrived);
         self.put([queued.needs_search, queued.needs_copy].map(u8::from));
     }
@@ -183,6 +186,10 @@ impl Writer {
                 self.number(*most as u64);
             }
             Question::Follow { most } => self.numbers([1, *most as u64]),
+            Question::Report(cycle) => {
+                self.put([4]);
+                self.cycle(cycle);
+            }
             Question::Confirm => self.put([2]),
             Question::Break(order) => {
                 self.numbers([3, order.step]);
@@ -239,14 +246,14 @@ impl Reader<'_> {
     pub(super) fn turn(&mut self) -> Option<Turn> {
         Some(Turn {
             since: self.number()?,
-            ticket: self.option(Self::stamp)?,
+            joined: self.option(Self::stamp)?,
             standing: self.standing()?,
         })
     }
 
     pub(super) fn queued(&mut self) -> Option<Queued> {
         Some(Queued {
-            ticket: self.stamp()?,
+            joined: self.stamp()?,
             arrived: self.stamp()?,
             needs_search: self.is_set()?,
             needs_copy: self.is_set()?,
@@ -285,6 +292,7 @@ impl Reader<'_> {
                 until: self.stamp()?,
                 cycle: self.option(Self::cycle)?,
             }),
+            [4] => Question::Report(self.cycle()?),
             _ => return None,
         };
         Some(Search { sent, question })

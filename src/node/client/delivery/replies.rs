@@ -149,13 +149,13 @@ impl Call<'_> {
         }
     }
 
-    /// Gives the later copies of a wait their ticket.
+    /// Gives the later copies of a wait its turn.
     #[cold]
     fn note_queued(&mut self, queued: Queued) {
         if let Op::Lock(ask) = &mut self.op
             && let Some(turn) = &mut ask.turn
         {
-            turn.ticket.get_or_insert(queued.ticket);
+            turn.joined.get_or_insert(queued.joined);
         }
         self.queued = Some(Box::new(queued));
     }
