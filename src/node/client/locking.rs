@@ -215,7 +215,7 @@ impl<'h> Locking<'h> {
         let mut state = holder.state.lock();
         let has_turn = waits || self.placeholders.is_some();
         let turn = has_turn.then(|| holder.turn_for(&mut state, &items[0]));
-        let has_place = self.placeholders.is_some() || turn.is_some_and(|own| own.ticket.is_some());
+        let has_place = self.placeholders.is_some() || turn.is_some_and(|own| own.joined.is_some());
         let is_new_work = state.locks.is_empty() && !has_place;
         let op = Op::Lock(Ask {
             waits,
