@@ -1,4 +1,4 @@
-//! The program of docs/benchmarks.md, as a user runs it.
+//! The programs of docs/benchmarks.md, as a user runs them.
 
 use std::process::{Command, Output};
 
@@ -53,4 +53,20 @@ fn words_pick_rows_and_bad_arguments_are_errors() {
             "{output:?}"
         );
     }
+}
+
+#[cfg(all(unix, feature = "plot"))]
+#[test]
+fn server_processes_yield_all_rows_and_a_plot() {
+    let plot = concat!(env!("CARGO_TARGET_TMPDIR"), "/contention.svg");
+    _ = std::fs::remove_file(plot);
+    let output = Command::new(env!("CARGO_BIN_EXE_processes"))
+        .args(["--test", "--json", "--plot", plot])
+        .output()
+        .expect("the program starts");
+    assert!(output.status.success(), "{output:?}");
+    // Five curves of five points, and two stalls. A point is drawn for its rate and for its p99.
+    assert_eq!(String::from_utf8_lossy(&output.stdout).lines().count(), 27);
+    let plot = std::fs::read_to_string(plot).expect("a plot");
+    assert_eq!(plot.matches("<circle").count(), 50);
 }
