@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tenure::AcquireError;
+use tenure_test_support::effort::variants;
 use tenure_test_support::simulator::load::{Millis, SECOND, Setting, Task, World};
 
 const TTL: Duration = Duration::from_secs(10);
@@ -159,8 +160,12 @@ fn answers_at(setting: Setting, rate: u64) -> Answers {
 
 fn bears_overload(setting: Setting) {
     let answers = answers_at(setting, 3 * CAPACITY);
-    // No peak is above the capacity.
-    assert!(10 * answers.grants >= 8 * 20 * CAPACITY);
+    // Releases that share a message can lift the peak above the capacity.
+    let peak = variants(&[2 * CAPACITY, 3 * CAPACITY / 2], 0)
+        .iter()
+        .map(|&rate| answers_at(setting, rate).grants)
+        .fold(20 * CAPACITY, u64::max);
+    assert!(10 * answers.grants >= 8 * peak);
     // Nine in ten of the others are refused before they give up.
     assert!(answers.refusals >= 9 * answers.timeouts);
 }
