@@ -2,6 +2,7 @@
 //! library's default settings. `--nocapture` shows the figure of each test.
 
 mod failovers;
+mod flow_control;
 mod judges;
 mod logs;
 mod overload;

@@ -7,6 +7,7 @@ mod entries;
 mod exchange;
 mod faults;
 mod leases;
+mod limits;
 mod messages;
 mod order;
 mod programs;

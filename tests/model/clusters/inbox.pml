@@ -1,4 +1,4 @@
-/* The inbox of a call, which wakes it once for several replies (src/node/client/delivery.rs).
+/* The inbox of a call, which wakes it once for several replies (src/node/client/delivery/inbox.rs).
  *
  * The call begins with two requests. Two threads bring replies, also repeated ones. A reply
  * settles its request, or makes the call send a new one. The task may be polled once without a

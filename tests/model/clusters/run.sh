@@ -188,6 +188,12 @@ check fails M_inbox_awaits_settled_requests -DAWAITS_ALL_SENT
 check fails M_inbox_keeps_its_count_after_replies -DSLEEPS_AFTER_REPLIES
 check fails M_inbox_only_counts_replies -DONLY_COUNTS
 
+model=window
+check holds window
+check fails M_window_wakes_without_a_flag -DONLY_WAKES
+check fails M_window_loses_the_slot_of_a_dropped_call -DDROP_KEEPS_SLOT
+check fails M_window_admits_only_after_replies -DONLY_REPLIES_ADMIT
+
 model=skip
 check holds skip
 check fails M_skip_is_owed_by_copies_only -DONLY_COPIES

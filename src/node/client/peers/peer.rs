@@ -10,6 +10,7 @@
 //! A copy that has had no reply is repeated by the first of these rules that applies:
 //!
 //! 1. While the node answers copies that were sent before it, it is in the queue, and not repeated.
+//!    After a late reply, that is assumed for four such delays, unless it is urgent or a renewal.
 //! 2. A renewal or clean-up goes alone if the node is not slow and the budget pays, or in a bundle.
 //! 3. If the node has answered a later copy, this one is lost, and is repeated.
 //! 4. It is repeated if the budget pays, as one probe for all requests, or if it is urgent.
@@ -125,7 +126,7 @@ impl Peer {
         self.window.open_if_idle(now);
         if let Some(sent) = copy.unanswered {
             self.asked.get_or_insert(now);
-            if !copy.is_urgent && self.holds_repeat(copy, sent, now) {
+            if self.holds_repeat(copy, sent, now) {
                 return Clearance::Hold;
             }
         }
@@ -155,6 +156,13 @@ impl Peer {
             .heard
             .is_some_and(|heard| heard > sent && now.nanos_since(heard) < recently)
         {
+            return true;
+        }
+        if copy.is_urgent || matches!(copy.class, Class::Shared(Shared::Confirm(_), _)) {
+            return false;
+        }
+        // A queue that builds up outruns the smoothed round trip.
+        if now.nanos_since(sent) / 4 < self.window.lateness().min(LONGEST_TIMEOUT / 4) {
             return true;
         }
         if matches!(copy.class, Class::Shared(..)) || self.budget.try_spend() {

@@ -2,14 +2,16 @@
 //!
 //! An overloaded node can't see its queue, which is in the user's network. So the sender goes by
 //! the *delay* of each reply: its round trip, less the time for which the node has kept the
-//! request. A reply is *late* if its delay is [`TARGET`] above the least one so far.
+//! request. A reply is *late* if its delay is [`TARGET`] above the least one so far, and
+//! neither jitter nor an accepted delay explains that.
 //!
 //! | the window | event | then |
 //! |---|---|---|
-//! | is open | all replies are late for [`TARGET`] | it is limited to half of what was answered |
+//! | is open | all replies are late for [`TARGET`], by a small, steady delay | that is accepted |
+//! | is open | the same, by any other delay, or for the second time | it is limited to half of what was answered |
 //! | is limited | the same, for a request that was sent after the last cut | it is halved |
 //! | is limited | a reply is not late, and the window is in use | it grows |
-//! | is limited | [`FUTILE_CUTS`] have not changed the delay | that delay is no longer late |
+//! | is limited | [`FUTILE_CUTS`] have not changed the delay | that is accepted, and it is open |
 //! | is limited | nothing is late or held back for [`MEMORY`] | it is open |
 //! | is limited | a reply takes no time: the clock stands still | it is open |
 //!
@@ -23,6 +25,8 @@ pub(super) const TARGET: Nanos = Nanos(100_000_000);
 pub(super) const MEMORY: Nanos = Nanos(5_000_000_000);
 /// The least delay is taken to be no more than this: a client may begin during an overload.
 const SLOWEST_PATH: Nanos = Nanos(400_000_000);
+/// A delay above this endangers short TTLs, so it is taken for a queue until cuts disprove that.
+const HARMFUL: Nanos = Nanos(600_000_000);
 /// All clients see a queue, so it shrinks if they cut their windows so often. A longer path stays.
 const FUTILE_CUTS: u32 = 4;
 /// The size of a window of one request.
@@ -49,11 +53,46 @@ impl Sample {
 /// See the head of this file.
 pub(super) struct Window {
     least_delay: Nanos,
-    /// A higher delay that was found not to come from a queue, or zero.
-    plateau: Nanos,
-    /// Since when all replies are late, and their number.
-    late: Option<(Timestamp, u64)>,
+    /// Up to this, a delay is taken for that of the path.
+    plateau: Recent,
+    jitter: Recent,
+    /// When the newest request was sent that has its reply, and its delay.
+    newest: (Timestamp, Nanos),
+    late: Option<Late>,
     limit: Option<Limit>,
+}
+
+/// A maximum that is forgotten after [`MEMORY`], unless it is nearly reached again.
+#[derive(Clone, Copy, Default)]
+struct Recent {
+    value: Nanos,
+    until: Timestamp,
+}
+
+impl Recent {
+    fn at(self, now: Timestamp) -> Nanos {
+        if now < self.until {
+            self.value
+        } else {
+            Nanos::ZERO
+        }
+    }
+
+    fn raise(&mut self, value: Nanos, now: Timestamp) {
+        if value > self.at(now) / 2 {
+            self.value = value.max(self.at(now));
+            self.until = now.saturating_plus(MEMORY);
+        }
+    }
+}
+
+/// The last replies, which were all late.
+struct Late {
+    since: Timestamp,
+    replies: u64,
+    first_delay: Nanos,
+    /// That of the last one.
+    delay: Nanos,
 }
 
 struct Limit {
@@ -66,13 +105,17 @@ struct Limit {
     needed_at: Timestamp,
     /// The number of cuts in a row at about the same delay, and that delay.
     futile: (u32, Nanos),
+    /// It takes more once cuts have helped: many clients keep a queue at about the target.
+    most_futile: u32,
 }
 
 impl Default for Window {
     fn default() -> Self {
         Self {
             least_delay: SLOWEST_PATH,
-            plateau: Nanos::ZERO,
+            plateau: Recent::default(),
+            jitter: Recent::default(),
+            newest: (Timestamp::ZERO, Nanos::ZERO),
             late: None,
             limit: None,
         }
@@ -88,6 +131,11 @@ impl Window {
     /// Whether the last reply has come through a standing queue.
     pub(super) fn is_late(&self) -> bool {
         self.is_limited() && self.late.is_some()
+    }
+
+    /// The delay of the last reply if that was late, or zero.
+    pub(super) fn lateness(&self) -> Nanos {
+        self.late.as_ref().map_or(Nanos::ZERO, |late| late.delay)
     }
 
     /// The delay of the last reply. Zero while the window is open.
@@ -136,9 +184,10 @@ impl Window {
     pub(super) fn note(&mut self, sample: Sample, is_overloaded: bool) {
         let delay = sample.delay();
         self.least_delay = self.least_delay.min(delay);
-        if delay - self.least_delay <= TARGET {
-            self.plateau = Nanos::ZERO;
-        } else if delay > self.plateau {
+        if sample.sent > self.newest.0 {
+            self.newest = (sample.sent, delay);
+        }
+        if delay - self.least_delay > TARGET && !self.is_explained(sample) {
             return self.note_late(sample, is_overloaded);
         }
         self.late = None;
@@ -147,20 +196,47 @@ impl Window {
         }
     }
 
+    /// Whether a high delay comes from jitter or from the path.
+    #[cold]
+    fn is_explained(&mut self, sample: Sample) -> bool {
+        let now = sample.arrived;
+        let delay = sample.delay();
+        let (sent, of_newest) = self.newest;
+        // A queue lets no request overtake another, and keeps the few of a small window together.
+        let is_of_few = self
+            .limit
+            .as_ref()
+            .is_some_and(|limit| limit.size <= 2 * ONE && limit.cut_at <= sent);
+        if sample.sent < sent || is_of_few && sample.sent == sent {
+            let overtaken = sample
+                .sent
+                .saturating_plus(delay)
+                .nanos_since(sent.saturating_plus(of_newest));
+            if overtaken > TARGET / 4 {
+                self.jitter.raise(overtaken.min(HARMFUL / 2) * 2, now);
+            }
+        }
+        let plateau = self.plateau.at(now);
+        self.plateau.raise(plateau, now);
+        delay.saturating_sub(self.jitter.at(now))
+            <= plateau.max(self.least_delay.saturating_add(TARGET))
+    }
+
     #[cold]
     fn grow(&mut self, sample: Sample) {
         self.limit.take_if(|_| sample.arrived == sample.sent);
         let Some(limit) = &mut self.limit else { return };
         limit.delay = sample.delay();
         limit.futile.0 = 0;
+        limit.most_futile = 3 * FUTILE_CUTS;
         if sample.sent.nanos_since(limit.needed_at) > TARGET && limit.size >= ONE {
             return;
         }
-        limit.size += if limit.delay - self.least_delay <= TARGET / 4 {
+        let queued =
+            (limit.delay - self.least_delay).saturating_sub(self.jitter.at(sample.arrived));
+        limit.size += if queued <= TARGET / 4 {
             // The queue is about to run empty.
             limit.size.min(ONE) / 2
-        } else if self.plateau > Nanos::ZERO {
-            limit.size.min(ONE) / 4
         } else {
             (ONE * ONE / limit.size).min(ONE / 16)
         };
@@ -171,39 +247,77 @@ impl Window {
         let now = sample.arrived;
         let delay = sample.delay();
         self.note_need(now);
-        let (since, replies) = self.late.get_or_insert((now, 0));
-        let lasted = now.nanos_since(*since);
-        *replies += 1;
-        let Some(limit) = &mut self.limit else {
-            if lasted >= TARGET {
-                let spacing = (lasted / *replies).max(Nanos(1));
-                let round_trip = self.least_delay.0 + TARGET.0 + sample.held.min(MEMORY).0;
-                self.limit = Some(Limit {
-                    size: (round_trip / spacing.0 / 2).max(1) * ONE,
-                    delay,
-                    spacing,
-                    cut_at: now,
-                    needed_at: now,
-                    futile: (1, delay),
-                });
+        let late = self.late.get_or_insert(Late {
+            since: now,
+            replies: 0,
+            first_delay: delay,
+            delay,
+        });
+        let lasted = now.nanos_since(late.since);
+        let is_rising = delay > late.delay && delay.saturating_sub(late.first_delay) > TARGET / 4;
+        late.replies += 1;
+        late.delay = delay;
+        if let Some(limit) = &mut self.limit {
+            limit.delay = delay;
+            if lasted >= TARGET && sample.sent >= limit.cut_at {
+                self.cut(sample, is_overloaded);
             }
-            return;
-        };
-        limit.delay = delay;
-        if lasted < TARGET || sample.sent < limit.cut_at {
-            return;
+        } else if lasted >= TARGET {
+            // An overload goes on to raise the delay, and a longer path does not.
+            if self.plateau.at(now) == Nanos::ZERO && !is_rising && delay < HARMFUL {
+                return self.accept(sample);
+            }
+            let spacing = (lasted / late.replies).max(Nanos(1));
+            let round_trip = delay.min(HARMFUL).saturating_add(sample.held.min(MEMORY));
+            self.plateau = Recent::default();
+            self.limit = Some(Limit {
+                size: (round_trip.0 / spacing.0 / 2).max(1) * ONE,
+                delay,
+                spacing,
+                cut_at: now,
+                needed_at: now,
+                futile: (1, delay),
+                most_futile: FUTILE_CUTS,
+            });
         }
-        self.plateau = Nanos::ZERO;
+    }
+
+    fn cut(&mut self, sample: Sample, is_overloaded: bool) {
+        let Some(limit) = &mut self.limit else { return };
+        let smallest = match (is_overloaded, limit.delay > HARMFUL) {
+            (true, _) => SMALLEST,
+            (false, true) => ONE / 2,
+            (false, false) => ONE,
+        };
+        if limit.size <= smallest {
+            // Without a cut, a steady delay says little. One request at a time costs little, too.
+            if smallest == ONE {
+                limit.size = ONE;
+                return;
+            }
+            limit.most_futile = 3 * FUTILE_CUTS;
+        }
         let (cuts, before) = limit.futile;
-        if cuts == 0 || delay.0.abs_diff(before.0) > before.0 / 4 {
-            limit.futile = (1, delay);
-        } else if cuts < FUTILE_CUTS {
+        if cuts == 0 || limit.delay.0.abs_diff(before.0) > before.0 / 4 {
+            limit.futile = (1, limit.delay);
+        } else if cuts < limit.most_futile {
             limit.futile.0 += 1;
         } else {
-            self.plateau = Nanos(before.0.saturating_add(before.0 / 2));
-            return;
+            return self.accept(sample);
         }
-        limit.size = (limit.size / 2).max(if is_overloaded { SMALLEST } else { ONE });
-        limit.cut_at = now;
+        limit.size = (limit.size / 2).max(smallest);
+        limit.cut_at = sample.arrived;
+    }
+
+    /// Takes the delay of this reply for that of the path.
+    fn accept(&mut self, sample: Sample) {
+        self.plateau.raise(
+            sample
+                .delay()
+                .saturating_add(TARGET.max(sample.delay() / 4)),
+            sample.arrived,
+        );
+        self.late = None;
+        self.limit = None;
     }
 }
