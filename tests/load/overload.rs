@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tenure::AcquireError;
-use tenure_test_support::effort::variants;
+use tenure_test_support::effort::{sample, variants};
 use tenure_test_support::simulator::load::{Millis, SECOND, Setting, Task, World};
 
 const TTL: Duration = Duration::from_secs(10);
@@ -102,7 +102,7 @@ fn recovers(setting: Setting, stall: Millis) {
         world.sleep(stall).await;
         world.cluster().take_traffic();
         let mut rates = vec![];
-        for _ in 0..30 {
+        for _ in 0..10 + sample(20) {
             rates.push(callers.answers_within(world, SECOND).await.grants);
         }
         let traffic = world.cluster().take_traffic();

@@ -87,7 +87,7 @@ fn rings_of_each_length_are_broken_on_shared_clients() {
 
 #[test]
 fn a_ring_of_640_is_broken_within_300_ms() {
-    for waited in [0, 2_500] {
+    for &waited in variants(&[0, 2_500], 0) {
         ring(Setting::new(3, 8), 640, waited, 300);
     }
 }

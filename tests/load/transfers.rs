@@ -33,11 +33,11 @@ async fn commits_within(world: &World, time: Millis) -> usize {
     world.history().commits() - before
 }
 
-/// In 10 s, or in 1 s of a sample.
+/// In 10 s. A sample has 1 s, unless a single wait can take most of that.
 fn commits(setting: Setting, callers: usize) -> usize {
     setting.run(async move |world| {
         start_transfers(world, callers);
-        let time = sample(10 * SECOND);
+        let time = SECOND * if callers < 64 { sample(10) } else { 10 };
         let commits = commits_within(world, time).await;
         let wait = world.history().longest_wait();
         println!(
