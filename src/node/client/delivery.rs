@@ -236,7 +236,7 @@ impl<'c> Call<'c> {
             let now = self.coordinator.now();
             // No copy is sent whose reply is here.
             if self.has_sent {
-                self.take_replies(None);
+                self.take_replies(None, now);
             }
             if self.open.iter().any(|open| open.due <= now) {
                 let mut requests = mem::take(&mut self.open);
@@ -246,7 +246,7 @@ impl<'c> Call<'c> {
             let Some(due) = self.open.iter().map(|open| open.due).min() else {
                 return Poll::Ready(Some(mem::take(&mut self.outcomes)));
             };
-            if self.take_replies(Some(context.waker())) {
+            if self.take_replies(Some(context.waker()), now) {
                 continue;
             }
             let end = limit.unwrap_or(NEVER).min(self.gives_up);

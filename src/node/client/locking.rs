@@ -21,6 +21,7 @@ use super::NEVER;
 use super::delivery::{Call, Outcome};
 use super::holder::{Holder, Kind, State};
 use super::locks::{Held, Presence};
+use super::peers::LONGEST_TIMEOUT;
 use super::upkeep::Watch;
 use crate::engine::ticks::nanos;
 
@@ -132,9 +133,20 @@ impl Holder {
             end: longest_wait.map(|time| start.saturating_add(time)),
         };
         {
+            // A single key begins with a call, whose own timer spares that of the watch.
+            let is_single = keys.len() == 1 && request.range.is_none();
+            let woken_by = if is_single {
+                start.saturating_plus(LONGEST_TIMEOUT)
+            } else {
+                NEVER
+            };
             let mut locking = pin!(request.lock_in_order());
             // The upgrade of a lease does not prolong it.
-            let mut watch = Watch::new(self, matches!(self.kind, Kind::Transaction) || first == 1);
+            let mut watch = Watch::new(
+                self,
+                matches!(self.kind, Kind::Transaction) || first == 1,
+                woken_by,
+            );
             poll_fn(|context| match locking.as_mut().poll(context) {
                 Poll::Pending => watch.poll(context).map(|error| Err(error.into())),
                 ready @ Poll::Ready(_) => ready,

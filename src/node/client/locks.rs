@@ -107,7 +107,11 @@ impl Locks {
         self.grants.is_empty()
     }
 
-    pub(super) fn reserve(&mut self, count: usize) {
+    pub(super) fn reserve(&mut self, mut count: usize) {
+        // A holder that locks its keys one by one would move all three lists again and again.
+        if !self.items.is_empty() && self.items.len() + count > self.items.capacity() {
+            count = count.max(10);
+        }
         self.items.reserve(count);
         self.held.reserve(count);
         self.grants.reserve(count);

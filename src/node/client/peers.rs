@@ -26,7 +26,7 @@ use std::collections::hash_map::Entry;
 
 use self::bundles::Parts;
 pub(super) use self::bundles::{Part, Shared};
-pub(super) use self::peer::{Class, Clearance, Outgoing, Peer, SHORTEST_TIMEOUT};
+pub(super) use self::peer::{Class, Clearance, LONGEST_TIMEOUT, Outgoing, Peer, SHORTEST_TIMEOUT};
 pub(super) use self::strays::Stray;
 use self::strays::Strays;
 pub(super) use self::window::Sample;

@@ -22,15 +22,18 @@ pub(super) struct Watch<'h> {
     renews: bool,
     /// For the first heartbeat, which most requests don't wait for.
     timer: Timer<'h>,
+    /// After its first poll, the task is woken by then in any case.
+    woken_by: Timestamp,
     heartbeats: Option<Boxed<'h, ()>>,
 }
 
 impl<'h> Watch<'h> {
-    pub(super) fn new(holder: &'h Arc<Holder>, renews: bool) -> Self {
+    pub(super) fn new(holder: &'h Arc<Holder>, renews: bool, woken_by: Timestamp) -> Self {
         Self {
             holder,
             renews,
             timer: holder.coordinator.timer(),
+            woken_by,
             heartbeats: None,
         }
     }
@@ -47,7 +50,7 @@ impl<'h> Watch<'h> {
         if let Err(error) = holder.check() {
             return Poll::Ready(error);
         }
-        if !self.renews {
+        if !self.renews || std::mem::replace(&mut self.woken_by, super::NEVER) < due {
             return Poll::Pending;
         }
         if self.heartbeats.is_none() {

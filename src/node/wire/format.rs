@@ -94,7 +94,8 @@ pub(in crate::node) fn write_request(
         .items
         .iter()
         .map(|item| 22 + item.target.place.start().len());
-    let bytes = names.sum::<usize>() + 16 * (1 + request.summaries.len());
+    let turn = if request.op.waits() { 32 } else { 0 };
+    let bytes = turn + names.sum::<usize>() + 16 * (1 + request.summaries.len());
     format_1::write_envelope(fingerprint, routing, request.id, head, bytes, |out| {
         write_content(out, request, Holder::before_first(first));
     })

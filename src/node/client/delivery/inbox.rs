@@ -13,6 +13,9 @@ use crate::sync::shrink::shrink;
 use crate::sync::wake::wake_one;
 use crate::types::Timestamp;
 
+/// The table keeps room for so many, since calls come and go in waves.
+const KEPT_INBOXES: usize = 256;
+
 /// By the numbers of their calls.
 pub(crate) type Inboxes = foldhash::HashMap<u64, Inbox>;
 
@@ -39,7 +42,9 @@ impl Coordinator {
     pub(super) fn close_inbox(&self, call: u64, is_unfinished: bool) {
         let mut inboxes = self.inboxes.lock();
         let inbox = inboxes.remove(&call);
-        shrink(&mut inboxes);
+        if inboxes.capacity() > KEPT_INBOXES {
+            shrink(&mut inboxes);
+        }
         drop(inboxes);
         if is_unfinished && let Some(inbox) = inbox {
             for (reply, arrived) in inbox.replies {
@@ -96,12 +101,13 @@ impl Coordinator {
 
 impl Call<'_> {
     /// Empties the inbox, and leaves a waker. False if there was nothing.
-    pub(super) fn take_replies(&mut self, waker: Option<&Waker>) -> bool {
+    pub(super) fn take_replies(&mut self, waker: Option<&Waker>, now: Timestamp) -> bool {
         // The slot of one node must not wait for the reply of another.
-        let has_slot = self
-            .open
-            .iter()
-            .any(|open| open.admission == Admission::InSlot);
+        let has_slot = self.newcomer.is_some()
+            && self
+                .open
+                .iter()
+                .any(|open| open.admission == Admission::InSlot);
         let mut old = Inbox {
             replies: vec![],
             waker: waker.cloned(),
@@ -114,7 +120,6 @@ impl Call<'_> {
         if old.replies.is_empty() && !old.is_nudged {
             return false;
         }
-        let now = self.coordinator.now();
         let mut requests = mem::take(&mut self.open);
         if old.is_nudged {
             for open in requests
@@ -126,11 +131,15 @@ impl Call<'_> {
         }
         for (reply, arrived) in &mut old.replies {
             if let Ok(at) = requests.binary_search_by_key(&reply.id.number, |open| open.number) {
+                // It may have come since the clock was read.
+                let now = now.max(arrived.unwrap_or_else(|| self.coordinator.now()));
                 self.take_reply(&mut requests[at], reply, *arrived, now);
             }
         }
         requests.retain(|open| !open.batch.members.is_empty());
-        requests.append(&mut self.open);
+        if !self.open.is_empty() {
+            requests.append(&mut self.open);
+        }
         self.open = requests;
         true
     }

@@ -25,7 +25,9 @@ use crate::types::{Nanos, Timestamp};
 
 /// The bounds of a node's timeout. It drops a request of which it hears nothing for 5 s.
 pub(crate) const SHORTEST_TIMEOUT: Nanos = Nanos(250_000_000);
-const LONGEST_TIMEOUT: Nanos = Nanos(3_000_000_000);
+pub(crate) const LONGEST_TIMEOUT: Nanos = Nanos(3_000_000_000);
+/// Round trips are not tracked while they are below this.
+const NEGLIGIBLE: Nanos = Nanos(10_000_000);
 /// New work waits so long for a slot of an overloaded node. A caller that retries can't spin.
 const GRACE: Nanos = Nanos(50_000_000);
 /// The bounds of the time between two bundles of repeats.
@@ -68,6 +70,8 @@ pub(crate) enum Clearance {
 #[derive(Default)]
 pub(crate) struct Peer {
     round_trip: RoundTrip,
+    /// That of the round trip, which each request reads.
+    measured_timeout: Nanos,
     budget: RetryBudget<10, 10>,
     window: Window,
     line: Line,
@@ -89,7 +93,7 @@ impl Peer {
     /// The time after which a reply is overdue, as measured.
     #[inline]
     pub(crate) fn measured_timeout(&self) -> Nanos {
-        nanos(self.round_trip.timeout()).min(LONGEST_TIMEOUT)
+        self.measured_timeout
     }
 
     pub(crate) fn timeout(&self) -> Nanos {
@@ -272,8 +276,12 @@ impl Peer {
     /// Takes the time that a request has needed, with its commit.
     #[inline]
     pub(crate) fn note_round_trip(&mut self, time: Nanos) {
+        if time.max(self.measured_timeout) < NEGLIGIBLE {
+            return;
+        }
         self.round_trip
             .note(time.min(LONGEST_TIMEOUT).to_duration());
+        self.measured_timeout = nanos(self.round_trip.timeout()).min(LONGEST_TIMEOUT);
     }
 
     #[inline]
