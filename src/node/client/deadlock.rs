@@ -330,7 +330,7 @@ impl<'w> Detection<'w> {
             id, step, target, ..
         } = self.awaited;
         let items = [self.item(*id, target.key, target.place.first(), *step)];
-        drop(self.holder.coordinator.spawn((), async move {
+        drop(self.holder.coordinator.spawn((), move || async move {
             let op = coordinator.search(Question::Report(cycle));
             coordinator.call(op, None, &items, PAUSE).await;
         }));

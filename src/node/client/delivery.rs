@@ -39,6 +39,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 pub(super) use self::inbox::Inboxes;
+use self::inbox::Replies;
 pub(crate) use self::outcomes::Outcome;
 use super::holder::Holder;
 use super::packing::{Batch, Form};
@@ -119,6 +120,8 @@ pub(super) struct Call<'c> {
     further: Vec<usize>,
     /// In the order of their numbers. There is about one for each node.
     open: Vec<Open>,
+    /// An empty list, which it swaps for that of its inbox.
+    replies: Replies,
     /// The number of its last request.
     requests: u64,
     outcomes: Vec<Outcome>,
@@ -149,7 +152,7 @@ impl Coordinator {
         debug_assert!(!op.waits() || items.len() == 1, "a wait is for one lock");
         let number = self.next_number();
         let now = self.now();
-        self.open_inbox(number);
+        let open = self.open_inbox(number);
         let blank = |_| Outcome {
             result: Ok(Found::Nothing),
             until: NEVER,
@@ -170,7 +173,8 @@ impl Coordinator {
             earlier,
             items: Cow::Borrowed(items),
             further: vec![],
-            open: vec![],
+            open,
+            replies: vec![],
             requests: 0,
             outcomes: items.iter().map(blank).collect(),
             patience: nanos(patience),
@@ -358,8 +362,7 @@ impl Drop for Call<'_> {
         for open in &self.open {
             self.abandon(open);
         }
-        self.coordinator
-            .close_inbox(self.number, !self.open.is_empty());
+        self.close_inbox();
         if !self.has_sent
             && let Some(holder) = self.newcomer
         {

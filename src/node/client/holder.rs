@@ -254,7 +254,7 @@ impl Coordinator {
             .saturating_mul(2)
             .min(LONGEST_ENDING)
             .saturating_add(patience);
-        self.spawn(Err(TransactionError::Closed), async move {
+        self.spawn(Err(TransactionError::Closed), move || async move {
             let start = coordinator.now();
             let mut call = coordinator.call(op, earlier, &items, limit);
             let overdue = start.saturating_add(patience);
@@ -446,7 +446,9 @@ impl Holder {
         self.coordinator.start(Box::pin(async move {
             let patience = holder.coordinator.patience_for(&Op::Confirm(ttl));
             let op = Op::Confirm(ttl.map(|ttl| holder.within_limit(ttl)));
-            let confirmed = holder.ask_until_safe(patience, op, Some(&mut caller)).await;
+            let confirmed = holder
+                .ask_until_safe(patience, &op, Some(&mut caller))
+                .await;
             caller.tell(confirmed);
         }));
         answer
@@ -462,7 +464,7 @@ impl Holder {
         self.check()?;
         // Also if an error follows: some shards may be prepared.
         self.state.lock().is_prepared = true;
-        self.ask_until_safe(self.coordinator.patience(), Op::Prepare, None)
+        self.ask_until_safe(self.coordinator.patience(), &Op::Prepare, None)
             .await
             .map(drop)
     }
@@ -476,27 +478,27 @@ impl Holder {
             matches!(op, Op::Confirm(_) | Op::Prepare),
             "the call keeps the locks"
         );
-        Box::pin(self.ask_until_safe(patience, op, None))
+        Box::pin(async move { self.ask_until_safe(patience, &op, None).await })
     }
 
     /// A `caller` is told when the patience has passed, and the call then listens on.
     async fn ask_until_safe(
         &self,
         patience: Duration,
-        op: Op,
+        op: &Op,
         mut caller: Option<&mut Caller>,
     ) -> Result<Confirmed, TransactionError> {
         let coordinator = &self.coordinator;
         let end = coordinator.now().saturating_add(patience);
         loop {
-            let items = self.begin_call(&op)?;
+            let items = self.begin_call(op)?;
             let start = coordinator.now();
             let left = end.saturating_duration_since(start);
             let mut call = coordinator.call(op.clone(), self.earlier(), &items, left);
             let outcomes = match &mut caller {
                 Some(caller) => {
                     let overdue = |early: &[Outcome]| caller.tell(self.end_call(&items, early));
-                    coordinator.await_heartbeat(&mut call, &op, overdue).await
+                    coordinator.await_heartbeat(&mut call, op, overdue).await
                 }
                 None => (&mut call).await,
             };

@@ -449,7 +449,7 @@ impl Entry {
             return left;
         }
         let holder = Arc::clone(&self.holder);
-        let leave_to_tokens = async move {
+        let leave_to_tokens = move || async move {
             // First, since the count may end the lease.
             let left = async { left?.await }.await;
             left.and(holder.send_count(tally::detached(detached)).await)
@@ -510,7 +510,7 @@ impl Entry {
         Ok(self
             .holder
             .coordinator
-            .spawn(Err(TransactionError::Closed), async move {
+            .spawn(Err(TransactionError::Closed), move || async move {
                 let replaced = match weaker {
                     Some(item) => holder.replace_steps(item).await,
                     None => Ok(()),

@@ -133,17 +133,17 @@ impl Coordinator {
     }
 
     /// Polls a future now, and goes on to its end. If the node is dropped first, the result is
-    /// `closed`.
-    pub(crate) fn spawn<T: Send + 'static>(
+    /// `closed`. The future is made in place, since a task would keep room for two of it otherwise.
+    pub(crate) fn spawn<T: Send + 'static, F: Future<Output = T> + Send>(
         self: &Arc<Self>,
         closed: T,
-        future: impl Future<Output = T> + Send + 'static,
+        make: impl FnOnce() -> F + Send + 'static,
     ) -> Answer<T> {
         let (answer, give) = Answer::pending();
         let result = scopeguard::guard(closed, give);
         self.start(Box::pin(async move {
             let mut result = result;
-            *result = future.await;
+            *result = make().await;
         }));
         answer
     }

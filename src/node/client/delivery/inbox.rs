@@ -6,7 +6,7 @@
 use std::mem;
 use std::task::Waker;
 
-use super::{Admission, Call};
+use super::{Admission, Call, Open};
 use crate::node::client::Coordinator;
 use crate::node::wire::{Reply, Verdict};
 use crate::sync::shrink::shrink;
@@ -16,13 +16,22 @@ use crate::types::Timestamp;
 /// The table keeps room for so many, since calls come and go in waves.
 const KEPT_INBOXES: usize = 256;
 
-/// By the numbers of their calls.
-pub(crate) type Inboxes = foldhash::HashMap<u64, Inbox>;
+/// So many lists of ended calls are kept for new ones, if they have no more room than this.
+const SPARE_LISTS: usize = 64;
+const SPARE_ROOM: usize = 4;
+
+/// Each with the time of its arrival, unless it was cut from the reply to a bundle.
+pub(super) type Replies = Vec<(Reply, Option<Timestamp>)>;
 
 #[derive(Default)]
-pub(crate) struct Inbox {
-    /// Each with the time of its arrival, unless it was cut from the reply to a bundle.
-    replies: Vec<(Reply, Option<Timestamp>)>,
+pub(crate) struct Inboxes {
+    by_call: foldhash::HashMap<u64, Inbox>,
+    spare: Vec<(Vec<Open>, Replies)>,
+}
+
+#[derive(Default)]
+struct Inbox {
+    replies: Replies,
     waker: Option<Waker>,
     /// Replies that settle their requests wake the call only when so many are here.
     awaited: usize,
@@ -31,26 +40,20 @@ pub(crate) struct Inbox {
 }
 
 impl Coordinator {
+    /// Returns an empty list for the requests of the call.
     #[inline]
-    pub(super) fn open_inbox(&self, call: u64) {
-        let old = self.inboxes.lock().insert(call, Inbox::default());
-        debug_assert!(old.is_none(), "each call has its own number");
-    }
-
-    /// If the call `is_unfinished`, its unread replies still say something about their nodes.
-    #[inline]
-    pub(super) fn close_inbox(&self, call: u64, is_unfinished: bool) {
+    pub(super) fn open_inbox(&self, call: u64) -> Vec<Open> {
         let mut inboxes = self.inboxes.lock();
-        let inbox = inboxes.remove(&call);
-        if inboxes.capacity() > KEPT_INBOXES {
-            shrink(&mut inboxes);
-        }
-        drop(inboxes);
-        if is_unfinished && let Some(inbox) = inbox {
-            for (reply, arrived) in inbox.replies {
-                self.post(reply, arrived);
-            }
-        }
+        let (requests, replies) = inboxes.spare.pop().unwrap_or_default();
+        let old = inboxes.by_call.insert(
+            call,
+            Inbox {
+                replies,
+                ..Inbox::default()
+            },
+        );
+        debug_assert!(old.is_none(), "each call has its own number");
+        requests
     }
 
     /// Takes a reply. One for another node is dropped.
@@ -63,7 +66,7 @@ impl Coordinator {
 
     pub(crate) fn post(&self, reply: Reply, arrived: Option<Timestamp>) {
         let mut inboxes = self.inboxes.lock();
-        let Some(inbox) = inboxes.get_mut(&reply.id.call) else {
+        let Some(inbox) = inboxes.by_call.get_mut(&reply.id.call) else {
             drop(inboxes);
             if let Some(now) = arrived {
                 self.receive_stray(reply, now);
@@ -89,10 +92,15 @@ impl Coordinator {
 
     /// Tells a call that one of its requests has a slot.
     pub(crate) fn nudge(&self, call: u64) {
-        let waker = self.inboxes.lock().get_mut(&call).and_then(|inbox| {
-            inbox.is_nudged = true;
-            inbox.waker.take()
-        });
+        let waker = self
+            .inboxes
+            .lock()
+            .by_call
+            .get_mut(&call)
+            .and_then(|inbox| {
+                inbox.is_nudged = true;
+                inbox.waker.take()
+            });
         if let Some(waker) = waker {
             wake_one(waker);
         }
@@ -100,6 +108,29 @@ impl Coordinator {
 }
 
 impl Call<'_> {
+    #[inline]
+    pub(super) fn close_inbox(&mut self) {
+        let is_finished = self.open.is_empty();
+        let mut inboxes = self.coordinator.inboxes.lock();
+        let inbox = inboxes.by_call.remove(&self.number);
+        if inboxes.by_call.capacity() > KEPT_INBOXES {
+            shrink(&mut inboxes.by_call);
+        }
+        let room = self.open.capacity().max(self.replies.capacity());
+        if is_finished && room <= SPARE_ROOM && inboxes.spare.len() < SPARE_LISTS {
+            inboxes
+                .spare
+                .push((mem::take(&mut self.open), mem::take(&mut self.replies)));
+        }
+        drop(inboxes);
+        // Its unread replies still say something about their nodes.
+        if !is_finished && let Some(inbox) = inbox {
+            for (reply, arrived) in inbox.replies {
+                self.coordinator.post(reply, arrived);
+            }
+        }
+    }
+
     /// Empties the inbox, and leaves a waker. False if there was nothing.
     pub(super) fn take_replies(&mut self, waker: Option<&Waker>, now: Timestamp) -> bool {
         // The slot of one node must not wait for the reply of another.
@@ -108,20 +139,28 @@ impl Call<'_> {
                 .open
                 .iter()
                 .any(|open| open.admission == Admission::InSlot);
-        let mut old = Inbox {
-            replies: vec![],
-            waker: waker.cloned(),
-            awaited: if has_slot { 1 } else { self.open.len() },
-            is_nudged: false,
-        };
-        if let Some(inbox) = self.coordinator.inboxes.lock().get_mut(&self.number) {
-            mem::swap(inbox, &mut old);
+        let mut waker = waker.cloned();
+        let mut is_nudged = false;
+        if let Some(inbox) = self
+            .coordinator
+            .inboxes
+            .lock()
+            .by_call
+            .get_mut(&self.number)
+        {
+            mem::swap(&mut inbox.waker, &mut waker);
+            inbox.awaited = if has_slot { 1 } else { self.open.len() };
+            is_nudged = mem::take(&mut inbox.is_nudged);
+            if !inbox.replies.is_empty() {
+                mem::swap(&mut inbox.replies, &mut self.replies);
+            }
         }
-        if old.replies.is_empty() && !old.is_nudged {
+        if self.replies.is_empty() && !is_nudged {
             return false;
         }
+        let mut replies = mem::take(&mut self.replies);
         let mut requests = mem::take(&mut self.open);
-        if old.is_nudged {
+        if is_nudged {
             for open in requests
                 .iter_mut()
                 .filter(|open| open.admission == Admission::Waiting)
@@ -129,13 +168,15 @@ impl Call<'_> {
                 open.due = open.due.min(now);
             }
         }
-        for (reply, arrived) in &mut old.replies {
+        for (reply, arrived) in &mut replies {
             if let Ok(at) = requests.binary_search_by_key(&reply.id.number, |open| open.number) {
                 // It may have come since the clock was read.
                 let now = now.max(arrived.unwrap_or_else(|| self.coordinator.now()));
                 self.take_reply(&mut requests[at], reply, *arrived, now);
             }
         }
+        replies.clear();
+        self.replies = replies;
         requests.retain(|open| !open.batch.members.is_empty());
         if !self.open.is_empty() {
             requests.append(&mut self.open);
