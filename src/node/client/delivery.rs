@@ -41,7 +41,6 @@ use smallvec::SmallVec;
 pub(super) use self::inbox::Inboxes;
 use self::inbox::Replies;
 pub(crate) use self::outcomes::Outcome;
-use super::holder::Holder;
 use super::packing::{Batch, Form};
 use super::peers::{Stray, Ticket};
 use super::timers::Timer;
@@ -52,6 +51,12 @@ use crate::node::wire::waits::Queued;
 use crate::node::wire::{Earlier, Found, Item, Op};
 use crate::sync::Arc;
 use crate::types::{Nanos, Timestamp};
+
+/// A holder that asks for its first locks.
+pub(super) trait Newcomer: Sync {
+    /// Gives up the steps of these items, which are its newest, and which no node has seen.
+    fn forget_unsent(&self, items: &[Item]);
+}
 
 /// What has become of the last copy of a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -128,7 +133,7 @@ pub(super) struct Call<'c> {
     patience: Nanos,
     gives_up: Timestamp,
     /// Set if it is new work: that holder has no lock yet.
-    newcomer: Option<&'c Holder>,
+    newcomer: Option<&'c dyn Newcomer>,
     /// A request that still waits for its first slot is refused then.
     refusal: Timestamp,
     has_sent: bool,
@@ -204,7 +209,7 @@ impl Future for Call<'_> {
 impl<'c> Call<'c> {
     /// Marks a request for the first locks of a holder. It may be held back or refused. If it ends
     /// before anything was sent, the holder forgets its steps, which then need no rollback.
-    pub(super) fn mark_as_new_work(&mut self, holder: &'c Holder) {
+    pub(super) fn mark_as_new_work(&mut self, holder: &'c dyn Newcomer) {
         self.newcomer = Some(holder);
     }
 

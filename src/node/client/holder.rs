@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::task::Waker;
 use std::time::Duration;
 
-use super::delivery::Outcome;
+use super::delivery::{Newcomer, Outcome};
 use super::heartbeats::Caller;
 use super::locks::{Grant, Locks};
 use super::tasks::Running;
@@ -624,14 +624,6 @@ impl Holder {
         Arc::clone(state.attempt.get_or_insert_with(new))
     }
 
-    /// Gives up the newest steps, which no node has seen.
-    #[cold]
-    pub(super) fn forget_unsent(&self, items: &[Item]) {
-        if let Some(first) = items.iter().map(|item| item.step).min() {
-            self.state.lock().take_from(first);
-        }
-    }
-
     /// Gives up the steps from `first` on, and forgets their losses.
     pub(crate) fn roll_back(&self, first: u64) -> Ending {
         let mut state = self.state.lock();
@@ -798,6 +790,14 @@ impl Holder {
         let mut state = self.state.lock();
         state.is_detached = true;
         state.id
+    }
+}
+
+impl Newcomer for Holder {
+    fn forget_unsent(&self, items: &[Item]) {
+        if let Some(first) = items.iter().map(|item| item.step).min() {
+            self.state.lock().take_from(first);
+        }
     }
 }
 
