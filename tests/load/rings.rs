@@ -130,3 +130,33 @@ fn no_change_of_a_server_loses_a_ring() {
         }
     }
 }
+
+#[test]
+fn a_ring_is_broken_through_a_lock_that_has_left_the_others_of_its_holder() {
+    let setting = Setting {
+        shards: 6,
+        ..Setting::new(3, 2)
+    };
+    // The keys 0, 3 and 6 begin on one server. Key 3 leaves it before or during the first wait.
+    for (awaited, moved) in [(2, 100), (2, 2_500), (6, 100), (6, 2_500)] {
+        setting.run(async move |world| {
+            let member = |caller, held: Vec<usize>, time, wanted| {
+                world.spawn(async move |world| {
+                    let mut member = world.begin_with_ttl(caller, 600 * SECOND);
+                    member.write_each(&held).await;
+                    world.sleep_until(time).await;
+                    let error = member.write(wanted).await.err()?;
+                    Some((world.now(), error))
+                })
+            };
+            let closed = moved + 200;
+            let ring = vec![
+                member(0, vec![0, 3], 200, awaited),
+                member(1, vec![awaited], closed, 3),
+            ];
+            world.sleep_until(moved).await;
+            Change::HandOver.make(world, 3).await;
+            assert_broken(ring, closed, 2 * SECOND).await;
+        });
+    }
+}

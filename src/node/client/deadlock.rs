@@ -13,8 +13,8 @@
 //!
 //! A holder that is the victim itself fails at once, and tells that node in the background.
 //!
-//! After the first steps, a node sends all its waits. So the number of round trips does not grow
-//! with the length of the cycle.
+//! After the first steps, a node sends all its waits. So the number of round trips grows with the
+//! nodes of the cycle, and not with its length.
 //!
 //! # Invariants
 //!
@@ -36,6 +36,7 @@
 mod graph;
 
 use std::future::{pending, poll_fn};
+use std::mem::take;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -59,13 +60,13 @@ const PAUSES_PER_SEARCH: u32 = 4;
 /// In the first steps of a search, a node sends all its waits if it has no more than these.
 const FEW_WAITS: usize = 64;
 const FIRST_STEPS: usize = 3;
-/// A node is busy for so long after a cycle. A search reads so many of them at most.
+/// A node is busy for so long. A search reads so many of them at most.
 const BUSY_TIME: Duration = Duration::from_secs(5);
 const MOST_BUSY: usize = 8;
 /// A cycle has to be broken within this, and twice the time of its confirmation.
 const GRACE: Duration = Duration::from_millis(20);
 
-/// A place on each node that recent cycles have led through, with its origin and the time.
+/// A place on each node of a recent cycle or a long chain, with its origin and the time.
 pub(super) type BusyNodes = Vec<(u64, Place, Timestamp)>;
 
 impl Coordinator {
@@ -122,6 +123,8 @@ pub(super) struct Detection<'w> {
 struct Announced {
     is_awaited: bool,
     is_new: bool,
+    /// That of each node, with its origin.
+    generations: Vec<(Option<u64>, u64)>,
 }
 
 impl<'w> Detection<'w> {
@@ -146,30 +149,51 @@ impl<'w> Detection<'w> {
         let coordinator = &self.holder.coordinator;
         let is_early = self.news.lock().queued.is_none() && self.holder.expects_cycle();
         if is_early {
-            self.announce().await;
+            self.announce(coordinator.busy_nodes()).await;
         }
         let mut last = self.next_queue(None).await;
-        if is_early || last.needs_search && self.announce().await.is_awaited {
+        if is_early || last.needs_search && self.announce(coordinator.busy_nodes()).await.is_awaited
+        {
             self.search().await;
         }
+        let mut generations = vec![];
         for pauses in 1.. {
             let moved = coordinator.within(PAUSE, self.next_queue(Some(last.arrived)));
-            let moved = moved.await;
+            let has_moved = moved.await.is_some();
             if coordinator.is_closed() {
                 return;
             }
             last = self.news.lock().queued.unwrap_or(last);
-            let is_due = std::mem::take(&mut self.is_incomplete)
-                || moved.is_some()
-                || pauses % PAUSES_PER_SEARCH == 0;
-            let announced = self.announce().await;
+            if !last.needs_search {
+                continue;
+            }
+            let mut is_due =
+                take(&mut self.is_incomplete) || has_moved || pauses % PAUSES_PER_SEARCH == 0;
+            let mut announced = self.announce(vec![]).await;
+            if announced.generations != generations && self.find_locks().await {
+                is_due |= announced.is_new;
+                generations = announced.generations;
+                announced = self.announce(vec![]).await;
+            }
             if announced.is_awaited && (is_due || announced.is_new) {
                 self.search().await;
             }
-            if moved.is_none() {
-                self.holder.find_moved_locks();
-            }
         }
+    }
+
+    /// Checks the holder's locks, if one of them stands for others in an announcement: their shards
+    /// may no longer share its node. True if it has found them all.
+    async fn find_locks(&self) -> bool {
+        let has_others = {
+            let locks = &self.holder.state.lock().locks;
+            locks.one_for_each_node().len() < locks.iter().count()
+        };
+        has_others
+            && self
+                .holder
+                .ask_all(self.patience, Op::Confirm(None))
+                .await
+                .is_ok()
     }
 
     /// The acknowledgement of another arrival than that one.
@@ -203,9 +227,8 @@ impl<'w> Detection<'w> {
         self.item(wait.id, wait.key, wait.address.place.clone(), wait.number)
     }
 
-    /// The items with which a search begins, and the most waits that it asks a node for.
-    fn first_items(&self) -> (Vec<Item>, usize) {
-        let mut places = self.holder.coordinator.busy_nodes();
+    /// The items for this wait and for these busy nodes, and the most waits to ask a node for.
+    fn first_items(&self, mut places: Vec<Place>) -> (Vec<Item>, usize) {
         let most = if places.is_empty() { 0 } else { FEW_WAITS };
         places.insert(0, self.awaited.target.place.first());
         let item = |place| self.item_at(self.awaited.id, place);
@@ -235,9 +258,9 @@ impl<'w> Detection<'w> {
     }
 
     /// Says where the holder waits. If the answers happen to show a cycle, it breaks that.
-    async fn announce(&mut self) -> Announced {
+    async fn announce(&mut self, busy: Vec<Place>) -> Announced {
         let id = self.awaited.id;
-        let (mut items, most) = self.first_items();
+        let (mut items, most) = self.first_items(busy);
         let first_lock = items.len();
         let locks = self.holder.state.lock().locks.one_for_each_node();
         for lock in locks.iter().chain(self.placeholders) {
@@ -251,7 +274,7 @@ impl<'w> Detection<'w> {
         let own_node = answers[0].0;
         let mut announced = Announced {
             is_awaited: self.placeholders.is_some(),
-            is_new: false,
+            ..Announced::default()
         };
         let mut watched = vec![];
         let mut known = Known::default();
@@ -259,6 +282,7 @@ impl<'w> Detection<'w> {
             // Of a range on several nodes, only the first one's answer is here.
             announced.is_awaited |= graph.is_awaited || node.is_none();
             announced.is_new |= graph.is_new || node.is_none();
+            announced.generations.push((node, graph.generation));
             if graph.wounds && at >= first_lock && node != own_node {
                 watched.push(self.item_at(id, items[at].target.place.first()));
             }
@@ -277,7 +301,7 @@ impl<'w> Detection<'w> {
     fn walk(&self, known: &mut Known) -> Result<Vec<Wait>, Vec<Item>> {
         let walk = known.walk(self.awaited.id, self.awaited.step);
         self.news.lock().needs_probes |= walk.meets_old_wait;
-        if walk.cycle.is_some() {
+        if walk.cycle.is_some() || walk.nodes.len() > 2 {
             self.holder.coordinator.note_busy(walk.nodes);
         }
         let next = walk.unknown.into_iter();
@@ -303,7 +327,7 @@ impl<'w> Detection<'w> {
 
     async fn find_cycle(&mut self) -> Option<Vec<Wait>> {
         let mut known = Known::default();
-        let (mut items, mut most) = self.first_items();
+        let (mut items, mut most) = self.first_items(self.holder.coordinator.busy_nodes());
         let mut steps = 0;
         while !items.is_empty() {
             for (node, graph) in self.ask(Question::Follow { most }, &items).await {
@@ -363,18 +387,5 @@ impl<'w> Detection<'w> {
             cycle: error,
         };
         self.ask(Question::Break(order), &items[at..=at]).await;
-    }
-}
-
-impl Holder {
-    /// Checks the locks in the background, if one of them has to stand for others in an
-    /// announcement. Their shards may no longer share its node.
-    fn find_moved_locks(&self) {
-        let state = self.state.lock();
-        let has_others = state.locks.one_for_each_node().len() < state.locks.iter().count();
-        drop(state);
-        if has_others {
-            drop(self.share().spawn_confirm(None));
-        }
     }
 }

@@ -41,6 +41,7 @@ impl Serving<'_> {
             let here = item.target.place.first();
             let mut graph = Box::new(Graph {
                 read: server.stamps.at(self.arrived),
+                generation: server.holders.generation(),
                 ..Graph::default()
             });
             let mut needs_proof = false;

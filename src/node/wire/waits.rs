@@ -8,7 +8,7 @@
 //! - search: stamp, then 0 announce, address, most waits; 1 follow, most waits; 2 confirm; 3 break,
 //!   step, id and token of the next member, stamp, option of a cycle; 4 report, cycle
 //! - cycle: list of (owner, key)
-//! - graph: stamp, flags "awaited", "new" and "wounds", list of waits
+//! - graph: stamp, generation, flags "awaited", "new" and "wounds", list of waits
 //! - wait: id, address, key, number, stamp, option of age, standing, flag "old", list of edges
 //! - edge: id, address, token or 0, flag "may pass"
 //! - address: span, step
@@ -93,6 +93,8 @@ pub(crate) struct Break {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Graph {
     pub(crate) read: Stamp,
+    /// Changes when a shard comes to the node or leaves it.
+    pub(crate) generation: u64,
     /// A waiter here may wait for the holder that has announced its wait.
     pub(crate) is_awaited: bool,
     /// The node did not have that announcement.
@@ -204,6 +206,7 @@ impl Writer {
     #[cold]
     pub(super) fn graph(&mut self, graph: &Graph) {
         self.stamp(graph.read);
+        self.number(graph.generation);
         self.put([graph.is_awaited, graph.is_new, graph.wounds].map(u8::from));
         self.list(&graph.waits, |out, wait| {
             out.id(wait.id);
@@ -302,6 +305,7 @@ impl Reader<'_> {
     pub(super) fn graph(&mut self, routing: Routing) -> Option<Graph> {
         Some(Graph {
             read: self.stamp()?,
+            generation: self.number()?,
             is_awaited: self.is_set()?,
             is_new: self.is_set()?,
             wounds: self.is_set()?,

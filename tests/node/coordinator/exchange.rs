@@ -1,4 +1,4 @@
-//! Each kind of call between a client and a server, on a network that changes messages. The fuzz
+//! Each kind of call between a client and its servers, on a network that changes messages. The fuzz
 //! target `forwarded` has this file too.
 
 use std::sync::mpsc::{Sender, channel};
@@ -7,19 +7,29 @@ use std::time::Duration;
 
 use tenure::Mode::{Exclusive, Shared};
 use tenure::node::{Journal, Node, Routing, Span};
-use tenure::{HashSeed, LockManager, ManualClock};
+use tenure::{HashSeed, LockManager, ManualClock, Prevention};
 
 use super::messages::force_format_1;
 
 const TTL: Duration = Duration::from_secs(1);
 const LONG_NAME: &str = "a name of forty bytes, which has a hash.";
 /// Enough for all calls, if no message is changed.
-const ROUNDS: u32 = 200;
+const ROUNDS: u32 = 300;
 
 /// Goes on whatever the answers are. Returns whether its transaction has committed.
 async fn each_call(client: &Node, owner: u64) -> bool {
     let space = client.space("space");
     let mut transaction = client.transaction(owner, TTL).with_age(owner);
+    // The two callers deadlock. Then the victim's range waits for the other one.
+    for position in if owner == 1 { ["c", "x"] } else { ["x", "c"] } {
+        _ = transaction.lock_bytes(&space, position, Exclusive).await;
+        _ = transaction.keep_alive_async().await;
+    }
+    transaction.restart();
+    _ = transaction
+        .lock_byte_range(&space, "b".."y", Exclusive)
+        .await;
+    transaction.restart();
     _ = transaction.lock("row", Exclusive).await;
     // The next request carries the abort.
     transaction.restart();
@@ -82,10 +92,12 @@ fn deliver(
     }
 }
 
-/// Runs two callers, and returns the number of their commits. The low four bits of `variant` choose
-/// the routing, the format, a journal, and `receive` in place of `receive_with`.
+/// Runs two callers, and returns the number of their commits. The low six bits of `variant` choose
+/// the routing, the format, a journal, `receive` in place of `receive_with`, a second server, and
+/// wound-wait.
 pub(crate) fn run(variant: u8, mut change: impl FnMut(&mut Vec<u8>)) -> usize {
-    let [has_ranges, is_old, has_journal, polls] = [0, 1, 2, 3].map(|bit| variant >> bit & 1 == 1);
+    let [has_ranges, is_old, has_journal, polls, has_two, wounds] =
+        [0, 1, 2, 3, 4, 5].map(|bit| variant >> bit & 1 == 1);
     let (routing, shards) = if has_ranges {
         (Routing::Ranges, [Span::keys("", "m"), Span::keys("m", "")])
     } else {
@@ -93,21 +105,25 @@ pub(crate) fn run(variant: u8, mut change: impl FnMut(&mut Vec<u8>)) -> usize {
     };
     let clock = ManualClock::new();
     let node = || {
-        let locks = LockManager::builder().clock(clock.clone()).driver(false);
+        let mut locks = LockManager::builder().clock(clock.clone()).driver(false);
+        if wounds {
+            locks = locks.deadlock_prevention(Prevention::WoundWait);
+        }
         Node::builder("bank", routing).locks(locks.hash_seed(HashSeed::new(7)))
     };
     let client = node().coordinating().build().unwrap();
-    let server = node().build().unwrap();
-    let journal = has_journal.then(|| Journal::new(&server));
+    let servers = [(); 2].map(|()| node().build().unwrap());
+    let journals = has_journal.then(|| servers.each_ref().map(Journal::new));
+    let server_of = |span: &Span| usize::from(has_two && shards[1].contains(span));
     for (shard, epoch) in shards.iter().zip(1..) {
-        match &journal {
-            Some(journal) => journal.lead(shard, epoch).unwrap(),
-            None => server.open(shard, epoch).unwrap(),
+        match &journals {
+            Some(journals) => journals[server_of(shard)].lead(shard, epoch).unwrap(),
+            None => servers[server_of(shard)].open(shard, epoch).unwrap(),
         }
     }
     let (courier, requests) = channel();
     let (responder, replies) = channel();
-    client.forward_with(TTL, move |call| _ = courier.send(call.into_bytes()));
+    client.forward_with(TTL, move |call| _ = courier.send(call));
 
     let mut callers = Vec::from([1, 2].map(|owner| Box::pin(each_call(&client, owner))));
     let mut commits = 0;
@@ -115,7 +131,9 @@ pub(crate) fn run(variant: u8, mut change: impl FnMut(&mut Vec<u8>)) -> usize {
     let mut pass = |time| {
         clock.advance(time);
         client.advance();
-        server.advance();
+        for server in &servers {
+            server.advance();
+        }
         callers.retain_mut(|caller| {
             let ended = caller
                 .as_mut()
@@ -130,16 +148,18 @@ pub(crate) fn run(variant: u8, mut change: impl FnMut(&mut Vec<u8>)) -> usize {
         if pass(TTL / 32) {
             break;
         }
-        for mut request in requests.try_iter() {
+        for call in requests.try_iter() {
+            let server = &servers[server_of(call.span())];
+            let mut request = call.into_bytes();
             if is_old {
                 force_format_1(&mut request);
             }
-            deliver(&server, &request, &mut change, polls, &responder);
+            deliver(server, &request, &mut change, polls, &responder);
         }
-        while let Some(journal) = &journal
-            && let Some(delta) = journal.cut()
-        {
-            journal.apply(&delta).unwrap();
+        for journal in journals.iter().flatten() {
+            while let Some(delta) = journal.cut() {
+                journal.apply(&delta).unwrap();
+            }
         }
         for reply in replies.try_iter() {
             deliver(&client, &reply, &mut change, polls, &responder);
@@ -147,9 +167,11 @@ pub(crate) fn run(variant: u8, mut change: impl FnMut(&mut Vec<u8>)) -> usize {
     }
     // A changed request may have locked a key for years. Without replies, each call has to end.
     assert!((0..ROUNDS).any(|_| pass(TTL)), "a caller hangs");
-    for shard in server.shards() {
-        server.close(shard.span).unwrap();
+    for server in &servers {
+        for shard in server.shards() {
+            server.close(shard.span).unwrap();
+        }
+        assert!(server.is_empty());
     }
-    assert!(server.is_empty());
     commits
 }

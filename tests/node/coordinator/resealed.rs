@@ -73,7 +73,7 @@ fn changed_messages_cause_no_panic_and_no_hang() {
 
 #[test]
 fn resealed_messages_without_changes_work_in_both_formats() {
-    for variant in 0..16 {
+    for variant in 0..32 {
         let mut has_format_2 = false;
         let commits = exchange::run(variant, |message| {
             has_format_2 |= message.starts_with(b"tnR2");
