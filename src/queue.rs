@@ -116,6 +116,11 @@ pub(crate) struct Request {
 
 impl Request {
     #[inline]
+    pub(crate) fn is_placeholder(&self) -> bool {
+        self.order() == Order::Placeholder
+    }
+
+    #[inline]
     pub(crate) fn order(&self) -> Order {
         self.work.as_ref().map_or(Order::InTurn, |work| work.order)
     }

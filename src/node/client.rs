@@ -10,6 +10,7 @@
 //! | `holder.rs`, `locks.rs` | heartbeat, prepare, rollback and end of one holder; its locks |
 //! | `locking.rs` | a request for locks |
 //! | `waiting.rs`, `turns.rs`, `stamps.rs` | a wait; its turn; the time of the cluster |
+//! | `retries.rs` | one request for a loop of short timeouts |
 //! | `deadlock.rs`, `probes.rs` | the search for a cycle across nodes; that of release 0.3.0 |
 //! | `upkeep.rs` | automatic renewal, and the watch for a loss |
 //! | `leases.rs`, `sessions.rs` | the holders of leases, and the sessions that have them |
@@ -54,7 +55,7 @@
 //! # Locks
 //!
 //! No mutex of this layer is held while another one is taken, a task is polled or dropped, or the
-//! [`Host`] is called.
+//! [`Host`] is called. `retries.rs` has the one exception.
 
 mod deadlock;
 mod delivery;
@@ -66,6 +67,7 @@ mod locks;
 mod packing;
 mod peers;
 mod probes;
+mod retries;
 mod routes;
 mod seam;
 mod sessions;

@@ -10,7 +10,7 @@
 //! | `evaluate.rs` | the *evaluator*: checks, renewals and rollbacks in one book |
 //! | `request.rs`, `commit.rs` | its grants; its commits |
 //! | `request/across.rs` | a request for a range that lies in several shards |
-//! | `verdicts.rs`, `waits.rs` | its answers to a coordinator; the waits of one |
+//! | `verdicts.rs`, `waits.rs`, `queueing.rs` | its answers to a coordinator; the waits of one |
 //! | `adapters.rs` | calls by id and forwarded calls, above the evaluator |
 //! | `pieces.rs` | whether an absent piece of a range was released or lost |
 //! | `absent.rs` | holders that have no record here, and yet are not new |
@@ -56,6 +56,7 @@ mod entered;
 mod evaluate;
 mod moves;
 mod pieces;
+mod queueing;
 mod record;
 mod record_map;
 mod request;
@@ -80,9 +81,9 @@ use self::book::State;
 pub(super) use self::call::Address;
 use self::ended::Ended;
 use self::entered::Entered;
+pub(super) use self::queueing::Queueing;
 pub(super) use self::request::{Asked, Pending, Progress, Target};
 pub(super) use self::verdicts::{Piece, Shards};
-pub(super) use self::waits::Queueing;
 use super::exported::{SavedHolders, SavedTransaction};
 use super::journal::Log;
 use crate::engine::Engine;

@@ -186,3 +186,28 @@ fn no_caller_is_refused_just_below_the_capacity() {
     let answers = answers_at(slow_server(4), rate);
     assert_eq!((answers.refusals, answers.timeouts), (0, 0));
 }
+
+#[test]
+fn a_lock_on_another_server_does_not_get_a_transaction_past_the_window() {
+    let setting = Setting {
+        message_time: 5,
+        ..Setting::new(9, 1)
+    };
+    setting.run(async |world| {
+        let holders = hold_leases(world, 1, Duration::from_secs(3)).await;
+        // The first locks are spread over eight servers. The second ones are beside that lease.
+        for number in 0..3_000 {
+            world.spawn(async move |world| {
+                let mut caller = world.begin(number);
+                caller.write(9 * number + 1 + number % 8).await.unwrap();
+                if world.timeout(SECOND, caller.write(9 * number)).await == Some(Ok(())) {
+                    _ = caller.commit().await;
+                }
+            });
+            world.sleep(3).await;
+        }
+        let commits = world.history().commits() as u64;
+        assert!(10 * commits >= 8 * 9 * CAPACITY, "{commits} in 9 s");
+        assert!(!holders[0].is_finished());
+    });
+}

@@ -1,13 +1,16 @@
 //! Rings across three servers: each transaction holds a key, and waits for that of the next.
 
-use tenure::AcquireError;
+use tenure::Mode::Exclusive;
+use tenure::{AcquireError, TransactionError};
 use tenure_test_support::effort::{is_sample, variants};
+use tenure_test_support::simulator::load::Target::{self, Key, Range};
 use tenure_test_support::simulator::load::{Millis, SECOND, Setting, Task, World};
 
 use crate::failovers::Change;
 
 /// The members have their own keys after so long.
 const SET_UP: Millis = 100;
+const LONG: Millis = 10 * SECOND;
 
 /// A member's end: the time of its error, or `None` for a commit.
 type End = Option<(Millis, AcquireError)>;
@@ -26,7 +29,11 @@ fn start_ring(world: &World, length: usize, closed: Millis) -> Vec<Task<End>> {
             if let Err(error) = member.write(next).await {
                 return Some((world.now(), error));
             }
-            member.commit().await.unwrap();
+            // A failover may lose the grant that has just come.
+            assert!(matches!(
+                member.commit().await,
+                Ok(()) | Err(TransactionError::Lost { .. })
+            ));
             None
         })
     };
@@ -140,23 +147,85 @@ fn a_ring_is_broken_through_a_lock_that_has_left_the_others_of_its_holder() {
     // The keys 0, 3 and 6 begin on one server. Key 3 leaves it before or during the first wait.
     for (awaited, moved) in [(2, 100), (2, 2_500), (6, 100), (6, 2_500)] {
         setting.run(async move |world| {
-            let member = |caller, held: Vec<usize>, time, wanted| {
-                world.spawn(async move |world| {
-                    let mut member = world.begin_with_ttl(caller, 600 * SECOND);
-                    member.write_each(&held).await;
-                    world.sleep_until(time).await;
-                    let error = member.write(wanted).await.err()?;
-                    Some((world.now(), error))
-                })
-            };
             let closed = moved + 200;
             let ring = vec![
-                member(0, vec![0, 3], 200, awaited),
-                member(1, vec![awaited], closed, 3),
+                start_member(world, 0, vec![Key(0), Key(3)], (200, Key(awaited)), LONG),
+                start_member(world, 1, vec![Key(awaited)], (closed, Key(3)), LONG),
             ];
             world.sleep_until(moved).await;
             Change::HandOver.make(world, 3).await;
             assert_broken(ring, closed, 2 * SECOND).await;
         });
     }
+}
+
+/// Locks these, and from that time on asks for one more, in waits of that length.
+fn start_member(
+    world: &World,
+    caller: usize,
+    held: Vec<Target>,
+    (time, wanted): (Millis, Target),
+    timeout: Millis,
+) -> Task<End> {
+    world.spawn(async move |world| {
+        let mut member = world.begin_with_ttl(caller, 600 * SECOND);
+        for target in held {
+            member.lock(target, Exclusive).await.unwrap();
+        }
+        world.sleep_until(time).await;
+        while world.now() < time + LONG {
+            if let Some(answer) = world.timeout(timeout, member.lock(wanted, Exclusive)).await {
+                return answer.err().map(|error| (world.now(), error));
+            }
+        }
+        panic!("caller {caller} has no answer");
+    })
+}
+
+#[test]
+fn a_ring_of_waits_that_are_shorter_than_a_search_is_broken() {
+    for (length, timeout) in [(2, 3), (8, 5), (8, 10)] {
+        Setting::new(3, 3).run(async move |world| {
+            let member = |at| {
+                start_member(
+                    world,
+                    at,
+                    vec![Key(at)],
+                    (200, Key((at + 1) % length)),
+                    timeout,
+                )
+            };
+            assert_broken((0..length).map(member).collect(), 200, 50).await;
+        });
+    }
+}
+
+#[test]
+fn a_ring_is_broken_through_a_piece_that_its_range_has_yet_to_wait_for() {
+    for (scans, writes) in [(100, 200), (200, 100)] {
+        Setting::new(3, 3).run(async move |world| {
+            let mut outsider = world.begin(2);
+            outsider.lock(Range(2, 2), Exclusive).await.unwrap();
+            let ring = vec![
+                start_member(world, 0, vec![Key(2)], (scans, Range(2, 22)), LONG),
+                start_member(world, 1, vec![Range(17, 17)], (writes, Key(2)), LONG),
+            ];
+            world.sleep(2 * SECOND).await;
+            drop(outsider);
+            assert_broken(ring, 200, 100).await;
+        });
+    }
+}
+
+#[test]
+fn a_silent_server_hardly_delays_a_ring_on_the_others() {
+    Setting::new(3, 2).run(async |world| {
+        let ring = vec![
+            start_member(world, 0, vec![Key(0), Key(2)], (200, Key(1)), LONG),
+            start_member(world, 1, vec![Key(1), Key(5)], (300, Key(0)), LONG),
+        ];
+        world.sleep_until(150).await;
+        world.cluster().stall(2, 3 * SECOND);
+        assert_broken(ring, 300, 50).await;
+    });
 }

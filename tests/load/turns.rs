@@ -173,3 +173,66 @@ fn a_stream_of_writers_does_not_starve_a_scan() {
         assert!(time <= 150);
     });
 }
+
+#[test]
+fn a_scan_in_a_loop_of_short_waits_is_not_starved() {
+    Setting::new(3, 4).run(async |world| {
+        start_writers(world, 18, |caller| {
+            Range(2 + caller % 9 * 3, 2 + caller % 9 * 3)
+        });
+        world.sleep(200).await;
+        let mut scan = world.begin(0);
+        while world
+            .timeout(8, scan.lock(Range(1, 28), Shared))
+            .await
+            .is_none()
+        {
+            assert!(world.now() < 400, "it starves");
+        }
+        scan.commit().await.unwrap();
+    });
+}
+
+#[test]
+fn the_end_of_a_loop_gives_up_its_wait_and_no_later_lock() {
+    for locks_more in [false, true] {
+        Setting::new(3, 2).run(async move |world| {
+            let mut holder = world.begin(0);
+            holder.write(0).await.unwrap();
+            let mut caller = world.begin(1);
+            for _ in 0..3 {
+                assert!(world.timeout(30, caller.write(0)).await.is_none());
+            }
+            if locks_more {
+                caller.write(1).await.unwrap();
+            }
+            world.sleep(10).await;
+            assert_eq!(world.of_all_nodes(|node| node.waits_for().len()), [0; 5]);
+            assert_eq!(
+                world.of_all_nodes(|node| node.len())[1],
+                usize::from(locks_more)
+            );
+        });
+    }
+}
+
+#[test]
+fn the_search_of_a_range_is_linear_in_the_ranges_before_it() {
+    let bytes = |count| {
+        Setting::new(3, 4).run(async move |world| {
+            let writer = |caller| {
+                world.spawn(async move |world| {
+                    let mut writer = world.begin(caller);
+                    writer.lock(Range(1, 28), Exclusive).await.unwrap();
+                    writer.commit().await.unwrap();
+                })
+            };
+            Task::join((0..count).map(writer).collect::<Vec<_>>()).await;
+            world.cluster().take_traffic().bytes
+        })
+    };
+    let (few, many) = (bytes(20), bytes(80));
+    println!("20 ranges: {few} bytes; 80 ranges: {many}");
+    // Four times the ranges: about 16 times the bytes. With an edge for each pair it would be 64.
+    assert!(many <= 24 * few);
+}

@@ -26,7 +26,7 @@ use std::collections::{HashMap, HashSet};
 use foldhash::fast::RandomState;
 
 use super::{Blocker, BlockerQuery, WaitHandler};
-use crate::queue::{HolderCache, Order, Waiter};
+use crate::queue::{HolderCache, Waiter};
 use crate::sync::Arc;
 use crate::table::Layout;
 
@@ -294,7 +294,7 @@ impl<'e, L: Layout> Search<'e, L> {
     ) -> (Option<Arc<Waiter>>, Vec<Arc<Waiter>>) {
         let engine = self.waits.engine;
         let (owner, key, token, behind) = match blocker {
-            Blocker::Waiter(waiter) if waiter.request.order() == Order::Placeholder => {
+            Blocker::Waiter(waiter) if waiter.request.is_placeholder() => {
                 let next = waiter.request.core().and_then(|core| core.waiter());
                 return (None, next.into_iter().collect());
             }

@@ -35,7 +35,7 @@ impl<L: Layout> RequestHandler<'_, L> {
         own: Option<&(impl ExactSizeIterator<Item = LockName> + Clone)>,
     ) -> Result<Entered, AcquireError> {
         match self.engine.spaces().enter(space, asked, own)? {
-            Entered::Waiting(waiter) if waiter.request.order() != Order::Placeholder => {
+            Entered::Waiting(waiter) if !waiter.request.is_placeholder() => {
                 Ok(self.engine.waits().begin(waiter)?)
             }
             entered => Ok(entered),
@@ -86,7 +86,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
             if locked.ask_of(waiter).is_none() {
                 return false;
             }
-            if waiter.request.order() != Order::Placeholder {
+            if !waiter.request.is_placeholder() {
                 locked.base.metrics.gave_up(locked.thread);
             }
             if let Some(error) = error {

@@ -40,9 +40,9 @@ use std::mem::take;
 use std::task::Poll;
 use std::time::Duration;
 
-use self::graph::{Known, Remedy};
+use self::graph::{Known, Member, Remedy};
 use super::Coordinator;
-use super::delivery::Outcome;
+use super::delivery::{Call, Outcome};
 use super::holder::Holder;
 use crate::engine::seam::coordination::{Detail, Place, Target};
 use crate::engine::ticks::nanos;
@@ -63,6 +63,8 @@ const FIRST_STEPS: usize = 3;
 /// A node is busy for so long. A search reads so many of them at most.
 const BUSY_TIME: Duration = Duration::from_secs(5);
 const MOST_BUSY: usize = 8;
+/// A step first looks for missing answers after this.
+const FIRST_LOOK: Duration = Duration::from_millis(10);
 /// A cycle has to be broken within this, and twice the time of its confirmation.
 const GRACE: Duration = Duration::from_millis(20);
 
@@ -73,6 +75,28 @@ impl Coordinator {
     fn search(&self, question: Question) -> Op {
         let sent = self.stamps.at(self.now());
         Op::Search(Arc::new(Search { sent, question }))
+    }
+
+    /// The outcomes of a call, at about twice the time of its first answer at the latest.
+    async fn without_stragglers(&self, call: &mut Call<'_>) -> Vec<Outcome> {
+        let start = self.now();
+        let mut time = FIRST_LOOK;
+        let mut had_answer = false;
+        loop {
+            let limit = start.saturating_add(time);
+            if let Some(outcomes) = poll_fn(|context| call.poll_until(limit, context)).await {
+                return outcomes;
+            }
+            let outcomes = call.outcomes_so_far();
+            if had_answer {
+                return outcomes;
+            }
+            had_answer = outcomes.iter().any(|outcome| outcome.result.is_ok());
+            time = self
+                .now()
+                .saturating_duration_since(start)
+                .saturating_mul(2);
+        }
     }
 
     pub(super) fn busy_nodes(&self) -> Vec<Place> {
@@ -112,10 +136,14 @@ pub(super) struct Detection<'w> {
     awaited: &'w Item,
     placeholders: Option<&'w Item>,
     news: &'w Mutex<News>,
-    /// For one step. A silent node must not hold up the search on the others for long.
+    /// The first search leaves out a silent node, which may have no part in the cycle.
+    is_hasty: bool,
+    /// For one step.
     patience: Duration,
     /// A step has had no answer, so a cycle may have been missed.
     is_incomplete: bool,
+    /// The number of nodes that are watched for a wound.
+    watched: usize,
 }
 
 /// The answers to an announcement.
@@ -139,8 +167,10 @@ impl<'w> Detection<'w> {
             awaited,
             placeholders,
             news,
+            is_hasty: true,
             patience: PAUSE,
             is_incomplete: false,
+            watched: 0,
         }
     }
 
@@ -154,6 +184,10 @@ impl<'w> Detection<'w> {
         let mut last = self.next_queue(None).await;
         if is_early || last.needs_search && self.announce(coordinator.busy_nodes()).await.is_awaited
         {
+            self.search().await;
+        }
+        self.is_hasty = false;
+        if take(&mut self.is_incomplete) && self.announce(vec![]).await.is_awaited {
             self.search().await;
         }
         let mut generations = vec![];
@@ -238,12 +272,23 @@ impl<'w> Detection<'w> {
     /// Takes one step. Returns the answer for each item, with the origin of its node.
     async fn ask(&mut self, question: Question, items: &[Item]) -> Vec<(Option<u64>, Graph)> {
         let coordinator = &self.holder.coordinator;
-        let op = coordinator.search(question);
-        let outcomes = coordinator.call(op, None, items, self.patience).await;
+        let is_announcement = matches!(question, Question::Announce { .. });
+        let needs_all = !is_announcement && !matches!(question, Question::Follow { .. });
+        // A lock that the holder has given up must not lead to this wait.
+        let earlier = self.holder.earlier().filter(|_| is_announcement);
+        let mut call =
+            coordinator.call(coordinator.search(question), earlier, items, self.patience);
+        let outcomes = if self.is_hasty && !needs_all {
+            coordinator.without_stragglers(&mut call).await
+        } else {
+            call.await
+        };
         if outcomes.iter().any(|outcome| outcome.result.is_err()) {
             coordinator.busy.lock().clear();
             self.is_incomplete = true;
-            self.patience = self.patience.saturating_mul(2).min(coordinator.patience());
+            if !self.is_hasty {
+                self.patience = self.patience.saturating_mul(2).min(coordinator.patience());
+            }
         }
         let now = coordinator.now();
         let graph_of = |outcome: Outcome| {
@@ -279,16 +324,16 @@ impl<'w> Detection<'w> {
         let mut watched = vec![];
         let mut known = Known::default();
         for (at, (node, graph)) in answers.into_iter().enumerate() {
-            // Of a range on several nodes, only the first one's answer is here.
             announced.is_awaited |= graph.is_awaited || node.is_none();
-            announced.is_new |= graph.is_new || node.is_none();
+            announced.is_new |= graph.is_new;
             announced.generations.push((node, graph.generation));
             if graph.wounds && at >= first_lock && node != own_node {
                 watched.push(self.item_at(id, items[at].target.place.first()));
             }
-            known.add(node, graph.waits);
+            known.add(node, graph);
         }
-        if announced.is_new {
+        if announced.is_new || watched.len() != self.watched {
+            self.watched = watched.len();
             self.news.lock().watched = Some(watched);
         }
         if let Ok(cycle) = self.walk(&mut known) {
@@ -298,7 +343,7 @@ impl<'w> Detection<'w> {
     }
 
     /// A cycle through this wait, or else the items for the next step.
-    fn walk(&self, known: &mut Known) -> Result<Vec<Wait>, Vec<Item>> {
+    fn walk(&self, known: &mut Known) -> Result<Vec<Member>, Vec<Item>> {
         let walk = known.walk(self.awaited.id, self.awaited.step);
         self.news.lock().needs_probes |= walk.meets_old_wait;
         if walk.cycle.is_some() || walk.nodes.len() > 2 {
@@ -313,7 +358,7 @@ impl<'w> Detection<'w> {
     async fn search(&mut self) {
         let mut last = vec![];
         while let Some(cycle) = self.find_cycle().await {
-            let names = cycle.iter().map(|wait| (wait.id, wait.address.step));
+            let names = cycle.iter().map(|own| (own.wait.id, own.wait.address.step));
             let names: Vec<_> = names.collect();
             self.break_cycle(&cycle).await;
             // A deposed leader may go on showing a wait that no leader confirms.
@@ -325,13 +370,13 @@ impl<'w> Detection<'w> {
         }
     }
 
-    async fn find_cycle(&mut self) -> Option<Vec<Wait>> {
+    async fn find_cycle(&mut self) -> Option<Vec<Member>> {
         let mut known = Known::default();
         let (mut items, mut most) = self.first_items(self.holder.coordinator.busy_nodes());
         let mut steps = 0;
         while !items.is_empty() {
             for (node, graph) in self.ask(Question::Follow { most }, &items).await {
-                known.add(node, graph.waits);
+                known.add(node, graph);
             }
             match self.walk(&mut known) {
                 Ok(cycle) => return Some(cycle),
@@ -361,17 +406,19 @@ impl<'w> Detection<'w> {
     }
 
     /// Confirms a cycle, and ends one of its waits.
-    async fn break_cycle(&mut self, cycle: &[Wait]) {
+    async fn break_cycle(&mut self, cycle: &[Member]) {
         let coordinator = &self.holder.coordinator;
         let start = coordinator.now();
-        let items: Vec<_> = cycle.iter().map(|wait| self.item_of(wait)).collect();
+        let items: Vec<_> = graph::waiters_of(cycle)
+            .map(|(wait, _)| self.item_of(wait))
+            .collect();
         let answers = self.ask(Question::Confirm, &items).await;
         let again = answers.iter().map(|(_, graph)| graph.waits.first());
         if !graph::is_unchanged(cycle, again) {
             return;
         }
         let Remedy { at, next, error } = graph::remedy(cycle);
-        if cycle[at].id == self.awaited.id
+        if cycle[at].wait.id == self.awaited.id
             && let Some(error) = error
         {
             self.report(error.clone());
@@ -381,7 +428,7 @@ impl<'w> Detection<'w> {
         let time = coordinator.now().saturating_duration_since(start);
         let grace = nanos(time.saturating_mul(2).saturating_add(GRACE));
         let order = Break {
-            step: cycle[at].address.step,
+            step: cycle[at].wait.address.step,
             next,
             until: Stamp(answers[at].1.read.0.saturating_add(grace.0)),
             cycle: error,

@@ -52,8 +52,10 @@ use crate::node::wire::{Earlier, Found, Item, Op};
 use crate::sync::Arc;
 use crate::types::{Nanos, Timestamp};
 
-/// A holder that asks for its first locks.
+/// A holder that asks for further locks. On a node where it has none, they are *new work*.
 pub(super) trait Newcomer: Sync {
+    fn has_lock_on(&self, node: Option<u64>) -> bool;
+
     /// Gives up the steps of these items, which are its newest, and which no node has seen.
     fn forget_unsent(&self, items: &[Item]);
 }
@@ -132,7 +134,7 @@ pub(super) struct Call<'c> {
     outcomes: Vec<Outcome>,
     patience: Nanos,
     gives_up: Timestamp,
-    /// Set if it is new work: that holder has no lock yet.
+    /// Set if it may be new work.
     newcomer: Option<&'c dyn Newcomer>,
     /// A request that still waits for its first slot is refused then.
     refusal: Timestamp,
@@ -207,7 +209,7 @@ impl Future for Call<'_> {
 }
 
 impl<'c> Call<'c> {
-    /// Marks a request for the first locks of a holder. It may be held back or refused. If it ends
+    /// Marks a request that may be new work. That may be held back or refused. If it ends
     /// before anything was sent, the holder forgets its steps, which then need no rollback.
     pub(super) fn mark_as_new_work(&mut self, holder: &'c dyn Newcomer) {
         self.newcomer = Some(holder);

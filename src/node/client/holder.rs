@@ -13,7 +13,7 @@ use super::delivery::{Newcomer, Outcome};
 use super::heartbeats::Caller;
 use super::locks::{Grant, Locks};
 use super::tasks::Running;
-use super::turns::Waited;
+use super::turns::{Parking, Waited};
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::{
     Answer, Bounds, Calling, Conditions, Confirmed, Detail, Ending,
@@ -47,6 +47,7 @@ pub(crate) struct Holder {
     /// A restart keeps it.
     pub(super) begun: Timestamp,
     pub(super) state: Mutex<State>,
+    pub(super) parking: Parking,
 }
 
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
@@ -232,6 +233,7 @@ impl Coordinator {
             owner,
             ttl,
             kind,
+            parking: Parking::default(),
             begun: self.stamps.distinct(self.now()),
             state,
         })
@@ -794,6 +796,12 @@ impl Holder {
 }
 
 impl Newcomer for Holder {
+    fn has_lock_on(&self, node: Option<u64>) -> bool {
+        let state = self.state.lock();
+        let mut locks = state.locks.iter();
+        locks.any(|(item, _)| item.seen.map(|seen| seen.node) == node)
+    }
+
     fn forget_unsent(&self, items: &[Item]) {
         if let Some(first) = items.iter().map(|item| item.step).min() {
             self.state.lock().take_from(first);

@@ -29,8 +29,8 @@ use crate::engine::seam::coordination::{Bounds, Detail, Place, Target};
 use crate::error::{AcquireError, TransactionError};
 use crate::node::wire::{Ask, Found, Item, Op, Seen};
 use crate::routing::Span;
-use crate::sync::Arc;
 use crate::sync::wake::wake_all;
+use crate::sync::{Arc, Ordering};
 use crate::types::{FencingToken, Key, Loss, Mode, Timestamp, Token};
 
 /// After a wait, a request tries so many keys, and twice as many after each success. So it takes
@@ -119,7 +119,10 @@ impl Holder {
         let unfinished = guard((), |()| match self.kind {
             // An end takes less memory on its shard than a rollback.
             Kind::Lease(..) if first == 1 => _ = self.end(),
-            _ => _ = self.roll_back(first),
+            _ => {
+                self.parking.is_used.store(true, Ordering::Relaxed);
+                drop(self.roll_back(first));
+            }
         });
         let start = self.coordinator.now();
         let mut request = Locking {
@@ -228,7 +231,6 @@ impl<'h> Locking<'h> {
         let has_turn = waits || self.placeholders.is_some();
         let turn = has_turn.then(|| holder.turn_for(&mut state, &items[0]));
         let has_place = self.placeholders.is_some() || turn.is_some_and(|own| own.joined.is_some());
-        let is_new_work = state.locks.is_empty() && !has_place;
         let op = Op::Lock(Ask {
             waits,
             age: state.age,
@@ -239,7 +241,7 @@ impl<'h> Locking<'h> {
         drop(state);
         let coordinator = &holder.coordinator;
         let mut call = coordinator.call(op, earlier, items, coordinator.patience());
-        if is_new_work {
+        if !has_place {
             call.mark_as_new_work(holder);
         }
         call

@@ -115,7 +115,7 @@ impl CoordinatedHolder for Holder {
     }
 
     fn len(&self) -> usize {
-        Holder::len(self)
+        Holder::len(self.unparked())
     }
 
     fn mode(&self) -> Option<Mode> {
@@ -123,15 +123,15 @@ impl CoordinatedHolder for Holder {
     }
 
     fn token(&self, key: Key) -> Option<FencingToken> {
-        Holder::token(self, key)
+        Holder::token(self.unparked(), key)
     }
 
     fn tokens(&self) -> Vec<(Key, FencingToken)> {
-        Holder::tokens(self)
+        Holder::tokens(self.unparked())
     }
 
     fn token_at(&self, space: Key, position: &Interval) -> Option<FencingToken> {
-        Holder::token_at(self, space, position)
+        Holder::token_at(self.unparked(), space, position)
     }
 
     fn deadline(&self) -> Option<Timestamp> {
@@ -159,21 +159,19 @@ impl CoordinatedHolder for Holder {
     }
 
     fn lock(&self, wanted: Vec<(Target, Mode)>, may_wait: bool) -> Asking<Vec<FencingToken>> {
-        let holder = self.share();
-        let longest_wait = may_wait.then_some(self.coordinator.max_wait);
-        Box::pin(async move { Holder::lock(&holder, wanted, longest_wait).await })
+        self.request(wanted, may_wait)
     }
 
     fn unlock(&self, key: Key) -> Calling<'_, bool> {
-        Box::pin(Holder::unlock(self, key))
+        Box::pin(Holder::unlock(self.unparked(), key))
     }
 
     fn next_step(&self) -> u64 {
-        Holder::next_step(self)
+        Holder::next_step(self.unparked())
     }
 
     fn roll_back(&self, first: u64) -> Ending {
-        Holder::roll_back(self, first)
+        Holder::roll_back(self.unparked(), first)
     }
 
     fn confirm(&self, ttl: Option<Duration>) -> Calling<'_, Confirmed> {
@@ -189,31 +187,31 @@ impl CoordinatedHolder for Holder {
     }
 
     fn prepare(&self) -> Calling<'_, ()> {
-        Box::pin(Holder::prepare(self))
+        Box::pin(Holder::prepare(self.unparked()))
     }
 
     fn commit(&self) -> Calling<'_, ()> {
-        Box::pin(Holder::commit(self))
+        Box::pin(Holder::commit(self.unparked()))
     }
 
     fn end(&self) -> Result<Ending, TransactionError> {
-        Holder::end(self)
+        Holder::end(self.unparked())
     }
 
     fn abandon(&self) {
-        Holder::abandon(self);
+        Holder::abandon(self.unparked());
     }
 
     fn abort(&self) -> bool {
-        Holder::abort(self)
+        Holder::abort(self.unparked())
     }
 
     fn restart(&self) {
-        Holder::restart(self);
+        Holder::restart(self.unparked());
     }
 
     fn detach(&self) -> HolderId {
-        Holder::detach(self)
+        Holder::detach(self.unparked())
     }
 }
 

@@ -4,10 +4,14 @@
 //! request for that lock has this time, so the holder keeps its turn after a timeout, and on the
 //! shard's next node (`server/waits.rs`).
 
+use crate::engine::seam::coordination::{Asking, Target};
 use crate::node::wire::Item;
 use crate::node::wire::waits::{Stamp, Turn};
 use crate::queue::Standing;
-use crate::types::Key;
+use crate::sync::{AtomicBool, Mutex};
+use crate::types::{FencingToken, Key, Mode};
+
+pub(super) type Wanted = Vec<(Target, Mode)>;
 
 /// What a holder keeps of its waits.
 #[derive(Default)]
@@ -47,6 +51,12 @@ impl Waited {
         }
     }
 
+    /// Whether the last wait was given up, and was for one of these.
+    pub(super) fn has_turn_among(&self, wanted: &Wanted) -> bool {
+        self.turn
+            .is_some_and(|turn| wanted.iter().any(|(target, _)| target.key == turn.key))
+    }
+
     pub(super) fn note_joined(&mut self, joined: Stamp) {
         self.has_queued = true;
         if let Some(turn) = &mut self.turn {
@@ -58,4 +68,19 @@ impl Waited {
     pub(super) fn end_turn(&mut self, keys: &[Key]) {
         self.turn.take_if(|turn| keys.contains(&turn.key));
     }
+}
+
+/// The place of a request between two waits of a loop (`retries.rs`).
+#[derive(Default)]
+pub(super) struct Parking {
+    /// A request has ever failed or was dropped. The guard's borrow orders it before later calls.
+    pub(super) is_used: AtomicBool,
+    pub(super) request: Mutex<Option<Box<Parked>>>,
+}
+
+pub(super) struct Parked {
+    pub(super) request: Asking<Vec<FencingToken>>,
+    pub(super) wanted: Wanted,
+    /// Tells it from an earlier stay, whose timer may still go off.
+    pub(super) number: u64,
 }

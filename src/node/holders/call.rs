@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::book::{Book, Shard, State};
 use super::ended::EndsOfHolder;
+use super::queueing::Queueing;
 use super::record::{Lock, Record};
-use super::waits::Queueing;
 use super::{Holder, Holders, Plain};
 use crate::engine::Engine;
 use crate::engine::seam::{Answers, Op, Route};

@@ -17,9 +17,9 @@ use smallvec::SmallVec;
 use self::across::FurtherBooks;
 use super::book::{Book, Place, Shard, State};
 use super::call::{Address, Call};
+use super::queueing::Queueing;
 use super::record::{Lock, Record, Waiting};
 use super::verdicts::Piece;
-use super::waits::Queueing;
 use crate::engine::{Conflict, Engine};
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{

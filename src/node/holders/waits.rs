@@ -5,41 +5,11 @@ use std::task::{Context, Poll};
 use super::call::Address;
 use super::{Holders, Shard};
 use crate::engine::Engine;
-use crate::engine::seam::coordination::Conditions;
 use crate::error::AcquireError;
-use crate::queue::{Age, Entered, LockName, Order, Published, Request, Standing, Waiter, Work};
+use crate::queue::{Age, Entered, LockName, Order, Request, Waiter, Work};
 use crate::sync::Arc;
 use crate::transaction::{InSpace, enter_request};
 use crate::types::{HolderId, Key, Mode};
-
-/// The options of a coordinator's request that only a queue needs.
-#[derive(Clone, Copy, Debug, Default)]
-pub(in crate::node) struct Queueing {
-    pub(in crate::node) conditions: Option<Conditions>,
-    /// Its number among the waiters, unless it is a newcomer.
-    pub(in crate::node) position: Option<u64>,
-    pub(in crate::node) standing: Option<Standing>,
-    /// It is a piece of a range that waits across shards.
-    pub(in crate::node) has_placeholders: bool,
-    /// From now on, a wait of the transaction does not renew its locks here.
-    pub(in crate::node) is_coordinated: bool,
-}
-
-impl Queueing {
-    /// Notes what other threads have to know of the request.
-    pub(super) fn publish(&self, state: &mut Published) -> Order {
-        state.is_coordinated |= self.is_coordinated;
-        if self.standing.is_some() {
-            state.remote.get_or_insert_default().standing = self.standing;
-        }
-        let passing = state.remote.as_ref().and_then(|remote| remote.passing);
-        if self.has_placeholders && passing.is_some() && passing == self.position {
-            Order::Passing
-        } else {
-            Order::InTurn
-        }
-    }
-}
 
 impl Holders {
     /// Whether a holder that waits here has just so many keys on this node, and no range.

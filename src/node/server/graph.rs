@@ -36,7 +36,12 @@ impl Serving<'_> {
         // The order of ids is not the same in each run.
         pieces.sort_by_key(|piece| piece.index);
         let mut listed = Listed::default();
-        for (at, piece) in pieces.iter().enumerate() {
+        let mut holders = foldhash::HashSet::default();
+        let mut of_items = pieces
+            .chunk_by(|one, next| one.index == next.index)
+            .peekable();
+        // The first piece of a range answers for all that are here.
+        while let Some([piece, ..]) = of_items.next() {
             let item = piece.item;
             let here = item.target.place.first();
             let mut graph = Box::new(Graph {
@@ -50,11 +55,21 @@ impl Serving<'_> {
             }
             match &search.question {
                 Question::Announce { most, .. } | Question::Follow { most } => {
-                    let own = self.present(item.id).map(|wait| wait.waiter);
-                    self.follow(own.as_slice(), &here, &mut listed, &mut graph);
-                    if at + 1 == pieces.len() && self.room > 0 {
+                    let own = self.present(item.id).and_then(|wait| wait.waiter.upgrade());
+                    let mut open: Waiters = own.into_iter().collect();
+                    if holders.insert(item.id) {
+                        for (start, waiter) in server.placeholders.of(item.id) {
+                            let wait = self.read(&waiter, &Place::Key(start.into()), &mut open);
+                            graph
+                                .placeholders
+                                .extend(wait.filter(|wait| !wait.edges.is_empty()));
+                        }
+                    }
+                    self.follow(open, &here, &mut listed, &mut graph);
+                    if of_items.peek().is_none() && self.room > 0 {
                         let all = server.waits.lock().all_with_locks(*most);
-                        self.follow(&all, &here, &mut listed, &mut graph);
+                        let all = all.iter().filter_map(Weak::upgrade).collect();
+                        self.follow(all, &here, &mut listed, &mut graph);
                     }
                 }
                 Question::Confirm => {
@@ -89,14 +104,7 @@ impl Serving<'_> {
     }
 
     /// Adds these waiters and those that they lead to: the first one, and then as many as fit.
-    fn follow(
-        &mut self,
-        firsts: &[Weak<Waiter>],
-        here: &Place,
-        listed: &mut Listed,
-        graph: &mut Graph,
-    ) {
-        let mut open: Waiters = firsts.iter().filter_map(Weak::upgrade).collect();
+    fn follow(&mut self, mut open: Waiters, here: &Place, listed: &mut Listed, graph: &mut Graph) {
         while let Some(waiter) = open.pop_front() {
             // No search could ask for a waiter without a coordinator.
             let is_remote = |core: &Arc<_>| self.present(id_of(core)).is_some();
@@ -125,9 +133,14 @@ impl Serving<'_> {
             age: rank.map(|(age, _)| age),
             standing,
             is_old: own.is_old,
+            range: self.server.placeholders.range_of(id),
             edges: vec![],
         };
         for obstacle in self.engine.waits().obstacles(waiter)? {
+            // The range's own wait meets the earlier waiters there in its time.
+            if obstacle.may_pass && waiter.request.is_placeholder() {
+                continue;
+            }
             let to = id_of(&obstacle.core);
             bytes += EDGE_BYTES;
             if let Some(address) = self.address_of(&obstacle, here, next) {
@@ -163,7 +176,7 @@ impl Serving<'_> {
         let core = waiter.request.core()?;
         let id = id_of(core);
         let weak = Arc::downgrade(waiter);
-        if core.state.lock().is_coordinated {
+        if core.state.lock().is_coordinated && !waiter.request.is_placeholder() {
             let waits = self.server.waits.lock();
             let wait = waits.of(id).filter(|wait| wait.waiter.ptr_eq(&weak))?;
             let last = waits.announced(id).map_or(0, |address| address.step);
@@ -203,10 +216,11 @@ impl Serving<'_> {
     }
 
     fn break_wait(&mut self, item: &Item, order: &Break) {
-        let (next, token) = order.next;
         if let Some((waiter, wait)) = self.named(item)
             && wait.address.step == order.step
-            && wait.edge_to(next).is_some_and(|edge| edge.token == token)
+            && order.next.is_none_or(|(next, token)| {
+                wait.edge_to(next).is_some_and(|edge| edge.token == token)
+            })
             && self.server.stamps.at(self.arrived) <= order.until
         {
             if let Some(cycle) = &order.cycle {

@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 
 use super::serve::{Serving, done};
 use crate::engine::Engine;
-use crate::engine::seam::coordination::{Bounds, Detail};
+use crate::engine::seam::coordination::{Bounds, Detail, Place};
 use crate::node::holders::Piece;
 use crate::node::wire::Found;
 use crate::queue::Waiter;
+use crate::routing::Span;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::transaction::InSpace;
 use crate::types::{HolderId, Timestamp};
@@ -28,6 +29,7 @@ pub(super) struct Placeholders {
 #[derive(Default)]
 struct OfRange {
     heard: Timestamp,
+    whole: Option<Place>,
     /// By the first position of their pieces.
     waiters: BTreeMap<Box<[u8]>, Arc<Waiter>>,
 }
@@ -41,6 +43,22 @@ impl Placeholders {
     #[inline]
     pub(super) fn is_used(&self) -> bool {
         self.is_used.load(Ordering::SeqCst)
+    }
+
+    fn read_last<R>(&self, id: HolderId, read: impl FnOnce(&OfRange) -> R) -> Option<R> {
+        let all = self.is_used().then(|| self.all.lock())?;
+        Some(read(all.range((id, 0)..=(id, u64::MAX)).next_back()?.1))
+    }
+
+    /// The range for which the holder waits.
+    pub(super) fn range_of(&self, id: HolderId) -> Option<Place> {
+        self.read_last(id, |range| range.whole.clone())?
+    }
+
+    /// The placeholders of that range, by their first positions.
+    pub(super) fn of(&self, id: HolderId) -> BTreeMap<Box<[u8]>, Arc<Waiter>> {
+        self.read_last(id, |range| range.waiters.clone())
+            .unwrap_or_default()
     }
 
     fn steps_of(&self, id: HolderId) -> Vec<u64> {
@@ -106,6 +124,9 @@ impl Serving<'_> {
         let placeholders = &self.server.placeholders;
         let known = placeholders.change((item.id, item.step), |range| {
             range.heard = self.arrived;
+            range
+                .whole
+                .get_or_insert_with(|| Place::of(Span::of_positions(&whole.interval)));
             range.waiters.get(span.start()).cloned()
         });
         if known.is_some_and(|waiter| !waiter.is_answered()) {

@@ -6,10 +6,11 @@
 //! - standing: stamp, locks, flag "restarted", rule for victims from 0 to 2
 //! - acknowledgement: two stamps, flags "needs a search" and "needs a copy"
 //! - search: stamp, then 0 announce, address, most waits; 1 follow, most waits; 2 confirm; 3 break,
-//!   step, id and token of the next member, stamp, option of a cycle; 4 report, cycle
+//!   step, option of the next member's id and token, stamp, option of a cycle; 4 report, cycle
 //! - cycle: list of (owner, key)
-//! - graph: stamp, generation, flags "awaited", "new" and "wounds", list of waits
-//! - wait: id, address, key, number, stamp, option of age, standing, flag "old", list of edges
+//! - graph: stamp, generation, flags "awaited", "new" and "wounds", two lists of waits
+//! - wait: id, address, key, number, stamp, option of age, standing, flag "old", option of the span
+//!   of its range, list of edges
 //! - edge: id, address, token or 0, flag "may pass"
 //! - address: span, step
 
@@ -81,8 +82,8 @@ pub(crate) enum Question {
 pub(crate) struct Break {
     /// It has no effect unless the waiter is at this step,
     pub(crate) step: u64,
-    /// still has this edge,
-    pub(crate) next: (HolderId, Token),
+    /// still has this edge, unless that is one of a placeholder,
+    pub(crate) next: Option<(HolderId, Token)>,
     /// and this time has not passed.
     pub(crate) until: Stamp,
     /// The error of the victim. Without one, the waiter passes those before it.
@@ -102,6 +103,19 @@ pub(crate) struct Graph {
     /// The node may wound that holder.
     pub(crate) wounds: bool,
     pub(crate) waits: Vec<Wait>,
+    /// Those placeholders of the item's holder whose pieces are held by a waiter.
+    pub(crate) placeholders: Vec<Wait>,
+}
+
+impl Graph {
+    /// Adds the answer of a further node of a range.
+    #[cold]
+    pub(crate) fn merge(&mut self, other: &Self) {
+        self.is_awaited |= other.is_awaited;
+        self.is_new |= other.is_new;
+        self.waits.extend_from_slice(&other.waits);
+        self.placeholders.extend_from_slice(&other.placeholders);
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -116,6 +130,8 @@ pub(crate) struct Wait {
     pub(crate) standing: Standing,
     /// It is or leads to a wait that only the probes of release 0.3.0 follow.
     pub(crate) is_old: bool,
+    /// The whole range, if that has placeholders.
+    pub(crate) range: Option<Place>,
     /// To those of its blockers that may wait themselves. Locks come before earlier waiters.
     pub(crate) edges: Vec<Edge>,
 }
@@ -195,8 +211,10 @@ impl Writer {
             Question::Confirm => self.put([2]),
             Question::Break(order) => {
                 self.numbers([3, order.step]);
-                self.id(order.next.0);
-                self.token(order.next.1);
+                self.option(order.next, |out, (id, token)| {
+                    out.id(id);
+                    out.token(token);
+                });
                 self.stamp(order.until);
                 self.option(order.cycle.as_ref(), Self::cycle);
             }
@@ -208,21 +226,27 @@ impl Writer {
         self.stamp(graph.read);
         self.number(graph.generation);
         self.put([graph.is_awaited, graph.is_new, graph.wounds].map(u8::from));
-        self.list(&graph.waits, |out, wait| {
-            out.id(wait.id);
-            out.wait_address(&wait.address);
-            out.key(wait.key);
-            out.number(wait.number);
-            out.stamp(wait.arrived);
-            out.option(wait.age, Self::number);
-            out.standing(&wait.standing);
-            out.put([wait.is_old.into()]);
-            out.list(&wait.edges, |out, edge| {
-                out.id(edge.to);
-                out.wait_address(&edge.address);
-                out.token(edge.token);
-                out.put([edge.may_pass.into()]);
-            });
+        self.list(&graph.waits, Self::wait);
+        self.list(&graph.placeholders, Self::wait);
+    }
+
+    fn wait(&mut self, wait: &Wait) {
+        self.id(wait.id);
+        self.wait_address(&wait.address);
+        self.key(wait.key);
+        self.number(wait.number);
+        self.stamp(wait.arrived);
+        self.option(wait.age, Self::number);
+        self.standing(&wait.standing);
+        self.put([wait.is_old.into()]);
+        self.option(wait.range.as_ref(), |out, range| {
+            out.any_span(&range.to_span())
+        });
+        self.list(&wait.edges, |out, edge| {
+            out.id(edge.to);
+            out.wait_address(&edge.address);
+            out.token(edge.token);
+            out.put([edge.may_pass.into()]);
         });
     }
 }
@@ -291,7 +315,7 @@ impl Reader<'_> {
             [2] => Question::Confirm,
             [3] => Question::Break(Break {
                 step: self.number()?,
-                next: (self.id()?, self.token_or_none()?),
+                next: self.option(|reader| Some((reader.id()?, reader.token_or_none()?)))?,
                 until: self.stamp()?,
                 cycle: self.option(Self::cycle)?,
             }),
@@ -310,6 +334,7 @@ impl Reader<'_> {
             is_new: self.is_set()?,
             wounds: self.is_set()?,
             waits: self.at_most(self.len(), |reader| reader.wait(routing))?,
+            placeholders: self.at_most(self.len(), |reader| reader.wait(routing))?,
         })
     }
 
@@ -323,6 +348,7 @@ impl Reader<'_> {
             age: self.option(Self::number)?,
             standing: self.standing()?,
             is_old: self.is_set()?,
+            range: self.option(|reader| reader.any_span(routing).map(Place::of))?,
             edges: self.at_most(self.len(), |reader| {
                 Some(Edge {
                     to: reader.id()?,

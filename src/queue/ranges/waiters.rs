@@ -12,7 +12,10 @@
 //! Waiters for the same interval in the same mode form a *group*, in which only the first can be
 //! next. So the end of a lock takes time in the number of groups that it has blocked, however long
 //! these are. A waiter that passes is a group by itself. So is a waiter whose own transaction has a
-//! lock that would exclude the others of its group, and a [placeholder](Order::Placeholder).
+//! lock that would exclude the others of its group.
+//!
+//! [Placeholders](crate::queue::Order::Placeholder) have groups of their own. Those that don't
+//! exclude each other are each alone: a later one does not lead to what an earlier one waits for.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 
@@ -20,7 +23,7 @@ use foldhash::fast::RandomState;
 
 use super::index::Index;
 use super::{LockName, RangeLock, RangeTable};
-use crate::queue::{Order, Waiter};
+use crate::queue::Waiter;
 use crate::sync::Arc;
 use crate::sync::shrink::{shrink, shrinks};
 use crate::types::{Interval, Mode};
@@ -101,8 +104,8 @@ pub(super) struct Waiters {
     /// By a serial number.
     groups: HashMap<u64, Group, RandomState>,
     index: Index<u64>,
-    /// The groups that further waiters may join.
-    open: HashMap<(Interval, Mode), u64, RandomState>,
+    /// The groups that further waiters may join. The flag marks those of placeholders.
+    open: HashMap<(Interval, Mode, bool), u64, RandomState>,
     by_number: Members,
     /// The groups whose first waiters may be next, in the order in which they are tried.
     candidates: BTreeSet<(u64, u64)>,
@@ -149,7 +152,10 @@ impl Waiters {
     #[inline(never)]
     fn meet(&self, ask: &RangeAsk) -> bool {
         let excluding = self.find(&ask.interval, ask.mode, |_, _| Some(()));
-        excluding.is_some() || self.open.contains_key(&(ask.interval.clone(), ask.mode))
+        excluding.is_some()
+            || self
+                .open
+                .contains_key(&(ask.interval.clone(), ask.mode, false))
     }
 
     /// Whether the request would wait behind one of these groups, directly or behind other waiters.
@@ -271,7 +277,10 @@ impl RangeTable {
 
     /// The number of waiters for the same interval in the same mode.
     pub(crate) fn waiters_like(&self, ask: &RangeAsk) -> usize {
-        let open = self.waiters.open.get(&(ask.interval.clone(), ask.mode));
+        let open = self
+            .waiters
+            .open
+            .get(&(ask.interval.clone(), ask.mode, false));
         let group = open.and_then(|id| self.waiters.groups.get(id));
         group.map_or(0, |group| group.len)
     }
@@ -317,8 +326,9 @@ impl RangeTable {
         ask: RangeAsk,
         own: Option<impl ExactSizeIterator<Item = LockName>>,
     ) -> u64 {
-        let is_placeholder = waiter.request.order() == Order::Placeholder;
-        let is_alone = ask.passes || is_placeholder || self.meets_own(&ask, own);
+        let is_shared_placeholder =
+            waiter.request.is_placeholder() && ask.mode.is_compatible(ask.mode);
+        let is_alone = ask.passes || is_shared_placeholder || self.meets_own(&ask, own);
         self.add_to_group(waiter, ask, is_alone)
     }
 
@@ -331,7 +341,11 @@ impl RangeTable {
         let id = if is_alone {
             waiters.serial
         } else {
-            let like = waiters.open.entry((ask.interval.clone(), ask.mode));
+            let like = waiters.open.entry((
+                ask.interval.clone(),
+                ask.mode,
+                waiter.request.is_placeholder(),
+            ));
             *like.or_insert(waiters.serial)
         };
         let group = waiters.groups.entry(id).or_insert_with(|| {
@@ -383,7 +397,11 @@ impl RangeTable {
         if group.len == 0 {
             waiters.groups.remove(&id);
             waiters.index.remove(ask.mode, &ask.interval, id);
-            let like = (ask.interval.clone(), ask.mode);
+            let like = (
+                ask.interval.clone(),
+                ask.mode,
+                waiter.request.is_placeholder(),
+            );
             if waiters.open.get(&like) == Some(&id) {
                 waiters.open.remove(&like);
             }
@@ -412,7 +430,7 @@ impl RangeTable {
         {
             if let Some(number) = self.waiters.groups.get(&id).map(Group::first)
                 && let Some(first) = self.waiter(number)
-                && first.0.request.order() != Order::Placeholder
+                && !first.0.request.is_placeholder()
                 && self.admits(&first.1, number)
             {
                 return Some(first.clone());

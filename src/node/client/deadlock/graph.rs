@@ -5,7 +5,7 @@ use std::collections::hash_map::Entry;
 use crate::engine::deadlock::{Candidate, choose, choose_to_pass};
 use crate::engine::seam::coordination::Place;
 use crate::error::Cycle;
-use crate::node::wire::waits::{Edge, Wait};
+use crate::node::wire::waits::{Edge, Graph, Wait};
 use crate::types::{HolderId, Token};
 
 /// See the head of this file.
@@ -13,15 +13,41 @@ use crate::types::{HolderId, Token};
 pub(super) struct Known {
     /// The last wait of each holder, with the origin of its node.
     waits: foldhash::HashMap<HolderId, (Wait, Option<u64>)>,
-    /// The holders and steps that a walk has asked for.
-    asked: foldhash::HashSet<(HolderId, u64)>,
+    placeholders: foldhash::HashMap<HolderId, Vec<Wait>>,
+    /// The holders that a walk has asked for: at a step, or for their placeholders.
+    asked: foldhash::HashSet<(HolderId, Option<u64>)>,
+}
+
+/// A wait in a cycle.
+pub(super) struct Member {
+    pub(super) wait: Wait,
+    /// Set if the next member holds another piece of its range than the one that it waits for.
+    placeholder: Option<Wait>,
+    /// To the next member.
+    edge: Edge,
+}
+
+/// The waiters of a cycle that have to be confirmed, each with the edge that it has to have. Those
+/// of the members come first.
+pub(super) fn waiters_of(cycle: &[Member]) -> impl Iterator<Item = (&Wait, Option<&Edge>)> {
+    let own = cycle.iter().map(|member| (&member.wait, member.own_edge()));
+    let further = cycle
+        .iter()
+        .filter_map(|member| Some((member.placeholder.as_ref()?, Some(&member.edge))));
+    own.chain(further)
+}
+
+impl Member {
+    fn own_edge(&self) -> Option<&Edge> {
+        self.placeholder.is_none().then_some(&self.edge)
+    }
 }
 
 /// What one wait leads to.
 #[derive(Default)]
 pub(super) struct Walk {
     /// The shortest one through it. The wait that has closed it comes first.
-    pub(super) cycle: Option<Vec<Wait>>,
+    pub(super) cycle: Option<Vec<Member>>,
     /// The holders whose waits have yet to be read, and where.
     pub(super) unknown: Vec<(HolderId, Place)>,
     /// The origin of each node on the way, and a place there.
@@ -30,9 +56,15 @@ pub(super) struct Walk {
 }
 
 impl Known {
-    pub(super) fn add(&mut self, node: Option<u64>, waits: Vec<Wait>) {
+    pub(super) fn add(&mut self, node: Option<u64>, graph: Graph) {
+        for placeholder in graph.placeholders {
+            self.placeholders
+                .entry(placeholder.id)
+                .or_default()
+                .push(placeholder);
+        }
         let order = |wait: &Wait| (wait.address.step, wait.arrived);
-        for wait in waits {
+        for wait in graph.waits {
             match self.waits.entry(wait.id) {
                 Entry::Occupied(known) if order(&known.get().0) > order(&wait) => {}
                 entry => _ = entry.insert_entry((wait, node)),
@@ -57,19 +89,22 @@ impl Known {
             if let Some(node) = node.filter(|&node| walk.nodes.iter().all(|own| own.0 != node)) {
                 walk.nodes.push((node, wait.address.place.clone()));
             }
-            if wait.edge_to(id).is_some() {
-                let path = std::iter::successors(Some(at), |&at| reached[at].1);
-                let mut cycle: Vec<_> = path.map(|at| reached[at].0.0.clone()).collect();
-                cycle.reverse();
-                let last = (0..cycle.len()).max_by_key(|&at| closing_order(&cycle[at]));
-                cycle.rotate_left(last.unwrap_or(0));
-                walk.cycle = Some(cycle);
-                break;
+            if let Some(range) = &wait.range
+                && self.asked.insert((wait.id, None))
+            {
+                walk.unknown.push((wait.id, range.clone()));
             }
-            for Edge { to, address, .. } in &wait.edges {
+            let placeholders = wait.range.as_ref().and(self.placeholders.get(&wait.id));
+            let waiters = std::iter::once(wait).chain(placeholders.into_iter().flatten());
+            for Edge { to, address, .. } in waiters.flat_map(|waiter| &waiter.edges) {
                 match since(*to, address.step) {
+                    _ if *to == id => {
+                        let path = std::iter::successors(Some(at), |&at| reached[at].1);
+                        walk.cycle = self.cycle(id, path.map(|at| &reached[at].0.0));
+                        return walk;
+                    }
                     Some(next) if seen.insert(*to) => reached.push((next, Some(at))),
-                    None if self.asked.insert((*to, address.step)) => {
+                    None if self.asked.insert((*to, Some(address.step))) => {
                         walk.unknown.push((*to, address.place.clone()));
                     }
                     _ => {}
@@ -79,6 +114,30 @@ impl Known {
         }
         walk
     }
+
+    /// The cycle of these waits, which go backwards from the one that waits for `next`.
+    fn cycle<'w>(
+        &self,
+        mut next: HolderId,
+        waits: impl Iterator<Item = &'w Wait>,
+    ) -> Option<Vec<Member>> {
+        let mut cycle = vec![];
+        for wait in waits {
+            let mut placeholders = self.placeholders.get(&wait.id).into_iter().flatten();
+            let has_edge = |waiter: &&Wait| waiter.edge_to(next).is_some();
+            let placeholder = placeholders.find(has_edge).filter(|_| !has_edge(&wait));
+            cycle.push(Member {
+                wait: wait.clone(),
+                edge: placeholder.unwrap_or(wait).edge_to(next)?.clone(),
+                placeholder: placeholder.cloned(),
+            });
+            next = wait.id;
+        }
+        cycle.reverse();
+        let last = (0..cycle.len()).max_by_key(|&at| closing_order(&cycle[at].wait))?;
+        cycle.rotate_left(last);
+        Some(cycle)
+    }
 }
 
 /// A sort key that is greatest for the last wait of a cycle. Only its last part is random.
@@ -86,22 +145,17 @@ fn closing_order(wait: &Wait) -> impl Ord + use<> {
     (wait.arrived, wait.id.owner(), wait.key, wait.id)
 }
 
-/// The edge of that reading of a member, to the next one.
-fn edge_of<'w>(wait: &'w Wait, cycle: &[Wait], at: usize) -> Option<&'w Edge> {
-    wait.edge_to(cycle[(at + 1) % cycle.len()].id)
-}
-
 /// Whether the second readings show the same waits, each for the same lock or waiter.
 pub(super) fn is_unchanged<'w>(
-    cycle: &[Wait],
+    cycle: &[Member],
     again: impl Iterator<Item = Option<&'w Wait>>,
 ) -> bool {
-    again.enumerate().all(|(at, again)| {
+    waiters_of(cycle).zip(again).all(|((first, edge), again)| {
         let facts = |wait: &Wait| {
-            let token = edge_of(wait, cycle, at).map(|edge| edge.token);
+            let token = edge.and_then(|edge| Some(wait.edge_to(edge.to)?.token));
             (wait.address.step, wait.arrived, token)
         };
-        again.map(facts) == Some(facts(&cycle[at]))
+        again.map(facts) == Some(facts(first))
     })
 }
 
@@ -110,32 +164,28 @@ pub(super) struct Remedy {
     /// The index of the wait that ends.
     pub(super) at: usize,
     /// Its edge.
-    pub(super) next: (HolderId, Token),
+    pub(super) next: Option<(HolderId, Token)>,
     /// Without an error, it passes the earlier waiters of its space.
     pub(super) error: Option<Cycle>,
 }
 
 /// Chooses as a manager does, by the rule of the wait that has closed the cycle.
-pub(super) fn remedy(cycle: &[Wait]) -> Remedy {
-    let edges = cycle.iter().enumerate();
-    let edges: Vec<_> = edges
-        .filter_map(|(at, own)| edge_of(own, cycle, at))
-        .collect();
-    debug_assert_eq!(edges.len(), cycle.len(), "each wait leads to the next");
-    let is_behind: Vec<_> = edges.iter().map(|edge| edge.may_pass).collect();
+pub(super) fn remedy(cycle: &[Member]) -> Remedy {
+    let is_behind: Vec<_> = cycle.iter().map(|own| own.edge.may_pass).collect();
+    let waits = cycle.iter().map(|own| &own.wait);
     let mut error = None;
     let at = choose_to_pass(&is_behind).unwrap_or_else(|| {
         let candidate = |wait: &Wait| Candidate {
             rank: wait.age.map(|age| (age, wait.id.owner())),
             standing: wait.standing,
         };
-        let candidates: Vec<_> = cycle.iter().map(candidate).map(Some).collect();
-        let victim = choose(cycle[0].standing.rule, &candidates);
-        let mut waits: Vec<_> = cycle.iter().map(|own| (own.id.owner(), own.key)).collect();
+        let candidates: Vec<_> = waits.clone().map(candidate).map(Some).collect();
+        let victim = choose(cycle[0].wait.standing.rule, &candidates);
+        let mut waits: Vec<_> = waits.map(|own| (own.id.owner(), own.key)).collect();
         waits.rotate_left(victim);
         error = Some(Cycle { waits });
         victim
     });
-    let next = (edges[at].to, edges[at].token);
+    let next = cycle[at].own_edge().map(|edge| (edge.to, edge.token));
     Remedy { at, next, error }
 }

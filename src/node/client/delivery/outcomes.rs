@@ -25,8 +25,9 @@ impl Outcome {
     /// Adds the result of one shard. An error of any piece counts.
     #[inline]
     fn add(&mut self, result: &Result<Found, Box<AcquireError>>) {
-        let counts = match (&self.result, result) {
+        let counts = match (&mut self.result, result) {
             (Ok(Found::Nothing), _) | (Ok(_), Err(_)) => true,
+            (Ok(Found::Graph(known)), Ok(Found::Graph(further))) => return known.merge(further),
             (_, Ok(_)) => false,
             (Err(known), Err(_)) => **known == AcquireError::Unanswered,
         };

@@ -156,7 +156,10 @@ impl Call<'_> {
         if open.is_acknowledged {
             return Class::Other;
         }
-        if self.newcomer.is_some() {
+        if self
+            .newcomer
+            .is_some_and(|holder| !holder.has_lock_on(open.peer))
+        {
             return Class::NewWork;
         }
         // A bundle can't bring earlier calls along. An abort undoes all that they would.

@@ -10,13 +10,13 @@
 //!
 //! Only earlier requests can refuse it again, and those that it waits for.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use scopeguard::guard;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{FIRST_WINDOW, Locking};
+use crate::engine::seam::coordination::Target;
 use crate::error::AcquireError;
 use crate::node::client::tasks::race;
 use crate::node::wire::{Item, Op};
@@ -36,7 +36,7 @@ impl Locking<'_> {
         }
         let first = whole.step;
         let since = holder.turn_for(&mut holder.state.lock(), &whole).since;
-        self.give_back(first);
+        self.give_back(first).await?;
         let step = holder.take_step();
         let items = [Item { step, ..whole }];
         self.placeholders = Some(Box::new(items[0].clone()));
@@ -64,7 +64,7 @@ impl Locking<'_> {
             if self.try_rest(FIRST_WINDOW).await? {
                 return Ok(());
             }
-            self.give_back(first);
+            self.give_back(first).await?;
             // Two ranges that both pass could go on refusing each other in step.
             refusals += 1;
             let random = xxh3_64_with_seed(self.wanted[0].0.place.start(), first) as u32;
@@ -84,19 +84,20 @@ impl Locking<'_> {
         Ok(true)
     }
 
-    /// Gives back the pieces from that step on. They are tried last.
-    fn give_back(&mut self, first: u64) {
+    /// Gives back the pieces from that step on. They are tried last. It awaits the answer: a piece
+    /// that stayed during the next wait could close a cycle.
+    async fn give_back(&mut self, first: u64) -> Result<(), AcquireError> {
         let key = self.wanted[0].0.key;
-        let state = self.holder.state.lock();
-        let held = state.locks.iter().filter(|(item, _)| item.step >= first);
-        let mut held: VecDeque<_> = held
-            .map(|(item, _)| (item.target.clone(), item.mode))
-            .collect();
-        drop(state);
-        for (target, _) in &mut held {
-            target.key = key;
+        let holder = self.holder;
+        for (item, _) in holder.state.lock().locks.iter() {
+            if item.step >= first {
+                let target = item.target.clone();
+                self.wanted.push_back((Target { key, ..target }, item.mode));
+            }
         }
-        self.wanted.append(&mut held);
-        drop(self.holder.roll_back(first));
+        Ok(holder
+            .coordinator
+            .await_ending(holder.roll_back(first))
+            .await?)
     }
 }

@@ -48,7 +48,7 @@ pub(crate) struct Outgoing {
 
 #[derive(Clone, Copy)]
 pub(crate) enum Class {
-    /// The first locks of a holder.
+    /// The first locks of a holder on this node.
     NewWork,
     /// It may wait for so long to share a message.
     Shared(Shared, Nanos),

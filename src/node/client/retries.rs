@@ -1,0 +1,168 @@
+//! A transaction that waits in a loop of short timeouts.
+//!
+//! If each timeout withdrew the request, no search would see a cycle last, and others would slip in
+//! under a range or a `lock_all`. So once a caller has asked again for what it had given up, a drop
+//! only *parks* the request.
+//!
+//! | a parked request meets | then |
+//! |---|---|
+//! | the same request | that takes it over, and no message is sent |
+//! | another call about the holder's locks, or the end of [`GRACE`] | it is given up first |
+//!
+//! Giving it up rolls back all steps from its first one on. So that happens under the lock of
+//! [`Parking`], which each such call takes before it makes a step. This lock comes before all
+//! others, and wakers and the courier are postponed while it is held.
+
+use std::mem;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use scopeguard::guard;
+
+use super::holder::Holder;
+use super::turns::{Parked, Parking, Wanted};
+use crate::engine::seam::coordination::{Asking, Detail};
+use crate::error::AcquireError;
+use crate::sync::wake::postpone;
+use crate::sync::{Arc, Ordering};
+use crate::types::FencingToken;
+
+/// The longest time between two waits of a loop.
+const GRACE: Duration = Duration::from_millis(5);
+
+fn is_same(one: &Wanted, other: &Wanted) -> bool {
+    one.len() == other.len()
+        && one
+            .iter()
+            .zip(other)
+            .all(|((one, mode), (other, its_mode))| {
+                let has_same_bounds = match (&one.detail, &other.detail) {
+                    (Detail::InSpace(one), Detail::InSpace(other)) => {
+                        one.interval == other.interval
+                    }
+                    (one, other) => mem::discriminant(one) == mem::discriminant(other),
+                };
+                one.key == other.key
+                    && one.place == other.place
+                    && mode == its_mode
+                    && has_same_bounds
+            })
+}
+
+/// A request that is parked if it is dropped before its answer.
+struct Retry<'h> {
+    holder: &'h Holder,
+    wanted: &'h Wanted,
+    request: Option<Asking<Vec<FencingToken>>>,
+}
+
+impl Future for Retry<'_> {
+    type Output = Result<Vec<FencingToken>, AcquireError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let Some(request) = &mut self.request else {
+            return Poll::Pending;
+        };
+        let answer = ready!(request.as_mut().poll(context));
+        self.request = None;
+        Poll::Ready(answer)
+    }
+}
+
+impl Drop for Retry<'_> {
+    fn drop(&mut self) {
+        if let Some(request) = self.request.take()
+            && !std::thread::panicking()
+        {
+            self.holder.park(request, self.wanted.clone());
+        }
+    }
+}
+
+impl Holder {
+    /// A request of the holder's guard.
+    #[inline]
+    pub(super) fn request(&self, wanted: Wanted, may_wait: bool) -> Asking<Vec<FencingToken>> {
+        if may_wait && self.parking.is_used.load(Ordering::Relaxed) {
+            return Box::pin(self.share().request_slow(wanted));
+        }
+        self.unparked().new_request(wanted, may_wait)
+    }
+
+    fn new_request(&self, wanted: Wanted, may_wait: bool) -> Asking<Vec<FencingToken>> {
+        let holder = self.share();
+        let longest_wait = may_wait.then_some(self.coordinator.max_wait);
+        Box::pin(async move { holder.lock(wanted, longest_wait).await })
+    }
+
+    async fn request_slow(
+        self: Arc<Self>,
+        wanted: Wanted,
+    ) -> Result<Vec<FencingToken>, AcquireError> {
+        let parked = (self.parking.request.lock()).take_if(|own| is_same(&own.wanted, &wanted));
+        if let Some(parked) = parked {
+            match self.await_or_park(parked.request, &wanted).await {
+                // These limits count for each call.
+                Err(AcquireError::TimedOut | AcquireError::Unanswered) => {}
+                answer => return answer,
+            }
+        }
+        let request = self.unparked().new_request(wanted.clone(), true);
+        if self.state.lock().waited.has_turn_among(&wanted) {
+            self.await_or_park(request, &wanted).await
+        } else {
+            request.await
+        }
+    }
+
+    fn await_or_park<'h>(
+        &'h self,
+        request: Asking<Vec<FencingToken>>,
+        wanted: &'h Wanted,
+    ) -> Retry<'h> {
+        Retry {
+            holder: self,
+            wanted,
+            request: Some(request),
+        }
+    }
+
+    fn park(&self, request: Asking<Vec<FencingToken>>, wanted: Wanted) {
+        let number = self.coordinator.next_number();
+        let end = self.coordinator.now().saturating_add(GRACE);
+        let before = self.parking.request.lock().replace(Box::new(Parked {
+            request,
+            wanted,
+            number,
+        }));
+        debug_assert!(before.is_none(), "a guard has one request at a time");
+        // Also if the node is dropped: the request keeps its holder.
+        let holder = guard(self.share(), move |holder| {
+            holder.parking.give_up(Some(number))
+        });
+        drop(self.coordinator.spawn((), move || async move {
+            let holder = holder;
+            holder.coordinator.sleep_until(end).await;
+        }));
+    }
+
+    /// The holder, without a parked request.
+    #[inline]
+    pub(super) fn unparked(&self) -> &Self {
+        if self.parking.is_used.load(Ordering::Relaxed) {
+            self.parking.give_up(None);
+        }
+        self
+    }
+}
+
+impl Parking {
+    /// Gives up the request with that number, or any.
+    #[cold]
+    fn give_up(&self, number: Option<u64>) {
+        let _postponed = postpone();
+        let mut parked = self.request.lock();
+        drop(parked.take_if(|own| number.is_none_or(|number| number == own.number)));
+    }
+}

@@ -1,0 +1,33 @@
+//! The options of a coordinator's request that only a queue needs.
+
+use crate::engine::seam::coordination::Conditions;
+use crate::queue::{Order, Published, Standing};
+
+/// See the head of this file.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::node) struct Queueing {
+    pub(in crate::node) conditions: Option<Conditions>,
+    /// Its number among the waiters, unless it is a newcomer.
+    pub(in crate::node) position: Option<u64>,
+    pub(in crate::node) standing: Option<Standing>,
+    /// It is a piece of a range that waits across shards.
+    pub(in crate::node) has_placeholders: bool,
+    /// From now on, a wait of the transaction does not renew its locks here.
+    pub(in crate::node) is_coordinated: bool,
+}
+
+impl Queueing {
+    /// Notes what other threads have to know of the request.
+    pub(super) fn publish(&self, state: &mut Published) -> Order {
+        state.is_coordinated |= self.is_coordinated;
+        if self.standing.is_some() {
+            state.remote.get_or_insert_default().standing = self.standing;
+        }
+        let passing = state.remote.as_ref().and_then(|remote| remote.passing);
+        if self.has_placeholders && passing.is_some() && passing == self.position {
+            Order::Passing
+        } else {
+            Order::InTurn
+        }
+    }
+}
