@@ -117,7 +117,7 @@ pub(crate) struct Request {
 impl Request {
     #[inline]
     pub(crate) fn is_placeholder(&self) -> bool {
-        self.order() == Order::Placeholder
+        self.order().is_placeholder()
     }
 
     #[inline]

@@ -92,6 +92,7 @@ pub(crate) fn enter_request(
             mode: request.mode,
             transaction: request.core().map_or(0, |core| core.id),
             passes: false,
+            order: request.order(),
         };
         let asked = SpaceRequest {
             request,

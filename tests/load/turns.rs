@@ -216,22 +216,33 @@ fn the_end_of_a_loop_gives_up_its_wait_and_no_later_lock() {
     }
 }
 
+/// So many callers write one range across all shards at once. Returns the time and the bytes.
+fn line_of_ranges(count: usize, jitter: Millis) -> (Millis, usize) {
+    Setting::new(3, 4).run(async move |world| {
+        world.cluster().jitter = jitter;
+        let writer = |caller| {
+            world.spawn(async move |world| {
+                let mut writer = world.begin(caller);
+                writer.lock(Range(1, 28), Exclusive).await.unwrap();
+                writer.commit().await.unwrap();
+            })
+        };
+        Task::join((0..count).map(writer).collect::<Vec<_>>()).await;
+        (world.now(), world.cluster().take_traffic().bytes)
+    })
+}
+
+#[test]
+fn ranges_that_reach_their_shards_in_different_orders_form_one_line() {
+    let [calm, shuffled] = [0, 1].map(|jitter| line_of_ranges(40, jitter).0);
+    println!("40 ranges: {calm} ms; with jitter {shuffled} ms");
+    // A message takes twice as long at most.
+    assert!(shuffled <= 2 * calm);
+}
+
 #[test]
 fn the_search_of_a_range_is_linear_in_the_ranges_before_it() {
-    let bytes = |count| {
-        Setting::new(3, 4).run(async move |world| {
-            let writer = |caller| {
-                world.spawn(async move |world| {
-                    let mut writer = world.begin(caller);
-                    writer.lock(Range(1, 28), Exclusive).await.unwrap();
-                    writer.commit().await.unwrap();
-                })
-            };
-            Task::join((0..count).map(writer).collect::<Vec<_>>()).await;
-            world.cluster().take_traffic().bytes
-        })
-    };
-    let (few, many) = (bytes(20), bytes(80));
+    let [few, many] = [20, 80].map(|count| line_of_ranges(count, 0).1);
     println!("20 ranges: {few} bytes; 80 ranges: {many}");
     // Four times the ranges: about 16 times the bytes. With an edge for each pair it would be 64.
     assert!(many <= 24 * few);

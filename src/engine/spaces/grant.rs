@@ -142,10 +142,9 @@ impl<L: Layout> LockedSpace<'_, L> {
         self.enter_shard(&ask.interval)?;
         let table = &self.state.table;
         let mut ask = ask.clone();
-        let order = request.order();
-        ask.passes = order == Order::Passing || table.has_to_pass(&ask, own.clone());
+        ask.passes = ask.order == Order::Passing || table.has_to_pass(&ask, own.clone());
         let position = request.work.as_ref().and_then(|work| work.position);
-        if order != Order::Placeholder && table.admits(&ask, position.unwrap_or(u64::MAX)) {
+        if !ask.order.is_placeholder() && table.admits(&ask, position.unwrap_or(u64::MAX)) {
             match self.grant(request, &ask) {
                 Err(AcquireError::AuthorityLost) if waits_for_authority => self.stall(),
                 Err(AcquireError::TokensNotReserved { .. }) if *may_wait => self.stall(),

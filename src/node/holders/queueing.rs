@@ -10,8 +10,8 @@ pub(in crate::node) struct Queueing {
     /// Its number among the waiters, unless it is a newcomer.
     pub(in crate::node) position: Option<u64>,
     pub(in crate::node) standing: Option<Standing>,
-    /// It is a piece of a range that waits across shards.
-    pub(in crate::node) has_placeholders: bool,
+    /// Set for a piece of a range that waits across shards.
+    pub(in crate::node) piece: Option<Order>,
     /// From now on, a wait of the transaction does not renew its locks here.
     pub(in crate::node) is_coordinated: bool,
 }
@@ -24,10 +24,10 @@ impl Queueing {
             state.remote.get_or_insert_default().standing = self.standing;
         }
         let passing = state.remote.as_ref().and_then(|remote| remote.passing);
-        if self.has_placeholders && passing.is_some() && passing == self.position {
+        if self.piece.is_some() && passing.is_some() && passing == self.position {
             Order::Passing
         } else {
-            Order::InTurn
+            self.piece.unwrap_or_default()
         }
     }
 }

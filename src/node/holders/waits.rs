@@ -40,6 +40,7 @@ impl Address<'_> {
         key: Key,
         place: &InSpace,
         (step, mode): (u64, Mode),
+        order: Order,
     ) -> Option<Arc<Waiter>> {
         place.check(self.engine, mode).ok()?;
         let core = self.evaluate(|call| {
@@ -56,7 +57,7 @@ impl Address<'_> {
             locks: 0,
             position: None,
             is_in_space: true,
-            order: Order::Placeholder,
+            order,
         });
         let own = None::<&std::iter::Empty<LockName>>;
         match enter_request(self.engine, request, Some(place), own, true).ok()? {

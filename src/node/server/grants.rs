@@ -54,7 +54,7 @@ impl Serving<'_> {
                     && let Target::InSpace(_) = asked.target
                 {
                     queueing.position = self.server.waits.lock().number_of(address.id, turn.since);
-                    queueing.has_placeholders = true;
+                    queueing.piece = self.server.placeholders.order_of(piece.item);
                 }
                 let answer = PartLock::new(address, asked).try_slow(Some(&queueing));
                 self.add_answer(piece, ask, key, answer);

@@ -10,8 +10,8 @@ use super::serve::{Serving, done};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::{Bounds, Detail, Place};
 use crate::node::holders::Piece;
-use crate::node::wire::Found;
-use crate::queue::Waiter;
+use crate::node::wire::{Found, Item};
+use crate::queue::{Order, Waiter};
 use crate::routing::Span;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::transaction::InSpace;
@@ -53,6 +53,16 @@ impl Placeholders {
     /// The range for which the holder waits.
     pub(super) fn range_of(&self, id: HolderId) -> Option<Place> {
         self.read_last(id, |range| range.whole.clone())?
+    }
+
+    /// How a request stands to other waiters, if it is for a piece of that range.
+    pub(super) fn order_of(&self, item: &Item) -> Option<Order> {
+        let is_first = self.range_of(item.id)?.start() == item.target.place.start();
+        Some(if is_first {
+            Order::InTurn
+        } else {
+            Order::LaterPiece
+        })
     }
 
     /// The placeholders of that range, by their first positions.
@@ -137,9 +147,15 @@ impl Serving<'_> {
             interval: span.positions(),
             is_numeric: false,
         };
+        let order = if bounds.interval.start == whole.interval.start {
+            Order::Placeholder
+        } else {
+            Order::LaterPlaceholder
+        };
         let (key, place) = InSpace::of(self.engine, &bounds);
         let address = self.address(item.id, item.ttl);
-        let waiter = address.add_placeholder(&piece.shard, key, &place, (item.step, item.mode))?;
+        let waiter =
+            address.add_placeholder(&piece.shard, key, &place, (item.step, item.mode), order)?;
         let replaced = placeholders.change((item.id, item.step), |range| {
             range.waiters.insert(span.start().into(), waiter)
         });

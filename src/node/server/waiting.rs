@@ -97,7 +97,7 @@ impl Serving<'_> {
     fn queueing(&self, item: &Item, ask: &Ask, key: Key) -> Queueing {
         let mut queueing = Queueing {
             conditions: conditions(item, ask),
-            has_placeholders: self.server.placeholders.has(item.id),
+            piece: self.server.placeholders.order_of(item),
             is_coordinated: true,
             ..Queueing::default()
         };

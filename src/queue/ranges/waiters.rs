@@ -14,7 +14,7 @@
 //! these are. A waiter that passes is a group by itself. So is a waiter whose own transaction has a
 //! lock that would exclude the others of its group.
 //!
-//! [Placeholders](crate::queue::Order::Placeholder) have groups of their own. Those that don't
+//! [Placeholders](Order::Placeholder) have groups of their own. Those that don't
 //! exclude each other are each alone: a later one does not lead to what an earlier one waits for.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
@@ -23,7 +23,7 @@ use foldhash::fast::RandomState;
 
 use super::index::Index;
 use super::{LockName, RangeLock, RangeTable};
-use crate::queue::Waiter;
+use crate::queue::{Order, Waiter};
 use crate::sync::Arc;
 use crate::sync::shrink::{shrink, shrinks};
 use crate::types::{Interval, Mode};
@@ -41,6 +41,7 @@ pub(crate) struct RangeAsk {
     pub(crate) transaction: u64,
     /// It waits for locks only, and not for earlier waiters.
     pub(crate) passes: bool,
+    pub(crate) order: Order,
 }
 
 #[derive(Debug)]
@@ -48,6 +49,7 @@ struct Group {
     interval: Interval,
     mode: Mode,
     passes: bool,
+    order: Order,
     /// The numbers of its waiters, in their order. One that has left stays while it is between two
     /// others, and while most have not.
     numbers: VecDeque<u64>,
@@ -104,8 +106,8 @@ pub(super) struct Waiters {
     /// By a serial number.
     groups: HashMap<u64, Group, RandomState>,
     index: Index<u64>,
-    /// The groups that further waiters may join. The flag marks those of placeholders.
-    open: HashMap<(Interval, Mode, bool), u64, RandomState>,
+    /// The groups that further waiters may join.
+    open: HashMap<(Interval, Mode, Order), u64, RandomState>,
     by_number: Members,
     /// The groups whose first waiters may be next, in the order in which they are tried.
     candidates: BTreeSet<(u64, u64)>,
@@ -155,7 +157,7 @@ impl Waiters {
         excluding.is_some()
             || self
                 .open
-                .contains_key(&(ask.interval.clone(), ask.mode, false))
+                .contains_key(&(ask.interval.clone(), ask.mode, ask.order))
     }
 
     /// Whether the request would wait behind one of these groups, directly or behind other waiters.
@@ -208,7 +210,8 @@ impl RangeTable {
             return None;
         }
         self.waiters.find(&ask.interval, ask.mode, |_, group| {
-            let first = Some(group.first()).filter(|&first| first < number)?;
+            let first = Some(group.first())
+                .filter(|&first| first < number && ask.order.waits_behind(group.order))?;
             Some((first, &self.waiter(first)?.1))
         })
     }
@@ -280,7 +283,7 @@ impl RangeTable {
         let open = self
             .waiters
             .open
-            .get(&(ask.interval.clone(), ask.mode, false));
+            .get(&(ask.interval.clone(), ask.mode, ask.order));
         let group = open.and_then(|id| self.waiters.groups.get(id));
         group.map_or(0, |group| group.len)
     }
@@ -326,8 +329,7 @@ impl RangeTable {
         ask: RangeAsk,
         own: Option<impl ExactSizeIterator<Item = LockName>>,
     ) -> u64 {
-        let is_shared_placeholder =
-            waiter.request.is_placeholder() && ask.mode.is_compatible(ask.mode);
+        let is_shared_placeholder = ask.order.is_placeholder() && ask.mode.is_compatible(ask.mode);
         let is_alone = ask.passes || is_shared_placeholder || self.meets_own(&ask, own);
         self.add_to_group(waiter, ask, is_alone)
     }
@@ -341,11 +343,9 @@ impl RangeTable {
         let id = if is_alone {
             waiters.serial
         } else {
-            let like = waiters.open.entry((
-                ask.interval.clone(),
-                ask.mode,
-                waiter.request.is_placeholder(),
-            ));
+            let like = waiters
+                .open
+                .entry((ask.interval.clone(), ask.mode, ask.order));
             *like.or_insert(waiters.serial)
         };
         let group = waiters.groups.entry(id).or_insert_with(|| {
@@ -354,6 +354,7 @@ impl RangeTable {
                 interval: ask.interval.clone(),
                 mode: ask.mode,
                 passes: ask.passes,
+                order: ask.order,
                 numbers: VecDeque::new(),
                 len: 0,
             }
@@ -397,11 +398,7 @@ impl RangeTable {
         if group.len == 0 {
             waiters.groups.remove(&id);
             waiters.index.remove(ask.mode, &ask.interval, id);
-            let like = (
-                ask.interval.clone(),
-                ask.mode,
-                waiter.request.is_placeholder(),
-            );
+            let like = (ask.interval.clone(), ask.mode, ask.order);
             if waiters.open.get(&like) == Some(&id) {
                 waiters.open.remove(&like);
             }
@@ -430,7 +427,7 @@ impl RangeTable {
         {
             if let Some(number) = self.waiters.groups.get(&id).map(Group::first)
                 && let Some(first) = self.waiter(number)
-                && !first.0.request.is_placeholder()
+                && !first.1.order.is_placeholder()
                 && self.admits(&first.1, number)
             {
                 return Some(first.clone());
@@ -475,6 +472,9 @@ impl RangeTable {
         let own = self.waiters.by_number.get(&number).map(|own| own.group);
         let mut nearest = vec![];
         for (id, group) in self.waiters.excluding(&ask.interval, ask.mode) {
+            if !ask.order.waits_behind(group.order) {
+                continue;
+            }
             let before = group.numbers.partition_point(|&other| other < number);
             let mut earlier = group.numbers.range(..before).rev();
             if let Some((waiter, _)) = earlier.find_map(|&other| self.waiters.member(id, other)) {
