@@ -328,6 +328,7 @@ impl Call<'_> {
         self.check_running(&survey)?;
         let answers = self.forward_in(scope, op);
         if let Some(error) = survey.error {
+            let error = self.blame_upgrades(error, &mut []);
             return Err(self.explain(error));
         }
         self.holder.core.state.lock().check_forfeits()?;
@@ -385,7 +386,7 @@ impl Call<'_> {
         }
         let answers = self.forward_in(scope, Op::Prepare);
         if let Some(error) = survey.error {
-            return Err(error);
+            return Err(self.blame_upgrades(error, &mut []));
         }
         if !has_answer {
             self.check_has_no_locks(scope)?;
@@ -654,8 +655,10 @@ impl Call<'_> {
         if let Err(elsewhere @ TransactionError::Moved { .. }) = checked {
             return Err(elsewhere);
         }
-        if survey.error == Some(TransactionError::AuthorityLost) {
-            return Err(TransactionError::AuthorityLost);
+        match survey.error {
+            None => {}
+            Some(error @ TransactionError::AuthorityLost) => return Err(error),
+            Some(error) => survey.error = Some(self.blame_upgrades(error, &mut drafts)),
         }
         let losses = self.ends_in(scope, &|end| end.lost().is_some());
         let earlier = losses.iter().filter_map(|end| end.lost()).min();

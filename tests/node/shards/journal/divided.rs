@@ -85,6 +85,37 @@ fn an_upgrade_after_a_split_survives_the_failover_of_either_half() {
     }
 }
 
+/// The earlier token is durable, so no error may call it lost.
+#[test]
+fn an_upgrade_that_only_one_half_keeps_is_lost_under_its_own_token() {
+    let halves = halves().map(|half| half.0);
+    for (failed, first) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+        let group = Group::new(Routing::Ranges, Span::keys("", ""));
+        let node = &group[0];
+        node.split(&halves[0], &halves[1], 2).unwrap();
+        let shared = lock(node, READER, 1, Mode::Shared).try_now().unwrap();
+        group.commit(0);
+        let upgrade = lock(node, READER, 2, Mode::Exclusive).upgrading(shared);
+        let token = upgrade.try_now().unwrap();
+        for (leader, epoch) in [(1, 3), (0, 4)] {
+            group.journals[leader].lead(&halves[failed], epoch).unwrap();
+            group.commit(leader);
+        }
+        let key = node.space("names").byte_key("c".."t");
+        let check = |call: tenure::Confirmation| match call.now() {
+            Some(Err(TransactionError::Lost { token: named, .. })) => assert_eq!(named, token),
+            other => panic!("{other:?}"),
+        };
+        let part = || node.transaction_by_id(HolderId::new(READER, 1), TTL);
+        check(part().keep_alive());
+        check(part().within(&halves[failed]).keep_alive());
+        check(part().prepare([(key, token)]));
+        for half in [first, 1 - first, first, 1 - first] {
+            check(part().within(&halves[half]).commit([(key, token)]));
+        }
+    }
+}
+
 #[test]
 fn the_commit_of_an_upgrade_waits_for_a_half_that_is_exported() {
     let net = Net::new(Routing::Ranges, Span::keys("", ""));
