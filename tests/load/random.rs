@@ -122,8 +122,9 @@ impl Program {
             deadlocks += usize::from(event.contains("cycle"));
             assert!(
                 deadlocks <= MOST_DEADLOCKS,
-                "owner {} starves",
-                caller.owner()
+                "owner {} starves\n{}",
+                caller.owner(),
+                world.history().open_requests()
             );
             notes.insert(event);
             caller.restart();

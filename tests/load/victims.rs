@@ -165,3 +165,22 @@ fn a_wounded_waiter_is_told_at_once() {
     println!("told after {times:?} ms");
     assert!(times.iter().all(|&time| time <= 50));
 }
+
+#[test]
+fn of_two_that_began_at_one_time_the_same_one_gives_way_in_each_cycle() {
+    let victim = |last: usize| {
+        Setting::new(3, 2).run(async move |world| {
+            let member = |caller| {
+                world.spawn(async move |world| {
+                    let mut member = world.begin(caller);
+                    member.restart();
+                    member.write(caller).await.unwrap();
+                    world.sleep(if caller == last { 200 } else { 100 }).await;
+                    member.write(1 - caller).await.is_err()
+                })
+            };
+            Task::join(vec![member(0), member(1)]).await
+        })
+    };
+    assert_eq!([victim(0), victim(1)], [[false, true]; 2]);
+}

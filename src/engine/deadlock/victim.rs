@@ -2,14 +2,15 @@
 
 use std::cmp::Reverse;
 
-use crate::queue::{Rank, Standing, Waiter};
-use crate::types::Victim;
+use crate::queue::{Standing, Waiter};
+use crate::types::{OwnerId, Victim};
 
 /// A member of a cycle.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Candidate {
     /// Set if its caller has given it an age.
-    pub(crate) rank: Option<Rank>,
+    pub(crate) age: Option<u64>,
+    pub(crate) owner: OwnerId,
     pub(crate) standing: Standing,
 }
 
@@ -19,7 +20,8 @@ impl Candidate {
         let work = waiter.request.work.as_ref();
         let age = work.map(|work| work.age).unwrap_or_default();
         Self {
-            rank: waiter.request.rank(),
+            age: age.given,
+            owner: waiter.request.plain.owner,
             standing: reported(waiter).unwrap_or(Standing {
                 begun: age.number.unwrap_or_else(|| waiter.number()),
                 locks: work.map_or(0, |work| work.locks),
@@ -31,7 +33,9 @@ impl Candidate {
 
     /// A sort key that is greater for a younger one. Those that were given no age are the youngest.
     fn youth(&self) -> impl Ord + use<> {
-        (self.rank.is_none(), self.rank, self.standing.begun)
+        let rank = self.age.map(|age| (age, self.owner));
+        // Two coordinators may have begun at one time. Then each must not be the other's victim.
+        (rank.is_none(), rank, self.standing.begun, self.owner)
     }
 }
 
@@ -57,7 +61,7 @@ pub(crate) fn choose(rule: Victim, cycle: &[Option<Candidate>]) -> usize {
     // gets through, unless it is the only transaction of the cycle.
     let mut new = all
         .clone()
-        .filter(|(_, own)| own.rank.is_none() && !own.standing.was_restarted);
+        .filter(|(_, own)| own.age.is_none() && !own.standing.was_restarted);
     let preferred = match rule {
         Victim::Youngest => None,
         Victim::Requester => new.next(),

@@ -42,7 +42,7 @@ pub(super) use self::inbox::Inboxes;
 use self::inbox::Replies;
 pub(crate) use self::outcomes::Outcome;
 use super::packing::{Batch, Form};
-use super::peers::{Stray, Ticket};
+use super::peers::{RequestName, Stray};
 use super::timers::Timer;
 use super::{Coordinator, NEVER};
 use crate::engine::ticks::nanos;
@@ -327,8 +327,8 @@ impl<'c> Call<'c> {
         }
     }
 
-    fn ticket(&self, open: &Open) -> Ticket {
-        Ticket {
+    fn name(&self, open: &Open) -> RequestName {
+        RequestName {
             call: self.number,
             number: open.number,
         }
@@ -344,7 +344,7 @@ impl<'c> Call<'c> {
     #[cold]
     fn abandon(&self, open: &Open) {
         let coordinator = self.coordinator;
-        let ticket = self.ticket(open);
+        let name = self.name(open);
         let is_on_its_way = open.stage == Stage::Unanswered && !open.is_acknowledged;
         if is_on_its_way {
             let stray = Stray {
@@ -353,13 +353,13 @@ impl<'c> Call<'c> {
                 is_wasted: self.newcomer.is_some(),
                 parts: vec![],
             };
-            coordinator.expect_stray(ticket, stray);
+            coordinator.expect_stray(name, stray);
         }
         if open.admission == Admission::Waiting
             || open.admission == Admission::InSlot && !is_on_its_way
         {
             let now = coordinator.now();
-            coordinator.with_peer(open.peer, now, |peer| peer.give_up(ticket, now));
+            coordinator.with_peer(open.peer, now, |peer| peer.give_up(name, now));
         }
     }
 }

@@ -40,12 +40,12 @@ const CAPACITY: usize = 1 << 12;
 
 /// Names a request of this coordinator. Older calls have lower ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Ticket {
+pub(crate) struct RequestName {
     pub(super) call: u64,
     pub(super) number: u64,
 }
 
-impl Ticket {
+impl RequestName {
     fn of(RequestId { call, number, .. }: RequestId) -> Self {
         Self { call, number }
     }
@@ -90,7 +90,7 @@ impl Peers {
 #[derive(Default)]
 struct Due {
     parts: Vec<(Option<u64>, Parts)>,
-    admitted: Vec<Ticket>,
+    admitted: Vec<RequestName>,
     next: Option<Timestamp>,
 }
 
@@ -151,8 +151,8 @@ impl Coordinator {
         for (node, parts) in due.parts {
             self.send_bundles(node, parts, now);
         }
-        for ticket in due.admitted {
-            self.nudge(ticket.call);
+        for name in due.admitted {
+            self.nudge(name.call);
         }
     }
 }

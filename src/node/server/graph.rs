@@ -121,7 +121,9 @@ impl Serving<'_> {
     fn read(&mut self, waiter: &Arc<Waiter>, here: &Place, next: &mut Waiters) -> Option<Wait> {
         let id = id_of(waiter.request.core()?);
         let own = self.describe(waiter, here)?;
-        let Candidate { rank, mut standing } = Candidate::of(waiter);
+        let Candidate {
+            age, mut standing, ..
+        } = Candidate::of(waiter);
         standing.rule = self.engine.detector.rule_for(standing.rule);
         let mut bytes = WAIT_BYTES + own.address.place.start().len();
         let mut wait = Wait {
@@ -130,7 +132,7 @@ impl Serving<'_> {
             key: waiter.key(),
             number: waiter.number(),
             arrived: own.arrived,
-            age: rank.map(|(age, _)| age),
+            age,
             standing,
             is_old: own.is_old,
             range: self.server.placeholders.range_of(id),

@@ -176,7 +176,8 @@ pub(super) fn remedy(cycle: &[Member]) -> Remedy {
     let mut error = None;
     let at = choose_to_pass(&is_behind).unwrap_or_else(|| {
         let candidate = |wait: &Wait| Candidate {
-            rank: wait.age.map(|age| (age, wait.id.owner())),
+            age: wait.age,
+            owner: wait.id.owner(),
             standing: wait.standing,
         };
         let candidates: Vec<_> = waits.clone().map(candidate).map(Some).collect();

@@ -122,9 +122,9 @@ impl Call<'_> {
     #[inline]
     pub(super) fn leave_window(&self, open: &mut Open, now: Timestamp) {
         if mem::replace(&mut open.admission, Admission::Outside) != Admission::Outside {
-            let ticket = self.ticket(open);
+            let name = self.name(open);
             self.coordinator
-                .with_peer(open.peer, now, |peer| peer.leave(ticket));
+                .with_peer(open.peer, now, |peer| peer.leave(name));
         }
     }
 

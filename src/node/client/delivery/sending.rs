@@ -199,7 +199,7 @@ impl Call<'_> {
             && !(open.is_acknowledged && self.op.waits());
         let waited = now.nanos_since(open.last_sent);
         let copy = Outgoing {
-            ticket: self.ticket(open),
+            name: self.name(open),
             class: self.class(open, ttl),
             unanswered: is_repeat.then_some(open.last_sent),
             is_urgent: waited >= self.patience / 3,
@@ -270,9 +270,9 @@ impl Call<'_> {
                 Form::Items | Form::OldItems => part.items.push(self.items[own[0]].clone()),
             }
         }
-        let ticket = self.ticket(open);
+        let name = self.name(open);
         self.coordinator
-            .with_peer(open.peer, now, |peer| peer.add_part(ticket, part, leaves));
+            .with_peer(open.peer, now, |peer| peer.add_part(name, part, leaves));
     }
 
     /// Hands the copy to the courier, or to this node. False if neither can take it.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::time::Duration;
 
-use super::Ticket;
+use super::RequestName;
 use super::strays::Stray;
 use crate::engine::seam::coordination::Place;
 use crate::node::client::Coordinator;
@@ -64,7 +64,7 @@ impl Part {
     }
 }
 
-pub(super) type Parts = BTreeMap<Ticket, Part>;
+pub(super) type Parts = BTreeMap<RequestName, Part>;
 
 /// The parts that wait for the next bundles to one node.
 #[derive(Default)]
@@ -86,8 +86,8 @@ impl Pool {
         gathers
     }
 
-    pub(super) fn add(&mut self, ticket: Ticket, part: Part, due: Timestamp) {
-        self.parts.insert(ticket, part);
+    pub(super) fn add(&mut self, name: RequestName, part: Part, due: Timestamp) {
+        self.parts.insert(name, part);
         self.due = Some(self.due.map_or(due, |own| own.min(due)));
     }
 
@@ -100,7 +100,7 @@ impl Pool {
 
 #[derive(Default)]
 struct Bundle {
-    parts: Vec<(Ticket, Part)>,
+    parts: Vec<(RequestName, Part)>,
     count: usize,
     bytes: usize,
 }
@@ -110,7 +110,7 @@ impl Coordinator {
     pub(super) fn send_bundles(&self, node: Option<u64>, parts: Parts, now: Timestamp) {
         let mut bundles = BTreeMap::<_, Bundle>::new();
         let mut turns = BTreeMap::new();
-        for (ticket, part) in parts {
+        for (name, part) in parts {
             // A receiver takes all items of one holder for one call. So each gets its own turn.
             let earlier = part.holders().filter_map(|id| turns.get(&(part.op, id)));
             let turn = earlier.max().map_or(0_usize, |last| last + 1);
@@ -125,14 +125,14 @@ impl Coordinator {
             }
             bundle.count += part.len();
             bundle.bytes += bytes;
-            bundle.parts.push((ticket, part));
+            bundle.parts.push((name, part));
         }
         for bundle in bundles.values() {
             self.send_bundle(node, &bundle.parts, now);
         }
     }
 
-    fn send_bundle(&self, node: Option<u64>, parts: &[(Ticket, Part)], now: Timestamp) {
+    fn send_bundle(&self, node: Option<u64>, parts: &[(RequestName, Part)], now: Timestamp) {
         let id = RequestId {
             origin: self.origin,
             call: self.next_number(),
@@ -154,10 +154,10 @@ impl Coordinator {
             is_wasted: false,
             parts: parts
                 .iter()
-                .map(|(ticket, part)| (*ticket, part.len()))
+                .map(|(name, part)| (*name, part.len()))
                 .collect(),
         };
-        self.expect_stray(Ticket::of(id), stray);
+        self.expect_stray(RequestName::of(id), stray);
         let request = Request {
             id,
             format: Format::Second,

@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Ticket;
+use super::RequestName;
 use super::window::Window;
 use crate::types::{Nanos, Timestamp};
 
@@ -20,10 +20,10 @@ use crate::types::{Nanos, Timestamp};
 #[derive(Default)]
 pub(super) struct Line {
     /// Each with the time at which it has come.
-    waiting: BTreeMap<Ticket, Timestamp>,
+    waiting: BTreeMap<RequestName, Timestamp>,
     /// Each with the time at which it has got its slot.
-    slots: BTreeMap<Ticket, Timestamp>,
-    slots_by_age: BTreeSet<(Timestamp, Ticket)>,
+    slots: BTreeMap<RequestName, Timestamp>,
+    slots_by_age: BTreeSet<(Timestamp, RequestName)>,
     last_admitted: Timestamp,
 }
 
@@ -39,22 +39,22 @@ impl Line {
     }
 
     /// Returns whether the request has a slot. Otherwise it waits for one.
-    pub(super) fn enter(&mut self, ticket: Ticket, window: &Window, now: Timestamp) -> bool {
+    pub(super) fn enter(&mut self, name: RequestName, window: &Window, now: Timestamp) -> bool {
         let has_room =
             self.is_empty() && self.slots.len() < window.slots() && self.next_at(window) <= now;
-        let has_slot = self.free(ticket) || has_room;
+        let has_slot = self.free(name) || has_room;
         if has_slot {
-            self.occupy(ticket, now);
+            self.occupy(name, now);
         } else {
-            self.waiting.entry(ticket).or_insert(now);
+            self.waiting.entry(name).or_insert(now);
         }
         has_slot
     }
 
     /// Returns the time at which the request has come, if it was still waiting.
-    pub(super) fn leave(&mut self, ticket: Ticket) -> Option<Timestamp> {
-        self.free(ticket);
-        self.waiting.remove(&ticket)
+    pub(super) fn leave(&mut self, name: RequestName) -> Option<Timestamp> {
+        self.free(name);
+        self.waiting.remove(&name)
     }
 
     /// Gives out the slots that are free, or older than the `timeout`. Returns when to do so again.
@@ -63,23 +63,23 @@ impl Line {
         window: &Window,
         timeout: Nanos,
         now: Timestamp,
-        admitted: &mut Vec<Ticket>,
+        admitted: &mut Vec<RequestName>,
     ) -> Option<Timestamp> {
-        while let Some(&(since, ticket)) = self.slots_by_age.first()
+        while let Some(&(since, name)) = self.slots_by_age.first()
             && since.saturating_plus(timeout) <= now
         {
-            self.free(ticket);
+            self.free(name);
         }
-        while let Some((&ticket, _)) = self.waiting.first_key_value() {
+        while let Some((&name, _)) = self.waiting.first_key_value() {
             if self.slots.len() >= window.slots() {
                 return Some(self.slots_by_age.first()?.0.saturating_plus(timeout));
             }
             if now < self.next_at(window) {
                 return Some(self.next_at(window));
             }
-            self.waiting.remove(&ticket);
-            self.occupy(ticket, now);
-            admitted.push(ticket);
+            self.waiting.remove(&name);
+            self.occupy(name, now);
+            admitted.push(name);
         }
         None
     }
@@ -92,9 +92,9 @@ impl Line {
         }
     }
 
-    fn occupy(&mut self, ticket: Ticket, now: Timestamp) {
-        self.slots.insert(ticket, now);
-        self.slots_by_age.insert((now, ticket));
+    fn occupy(&mut self, name: RequestName, now: Timestamp) {
+        self.slots.insert(name, now);
+        self.slots_by_age.insert((now, name));
         self.last_admitted = now;
         debug_assert_eq!(
             self.slots.len(),
@@ -103,8 +103,8 @@ impl Line {
         );
     }
 
-    fn free(&mut self, ticket: Ticket) -> bool {
-        let since = self.slots.remove(&ticket);
-        since.is_some_and(|since| self.slots_by_age.remove(&(since, ticket)))
+    fn free(&mut self, name: RequestName) -> bool {
+        let since = self.slots.remove(&name);
+        since.is_some_and(|since| self.slots_by_age.remove(&(since, name)))
     }
 }

@@ -18,7 +18,7 @@
 use super::bundles::{Part, Pool, Shared};
 use super::line::Line;
 use super::window::{MEMORY, Sample, TARGET, Window};
-use super::{Due, Ticket};
+use super::{Due, RequestName};
 use crate::engine::ticks::nanos;
 use crate::node::pacing::{RetryBudget, RoundTrip};
 use crate::types::{Nanos, Timestamp};
@@ -36,7 +36,7 @@ const LONGEST_GATHERING: Nanos = Nanos(1_000_000_000);
 
 /// A copy that is due.
 pub(crate) struct Outgoing {
-    pub(crate) ticket: Ticket,
+    pub(crate) name: RequestName,
     pub(crate) class: Class,
     /// When the copy before it was sent, if that has had no reply.
     pub(crate) unanswered: Option<Timestamp>,
@@ -136,7 +136,7 @@ impl Peer {
         }
         let clearance = match copy.class {
             Class::NewWork if self.window.is_limited() => {
-                if !self.line.enter(copy.ticket, &self.window, now) {
+                if !self.line.enter(copy.name, &self.window, now) {
                     self.window.note_need(now);
                     return Clearance::Wait;
                 }
@@ -209,8 +209,8 @@ impl Peer {
         }
     }
 
-    pub(crate) fn add_part(&mut self, ticket: Ticket, part: Part, due: Timestamp) {
-        self.pool(part.op).add(ticket, part, due);
+    pub(crate) fn add_part(&mut self, name: RequestName, part: Part, due: Timestamp) {
+        self.pool(part.op).add(name, part, due);
     }
 
     /// The time at which new work is refused that begins to wait now, if the node is overloaded.
@@ -237,13 +237,13 @@ impl Peer {
     }
 
     /// Frees the slot of a request, or its place in the line.
-    pub(crate) fn leave(&mut self, ticket: Ticket) {
-        self.line.leave(ticket);
+    pub(crate) fn leave(&mut self, name: RequestName) {
+        self.line.leave(name);
     }
 
     /// The same, because its caller gives up.
-    pub(crate) fn give_up(&mut self, ticket: Ticket, now: Timestamp) {
-        if let Some(came) = self.line.leave(ticket)
+    pub(crate) fn give_up(&mut self, name: RequestName, now: Timestamp) {
+        if let Some(came) = self.line.leave(name)
             && self.waited_since(came, now) >= TARGET
         {
             self.note_overload(now);

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Sample, Ticket};
+use super::{RequestName, Sample};
 use crate::node::client::Coordinator;
 use crate::node::wire::{Format, Reply, RequestId};
 use crate::types::{Nanos, Timestamp};
@@ -21,25 +21,25 @@ pub(crate) struct Stray {
     /// It is new work, whose caller has given up.
     pub(crate) is_wasted: bool,
     /// The requests of a bundle, each with its number of verdicts.
-    pub(crate) parts: Vec<(Ticket, usize)>,
+    pub(crate) parts: Vec<(RequestName, usize)>,
 }
 
 #[derive(Default)]
 pub(super) struct Strays {
-    all: BTreeMap<Ticket, Stray>,
+    all: BTreeMap<RequestName, Stray>,
     parts: usize,
 }
 
 impl Strays {
-    fn take(&mut self, ticket: Ticket) -> Option<Stray> {
+    fn take(&mut self, name: RequestName) -> Option<Stray> {
         self.all
-            .remove(&ticket)
+            .remove(&name)
             .inspect(|stray| self.parts -= stray.parts.len())
     }
 }
 
 impl Coordinator {
-    pub(crate) fn expect_stray(&self, ticket: Ticket, stray: Stray) {
+    pub(crate) fn expect_stray(&self, name: RequestName, stray: Stray) {
         let strays = &mut self.peers.lock().strays;
         while let Some((&oldest, first)) = strays.all.first_key_value()
             && (strays.all.len() >= MOST_STRAYS
@@ -49,14 +49,14 @@ impl Coordinator {
             strays.take(oldest);
         }
         strays.parts += stray.parts.len();
-        strays.all.insert(ticket, stray);
+        strays.all.insert(name, stray);
     }
 
     /// Takes a reply that has found no call.
     #[cold]
     pub(crate) fn receive_stray(&self, mut reply: Reply, now: Timestamp) {
-        let ticket = Ticket::of(reply.id);
-        let stray = self.peers.lock().strays.take(ticket);
+        let name = RequestName::of(reply.id);
+        let stray = self.peers.lock().strays.take(name);
         let node = reply.node.or(stray.as_ref().and_then(|stray| stray.node));
         let Some(stray) = stray else {
             if node.is_some() {
@@ -77,13 +77,13 @@ impl Coordinator {
                 peer.note_stray(sample, stray.is_wasted);
             }
         });
-        self.with_peer(stray.node, now, |peer| peer.leave(ticket));
+        self.with_peer(stray.node, now, |peer| peer.leave(name));
         let count: usize = stray.parts.iter().map(|(_, count)| count).sum();
         if count != reply.verdicts.len() {
             reply.verdicts.clear();
         }
         let mut verdicts = reply.verdicts.into_iter();
-        for (Ticket { call, number }, count) in stray.parts {
+        for (RequestName { call, number }, count) in stray.parts {
             let mut own = Reply::pending(
                 RequestId {
                     call,

@@ -115,6 +115,12 @@ impl History {
             let is_waiting = |it: &&Request| it.asked <= time && it.granted.or(it.ended).is_none();
             waits.extend(requests.last().filter(is_waiting).map(|wait| (owner, wait)));
         }
+        // A `lock_all` waits for one key at a time. While others pass through its keys, it may have
+        // yet to ask for the one that closes a cycle.
+        waits.retain(|_, wait| {
+            let mut all = self.requests.values().flatten();
+            wait.locks.len() == 1 || !all.any(|it| it.granted > Some(time) && it.excludes(wait))
+        });
         let blocks = |holder: OwnerId, wait: &Request| {
             let mut requests = self.requests_of(holder).iter();
             requests.any(|it| it.granted.is_some() && it.ended.is_none() && it.excludes(wait))
