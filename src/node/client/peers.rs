@@ -5,7 +5,7 @@
 //! |---|---|
 //! | this file | the table of peers, and its alarm |
 //! | `peer.rs` | the states of a node, and which copies may go |
-//! | `window.rs`, `line.rs` | how much new work may be on its way; the requests that wait for that |
+//! | `window.rs`, `line.rs` | how much new work may be on its way; the requests that wait |
 //! | `bundles.rs` | renewals and clean-ups that share a message |
 //! | `strays.rs` | replies that no call awaits |
 //!

@@ -139,7 +139,7 @@ impl Holder {
         debug_assert!(before.is_none(), "a guard has one request at a time");
         // Also if the node is dropped: the request keeps its holder.
         let holder = guard(self.share(), move |holder| {
-            holder.parking.give_up(Some(number))
+            holder.parking.give_up(Some(number));
         });
         drop(self.coordinator.spawn((), move || async move {
             let holder = holder;

@@ -240,7 +240,7 @@ impl Writer {
         self.standing(&wait.standing);
         self.put([wait.is_old.into()]);
         self.option(wait.range.as_ref(), |out, range| {
-            out.any_span(&range.to_span())
+            out.any_span(&range.to_span());
         });
         self.list(&wait.edges, |out, edge| {
             out.id(edge.to);

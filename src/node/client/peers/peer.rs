@@ -4,7 +4,7 @@
 //! |---|---|---|---|---|
 //! | calm | | goes | go | go |
 //! | slow | its window is limited | waits for a slot | go in bundles | go |
-//! | overloaded | it is slow, and callers give up | gets a slot soon, or is refused | go in bundles | go |
+//! | overloaded | callers also give up | gets a slot soon, or is refused | go in bundles | go |
 //! | silent | no reply for a timeout | is never refused | clean-ups join a bundle that waits | go |
 //!
 //! A copy that has had no reply is repeated by the first of these rules that applies:
