@@ -67,13 +67,13 @@ pub(crate) use self::holders::{Holder, Holders, Lead, LeaveOutcome, Numbered, Nu
 pub(crate) use self::lanes::{Contention, Lanes, OpenLanes, Seat, Sharing};
 pub(crate) use self::light::Light;
 pub(crate) use self::ranges::{IntervalIndex, LockName, RangeAsk, RangeLock, RangeTable};
-pub(crate) use self::request::{Acquired, LeaseOptions, PlainRequest, WaitPolicy};
+pub(crate) use self::request::{Acquired, LeaseOptions, Order, PlainRequest, WaitPolicy};
 pub(crate) use self::session_state::SessionCore;
 pub(crate) use self::signal::Signal;
 use self::tickets::Line;
 pub(crate) use self::tickets::{LightRequest, Ticket, TicketState, Tickets};
 pub(crate) use self::transaction::{
-    Age, HolderCache, Order, Phase, Published, Rank, Standing, Steps, TransactionCore, Undone, Work,
+    Age, HolderCache, Phase, Published, Rank, Standing, Steps, TransactionCore, Undone, Work,
 };
 pub(crate) use self::wait_list::RankQuery;
 use self::wait_list::{Class, WaitList};

@@ -94,6 +94,7 @@ pub(crate) use self::tasks::Running;
 use self::tasks::Tasks;
 use self::timers::Timers;
 use crate::engine::seam::coordination::Place;
+use crate::engine::ticks::nanos;
 use crate::node::wire::Request;
 use crate::sync::{Arc, AtomicBool, Mutex};
 use crate::types::{Timestamp, Victim};
@@ -106,8 +107,6 @@ pub(crate) trait Host: Send + Sync {
     fn now(&self) -> Timestamp;
     /// Calls [`Coordinator::fire`] with that time, once it has come.
     fn set_alarm(&self, at: Timestamp);
-    /// How long a caller waits for an answer. `None` if the node has no courier.
-    fn patience(&self) -> Option<Duration>;
     /// Whether the shard at that position is on this node.
     fn has_shard_at(&self, position: &[u8]) -> bool;
     /// The leader of the log with that position, if this node has a replica of it.
@@ -135,6 +134,8 @@ pub(crate) struct Coordinator {
     victim: Victim,
     stamps: Arc<Stamps>,
     busy: Mutex<BusyNodes>,
+    /// In nanoseconds.
+    patience: AtomicU64,
     count: AtomicU64,
     /// Set before the tasks and timers are dropped. A new one is listed, *then* reads this.
     is_closed: AtomicBool,
@@ -166,6 +167,7 @@ impl Coordinator {
             victim,
             stamps,
             busy: Mutex::default(),
+            patience: AtomicU64::new(nanos(LOCAL_PATIENCE).0),
             count: AtomicU64::new(1),
             tasks: Mutex::default(),
             timers: Mutex::default(),
@@ -190,7 +192,13 @@ impl Coordinator {
 
     /// How long a caller waits for an answer.
     pub(crate) fn patience(&self) -> Duration {
-        self.host.patience().unwrap_or(LOCAL_PATIENCE)
+        Duration::from_nanos(self.patience.load(Ordering::Relaxed))
+    }
+
+    /// Takes that of the node's courier, if it has one.
+    pub(crate) fn set_patience(&self, patience: Option<Duration>) {
+        let patience = nanos(patience.unwrap_or(LOCAL_PATIENCE));
+        self.patience.store(patience.0, Ordering::Relaxed);
     }
 
     /// Drops all background work, and fails the calls that wait. The node was dropped.

@@ -203,6 +203,9 @@ impl Engine {
 impl OutboxHandler<'_> {
     /// Sets the courier. Without one, the calls that are pending are given up.
     pub(crate) fn set_courier(self, courier: Option<Courier>) {
+        if let Some(coordinator) = self.engine.any_coordinator() {
+            coordinator.set_patience(courier.as_ref().map(|courier| courier.patience));
+        }
         let Some(courier) = courier else {
             return self.outbox.close();
         };

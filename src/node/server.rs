@@ -135,10 +135,6 @@ impl Host for Arc<Server> {
         }
     }
 
-    fn patience(&self) -> Option<Duration> {
-        Some(self.engine.upgrade()?.outbox().courier()?.patience)
-    }
-
     fn has_shard_at(&self, position: &[u8]) -> bool {
         self.holders.generation() > 0 && self.holders.directory().find(position).is_some()
     }

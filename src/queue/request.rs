@@ -64,3 +64,33 @@ pub(crate) enum WaitPolicy {
     /// For nothing else: the acquisition fails at once.
     ForKey,
 }
+
+/// How a request stands to the waiters of its space. All but the first are pieces of a range that
+/// waits across shards.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) enum Order {
+    #[default]
+    InTurn,
+    /// It is not the first piece.
+    LaterPiece,
+    /// Another piece was let pass.
+    Passing,
+    /// It keeps the place of the first piece, and is never granted.
+    Placeholder,
+    /// The same for any other piece.
+    LaterPlaceholder,
+}
+
+impl Order {
+    #[inline]
+    pub(crate) fn is_placeholder(self) -> bool {
+        matches!(self, Self::Placeholder | Self::LaterPlaceholder)
+    }
+
+    /// Two ranges may reach their shards in different orders. So only the first one that they share
+    /// decides, and that has the first piece of one of them.
+    #[inline]
+    pub(crate) fn waits_behind(self, earlier: Self) -> bool {
+        (self, earlier) != (Self::LaterPiece, Self::LaterPlaceholder)
+    }
+}

@@ -29,7 +29,7 @@ use std::time::Duration;
 use foldhash::fast::RandomState;
 use smallvec::SmallVec;
 
-use super::{LockName, Waiter};
+use super::{LockName, Order, Waiter};
 use crate::sync::{Arc, Mutex};
 use crate::types::{HolderId, Key, Mode, OwnerId, Tick, Token, Victim};
 
@@ -277,36 +277,6 @@ pub(crate) struct Work {
     /// The lock is a position or a range of a space.
     pub(crate) is_in_space: bool,
     pub(crate) order: Order,
-}
-
-/// How a request stands to the waiters of its space. All but the first are pieces of a range that
-/// waits across shards.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) enum Order {
-    #[default]
-    InTurn,
-    /// It is not the first piece.
-    LaterPiece,
-    /// Another piece was let pass.
-    Passing,
-    /// It keeps the place of the first piece, and is never granted.
-    Placeholder,
-    /// The same for any other piece.
-    LaterPlaceholder,
-}
-
-impl Order {
-    #[inline]
-    pub(crate) fn is_placeholder(self) -> bool {
-        matches!(self, Self::Placeholder | Self::LaterPlaceholder)
-    }
-
-    /// Two ranges may reach their shards in different orders. So only the first one that they share
-    /// decides, and that has the first piece of one of them.
-    #[inline]
-    pub(crate) fn waits_behind(self, earlier: Self) -> bool {
-        (self, earlier) != (Self::LaterPiece, Self::LaterPlaceholder)
-    }
 }
 
 /// The transactions of one owner that have published a lock on one key, by its token. A search

@@ -92,6 +92,7 @@ impl<'t> Router<'t> {
 
     /// Runs `f` on the key's position among the spans, if it has one. `bytes` are those of its
     /// name, if known.
+    #[inline]
     pub(crate) fn at<R>(
         self,
         key: Key,

@@ -184,3 +184,21 @@ fn of_two_that_began_at_one_time_the_same_one_gives_way_in_each_cycle() {
     };
     assert_eq!([victim(0), victim(1)], [[false, true]; 2]);
 }
+
+#[test]
+fn a_wound_from_before_the_wait_ends_it_too() {
+    let setting = Setting {
+        prevention: Some(Prevention::WoundWait),
+        ..Setting::new(3, 2)
+    };
+    setting.run(async |world| {
+        let [mut old, mut young] = [0, 1].map(|age| world.begin(age).with_age(age as u64));
+        young.write(0).await.unwrap();
+        old.write_each(&[0, 1]).await;
+        let by = Some(old.owner());
+        assert_eq!(
+            world.timeout(50, young.write(1)).await,
+            Some(Err(AcquireError::Aborted { by }))
+        );
+    });
+}

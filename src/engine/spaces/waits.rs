@@ -26,7 +26,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
                 BlockerQuery::Rivals(_) if ask.passes => {}
                 BlockerQuery::Rivals(_) => {
                     for (other, _) in table.waiters_against(&ask.interval, ask.mode) {
-                        if other.number() < number {
+                        // A cycle through a placeholder needs no victim: its waiter passes.
+                        if other.number() < number && !other.request.is_placeholder() {
                             found.push(Blocker::Waiter(Arc::clone(other)));
                         }
                     }

@@ -316,6 +316,7 @@ impl<'w> Detection<'w> {
             step: self.awaited.step,
         };
         let answers = self.ask(Question::Announce { address, most }, &items).await;
+        let has_age = self.holder.state.lock().age.is_some();
         let own_node = answers[0].0;
         let mut announced = Announced {
             is_awaited: self.placeholders.is_some(),
@@ -327,7 +328,7 @@ impl<'w> Detection<'w> {
             announced.is_awaited |= graph.is_awaited || node.is_none();
             announced.is_new |= graph.is_new;
             announced.generations.push((node, graph.generation));
-            if graph.wounds && at >= first_lock && node != own_node {
+            if graph.wounds && has_age && at >= first_lock && node != own_node {
                 watched.push(self.item_at(id, items[at].target.place.first()));
             }
             known.add(node, graph);

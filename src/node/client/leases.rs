@@ -92,25 +92,37 @@ impl Coordinator {
         target: Target,
         request: LeaseRequest,
     ) -> Result<Entry, AcquireError> {
-        let new = async {
-            let targets = std::slice::from_ref(&target);
-            let (holder, _) = self.acquire_all(targets, &request).await?;
-            let first = self.enter(&holder, &target, request.mode, true);
-            first.ok_or(AcquireError::SessionOver)
-        };
         let entry = if request.is_reentrant {
             let last = self.last_entry(target.key, request.owner);
             match Box::pin(self.enter_again(&target, &request)).await? {
                 Some(entry) => entry,
-                None => Box::pin(race(new, self.enter_later(&target, &request, last))).await?,
+                None => {
+                    Box::pin(race(
+                        self.acquire_new(&target, &request),
+                        self.enter_later(&target, &request, last),
+                    ))
+                    .await?
+                }
             }
         } else {
-            new.await?
+            self.acquire_new(&target, &request).await?
         };
         if let Some(max_hold) = request.max_hold {
             entry.renew_automatically(max_hold);
         }
         Ok(entry)
+    }
+
+    async fn acquire_new(
+        self: &Arc<Self>,
+        target: &Target,
+        request: &LeaseRequest,
+    ) -> Result<Entry, AcquireError> {
+        let (holder, _) = self
+            .acquire_all(std::slice::from_ref(target), request)
+            .await?;
+        let first = self.enter(&holder, target, request.mode, true);
+        first.ok_or(AcquireError::SessionOver)
     }
 
     /// Adds an entry, if the lease covers the mode, and its last guard has not gone.

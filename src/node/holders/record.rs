@@ -343,7 +343,7 @@ impl Record {
         self.locks.iter().position(|lock| lock.key == key)
     }
 
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn get(&self, key: Key) -> Option<&Lock> {
         Some(&self.locks[self.position(key)?])
     }

@@ -90,6 +90,8 @@ impl Serving<'_> {
 
     /// Lets the holder's locks lead to its wait, and *then* looks for their waiters.
     fn announce(&self, item: &Item, address: &WaitAddress, graph: &mut Graph) {
+        // Also if a wound has ended the holder here already.
+        graph.wounds = self.engine.detector.wounds();
         let Some(core) = self.address(item.id, item.ttl).publish() else {
             return;
         };
@@ -100,7 +102,6 @@ impl Serving<'_> {
         }
         drop(waits);
         graph.is_awaited = self.engine.waits().may_be_awaited(&core);
-        graph.wounds = self.engine.detector.wounds() && core.rank().is_some();
     }
 
     /// Adds these waiters and those that they lead to: the first one, and then as many as fit.
@@ -131,6 +132,7 @@ impl Serving<'_> {
             address: own.address,
             key: waiter.key(),
             number: waiter.number(),
+            joined: own.joined,
             arrived: own.arrived,
             age,
             standing,

@@ -9,8 +9,8 @@
 //!   step, option of the next member's id and token, stamp, option of a cycle; 4 report, cycle
 //! - cycle: list of (owner, key)
 //! - graph: stamp, generation, flags "awaited", "new" and "wounds", two lists of waits
-//! - wait: id, address, key, number, stamp, option of age, standing, flag "old", option of the span
-//!   of its range, list of edges
+//! - wait: id, address, key, number, two stamps, option of age, standing, flag "old", option of the
+//!   span of its range, list of edges
 //! - edge: id, address, token or 0, flag "may pass"
 //! - address: span, step
 
@@ -125,6 +125,8 @@ pub(crate) struct Wait {
     pub(crate) key: Key,
     /// That of its waiter.
     pub(crate) number: u64,
+    /// Unlike its arrival, this stays the same when it asks again.
+    pub(crate) joined: Stamp,
     pub(crate) arrived: Stamp,
     pub(crate) age: Option<u64>,
     pub(crate) standing: Standing,
@@ -235,6 +237,7 @@ impl Writer {
         self.wait_address(&wait.address);
         self.key(wait.key);
         self.number(wait.number);
+        self.stamp(wait.joined);
         self.stamp(wait.arrived);
         self.option(wait.age, Self::number);
         self.standing(&wait.standing);
@@ -344,6 +347,7 @@ impl Reader<'_> {
             address: self.wait_address(routing)?,
             key: self.key()?,
             number: self.number()?,
+            joined: self.stamp()?,
             arrived: self.stamp()?,
             age: self.option(Self::number)?,
             standing: self.standing()?,

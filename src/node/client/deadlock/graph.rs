@@ -142,7 +142,7 @@ impl Known {
 
 /// A sort key that is greatest for the last wait of a cycle. Only its last part is random.
 fn closing_order(wait: &Wait) -> impl Ord + use<> {
-    (wait.arrived, wait.id.owner(), wait.key, wait.id)
+    (wait.joined, wait.id.owner(), wait.key, wait.id)
 }
 
 /// Whether the second readings show the same waits, each for the same lock or waiter.

@@ -8,7 +8,7 @@
 //! | the window | event | then |
 //! |---|---|---|
 //! | is open | all replies are late for [`TARGET`], by a small, steady delay | that is accepted |
-//! | is open | the same, by any other delay, or again | it is limited to half of what was answered |
+//! | is open | the same, by another delay or again | it is limited to half of what was answered |
 //! | is limited | the same, for a request that was sent after the last cut | it is halved |
 //! | is limited | a reply is not late, and the window is in use | it grows |
 //! | is limited | [`FUTILE_CUTS`] have not changed the delay | that is accepted, and it is open |
