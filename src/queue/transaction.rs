@@ -199,7 +199,8 @@ impl Undone {
                 return false;
             }
         }
-        self.0.splice(from..to, [steps]);
+        self.0.drain(from..to);
+        self.0.insert(from, steps);
         true
     }
 }

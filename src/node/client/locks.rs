@@ -111,6 +111,9 @@ impl Locks {
         // A holder that locks its keys one by one would move all three lists again and again.
         if !self.items.is_empty() && self.items.len() + count > self.items.capacity() {
             count = count.max(10);
+        } else if self.items.is_empty() {
+            // A few single keys often follow a first batch.
+            count += (count / 4).min(4);
         }
         self.items.reserve(count);
         self.held.reserve(count);

@@ -102,7 +102,7 @@ pub(super) struct Call<'c> {
     /// it again would bring it back to this shard without end.
     pub(super) is_repeated_by_sender: bool,
     /// The options of the lock that a coordinator asks for.
-    pub(super) queueing: Option<Queueing>,
+    pub(super) queueing: Option<Box<Queueing>>,
     /// The ranges that it has released, of which other records may have pieces.
     divided: Vec<(LockName, Rest)>,
     /// See [`find_remainders`](Self::find_remainders). Each has the rest that its release leaves.
@@ -190,20 +190,21 @@ impl Holders {
                 vacant.insert_entry(Holder::new(self, core))
             }
         };
-        let mut call = Call::new(engine, self, id, entry.get_mut());
-        if call.holder.has_ranges {
-            call.use_ranges();
-        }
-        call.refresh_if_stale();
-        // Before its ends are read: an import lists those, *then* raises the generation.
-        let generation = call.holder.generation;
-        let kept_until = call.begin(now, kept_for);
-        f(&mut call);
-        call.finish();
-        call.holder.plain = call.find_plain(generation, kept_until);
-
-        let is_needed = call.is_needed();
-        drop(call);
+        // A block, since `drop` would copy the call.
+        let (is_needed, kept_until) = {
+            let mut call = Call::new(engine, self, id, entry.get_mut());
+            if call.holder.has_ranges {
+                call.use_ranges();
+            }
+            call.refresh_if_stale();
+            // Before its ends are read: an import lists those, *then* raises the generation.
+            let generation = call.holder.generation;
+            let kept_until = call.begin(now, kept_for);
+            f(&mut call);
+            call.finish();
+            call.holder.plain = call.find_plain(generation, kept_until);
+            (call.is_needed(), kept_until)
+        };
         if is_needed {
             self.sweep_at(engine, kept_until);
         } else {

@@ -186,7 +186,7 @@ impl Address<'_> {
             return Err(AcquireError::Closed);
         }
         let attempt = (self.holders).call(engine, self.id, self.ttl, |call| {
-            call.queueing = queueing.copied();
+            call.queueing = queueing.copied().map(Box::new);
             call.ask(asked, may_wait)
         });
         match (attempt, waker) {
@@ -661,7 +661,7 @@ impl Call<'_> {
         );
         let mut state = core.state.lock();
         state.upgrading = request.upgrade.map(|_| key);
-        let queueing = self.queueing.unwrap_or_default();
+        let queueing = self.queueing.as_deref().copied().unwrap_or_default();
         let order = queueing.publish(&mut state);
         let given = state.age;
         let locks = state.locks.len();

@@ -17,7 +17,7 @@ use crate::types::Timestamp;
 const KEPT_INBOXES: usize = 256;
 
 /// So many lists of ended calls are kept for new ones, if they have no more room than this.
-const SPARE_LISTS: usize = 64;
+const SPARE_LISTS: usize = KEPT_INBOXES;
 const SPARE_ROOM: usize = 4;
 
 /// Each with the time of its arrival, unless it was cut from the reply to a bundle.
