@@ -78,7 +78,8 @@ impl Serving<'_> {
         match answer {
             // Others wait for the victim, and it has changed nothing that has to be durable.
             Err(error @ AcquireError::Deadlock { .. })
-                if server.proofs.is_recent(engine, &piece.shard) =>
+                if self.request.format == Format::Second
+                    && server.proofs.is_recent(engine, &piece.shard) =>
             {
                 self.add(piece, done(Err(error)), false);
             }
