@@ -8,7 +8,8 @@
  * dropped by the close. None waits for a reply that is ready. A job has an alarm that will sweep
  * it. No job outlives the close.
  *
- * Left out: time, so a sweep may find any job idle; the proofs of the lead.
+ * Left out: time, so a sweep may find any job idle; the proofs of the lead; the acknowledgement of a
+ * wait; the limit on jobs.
  */
 
 /* The job. `respond` is the copy that waits: 1, 2, or 0 for none. */
