@@ -325,13 +325,15 @@ fn a_drop_does_not_wait_for_the_store_and_ends_the_threads() {
     let (open, gate) = mpsc::channel::<()>();
     let gate = Arc::new(Mutex::new(gate));
     let in_use = Arc::downgrade(&gate);
-    relay.rule(move |_| {
+    let (report, blocked) = mpsc::channel();
+    relay.rule(move |call| {
+        let _ = report.send(call);
         let _ = gate.lock().unwrap().recv();
         Outcome::Works
     });
-    let reads = relay.count(Call::Read);
     let (node, never) = (a.node().clone(), a.changed(u64::MAX));
-    wait_until(|| relay.count(Call::Read) > reads);
+    // The worker is blocked in its first call, whichever that is. Another thread keeps the session.
+    wait_until(|| blocked.try_iter().any(|call| call != Call::KeepAlive));
     drop((a, relay));
     drop(open);
     assert_refused!(never, Stopped);
