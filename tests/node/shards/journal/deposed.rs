@@ -499,3 +499,57 @@ fn a_follower_and_a_former_leader_call_no_lock_lost() {
         }
     }
 }
+
+/// A rollback without a span leaves a record in each shard of the node, and a wound ends them all.
+#[test]
+fn a_wound_that_only_another_log_has_kept_is_told_once_both_logs_are_on_one_node() {
+    let group = group();
+    let whole = |at: usize| group[at].transaction_by_id(HolderId::new(1, 1), TTL);
+    let others = [0, 1].map(|at| Journal::new(&group[at]));
+    let commit_other = |leader: usize| {
+        while let Some(delta) = others[leader].cut() {
+            for journal in &others {
+                journal.apply(&delta).unwrap();
+            }
+        }
+    };
+    group.net.cut(true);
+    others[0].lead(2, 1).unwrap();
+    _ = whole(0).rollback(5..6).now();
+    lock(&group[0], 0, Mode::Exclusive);
+    group.commit(0);
+    wound(&group[0], 0);
+    commit_other(0);
+    group.take_over(1, 2);
+    assert_eq!(whole(1).keep_alive().now(), Some(Ok(())));
+
+    others[1].lead(2, 2).unwrap();
+    commit_other(1);
+    let by = Some(2.into());
+    let told = whole(1).keep_alive().now();
+    assert_eq!(told, Some(Err(TransactionError::Aborted { by })));
+}
+
+/// The log has only the grant of a cancelled copy. The token of the repeat was never durable.
+#[test]
+fn a_failover_that_loses_the_grant_of_a_repeat_is_told_as_a_loss() {
+    let group = group();
+    let holder = group[0].shard(0).try_acquire(LONG_NAME, 3, TTL).unwrap();
+    let first = part(&group[0], 0);
+    let cancelled = Task::pending(first.lock(LONG_NAME, Mode::Exclusive));
+    drop(holder);
+    let logged = group[0].shard(0).holders(LONG_NAME).unwrap()[0].token;
+    group.commit(0);
+    drop(cancelled);
+    let [(_, repeated)] = lock(&group[0], 0, Mode::Exclusive);
+    assert!(repeated > logged, "I2");
+
+    group.take_over(1, 2);
+    assert!(group[1].shard(0).validate(LONG_NAME, repeated).is_err());
+    group.net.pass(32, || ());
+    let told = part(&group[1], 0).keep_alive().now();
+    assert!(
+        matches!(told, Some(Err(TransactionError::Lost { token, .. })) if token == logged),
+        "{told:?}"
+    );
+}

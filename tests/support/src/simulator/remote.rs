@@ -298,6 +298,8 @@ impl<L: Log> World<L> {
                 _ if leads == before[group] => {}
                 true => {
                     self.mention(format!("node {at} leads group {group}"));
+                    let now = self.shared.now();
+                    self.shared.checker.borrow_mut().note_takeover(now);
                     if self.leaders[group]
                         .iter()
                         .rev()

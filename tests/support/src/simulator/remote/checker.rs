@@ -62,6 +62,8 @@ struct Record {
     /// The library's coordinator sends its requests.
     is_guard: bool,
     asks: Vec<Ask>,
+    /// A rollback without a span has given it a record in each log of a node.
+    is_in_other_logs: bool,
     /// By position: the end of the whole holder.
     closes: [Option<Tick>; POSITIONS],
     /// The locks that its commits have called lost. Each was judged once.
@@ -81,6 +83,8 @@ pub(super) struct Checker {
     /// The balance of each account, and its last writer.
     bank: [(u64, u64); 2 * POSITIONS],
     history: Vec<(Tick, Event)>,
+    /// When a node has last begun to lead a log.
+    last_takeover: Tick,
     pub(super) notes: Notes,
 }
 
@@ -90,6 +94,7 @@ impl Record {
             holder,
             is_guard: false,
             asks: vec![],
+            is_in_other_logs: false,
             closes: Default::default(),
             losses: BTreeSet::new(),
         }
@@ -132,6 +137,7 @@ impl Checker {
             holders: BTreeMap::new(),
             bank: Default::default(),
             history: vec![],
+            last_takeover: 0,
             notes: Notes::new(),
         }
     }
@@ -139,6 +145,10 @@ impl Checker {
     /// Keeps an event of the cluster for the report of a failure. No rule reads it.
     pub(super) fn mention(&mut self, now: Tick, event: String) {
         self.history.push((now, Event::Cluster(event)));
+    }
+
+    pub(super) fn note_takeover(&mut self, now: Tick) {
+        self.last_takeover = now;
     }
 
     /// Fails the run, and prints the history of these owners.
@@ -219,6 +229,9 @@ impl Checker {
             .holders
             .entry(holder.owner)
             .or_insert(Record::new(holder));
+        record.is_in_other_logs |= matches!(request.call, Call::Rollback(..))
+            && !self.setting.names_spans
+            && self.setting.groups > 1;
         let Call::Lock(lock) = request.call else {
             for ask in record
                 .asks

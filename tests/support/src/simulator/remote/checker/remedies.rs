@@ -9,7 +9,7 @@
 //! | `Fix` | the request was in order |
 //!
 //! A loss also misleads if the lock was rolled back before, or a repeat of its request has replaced
-//! it.
+//! it for good.
 
 use tenure::{
     AcquireError, DurableError, FencingToken, Mode, OwnerId, Prevention, Remedy, RenewError,
@@ -209,7 +209,10 @@ impl Checker {
         let is_same_lock = if named.is_empty() {
             // A repeat that got a later token before this call has replaced the first grant.
             let was_granted = ask.claim.is_some_and(|claim| claim.granted < reply.began);
-            let is_replaced = was_granted && ask.token() >= Some(token);
+            // Unless that is durable, a failover may bring the first one back.
+            let has_lasted = ask.claim.is_some_and(|claim| claim.until.is_some())
+                || self.last_takeover < ask.sent;
+            let is_replaced = was_granted && has_lasted && ask.token() >= Some(token);
             target.is_none_or(|target| target == own) && !is_replaced
         } else {
             named.iter().any(|named| named.lock.target == own)
@@ -228,9 +231,11 @@ impl Checker {
     /// target under way since leaders last found all its locks in force. The modes don't matter: a
     /// waiter also wounds a younger one before it.
     ///
-    /// A node that forwards passes a wound on, and that message may arrive at any later time.
+    /// A node that forwards passes a wound on, and that message may arrive at any later time. So
+    /// may a wound in a log that has none of its locks, since no heartbeat is sent there.
     fn wounders(&self, victim: Holder) -> impl Iterator<Item = Holder> {
-        let asks = &self.holders[&victim.owner].asks;
+        let record = &self.holders[&victim.owner];
+        let asks = &record.asks;
         let checked = |ask: &Ask| {
             let same = asks
                 .iter()
@@ -243,7 +248,7 @@ impl Checker {
             .iter()
             .map(checked)
             .min()
-            .filter(|_| !self.setting.forwards);
+            .filter(|_| !self.setting.forwards && !record.is_in_other_logs);
         let wounds = self.setting.prevention == Some(Prevention::WoundWait);
         self.asks().filter_map(move |(rival, theirs)| {
             let is_older = rival.kind == Kind::Transaction
