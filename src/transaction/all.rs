@@ -140,6 +140,9 @@ impl<'m> Transaction<'m> {
         let keys: Vec<_> = wanted.iter().map(|wanted| wanted.key).collect();
         wanted.sort_by_key(|wanted| wanted.key);
         let savepoints = self.state.rare().savepoints.len();
+        // The last slice has given up its earlier keys too, so its turn counts for each of them.
+        let given_up = self.state.rare().given_up;
+        let turn = given_up.filter(|last| tries.is_none() && keys.contains(&last.key));
         let mut attempt = Attempt {
             before: Some(self.savepoint()),
             savepoints,
@@ -152,6 +155,9 @@ impl<'m> Transaction<'m> {
                 .map(|wanted| wanted.mode)
                 .fold(same[0].mode, Mode::join);
             let Self { engine, state } = &mut *attempt.transaction;
+            if let Some(turn) = turn {
+                state.set_given_up(same[0].key, turn.number);
+            }
             let name = same[0].name.clone();
             let mut request = LockRequest::new(
                 engine.get(),
@@ -168,6 +174,9 @@ impl<'m> Transaction<'m> {
             }?;
         }
         attempt.before = None;
+        if turn.is_some() {
+            attempt.transaction.state.rare().given_up = None;
+        }
         let state = &attempt.transaction.state;
         let mut tokens = Vec::with_capacity(keys.len());
         for key in keys {
@@ -184,7 +193,8 @@ impl<'m> Transaction<'m> {
 ///
 /// # Cancel safety
 ///
-/// May be dropped at any time. The transaction then has the locks that it had before.
+/// May be dropped at any time. The transaction then has the locks that it had before. If it asks
+/// for the same keys next, it keeps its turn for each of them.
 #[must_use = "locks do nothing until they are awaited or waited for"]
 pub struct LockAll<'t, 'm> {
     engine: EngineRef<'m>,

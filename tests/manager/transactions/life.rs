@@ -62,6 +62,35 @@ fn a_wait_fails_when_another_lock_is_lost_meanwhile() {
     assert_eq!(waits.poll(), Some(Err(AcquireError::Lapsed { token })));
 }
 
+/// I7. The end of a slice gives up the first key, for which further rivals wait by then.
+#[test]
+fn a_wait_for_several_keys_in_slices_keeps_its_place_in_each_queue() {
+    let (locks, _) = manual();
+    let all = [1_u64, 2].map(|key| (key, Exclusive));
+    let mut holders = all.map(|(key, _)| locks.try_acquire(key, 9, HOUR).ok());
+    let mut work = locks.transaction(1, HOUR);
+    drop(Task::pending(work.lock_all(all)));
+    let rival = |key, owner: u64| Task::pending(locks.acquire(key, owner, HOUR));
+    let mut next = all.map(|(key, _)| rival(key, 10));
+    let last = all.map(|(key, _)| rival(key, 11));
+
+    let mut slice = Task::pending(work.lock_all(all));
+    let waits = locks.waits_for();
+    let own = waits.iter().find(|wait| wait.waiter == 1.into()).unwrap();
+    let first = usize::from(own.key == holders[1].as_ref().unwrap().key());
+    holders[first] = None;
+    assert_eq!(slice.poll(), None);
+    drop(slice);
+    holders[first] = Some(next[first].granted());
+
+    let mut slice = Task::pending(work.lock_all(all));
+    holders[first] = None;
+    assert_eq!(slice.poll(), None);
+    drop(holders);
+    slice.granted();
+    assert!(last.iter().all(|rival| rival.wakes() == 0));
+}
+
 /// I7. A rival arrives during each slice.
 #[test]
 fn a_wait_in_slices_keeps_its_place() {
