@@ -1,10 +1,12 @@
 //! A cluster under contention, under overload and after faults, in simulated time and with the
 //! library's default settings. `--nocapture` shows the figure of each test.
 
+mod crowds;
 mod failovers;
 mod flow_control;
 mod judges;
 mod logs;
+mod memory;
 mod overload;
 mod random;
 mod rings;

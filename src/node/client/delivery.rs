@@ -350,6 +350,7 @@ impl<'c> Call<'c> {
             let stray = Stray {
                 node: open.peer,
                 sent: open.sent,
+                last_sent: open.last_sent,
                 is_wasted: self.newcomer.is_some(),
                 parts: vec![],
             };

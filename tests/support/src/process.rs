@@ -15,6 +15,7 @@ pub fn in_own_process(test: &str, body: impl FnOnce()) {
     let [out, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
     assert!(output.status.success(), "{out}{errors}");
     assert!(out.contains("1 passed"), "no such test as {test}: {out}");
+    print!("{out}");
 }
 
 /// The resident memory of this process in bytes, where the system tells.

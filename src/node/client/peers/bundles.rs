@@ -151,6 +151,7 @@ impl Coordinator {
         let stray = Stray {
             node,
             sent: now,
+            last_sent: now,
             is_wasted: false,
             parts: parts
                 .iter()

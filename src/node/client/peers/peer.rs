@@ -11,6 +11,7 @@
 //!
 //! 1. While the node answers copies that were sent before it, it is in the queue, and not repeated.
 //!    After a late reply, that is assumed for four such delays, unless it is urgent or a renewal.
+//!    That ends after [`LONGEST_TIMEOUT`], but a clean-up waits for two of them in any case.
 //! 2. A renewal or clean-up goes alone if the node is not slow and the budget pays, or in a bundle.
 //! 3. If the node has answered a later copy, this one is lost, and is repeated.
 //! 4. It is repeated if the budget pays, as one probe for all requests, or if it is urgent.
@@ -26,6 +27,8 @@ use crate::types::{Nanos, Timestamp};
 /// The bounds of a node's timeout. It drops a request of which it hears nothing for 5 s.
 pub(crate) const SHORTEST_TIMEOUT: Nanos = Nanos(250_000_000);
 pub(crate) const LONGEST_TIMEOUT: Nanos = Nanos(3_000_000_000);
+/// A higher delay is taken for that of a stall.
+const LONGEST_QUEUE: Nanos = Nanos(6_000_000_000);
 /// Round trips are not tracked while they are below this.
 const NEGLIGIBLE: Nanos = Nanos(10_000_000);
 /// New work waits so long for a slot of an overloaded node. A caller that retries can't spin.
@@ -162,7 +165,16 @@ impl Peer {
         {
             return true;
         }
-        if copy.is_urgent || matches!(copy.class, Class::Shared(Shared::Confirm(_), _)) {
+        if matches!(copy.class, Class::Shared(Shared::Confirm(_), _)) {
+            return false;
+        }
+        // Clean-ups outlive their callers. Those of many clients could keep a long queue full.
+        if matches!(copy.class, Class::Shared(..))
+            && now.nanos_since(sent) / 2 < self.window.lateness().min(LONGEST_QUEUE)
+        {
+            return true;
+        }
+        if copy.is_urgent {
             return false;
         }
         // A queue that builds up outruns the smoothed round trip.

@@ -17,7 +17,9 @@ const OLDEST: Nanos = Nanos(120_000_000_000);
 
 pub(crate) struct Stray {
     pub(crate) node: Option<u64>,
+    /// When its first copy and its last one were sent.
     pub(crate) sent: Timestamp,
+    pub(crate) last_sent: Timestamp,
     /// It is new work, whose caller has given up.
     pub(crate) is_wasted: bool,
     /// The requests of a bundle, each with its number of verdicts.
@@ -68,12 +70,17 @@ impl Coordinator {
         self.routes.lock().learn(&reply);
         self.with_peer(node, now, |peer| {
             peer.note_reply(stray.sent, now);
-            if reply.format == Format::Second && !reply.is_for_repeat {
-                let sample = Sample {
-                    sent: stray.sent,
-                    arrived: now,
-                    held: reply.held(),
-                };
+            // A full queue drops most first copies. A repeat has taken this long at least.
+            let sample = Sample {
+                sent: if reply.is_for_repeat {
+                    stray.last_sent
+                } else {
+                    stray.sent
+                },
+                arrived: now,
+                held: reply.held(),
+            };
+            if reply.format == Format::Second && (!reply.is_for_repeat || sample.is_harmful()) {
                 peer.note_stray(sample, stray.is_wasted);
             }
         });

@@ -10,10 +10,14 @@
 //! | is open | all replies are late for [`TARGET`], by a small, steady delay | that is accepted |
 //! | is open | the same, by another delay or again | it is limited to half of what was answered |
 //! | is limited | the same, for a request that was sent after the last cut | it is halved |
+//! | is either | a *lone* reply is late, and [`HARMFUL`] | it is one request, or is halved |
 //! | is limited | a reply is not late, and the window is in use | it grows |
 //! | is limited | [`FUTILE_CUTS`] have not changed the delay | that is accepted, and it is open |
 //! | is limited | nothing is late or held back for [`MEMORY`] | it is open |
 //! | is limited | a reply takes no time: the clock stands still | it is open |
+//!
+//! A reply is lone if its request was sent [`TARGET`] after all that were answered before. Such a
+//! client would wait seconds for a second measurement.
 //!
 //! Silence changes nothing. A window below one request is a pause between requests, so that more
 //! clients can share a node than its queue should hold.
@@ -29,6 +33,8 @@ const SLOWEST_PATH: Nanos = Nanos(400_000_000);
 const HARMFUL: Nanos = Nanos(600_000_000);
 /// All clients see a queue, so it shrinks if they cut their windows so often. A longer path stays.
 const FUTILE_CUTS: u32 = 4;
+/// A full queue has a steady delay too. Above this, that is more likely than a long path.
+const UNLIKELY_PATH: Nanos = Nanos(2_000_000_000);
 /// The size of a window of one request.
 const ONE: u64 = 1 << 10;
 const SMALLEST: u64 = ONE / 32;
@@ -43,6 +49,10 @@ pub(crate) struct Sample {
 }
 
 impl Sample {
+    pub(super) fn is_harmful(self) -> bool {
+        self.delay() > HARMFUL
+    }
+
     #[inline]
     fn delay(self) -> Nanos {
         self.arrived
@@ -99,7 +109,7 @@ struct Limit {
     size: u64,
     /// That of the last reply.
     delay: Nanos,
-    /// The time between two replies, when the node was found to be at its capacity.
+    /// The time between two replies, when the node was found to be at its capacity; or zero.
     spacing: Nanos,
     cut_at: Timestamp,
     needed_at: Timestamp,
@@ -184,11 +194,13 @@ impl Window {
     pub(super) fn note(&mut self, sample: Sample, is_overloaded: bool) {
         let delay = sample.delay();
         self.least_delay = self.least_delay.min(delay);
-        if sample.sent > self.newest.0 {
+        let previous = self.newest.0;
+        if sample.sent > previous {
             self.newest = (sample.sent, delay);
         }
         if delay - self.least_delay > TARGET && !self.is_explained(sample) {
-            return self.note_late(sample, is_overloaded);
+            let is_lone = sample.sent.nanos_since(previous) >= TARGET;
+            return self.note_late(sample, is_lone, is_overloaded);
         }
         self.late = None;
         if self.is_limited() {
@@ -243,7 +255,7 @@ impl Window {
     }
 
     #[cold]
-    fn note_late(&mut self, sample: Sample, is_overloaded: bool) {
+    fn note_late(&mut self, sample: Sample, is_lone: bool, is_overloaded: bool) {
         let now = sample.arrived;
         let delay = sample.delay();
         self.note_need(now);
@@ -257,9 +269,10 @@ impl Window {
         let is_rising = delay > late.delay && delay.saturating_sub(late.first_delay) > TARGET / 4;
         late.replies += 1;
         late.delay = delay;
+        let is_alarming = is_lone && sample.is_harmful();
         if let Some(limit) = &mut self.limit {
             limit.delay = delay;
-            if lasted >= TARGET && sample.sent >= limit.cut_at {
+            if (lasted >= TARGET || is_alarming) && sample.sent >= limit.cut_at {
                 self.cut(sample, is_overloaded);
             }
         } else if lasted >= TARGET {
@@ -269,17 +282,23 @@ impl Window {
             }
             let spacing = (lasted / late.replies).max(Nanos(1));
             let round_trip = delay.min(HARMFUL).saturating_add(sample.held.min(MEMORY));
-            self.plateau = Recent::default();
-            self.limit = Some(Limit {
-                size: (round_trip.0 / spacing.0 / 2).max(1) * ONE,
-                delay,
-                spacing,
-                cut_at: now,
-                needed_at: now,
-                futile: (1, delay),
-                most_futile: FUTILE_CUTS,
-            });
+            self.limit_to((round_trip.0 / spacing.0 / 2).max(1), spacing, sample);
+        } else if is_alarming {
+            self.limit_to(1, Nanos::ZERO, sample);
         }
+    }
+
+    fn limit_to(&mut self, requests: u64, spacing: Nanos, sample: Sample) {
+        self.plateau = Recent::default();
+        self.limit = Some(Limit {
+            size: requests * ONE,
+            delay: sample.delay(),
+            spacing,
+            cut_at: sample.arrived,
+            needed_at: sample.arrived,
+            futile: (1, sample.delay()),
+            most_futile: FUTILE_CUTS,
+        });
     }
 
     fn cut(&mut self, sample: Sample, is_overloaded: bool) {
@@ -295,6 +314,9 @@ impl Window {
                 limit.size = ONE;
                 return;
             }
+            limit.most_futile = 3 * FUTILE_CUTS;
+        }
+        if limit.delay > UNLIKELY_PATH {
             limit.most_futile = 3 * FUTILE_CUTS;
         }
         let (cuts, before) = limit.futile;
