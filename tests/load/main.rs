@@ -4,6 +4,7 @@
 mod crowds;
 mod failovers;
 mod flow_control;
+mod hot_keys;
 mod judges;
 mod logs;
 mod memory;
