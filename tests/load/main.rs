@@ -1,6 +1,7 @@
 //! A cluster under contention, under overload and after faults, in simulated time and with the
 //! library's default settings. `--nocapture` shows the figure of each test.
 
+mod backlogs;
 mod crowds;
 mod failovers;
 mod flow_control;

@@ -47,8 +47,35 @@ fn a_loop_of_short_waits_for_a_range_keeps_its_turn() {
     loop_of_short_waits(Range(2, 7), |_| Range(5, 5));
 }
 
+#[test]
+fn a_lock_all_gets_through_with_timeouts_below_a_round_trip() {
+    let setting = Setting {
+        latency: 15,
+        ..Setting::new(3, 4)
+    };
+    for (writers, timeout) in [(0, 20), (3, 20), (3, 35)] {
+        setting.run(async move |world| {
+            start_writers(world, writers, |caller| Key(caller % 3));
+            world.sleep(500).await;
+            let mut caller = world.begin(0);
+            while (world
+                .timeout(timeout, caller.lock_all(0..3, Exclusive))
+                .await)
+                .is_none()
+            {
+                assert!(world.now() < 2 * SECOND, "it starves");
+            }
+            caller.commit().await.unwrap();
+        });
+    }
+}
+
 /// Twelve callers join a queue. The holder commits so long after the change.
 fn keeps_the_order(change: Change, pause: Millis) {
+    keeps_the_order_with_commits_of(2, change, pause);
+}
+
+fn keeps_the_order_with_commits_of(commit_time: Millis, change: Change, pause: Millis) {
     for clients in [13, 1] {
         Setting::new(3, clients).run(async move |world| {
             let mut holder = world.begin(0);
@@ -66,6 +93,7 @@ fn keeps_the_order(change: Change, pause: Millis) {
             };
             let waiters: Vec<_> = (0..12).map(waiter).collect();
             world.sleep(2_500).await;
+            world.cluster().setting.commit_time = commit_time;
             change.make(world, 0).await;
             world.sleep(pause).await;
             holder.commit().await.unwrap();
@@ -88,6 +116,13 @@ fn waiters_keep_their_turns_through_a_hand_over() {
 fn waiters_keep_their_turns_through_a_move() {
     keeps_the_order(Change::Move, 3 * SECOND);
     keeps_the_order(Change::Move, 50);
+}
+
+#[test]
+fn waiters_keep_their_turns_through_a_slow_move_that_frees_their_key() {
+    for commit_time in [10, 25, 40, 70, 150] {
+        keeps_the_order_with_commits_of(commit_time, Change::Move, 0);
+    }
 }
 
 #[test]
@@ -155,6 +190,25 @@ fn no_later_writer_passes_a_scan_that_waits() {
                 );
             });
         }
+    }
+}
+
+#[test]
+fn a_range_over_its_own_lock_passes_no_earlier_waiter() {
+    for range in [Range(7, 17), Range(10, 27)] {
+        Setting::new(3, 3).run(async move |world| {
+            let [mut reader, mut scan] = [0, 1].map(|caller| world.begin(caller));
+            reader.lock(Range(17, 17), Shared).await.unwrap();
+            scan.lock(Range(11, 11), Exclusive).await.unwrap();
+            let writer = world.spawn(async |world| {
+                world.begin(2).lock(Range(17, 17), Exclusive).await.unwrap();
+            });
+            world.sleep(200).await;
+            assert_eq!(world.timeout(500, scan.lock(range, Shared)).await, None);
+            drop(reader);
+            scan.lock(range, Shared).await.unwrap();
+            assert!(writer.is_finished());
+        });
     }
 }
 

@@ -108,6 +108,8 @@ impl Coordinator {
 
     fn note_busy(&self, nodes: Vec<(u64, Place)>) {
         let now = self.now();
+        let origins: Vec<_> = nodes.iter().map(|&(node, _)| node).collect();
+        self.note_chain(&origins, now);
         let mut busy = self.busy.lock();
         for (node, place) in nodes {
             busy.retain(|&(own, ..)| own != node);

@@ -85,6 +85,7 @@ enum Admission {
 }
 
 /// A request without its verdicts.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct Open {
     number: u64,
     batch: Batch,
@@ -113,6 +114,8 @@ struct Open {
     is_timed: bool,
     /// Its last copy has followed a redirection without a pause.
     has_followed: bool,
+    /// Its node keeps a copy until the grant, so the repeats only keep it in the queue.
+    is_told: bool,
 }
 
 /// Resolves to the outcome of each item. Dropping it ends the repeats.
@@ -138,6 +141,8 @@ pub(super) struct Call<'c> {
     newcomer: Option<&'c dyn Newcomer>,
     /// A request that still waits for its first slot is refused then.
     refusal: Timestamp,
+    /// The peer and the request, if it may be among the waits for its key (`peers/keys.rs`).
+    key_place: Option<Box<(Option<u64>, RequestName)>>,
     has_sent: bool,
     /// It only collects the replies to what it has sent.
     is_listening: bool,
@@ -188,6 +193,7 @@ impl Coordinator {
             gives_up: now.saturating_add(patience),
             newcomer: None,
             refusal: NEVER,
+            key_place: None,
             has_sent: false,
             is_listening: false,
             timer: self.timer(),
@@ -323,6 +329,7 @@ impl<'c> Call<'c> {
                 is_acknowledged: false,
                 is_timed: false,
                 has_followed: false,
+                is_told: false,
             });
         }
     }
@@ -337,6 +344,16 @@ impl<'c> Call<'c> {
     fn fail_all(&mut self, error: &AcquireError) {
         for open in &mem::take(&mut self.open) {
             self.fail(open, error);
+        }
+    }
+
+    #[cold]
+    fn leave_key(&mut self) {
+        if let Some((peer, name)) = self.key_place.take().map(|place| *place) {
+            let key = self.items[0].target.key;
+            let now = self.coordinator.now();
+            self.coordinator
+                .with_peer(peer, now, |peer| peer.leave_key(key, name, now));
         }
     }
 
@@ -369,6 +386,9 @@ impl Drop for Call<'_> {
     fn drop(&mut self) {
         for open in &self.open {
             self.abandon(open);
+        }
+        if self.key_place.is_some() {
+            self.leave_key();
         }
         self.close_inbox();
         if !self.has_sent

@@ -113,6 +113,9 @@ impl Holder {
             {
                 state.newest_range = target.is_range().then(|| Arc::clone(bounds));
             }
+            if longest_wait.is_some() {
+                state.waited.given_up = keys.first().copied();
+            }
             state.locks.reserve(wanted.len());
             state.next_step
         };

@@ -6,6 +6,7 @@
 //! | this file | the table of peers, and its alarm |
 //! | `peer.rs` | the states of a node, and which copies may go |
 //! | `window.rs`, `line.rs` | how much new work may be on its way; the requests that wait |
+//! | `keys.rs` | how many waits for one key may be at the node |
 //! | `bundles.rs` | renewals and clean-ups that share a message |
 //! | `strays.rs` | replies that no call awaits |
 //!
@@ -13,10 +14,11 @@
 //!
 //! 1. *Flow control only delays, drops or joins copies*, as a network may. Safety needs none of it.
 //! 2. *Only new work is refused, before its first copy, and never for a silence.*
-//! 3. *Peers share no limit.* So a dead node slows no call to another one.
+//! 3. *Peers share no window and no budget.* So a dead node slows no call to another one.
 //! 4. *While a peer holds a copy back, the alarm is set* for the time at which that may change.
 
 mod bundles;
+mod keys;
 mod line;
 mod peer;
 mod strays;
@@ -124,6 +126,16 @@ impl Coordinator {
             self.dispatch(peers, due, now);
         }
         result
+    }
+
+    /// Notes that a chain of waits runs through these nodes. If one is slow, waiters pile up on all.
+    pub(super) fn note_chain(&self, nodes: &[u64], now: Timestamp) {
+        let mut peers = self.peers.lock();
+        if nodes.iter().any(|&node| peers.get(Some(node)).is_slow(now)) {
+            for &node in nodes {
+                peers.get(Some(node)).note_chain(now);
+            }
+        }
     }
 
     /// Lets go what is due, if that alarm is the one of the peers.

@@ -109,7 +109,7 @@ impl Holder {
             }
         }
         let request = self.unparked().new_request(wanted.clone(), true);
-        if self.state.lock().waited.has_turn_among(&wanted) {
+        if self.state.lock().waited.has_given_up_among(&wanted) {
             self.await_or_park(request, &wanted).await
         } else {
             request.await

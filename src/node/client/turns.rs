@@ -18,6 +18,8 @@ pub(super) type Wanted = Vec<(Target, Mode)>;
 pub(super) struct Waited {
     /// That of the last wait, until this has its answer.
     turn: Option<KeptTurn>,
+    /// A key of the last request that could wait, until that has its answer.
+    pub(super) given_up: Option<Key>,
     /// It has ever been in a queue.
     pub(super) has_queued: bool,
 }
@@ -47,14 +49,15 @@ impl Waited {
         Turn {
             since,
             joined,
+            pause: 0,
             standing,
         }
     }
 
-    /// Whether the last wait was given up, and was for one of these.
-    pub(super) fn has_turn_among(&self, wanted: &Wanted) -> bool {
-        self.turn
-            .is_some_and(|turn| wanted.iter().any(|(target, _)| target.key == turn.key))
+    /// Whether the last request was given up, and was for one of these. It may not have had the
+    /// time to find a queue.
+    pub(super) fn has_given_up_among(&self, wanted: &Wanted) -> bool {
+        (wanted.iter()).any(|(target, _)| Some(target.key) == self.given_up)
     }
 
     pub(super) fn note_joined(&mut self, joined: Stamp) {
@@ -66,6 +69,7 @@ impl Waited {
 
     #[inline]
     pub(super) fn end_turn(&mut self, keys: &[Key]) {
+        self.given_up = None;
         self.turn.take_if(|turn| keys.contains(&turn.key));
     }
 }

@@ -18,6 +18,8 @@ use crate::types::Key;
 
 /// Enough for a few redirections within a data centre.
 const LENGTH: Duration = Duration::from_millis(20);
+/// That of a waiter during a move or an election (`client/delivery/replies.rs`).
+const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 
 /// See the head of this file.
 #[derive(Default)]
@@ -62,8 +64,10 @@ impl Gatherings {
 }
 
 impl Server {
-    /// Opens a gathering for the key, unless it has one.
-    pub(super) fn gather(self: &Arc<Self>, engine: &Engine, key: Key) {
+    /// Opens a gathering for the key, unless it has one. Its first waiter has made that `pause`
+    /// before it came back. The others were turned away for as long, so they are at most one
+    /// doubling further.
+    pub(super) fn gather(self: &Arc<Self>, engine: &Engine, key: Key, pause: Duration) {
         let mut open = self.gatherings.open.lock();
         if open.contains_key(&key) {
             return;
@@ -73,7 +77,10 @@ impl Server {
         drop(open);
         let server = Arc::clone(self);
         let time = &engine.time;
-        let due = time.after(time.tick_of(time.now()), LENGTH);
+        let due = time.after(
+            time.tick_of(time.now()),
+            LENGTH + (2 * pause).min(LONGEST_PAUSE),
+        );
         engine
             .expiry()
             .alarm(due, move |_| server.gatherings.end(key));

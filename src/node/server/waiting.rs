@@ -109,7 +109,8 @@ impl Serving<'_> {
             queueing.standing = Some(turn.standing);
             drop(waits);
             if has_moved {
-                self.server.gather(self.engine, key);
+                let pause = Duration::from_millis(turn.pause.into());
+                self.server.gather(self.engine, key, pause);
             }
         }
         queueing

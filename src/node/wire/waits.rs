@@ -2,7 +2,7 @@
 //!
 //! A *stamp* is a time of the cluster (`client/stamps.rs`), in eight bytes.
 //!
-//! - turn: step, option of a stamp, standing
+//! - turn: step, option of a stamp and a byte for its pause, standing
 //! - standing: stamp, locks, flag "restarted", rule for victims from 0 to 2
 //! - acknowledgement: two stamps, flags "needs a search" and "needs a copy"
 //! - search: stamp, then 0 announce, address, most waits; 1 follow, most waits; 2 confirm; 3 break,
@@ -34,6 +34,8 @@ pub(crate) struct Turn {
     pub(crate) since: u64,
     /// When it first joined a queue, if that was acknowledged.
     pub(crate) joined: Option<Stamp>,
+    /// The milliseconds for which it has last paused because no node would take it.
+    pub(crate) pause: u8,
     pub(crate) standing: Standing,
 }
 
@@ -173,7 +175,10 @@ impl Writer {
 
     pub(super) fn turn(&mut self, turn: &Turn) {
         self.number(turn.since);
-        self.option(turn.joined, Self::stamp);
+        self.option(turn.joined, |out, joined| {
+            out.stamp(joined);
+            out.put([turn.pause]);
+        });
         self.standing(&turn.standing);
     }
 
@@ -274,9 +279,12 @@ impl Reader<'_> {
     }
 
     pub(super) fn turn(&mut self) -> Option<Turn> {
+        let since = self.number()?;
+        let back = self.option(|reader| Some((reader.stamp()?, reader.take::<1>()?[0])))?;
         Some(Turn {
-            since: self.number()?,
-            joined: self.option(Self::stamp)?,
+            since,
+            joined: back.map(|(joined, _)| joined),
+            pause: back.map_or(0, |(_, pause)| pause),
             standing: self.standing()?,
         })
     }

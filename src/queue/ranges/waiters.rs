@@ -275,6 +275,10 @@ impl RangeTable {
                 }
             }
         }
+        // Its own placeholder is among them if it overlaps such a lock. That one is alone.
+        blocked.retain(|(_, group)| {
+            (self.waiter(group.first())).is_none_or(|(_, ask)| ask.transaction != transaction)
+        });
         blocked
     }
 

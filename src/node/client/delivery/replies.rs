@@ -146,6 +146,7 @@ impl Call<'_> {
         {
             open.due = open.due.min(now);
             open.stage = Stage::Queued;
+            open.is_told = true;
         }
     }
 
@@ -162,7 +163,7 @@ impl Call<'_> {
 
     /// The request was turned away. Its pauses begin anew, however long it has waited for its lock.
     #[cold]
-    fn note_bounce(&self, open: &mut Open, is_misrouted: bool, now: Timestamp) {
+    fn note_bounce(&mut self, open: &mut Open, is_misrouted: bool, now: Timestamp) {
         let position = self.addressee(open, open.failures).target.place.start();
         let named = self.coordinator.routes.lock().leaders.at(position);
         // Not twice in a row: two nodes may name each other.
@@ -175,13 +176,18 @@ impl Call<'_> {
             } else {
                 Stage::Deferred
             };
-            open.due = open
-                .due
-                .min(now.saturating_plus(self.pause_after_bounces(open.bounces)));
+            let pause = self.pause_after_bounces(open.bounces);
+            if let Op::Lock(ask) = &mut self.op
+                && let Some(turn) = &mut ask.turn
+            {
+                turn.pause = u8::try_from(pause.to_duration().as_millis()).unwrap_or(u8::MAX);
+            }
+            open.due = open.due.min(now.saturating_plus(pause));
             open.bounces = open.bounces.saturating_add(1);
         }
         open.doublings = 0;
         open.is_acknowledged = false;
+        open.is_told = false;
         open.is_timed = false;
     }
 

@@ -14,10 +14,12 @@ use crate::node::client::peers::{
 use crate::node::client::{Coordinator, NEVER};
 use crate::node::pacing::jitter;
 use crate::node::wire::{Item, Op, Request, RequestId};
-use crate::types::{Nanos, Timestamp};
+use crate::types::{Key, Mode, Nanos, Timestamp};
 
 pub(super) const FIRST_PAUSE: Nanos = Nanos(2_000_000);
 const LONGEST_PAUSE: Nanos = Nanos(1_000_000_000);
+/// Between two copies of a waiter on a slow node. That keeps it for 5 s, so one may be lost.
+const SLOW_WAITER_PAUSE: Nanos = Nanos(2_000_000_000);
 
 impl Coordinator {
     /// The leader for the next copy of a request. This node's replica may lag, and the leader that
@@ -152,6 +154,10 @@ impl Call<'_> {
     }
 
     fn class(&self, open: &Open, ttl: Nanos) -> Class {
+        if open.is_told && open.stage != Stage::Queued {
+            let pause = SLOW_WAITER_PAUSE.min(self.patience / 3);
+            return Class::Waiter(open.last_sent.saturating_plus(pause));
+        }
         // Only its own name finds the job of a request.
         if open.is_acknowledged {
             return Class::Other;
@@ -160,7 +166,7 @@ impl Call<'_> {
             .newcomer
             .is_some_and(|holder| !holder.has_lock_on(open.peer))
         {
-            return Class::NewWork;
+            return Class::NewWork(self.awaited_key().filter(|_| open.copies == 0));
         }
         // A bundle can't bring earlier calls along. An abort undoes all that they would.
         let is_alone = self.earlier.is_some() && !matches!(self.op, Op::Abort);
@@ -170,6 +176,14 @@ impl Call<'_> {
             }
             _ => Class::Other,
         }
+    }
+
+    /// The key, if this is an exclusive wait of a holder without locks.
+    fn awaited_key(&self) -> Option<Key> {
+        let Op::Lock(ask) = &self.op else { return None };
+        let item = &self.items[0];
+        let is_first = ask.turn.is_some_and(|turn| turn.standing.locks == 0);
+        (ask.waits && is_first && item.mode == Mode::Exclusive).then_some(item.target.key)
     }
 
     /// Asks the peer. Continues with the copy's timeout and its bundle, if it may go. Otherwise it
@@ -191,6 +205,7 @@ impl Call<'_> {
             .at(item.target.place.start());
         if node != open.peer {
             self.leave_window(open, now);
+            self.leave_key();
             open.peer = node;
         }
         // The copies of a waiter keep its place, and are as many as on a calm day.
@@ -205,6 +220,12 @@ impl Call<'_> {
             is_urgent: waited >= self.patience / 3,
             pause: self.pause(SHORTEST_TIMEOUT.min(ttl / 8), 0),
         };
+        if let Class::NewWork(Some(_)) = copy.class {
+            if self.key_place.as_deref() != Some(&(node, copy.name)) {
+                self.leave_key();
+            }
+            self.key_place = Some(Box::new((node, copy.name)));
+        }
         let (clearance, timeout) = coordinator.with_peer(node, now, |peer| {
             (peer.clear_slow(&copy, now), peer.measured_timeout())
         });
@@ -216,7 +237,17 @@ impl Call<'_> {
             Clearance::Share(op, leaves) => {
                 return ControlFlow::Continue((timeout, Some((op, leaves))));
             }
-            Clearance::Hold => return ControlFlow::Break(true),
+            Clearance::Hold => {
+                if let Class::Waiter(due) = copy.class {
+                    open.due = open.due.min(due);
+                }
+                return ControlFlow::Break(true);
+            }
+            Clearance::WaitForKey(since) => {
+                open.admission = Admission::Waiting;
+                self.gives_up = self.gives_up.max(since.saturating_plus(self.patience));
+                return ControlFlow::Break(true);
+            }
             Clearance::Wait => return ControlFlow::Break(self.wait_for_slot(open, now)),
         }
         ControlFlow::Continue((timeout, None))

@@ -7,6 +7,9 @@
 //! | overloaded | callers also give up | gets a slot soon, or is refused | go in bundles | go |
 //! | silent | no reply for a timeout | is never refused | clean-ups join a bundle that waits | go |
 //!
+//! A wait for a hot key first needs a place (`keys.rs`). While the node is slow or a key has a line,
+//! the copies that keep waiters in their queues are further apart.
+//!
 //! A copy that has had no reply is repeated by the first of these rules that applies:
 //!
 //! 1. While the node answers copies that were sent before it, it is in the queue, and not repeated.
@@ -17,12 +20,13 @@
 //! 4. It is repeated if the budget pays, as one probe for all requests, or if it is urgent.
 
 use super::bundles::{Part, Pool, Shared};
+use super::keys::KeyLines;
 use super::line::Line;
 use super::window::{MEMORY, Sample, TARGET, Window};
 use super::{Due, RequestName};
 use crate::engine::ticks::nanos;
 use crate::node::pacing::{RetryBudget, RoundTrip};
-use crate::types::{Nanos, Timestamp};
+use crate::types::{Key, Nanos, Timestamp};
 
 /// The bounds of a node's timeout. It drops a request of which it hears nothing for 5 s.
 pub(crate) const SHORTEST_TIMEOUT: Nanos = Nanos(250_000_000);
@@ -51,8 +55,10 @@ pub(crate) struct Outgoing {
 
 #[derive(Clone, Copy)]
 pub(crate) enum Class {
-    /// The first locks of a holder on this node.
-    NewWork,
+    /// The first locks of a holder on this node. With a key, it needs a place among its waits.
+    NewWork(Option<Key>),
+    /// It keeps a waiter in its queue. A slow node needs none before that time.
+    Waiter(Timestamp),
     /// It may wait for so long to share a message.
     Shared(Shared, Nanos),
     Other,
@@ -63,8 +69,11 @@ pub(crate) enum Clearance {
     GoInSlot,
     /// In the bundle that leaves then.
     Share(Shared, Timestamp),
-    /// It waits for a slot.
+    /// It waits for a slot or a place, within its patience.
     Wait,
+    /// It waits for a place, for as long as it would in the key's queue. Its patience counts from
+    /// that time, which is the start of the node's silence.
+    WaitForKey(Timestamp),
     /// It has to ask again after its pause.
     Hold,
 }
@@ -78,6 +87,7 @@ pub(crate) struct Peer {
     budget: RetryBudget<10, 10>,
     window: Window,
     line: Line,
+    keys: KeyLines,
     renewals: Pool,
     clean_ups: Pool,
     /// When its last reply has come.
@@ -90,6 +100,8 @@ pub(crate) struct Peer {
     answers_since: Timestamp,
     probed: Timestamp,
     overloaded_until: Timestamp,
+    /// Until then, it counts as part of a chain of waits through a slow node.
+    chained_until: Timestamp,
 }
 
 impl Peer {
@@ -113,16 +125,34 @@ impl Peer {
         self.silence(now) >= SHORTEST_TIMEOUT && self.silence(now) >= self.timeout()
     }
 
+    /// Whether its hot keys get only one wait at a time.
+    #[inline]
+    fn is_crowded(&self, now: Timestamp) -> bool {
+        self.window.is_limited() || now < self.chained_until
+    }
+
+    pub(super) fn is_slow(&mut self, now: Timestamp) -> bool {
+        self.window.open_if_idle(now);
+        self.window.is_limited()
+    }
+
+    pub(super) fn note_chain(&mut self, now: Timestamp) {
+        self.chained_until = now.saturating_plus(MEMORY);
+    }
+
     /// Whether copies wait here.
     #[inline]
     pub(super) fn has_backlog(&self) -> bool {
-        !self.line.is_empty() || self.renewals.due.is_some() || self.clean_ups.due.is_some()
+        !self.line.is_empty()
+            || !self.keys.is_empty()
+            || self.renewals.due.is_some()
+            || self.clean_ups.due.is_some()
     }
 
     /// Lets the first copy of a request go, and returns its timeout, if the node is calm.
     #[inline]
     pub(crate) fn clear_fast(&mut self, now: Timestamp) -> Option<Nanos> {
-        if self.window.is_limited() || self.has_backlog() {
+        if self.is_crowded(now) || self.has_backlog() {
             return None;
         }
         self.asked.get_or_insert(now);
@@ -137,8 +167,19 @@ impl Peer {
                 return Clearance::Hold;
             }
         }
+        let is_slow = self.window.is_limited();
+        let is_crowded = self.is_crowded(now);
+        if let Class::NewWork(Some(key)) = copy.class
+            && (self.keys.admit(key, is_crowded, now) || is_crowded)
+            && !self.keys.enter(key, copy.name, now)
+        {
+            if is_slow && now < self.overloaded_until {
+                return Clearance::Wait;
+            }
+            return Clearance::WaitForKey(self.asked.unwrap_or(now));
+        }
         let clearance = match copy.class {
-            Class::NewWork if self.window.is_limited() => {
+            Class::NewWork(_) if is_slow => {
                 if !self.line.enter(copy.name, &self.window, now) {
                     self.window.note_need(now);
                     return Clearance::Wait;
@@ -146,9 +187,12 @@ impl Peer {
                 Clearance::GoInSlot
             }
             Class::Shared(op, longest) => self.share(op, longest, copy.unanswered.is_some(), now),
+            Class::Waiter(due) if now < due && (is_slow || !self.keys.is_empty()) => {
+                return Clearance::Hold;
+            }
             // It may wait for its lock, which is no silence.
-            Class::Other => return Clearance::Go,
-            Class::NewWork => Clearance::Go,
+            Class::Waiter(_) | Class::Other => return Clearance::Go,
+            Class::NewWork(_) => Clearance::Go,
         };
         self.asked.get_or_insert(now);
         clearance
@@ -255,9 +299,21 @@ impl Peer {
 
     /// The same, because its caller gives up.
     pub(crate) fn give_up(&mut self, name: RequestName, now: Timestamp) {
-        if let Some(came) = self.line.leave(name)
-            && self.waited_since(came, now) >= TARGET
-        {
+        let came = self.line.leave(name);
+        self.note_wasted_wait(came, now);
+    }
+
+    /// Frees the place of a request among the waits for its key.
+    pub(crate) fn leave_key(&mut self, key: Key, name: RequestName, now: Timestamp) {
+        self.window.open_if_idle(now);
+        let is_slow = self.window.is_limited();
+        let came = self.keys.leave(key, name);
+        self.keys.admit(key, self.is_crowded(now), now);
+        self.note_wasted_wait(came.filter(|_| is_slow), now);
+    }
+
+    fn note_wasted_wait(&mut self, came: Option<Timestamp>, now: Timestamp) {
+        if came.is_some_and(|came| self.waited_since(came, now) >= TARGET) {
             self.note_overload(now);
         }
     }
@@ -322,6 +378,7 @@ impl Peer {
             }
             due.again_at(pool.due);
         }
+        due.admitted.append(&mut self.keys.admitted);
         if !self.line.is_empty() {
             self.window.note_need(now);
             let next = self
