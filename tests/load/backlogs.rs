@@ -165,7 +165,7 @@ fn waiters_on_a_coordinator_outlast_the_patience_and_keep_their_order() {
         assert!(on_server > 1, "a node that keeps up gets more of them");
         holder.commit().await.unwrap();
         world.sleep(300).await;
-        assert_eq!(answers.take(), Vec::from_iter((0..10).map(Ok)));
+        assert_eq!(answers.take(), (0..10).map(Ok).collect::<Vec<_>>());
     });
 }
 
@@ -193,6 +193,6 @@ fn waiters_on_a_coordinator_follow_their_shard() {
         world.sleep(SECOND).await;
         holder.commit().await.unwrap();
         world.sleep(SECOND).await;
-        assert_eq!(answers.take(), Vec::from_iter((0..10).map(Ok)));
+        assert_eq!(answers.take(), (0..10).map(Ok).collect::<Vec<_>>());
     });
 }

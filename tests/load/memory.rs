@@ -62,7 +62,7 @@ fn stays_level(has_logs: bool, fault: fn(&World)) {
         // Tables keep the room that they have once needed.
         world.sleep(2 * ROUND).await;
         let mut peaks = vec![];
-        for _ in 0..1 + sample(7) {
+        for _ in 0..=sample(7) {
             peaks.push((peak(world).await - idle) / 1024);
         }
         println!("KiB in each round: {peaks:?}");

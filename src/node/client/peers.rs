@@ -128,7 +128,7 @@ impl Coordinator {
         result
     }
 
-    /// Notes that a chain of waits runs through these nodes. If one is slow, waiters pile up on all.
+    /// Notes a chain of waits through these nodes. If one is slow, waiters pile up on all.
     pub(super) fn note_chain(&self, nodes: &[u64], now: Timestamp) {
         let mut peers = self.peers.lock();
         if nodes.iter().any(|&node| peers.get(Some(node)).is_slow(now)) {

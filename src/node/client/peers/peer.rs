@@ -7,8 +7,8 @@
 //! | overloaded | callers also give up | gets a slot soon, or is refused | go in bundles | go |
 //! | silent | no reply for a timeout | is never refused | clean-ups join a bundle that waits | go |
 //!
-//! A wait for a hot key first needs a place (`keys.rs`). While the node is slow or a key has a line,
-//! the copies that keep waiters in their queues are further apart.
+//! A wait for a hot key first needs a place (`keys.rs`). While the node is slow or a key has a
+//! line, the copies that keep waiters in their queues are further apart.
 //!
 //! A copy that has had no reply is repeated by the first of these rules that applies:
 //!
