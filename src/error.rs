@@ -493,6 +493,9 @@ pub enum ValidateError {
 pub enum RevokeError {
     /// The key has no live lease.
     NotHeld,
+    /// The node of the key has not answered in time. The leases may have been revoked: ask for the
+    /// [holder](crate::Node::holder) before you revoke again.
+    Unanswered,
     /// The key's shard is not served by this [`Node`](crate::Node).
     NotServed {
         /// The state of the shard on this node.
@@ -508,6 +511,8 @@ pub enum RevokeError {
 pub enum LiftError {
     /// No lock-delay and no minimum hold blocks the key. It is free, or a live lease holds it.
     NotDelayed,
+    /// The node of the key has not answered in time. The delay may have been lifted.
+    Unanswered,
     /// The key's shard is not served by this [`Node`](crate::Node).
     NotServed {
         /// The state of the shard on this node.
@@ -851,6 +856,10 @@ impl fmt::Display for RevokeError {
                 "no live lease holds the key, so there is nothing to revoke: check the key, or \
                  acquire it",
             ),
+            Self::Unanswered => f.write_str(
+                "the node of the key has not answered, and may have revoked its leases: ask for \
+                 the holder before you revoke again",
+            ),
             &Self::NotServed { state, epoch } => NotServed { state, epoch }.fmt(f),
         }
     }
@@ -859,6 +868,9 @@ impl fmt::Display for RevokeError {
 impl fmt::Display for LiftError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Unanswered => f.write_str(
+                "the node of the key has not answered, and may have lifted the delay: try again",
+            ),
             Self::NotDelayed => f.write_str(
                 "the key is not kept free after a lease, so there is nothing to lift: acquire it, \
                  or revoke the lease that holds it",

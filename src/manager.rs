@@ -7,6 +7,7 @@
 //! - `acquire_all.rs`, `multi_lease.rs`: `acquire_all`; [`AcquireAll`], [`MultiLease`]
 //! - `batch.rs`: `try_acquire_many`, `try_acquire_all`
 //! - `builder.rs`: [`Builder`]
+//! - `by_key.rs`: the calls by key and token on a coordinating node, and for tasks
 //! - `checkpoint.rs`: `checkpoint`, `Builder::restore`
 //! - `confined.rs`: the calls by token on a node or under a term
 //! - `coordinated.rs`: on a coordinating node, the way to the coordinator
@@ -33,6 +34,7 @@ mod acquire;
 mod acquire_all;
 mod batch;
 pub(crate) mod builder;
+pub(crate) mod by_key;
 mod checkpoint;
 mod confined;
 pub(crate) mod coordinated;
@@ -67,6 +69,7 @@ pub use self::lease::Lease;
 use self::lease::release_error;
 pub use self::lost::Lost;
 pub use self::multi_lease::MultiLease;
+use self::remote::{Wait, blocking};
 #[cfg(feature = "retry")]
 pub use self::retry::Retry;
 pub use self::session::Session;
@@ -74,6 +77,7 @@ pub use self::stats::Stats;
 pub use self::upgrade::Upgrade;
 use crate::engine::authority::{self, KeeperThread};
 use crate::engine::driver::Driver;
+use crate::engine::seam::coordination::KeyOp;
 use crate::engine::{Engine, Located, Seen};
 use crate::error::{AcquireError, LiftError, ReleaseError, RenewError, RevokeError, ValidateError};
 use crate::queue::PlainRequest;
@@ -590,6 +594,9 @@ impl LockManager {
     ///
     /// [`RevokeError::NotHeld`] if the key has no live lease.
     pub fn revoke(&self, key: impl ToKey) -> Result<Holder, RevokeError> {
+        if let Some(asked) = self.ask(KeyOp::Revoke, &key, None, Wait::Block) {
+            return blocking(asked.revoked());
+        }
         let raw = self.key(&key);
         if let Some(space) = self.engine.spaces().of(raw) {
             let now = self.engine.time.now();
@@ -647,6 +654,9 @@ impl LockManager {
     #[doc(alias = "clear_lock_delay")]
     #[doc(alias = "force_unlock")]
     pub fn lift_delay(&self, key: impl ToKey) -> Result<Duration, LiftError> {
+        if let Some(asked) = self.ask(KeyOp::LiftDelay, &key, None, Wait::Block) {
+            return blocking(asked.lifted());
+        }
         let raw = self.key(&key);
         self.in_shard(raw, &key, || {
             self.engine

@@ -78,7 +78,9 @@ pub use self::log::{Change, LogBuilder, LogError, LogReplica, NextProposal, Prop
 use self::moves::ShardCounts;
 pub use self::served::Served;
 pub use self::shard::Shard;
-use crate::error::{AcquireError, BuildError};
+use crate::engine::seam::coordination::KeyOp;
+use crate::error::{AcquireError, BuildError, ValidateError};
+use crate::manager::remote::Wait;
 pub use crate::manager::{Durable, Flush};
 use crate::manager::{Lease, LockManager};
 use crate::queue::PlainRequest;
@@ -396,14 +398,19 @@ impl Node {
     ///
     /// [`NotServed`] if this node can't know the answer:
     ///
-    /// - The key's shard is not open.
+    /// - The key's shard is not open. A [coordinating](NodeBuilder::coordinating) node blocks for
+    ///   the node of the key instead, and says [`Frozen`](ShardState::Frozen) if that does not
+    ///   answer.
     /// - It is [`Open`](ShardState::Open), but its term has lapsed. Another node may have granted
     ///   the key.
     /// - Under [`Routing::Ranges`], the [key of a range](crate::Space::key) does not tell its
     ///   shard. If the node has no such lock and does not serve all keys, the state is
     ///   [`Unrouted`](ShardState::Unrouted). Try to lock the range instead.
     pub fn holder(&self, key: impl ToKey) -> Result<Option<Holder>, NotServed> {
-        self.read(&key, || self.locks.holder(&key))
+        match self.ask_holders(KeyOp::Holder, &key) {
+            Some(found) => Ok(found?.pop()),
+            None => self.locks.read_known(&key, || self.locks.holder(&key)),
+        }
     }
 
     /// Returns all live leases of `key`, like [`LockManager::holders`].
@@ -412,7 +419,8 @@ impl Node {
     ///
     /// Those of [`holder`](Self::holder).
     pub fn holders(&self, key: impl ToKey) -> Result<Vec<Holder>, NotServed> {
-        self.read(&key, || self.locks.holders(&key))
+        self.ask_holders(KeyOp::Holders, &key)
+            .unwrap_or_else(|| self.locks.read_known(&key, || self.locks.holders(&key)))
     }
 
     /// Does nothing, since a node has no reservation. It hides [`LockManager::resign`], so that the
@@ -423,29 +431,16 @@ impl Node {
         self.locks.resign();
     }
 
-    /// Returns what `read` has found while the key's shard was open throughout.
-    fn read<T>(&self, named: &impl ToKey, read: impl Fn() -> T) -> Result<T, NotServed> {
-        let shards = self.locks.engine().shards();
-        let key = self.key(named);
-        let _pin = shards.pin(key, named);
-        loop {
-            let before = self.handler().routes.generation();
-            self.check_known(key)?;
-            let found = read();
-            self.check_known(key)?;
-            if self.handler().routes.generation() == before {
-                return Ok(found);
-            }
-        }
-    }
-
-    /// Fails unless this node knows the holders of the key.
-    fn check_known(&self, key: Key) -> Result<(), NotServed> {
-        let engine = self.locks.engine();
-        match engine.spaces().of(key) {
-            Some(space) => engine.spaces().check_known(&space, key),
-            None => engine.terms().check_known(key),
-        }
+    /// Asks the node of the key for its leases, if this one coordinates and does not serve it.
+    fn ask_holders(&self, op: KeyOp, key: &impl ToKey) -> Option<Result<Vec<Holder>, NotServed>> {
+        let found = self.locks.ask(op, key, None, Wait::Block)?.holders_now();
+        Some(found.map_err(|error| match error {
+            ValidateError::NotServed { state, epoch } => NotServed { state, epoch },
+            _ => NotServed {
+                state: ShardState::Frozen,
+                epoch: 0,
+            },
+        }))
     }
 }
 

@@ -63,7 +63,9 @@ use crossbeam_utils::CachePadded;
 use foldhash::fast::RandomState;
 
 pub(crate) use self::entries::{AutoRenewal, Entry};
-pub(crate) use self::holders::{Holder, Holders, Lead, LeaveOutcome, Numbered, Numbering, delayed};
+pub(crate) use self::holders::{
+    GuardedEntries, Holder, Holders, Lead, LeaveOutcome, Numbered, Numbering, delayed,
+};
 pub(crate) use self::lanes::{Contention, Lanes, OpenLanes, Seat, Sharing};
 pub(crate) use self::light::Light;
 pub(crate) use self::ranges::{IntervalIndex, LockName, RangeAsk, RangeLock, RangeTable};
@@ -106,6 +108,9 @@ pub(crate) struct Request {
     pub(crate) unguarded: bool,
     /// The thread was already panicking when it made the request.
     pub(crate) unwinding: bool,
+    /// Its guard is on a coordinating node. So only that node renews the lease, and the guard's
+    /// token stays valid through an upgrade, whose reply may be lost.
+    pub(crate) is_remote: bool,
     /// Keeps the key's name stored, if the manager stores names.
     pub(crate) name: Option<Pin>,
     /// The shortages that the acquisition waits for, besides the end of a lease.
@@ -137,6 +142,7 @@ impl Request {
             entry: BY_TOKEN,
             unguarded: false,
             unwinding: std::thread::panicking(),
+            is_remote: false,
             name: None,
             waits: WaitPolicy::default(),
             work: None,

@@ -17,11 +17,16 @@
 //! - [`Once`]: an operation that runs once for each idempotency key, like the `Idempotency-Key` of
 //!   payment services. All callers get its outcome.
 //!
+//! On a [coordinating](crate::node::NodeBuilder::coordinating) node, all but the quorum work across
+//! the cluster. Their plain calls then block for other nodes: in a task, use the forms that end in
+//! `_async`.
+//!
 //! A leader, like the owner of a shard, may be paused for longer than its lease without noticing.
 //! So both have a fencing token. Pass it along with every write, to a resource that rejects old
 //! tokens ([`Fenced`](crate::Fenced)).
 
 mod election;
+mod keys;
 mod observer;
 pub mod once;
 mod quorum;
@@ -34,16 +39,3 @@ pub use self::once::{Once, OnceError};
 pub use self::quorum::Server;
 pub use self::quorum::{Asking, Claim, Node, NodeError, Quorum, QuorumError, QuorumLease};
 pub use self::shards::{Changes, Member, ShardPool};
-use crate::{Key, LockManager};
-
-/// Returns a key that belongs to the recipe of that name. No key that a user can name is equal to
-/// it.
-fn derived(locks: &LockManager, kind: &str, name: Key, number: u64) -> Key {
-    let mut bytes = Vec::with_capacity(64);
-    bytes.extend_from_slice(b"tenure::recipes/");
-    bytes.extend_from_slice(kind.as_bytes());
-    bytes.push(0);
-    bytes.extend_from_slice(&name.as_raw().to_be_bytes());
-    bytes.extend_from_slice(&number.to_be_bytes());
-    locks.key(bytes)
-}

@@ -21,6 +21,9 @@ pub(super) fn entry(time: &Timeline, tick: Tick, request: &Request, deadline: Ti
         entry.deadline = entry.cap;
         entry.auto_renewal = None;
     }
+    if request.is_remote {
+        entry.auto_renewal = None;
+    }
     entry
 }
 

@@ -122,6 +122,6 @@ remedies!(ReleaseError, NotServed:
     Retry for Unanswered;
     Over for Expired | Closed | AuthorityLost | InDoubt; Fix for NeverGranted);
 remedies!(ValidateError, NotServed: Retry for AuthorityLost | Unanswered; Over for Expired; Fix for NeverGranted);
-remedies!(RevokeError, NotServed: Over for NotHeld);
-remedies!(LiftError, NotServed: Over for NotDelayed);
+remedies!(RevokeError, NotServed: Retry for Unanswered; Over for NotHeld);
+remedies!(LiftError, NotServed: Retry for Unanswered; Over for NotDelayed);
 remedies!(DurableError, NotServed: Retry for Stalled | Unanswered; Over for Lost | SessionOver | Closed; Fix for NoJournal);

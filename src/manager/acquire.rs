@@ -167,8 +167,9 @@ enum Extras {
     /// The name of the key, until a short grant has failed.
     Name(ShortName),
     Request(Request),
-    /// The acquisition is under way on a coordinating node. Its state stays `New`.
-    Coordinated(Pending<Acquired>),
+    /// The acquisition is under way on a coordinating node, with the name of its key if that is
+    /// needed. Its state stays `New`.
+    Coordinated(Pending<Acquired>, Option<Arc<[u8]>>),
 }
 
 impl Extras {
@@ -828,7 +829,9 @@ impl<'m> Acquire<'m> {
     /// which has not been polled since, or it is in a lock-delay or minimum hold after its last
     /// lease.
     ///
-    /// Costs as much as [`LockManager::holder`](crate::LockManager::holder).
+    /// Costs as much as [`LockManager::holder`](crate::LockManager::holder), and blocks like that
+    /// on a coordinating node. There it may also be the lease that this acquisition was just
+    /// granted.
     #[must_use]
     pub fn holder(&self) -> Option<Holder> {
         if self.engine.is_closed() {
@@ -839,6 +842,11 @@ impl<'m> Acquire<'m> {
             State::Light(Some(ticket)) if engine.queues().is_answered(*ticket) => return None,
             State::Waiting(waiter) if waiter.is_answered() => return None,
             _ => {}
+        }
+        if self.is_coordinated()
+            && let Some(found) = self.holder_elsewhere()
+        {
+            return found.into_iter().next();
         }
         let now = engine.time.now();
         let seen = engine.leases().live(self.plain.key, now)?;

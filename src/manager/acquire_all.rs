@@ -45,7 +45,7 @@ use super::multi_lease::{Backing, DeferredSet, SPARE};
 use super::{Acquire, LockManager, MultiLease, Session};
 use crate::engine::Turn;
 use crate::engine::block_on::block_on;
-use crate::engine::seam::coordination::CoordinatedHolder;
+use crate::engine::seam::coordination::RemoteGuard;
 use crate::engine::ticks::BadTtl;
 use crate::error::AcquireError;
 use crate::queue::{LightRequest, PlainRequest, Request, Ticket, WaitPolicy, Waiter};
@@ -170,7 +170,7 @@ enum State<'m> {
 
 /// The coordinator's answer when it has all keys.
 struct CoordinatedGrant {
-    holder: Arc<dyn CoordinatedHolder>,
+    holder: Arc<dyn RemoteGuard>,
     /// In the order of the keys.
     tokens: Vec<FencingToken>,
 }

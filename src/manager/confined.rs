@@ -6,19 +6,16 @@
 use std::time::Duration;
 
 use super::LockManager;
-use super::coordinated::{answer, release_error, renew_error, target};
+use super::by_key::{Asked, Named, ask};
 use super::lease::{self, bad_ttl};
 use super::remote::{Wait, blocking};
-use crate::engine::seam::coordination::{Coordination, TokenOp, TokenReply};
+use crate::engine::seam::coordination::KeyOp;
 use crate::engine::ticks::{BadTtl, Renewal};
-use crate::error::{ReleaseError, RenewError, TransactionError, ValidateError};
+use crate::error::{ReleaseError, RenewError, ValidateError};
 use crate::routing::NotServed;
 use crate::snapshot::Holder;
-use crate::table::{Given, Name};
+use crate::table::Name;
 use crate::types::{FencingToken, Key, Tick, Timestamp, ToKey};
-
-/// The TTL of a call that has none. It only sets the pause before a repeat.
-const ANY_TTL: Duration = Duration::from_secs(10);
 
 impl LockManager {
     /// Renews a lease on a node or under a term. Also for a TTL that is out of range.
@@ -152,23 +149,52 @@ impl LockManager {
         name: &Name,
         named: &impl ToKey,
     ) -> Result<(), ReleaseError> {
-        if let Some(released) = self.release_elsewhere(name, named.key_bytes()) {
+        if self.engine.coordinator().is_some()
+            && let Some(released) = self.release_elsewhere(name, named.key_bytes())
+        {
             return released;
         }
         self.release_in_shard(name, named)
     }
 
-    /// Like [`release`](Self::release), but only on this node. It never waits, so it suits a drop.
-    pub(crate) fn release_locally(
+    /// Like [`release`](Self::release), but it never waits, so it suits a drop.
+    pub(crate) fn release_in_background(&self, key: Key, token: FencingToken) {
+        if self
+            .ask(KeyOp::Release, &key, Some(token), Wait::Skip)
+            .is_none()
+        {
+            // An error says that the lease is over.
+            let _ = self.release(key, token);
+        }
+    }
+
+    /// Returns what `read` has found while the key's shard was open throughout.
+    pub(crate) fn read_known<T>(
         &self,
-        key: Key,
-        token: FencingToken,
-    ) -> Result<(), ReleaseError> {
-        let Some(coordinator) = self.engine.coordinator() else {
-            return self.release(key, token);
-        };
-        coordinator.end_only_guard(key, token);
-        self.release_in_shard(&self.engine.name(key, token.to_token()), &key)
+        named: &impl ToKey,
+        read: impl Fn() -> T,
+    ) -> Result<T, NotServed> {
+        let shards = self.engine.shards();
+        let key = self.key(named);
+        let _pin = shards.pin(key, named);
+        loop {
+            let before = shards.generation();
+            self.check_known(key)?;
+            let found = read();
+            self.check_known(key)?;
+            if shards.generation() == before {
+                return Ok(found);
+            }
+        }
+    }
+
+    /// Fails unless this manager knows the holders of the key.
+    fn check_known(&self, key: Key) -> Result<(), NotServed> {
+        let engine = &*self.engine;
+        match engine.spaces().of(key) {
+            Some(space) => engine.spaces().check_known(&space, key),
+            None => engine.terms().check_known(key),
+        }
     }
 
     #[inline(never)]
@@ -234,101 +260,51 @@ impl LockManager {
     }
 }
 
-/// Each returns `None` if this node answers by itself: it has the shard without a journal, or does
-/// not coordinate, or the key does not tell its shard.
+/// Each returns `None` if this node answers by itself (`by_key.rs`).
 impl LockManager {
-    #[cold]
-    fn ask_elsewhere(
-        &self,
-        op: TokenOp,
-        name: &Name,
-        bytes: Option<&[u8]>,
-        ttl: Duration,
-    ) -> Option<Result<TokenReply, TransactionError>> {
-        let engine = &*self.engine;
-        let coordinator = engine.coordinator()?;
-        if name.key.space_of_lock().is_some() {
-            return None;
-        }
-        let target = target(engine, name.key, bytes.map_or(Given::Pinned, Given::Bytes)).ok()?;
-        let shards = engine.shards();
-        let position = target.place.start();
-        // With a journal, this node may be deposed. Only a commit makes its answer true (I1).
-        if !shards.is_closed_at(position) && !shards.has_journal_at(position) {
-            return None;
-        }
-        let call = coordinator.by_token(op, target, FencingToken::granted(name.token), ttl);
-        Some(blocking(answer(engine, Wait::Block, call)))
+    #[inline]
+    fn ask_for(&self, op: KeyOp, name: &Name, bytes: Option<&[u8]>) -> Option<Asked<'_>> {
+        self.engine.coordinator()?;
+        let named = Named {
+            key: name.key,
+            bytes,
+        };
+        let token = FencingToken::granted(name.token);
+        ask(&self.engine, op, (named, Some(token)), Wait::Block)
     }
 
-    #[inline]
+    #[inline(never)]
     fn renew_elsewhere(
         &self,
         name: &Name,
         bytes: Option<&[u8]>,
         ttl: Duration,
     ) -> Option<Result<Timestamp, RenewError>> {
-        self.engine.coordinator()?;
-        let until = self
-            .ask_elsewhere(TokenOp::Renew, name, bytes, ttl)?
-            .map(|outcome| outcome.until);
-        Some(until.map_err(|error| renew_error(error, FencingToken::granted(name.token))))
+        Some(blocking(
+            self.ask_for(KeyOp::Renew(ttl), name, bytes)?.deadline(),
+        ))
     }
 
-    #[inline]
+    #[cold]
+    #[inline(never)]
     fn release_elsewhere(
         &self,
         name: &Name,
         bytes: Option<&[u8]>,
     ) -> Option<Result<(), ReleaseError>> {
-        self.release_coordinated(self.engine.coordinator()?, name, bytes)
+        Some(blocking(
+            self.ask_for(KeyOp::Release, name, bytes)?.released(),
+        ))
     }
 
-    #[cold]
     #[inline(never)]
-    fn release_coordinated(
-        &self,
-        coordinator: &dyn Coordination,
-        name: &Name,
-        bytes: Option<&[u8]>,
-    ) -> Option<Result<(), ReleaseError>> {
-        let token = FencingToken::granted(name.token);
-        coordinator.end_only_guard(name.key, token);
-        let released = self.ask_elsewhere(TokenOp::Release(None), name, bytes, ANY_TTL)?;
-        Some(released.map(drop).map_err(|error| match error {
-            TransactionError::Unanswered => ReleaseError::InDoubt,
-            error => release_error(error, token),
-        }))
-    }
-
-    #[inline]
     pub(super) fn validate_elsewhere(
         &self,
         name: &Name,
         bytes: Option<&[u8]>,
     ) -> Option<Result<Holder, ValidateError>> {
-        self.engine.coordinator()?;
-        let key = name.key;
-        let token = FencingToken::granted(name.token);
-        Some(
-            match self.ask_elsewhere(TokenOp::Validate, name, bytes, ANY_TTL)? {
-                Ok(TokenReply {
-                    lease: Some((owner, mode)),
-                    until: deadline,
-                }) if deadline > self.now() => {
-                    let remaining = deadline.saturating_duration_since(self.now());
-                    Ok(Holder {
-                        key,
-                        owner,
-                        mode,
-                        token,
-                        deadline,
-                        remaining,
-                    })
-                }
-                Err(TransactionError::Lost { .. }) => Err(ValidateError::Expired { token }),
-                _ => Err(ValidateError::Unanswered),
-            },
-        )
+        Some(blocking(
+            self.ask_for(KeyOp::Validate, name, bytes)?.validated(),
+        ))
     }
 }

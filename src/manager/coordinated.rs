@@ -4,22 +4,21 @@
 //! Such a node has no fast paths. So each guard turns to the coordinator on its slow path.
 
 use std::fmt;
-use std::pin::pin;
-use std::task::{Context, Poll, Waker};
-use std::time::{Duration, Instant};
+use std::task::{Context, Poll};
+use std::time::Duration;
 
-use super::remote::{Wait, blocking, may_wait};
+pub(crate) use super::remote::answer;
+use super::remote::{Wait, blocking};
 use crate::engine::Engine;
-use crate::engine::block_on::block_on;
+use crate::engine::seam::Op;
 use crate::engine::seam::coordination::{
-    Asking, Conditions, CoordinatedHolder, CoordinatedLease, Coordination, Detail, Ending,
-    LeaseRequest, Place, Target,
+    Asking, Conditions, Coordination, Detail, LeaseRequest, Place, RemoteGuard, Target,
 };
-use crate::error::{AcquireError, ReleaseError, RenewError, SessionError, TransactionError};
+use crate::error::{AcquireError, SessionError, TransactionError};
 use crate::queue::{Acquired, PlainRequest};
 use crate::sync::Arc;
-use crate::table::{Given, Handle};
-use crate::types::{FencingToken, Key, MAX_PERMITS, Mode, OwnerId, Tick, Timestamp, Token};
+use crate::table::Given;
+use crate::types::{Key, MAX_PERMITS, Mode, OwnerId, Timestamp, Token};
 
 /// A `max_hold` shortens no TTL below this, so that the grant outlasts its reply.
 const SHORTEST_HOLD: Duration = Duration::from_secs(1);
@@ -32,6 +31,10 @@ impl<T> Pending<T> {
         request: impl Future<Output = Result<T, AcquireError>> + Send + Sync + 'static,
     ) -> Self {
         Self(Box::new(Box::pin(request)))
+    }
+
+    pub(crate) fn of(request: Asking<T>) -> Self {
+        Self(Box::new(request))
     }
 
     /// Must not be called again after it was ready.
@@ -55,48 +58,6 @@ impl<T> fmt::Debug for Pending<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Pending")
     }
-}
-
-/// Waits for a call of the coordinator in that way. The future is boxed, so that it does not
-/// enlarge those of other managers.
-#[cold]
-#[inline(never)]
-pub(crate) fn answer<T, E: From<TransactionError>>(
-    engine: &Engine,
-    wait: Wait,
-    call: impl Future<Output = Result<T, E>>,
-) -> impl Future<Output = Result<T, E>> {
-    Box::pin(async move {
-        let answer = match wait {
-            Wait::Yield => Some(call.await),
-            Wait::Block if may_wait() => block_on(call, real_time_limit(engine), Some(engine)),
-            _ => match pin!(call).poll(&mut Context::from_waker(Waker::noop())) {
-                Poll::Ready(answer) => Some(answer),
-                Poll::Pending => None,
-            },
-        };
-        answer.unwrap_or_else(|| Err(TransactionError::Unanswered.into()))
-    })
-}
-
-/// When a blocked thread stops waiting for the coordinator. A call gives up by the node's clock. So
-/// it needs this limit only on a clock that no thread may be moving.
-fn real_time_limit(engine: &Engine) -> Option<Instant> {
-    let coordinator = engine.coordinator()?;
-    if engine.time.is_real_time() {
-        return None;
-    }
-    Instant::now().checked_add(coordinator.patience())
-}
-
-/// Waits for a call of the coordinator that goes on in the background, such as a release.
-pub(super) async fn await_ending(
-    engine: &Engine,
-    ending: Result<Ending, TransactionError>,
-    wait: Wait,
-) -> Result<(), TransactionError> {
-    let coordinator = engine.coordinator().ok_or(TransactionError::Closed)?;
-    answer(engine, wait, coordinator.await_ending(ending?)).await
 }
 
 /// Fails for a TTL or a mode that no node would grant.
@@ -154,21 +115,9 @@ pub(super) fn lease_request(plain: &PlainRequest, mode: Mode) -> LeaseRequest {
             at_least: plain.at_least,
             ..Conditions::default()
         },
-        max_hold: None,
         session: None,
-        is_reentrant: false,
         may_wait: false,
         is_persistent: false,
-    }
-}
-
-/// The parts of the guard of an entry. With its deadline in the past, no fast path takes it.
-pub(super) fn acquired(entry: &dyn CoordinatedLease, token: FencingToken) -> Acquired {
-    let mode = entry.holder().mode().unwrap_or_default();
-    Acquired {
-        handle: Handle::queued(mode.code(), entry.number()),
-        token: token.to_token(),
-        deadline: Tick::ZERO,
     }
 }
 
@@ -180,16 +129,15 @@ pub(super) fn acquire(
     mut request: LeaseRequest,
 ) -> Pending<Acquired> {
     let target = check(engine, request.ttl, request.mode).and_then(|()| target(engine, key, given));
-    if let (Some(max_hold), None) = (request.max_hold, &request.session) {
-        // The key is free only when the shard's deadline has passed.
+    if let (Some(max_hold), None) = (request.conditions.max_hold, &request.session) {
+        // A node of release 0.3.0 frees the key only when its deadline has passed.
         let longest = engine.time.nearest_ttl(max_hold.max(SHORTEST_HOLD));
         request.ttl = request.ttl.min(longest);
     }
-    let asking = target.map(|target| coordinator.acquire(target, request));
-    Pending::new(async move {
-        let entry = asking?.await?;
-        Ok(acquired(&*entry, entry.token()))
-    })
+    match target {
+        Ok(target) => Pending::of(coordinator.acquire(target, request)),
+        Err(error) => Pending::new(async { Err(error) }),
+    }
 }
 
 /// Grants a lease that no fast path has granted, here or by the coordinator.
@@ -225,22 +173,6 @@ pub(super) fn try_acquire(
     .block(engine)
 }
 
-pub(super) fn renew_error(error: TransactionError, token: FencingToken) -> RenewError {
-    match error {
-        TransactionError::Unanswered => RenewError::Unanswered,
-        TransactionError::Closed => RenewError::Closed,
-        _ => RenewError::Expired { token },
-    }
-}
-
-pub(super) fn release_error(error: TransactionError, token: FencingToken) -> ReleaseError {
-    match error {
-        TransactionError::Unanswered => ReleaseError::Unanswered,
-        TransactionError::Closed => ReleaseError::Closed,
-        _ => ReleaseError::Expired { token },
-    }
-}
-
 pub(super) fn session_error(error: TransactionError) -> SessionError {
     match error {
         TransactionError::Unanswered => SessionError::Unanswered,
@@ -249,29 +181,16 @@ pub(super) fn session_error(error: TransactionError) -> SessionError {
     }
 }
 
-/// Asks the shards of a holder, and returns its deadline if its locks are in force. Without an
+/// Asks the shards of a guard, and returns its deadline if its leases are in force. Without an
 /// answer, the deadline that is known decides.
 pub(super) fn live_until(
     engine: &Engine,
-    holder: &dyn CoordinatedHolder,
+    guard: &Arc<dyn RemoteGuard>,
     wait: Wait,
 ) -> Option<Timestamp> {
-    // The holder has noted the result.
-    let _ = blocking(answer(engine, wait, holder.confirm(None)));
-    holder.live_until()
-}
-
-/// Renews the leases of a holder. The `token` is for the error.
-pub(super) async fn renew(
-    engine: &Engine,
-    holder: &dyn CoordinatedHolder,
-    token: FencingToken,
-    ttl: Duration,
-    wait: Wait,
-) -> Result<Timestamp, RenewError> {
-    let renewed = answer(engine, wait, holder.spawn_confirm(Some(ttl))).await;
-    let until = renewed.map_err(|error| renew_error(error, token))?.until;
-    Ok(until.unwrap_or_else(|| engine.time.precise_now().saturating_add(ttl)))
+    // The guard has noted the result.
+    let _ = blocking(answer(engine, wait, Arc::clone(guard).call(Op::Check)));
+    guard.live_until()
 }
 
 /// The error of a wait that had no time.

@@ -172,7 +172,7 @@ impl Durable {
     }
 
     /// Waits for a coordinator's check of its locks, which each shard answers after a flush.
-    pub(super) fn coordinated(
+    pub(crate) fn coordinated(
         engine: &Engine,
         check: Answer<Result<Confirmed, TransactionError>>,
     ) -> Self {

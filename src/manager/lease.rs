@@ -186,8 +186,8 @@ impl<'m> Lease<'m> {
 
     /// The deadline of the lease on this manager, whatever its term is.
     fn last_deadline(&self) -> Tick {
-        if let Some(entry) = self.coordinated() {
-            return self.tick_of(entry.holder().deadline().unwrap_or_default());
+        if let Some(guard) = self.coordinated() {
+            return self.tick_of(guard.known().deadline.unwrap_or_default());
         }
 
         // The lease may have been renewed by token.
@@ -447,11 +447,8 @@ impl<'m> Lease<'m> {
     /// leases.
     #[must_use]
     pub fn mode(&self) -> Mode {
-        if let Some(entry) = self.coordinated() {
-            return entry
-                .holder()
-                .mode()
-                .unwrap_or(self.handle().mode::<Wide>());
+        if let Some(guard) = self.coordinated() {
+            return guard.known().mode.unwrap_or(self.handle().mode::<Wide>());
         }
 
         let engine = self.engine.get();
@@ -498,8 +495,8 @@ impl<'m> Lease<'m> {
     /// # Ok::<(), tenure::AcquireError>(())
     /// ```
     pub fn lost(&self) -> Lost {
-        if let Some(entry) = self.coordinated() {
-            return Lost::new(entry.holder().signal()).of(self.engine.get());
+        if let Some(guard) = self.coordinated() {
+            return Lost::new(guard.signal()).of(self.engine.get());
         }
 
         let deadline = self.known_deadline();

@@ -10,7 +10,7 @@ use super::engine_ref::EngineRef;
 use super::lease::bad_ttl;
 use super::remote::{Wait, blocking};
 use super::{Lost, Session};
-use crate::engine::seam::coordination::CoordinatedHolder;
+use crate::engine::seam::coordination::RemoteGuard;
 use crate::engine::seam::{Member, Op};
 use crate::error::{RenewError, SessionError};
 use crate::sync::Arc;
@@ -43,7 +43,7 @@ pub(super) enum Backing<'m> {
 /// Leases that a coordinator has (`confined.rs`).
 pub(super) struct CoordinatedSet<'m> {
     pub(super) engine: EngineRef<'m>,
-    pub(super) holder: Arc<dyn CoordinatedHolder>,
+    pub(super) holder: Arc<dyn RemoteGuard>,
 }
 
 /// Leases that a record has (`engine/session/deferred/sets.rs`).

@@ -2,10 +2,12 @@
 
 use std::collections::VecDeque;
 
+use super::remote::Wait;
 use super::{Events, LockManager, Lost};
 use crate::engine::Seen;
 #[cfg(feature = "histograms")]
 use crate::engine::metrics::Histograms;
+use crate::engine::seam::coordination::KeyOp;
 use crate::error::Cycle;
 use crate::queue::Signal;
 use crate::routing::ShardState;
@@ -19,8 +21,15 @@ impl LockManager {
     /// While a term has lapsed, or the key's shard is on its way to another node, this is the last
     /// holder that the manager knows of. After a lapse, its `remaining` time is zero.
     /// [`Node::holder`](crate::Node::holder) fails then instead.
+    ///
+    /// A [coordinating](crate::node::NodeBuilder::coordinating) node blocks for the node of the
+    /// key. If that does not answer, the result is `None`: to tell the two apart, call
+    /// [`Node::holder`](crate::Node::holder) or [`holder_async`](Self::holder_async).
     #[must_use]
     pub fn holder(&self, key: impl ToKey) -> Option<Holder> {
+        if let Some(asked) = self.ask(KeyOp::Holder, &key, None, Wait::Block) {
+            return asked.holders_now().ok()?.pop();
+        }
         self.longest_holder(self.key(&key))
     }
 
@@ -46,6 +55,9 @@ impl LockManager {
     /// Returns the live leases of `key`, in the order of their tokens.
     #[must_use]
     pub fn holders(&self, key: impl ToKey) -> Vec<Holder> {
+        if let Some(asked) = self.ask(KeyOp::Holders, &key, None, Wait::Block) {
+            return asked.holders_now().unwrap_or_default();
+        }
         self.all_holders(self.key(&key))
     }
 
@@ -71,7 +83,9 @@ impl LockManager {
     /// Like [`Lease::lost`](crate::Lease::lost), for leases with a guard elsewhere, or without one.
     /// If the lease was over before this call, the result is [`Revoked`](crate::Loss::Revoked),
     /// however it ended. On a node that does not have the key's shard, it is
-    /// [`Moved`](crate::Loss::Moved).
+    /// [`Moved`](crate::Loss::Moved). A [coordinating](crate::node::NodeBuilder::coordinating) node
+    /// follows the lease on any node instead, and says [`Unwatched`](crate::Loss::Unwatched) if that
+    /// does not answer at first.
     pub fn lost(&self, key: impl ToKey, token: FencingToken) -> Lost {
         let engine = &*self.engine;
         let name = engine.name(key.to_key(&engine.seed), token.to_token());
@@ -79,6 +93,11 @@ impl LockManager {
             return lock.lost();
         }
         let _pin = engine.shards().pin(name.key, &key);
+        if engine.coordinator().is_some()
+            && let Some(lost) = self.lost_anywhere(self.named(&key), token)
+        {
+            return lost;
+        }
         if engine
             .shards()
             .check(name.key)

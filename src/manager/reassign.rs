@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use super::lease::renew_error;
+use super::remote::{Wait, blocking};
 use super::{Lease, LockManager};
 use crate::engine::RaiseFailure;
+use crate::engine::seam::coordination::KeyOp;
 use crate::error::{AcquireError, RenewError};
 use crate::queue::{PlainRequest, Request};
 use crate::table::{Name, RenewalFailure};
@@ -46,6 +48,12 @@ impl LockManager {
     ) -> Result<Timestamp, RenewError> {
         let engine = &*self.engine;
         let name = engine.name(self.key(&key), token.to_token());
+        if engine.coordinator().is_some() {
+            self.check_ttl(ttl)?;
+        }
+        if let Some(asked) = self.ask(KeyOp::SetTtl(ttl), &key, Some(token), Wait::Block) {
+            return blocking(asked.deadline());
+        }
         let term = engine.authority().term_end(name.key, name.token);
         let deadline = engine.terms().deadline_within(term, engine.time.now(), ttl);
         let deadline = deadline.map_err(|bad| self.ttl_error(&key, ttl, bad))?;
@@ -104,6 +112,11 @@ impl LockManager {
             return self.renew(name.key, token, ttl);
         }
         if engine.coordinator().is_some() {
+            let tokens = (token, at_least);
+            let asked = self.renew_at_least_anywhere(self.named(&key), tokens, ttl, Wait::Block);
+            if let Some(renewed) = blocking(asked) {
+                return renewed;
+            }
             // The renewal may wait for a journal, and must not hold up the shard meanwhile.
             self.in_shard(name.key, &key, || self.raise(&name, at_least))?;
             return self.renew(key, token, ttl);
@@ -174,6 +187,9 @@ impl LockManager {
     ) -> Result<(), RenewError> {
         let name = self.engine.name(self.key(&key), token.to_token());
         let owner = owner.into();
+        if let Some(asked) = self.ask(KeyOp::Transfer(owner), &key, Some(token), Wait::Block) {
+            return blocking(asked.deadline()).map(drop);
+        }
         if let Some(lock) = self.in_space(name.key, token) {
             return lock.transfer(owner);
         }
@@ -233,9 +249,14 @@ impl LockManager {
         if engine.spaces().of(plain.key).is_some() {
             return Err(AcquireError::NotInSpace);
         }
-        let mut request = Request::plain(plain);
-        request.name = engine.shards().name_of(plain.key, &key);
-        let acquired = engine.requests().replace(&request)?;
+        let elsewhere = engine
+            .coordinator()
+            .and_then(|_| blocking(self.replace_anywhere(self.named(&key), &plain, Wait::Block)));
+        let acquired = elsewhere.unwrap_or_else(|| {
+            let mut request = Request::plain(plain);
+            request.name = engine.shards().name_of(plain.key, &key);
+            engine.requests().replace(&request)
+        })?;
         Ok(Lease::new(
             engine,
             plain.key,

@@ -11,11 +11,13 @@ use std::time::Instant;
 
 use crate::engine::Engine;
 use crate::engine::block_on::block_on;
-use crate::engine::seam::{Answers, Member, Op, Outcome};
-use crate::error::TransactionError;
+use crate::engine::seam::coordination::{Calling, Confirmed};
+use crate::engine::seam::{Answers, Failure, Member, Op, Outcome};
+use crate::error::{ReleaseError, RenewError, TransactionError};
 use crate::queue::LockName;
+use crate::routing::NotServed;
 use crate::sync::Arc;
-use crate::types::Token;
+use crate::types::{FencingToken, Tick, Token};
 
 thread_local! {
     static MAY_WAIT: Cell<bool> = const { Cell::new(true) };
@@ -52,12 +54,105 @@ pub(crate) fn blocking<T>(call: impl Future<Output = T>) -> T {
     }
 }
 
+/// Waits for a call of the coordinator in that way. The future is boxed, so that it does not
+/// enlarge those of other managers.
+#[cold]
+#[inline(never)]
+pub(crate) fn answer<T, E: From<TransactionError>>(
+    engine: &Engine,
+    wait: Wait,
+    call: impl Future<Output = Result<T, E>>,
+) -> impl Future<Output = Result<T, E>> {
+    Box::pin(async move {
+        let answer = match wait {
+            Wait::Yield => Some(call.await),
+            Wait::Block if may_wait() => block_on(call, real_time_limit(engine), Some(engine)),
+            _ => match pin!(call).poll(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(answer) => Some(answer),
+                Poll::Pending => None,
+            },
+        };
+        answer.unwrap_or_else(|| Err(TransactionError::Unanswered.into()))
+    })
+}
+
+/// When a blocked thread stops waiting for the coordinator. A call gives up by the node's clock. So
+/// it needs this limit only on a clock that no thread may be moving.
+fn real_time_limit(engine: &Engine) -> Option<Instant> {
+    let coordinator = engine.coordinator()?;
+    if engine.time.is_real_time() {
+        return None;
+    }
+    Instant::now().checked_add(coordinator.patience())
+}
+
 /// The calls of one request that have been forwarded.
 #[derive(Clone, Debug)]
 pub(crate) struct Sent {
     pub(crate) answers: Arc<Answers>,
     /// A verdict that is missing counts against this lock.
     pub(crate) lock: Option<LockName>,
+}
+
+/// A call of a lease's guard that is remote: its lease has moved, or a coordinator has it.
+pub(crate) enum RemoteCall {
+    Forwarded(Sent),
+    Coordinated(Calling<'static, Confirmed>),
+}
+
+/// Why such a call has failed.
+pub(crate) enum RemoteFailure {
+    Over,
+    NotServed(NotServed),
+    Unanswered,
+    Closed,
+}
+
+impl RemoteCall {
+    /// The tick until which the lease is safe.
+    pub(crate) async fn result(self, engine: &Engine, wait: Wait) -> Result<Tick, RemoteFailure> {
+        match self {
+            Self::Forwarded(sent) => {
+                let outcome = sent.outcome(engine, wait).await;
+                outcome
+                    .result()
+                    .map_err(|((key, _), failure)| match failure {
+                        Failure::Unanswered => {
+                            RemoteFailure::NotServed(engine.forwarding().refusal(&outcome, key))
+                        }
+                        _ => RemoteFailure::Over,
+                    })
+            }
+            Self::Coordinated(call) => match answer(engine, wait, call).await {
+                Ok(Confirmed { until, .. }) => {
+                    Ok(until.map_or(Tick::ENDLESS, |until| engine.time.tick_of(until)))
+                }
+                Err(TransactionError::Unanswered) => Err(RemoteFailure::Unanswered),
+                Err(TransactionError::Closed) => Err(RemoteFailure::Closed),
+                Err(_) => Err(RemoteFailure::Over),
+            },
+        }
+    }
+}
+
+impl RemoteFailure {
+    pub(crate) fn of_renewal(self, token: FencingToken) -> RenewError {
+        match self {
+            Self::Over => RenewError::Expired { token },
+            Self::NotServed(refusal) => refusal.into(),
+            Self::Unanswered => RenewError::Unanswered,
+            Self::Closed => RenewError::Closed,
+        }
+    }
+
+    pub(crate) fn of_release(self, token: FencingToken) -> ReleaseError {
+        match self {
+            Self::Over => ReleaseError::Expired { token },
+            Self::NotServed(refusal) => refusal.into(),
+            Self::Unanswered => ReleaseError::Unanswered,
+            Self::Closed => ReleaseError::Closed,
+        }
+    }
 }
 
 /// Forwards a call for each of these locks.

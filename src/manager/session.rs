@@ -11,7 +11,8 @@ use super::engine_ref::EngineRef;
 use super::lost::Lost;
 use super::remote::{Wait, blocking};
 use super::{Acquire, Lease, LockManager, coordinated};
-use crate::error::{AcquireError, SessionError, TransactionError};
+use crate::engine::seam::coordination::SessionOp;
+use crate::error::{AcquireError, SessionError};
 use crate::queue::{PlainRequest, SessionCore, Signal, add_watch};
 use crate::routing::Span;
 use crate::sync::Arc;
@@ -412,16 +413,12 @@ impl<'m> Session<'m> {
         }
         if let Some(coordinator) = self.coordinator() {
             let was_live = engine.sessions().close(&self.core);
-            let ending = coordinator.end_session(&self.core);
-            let ending = if was_live {
-                Ok(ending)
-            } else {
-                drop(ending);
-                Err(TransactionError::Ended)
-            };
-            return coordinated::await_ending(engine, ending, wait)
-                .await
-                .map_err(coordinated::session_error);
+            let ending = coordinator.on_session(&self.core, SessionOp::End);
+            if !was_live {
+                return Err(SessionError::Over);
+            }
+            let ended = coordinated::answer(engine, wait, ending).await;
+            return ended.map(drop).map_err(coordinated::session_error);
         }
         let has_all_left = self.has_moved_leases() && self.is_empty();
         let confirmed = if has_all_left {
@@ -471,7 +468,7 @@ impl Drop for Session<'_> {
             // An error says that it has expired, which is as good.
             let _ = self.engine.get().leases().end_session(&self.core, failed);
             if let Some(coordinator) = self.coordinator() {
-                coordinator.end_session(&self.core);
+                coordinator.on_session(&self.core, SessionOp::End);
             }
         }
     }

@@ -159,7 +159,7 @@ impl<'a, 'm> Upgrade<'a, 'm> {
     }
 
     fn block(mut self, deadline: Option<Instant>) -> Result<(), AcquireError> {
-        if self.lease.coordinated().is_some()
+        if self.lease.is_coordinated()
             && deadline.is_some_and(|deadline| deadline <= Instant::now())
         {
             return self.upgrading.try_coordinated(self.lease);
@@ -203,7 +203,7 @@ impl Upgrading {
         context: &mut Context<'_>,
     ) -> Poll<Result<(), AcquireError>> {
         if let State::New = self.state {
-            if self.coordinated.is_some() || lease.coordinated().is_some() {
+            if self.coordinated.is_some() || lease.is_coordinated() {
                 return self.poll_coordinated(lease, context);
             }
             if lease.covers(self.mode, self.wait) {

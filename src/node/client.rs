@@ -1,8 +1,8 @@
 //! The coordinator: it takes the locks of a guard on whichever nodes serve them.
 //!
-//! Each transaction, lease and set of leases is a *holder*, which the shards know as a transaction
-//! by id (`node/holders.rs`). That gives each request an identity, its id and *step*, so any
-//! message may be repeated. A key of this node is locked in the same way, without the network.
+//! Each transaction, lease and set of leases is a *holder*, of which the shards keep a record
+//! (`node/holders.rs`). That gives each request an identity, its id and *step*, so any message may
+//! be repeated. A key of this node is locked in the same way, without the network.
 //!
 //! | file | job |
 //! |---|---|
@@ -12,9 +12,11 @@
 //! | `waiting.rs`, `turns.rs`, `stamps.rs` | a wait; its turn; the time of the cluster |
 //! | `retries.rs` | one request for a loop of short timeouts |
 //! | `deadlock.rs`, `probes.rs` | the search for a cycle across nodes; that of release 0.3.0 |
-//! | `upkeep.rs` | automatic renewal, and the watch for a loss |
-//! | `leases.rs`, `sessions.rs` | the holders of leases, and the sessions that have them |
-//! | `tally.rs` | the entries of a reentrant lease, as its shard counts them |
+//! | `upkeep.rs`, `renewals.rs` | the heartbeats of one holder; those that many share |
+//! | `watches.rs` | the report of a loss |
+//! | `leases.rs`, `sessions.rs` | the guards of leases, and the sessions that have them |
+//! | `keys.rs` | calls by key and by token |
+//! | `adapters.rs` | leases on nodes of release 0.3.0 |
 //! | `delivery.rs` | a request for each node, repeated until it is answered |
 //! | `heartbeats.rs` | a renewal whose answer may come after its caller has left |
 //! | `peers.rs` | flow control: which copies may go to a slow or silent node |
@@ -47,37 +49,41 @@
 //!    that was not durable, and a late request may then be granted anew. Only the token shows that.
 //! 3. *A deadline counts from before its request was first sent.* So no delay makes it too late.
 //! 4. *Only the coordinator renews.* So the locks of one that has crashed end within their TTL.
-//! 5. *Only a caller releases, and never a timer.* A shard knows no session and no `max_hold`, and
-//!    may have told a later deadline to a caller that has the token.
+//! 5. *Only a caller releases, and never a timer.* A shard may have told a later deadline to a
+//!    caller that has the token. It ends a session and a `max_hold` by itself.
 //! 6. *Each request brings the holder's rollbacks and aborts that are not durable yet.* A node
 //!    carries them out first. So no call overtakes them, and no two steps get one token.
 //!
 //! # Locks
 //!
 //! No mutex of this layer is held while another one is taken, a task is polled or dropped, or the
-//! [`Host`] is called. `retries.rs` has the one exception.
+//! [`Host`] is called. `retries.rs` and `renewals.rs` have an exception each, and the drop of a
+//! holder takes the list of leases.
 
+pub(crate) mod adapters;
 mod deadlock;
 mod delivery;
 mod heartbeats;
 mod holder;
+mod keys;
 mod leases;
 mod locking;
 mod locks;
 mod packing;
 mod peers;
 mod probes;
+mod renewals;
 mod retries;
 mod routes;
 mod seam;
 mod sessions;
 mod stamps;
-pub(crate) mod tally;
 mod tasks;
 mod timers;
 mod turns;
 mod upkeep;
 mod waiting;
+mod watches;
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -87,6 +93,7 @@ use self::deadlock::BusyNodes;
 use self::delivery::Inboxes;
 use self::leases::Leases;
 use self::peers::Peers;
+use self::renewals::Schedule;
 use self::routes::Routes;
 use self::sessions::Sessions;
 pub(crate) use self::stamps::Stamps;
@@ -148,6 +155,7 @@ pub(crate) struct Coordinator {
     overdue: AtomicU64,
     leases: Mutex<Leases>,
     sessions: Mutex<Sessions>,
+    schedule: Mutex<Schedule>,
 }
 
 impl Coordinator {
@@ -178,6 +186,7 @@ impl Coordinator {
             is_closed: AtomicBool::new(false),
             leases: Mutex::default(),
             sessions: Mutex::default(),
+            schedule: Mutex::default(),
         }
     }
 
@@ -207,7 +216,8 @@ impl Coordinator {
         self.host.close();
         let sessions = std::mem::take(&mut *self.sessions.lock());
         let leases = std::mem::take(&mut *self.leases.lock());
-        drop((sessions, leases));
+        let schedule = std::mem::take(&mut *self.schedule.lock());
+        drop((sessions, leases, schedule));
     }
 }
 

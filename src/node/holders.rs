@@ -14,7 +14,8 @@
 //! | `adapters.rs` | calls by id and forwarded calls, above the evaluator |
 //! | `pieces.rs` | whether an absent piece of a range was released or lost |
 //! | `absent.rs` | holders that have no record here, and yet are not new |
-//! | `entered.rs` | calls by token for a coordinator's reentrant leases |
+//! | `leases.rs`, `receipts.rs` | calls that go to a lease itself; what their repeats find |
+//! | `reentries.rs` | the further entries of a lease, and its releases by token |
 //! | `moves.rs` | export and import; locks that come from a guard, or go to one |
 //! | `cut.rs` | the changes for a journal |
 //! | `seam.rs` | the calls of the engine |
@@ -52,13 +53,15 @@ mod call;
 mod commit;
 mod cut;
 mod ended;
-mod entered;
 mod evaluate;
+mod leases;
 mod moves;
 mod pieces;
 mod queueing;
+mod receipts;
 mod record;
 mod record_map;
+mod reentries;
 mod request;
 mod seam;
 mod verdicts;
@@ -75,22 +78,23 @@ use crossbeam_utils::CachePadded;
 use foldhash::fast::{FixedState, RandomState};
 
 use self::absent::Absent;
+use self::adapters::entered::Entered;
 pub(super) use self::adapters::orders::{CLOSED, Location, Named, Outcome};
 pub(super) use self::book::Shard;
 use self::book::State;
 pub(super) use self::call::Address;
 use self::ended::Ended;
-use self::entered::Entered;
+pub(super) use self::leases::{Change, Failure, Sighting, sight};
 pub(super) use self::queueing::Queueing;
 pub(super) use self::request::{Asked, Pending, Progress, Target};
 pub(super) use self::verdicts::{Piece, Shards};
 use super::exported::{SavedHolders, SavedTransaction};
 use super::journal::Log;
 use crate::engine::Engine;
-use crate::queue::TransactionCore;
+use crate::queue::{TransactionCore, Waiter};
 use crate::routing::{NotServed, Routing, ShardState, ShardedLock, Span, SpanMap};
 use crate::sync::shrink::shrink;
-use crate::sync::{Arc, AtomicU64, MODELLED, Mutex, MutexGuard, Ordering};
+use crate::sync::{Arc, AtomicBool, AtomicU64, MODELLED, Mutex, MutexGuard, Ordering};
 use crate::types::{HolderId, Tick, Timestamp};
 
 const STRIPES: usize = if MODELLED { 1 } else { 64 };
@@ -114,6 +118,8 @@ pub(crate) struct Holders {
     ended: Ended,
     absent: Absent,
     entered: Entered,
+    /// Set before a book gets its first further entry. It saves other releases by token a look.
+    has_reentries: AtomicBool,
     /// The tick of the alarm for the next sweep, or `u64::MAX`.
     next_sweep: AtomicU64,
 }
@@ -140,6 +146,8 @@ struct Holder {
     turn: Option<Vec<Waker>>,
     /// A rollback has met a lock that it could not change, since a shard was exported.
     has_unsettled: bool,
+    /// The last upgrade of a lease's guard that has waited.
+    upgrade: Option<Arc<Waiter>>,
     plain: Plain,
 }
 
@@ -177,6 +185,7 @@ impl Holders {
             ended: Ended::new(),
             absent: Absent::default(),
             entered: Entered::default(),
+            has_reentries: AtomicBool::new(false),
             next_sweep: AtomicU64::new(Tick::ENDLESS.0),
         }
     }

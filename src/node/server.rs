@@ -6,7 +6,10 @@
 //! | this file | the node as the host of its coordinator |
 //! | `jobs.rs`, `limit.rs` | requests whose replies have to wait, and their repeats; their limit |
 //! | `serve.rs` | takes a request to the evaluator of each shard |
-//! | `grants.rs`, `tokens.rs` | requests for locks; calls by token |
+//! | `grants.rs` | requests for locks |
+//! | `leases.rs`, `sessions.rs` | calls for a key or a lease; those for a session |
+//! | `watches.rs` | requests that wait for a loss, or for another holder |
+//! | `tokens.rs` | the calls by token of release 0.3.0 |
 //! | `draft.rs`, `flushes.rs` | verdicts that wait for their journals; the jobs of each flush |
 //! | `routes.rs` | what a reply says about the places of shards |
 //! | `waiting.rs`, `waits.rs` | requests that wait; their turns, and where holders wait |
@@ -21,15 +24,18 @@ mod gatherings;
 mod grants;
 mod graph;
 mod jobs;
+mod leases;
 mod limit;
 mod placeholders;
 mod probes;
 mod proofs;
 mod routes;
 mod serve;
+mod sessions;
 mod tokens;
 mod waiting;
 mod waits;
+mod watches;
 
 use std::sync::Weak;
 use std::time::Duration;

@@ -9,6 +9,7 @@
 
 pub(super) mod format;
 pub(super) mod format_1;
+pub(super) mod leases;
 pub(super) mod parts;
 pub(super) mod waits;
 
@@ -18,14 +19,15 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::leases::{Entry, LeaseOp, LeaseState, LeaseTerms, Refusal};
 use self::waits::{Graph, Queued, Search, Turn};
-use crate::engine::seam::coordination::{Conditions, Detail, Place, Target, TokenOp};
+use crate::engine::seam::coordination::{Detail, Place, Target};
 use crate::error::AcquireError;
 use crate::queue::LockName;
 use crate::routing::Span;
 use crate::sync::Arc;
 
-use crate::types::{Epoch, HolderId, Key, Mode, Nanos, OwnerId, Token};
+use crate::types::{Epoch, HolderId, Key, Loss, Mode, Nanos, OwnerId, Token};
 
 /// The most items of a request, and the most spans of a reply.
 pub(crate) const MOST_ITEMS: usize = 2048;
@@ -51,6 +53,9 @@ pub(crate) struct Item {
     pub(crate) token: Token,
     /// The holder counts on the grant of that step, which may not have been durable.
     pub(crate) needs_step: bool,
+    /// Its step is the number of an entry of the lease, or `BY_TOKEN`. So the call goes to the lease
+    /// itself, and not to the holder's record. Format 1 has no such flag.
+    pub(crate) names_entry: bool,
     /// Set if a summary can stand for it. It is not sent.
     pub(crate) seen: Option<Seen>,
 }
@@ -86,6 +91,11 @@ impl Digest {
         bytes[16..24].copy_from_slice(&token.0.to_le_bytes());
         bytes[24..].copy_from_slice(&step.to_le_bytes());
         self.0 = self.0.wrapping_add(xxh3_64(&bytes));
+    }
+
+    /// Adds the locks of another digest.
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.0 = self.0.wrapping_add(other.0);
     }
 
     /// Notes that a piece of a range ends or begins at that border. Two pieces that meet cancel
@@ -136,13 +146,15 @@ impl Item {
     }
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Ask {
     /// The request has one item, and waits in its queue.
     pub(crate) waits: bool,
     pub(crate) age: Option<u64>,
-    /// Set for a lease. Its grant is durable before the reply.
-    pub(crate) lease: Option<Conditions>,
+    /// The grant of a lease is durable before the reply.
+    pub(crate) is_lease: bool,
+    /// Set for a lease that has options or a session.
+    pub(crate) terms: Option<Arc<LeaseTerms>>,
     /// Set in format 2 for a wait, and for the pieces of a range that waits.
     pub(crate) turn: Option<Turn>,
 }
@@ -153,6 +165,17 @@ pub(crate) struct WaitId {
     pub(crate) age: u64,
     pub(crate) id: HolderId,
     pub(crate) step: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum TokenOp {
+    Validate,
+    /// For the TTL of the item.
+    Renew,
+    /// A repeat must not end a further entry (I1). A shard keeps a receipt, which moves with an
+    /// export, but is not in a journal. So a shard with a journal first replies with its epoch, and
+    /// carries out only a release that names that epoch.
+    Release(Option<Epoch>),
 }
 
 #[derive(Clone, Debug)]
@@ -167,8 +190,9 @@ pub(crate) enum Op {
     /// Says that the holder depends on these waits (`probes.rs`). The item without a token is the
     /// lock that it waits for.
     Probe(Vec<WaitId>),
-    /// The item's id only distinguishes the call from others.
+    /// A call by token of release 0.3.0. The item's id only distinguishes it from others.
     ByToken(TokenOp),
+    Lease(LeaseOp),
     /// A step of the search for a deadlock.
     Search(Arc<Search>),
     /// Waits a while for a wound of the item's holder.
@@ -200,12 +224,27 @@ impl Op {
     }
 
     pub(crate) fn waits(&self) -> bool {
-        matches!(self, Self::Lock(Ask { waits: true, .. }) | Self::Watch)
+        match self {
+            Self::Lock(ask) => ask.waits,
+            Self::Lease(op) => op.waits(),
+            other => matches!(other, Self::Watch),
+        }
+    }
+
+    /// The TTL of a heartbeat.
+    pub(crate) fn renewal(&self) -> Option<Duration> {
+        match *self {
+            Self::Confirm(ttl) | Self::Lease(LeaseOp::KeepSession(ttl)) => ttl,
+            _ => None,
+        }
     }
 
     /// The others are not sent to a node of release 0.3.0, and find nothing there.
     pub(crate) fn is_in_format_1(&self) -> bool {
-        !matches!(self, Self::Search(_) | Self::Watch | Self::KeepPlace(_))
+        !matches!(
+            self,
+            Self::Search(_) | Self::Watch | Self::KeepPlace(_) | Self::Lease(_)
+        )
     }
 }
 
@@ -344,4 +383,14 @@ pub(crate) enum Found {
     Lease(OwnerId, Mode),
     /// The release by token has to name it.
     Epoch(Epoch),
+    /// The grant of a further entry, or of a lease in a session.
+    Entry(Box<Entry>),
+    /// The lease that a call by entry or token has found, or those of a key.
+    Leases(Box<[LeaseState]>),
+    Refused(Refusal),
+    Loss(Loss),
+    /// That of a session's leases in the span of the item.
+    Digest(Digest),
+    /// The node is of release 0.3.0, and the item was not sent. No reply has this.
+    OldNode,
 }

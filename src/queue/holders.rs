@@ -65,6 +65,14 @@ pub(crate) struct Holder {
     offered: Vec<(u64, Weak<Waiter>)>,
 }
 
+/// The numbers of the further entries of a lease that have a guard.
+#[derive(Debug, Default)]
+pub(crate) struct GuardedEntries {
+    pub(crate) all: Vec<u64>,
+    /// Those that last, and have the token of a release.
+    pub(crate) rivals: Vec<u64>,
+}
+
 /// The result of leaving an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeaveOutcome {
@@ -134,9 +142,10 @@ impl Holder {
             || !entry.lock_delay.is_zero()
             || entry.min_until > Tick::ZERO
             || entry.auto_renewal.is_some();
-        let has_history = self.next_number > FIRST_ENTRY + 1
+        let has_history = self.was_entered()
             || entry.times > 1
             || self.was_transferred
+            || !self.former.is_empty()
             || self.delayed_until > Tick::ZERO;
         let is_plain = !has_options && !has_history && self.session.is_none();
         (is_plain && table_can_hold(self.mode)).then(|| Contents {
@@ -279,6 +288,41 @@ impl Holder {
     pub(crate) fn update_token(&mut self, number: u64) -> Token {
         self.former.remove(&number);
         self.token
+    }
+
+    /// Notes that the guard of an entry has that token, which is the present one or a former one.
+    /// Only an upgrade may give the lease its first former token, since [`Holders`] lists those.
+    pub(crate) fn keep_token(&mut self, number: u64, token: Token) {
+        if token == self.token {
+            self.former.remove(&number);
+        } else if self.entries.get(number).is_some() {
+            self.former.insert(number, token);
+        }
+    }
+
+    /// Whether it has had a further entry.
+    pub(crate) fn was_entered(&self) -> bool {
+        self.next_number > FIRST_ENTRY + 1
+    }
+
+    /// The further entries that have a guard, if a release by that token could be meant for one of
+    /// them. It is not if it finds a further entry that is detached, or the last one.
+    pub(crate) fn guarded_entries(&self, token: Token, tick: Tick) -> Option<GuardedEntries> {
+        let chosen = self.entries.named(self.entry_of(token, tick)?, tick)?;
+        let is_detached = chosen != FIRST_ENTRY && self.entries.get(chosen)?.unguarded;
+        if is_detached || self.count(tick) < 2 {
+            return None;
+        }
+        let mut guarded = GuardedEntries::default();
+        for (number, entry) in self.entries.iter() {
+            if number != FIRST_ENTRY && !entry.unguarded {
+                guarded.all.push(number);
+                if entry.deadline > tick && self.token_of(number) == self.token_of(chosen) {
+                    guarded.rivals.push(number);
+                }
+            }
+        }
+        Some(guarded)
     }
 
     /// Whether the entry of a guard may last beyond that tick.

@@ -6,13 +6,13 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use super::derived;
+use super::keys::{Pinned, RecipeKey};
 use crate::manager::engine_ref::EngineRef;
 use crate::queue::{PlainRequest, Request, WaitPolicy};
 use crate::types::Token;
 use crate::{
     Acquire, AcquireError, FencingToken, Holder, Key, Lease, LockManager, Lost, OwnerId,
-    ReleaseError, RenewError, Timestamp, ToKey,
+    ReleaseError, RenewError, RevokeError, Timestamp, ToKey, ValidateError,
 };
 
 /// An election: one of all candidates leads at a time, in FIFO order.
@@ -59,6 +59,7 @@ pub struct Election {
     key: Key,
     /// The key on which observers place their watches.
     pub(super) watched: Key,
+    _names: [Pinned; 2],
 }
 
 /// The leader, as seen from outside.
@@ -93,11 +94,13 @@ impl Election {
     /// [`LockManager::validate`] find it too.
     #[must_use]
     pub fn new(locks: &LockManager, name: impl ToKey) -> Self {
-        let key = locks.key(name);
+        let own = RecipeKey::new(locks, &name);
+        let watched = RecipeKey::derived(locks, "election/watched", own.key, 0);
         Self {
-            watched: derived(locks, "election/watched", key, 0),
             locks: locks.clone(),
-            key,
+            key: own.key,
+            watched: watched.key,
+            _names: [own.pin, watched.pin],
         }
     }
 
@@ -123,6 +126,7 @@ impl Election {
             at_least: Token::NONE,
         });
         request.waits = WaitPolicy::Always;
+        request.name = self.locks.engine().shards().pin(self.key, &self.key);
         let engine = EngineRef::Owned(self.locks.engine().share());
         Campaign {
             acquire: Acquire::of_request(engine, request).on_any_node(),
@@ -137,6 +141,15 @@ impl Election {
         self.locks.holder(self.key).map(Leader::from)
     }
 
+    /// Like [`leader`](Self::leader), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`LockManager::holder_async`].
+    pub async fn leader_async(&self) -> Result<Option<Leader>, ValidateError> {
+        Ok(self.locks.holder_async(self.key).await?.map(Leader::from))
+    }
+
     /// Ends the term of the current leader, and returns that leader, or `None` if there was none.
     ///
     /// This is an unclean end: a [lock-delay](Campaign::lock_delay) of the leader begins.
@@ -148,8 +161,26 @@ impl Election {
         revoked.map(Leader::from)
     }
 
+    /// Like [`depose`](Self::depose), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`LockManager::revoke`], except `NotHeld`.
+    pub async fn depose_async(&self) -> Result<Option<Leader>, RevokeError> {
+        let revoked = self.locks.revoke_async(self.key).await;
+        self.announce();
+        match revoked {
+            Err(RevokeError::NotHeld) => Ok(None),
+            revoked => Ok(Some(revoked?.into())),
+        }
+    }
+
     /// Makes all observers read the leader again. Must come after the change.
     fn announce(&self) {
+        // Its observers watch the key itself.
+        if self.locks.engine().coordinator().is_some() {
+            return;
+        }
         // Without observers, there is no lease to revoke.
         let _ = self.locks.revoke(self.watched);
     }
@@ -238,6 +269,16 @@ impl Campaign {
         let lease = self.acquire.try_out_of_line();
         Leadership::new(lease, &self.announcer.0, self.ttl)
     }
+
+    /// Like [`try_now`](Self::try_now), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn try_async(self) -> Result<Leadership, AcquireError> {
+        let lease = self.acquire.try_async().await;
+        Leadership::new(lease, &self.announcer.0, self.ttl)
+    }
 }
 
 impl Future for Campaign {
@@ -314,7 +355,7 @@ impl Leadership {
     /// Returns how long the term still lasts, or zero if it is over.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        if self.lease.owned_until().is_some() {
+        if self.is_owned() {
             self.lease.remaining()
         } else {
             Duration::ZERO
@@ -325,7 +366,12 @@ impl Leadership {
     /// returned; see [`Leadership`].
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        self.lease.is_live() && self.lease.owned_until().is_some()
+        self.lease.is_live() && self.is_owned()
+    }
+
+    /// False after a transfer. A coordinator counts that as a loss by itself.
+    fn is_owned(&self) -> bool {
+        self.lease.is_coordinated() || self.lease.owned_until().is_some()
     }
 
     /// Makes the term last for the campaign's TTL from now, and returns its deadline.
@@ -343,6 +389,19 @@ impl Leadership {
         self.renew(self.ttl)
     }
 
+    /// Like [`keep_alive`](Self::keep_alive), for a task on a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn keep_alive_async(&self) -> Result<Timestamp, RenewError> {
+        if self.lease.is_coordinated() {
+            return self.lease.renew_async(self.ttl).await;
+        }
+        self.keep_alive()
+    }
+
     /// Makes the term last for `ttl` from now, like [`keep_alive`](Self::keep_alive) with another
     /// TTL.
     ///
@@ -350,7 +409,7 @@ impl Leadership {
     ///
     /// Those of [`Lease::renew`].
     pub fn renew(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
-        if self.lease.is_live() && self.lease.owned_until().is_none() {
+        if !self.is_owned() && self.lease.is_live() {
             let token = self.token();
             return Err(RenewError::Expired { token });
         }
@@ -373,6 +432,16 @@ impl Leadership {
     /// since the deadline, so check what was done since then.
     pub fn resign(mut self) -> Result<(), ReleaseError> {
         self.lease.release_lock(false)
+    }
+
+    /// Like [`resign`](Self::resign), for a task on a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn resign_async(mut self) -> Result<(), ReleaseError> {
+        self.lease.release_lock_async().await
     }
 }
 

@@ -19,14 +19,23 @@
 //! A leader that dies revokes no watch. So a watch ends with the lease of the leader that was seen,
 //! and no later than [`RECHECK`] after it was placed. That also bounds the delay if a lease on the
 //! key is granted, released or revoked without the election.
+//!
+//! On a coordinating node, an observer's request waits on the node of the key instead
+//! (`node/server/watches.rs`).
 
+use std::fmt;
 use std::future::Future;
+use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use super::election::{Election, Leader};
+use super::keys::unanswered;
+use crate::engine::block_on::block_on;
+use crate::engine::seam::coordination::{Boxed, KeyResult};
 use crate::manager::Acquire;
+use crate::manager::by_key::Named;
 use crate::manager::engine_ref::EngineRef;
 use crate::queue::{PlainRequest, Request};
 use crate::types::Token;
@@ -75,7 +84,9 @@ impl Watch {
             at_least: Token::NONE,
         };
         let engine = EngineRef::Borrowed(election.locks.engine(), None);
-        Acquire::of_request(engine, Request::plain(plain))
+        let mut request = Request::plain(plain);
+        request.name = engine.get().shards().pin(plain.key, &plain.key);
+        Acquire::of_request(engine, request)
             .shared()
             .try_out_of_line()
     }
@@ -128,6 +139,18 @@ pub struct Observer {
     /// The last leader that it has returned.
     last_reported: Option<Observed>,
     watch: Option<Watch>,
+    /// On a coordinating node, this takes the place of a watch.
+    lookup: Lookup,
+}
+
+/// The lookup of the next leader on the node of the key, while it is under way.
+#[derive(Default)]
+struct Lookup(AssertUnwindSafe<Option<Boxed<'static, KeyResult>>>);
+
+impl fmt::Debug for Lookup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Lookup").field(&self.0.is_some()).finish()
+    }
 }
 
 impl Observer {
@@ -136,6 +159,7 @@ impl Observer {
             election: election.clone(),
             last_reported: None,
             watch: None,
+            lookup: Lookup::default(),
         }
     }
 
@@ -174,6 +198,11 @@ impl Observer {
     pub fn wait_timeout(&mut self, timeout: Duration) -> Result<Option<Leader>, AcquireError> {
         // `None` if the sum overflows: then there is no limit.
         let deadline = Instant::now().checked_add(timeout);
+        if self.election.locks.engine().coordinator().is_some() {
+            let engine = self.election.locks.engine().share();
+            let changed = block_on(self.changed(), deadline, Some(&engine));
+            return changed.unwrap_or(Err(AcquireError::TimedOut));
+        }
         loop {
             if let Some(Observed(leader)) = self.next_change()? {
                 return Ok(leader);
@@ -185,6 +214,42 @@ impl Observer {
                 && watch.over.wait_timeout(left).is_none()
             {
                 return Err(AcquireError::TimedOut);
+            }
+        }
+    }
+
+    /// Polls the next change on a coordinating node.
+    fn poll_elsewhere(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<Option<Leader>, AcquireError>> {
+        let engine = self.election.locks.engine();
+        let coordinator = engine.coordinator().ok_or(AcquireError::Closed)?;
+        loop {
+            let lookup = if let Some(lookup) = &mut *self.lookup.0 {
+                lookup
+            } else {
+                let named = Named {
+                    key: self.election.key(),
+                    bytes: None,
+                };
+                let target = named.target(engine, coordinator);
+                let target = target.ok_or(AcquireError::Unroutable)?;
+                // No lease has the token 0 and an owner, so the first lookup ends at once.
+                let seen = self
+                    .last_reported
+                    .map_or((Token::NONE, OwnerId(1)), |last| {
+                        let term = last.term().map(|(token, owner)| (token.to_token(), owner));
+                        term.unwrap_or_default()
+                    });
+                self.lookup.0.insert(coordinator.await_change(target, seen))
+            };
+            let reply = ready!(lookup.as_mut().poll(context));
+            *self.lookup.0 = None;
+            let found = Observed(reply.map_err(unanswered)?.leases.pop().map(Leader::from));
+            if self.last_reported.map(Observed::term) != Some(found.term()) {
+                self.last_reported = Some(found);
+                return Poll::Ready(Ok(found.0));
             }
         }
     }
@@ -218,6 +283,9 @@ impl Future for Changed<'_> {
     type Output = Result<Option<Leader>, AcquireError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        if self.0.election.locks.engine().coordinator().is_some() {
+            return self.0.poll_elsewhere(context);
+        }
         loop {
             if let Some(change) = self.0.next_change().transpose() {
                 return Poll::Ready(change.map(|Observed(leader)| leader));

@@ -15,6 +15,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use self::outcomes::{Call, Outcomes, Run};
+use super::keys::RecipeKey;
 use crate::engine::block_on::block_on;
 use crate::{Acquire, AcquireError, FencingToken, Key, Lease, LockManager, OwnerId};
 
@@ -268,8 +269,8 @@ impl<T> Once<T> {
         let _ = lease.renew(self.ttl);
     }
 
-    fn key(&self, key: &str) -> Key {
-        self.locks.key(("tenure::recipes/once", &*self.name, key))
+    fn key(&self, key: &str) -> RecipeKey {
+        RecipeKey::new(&self.locks, &("tenure::recipes/once", &*self.name, key))
     }
 
     /// Waits until no other caller runs the operation. Each call is an owner of its own, so that
@@ -285,7 +286,7 @@ impl<T: Clone> Once<T> {
     /// Returns the outcome of that key, if the operation has run, and not with another fingerprint.
     #[must_use]
     pub fn outcome(&self, key: &str) -> Option<T> {
-        self.known::<()>(self.key(key))?.ok()
+        self.known::<()>(self.key(key).key)?.ok()
     }
 
     /// Runs the operation, or waits for the caller that runs it, and returns the outcome. Blocks
@@ -332,7 +333,7 @@ impl<T: Clone> Once<T> {
         blocks: bool,
         operation: impl AsyncFnOnce(&Lease<'_>) -> Result<T, E>,
     ) -> Result<T, OnceError<E>> {
-        let key = self.key(key);
+        let RecipeKey { key, pin: _pin } = self.key(key);
         if let Some(outcome) = self.known(key) {
             return outcome;
         }

@@ -36,12 +36,17 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use super::derived;
+use super::keys::{Pinned, RecipeKey, are_owned, holders_of};
+use crate::manager::by_key::Named;
+use crate::manager::remote::{Wait, blocking};
+use crate::types::Token;
 use crate::{
-    AcquireError, FencingToken, Holder, Key, LockManager, Loss, Lost, Mode, OwnerId, Session,
-    SessionError, Timestamp, ToKey,
+    Acquire, AcquireError, FencingToken, Holder, Key, LockManager, Loss, Lost, Mode, OwnerId,
+    Session, SessionError, Timestamp, ToKey,
 };
 
 /// The number of slots in a block; see [`ShardPool::slots`].
@@ -49,7 +54,8 @@ const BLOCK: u64 = 32;
 
 /// A pool of shards, each of which is owned by one member at a time.
 ///
-/// Its workers share one manager. To spread the shards of a [`Node`](crate::node::Node) over
+/// Its workers share one manager, or are on [coordinating](crate::node::NodeBuilder::coordinating)
+/// nodes. There each call blocks for other nodes, and has a form for tasks. To spread the shards of a [`Node`](crate::node::Node) over
 /// machines, use a [`Cluster`](crate::node::cluster::Cluster).
 ///
 /// Members can join and leave at any time. Each member calls [`rebalance`](Member::rebalance) and
@@ -100,6 +106,8 @@ pub struct ShardPool {
     name: Key,
     shards: usize,
     lock_delay: Duration,
+    /// Keeps the names of its keys, on a node that routes by them.
+    names: Arc<Mutex<BTreeMap<Key, Pinned>>>,
 }
 
 impl ShardPool {
@@ -111,6 +119,7 @@ impl ShardPool {
             name: locks.key(name),
             shards,
             lock_delay: Duration::ZERO,
+            names: Arc::default(),
         }
     }
 
@@ -148,7 +157,8 @@ impl ShardPool {
     /// member, and 32 at least.
     #[must_use]
     pub fn members(&self) -> Vec<OwnerId> {
-        self.slots().iter().map(|slot| slot.worker).collect()
+        let slots = blocking(self.slots(Wait::Block)).unwrap_or_default();
+        slots.iter().map(|slot| slot.worker).collect()
     }
 
     /// Makes `worker` a member for `ttl`, counted from the last [`keep_alive`](Member::keep_alive).
@@ -163,14 +173,37 @@ impl ShardPool {
     /// [`AcquireError::Held`] if that worker is a member already. This includes a worker that has
     /// died, until its TTL has passed. The others are those of [`LockManager::try_acquire`].
     pub fn join(&self, worker: impl Into<OwnerId>, ttl: Duration) -> Result<Member, AcquireError> {
-        let worker = worker.into();
+        blocking(self.join_with(worker.into(), ttl, Wait::Block))
+    }
+
+    /// Like [`join`](Self::join), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn join_async(
+        &self,
+        worker: impl Into<OwnerId>,
+        ttl: Duration,
+    ) -> Result<Member, AcquireError> {
+        self.join_with(worker.into(), ttl, Wait::Yield).await
+    }
+
+    async fn join_with(
+        &self,
+        worker: OwnerId,
+        ttl: Duration,
+        wait: Wait,
+    ) -> Result<Member, AcquireError> {
         let session = self.locks.session(worker, ttl)?.into_owned();
         // The session holds these leases, and releases them if a later step fails.
-        session
-            .try_acquire(self.derived("worker", worker.0))?
-            .detach();
-        let last = self.slots().last().map(|slot| slot.token);
-        let above = last.and_then(FencingToken::next);
+        let own = RecipeKey::derived(&self.locks, "worker", self.name, worker.0);
+        try_to_keep(session.acquire(own.key), wait).await?;
+        let slots = self.slots(wait).await?;
+        // The shards of a cluster have epochs of their own, and no call raises their tokens.
+        let is_one_manager = self.locks.engine().coordinator().is_none();
+        let last = slots.last().filter(|_| is_one_manager);
+        let above = last.and_then(|slot| slot.token.next());
         let mut number = 0;
         let slot = loop {
             let slot = session
@@ -180,14 +213,18 @@ impl ShardPool {
                 Some(above) => slot.at_least(above),
                 None => slot,
             };
-            match slot.try_out_of_line() {
-                Ok(slot) => break slot.detach(),
-                Err(AcquireError::Held { .. }) => number += 1,
-                Err(error) => return Err(error),
+            // A try for a slot that was just seen held would cost a round trip.
+            if is_one_manager || slots.iter().all(|slot| slot.number != number) {
+                match try_to_keep(slot, wait).await {
+                    Ok(slot) => break slot,
+                    Err(AcquireError::Held { .. }) => {}
+                    Err(error) => return Err(error),
+                }
             }
+            number += 1;
             if number % BLOCK == 0 {
                 let further = session.acquire(self.derived("further", number / BLOCK));
-                further.shared().try_out_of_line()?.detach();
+                try_to_keep(further.shared(), wait).await?;
             }
         };
         Ok(Member {
@@ -204,26 +241,28 @@ impl ShardPool {
     /// Slots come in blocks. A member with a slot beyond the first block holds a shared lease on
     /// each further block up to its own, which marks that block as in use. So all slots are found,
     /// even if members that left have freed some in between.
-    fn slots(&self) -> Vec<Slot> {
+    async fn slots(&self, wait: Wait) -> Result<Vec<Slot>, AcquireError> {
         let mut slots = vec![];
         for block in 0.. {
-            for number in block * BLOCK..(block + 1) * BLOCK {
-                if let Some(holder) = self.locks.holder(self.derived("slot", number)) {
-                    slots.push(Slot {
-                        token: holder.token,
-                        number,
-                        worker: holder.owner,
-                        by_weight: holder.mode == Mode::Permit { of: BY_WEIGHT },
-                    });
-                }
+            let numbers = block * BLOCK..(block + 1) * BLOCK;
+            let mut keys: Vec<_> = numbers.clone().map(|at| self.derived("slot", at)).collect();
+            keys.push(self.derived("further", block + 1));
+            let mut holders = holders_of(&self.locks, &keys, wait).await?;
+            let further = holders.pop().flatten();
+            for (number, holder) in numbers.zip(holders) {
+                slots.extend(holder.map(|holder| Slot {
+                    token: holder.token,
+                    number,
+                    worker: holder.owner,
+                    by_weight: holder.mode == Mode::Permit { of: BY_WEIGHT },
+                }));
             }
-            let further = self.derived("further", block + 1);
-            if self.locks.holder(further).is_none() {
+            if further.is_none() {
                 break;
             }
         }
         slots.sort_by_key(Slot::join_order);
-        slots
+        Ok(slots)
     }
 
     /// Returns the weight of this pool, or of one of its shards, for a worker. It is the same every
@@ -236,18 +275,23 @@ impl ShardPool {
         words.fold(0, |hash, word| mix((hash ^ word).wrapping_add(GAMMA)))
     }
 
-    /// Whether that lease is in force, and was not transferred.
-    fn is_owned(&self, key: Key, token: FencingToken) -> bool {
-        let engine = self.locks.engine();
-        engine
-            .leases()
-            .owned_until(&engine.name(key, token.to_token()))
-            .is_some()
-    }
-
     fn derived(&self, kind: &str, number: u64) -> Key {
-        derived(&self.locks, kind, self.name, number)
+        let RecipeKey { key, pin } = RecipeKey::derived(&self.locks, kind, self.name, number);
+        if pin.is_needed() {
+            let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+            names.entry(key).or_insert(pin);
+        }
+        key
     }
+}
+
+/// Tries to acquire a lease that its session then holds, and returns its token.
+async fn try_to_keep(acquire: Acquire<'_>, wait: Wait) -> Result<FencingToken, AcquireError> {
+    let lease = match wait {
+        Wait::Yield => acquire.try_async().await,
+        _ => acquire.try_out_of_line(),
+    };
+    Ok(lease?.detach())
 }
 
 /// The number of permits of a slot, if its member orders members by weight.
@@ -335,8 +379,17 @@ impl Member {
     /// Returns `true` if the membership is in force.
     #[must_use]
     pub fn is_live(&self) -> bool {
+        blocking(self.is_live_with(Wait::Block))
+    }
+
+    /// Without an answer about its slot, the session decides.
+    async fn is_live_with(&self, wait: Wait) -> bool {
         let (key, token) = self.slot_lease();
-        self.session.is_live() && self.pool.is_owned(key, token)
+        let slot = [(key, token.to_token())];
+        self.session.is_live()
+            && !are_owned(&self.pool.locks, &slot, false, wait)
+                .await
+                .is_ok_and(|owned| !owned[0])
     }
 
     /// The lease on the member's slot. If it is revoked, the other members no longer count this
@@ -352,7 +405,14 @@ impl Member {
         let locks = &self.pool.locks;
         let engine = self.pool.locks.engine();
         let name = engine.name(key, token.to_token());
-        let slot = locks.lost(key, token).or_transferred(engine, &name);
+        let named = Named { key, bytes: None };
+        let slot = match engine.coordinator() {
+            Some(coordinator) => match named.target(engine, coordinator) {
+                Some(target) => Lost::new(coordinator.watch(target, name.token, true)).of(engine),
+                None => return self.session.lost(),
+            },
+            None => locks.lost(key, token).or_transferred(engine, &name),
+        };
         if self.session.is_live() && slot.now() != Some(Loss::Unwatched) {
             slot
         } else {
@@ -377,6 +437,18 @@ impl Member {
         self.session.keep_alive()
     }
 
+    /// Like [`keep_alive`](Self::keep_alive), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn keep_alive_async(&self) -> Result<Timestamp, SessionError> {
+        if !self.is_live_with(Wait::Yield).await {
+            return Err(SessionError::Over);
+        }
+        self.session.keep_alive_async().await
+    }
+
     /// Moves the member closer to its fair share of the shards, and returns the changes. Never
     /// waits.
     ///
@@ -394,17 +466,38 @@ impl Member {
     /// [`shards`](Self::shards), drop the member, and join again. The errors of
     /// [`LockManager::try_acquire`] are returned only if no shard was gained or lost.
     pub fn rebalance(&mut self) -> Result<Changes, AcquireError> {
-        self.let_go();
+        blocking(self.rebalance_with(Wait::Block))
+    }
+
+    /// Like [`rebalance`](Self::rebalance), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// If it is dropped, the member may have gained or lost shards that no result names. Read
+    /// [`shards`](Self::shards) then.
+    pub async fn rebalance_async(&mut self) -> Result<Changes, AcquireError> {
+        self.rebalance_with(Wait::Yield).await
+    }
+
+    async fn rebalance_with(&mut self, wait: Wait) -> Result<Changes, AcquireError> {
+        let let_go = self.let_go_with(wait).await;
         if !self.session.is_live() {
             return Err(AcquireError::SessionOver);
         }
+        let_go?;
         // An error must come before the first change: the worker would not learn of that change.
-        let share = self.share()?;
+        let share = self.share(wait).await?;
         let mut changes = Changes::default();
-        let pool = &self.pool;
         // The lease of a shard may have been revoked or transferred.
-        self.held.retain(|shard, held| {
-            let owned = pool.is_owned(pool.key(*shard), held.token);
+        let leases = self.leases(|_| true);
+        let owned = are_owned(&self.pool.locks, &leases, false, wait).await?;
+        let mut owned = owned.into_iter();
+        self.held.retain(|shard, _| {
+            let owned = owned.next() == Some(true);
             if !owned {
                 changes.lost.push(*shard);
             }
@@ -414,7 +507,7 @@ impl Member {
             changes.lost.extend(self.give_up(self.held.len() - share));
             changes.lost.sort_unstable();
         } else if self.held.len() < share {
-            let failed = self.take(share, &mut changes.gained).err();
+            let failed = self.take(share, &mut changes.gained, wait).await.err();
             changes.gained.sort_unstable();
             if let Some(error) = failed
                 && changes == Changes::default()
@@ -431,16 +524,23 @@ impl Member {
     /// Other members then need not wait for the worker's next `rebalance`. Calling this confirms
     /// that the worker has stopped using those shards.
     pub fn let_go(&mut self) {
-        let pool = &self.pool;
-        self.held.retain(|shard, held| {
-            if held.surplus {
-                let engine = pool.locks.engine();
-                engine
-                    .leases()
-                    .release_if_owned(&engine.name(pool.key(*shard), held.token.to_token()), false);
-            }
-            !held.surplus
-        });
+        // Without an answer, the next call tries again.
+        let _ = blocking(self.let_go_with(Wait::Block));
+    }
+
+    async fn let_go_with(&mut self, wait: Wait) -> Result<(), AcquireError> {
+        let surplus = self.leases(|held| held.surplus);
+        are_owned(&self.pool.locks, &surplus, true, wait).await?;
+        self.held.retain(|_, held| !held.surplus);
+        Ok(())
+    }
+
+    /// The leases of some of its shards, in their order.
+    fn leases(&self, is_chosen: impl Fn(&Held) -> bool) -> Vec<(Key, Token)> {
+        let chosen = self.held.iter().filter(|(_, held)| is_chosen(held));
+        chosen
+            .map(|(&shard, held)| (self.pool.key(shard), held.token.to_token()))
+            .collect()
     }
 
     /// Leaves the pool: all shards of the member are free at once. The worker must have stopped
@@ -459,9 +559,20 @@ impl Member {
         }
     }
 
+    /// Like [`leave`](Self::leave), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn leave_async(self) -> Result<(), SessionError> {
+        let was_live = self.is_live_with(Wait::Yield).await;
+        self.session.close_async().await?;
+        was_live.then_some(()).ok_or(SessionError::Over)
+    }
+
     /// Returns the number of shards that the member should have.
-    fn share(&self) -> Result<usize, AcquireError> {
-        let mut slots = self.pool.slots();
+    async fn share(&self, wait: Wait) -> Result<usize, AcquireError> {
+        let mut slots = self.pool.slots(wait).await?;
         if slots.iter().all(|slot| slot.by_weight) {
             slots.sort_by_key(|slot| Reverse(self.pool.weight(slot.worker, None)));
         }
@@ -487,15 +598,18 @@ impl Member {
 
     /// Acquires free shards, those of the highest weight first, until the member has its share or
     /// none is left.
-    fn take(
+    async fn take(
         &mut self,
         share: usize,
         gained: &mut Vec<(usize, FencingToken)>,
+        wait: Wait,
     ) -> Result<(), AcquireError> {
         let worker = self.worker();
         let mut free = Vec::new();
-        for shard in 0..self.pool.shards {
-            if self.pool.owner(shard).is_none() {
+        let keys: Vec<_> = (0..self.pool.shards).map(|at| self.pool.key(at)).collect();
+        let owners = holders_of(&self.pool.locks, &keys, wait).await?;
+        for (shard, owner) in owners.iter().enumerate() {
+            if owner.is_none() {
                 free.push((shard, self.pool.weight(worker, Some(shard))));
             }
         }
@@ -504,10 +618,8 @@ impl Member {
             if self.held.len() >= share {
                 break;
             }
-            match self.session.try_acquire(self.pool.key(shard)) {
-                Ok(lease) => {
-                    // The session holds the lease.
-                    let token = lease.detach();
+            match try_to_keep(self.session.acquire(keys[shard]), wait).await {
+                Ok(token) => {
                     self.gained += 1;
                     let held = Held {
                         token,

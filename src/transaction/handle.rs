@@ -6,7 +6,7 @@ use super::Transaction;
 use super::handler::earlier;
 use crate::engine::Engine;
 use crate::engine::seam::Failure;
-use crate::engine::seam::coordination::CoordinatedHolder;
+use crate::engine::seam::coordination::RemoteTransaction;
 use crate::error::TransactionError;
 use crate::manager::coordinated;
 use crate::manager::remote::{Sent, Wait, blocking};
@@ -62,7 +62,7 @@ pub struct TransactionHandle {
 #[derive(Clone)]
 enum Target {
     Local(Arc<TransactionCore>),
-    Coordinated(Arc<dyn CoordinatedHolder>),
+    Coordinated(Arc<dyn RemoteTransaction>),
 }
 
 impl TransactionHandle {

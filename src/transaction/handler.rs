@@ -41,6 +41,8 @@ pub(crate) struct TransactionHandler<'e> {
     /// That call is for a lock in a space. If the node has dropped the space, the key says nothing
     /// about the lock's shard.
     pub(crate) in_space: bool,
+    /// Its caller waits until the answer is durable. So the end of a term does not shorten that.
+    pub(crate) is_durable: bool,
 }
 
 impl Engine {
@@ -50,6 +52,7 @@ impl Engine {
             engine: self,
             in_part: false,
             in_space: false,
+            is_durable: false,
         }
     }
 }

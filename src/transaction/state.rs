@@ -18,7 +18,7 @@ use std::time::Duration;
 use super::SavepointState;
 use super::checks::RemoteLocks;
 use super::list::{FEW, Lock, LockList};
-use crate::engine::seam::coordination::CoordinatedHolder;
+use crate::engine::seam::coordination::RemoteTransaction;
 use crate::engine::seam::{Member, Op};
 use crate::engine::{Engine, KeyWatch};
 use crate::error::TransactionError;
@@ -63,7 +63,7 @@ pub(super) struct State {
 #[derive(Debug, Default)]
 pub(super) struct Rare {
     /// On a coordinating node it has all locks, and the list stays empty.
-    pub(super) coordinated: Option<Arc<dyn CoordinatedHolder>>,
+    pub(super) coordinated: Option<Arc<dyn RemoteTransaction>>,
     pub(super) age: Age,
     is_shared: bool,
     pub(super) is_prepared: bool,
@@ -150,7 +150,7 @@ impl State {
     }
 
     #[inline]
-    pub(super) fn coordinated(&self) -> Option<&Arc<dyn CoordinatedHolder>> {
+    pub(super) fn coordinated(&self) -> Option<&Arc<dyn RemoteTransaction>> {
         self.rare.as_ref()?.coordinated.as_ref()
     }
 

@@ -57,7 +57,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
             entry: request.entry,
             ..self.engine.name(plain.key, token)
         };
-        if self.engine.observers.is_on() || !name.fits_plain() {
+        if self.engine.observers.is_on() || !name.fits_plain() || request.is_remote {
             return None;
         }
         self.engine.with(now, |thread| {

@@ -362,8 +362,10 @@ impl<L: Layout> Engine<L> {
     #[inline(never)]
     fn drop_slow(&self, handle: Handle, key: Key, token: Token, now: Timestamp) {
         if let Some(coordinator) = self.coordinator()
-            && coordinator.drop_guard(handle.entry())
+            && let Some(guard) = coordinator.guard(handle.entry())
         {
+            let unclean = std::thread::panicking();
+            drop(guard.call(crate::engine::seam::Op::Release { unclean }));
             return;
         }
         // An error says that the lease has expired, which frees the key too.

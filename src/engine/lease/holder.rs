@@ -122,8 +122,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
         released
     }
 
-    /// Carries out a release by token, if the lease's entries are a coordinator's. The table has
-    /// one entry for all of them.
+    /// See [`Records::release_entry`](crate::engine::seam::Records::release_entry).
     #[inline]
     pub(crate) fn release_counted(self, name: &Name) -> bool {
         let records = self.engine.records();

@@ -3,7 +3,7 @@
 use super::LeaseHandler;
 use crate::engine::seam::{Answers, Op};
 use crate::error::SessionError;
-use crate::queue::SessionCore;
+use crate::queue::{LockName, SessionCore};
 use crate::sync::Arc;
 use crate::table::{Ended, Layout, Name, RenewalFailure};
 use crate::types::{Key, Timestamp, Token};
@@ -12,6 +12,12 @@ impl<L: Layout> LeaseHandler<'_, L> {
     /// Renews, checks or ends the leases that have moved. The answers are for those that are on
     /// other nodes.
     pub(crate) fn apply_to_moved(self, core: &SessionCore, op: Op) -> Arc<Answers> {
+        let away = self.apply_to_arrived(core, op);
+        self.engine.forwarding().ask(away, op, core.member())
+    }
+
+    /// The same for those on this node. Returns the others.
+    pub(crate) fn apply_to_arrived(self, core: &SessionCore, op: Op) -> Vec<LockName> {
         let engine = self.engine;
         let mut away = vec![];
         for lease @ (key, token) in core.moved() {
@@ -43,7 +49,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
                 Some(_) => {}
             }
         }
-        engine.forwarding().ask(away, op, core.member())
+        away
     }
 
     /// Renews, checks or ends one such lease on this node.

@@ -6,7 +6,7 @@ use crate::engine::grant::Denied;
 use crate::engine::lease_times;
 use crate::engine::seam::{Member, Op};
 use crate::error::AcquireError;
-use crate::queue::{Acquired, Holder, LeaveOutcome, Request};
+use crate::queue::{Acquired, GuardedEntries, Holder, KeyQueue, LeaveOutcome, Request};
 use crate::table::{BY_TOKEN, Handle, Layout, Name};
 use crate::types::{Key, Loss, Mode, Tick, Timestamp, Token};
 
@@ -22,8 +22,9 @@ impl<L: Layout> RequestHandler<'_, L> {
     #[inline(never)]
     fn unguard_slow(self, handle: Handle, key: Key, token: Token) {
         if let Some(coordinator) = self.engine.coordinator()
-            && coordinator.detach(handle.entry())
+            && let Some(guard) = coordinator.guard(handle.entry())
         {
+            drop(guard.call(Op::Detach));
             return;
         }
         let name = &Name {
@@ -42,7 +43,7 @@ impl<L: Layout> RequestHandler<'_, L> {
 impl<L: Layout> QueueHandler<'_, L> {
     /// Takes back an entry that was granted to an acquisition which has been given up. It leaves no
     /// trace, such as a lock-delay. False if the lease is not here, or is exported.
-    pub(super) fn cancel_entry(self, name: &Name) -> bool {
+    pub(crate) fn cancel_entry(self, name: &Name) -> bool {
         let cancelled = self.change_lease(name, |queued| {
             if self.engine.shards().is_exported(name.key) {
                 return false;
@@ -81,6 +82,45 @@ impl<L: Layout> QueueHandler<'_, L> {
         self.read_holder(name, |holder| holder.entry_deadline(name.entry))
     }
 
+    /// Whether the lease has had a further entry.
+    pub(crate) fn was_entered(self, name: &Name) -> bool {
+        let was_entered = |queue: &KeyQueue| Some(queue.holders.get(name.token)?.was_entered());
+        self.peek_at_queue(name.key, was_entered) == Some(true)
+    }
+
+    /// See [`Holder::guarded_entries`].
+    pub(crate) fn guarded_entries(self, name: &Name) -> Option<GuardedEntries> {
+        let tick = self.engine.time.current_tick();
+        self.peek_at_queue(name.key, |queue| {
+            queue
+                .holders
+                .get(name.token)?
+                .guarded_entries(name.token, tick)
+        })
+    }
+
+    /// Gives the guard's entry that mode, like [`keep_mode`](Self::keep_mode), and leaves it its
+    /// token. False if the lease does not cover the mode.
+    pub(crate) fn share_mode(self, name: &Name, mode: Mode) -> bool {
+        let shared = self.change_lease(name, |queued| {
+            let tick = queued.thread.tick;
+            queued.queue.holders.change(name.token, |holder| {
+                holder.mode.covers(mode) && holder.set_mode(name.entry, tick, |own| own.join(mode))
+            })
+        });
+        shared.flatten() == Some(true)
+    }
+
+    /// Gives the guard's entry the token of its upgrade. Its earlier token no longer names it.
+    pub(crate) fn adopt_token(self, name: &Name) {
+        self.change_lease(name, |queued| {
+            let holders = &mut queued.queue.holders;
+            holders.change(name.token, |holder| {
+                holder.keep_token(name.entry, name.token);
+            });
+        });
+    }
+
     /// Makes the guard's entry ask for that mode, if the lease covers it now. Then the lease keeps
     /// it when the other entries are left. Returns the token under which the lease has that mode;
     /// `None` if it does not cover it.
@@ -106,8 +146,9 @@ impl<L: Layout> LockedQueue<'_, L> {
         deadline: Tick,
     ) -> Holder {
         let mut entry = lease_times::entry(&self.base.time, self.thread.tick, request, deadline);
-        // As if it came from the table, which does not track guards.
-        entry.unguarded |= request.fits_table();
+        // As if it came from the table, which does not track guards. No message says that a remote
+        // guard has detached a first entry.
+        entry.unguarded |= request.fits_table() || request.is_remote;
         let mut holder = Holder::new(token, request.plain.owner, Some(now), entry);
         holder.session.clone_from(&request.session);
         holder

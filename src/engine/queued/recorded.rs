@@ -52,7 +52,11 @@ impl<L: Layout> QueueHandler<'_, L> {
         self.peek_at_queue(key, remains) == Some(true)
     }
 
-    fn peek_at_queue<R>(self, key: Key, read: impl FnOnce(&KeyQueue) -> Option<R>) -> Option<R> {
+    pub(super) fn peek_at_queue<R>(
+        self,
+        key: Key,
+        read: impl FnOnce(&KeyQueue) -> Option<R>,
+    ) -> Option<R> {
         let mut stripe = self.engine.queues.0.lock(self.engine.table.hash(key));
         read(stripe.get_open(key)?)
     }

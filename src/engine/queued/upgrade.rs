@@ -263,6 +263,9 @@ impl<L: Layout> LockedQueue<'_, L> {
             tick,
             |tick, length| base.time.after(tick, length),
         )?;
+        if request.is_remote {
+            holder.keep_token(entry, request.upgrade?);
+        }
         self.thread.signal_loss(&others, Loss::Released);
         // The upgraded lease is a new grant, and its time begins now.
         holder.granted = Some(now);

@@ -1,5 +1,5 @@
-//! On a coordinating node, a guard passes each call to the coordinator (`node/client.rs`). So
-//! these traits mirror the methods of the guards.
+//! On a coordinating node, each guard is remote, and passes its calls to the coordinator
+//! (`node/client.rs`). So do the calls by key and token.
 
 mod answer;
 
@@ -8,13 +8,16 @@ use std::pin::Pin;
 use std::time::Duration;
 
 pub(crate) use self::answer::Answer;
+use super::Op;
 use crate::error::{AcquireError, TransactionError};
-use crate::queue::{SessionCore, Signal};
+use crate::queue::{Acquired, SessionCore, Signal};
 use crate::routing::{Routing, Span};
+use crate::snapshot::Holder;
 use crate::sync::Arc;
-use crate::types::{
-    Epoch, FencingToken, HolderId, Interval, Key, Mode, OwnerId, Tick, Timestamp, Token,
-};
+use crate::types::{FencingToken, HolderId, Interval, Key, Mode, OwnerId, Tick, Timestamp, Token};
+
+/// The guards of a coordinator have numbers from here on, in place of those of their entries.
+pub(crate) const FIRST_GUARD: u64 = 1 << 62;
 
 /// A future that a guard can store.
 pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + Sync + 'a>>;
@@ -27,69 +30,79 @@ pub(crate) type Calling<'a, T> = Boxed<'a, Result<T, TransactionError>>;
 pub(crate) trait Coordination: Send + Sync {
     /// How long a caller waits for an answer.
     fn patience(&self) -> Duration;
+
     /// Begins a transaction.
-    fn begin(&self, owner: OwnerId, ttl: Duration) -> Arc<dyn CoordinatedHolder>;
-    /// Acquires a lease, or enters it again.
-    fn acquire(&self, target: Target, request: LeaseRequest) -> Asking<Box<dyn CoordinatedLease>>;
-    /// Acquires leases on all targets, as one holder. The caller has to end it.
+    fn begin(&self, owner: OwnerId, ttl: Duration) -> Arc<dyn RemoteTransaction>;
+
+    /// Acquires a lease, or enters it again. The handle has the number of its guard.
+    fn acquire(&self, target: Target, request: LeaseRequest) -> Asking<Acquired>;
+
+    /// Acquires leases on all targets, for one guard. The caller has to release it.
     fn acquire_all(
         &self,
         targets: Vec<Target>,
         request: LeaseRequest,
-    ) -> Asking<(Arc<dyn CoordinatedHolder>, Vec<FencingToken>)>;
-    /// Waits for an end or a rollback, for as long as a caller does.
-    fn await_ending(&self, ending: Ending) -> Calling<'_, ()>;
-    /// The entry of a lease, by the number in the handle of its guard.
-    fn entry(&self, number: u64) -> Option<Box<dyn CoordinatedLease>>;
-    /// The guard of an entry is dropped. False if the coordinator has no such entry.
-    fn drop_guard(&self, number: u64) -> bool;
-    /// The guard of an entry leaves it in place. False if the coordinator has no such entry.
-    fn detach(&self, number: u64) -> bool;
-    /// A lease is released by token. If it has a single guard here, that guard has lost it.
-    fn end_only_guard(&self, key: Key, token: FencingToken);
-    /// Makes a call by token on the node that serves the key.
-    fn by_token(
-        &self,
-        op: TokenOp,
-        target: Target,
-        token: FencingToken,
-        ttl: Duration,
-    ) -> Calling<'_, TokenReply>;
+    ) -> Asking<(Arc<dyn RemoteGuard>, Vec<FencingToken>)>;
+
+    /// The guard of a lease, by the number in its handle.
+    fn guard(&self, number: u64) -> Option<Arc<dyn RemoteGuard>>;
+
+    /// The target of a key that has a guard here.
+    fn target_of(&self, key: Key) -> Option<Target>;
+
+    /// Makes a call for each of these keys and tokens, on the nodes that serve them. It runs in
+    /// the background.
+    fn on_keys(&self, op: KeyOp, leases: Vec<(Target, Token)>) -> KeyCall;
+
+    /// Like [`KeyOp::Holder`], once that is no longer the lease that was `seen`. Both numbers are 0
+    /// for a free key.
+    fn await_change(&self, target: Target, seen: (Token, OwnerId)) -> Boxed<'static, KeyResult>;
+
+    /// Checks a lease that has no guard here, in the background.
+    fn confirm(&self, target: Target, token: Token) -> Confirmation;
+
+    /// The signal for the end of a lease that has no guard here, or also for its transfer.
+    fn watch(&self, target: Target, token: Token, ends_by_transfer: bool) -> Arc<Signal>;
+
     /// The deadline of each lease of a session.
     fn deadlines_in(&self, session: &SessionCore) -> Vec<Timestamp>;
-    /// Checks all leases of a session.
-    fn confirm_session(
-        &self,
-        session: &Arc<SessionCore>,
-    ) -> Answer<Result<Confirmed, TransactionError>>;
-    /// Renews all leases of a session.
-    fn renew_session(
-        &self,
-        session: &Arc<SessionCore>,
-        ttl: Duration,
-        deadline: Tick,
-    ) -> Answer<Result<Confirmed, TransactionError>>;
-    /// Releases all leases of a session.
-    fn end_session(&self, session: &SessionCore) -> Ending;
+
+    /// Makes a call for all leases of a session, in the background.
+    fn on_session(&self, session: &Arc<SessionCore>, op: SessionOp) -> Confirmation;
 }
 
-/// A transaction, a lease or a set of leases, whose locks are on any node. A method without a
-/// comment is that of the guard with the same name.
-pub(crate) trait CoordinatedHolder: Debug + Send + Sync {
+/// The guard of a lease or of a set of leases, whose keys are on any node.
+pub(crate) trait RemoteGuard: Send + Sync {
+    /// What the last replies have said.
+    fn known(&self) -> Known;
+
+    /// The deadline, if the leases are known to be in force. Otherwise they count as lost for good.
+    fn live_until(&self) -> Option<Timestamp>;
+
+    /// Begins one of the calls that a guard makes for a lease that has moved. All but a check go on
+    /// if the result is dropped.
+    fn call(self: Arc<Self>, op: Op) -> Calling<'static, Confirmed>;
+
+    /// Checks its leases in the background.
+    fn confirm(&self) -> Confirmation;
+
+    /// The signal for its loss.
+    fn signal(&self) -> Arc<Signal>;
+
+    /// Gives its one lease a stronger mode.
+    fn upgrade(self: Arc<Self>, mode: Mode, ttl: Duration, may_wait: bool) -> Asking<Acquired>;
+}
+
+/// A transaction whose locks are on any node. A method without a comment is that of
+/// [`Transaction`](crate::Transaction).
+pub(crate) trait RemoteTransaction: Debug + Send + Sync {
     fn owner(&self) -> OwnerId;
     fn len(&self) -> usize;
-    fn mode(&self) -> Option<Mode>;
     fn token(&self, key: Key) -> Option<FencingToken>;
     fn tokens(&self) -> Vec<(Key, FencingToken)>;
     fn token_at(&self, space: Key, position: &Interval) -> Option<FencingToken>;
     fn deadline(&self) -> Option<Timestamp>;
-    /// Its deadline, if its locks are in force as far as this node knows.
-    fn live_until(&self) -> Option<Timestamp>;
-    /// Whether it is a lease that a session keeps alive.
-    fn is_in_session(&self) -> bool;
-    /// The signal for its loss.
-    fn signal(&self) -> Arc<Signal>;
-    /// Sets the age of a transaction.
+    /// Sets its age.
     fn set_age(&self, age: u64);
     fn auto_renew(&self, max_hold: Duration);
     fn lock(&self, wanted: Vec<(Target, Mode)>, may_wait: bool) -> Asking<Vec<FencingToken>>;
@@ -98,37 +111,14 @@ pub(crate) trait CoordinatedHolder: Debug + Send + Sync {
     fn next_step(&self) -> u64;
     /// Gives up the steps from `first` on.
     fn roll_back(&self, first: u64) -> Ending;
-    /// Checks its locks, and renews them if there is a TTL.
-    fn confirm(&self, ttl: Option<Duration>) -> Calling<'_, Confirmed>;
-    /// Runs [`confirm`](Self::confirm) in the background.
-    fn spawn_confirm(&self, ttl: Option<Duration>) -> Answer<Result<Confirmed, TransactionError>>;
     fn keep_alive(&self) -> Calling<'_, Option<Timestamp>>;
     fn prepare(&self) -> Calling<'_, ()>;
     fn commit(&self) -> Calling<'_, ()>;
-    /// Begins to release its locks.
-    fn end(&self) -> Result<Ending, TransactionError>;
     /// Its guard is dropped.
     fn abandon(&self);
     fn abort(&self) -> bool;
     fn restart(&self);
     fn detach(&self) -> HolderId;
-}
-
-/// One entry of a lease, which has a guard.
-pub(crate) trait CoordinatedLease: Send + Sync {
-    fn holder(&self) -> &dyn CoordinatedHolder;
-    /// The number in the handle of its guard.
-    fn number(&self) -> u64;
-    /// The token at its grant.
-    fn token(&self) -> FencingToken;
-    fn release(&self) -> Result<Ending, TransactionError>;
-    fn downgrade(&self) -> Result<Ending, TransactionError>;
-    fn upgrade(
-        &self,
-        mode: Mode,
-        ttl: Duration,
-        may_wait: bool,
-    ) -> Boxed<'_, Result<FencingToken, AcquireError>>;
 }
 
 /// A key, or a range of a space.
@@ -145,14 +135,15 @@ pub(crate) enum Place {
     /// Big-endian.
     Slot([u8; 4]),
     Key(Arc<[u8]>),
-    /// Keys that may be in several shards. Never empty.
+    /// Keys or slots that may be in several shards. Never empty.
     Range(Span),
 }
 
 impl Place {
-    /// The place with the positions of a span of keys, or of one slot.
+    /// The place with the positions of a span.
     pub(crate) fn of(span: Span) -> Self {
         match span.as_slots() {
+            Some(slots) if slots.len() > 1 => Self::Range(span),
             Some(slots) => Self::Slot(slots.start.to_be_bytes()),
             None if span.end().strip_prefix(span.start()) == Some(&[0]) => {
                 Self::Key(span.start().into())
@@ -173,7 +164,10 @@ impl Place {
     /// The place of its first position.
     pub(crate) fn first(&self) -> Self {
         match self {
-            Self::Range(span) => Self::Key(span.start().into()),
+            Self::Range(span) => match span.as_slots() {
+                Some(slots) => Self::Slot(slots.start.to_be_bytes()),
+                None => Self::Key(span.start().into()),
+            },
             single => single.clone(),
         }
     }
@@ -192,7 +186,7 @@ impl Place {
         let mut pieces = vec![];
         let mut rest = self.to_span();
         for border in borders {
-            if let Some((piece, later)) = rest.split_at_key(border) {
+            if let Some((piece, later)) = rest.split_at(border) {
                 pieces.push(piece);
                 rest = later;
             }
@@ -224,17 +218,38 @@ pub(crate) struct Conditions {
     pub(crate) at_least: Token,
     pub(crate) lock_delay: Duration,
     pub(crate) min_hold: Duration,
+    /// The shard sets the limit, and the coordinator renews.
+    pub(crate) max_hold: Option<Duration>,
+    pub(crate) is_reentrant: bool,
+    /// It ends the present leases of the key.
+    pub(crate) replaces: bool,
 }
 
+/// A call for a key, or for its lease with a token.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum TokenOp {
+pub(crate) enum KeyOp {
     Validate,
-    /// For the TTL of the item.
-    Renew,
-    /// A repeat must not end a further entry (I1). A shard keeps a receipt, which moves with an
-    /// export, but is not in a journal. So a shard with a journal first replies with its epoch, and
-    /// carries out only a release that names that epoch.
-    Release(Option<Epoch>),
+    Renew(Duration),
+    Release,
+    SetTtl(Duration),
+    Transfer(OwnerId),
+    Revoke,
+    LiftDelay,
+    Holder,
+    Holders,
+    /// These two count a lease that was transferred as over.
+    ValidateOwn,
+    ReleaseOwn,
+}
+
+/// A call for all leases of a session.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum SessionOp {
+    Check,
+    /// Makes the session last until that tick, once all its shards have agreed.
+    KeepAlive(Tick),
+    /// It is over on its own node: closed, or dropped by a panic.
+    End,
 }
 
 /// The arguments of an acquisition.
@@ -243,9 +258,7 @@ pub(crate) struct LeaseRequest {
     pub(crate) ttl: Duration,
     pub(crate) mode: Mode,
     pub(crate) conditions: Conditions,
-    pub(crate) max_hold: Option<Duration>,
     pub(crate) session: Option<Arc<SessionCore>>,
-    pub(crate) is_reentrant: bool,
     pub(crate) may_wait: bool,
     /// It waits beyond `max_wait`, as a campaign does.
     pub(crate) is_persistent: bool,
@@ -261,10 +274,42 @@ pub(crate) struct Confirmed {
 
 pub(crate) type Ending = Answer<Result<(), TransactionError>>;
 
-/// The answer to a call by token that has found its lease.
-pub(crate) struct TokenReply {
+pub(crate) type Confirmation = Answer<Result<Confirmed, TransactionError>>;
+
+/// The state of a guard, as the last replies have given it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Known {
+    /// `None` once it has ended.
+    pub(crate) mode: Option<Mode>,
+    /// Not in the future after a loss. `None` without a lease.
+    pub(crate) deadline: Option<Timestamp>,
+    pub(crate) is_in_session: bool,
+}
+
+pub(crate) type KeyCall = Answer<Vec<KeyResult>>;
+pub(crate) type KeyResult = Result<KeyReply, KeyFailure>;
+
+/// The answer to a call for a key.
+#[derive(Clone, Debug)]
+pub(crate) struct KeyReply {
     /// The lease is safe until then.
     pub(crate) until: Timestamp,
-    /// Only of a validation.
-    pub(crate) lease: Option<(OwnerId, Mode)>,
+    /// The time that its shard has named: that of the lease, or of a delay that was lifted.
+    pub(crate) lasts: Duration,
+    /// The leases that the call has found or revoked, in the order of their tokens.
+    pub(crate) leases: Vec<Holder>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyFailure {
+    /// The lease is over, or the key has no lease or delay.
+    Over,
+    InSession,
+    /// A coordinator of release 0.3.0 counts the entries of the lease.
+    Counted,
+    NoMemory,
+    /// The node of the key is of release 0.3.0, and does not know the call.
+    Unknown,
+    Unanswered,
+    Closed,
 }

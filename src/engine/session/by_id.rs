@@ -84,6 +84,32 @@ impl<L: Layout> SessionHandler<'_, L> {
         Ok(self.give_id(id, &new, known.as_ref()))
     }
 
+    /// This node's part of a coordinator's session, which lasts until the `deadline` at least,
+    /// unless it was closed.
+    ///
+    /// The coordinator alone knows whether the session lives: it sends no heartbeat to a node on
+    /// which it has no lease. So a part that has expired begins anew, without leases.
+    pub(crate) fn part_of(
+        self,
+        id: HolderId,
+        ttl: Duration,
+        deadline: Tick,
+    ) -> Result<Arc<SessionCore>, AcquireError> {
+        let tick = self.engine.time.current_tick();
+        let known = self.engine.sessions.with_id(id);
+        if let Some(core) = &known
+            && (core.keep_alive(tick, deadline).is_some() || core.is_closed_by_id())
+        {
+            return Ok(Arc::clone(core));
+        }
+        let new = self.open_until(id.owner(), ttl, deadline.max(tick + 1), false)?;
+        new.book.lock().is_by_id = true;
+        let core = self.give_id(id, &new, known.as_ref());
+        // Another thread may have opened it first.
+        core.keep_alive(tick, deadline);
+        Ok(core)
+    }
+
     /// Keeps a heartbeat from taking a session that is over for a new one.
     fn note_end(self, id: HolderId, core: &SessionCore) {
         let has_had_records = !core.book.lock().spans.is_empty();
@@ -275,6 +301,16 @@ impl<L: Layout> SessionHandler<'_, L> {
     pub(crate) fn has_moved(self, owner: OwnerId, lease: LockName) -> bool {
         let mut cores = self.engine.sessions.exported_of(owner).into_iter();
         cores.any(|core| core.book.lock().moved.contains(&lease))
+    }
+
+    /// Whether the lease has arrived with a session by id that lives.
+    pub(crate) fn has_arrived_with(self, owner: OwnerId, lease: LockName) -> bool {
+        let tick = self.engine.time.current_tick();
+        let mut cores = self.engine.sessions.exported_of(owner).into_iter();
+        cores.any(|core| {
+            let book = core.book.lock();
+            book.is_by_id && book.moved.contains(&lease) && !core.is_over(tick)
+        })
     }
 
     /// Gives the session of a lease that has left and come back the token of its upgrade.

@@ -173,7 +173,7 @@ impl<'m> Lease<'m> {
             let Some(lease) = slot else { continue };
             answers.push(if ptr::eq(lease.engine.get(), engine) {
                 lease.release_in_chunk(&mut now)
-            } else if lease.coordinated().is_some() {
+            } else if lease.is_coordinated() {
                 lease
                     .begin_release()
                     .result_now(lease.engine.get(), Wait::Block)

@@ -4,23 +4,40 @@
 use std::time::Duration;
 
 use super::{Lease, bad_ttl, release_error, renew_error};
-use crate::engine::seam::coordination::{CoordinatedLease, Ending};
-use crate::engine::seam::{Failure, Member, Op};
+use crate::engine::seam::coordination::{FIRST_GUARD, RemoteGuard};
+use crate::engine::seam::{Member, Op};
 use crate::engine::ticks::BadTtl;
 use crate::engine::{Engine, ReleaseFailure};
-use crate::error::{DurableError, ReleaseError, RenewError, TransactionError};
-use crate::manager::coordinated::{self, await_ending};
+use crate::error::{DurableError, ReleaseError, RenewError};
+use crate::manager::coordinated;
 use crate::manager::durable::{Durable, Losses};
-use crate::manager::remote::{self, Sent, Wait, blocking};
+use crate::manager::remote::{self, RemoteCall, Wait, blocking};
 use crate::queue::LockName;
+use crate::sync::Arc;
 use crate::table::{FIRST_ENTRY, Handle, Wide};
 use crate::types::{FencingToken, Key, Mode, Tick, Timestamp, Token};
 
 impl Lease<'_> {
-    /// Its entry, if a coordinator has the lease.
+    /// Whether a coordinator has the lease. Its guard is remote from its grant on.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(in crate::manager) fn coordinated(&self) -> Option<Box<dyn CoordinatedLease>> {
-        self.engine.get().coordinator()?.entry(self.entry())
+    pub(crate) fn is_coordinated(&self) -> bool {
+        self.engine.get().coordinator().is_some() && self.entry() >= FIRST_GUARD
+    }
+
+    /// What the coordinator has of the guard, if it has the lease.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(in crate::manager) fn coordinated(&self) -> Option<Arc<dyn RemoteGuard>> {
+        self.engine.get().coordinator()?.guard(self.entry())
+    }
+
+    /// Runs a call on this node. `None` if the guard is remote. Then only the copy of a lease that
+    /// has moved may have changed.
+    #[inline]
+    fn locally<R>(&self, call: impl Fn() -> R) -> Option<R> {
+        if self.is_coordinated() {
+            return None;
+        }
+        self.engine.get().shards().for_holder(self.key(), call)
     }
 
     pub(super) fn tick_of(&self, time: Timestamp) -> Tick {
@@ -36,20 +53,11 @@ impl Lease<'_> {
         Member::Guard(self.entry())
     }
 
-    /// Asks the node that has the lease now. Returns the tick until which it is safe there.
+    /// Makes the call of a remote guard. Returns the tick until which the lease is safe.
     async fn ask(&self, op: Op, member: Member, wait: Wait) -> Result<Tick, RenewError> {
         let engine = self.engine.get();
-        let sent = remote::send(engine, &[self.lock_name()], op, member);
-        let outcome = sent.outcome(engine, wait).await;
-        match outcome.result() {
-            Ok(until) => Ok(until),
-            Err(((key, _), Failure::Unanswered)) => {
-                Err(engine.forwarding().refusal(&outcome, key).into())
-            }
-            Err(_) => Err(RenewError::Expired {
-                token: self.token(),
-            }),
-        }
+        let until = send(engine, self.lock_name(), op, member).result(engine, wait);
+        until.await.map_err(|why| why.of_renewal(self.token()))
     }
 
     /// Checks the lease on its next node, for a caller that does not yield.
@@ -68,9 +76,8 @@ impl Lease<'_> {
         here: &dyn Fn() -> Option<Tick>,
     ) -> Option<Tick> {
         let engine = self.engine.get();
-        if let Some(entry) = self.coordinated() {
-            return coordinated::live_until(engine, entry.holder(), wait)
-                .map(|until| self.tick_of(until));
+        if let Some(guard) = self.coordinated() {
+            return coordinated::live_until(engine, &guard, wait).map(|until| self.tick_of(until));
         }
         match engine.shards().for_holder(self.key(), here) {
             Some(deadline) => engine.authority().confirm(self.lock_name(), deadline?),
@@ -80,7 +87,7 @@ impl Lease<'_> {
 
     #[cold]
     pub(super) fn safe_deadline(&self) -> Tick {
-        if self.coordinated().is_some() {
+        if self.is_coordinated() {
             return self.last_deadline();
         }
         let engine = self.engine.get();
@@ -104,11 +111,8 @@ impl Lease<'_> {
     /// Renews the lease on this node. `None` if it is exported: then only its copy is prolonged,
     /// for the case of a thaw.
     pub(crate) fn renew_here(&self, ttl: Duration) -> Option<Result<Tick, RenewError>> {
-        if self.coordinated().is_some() {
-            return None;
-        }
         let engine = self.engine.get();
-        engine.shards().for_holder(self.key(), || {
+        self.locally(|| {
             let name = self.name();
             let now = engine.time.now();
             let wanted = engine
@@ -154,26 +158,22 @@ impl Lease<'_> {
     pub(super) fn renew_confined(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
         let until = self
             .renew_here(ttl)
-            .unwrap_or_else(|| blocking(self.renew_moved(ttl, Wait::Block)));
+            .unwrap_or_else(|| blocking(self.renew_remote(ttl, Wait::Block)));
         Ok(self.engine.get().time.start_of(until?))
     }
 
-    async fn renew_moved(&self, ttl: Duration, wait: Wait) -> Result<Tick, RenewError> {
+    async fn renew_remote(&self, ttl: Duration, wait: Wait) -> Result<Tick, RenewError> {
         let engine = self.engine.get();
         let token = self.token();
         engine
             .time
             .renewal(engine.time.now(), ttl)
             .map_err(|bad| bad_ttl(ttl, bad))?;
-        if let Some(entry) = self.coordinated() {
-            if entry.holder().is_in_session() {
-                return Err(RenewError::InSession { token });
-            }
-            return Ok(
-                self.tick_of(coordinated::renew(engine, entry.holder(), token, ttl, wait).await?)
-            );
-        }
-        if engine.sessions().has_moved(self.owner, self.lock_name()) {
+        let is_in_session = match self.coordinated() {
+            Some(guard) => guard.known().is_in_session && guard.live_until().is_some(),
+            None => engine.sessions().has_moved(self.owner, self.lock_name()),
+        };
+        if is_in_session {
             return Err(RenewError::InSession { token });
         }
         self.ask(Op::Renew(ttl), self.member(), wait).await
@@ -185,13 +185,7 @@ impl Lease<'_> {
         }
         let engine = self.engine.get();
         let mode = Mode::Shared;
-        if let Some(entry) = self.coordinated() {
-            let downgraded = await_ending(engine, entry.downgrade(), wait).await;
-            return downgraded.map_err(|error| coordinated::renew_error(error, self.token()));
-        }
-        let here = engine
-            .shards()
-            .for_holder(self.key(), || engine.leases().weaken(&self.name(), mode));
+        let here = self.locally(|| engine.leases().weaken(&self.name(), mode));
         let Some(weaker) = here else {
             // Before the call: cancelled or unanswered, it continues. So the guard must not rely on
             // its old mode (I1).
@@ -223,8 +217,9 @@ impl Lease<'_> {
         if self.engine.is_closed() {
             return Release::Done(Err(ReleaseError::Closed));
         }
-        if let Some(entry) = self.coordinated() {
-            return Release::Coordinated(entry.release(), FencingToken::granted(token));
+        if self.is_coordinated() {
+            let lease = (self.key(), token);
+            return Release::after(engine, lease, ReleaseFailure::Exported, self.member());
         }
         match engine.release_guarded(self.handle(), self.known_deadline(), self.key(), token) {
             Ok(()) => Release::Done(Ok(())),
@@ -254,7 +249,7 @@ impl Lease<'_> {
         }
         let until = match self.renew_here(ttl) {
             Some(until) => until,
-            None => self.renew_moved(ttl, Wait::Yield).await,
+            None => self.renew_remote(ttl, Wait::Yield).await,
         };
         Ok(self.engine.get().time.start_of(until?))
     }
@@ -296,8 +291,8 @@ impl Lease<'_> {
     /// whichever node fails.
     pub fn durable(&self) -> Durable {
         let engine = self.engine.get();
-        if let Some(entry) = self.coordinated() {
-            return Durable::coordinated(engine, entry.holder().spawn_confirm(None));
+        if let Some(guard) = self.coordinated() {
+            return Durable::coordinated(engine, guard.confirm());
         }
 
         // One that is over or has left has no deadline here. The journal or the next node answers
@@ -325,8 +320,7 @@ impl Lease<'_> {
 /// A holder's release that has begun.
 pub(super) enum Release {
     Done(Result<(), ReleaseError>),
-    Forwarded(Sent),
-    Coordinated(Result<Ending, TransactionError>, FencingToken),
+    Remote(RemoteCall, FencingToken),
 }
 
 impl Release {
@@ -337,7 +331,8 @@ impl Release {
             ReleaseFailure::Lapsed => ReleaseError::AuthorityLost,
             ReleaseFailure::Exported => {
                 let op = Op::Release { unclean: false };
-                return Self::Forwarded(remote::send(engine, &[lease], op, member));
+                let token = FencingToken::granted(lease.1);
+                return Self::Remote(send(engine, lease, op, member), token);
             }
         }))
     }
@@ -349,25 +344,25 @@ impl Release {
     }
 
     pub(super) async fn result(self, engine: &Engine, wait: Wait) -> Result<(), ReleaseError> {
-        let sent = match self {
-            Self::Done(result) => return result,
-            Self::Forwarded(sent) => sent,
-            Self::Coordinated(ending, token) => {
-                let ended = await_ending(engine, ending, wait).await;
-                return ended.map_err(|error| coordinated::release_error(error, token));
+        match self {
+            Self::Done(result) => result,
+            Self::Remote(call, token) => {
+                let released = call.result(engine, wait).await;
+                released.map(drop).map_err(|why| why.of_release(token))
             }
-        };
-        let outcome = sent.outcome(engine, wait).await;
-        match outcome.result() {
-            Ok(_) => Ok(()),
-            Err(((key, _), Failure::Unanswered)) => {
-                Err(engine.forwarding().refusal(&outcome, key).into())
-            }
-            Err(((_, token), _)) => Err(ReleaseError::Expired {
-                token: FencingToken::granted(token),
-            }),
         }
     }
+}
+
+/// Begins the call of a remote guard.
+#[cold]
+fn send(engine: &Engine, lease: LockName, op: Op, member: Member) -> RemoteCall {
+    if let (Some(coordinator), Member::Guard(number)) = (engine.coordinator(), member)
+        && let Some(guard) = coordinator.guard(number)
+    {
+        return RemoteCall::Coordinated(guard.call(op));
+    }
+    RemoteCall::Forwarded(remote::send(engine, &[lease], op, member))
 }
 
 /// The release of a guard whose bucket has changed since its grant, or whose term has to be
@@ -381,16 +376,15 @@ pub(super) fn release_slow(
     key: Key,
     token: Token,
 ) -> Result<(), ReleaseError> {
-    if engine.coordinator().is_some()
-        && let Some(released) = release_coordinated(engine, handle, token)
-    {
-        return released;
+    let member = Member::Guard(handle.entry());
+    if engine.coordinator().is_some() && handle.entry() >= FIRST_GUARD {
+        return unreleased(engine, (key, token), ReleaseFailure::Exported, member);
     }
     match engine.release_guarded(handle, deadline, key, token) {
         Ok(()) => Ok(()),
         Err(why) => {
             engine.check_traceable(key, deadline)?;
-            unreleased(engine, (key, token), why, Member::Guard(handle.entry()))
+            unreleased(engine, (key, token), why, member)
         }
     }
 }
@@ -411,17 +405,4 @@ pub(super) fn unreleased(
 /// it there.
 pub(super) fn may_be_in_export(engine: &Engine, key: Key, deadline: Tick) -> bool {
     engine.shards().is_exported(key) && engine.time.is_before(engine.time.now(), deadline)
-}
-
-/// `None` unless a coordinator has the lease.
-#[cold]
-#[inline(never)]
-fn release_coordinated(
-    engine: &Engine,
-    handle: Handle,
-    token: Token,
-) -> Option<Result<(), ReleaseError>> {
-    let entry = engine.coordinator()?.entry(handle.entry())?;
-    let release = Release::Coordinated(entry.release(), FencingToken::granted(token));
-    Some(release.result_now(engine, Wait::Block))
 }

@@ -22,16 +22,25 @@ impl Lease<'_> {
     /// Like [`lost`](Self::lost), but a transfer counts as a revocation.
     pub(crate) fn lost_or_transferred(&self) -> Lost {
         // A coordinator counts it so by itself.
-        if self.coordinated().is_some() {
+        if self.is_coordinated() {
             return self.lost();
         }
         self.lost().or_transferred(self.engine.get(), &self.name())
     }
 
+    /// Like [`release_lock`](Self::release_lock), but awaits the answer of a coordinator.
+    pub(crate) async fn release_lock_async(&mut self) -> Result<(), ReleaseError> {
+        if !self.is_coordinated() {
+            return self.release_lock(false);
+        }
+        let release = self.begin_release();
+        release.result(self.engine.get(), Wait::Yield).await
+    }
+
     /// Releases the lock unless it was transferred. It may be released already. `dropped` means
     /// that its guard is dropped.
     pub(crate) fn release_lock(&mut self, dropped: bool) -> Result<(), ReleaseError> {
-        if self.coordinated().is_some() {
+        if self.is_coordinated() {
             // The drop of this lease follows, and releases it without a wait.
             if dropped {
                 return Ok(());

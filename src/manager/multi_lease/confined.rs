@@ -7,23 +7,25 @@ use crate::engine::seam::Op;
 use crate::error::{RenewError, SessionError};
 use crate::manager::durable::Durable;
 use crate::manager::lease::bad_ttl;
-use crate::manager::remote::Wait;
+use crate::manager::remote::{RemoteCall, Wait};
 use crate::manager::{Lost, Session, coordinated};
-use crate::types::{FencingToken, Timestamp};
+use crate::sync::Arc;
+use crate::types::{FencingToken, Tick, Timestamp};
 
 impl CoordinatedSet<'_> {
     pub(super) fn deadline(&self) -> Timestamp {
         self.holder
-            .deadline()
+            .known()
+            .deadline
             .unwrap_or_else(|| self.engine.get().time.precise_now())
     }
 
     pub(super) fn durable(&self) -> Durable {
-        Durable::coordinated(self.engine.get(), self.holder.spawn_confirm(None))
+        Durable::coordinated(self.engine.get(), self.holder.confirm())
     }
 
     pub(super) fn is_live(&self) -> bool {
-        coordinated::live_until(self.engine.get(), &*self.holder, Wait::Block).is_some()
+        coordinated::live_until(self.engine.get(), &self.holder, Wait::Block).is_some()
     }
 
     /// Renews all leases. The `token` is for the error.
@@ -38,7 +40,13 @@ impl CoordinatedSet<'_> {
             .time
             .renewal(engine.time.now(), ttl)
             .map_err(|bad| bad_ttl(ttl, bad))?;
-        coordinated::renew(engine, &*self.holder, token, ttl, wait).await
+        let call = RemoteCall::Coordinated(Arc::clone(&self.holder).call(Op::Renew(ttl)));
+        let until = call.result(engine, wait).await;
+        Ok(match until.map_err(|why| why.of_renewal(token))? {
+            // It has no key.
+            Tick::ENDLESS => engine.time.precise_now().saturating_add(ttl),
+            until => engine.time.start_of(until),
+        })
     }
 
     pub(super) fn lost(&self) -> Lost {
@@ -46,14 +54,15 @@ impl CoordinatedSet<'_> {
     }
 
     pub(super) async fn release(&self, wait: Wait) -> Result<(), SessionError> {
-        let ended = coordinated::await_ending(self.engine.get(), self.holder.end(), wait).await;
-        ended.map_err(coordinated::session_error)
+        let call = Arc::clone(&self.holder).call(Op::Release { unclean: false });
+        let ended = coordinated::answer(self.engine.get(), wait, call).await;
+        ended.map(drop).map_err(coordinated::session_error)
     }
 }
 
 impl Drop for CoordinatedSet<'_> {
     fn drop(&mut self) {
-        self.holder.abandon();
+        drop(Arc::clone(&self.holder).call(Op::Abort(None)));
     }
 }
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::Session;
-use crate::engine::seam::coordination::Coordination;
+use crate::engine::seam::coordination::{Coordination, SessionOp};
 use crate::engine::seam::{Answers, Failure, Member, Op, Outcome};
 use crate::engine::ticks::BadTtl;
 use crate::error::{DurableError, SessionError};
@@ -42,7 +42,7 @@ impl Session<'_> {
         if let Some(coordinator) = self.coordinator() {
             return Durable::coordinated(
                 self.engine.get(),
-                coordinator.confirm_session(&self.core),
+                coordinator.on_session(&self.core, SessionOp::Check),
             );
         }
 
@@ -317,7 +317,7 @@ impl Session<'_> {
     ) -> Result<Timestamp, SessionError> {
         let engine = self.engine.get();
         if let Some(coordinator) = self.coordinator() {
-            let renewal = coordinator.renew_session(&self.core, ttl, deadline);
+            let renewal = coordinator.on_session(&self.core, SessionOp::KeepAlive(deadline));
             // Boxed, so that the future of a local session stays small.
             let renewed = Box::pin(coordinated::answer(engine, wait, renewal)).await;
             return renewed

@@ -15,17 +15,17 @@ impl Upgrading {
     /// Makes the request for the coordinator.
     #[cold]
     fn coordinate(&self, lease: &Lease<'_>, may_wait: bool) -> Pending<Acquired> {
-        let mode = self.mode;
-        let ttl = self.ttl;
         let token = lease.token();
-        let entry = coordinated::check(lease.engine_ref().get(), ttl, mode)
-            .and(lease.coordinated().ok_or(AcquireError::Closed));
+        let asking = coordinated::check(lease.engine_ref().get(), self.ttl, self.mode)
+            .and(lease.coordinated().ok_or(AcquireError::Closed))
+            .map(|guard| guard.upgrade(self.mode, self.ttl, may_wait));
         Pending::new(async move {
-            let entry = entry?;
-            match entry.upgrade(mode, ttl, may_wait).await {
-                Err(AcquireError::Aborted { .. }) => Err(AcquireError::Lapsed { token }),
-                upgraded => Ok(coordinated::acquired(&*entry, upgraded?)),
-            }
+            asking?.await.map_err(|error| match error {
+                AcquireError::Aborted { .. } | AcquireError::Lapsed { .. } => {
+                    AcquireError::Lapsed { token }
+                }
+                error => error,
+            })
         })
     }
 

@@ -249,6 +249,7 @@ impl<'w> Detection<'w> {
             step,
             token: Token::NONE,
             needs_step: false,
+            names_entry: false,
             seen: None,
             ..*self.awaited
         }

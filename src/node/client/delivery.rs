@@ -167,6 +167,7 @@ impl Coordinator {
         let open = self.open_inbox(number);
         let blank = |_| Outcome {
             result: Ok(Found::Nothing),
+            sent: now,
             until: NEVER,
             at_most: NEVER,
             call: number,
@@ -306,8 +307,8 @@ impl<'c> Call<'c> {
         self.coordinator
             .pack(&self.items, chosen, least, &mut batches);
         self.open.reserve_exact(batches.len());
-        for batch in batches.drain(..) {
-            if batch.form == Form::OldItems && !self.op.is_in_format_1() {
+        for mut batch in batches.drain(..) {
+            if batch.form == Form::OldItems && !self.adapt_to_old_node(&mut batch) {
                 continue;
             }
             self.requests += 1;

@@ -49,7 +49,7 @@ impl Coordinator {
         op: &Op,
         overdue: impl FnOnce(&[Outcome]),
     ) -> Vec<Outcome> {
-        if let Op::Confirm(Some(ttl)) = *op {
+        if let Some(ttl) = op.renewal() {
             if let Some(outcomes) = poll_fn(|context| call.poll_within_patience(context)).await {
                 return outcomes;
             }

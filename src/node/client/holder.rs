@@ -1,6 +1,5 @@
 //! One holder, and the calls for all its locks.
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::mem;
 use std::ops::Range;
@@ -9,21 +8,26 @@ use std::sync::atomic::Ordering;
 use std::task::Waker;
 use std::time::Duration;
 
+use super::adapters::entries::Entries;
 use super::delivery::{Newcomer, Outcome};
 use super::heartbeats::Caller;
+use super::leases::Whole;
 use super::locks::{Grant, Locks};
+use super::renewals::Chores;
 use super::tasks::Running;
 use super::turns::{Parking, Waited};
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::{
-    Answer, Bounds, Calling, Conditions, Confirmed, Detail, Ending,
+    Answer, Bounds, Calling, Conditions, Confirmed, Detail, Ending, Target,
 };
+use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
-use crate::node::wire::{Earlier, Item, MOST_ITEMS, Op};
+use crate::node::wire::leases::{LeaseOp, LeaseTerms};
+use crate::node::wire::{Earlier, Found, Item, MOST_ITEMS, Op};
 use crate::queue::{SessionCore, Signal};
 use crate::sync::wake::wake_all;
 use crate::sync::{Arc, Mutex, MutexGuard};
-use crate::types::{FencingToken, HolderId, Interval, Key, Loss, Mode, OwnerId, Timestamp};
+use crate::types::{FencingToken, HolderId, Interval, Key, Loss, OwnerId, Timestamp, Token};
 
 /// An end or a rollback is repeated for so long at most.
 const LONGEST_ENDING: Duration = Duration::from_secs(300);
@@ -34,7 +38,10 @@ const MOST_OVERDUE: u64 = 1 << 16;
 pub(crate) enum Kind {
     Transaction,
     /// One lease, or those of an `acquire_all`.
-    Lease(Conditions, Option<Arc<SessionCore>>),
+    Lease {
+        terms: Option<Arc<LeaseTerms>>,
+        session: Option<Arc<SessionCore>>,
+    },
 }
 
 /// A transaction, a lease or a set of leases.
@@ -78,16 +85,20 @@ pub(super) struct State {
     pub(super) until: Timestamp,
     /// When the next heartbeat is due, if the coordinator sends them.
     pub(super) renew_at: Timestamp,
-    /// The end of a lease's `max_hold`.
-    pub(super) held_until: Timestamp,
-    /// The end of the automatic renewal of each entry that has one.
-    pub(super) renewals: BTreeMap<u64, Timestamp>,
+    pub(super) chores: Chores,
     longest_ttl: Duration,
-    pub(super) is_upgrading: bool,
-    /// The mode that each guard of a lease counts on, by its number.
-    pub(super) entries: BTreeMap<u64, Mode>,
-    /// Set once a second entry was asked for, or an upgrade was given up.
-    pub(super) reentry: Option<Reentry>,
+    /// The key of a single lease, and the number of its first guard.
+    pub(super) listing: Option<(Target, u64)>,
+    pub(super) whole: Option<Whole>,
+    /// The number of the changes of a lease's mode.
+    pub(super) changes: u64,
+    /// Its node has the lease in its part of the session.
+    pub(super) is_in_part: bool,
+    /// How a lock has ended that is found over before its deadline.
+    pub(super) early_loss: Loss,
+    /// Set if the lease is adapted (`adapters/entries.rs`), with the end of its `max_hold`.
+    pub(super) entries: Option<Box<Entries>>,
+    pub(super) held_until: Timestamp,
     /// That of the request under way.
     pub(super) waker: Option<Waker>,
     pub(super) signals: Vec<Weak<Signal>>,
@@ -118,18 +129,6 @@ impl Drop for Attempt {
     }
 }
 
-/// What a lease needs for its tally (`tally.rs`).
-#[derive(Clone, Copy, Default)]
-pub(super) struct Reentry {
-    /// Its shard counts the releases by token, and that is durable.
-    pub(super) is_known: bool,
-    /// The number of the entries that were detached, and the mode that they need.
-    pub(super) detached: u64,
-    pub(super) mode: Option<Mode>,
-    /// The end of their automatic renewal.
-    pub(super) renewed_until: Option<Timestamp>,
-}
-
 impl State {
     pub(super) fn check(&self) -> Result<(), TransactionError> {
         self.failure.map_or(Ok(()), |(_, error)| Err(error))
@@ -145,6 +144,19 @@ impl State {
         aborts.drain(..aborts.len().saturating_sub(MOST_ITEMS));
         if rollbacks.is_empty() && aborts.is_empty() {
             self.earlier = None;
+        }
+    }
+
+    /// How a lock has ended whose deadline has passed.
+    pub(super) fn expiry(&self, deadline: Timestamp, slack: Duration) -> Loss {
+        let limit = match self.chores.renewed_until {
+            Timestamp::ZERO => self.held_until,
+            end => end,
+        };
+        if limit <= deadline.saturating_add(slack) {
+            Loss::MaxHold
+        } else {
+            Loss::Expired
         }
     }
 
@@ -216,11 +228,14 @@ impl Coordinator {
             until: NEVER,
             renew_at: NEVER,
             held_until: NEVER,
-            renewals: BTreeMap::new(),
+            chores: Chores::default(),
             longest_ttl: ttl,
-            is_upgrading: false,
-            entries: BTreeMap::new(),
-            reentry: None,
+            listing: None,
+            whole: None,
+            changes: 0,
+            is_in_part: false,
+            early_loss: Loss::Revoked,
+            entries: None,
             waker: None,
             signals: vec![],
             is_watched: false,
@@ -252,12 +267,10 @@ impl Coordinator {
         debug_assert!(!op.waits(), "an end waits in no queue");
         let coordinator = Arc::clone(self);
         let patience = self.patience();
-        let limit = ttl
-            .saturating_mul(2)
-            .min(LONGEST_ENDING)
-            .saturating_add(patience);
+        let limit = self.persistence(ttl);
         self.spawn(Err(TransactionError::Closed), move || async move {
             let start = coordinator.now();
+            let is_withdrawal = matches!(op, Op::Lease(LeaseOp::Withdraw));
             let mut call = coordinator.call(op, earlier, &items, limit);
             let overdue = start.saturating_add(patience);
             let outcomes = if let Some(outcomes) =
@@ -273,6 +286,9 @@ impl Coordinator {
                 }
                 (&mut call).await
             };
+            if is_withdrawal && outcomes.iter().any(Outcome::is_of_old_node) {
+                coordinator.call(Op::Commit, None, &items, limit).await;
+            }
             match worst(&items, &outcomes) {
                 // A shard remembers an end for the TTL. A later repeat finds its locks gone.
                 Err(TransactionError::Lost { .. })
@@ -285,6 +301,12 @@ impl Coordinator {
         })
     }
 
+    /// For how long an end is repeated, for locks with that TTL.
+    pub(super) fn persistence(&self, ttl: Duration) -> Duration {
+        let time = ttl.saturating_mul(2).min(LONGEST_ENDING);
+        time.saturating_add(self.patience())
+    }
+
     /// Waits for that as long as a caller does.
     pub(crate) async fn await_ending(&self, ending: Ending) -> Result<(), TransactionError> {
         let ended = self.within(self.patience(), ending).await;
@@ -293,10 +315,8 @@ impl Coordinator {
 
     /// How long the caller of that operation waits. A heartbeat has to leave time for the next one.
     pub(super) fn patience_for(&self, op: &Op) -> Duration {
-        match *op {
-            Op::Confirm(Some(ttl)) => self.patience().min(ttl / 3),
-            _ => self.patience(),
-        }
+        let third = op.renewal().map_or(Duration::MAX, |ttl| ttl / 3);
+        self.patience().min(third)
     }
 }
 
@@ -497,18 +517,20 @@ impl Holder {
             let start = coordinator.now();
             let left = end.saturating_duration_since(start);
             let mut call = coordinator.call(op.clone(), self.earlier(), &items, left);
-            let outcomes = match &mut caller {
+            let mut outcomes = match &mut caller {
                 Some(caller) => {
-                    let overdue = |early: &[Outcome]| caller.tell(self.end_call(&items, early));
+                    let overdue = |early: &[Outcome]| caller.tell(self.end_call(op, &items, early));
                     coordinator.await_heartbeat(&mut call, op, overdue).await
                 }
                 None => (&mut call).await,
             };
-            let confirmed = self.end_call(&items, &outcomes)?;
-            if confirmed
-                .until
-                .is_none_or(|until| until > coordinator.now())
-            {
+            if outcomes.first().is_some_and(Outcome::is_of_old_node) {
+                Box::pin(coordinator.ask_old_nodes(op, &items, &mut outcomes)).await;
+            }
+            let confirmed = self.end_call(op, &items, &outcomes)?;
+            let is_safe =
+                |until: Option<Timestamp>| until.is_none_or(|own| own > coordinator.now());
+            if is_safe(confirmed.until) || is_safe(self.deadline_of_whole()) {
                 return Ok(confirmed);
             }
             if end <= coordinator.now() {
@@ -533,6 +555,7 @@ impl Holder {
     /// Takes the outcomes of that call. Those of steps that were given up meanwhile don't count.
     pub(super) fn end_call(
         &self,
+        op: &Op,
         items: &[Item],
         outcomes: &[Outcome],
     ) -> Result<Confirmed, TransactionError> {
@@ -545,6 +568,8 @@ impl Holder {
         let mut until = NEVER;
         // Both lists are in the order of their steps.
         let mut at = 0;
+        let mut expired = None;
+        let early_loss = state.early_loss;
         for (item, held) in state.locks.iter_mut() {
             at += items[at..]
                 .iter()
@@ -552,15 +577,23 @@ impl Holder {
                 .count();
             if items.get(at).is_some_and(|sent| sent.step == item.step) {
                 let loss = if held.until <= now {
+                    expired = Some(held.until);
                     Loss::Expired
                 } else {
-                    Loss::Revoked
+                    early_loss
                 };
                 match outcomes[at]
                     .result
                     .as_ref()
                     .map_err(|error| error_of(item, error))
                 {
+                    Ok(Found::OldNode) => answered = Err(TransactionError::Unanswered),
+                    // The call has named the token from before an upgrade.
+                    Err(TransactionError::Lost { .. })
+                        if item.names_entry && item.token != items[at].token =>
+                    {
+                        answered = Err(TransactionError::Unanswered);
+                    }
                     Ok(_) => held.note(item, &outcomes[at], number),
                     Err(error @ TransactionError::Lost { .. }) => {
                         _ = failure.get_or_insert((held.grant, error, loss));
@@ -577,9 +610,35 @@ impl Holder {
         let mut wakers = vec![];
         if let Some((step, error, loss)) = failure {
             let error = state.locks.grant(step).map_or(error, Grant::lost);
+            let loss = match (loss, expired) {
+                (Loss::Expired, Some(until)) => state.expiry(until, self.slack()),
+                _ => loss,
+            };
             wakers = state.fail(step, error, loss);
         }
+        if let [
+            outcome @ Outcome {
+                result: Ok(Found::Leases(_)),
+                ..
+            },
+        ] = outcomes
+        {
+            state.note_whole(outcome);
+        }
+        let ttl = op
+            .renewal()
+            .or(matches!(op, Op::Prepare).then_some(self.ttl));
+        let first = outcomes
+            .iter()
+            .filter(|own| own.result.is_ok())
+            .min_by_key(|own| own.until);
+        let is_short = ttl
+            .zip(first)
+            .is_some_and(|(ttl, first)| state.chores.note(first, nanos(ttl)));
         drop(state);
+        if is_short {
+            self.schedule();
+        }
         wake_all(wakers);
         self.check().and(answered)?;
         let is_durable = outcomes.iter().all(|outcome| outcome.is_durable);
@@ -708,8 +767,12 @@ impl Holder {
             state.failure = Some((0, TransactionError::Ended));
             tasks = [state.renewal.take(), state.watch.take()];
         }
+        let is_scheduled = state.chores.is_scheduled();
         drop(state);
         drop(tasks);
+        if is_scheduled {
+            self.schedule();
+        }
         wake_all(wakers);
         (items, before)
     }
@@ -725,7 +788,21 @@ impl Holder {
 
     /// Whether its lease has to expire after an unclean end, so that a lock-delay follows.
     pub(super) fn has_lock_delay(&self) -> bool {
-        matches!(self.kind, Kind::Lease(conditions, _) if !conditions.lock_delay.is_zero())
+        !self.conditions().lock_delay.is_zero()
+    }
+
+    pub(super) fn conditions(&self) -> Conditions {
+        match &self.kind {
+            Kind::Lease {
+                terms: Some(terms), ..
+            } => terms.conditions,
+            _ => Conditions::default(),
+        }
+    }
+
+    /// A shard counts a `max_hold` from its grant, and the coordinator from the reply.
+    pub(super) fn slack(&self) -> Duration {
+        self.ttl / 4
     }
 
     /// Releases all locks. The answer says whether each was in force until then.
@@ -733,6 +810,11 @@ impl Holder {
         let running = self.check();
         let (items, before) = self.take_all(TransactionError::Ended, Loss::Released);
         self.leave_session();
+        if let (Kind::Lease { terms: Some(_), .. }, [item]) = (&self.kind, &items[..])
+            && item.token == Token::NONE
+        {
+            return Ok(self.give_up(Op::Lease(LeaseOp::Withdraw), items));
+        }
         if let Err(error) = running.and(before) {
             if !items.is_empty() && !self.has_lock_delay() {
                 self.give_up(Op::Abort, items);

@@ -1,55 +1,63 @@
-//! Leases. Each is a holder of one lock, and each of its guards is an *entry*. A guard has no room
-//! for a pointer, so it finds its entry by a number. `tally.rs` has the entries that are detached.
+//! The guards of leases. Each has a holder of its own, and one entry of a lease of the engine. A
+//! guard has no room for a pointer, so it finds its holder by a number.
+//!
+//! The holder's record on the shard is the identity of its request. Calls for a plain lease go to
+//! that record, which costs a journal least. A guard *names its entry* instead once its lease is in
+//! a session, has further entries, or changes its mode (`holders/leases.rs`).
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::slice;
+use std::sync::Weak;
+use std::task::Poll;
 use std::time::Duration;
 
 use scopeguard::{ScopeGuard, guard};
 
 use super::delivery::Outcome;
-use super::holder::{Holder, Kind, error_of};
-use super::tasks::race;
-use super::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
-use super::{Coordinator, tally};
-use crate::engine::seam::coordination::{Conditions, Ending, LeaseRequest, Target, TokenOp};
-use crate::error::{AcquireError, Cycle, TransactionError};
-use crate::node::wire::{Ask, Found, Item, Op};
+use super::holder::{Holder, Kind, State};
+use super::upkeep::Watch;
+use super::{Coordinator, NEVER};
+use crate::engine::seam::coordination::{Ending, FIRST_GUARD, LeaseRequest, Target};
+use crate::engine::ticks::nanos;
+use crate::error::{AcquireError, TransactionError};
+use crate::node::wire::leases::{LeaseOp, LeaseTerms};
+use crate::node::wire::{Found, Item, Op};
+use crate::queue::Acquired;
+use crate::routing::ShardState;
 use crate::sync::Arc;
-use crate::types::{FencingToken, Key, Loss, Mode, OwnerId, Timestamp};
+use crate::sync::shrink::shrink;
+use crate::table::{FIRST_ENTRY, Handle};
+use crate::types::{FencingToken, Key, Loss, Mode, OwnerId, Tick, Timestamp, Token};
 
-/// Above the number of any entry that a queue has.
-const FIRST_ENTRY: u64 = 1 << 62;
 /// So many grants may be over before their replies have come. Then the TTL is too short.
 const ATTEMPTS: usize = 3;
 
-/// The entries that have a guard.
 #[derive(Default)]
 pub(super) struct Leases {
-    by_number: BTreeMap<u64, Entry>,
-    by_key: BTreeSet<(Key, OwnerId, u64)>,
+    guards: foldhash::HashMap<u64, Arc<Guard>>,
+    /// By the number of their first guards. One that is detached stays while it is renewed here.
+    holders: BTreeMap<(Key, OwnerId, u64), Weak<Holder>>,
 }
 
-#[derive(Clone)]
-pub(crate) struct Entry {
-    pub(crate) holder: Arc<Holder>,
-    pub(crate) number: u64,
-    /// The token at its grant.
-    pub(crate) token: FencingToken,
-    target: Target,
+pub(crate) struct Guard {
+    pub(super) holder: Arc<Holder>,
+    pub(super) number: u64,
+    /// Its thread was panicking already when it asked.
+    is_unwinding: bool,
 }
 
-/// The automatic renewal that the entries of a lease have asked for.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct RenewalPlan {
-    end: Option<Timestamp>,
-    /// Each entry has a `max_hold`, so the lease counts as lost at the end.
-    is_limit: bool,
+/// A lease with all its entries, as the last reply has described it.
+#[derive(Clone, Copy)]
+pub(super) struct Whole {
+    pub(super) mode: Mode,
+    /// It ends earlier if another entry is left.
+    pub(super) until: Timestamp,
 }
 
 impl Coordinator {
     /// Acquires leases on all targets, as one holder. The caller has to end it.
-    pub(crate) async fn acquire_all(
+    pub(super) async fn acquire_all(
         self: &Arc<Self>,
         targets: &[Target],
         request: &LeaseRequest,
@@ -61,24 +69,26 @@ impl Coordinator {
         };
         let longest_wait = request.may_wait.then_some(longest_wait);
         for _ in 0..ATTEMPTS {
-            let kind = Kind::Lease(request.conditions, request.session.clone());
+            let opened = request.session.as_ref().map(|core| self.open_session(core));
+            let (session, heartbeats) = opened.unzip();
+            let kind = Kind::Lease {
+                terms: LeaseTerms::of(request.conditions, session),
+                session: request.session.clone(),
+            };
             let holder = guard(self.holder(request.owner, request.ttl, kind), |holder| {
                 _ = holder.end();
             });
-            holder.join_session();
-            let heartbeats = holder.heartbeats();
+            holder.join_session(targets);
             let wanted = targets.iter().map(|target| (target.clone(), request.mode));
             let mut tokens = holder.lock(wanted.collect(), longest_wait).await;
-            // A heartbeat of the session has missed this lease.
-            if tokens.is_ok() && holder.heartbeats() > heartbeats {
-                let renewed = holder
-                    .ask_all(self.patience(), Op::Confirm(Some(request.ttl)))
-                    .await;
-                tokens = renewed.map_err(Into::into).and(tokens);
+            if let (Ok(_), Some(heartbeats)) = (&tokens, heartbeats) {
+                let kept = Box::pin(holder.catch_up_with_session(heartbeats)).await;
+                tokens = kept.map_err(Into::into).and(tokens);
             }
             match tokens {
                 _ if holder.is_session_over() => return Err(AcquireError::SessionOver),
-                Err(AcquireError::Lapsed { .. }) => {}
+                // The node's part of the session has expired before a heartbeat has found it.
+                Err(AcquireError::Lapsed { .. } | AcquireError::SessionOver) => {}
                 Err(error) => return Err(error),
                 Ok(tokens) => return Ok((ScopeGuard::into_inner(holder), tokens)),
             }
@@ -86,499 +96,377 @@ impl Coordinator {
         Err(AcquireError::Unanswered)
     }
 
-    /// Acquires a lease. The caller has to release or detach its entry.
-    pub(crate) async fn acquire(
+    /// Acquires a lease. The caller has to release or detach its guard.
+    pub(super) async fn acquire(
         self: Arc<Self>,
         target: Target,
         request: LeaseRequest,
-    ) -> Result<Entry, AcquireError> {
-        let entry = if request.is_reentrant {
-            let last = self.last_entry(target.key, request.owner);
-            match Box::pin(self.enter_again(&target, &request)).await? {
-                Some(entry) => entry,
-                None => {
-                    Box::pin(race(
-                        self.acquire_new(&target, &request),
-                        self.enter_later(&target, &request, last),
-                    ))
-                    .await?
-                }
-            }
+    ) -> Result<Acquired, AcquireError> {
+        let guard = if request.conditions.is_reentrant {
+            Box::pin(self.acquire_reentrant(&target, &request)).await?
         } else {
-            self.acquire_new(&target, &request).await?
+            self.acquire_new(target, &request).await?
         };
-        if let Some(max_hold) = request.max_hold {
-            entry.renew_automatically(max_hold);
-        }
-        Ok(entry)
+        guard.acquired().ok_or(AcquireError::SessionOver)
     }
 
-    async fn acquire_new(
+    /// Acquires a lease, or a further entry, for a new holder.
+    pub(super) async fn acquire_new(
         self: &Arc<Self>,
-        target: &Target,
-        request: &LeaseRequest,
-    ) -> Result<Entry, AcquireError> {
-        let (holder, _) = self
-            .acquire_all(std::slice::from_ref(target), request)
-            .await?;
-        let first = self.enter(&holder, target, request.mode, true);
-        first.ok_or(AcquireError::SessionOver)
-    }
-
-    /// Adds an entry, if the lease covers the mode, and its last guard has not gone.
-    fn enter(
-        &self,
-        holder: &Arc<Holder>,
-        target: &Target,
-        mode: Mode,
-        is_first: bool,
-    ) -> Option<Entry> {
-        debug_assert!(
-            matches!(holder.kind, Kind::Lease(..)),
-            "only a lease has entries"
-        );
-        let number = FIRST_ENTRY + self.next_number();
-        let mut state = holder.state.lock();
-        let grant = state.locks.grant_of(target.key)?;
-        let token = grant.token;
-        // An upgrade that is under way may yet be rolled back.
-        let settled = if state.is_upgrading {
-            state.locks.first()?
-        } else {
-            grant
-        };
-        if !settled.mode.covers(mode) || state.entries.is_empty() != is_first {
-            return None;
-        }
-        state.entries.insert(number, mode);
-        state.held_until = super::NEVER;
-        drop(state);
-        let entry = Entry {
-            holder: Arc::clone(holder),
-            number,
-            token,
-            target: target.clone(),
-        };
-        let mut leases = self.leases.lock();
-        leases.by_key.insert((target.key, holder.owner, number));
-        leases.by_number.insert(number, entry.clone());
-        debug_assert_eq!(
-            leases.by_key.len(),
-            leases.by_number.len(),
-            "each entry is in both indexes"
-        );
-        Some(entry)
-    }
-
-    /// The number of the owner's newest guard for the key.
-    fn last_entry(&self, key: Key, owner: OwnerId) -> Option<u64> {
-        let leases = self.leases.lock();
-        let mut own = leases
-            .by_key
-            .range((key, owner, 0)..=(key, owner, u64::MAX));
-        own.next_back().map(|&(.., number)| number)
-    }
-
-    /// Enters a lease that another request of the owner gets, after the entry that was `seen`.
-    async fn enter_later(
-        &self,
-        target: &Target,
-        request: &LeaseRequest,
-        mut seen: Option<u64>,
-    ) -> Result<Entry, AcquireError> {
-        let start = self.now();
-        loop {
-            let waited = self.now().saturating_duration_since(start);
-            let pause = (waited / 2).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
-            if !self.sleep_until(self.now().saturating_add(pause)).await {
-                return Err(AcquireError::Closed);
-            }
-            let last = self.last_entry(target.key, request.owner);
-            if last > seen
-                && let Some(entry) = self.enter_again(target, request).await?
-            {
-                return Ok(entry);
-            }
-            seen = seen.max(last);
-        }
-    }
-
-    /// Enters the owner's lease, if a guard of this node has one that is in force.
-    async fn enter_again(
-        &self,
-        target: &Target,
-        request: &LeaseRequest,
-    ) -> Result<Option<Entry>, AcquireError> {
-        let key = target.key;
-        let owner = request.owner;
-        let last = self.last_entry(key, owner);
-        let Some(Entry { holder, .. }) = last.and_then(|number| self.entry(number)) else {
-            return Ok(None);
-        };
-        let held = holder.mode();
-        let fits = held.is_some_and(|held| held.covers(request.mode))
-            && holder.meets(&request.conditions)
-            && holder.session().map(|own| own.id) == request.session.as_ref().map(|own| own.id)
-            && holder
-                .token(key)
-                .is_some_and(|token| token.to_token() >= request.conditions.at_least);
-        let confirmation = async {
-            if fits {
-                holder.announce_reentry().await?;
-            }
-            let op = Op::Confirm(fits.then_some(request.ttl));
-            holder.ask_all(self.patience(), op).await
-        };
-        match confirmation.await {
-            Ok(_) if fits => Ok(self.enter(&holder, target, request.mode, false)),
-            Ok(_)
-                if request.may_wait
-                    && held.is_some_and(|held| !held.is_compatible(request.mode)) =>
-            {
-                Err(AcquireError::Deadlock {
-                    cycle: Box::new(Cycle {
-                        waits: vec![(owner, key)],
-                    }),
-                })
-            }
-            Err(TransactionError::Unanswered) => Err(AcquireError::Unanswered),
-            _ => Ok(None),
-        }
-    }
-
-    /// The entry of a guard, if it is one of this coordinator.
-    #[cold]
-    #[inline(never)]
-    pub(crate) fn entry(&self, number: u64) -> Option<Entry> {
-        self.leases.lock().by_number.get(&number).cloned()
-    }
-
-    /// Releases that entry. False if it is none of this coordinator.
-    #[cold]
-    #[inline(never)]
-    pub(crate) fn drop_guard(&self, number: u64) -> bool {
-        self.entry(number).inspect(Entry::drop_guard).is_some()
-    }
-
-    /// Detaches that entry. False if it is none of this coordinator.
-    #[cold]
-    #[inline(never)]
-    pub(crate) fn detach(&self, number: u64) -> bool {
-        self.entry(number).inspect(Entry::detach).is_some()
-    }
-
-    /// Ends the guard whose lease the caller is about to release by token, unless that was entered
-    /// again.
-    pub(crate) fn end_only_guard(&self, key: Key, token: FencingToken) {
-        let leases = self.leases.lock();
-        let of_key = leases
-            .by_key
-            .range((key, OwnerId(0), 0)..=(key, OwnerId(u64::MAX), u64::MAX));
-        let mut entries: Vec<_> = of_key
-            .filter_map(|(.., number)| leases.by_number.get(number).cloned())
-            .collect();
-        drop(leases);
-        entries.retain(|entry| entry.token == token || entry.holder.token(key) == Some(token));
-        entries.retain(|entry| entry.holder.state.lock().reentry.is_none());
-        for entry in entries {
-            entry.holder.lose(Loss::Released);
-        }
-    }
-
-    /// Makes a call for a lease that has no guard here.
-    pub(crate) async fn by_token(
-        &self,
-        op: TokenOp,
         target: Target,
-        token: FencingToken,
-        ttl: Duration,
-    ) -> Result<Outcome, TransactionError> {
-        let id = self.new_id(OwnerId::default());
-        let item = Item {
-            id,
-            ttl,
-            target,
-            step: 0,
-            mode: Mode::Exclusive,
-            token: token.to_token(),
-            needs_step: false,
-            seen: None,
+        request: &LeaseRequest,
+    ) -> Result<Arc<Guard>, AcquireError> {
+        let conditions = &request.conditions;
+        let holder = match self.acquire_all(slice::from_ref(&target), request).await {
+            // A node of release 0.3.0 has taken it for a try.
+            Err(AcquireError::Held { .. } | AcquireError::Delayed { .. })
+                if conditions.replaces =>
+            {
+                let state = ShardState::Closed;
+                return Err(AcquireError::NotServed { state, epoch: 0 });
+            }
+            acquired => acquired?.0,
         };
-        let mut outcome = self.ask_by_token(op, &item).await?;
-        if let Ok(Found::Epoch(epoch)) = outcome.result {
-            outcome = self
-                .ask_by_token(TokenOp::Release(Some(epoch)), &item)
-                .await?;
+        let number = self.guard_number();
+        let listing = (target.key, holder.owner, number);
+        let mut state = holder.state.lock();
+        let only = state.locks.only();
+        let is_of_old_node = only.is_some_and(|(own, _)| own.seen.is_none() && !own.names_entry);
+        state.listing = Some((target, number));
+        drop(state);
+        let weak = Arc::downgrade(&holder);
+        self.leases.lock().holders.insert(listing, weak);
+        let guard = self.list_guard(holder, number);
+        if let Some(max_hold) = conditions.max_hold {
+            if is_of_old_node && guard.adapt() {
+                guard.renew_adapted(max_hold);
+            } else {
+                guard.holder.renew_until_limit(max_hold);
+            }
         }
-        if let Err(error) = &outcome.result {
-            return Err(error_of(&item, error));
+        if conditions.replaces {
+            let this = Arc::clone(self);
+            self.start(Box::pin(async move {
+                this.refresh_guards(listing.0, None).await;
+            }));
         }
-        Ok(outcome)
+        Ok(guard)
     }
 
-    async fn ask_by_token(&self, op: TokenOp, item: &Item) -> Result<Outcome, TransactionError> {
-        let call = self.call(
-            Op::ByToken(op),
-            None,
-            std::slice::from_ref(item),
-            self.patience(),
-        );
-        call.await.pop().ok_or(TransactionError::Unanswered)
+    pub(super) fn guard_number(&self) -> u64 {
+        FIRST_GUARD + self.next_number()
+    }
+
+    pub(super) fn list_guard(&self, holder: Arc<Holder>, number: u64) -> Arc<Guard> {
+        let guard = Arc::new(Guard {
+            holder,
+            number,
+            is_unwinding: std::thread::panicking(),
+        });
+        self.leases.lock().guards.insert(number, Arc::clone(&guard));
+        guard
+    }
+
+    pub(super) fn guard(&self, number: u64) -> Option<Arc<Guard>> {
+        self.leases.lock().guards.get(&number).cloned()
+    }
+
+    /// The holders of this node's leases on the key.
+    pub(super) fn leases_on(&self, key: Key) -> Vec<Arc<Holder>> {
+        let leases = self.leases.lock();
+        let of_key = (key, OwnerId(0), 0)..=(key, OwnerId(u64::MAX), u64::MAX);
+        let holders = leases.holders.range(of_key);
+        holders.filter_map(|(_, own)| own.upgrade()).collect()
+    }
+
+    /// Those of one owner.
+    fn leases_of(&self, key: Key, owner: OwnerId) -> Vec<Arc<Holder>> {
+        let leases = self.leases.lock();
+        let holders = leases
+            .holders
+            .range((key, owner, 0)..=(key, owner, u64::MAX));
+        holders.filter_map(|(_, own)| own.upgrade()).collect()
+    }
+
+    /// The owner's newest one, with the number of its first guard.
+    pub(super) fn newest_lease(&self, key: Key, owner: OwnerId) -> Option<(u64, Arc<Holder>)> {
+        let leases = self.leases.lock();
+        let of_owner = (key, owner, 0)..=(key, owner, u64::MAX);
+        let mut newest_first = leases.holders.range(of_owner).rev();
+        newest_first.find_map(|(&(.., number), own)| Some((number, own.upgrade()?)))
+    }
+}
+
+impl Drop for Holder {
+    #[inline]
+    fn drop(&mut self) {
+        if let Some((target, number)) = &self.state.lock().listing {
+            let listing = (target.key, self.owner, *number);
+            self.coordinator.leases.lock().holders.remove(&listing);
+        }
+    }
+}
+
+impl State {
+    /// From now on, the calls for its one lease name that entry, or else the one that they have.
+    pub(super) fn name_entry(&mut self, entry: Option<u64>) -> Option<Item> {
+        let (item, _) = self.locks.only()?;
+        let own = item.names_entry.then_some(item.step);
+        item.step = entry.or(own).unwrap_or(FIRST_ENTRY);
+        item.names_entry = true;
+        item.seen = None;
+        Some(item.clone())
+    }
+
+    /// Takes what a reply says about the lease as a whole.
+    #[cold]
+    pub(super) fn note_whole(&mut self, outcome: &Outcome) {
+        let lease = match &outcome.result {
+            Ok(Found::Leases(leases)) if self.entries.is_none() => leases.first(),
+            Ok(Found::Entry(entry)) => Some(&entry.lease),
+            _ => None,
+        };
+        let Some(lease) = lease else { return };
+        self.whole = Some(Whole {
+            mode: lease.mode,
+            until: outcome.sent.saturating_plus(lease.lasts),
+        });
+        if self.listing.is_some() {
+            self.name_entry(None);
+        }
     }
 }
 
 impl Holder {
-    /// Whether a lease has the options that a further entry asks for. Only its grant sets them.
-    fn meets(&self, wanted: &Conditions) -> bool {
-        matches!(self.kind, Kind::Lease(own, _) if own.lock_delay >= wanted.lock_delay && own.min_hold >= wanted.min_hold)
-    }
-
-    /// Sends a count of the tally to the lease's shard, in the background.
-    fn send_count(&self, count: Range<u64>) -> Ending {
-        debug_assert!(tally::is_count(&count), "a count undoes no request");
-        let items = self.state.lock().locks.items();
-        // A renewal by token may have any TTL.
-        self.coordinator
-            .give_up(Op::Rollback(count), None, items, Duration::MAX, || ())
-    }
-
-    /// Makes the shard count the releases by token. Fails if the last guard has gone: then nothing
-    /// would tell the shard when to end the lease.
-    async fn announce_reentry(&self) -> Result<(), TransactionError> {
-        let is_known = {
-            let mut state = self.state.lock();
-            if state.entries.is_empty() {
-                return Err(TransactionError::Ended);
-            }
-            state.reentry.get_or_insert_default().is_known
-        };
-        if !is_known {
-            let sent = self.send_count(tally::entered());
-            self.coordinator.await_ending(sent).await?;
-            self.state.lock().reentry.get_or_insert_default().is_known = true;
-        }
-        Ok(())
-    }
-
-    /// Adds a step to a lease, and rolls the earlier ones back once it is durable. A node remembers
-    /// a rollback across its failovers, and would release a lease whose new step was lost (I3).
-    async fn replace_steps(&self, item: Item) -> Result<(), TransactionError> {
-        let ask = Ask {
-            lease: Some(Conditions::default()),
-            ..Ask::default()
-        };
-        self.give_up(Op::Lock(ask), vec![item.clone()]).await?;
-        self.give_up(Op::Rollback(0..item.step), vec![item]).await
-    }
-
     /// The mode of a lease, until it has ended.
-    pub(crate) fn mode(&self) -> Option<Mode> {
-        Some(self.state.lock().locks.last()?.mode)
+    pub(super) fn mode(&self) -> Option<Mode> {
+        let state = self.state.lock();
+        let own = state.locks.last()?.mode;
+        Some(state.whole.map_or(own, |whole| whole.mode.join(own)))
+    }
+
+    /// The number of its entry, if that is a further one and has a guard.
+    pub(super) fn guarded_reentry(&self) -> Option<u64> {
+        let mut state = self.state.lock();
+        let is_guarded = !state.is_detached;
+        let (item, _) = state.locks.only()?;
+        (is_guarded && item.names_entry && item.step != FIRST_ENTRY).then_some(item.step)
+    }
+
+    /// Begins a change of the lease's mode. Returns its order and its item.
+    fn begin_change(&self) -> Result<(u64, Item), TransactionError> {
+        self.check()?;
+        let mut state = self.state.lock();
+        let item = state.name_entry(None).ok_or(TransactionError::Ended)?;
+        state.changes += 1;
+        Ok((state.changes, item))
+    }
+
+    /// Weakens its entry in the background. That also gives up each earlier upgrade.
+    fn weaken(&self, mode: Mode) -> Result<Ending, TransactionError> {
+        let (order, item) = self.begin_change()?;
+        let op = Op::Lease(LeaseOp::Weaken { order });
+        Ok(self.give_up(op, vec![Item { mode, ..item }]))
     }
 }
 
-impl Entry {
-    fn renew_automatically(&self, max_hold: Duration) {
-        let end = self.holder.coordinator.now().saturating_add(max_hold);
-        self.holder.state.lock().renewals.insert(self.number, end);
-        self.plan_renewal();
-    }
-
-    /// Renews the lease for as long as one of its entries has asked for.
-    fn plan_renewal(&self) {
-        let mut planned = None;
-        // Another entry may come or go meanwhile.
-        while planned != Some(self.wanted_renewal()) {
-            let RenewalPlan { end, is_limit } = *planned.insert(self.wanted_renewal());
-            let left = end
-                .unwrap_or_default()
-                .saturating_duration_since(self.holder.coordinator.now());
-            self.holder.auto_renew(left, is_limit && end.is_some());
-        }
-    }
-
-    fn wanted_renewal(&self) -> RenewalPlan {
+impl Guard {
+    /// The parts of the guard. With its deadline in the past, no fast path takes it.
+    pub(super) fn acquired(&self) -> Option<Acquired> {
         let state = self.holder.state.lock();
-        let reentry = state.reentry.unwrap_or_default();
-        let of_guards = state.renewals.values().max().copied();
-        RenewalPlan {
-            end: of_guards.max(reentry.renewed_until),
-            is_limit: state.renewals.len() == state.entries.len() && reentry.detached == 0,
-        }
+        let grant = state.locks.last()?;
+        let mode = state.whole.map_or(grant.mode, |whole| whole.mode);
+        Some(Acquired {
+            handle: Handle::queued(mode.code(), self.number),
+            token: grant.token.to_token(),
+            deadline: Tick::ZERO,
+        })
     }
 
-    fn unlist(&self) {
+    /// Takes it out of the node's list. Returns whether its lease is adapted.
+    fn unlist(&self) -> bool {
         let mut leases = self.holder.coordinator.leases.lock();
-        leases
-            .by_key
-            .remove(&(self.target.key, self.holder.owner, self.number));
-        leases.by_number.remove(&self.number);
-        debug_assert_eq!(
-            leases.by_key.len(),
-            leases.by_number.len(),
-            "each entry is in both indexes"
-        );
+        let listed = leases.guards.remove(&self.number);
+        shrink(&mut leases.guards);
+        drop(leases);
+        drop(listed);
+        self.is_adapted()
     }
 
-    /// Gives up the guard. The lease stays, also when its other guards are released.
-    fn detach(&self) {
-        self.holder.detach();
-        self.unlist();
-        let mut state = self.holder.state.lock();
-        let mode = state.entries.remove(&self.number);
-        let renewed_until = state.renewals.remove(&self.number);
-        let is_last = state.entries.is_empty();
-        let Some(reentry) = &mut state.reentry else {
+    fn is_adapted(&self) -> bool {
+        self.holder.state.lock().entries.is_some()
+    }
+
+    /// The other guards of the lease no longer count on what this one has added to it.
+    fn withdraw_from_others(&self) {
+        let state = self.holder.state.lock();
+        let (Some(_), Some((target, _))) = (state.whole, &state.listing) else {
             return;
         };
-        reentry.detached += 1;
-        reentry.mode = mode.into_iter().chain(reentry.mode).reduce(Mode::join);
-        reentry.renewed_until = reentry.renewed_until.max(renewed_until);
-        let detached = reentry.detached;
+        let key = target.key;
         drop(state);
-        if is_last {
-            self.holder.send_count(tally::detached(detached));
+        for other in self.holder.coordinator.leases_of(key, self.holder.owner) {
+            other.state.lock().whole = None;
         }
     }
 
-    /// Leaves the lease. The answer says whether it was in force.
-    pub(crate) fn release(&self) -> Result<Ending, TransactionError> {
-        self.unlist();
-        let mut state = self.holder.state.lock();
-        state.entries.remove(&self.number);
-        let was_renewed = state.renewals.remove(&self.number).is_some();
-        let is_last = state.entries.is_empty();
-        let detached = state.reentry.map_or(0, |reentry| reentry.detached);
-        drop(state);
-        if is_last && detached == 0 {
-            return self.holder.end();
+    /// Gives up the guard, and keeps its entry.
+    pub(super) fn detach(&self) {
+        if self.unlist() {
+            return self.detach_adapted();
         }
-        if was_renewed {
-            self.plan_renewal();
-        }
-        let left = self.weaken();
-        if !is_last {
-            return left;
-        }
-        let holder = Arc::clone(&self.holder);
-        let leave_to_tokens = move || async move {
-            // First, since the count may end the lease.
-            let left = async { left?.await }.await;
-            left.and(holder.send_count(tally::detached(detached)).await)
-        };
-        let closed = Err(TransactionError::Closed);
-        Ok(self.holder.coordinator.spawn(closed, leave_to_tokens))
-    }
-
-    /// Leaves the lease for a guard that is dropped, perhaps by a panic.
-    fn drop_guard(&self) {
-        if std::thread::panicking() && self.holder.has_lock_delay() {
-            // The entry stays, so that the lease expires, and its lock-delay follows.
-            let mut state = self.holder.state.lock();
-            state.renewals.remove(&self.number);
-            let is_only_entry = state.entries.len() == 1 && !state.is_detached;
-            drop(state);
-            if !is_only_entry {
-                self.detach();
-                return self.plan_renewal();
-            }
-            self.holder.lose(Loss::Released);
-        }
-        // An error says that the lease is over, which frees the key too.
-        let _ = self.release();
-    }
-
-    pub(crate) fn downgrade(&self) -> Result<Ending, TransactionError> {
-        if let Some(mode) = self.holder.state.lock().entries.get_mut(&self.number)
-            && mode.covers(Mode::Shared)
-        {
-            *mode = Mode::Shared;
-        }
-        self.weaken()
-    }
-
-    /// Gives the lease the mode that its entries need, under one new step. The answer says whether
-    /// it is in force.
-    fn weaken(&self) -> Result<Ending, TransactionError> {
         let holder = &self.holder;
-        let key = self.target.key;
-        holder.check()?;
-        let mut state = holder.state.lock();
-        let detached = state.reentry.and_then(|reentry| reentry.mode);
-        let modes = state.entries.values().copied().chain(detached);
-        let needed = modes.reduce(Mode::join);
-        let mut weaker = None;
-        if let Some(mode) = needed
-            && let Some(held) = state.locks.grant_of(key)
-            && !mode.covers(held.mode)
-            && !state.is_upgrading
-        {
-            let step = state.next_step;
-            state.next_step += 1;
-            weaker = state.locks.replace_steps(step, mode);
+        if holder.guarded_reentry().is_some() {
+            let items = holder.state.lock().locks.items();
+            holder.give_up(Op::Lease(LeaseOp::Detach), items);
         }
-        drop(state);
-        let holder = Arc::clone(holder);
-        Ok(self
-            .holder
-            .coordinator
-            .spawn(Err(TransactionError::Closed), move || async move {
-                let replaced = match weaker {
-                    Some(item) => holder.replace_steps(item).await,
-                    None => Ok(()),
-                };
-                // Only the check decides on a loss: a later downgrade may have overtaken this one.
-                holder.confirm(None).await?;
-                replaced.map_err(|_| TransactionError::Unanswered)
-            }))
+        holder.detach();
     }
 
-    /// Gives the lease a stronger mode, and returns its token.
-    pub(crate) async fn upgrade(
+    /// Leaves the lease, perhaps in a panic. The answer says whether it was in force.
+    pub(super) fn release(&self, is_panicking: bool) -> Result<Ending, TransactionError> {
+        let holder = &self.holder;
+        let unclean = is_panicking && !self.is_unwinding && holder.has_lock_delay();
+        if self.unlist() {
+            return self.release_adapted(unclean);
+        }
+        self.withdraw_from_others();
+        if unclean {
+            let item = holder.state.lock().name_entry(None);
+            holder.lose(Loss::Released);
+            holder.give_up(Op::Lease(LeaseOp::Fail), item.into_iter().collect());
+        }
+        holder.end()
+    }
+
+    /// Makes its entry a shared one. That goes on in the background.
+    pub(super) fn downgrade(self: &Arc<Self>) -> Result<Ending, TransactionError> {
+        if self.is_adapted() {
+            return self.downgrade_adapted();
+        }
+        self.withdraw_from_others();
+        let holder = &self.holder;
+        // Before the call: cancelled or unanswered, it continues (I1).
+        if let Some((_, held)) = holder.state.lock().locks.only()
+            && held.mode.covers(Mode::Shared)
+        {
+            held.mode = Mode::Shared;
+        }
+        let (order, mut item) = holder.begin_change()?;
+        item.mode = Mode::Shared;
+        let this = Arc::clone(self);
+        let downgrade = move || async move {
+            let holder = &this.holder;
+            let items = [item];
+            let op = Op::Lease(LeaseOp::Weaken { order });
+            let coordinator = &holder.coordinator;
+            let persistence = coordinator.persistence(holder.ttl);
+            let outcomes = coordinator
+                .call(op.clone(), None, &items, persistence)
+                .await;
+            if !outcomes[0].is_of_old_node() {
+                // A later upgrade may have replaced the token.
+                if holder.state.lock().changes > order {
+                    return Ok(());
+                }
+                return holder.end_call(&op, &items, &outcomes).map(drop);
+            }
+            if this.adapt() {
+                // The adapter weakens the mode that the shard has.
+                if let Some((item, held)) = holder.state.lock().locks.only() {
+                    held.mode = item.mode;
+                }
+                return this.downgrade_adapted()?.await;
+            }
+            holder.confirm(None).await.map(drop)
+        };
+        Ok(holder
+            .coordinator
+            .spawn(Err(TransactionError::Closed), downgrade))
+    }
+
+    /// Gives its entry a stronger mode.
+    pub(super) async fn upgrade(
+        self: Arc<Self>,
+        mode: Mode,
+        ttl: Duration,
+        may_wait: bool,
+    ) -> Result<Acquired, AcquireError> {
+        let is_upgraded = !self.is_adapted() && self.upgrade_entry(mode, ttl, may_wait).await?;
+        if !is_upgraded {
+            let listing = self.holder.state.lock().listing.clone();
+            let (target, _) = listing
+                .filter(|_| self.adapt())
+                .ok_or(AcquireError::Unanswered)?;
+            Box::pin(self.upgrade_adapted(target, mode, ttl, may_wait)).await?;
+        }
+        self.acquired().ok_or(AcquireError::SessionOver)
+    }
+
+    /// False if the lease is on a node of release 0.3.0.
+    async fn upgrade_entry(
         &self,
         mode: Mode,
         ttl: Duration,
         may_wait: bool,
-    ) -> Result<FencingToken, AcquireError> {
+    ) -> Result<bool, AcquireError> {
         let holder = &self.holder;
-        // Another entry has the holder's one request.
-        if std::mem::replace(&mut holder.state.lock().is_upgrading, true) {
-            return Err(AcquireError::QueueFull { limit: 1 });
-        }
-        let _turn = guard((), |()| holder.state.lock().is_upgrading = false);
-        let first = holder.next_step();
-        // The shard may have granted an upgrade that is given up. The guard keeps its token then,
-        // and only a lease with a tally is found by an earlier one.
-        let in_doubt = guard((), |()| {
-            holder.state.lock().reentry.get_or_insert_default();
-            holder.send_count(tally::entered());
+        let coordinator = &holder.coordinator;
+        let (order, item) = holder.begin_change()?;
+        let own = holder.state.lock().locks.last().map(|grant| grant.mode);
+        let own = own.unwrap_or_default();
+        let unfinished = guard((), |()| _ = holder.weaken(own));
+        let items = [Item { mode, ..item }];
+        let op = Op::Lease(LeaseOp::Upgrade {
+            order,
+            ttl: nanos(ttl),
+            waits: may_wait,
         });
-        let tokens = match holder
-            .lock(
-                vec![(self.target.clone(), mode)],
-                may_wait.then_some(holder.coordinator.max_wait),
-            )
-            .await
-        {
-            Err(held @ AcquireError::Held { .. }) => {
-                ScopeGuard::into_inner(in_doubt);
-                return Err(held);
-            }
-            tokens => tokens?,
+        let end = if may_wait {
+            coordinator.now().saturating_add(coordinator.max_wait)
+        } else {
+            NEVER
         };
-        let unfinished = guard((), |()| _ = holder.roll_back(first));
-        let is_renewed = holder.session().is_none() && holder.next_step() > first;
-        holder
-            .ask_all(
-                holder.coordinator.patience(),
-                Op::Confirm(is_renewed.then(|| holder.within_limit(ttl))),
-            )
-            .await?;
+        let mut call = coordinator.call(op.clone(), None, &items, coordinator.patience());
+        let mut watch = Watch::new(holder, false, NEVER);
+        let outcomes = poll_fn(|context| match call.poll_until(end, context) {
+            Poll::Pending => watch.poll(context).map(|error| Err(error.into())),
+            Poll::Ready(outcomes) => Poll::Ready(outcomes.ok_or(AcquireError::TimedOut)),
+        })
+        .await?;
+        drop((call, watch));
+        let lease = match &outcomes[0].result {
+            Ok(Found::Leases(leases)) => leases.first().ok_or(AcquireError::Unanswered)?,
+            Ok(_) => {
+                ScopeGuard::into_inner(unfinished);
+                return Ok(false);
+            }
+            Err(error) => {
+                if let AcquireError::Lapsed { .. } = **error {
+                    holder.end_call(&op, &items, &outcomes)?;
+                }
+                return Err(AcquireError::clone(error));
+            }
+        };
+        holder.end_call(&op, &items, &outcomes)?;
         ScopeGuard::into_inner(unfinished);
-        ScopeGuard::into_inner(in_doubt);
-        if let Some(own) = holder.state.lock().entries.get_mut(&self.number) {
-            *own = own.join(mode);
+        self.adopt(items[0].token, lease.token, own.join(mode).join(lease.mode));
+        Ok(true)
+    }
+
+    /// Takes the token of an upgrade. The shard then forgets the old one.
+    fn adopt(&self, old: Token, new: Token, mode: Mode) {
+        let mut state = self.holder.state.lock();
+        if let Some((item, held)) = state.locks.only() {
+            item.token = new;
+            item.mode = mode;
+            held.newest = new;
+            held.mode = mode;
         }
-        Ok(tokens.first().copied().unwrap_or(self.token))
+        let items = state.locks.items();
+        drop(state);
+        if new != old {
+            self.holder.give_up(Op::Lease(LeaseOp::Adopt(old)), items);
+        }
     }
 }

@@ -121,7 +121,7 @@ impl Holder {
         };
         let unfinished = guard((), |()| match self.kind {
             // An end takes less memory on its shard than a rollback.
-            Kind::Lease(..) if first == 1 => _ = self.end(),
+            Kind::Lease { .. } if first == 1 => _ = self.end(),
             _ => {
                 self.parking.is_used.store(true, Ordering::Relaxed);
                 drop(self.roll_back(first));
@@ -184,7 +184,7 @@ impl Holder {
         let was_slow = now.nanos_since(start) > ttl / 3;
         // The keys of a set last for a TTL from the last grant.
         let has_gathered =
-            matches!(self.kind, Kind::Lease(..)) && state.next_step > first + keys as u64;
+            matches!(self.kind, Kind::Lease { .. }) && state.next_step > first + keys as u64;
         state.until <= now || was_slow && state.until.nanos_since(now) < ttl / 2 || has_gathered
     }
 
@@ -226,9 +226,9 @@ impl<'h> Locking<'h> {
         'h: 'c,
     {
         let holder = self.holder;
-        let lease = match holder.kind {
-            Kind::Lease(conditions, _) => Some(conditions),
-            Kind::Transaction => None,
+        let (is_lease, terms) = match &holder.kind {
+            Kind::Lease { terms, .. } => (true, terms.clone()),
+            Kind::Transaction => (false, None),
         };
         let mut state = holder.state.lock();
         let has_turn = waits || self.placeholders.is_some();
@@ -237,7 +237,8 @@ impl<'h> Locking<'h> {
         let op = Op::Lock(Ask {
             waits,
             age: state.age,
-            lease,
+            is_lease,
+            terms,
             turn,
         });
         let earlier = state.earlier.clone();
@@ -321,6 +322,7 @@ impl<'h> Locking<'h> {
                 mode,
                 token,
                 needs_step: false,
+                names_entry: false,
                 seen: None,
             });
             state.next_step += 1;
@@ -445,14 +447,18 @@ impl<'h> Locking<'h> {
     fn hold(&self, items: &[Item], outcomes: &[Outcome]) -> Result<(), AcquireError> {
         let mut state = self.holder.state.lock();
         state.check()?;
+        let mut is_short = false;
         let mut order: SmallVec<[_; 16]> = (0..items.len()).collect();
         order.sort_unstable_by_key(|&at| items[at].step);
         for &at in &order {
             let item = &items[at];
             let outcome = &outcomes[at];
-            let Ok(Found::Lock(ref key, token)) = outcome.result else {
-                return Err(AcquireError::Unanswered);
+            let (key, token) = match &outcome.result {
+                Ok(Found::Lock(key, token)) => (key.as_deref(), *token),
+                Ok(Found::Entry(entry)) => (None, entry.lease.token),
+                _ => return Err(AcquireError::Unanswered),
             };
+            is_short |= state.chores.note(outcome, nanos(item.ttl));
             let seen = outcome.node.map(|node| Seen { node, token });
             if item.token != Token::NONE {
                 state.locks.note_upgrade(item.target.key, seen);
@@ -469,12 +475,29 @@ impl<'h> Locking<'h> {
                 presence: Presence::OnShard,
             };
             if let Some(lock) = state.locks.hold(item.step, held) {
-                lock.target.key = key.as_deref().copied().unwrap_or(item.target.key);
+                lock.target.key = key.copied().unwrap_or(item.target.key);
                 lock.token = token;
                 lock.seen = seen;
                 // The steps of a lease are durable, and a downgrade replaces them.
                 lock.needs_step = matches!(self.holder.kind, Kind::Transaction);
             }
+        }
+        let mut shard = None;
+        if let [outcome] = outcomes
+            && let Ok(Found::Entry(entry)) = &outcome.result
+        {
+            shard = entry.shard.as_ref();
+            state.is_in_part = shard.is_some();
+            state.name_entry(Some(entry.number));
+            state.note_whole(outcome);
+        }
+        drop(state);
+        if let Some(shard) = shard {
+            self.holder.note_shard(shard);
+        }
+        // A session may be near its end.
+        if is_short && shard.is_none() {
+            self.holder.schedule();
         }
         Ok(())
     }

@@ -83,6 +83,7 @@ impl Held {
             Ok(Found::Lock(_, token)) => Some(token),
             _ => item.seen.map(|seen| seen.token),
         };
+        let token = token.filter(|_| !item.names_entry);
         // An upgrade that was given up may have changed it. The guard of a lease keeps its own.
         if let Some(token) = token
             && item.needs_step
@@ -191,6 +192,14 @@ impl Locks {
             .iter_mut()
             .zip(&mut self.held)
             .filter(|(_, held)| held.presence == Presence::OnShard)
+    }
+
+    /// The lock of a single lease that has one step.
+    pub(super) fn only(&mut self) -> Option<(&mut Item, &mut Held)> {
+        match (&mut self.items[..], &mut self.held[..]) {
+            ([item], [held]) => Some((item, held)),
+            _ => None,
+        }
     }
 
     /// The items of those locks.

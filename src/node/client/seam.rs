@@ -4,38 +4,36 @@ use std::time::Duration;
 
 use super::Coordinator;
 use super::holder::{Holder, Kind};
-use super::leases::Entry;
+use super::leases::Guard;
+use crate::engine::seam::Op;
 use crate::engine::seam::coordination::{
-    Answer, Asking, Boxed, Calling, Confirmed, CoordinatedHolder, CoordinatedLease, Coordination,
-    Ending, LeaseRequest, Target, TokenOp, TokenReply,
+    Asking, Boxed, Calling, Confirmation, Confirmed, Coordination, Ending, KeyCall, KeyFailure,
+    KeyOp, KeyResult, Known, LeaseRequest, RemoteGuard, RemoteTransaction, SessionOp, Target,
 };
 use crate::error::{AcquireError, TransactionError};
-use crate::node::wire::Found;
-use crate::queue::{SessionCore, Signal};
+use crate::queue::{Acquired, SessionCore, Signal};
 use crate::sync::Arc;
-use crate::types::{FencingToken, HolderId, Interval, Key, Mode, OwnerId, Tick, Timestamp};
+use crate::table::{BY_TOKEN, FIRST_ENTRY};
+use crate::types::{FencingToken, HolderId, Interval, Key, Mode, OwnerId, Timestamp, Token};
 
 impl Coordination for Arc<Coordinator> {
     fn patience(&self) -> Duration {
         Coordinator::patience(self)
     }
 
-    fn begin(&self, owner: OwnerId, ttl: Duration) -> Arc<dyn CoordinatedHolder> {
+    fn begin(&self, owner: OwnerId, ttl: Duration) -> Arc<dyn RemoteTransaction> {
         self.holder(owner, ttl, Kind::Transaction)
     }
 
-    fn acquire(&self, target: Target, request: LeaseRequest) -> Asking<Box<dyn CoordinatedLease>> {
-        let coordinator = Arc::clone(self);
-        Box::pin(async move {
-            Ok(Box::new(Coordinator::acquire(coordinator, target, request).await?) as _)
-        })
+    fn acquire(&self, target: Target, request: LeaseRequest) -> Asking<Acquired> {
+        Box::pin(Coordinator::acquire(Arc::clone(self), target, request))
     }
 
     fn acquire_all(
         &self,
         targets: Vec<Target>,
         request: LeaseRequest,
-    ) -> Asking<(Arc<dyn CoordinatedHolder>, Vec<FencingToken>)> {
+    ) -> Asking<(Arc<dyn RemoteGuard>, Vec<FencingToken>)> {
         let coordinator = Arc::clone(self);
         Box::pin(async move {
             let (holder, tokens) =
@@ -44,82 +42,148 @@ impl Coordination for Arc<Coordinator> {
         })
     }
 
-    fn await_ending(&self, ending: Ending) -> Calling<'_, ()> {
-        Box::pin(Coordinator::await_ending(self, ending))
+    fn guard(&self, number: u64) -> Option<Arc<dyn RemoteGuard>> {
+        Some(Coordinator::guard(self, number)?)
     }
 
-    fn entry(&self, number: u64) -> Option<Box<dyn CoordinatedLease>> {
-        Some(Box::new(Coordinator::entry(self, number)?))
+    fn target_of(&self, key: Key) -> Option<Target> {
+        let holder = self.leases_on(key).pop()?;
+        let listing = holder.state.lock().listing.clone();
+        listing.map(|(target, _)| target)
     }
 
-    fn drop_guard(&self, number: u64) -> bool {
-        Coordinator::drop_guard(self, number)
+    fn on_keys(&self, op: KeyOp, leases: Vec<(Target, Token)>) -> KeyCall {
+        let closed = vec![Err(KeyFailure::Closed); leases.len()];
+        let call = Coordinator::on_keys(Arc::clone(self), op, leases);
+        self.spawn(closed, move || call)
     }
 
-    fn detach(&self, number: u64) -> bool {
-        Coordinator::detach(self, number)
+    fn await_change(&self, target: Target, seen: (Token, OwnerId)) -> Boxed<'static, KeyResult> {
+        let coordinator = Arc::clone(self);
+        Box::pin(async move { Coordinator::await_change(&coordinator, target, seen).await })
     }
 
-    fn end_only_guard(&self, key: Key, token: FencingToken) {
-        Coordinator::end_only_guard(self, key, token);
+    fn confirm(&self, target: Target, token: Token) -> Confirmation {
+        self.holder_by_token(target, token, BY_TOKEN)
+            .spawn_confirm(None)
     }
 
-    fn by_token(
-        &self,
-        op: TokenOp,
-        target: Target,
-        token: FencingToken,
-        ttl: Duration,
-    ) -> Calling<'_, TokenReply> {
-        Box::pin(async move {
-            let outcome = Coordinator::by_token(self, op, target, token, ttl).await?;
-            let lease = match outcome.result {
-                Ok(Found::Lease(owner, mode)) => Some((owner, mode)),
-                _ => None,
-            };
-            Ok(TokenReply {
-                until: outcome.until,
-                lease,
-            })
-        })
+    fn watch(&self, target: Target, token: Token, ends_by_transfer: bool) -> Arc<Signal> {
+        let entry = if ends_by_transfer {
+            FIRST_ENTRY
+        } else {
+            BY_TOKEN
+        };
+        Holder::signal(&self.holder_by_token(target, token, entry))
     }
 
     fn deadlines_in(&self, session: &SessionCore) -> Vec<Timestamp> {
-        Coordinator::deadlines_in(self, session).collect()
+        Coordinator::deadlines_in(self, session)
     }
 
-    fn confirm_session(
-        &self,
-        session: &Arc<SessionCore>,
-    ) -> Answer<Result<Confirmed, TransactionError>> {
-        Coordinator::confirm_session(self, session)
-    }
-
-    fn renew_session(
-        &self,
-        session: &Arc<SessionCore>,
-        ttl: Duration,
-        deadline: Tick,
-    ) -> Answer<Result<Confirmed, TransactionError>> {
-        Coordinator::renew_session(self, session, ttl, deadline)
-    }
-
-    fn end_session(&self, session: &SessionCore) -> Ending {
-        Coordinator::end_session(self, session)
+    fn on_session(&self, session: &Arc<SessionCore>, op: SessionOp) -> Confirmation {
+        Coordinator::on_session(self, session, op)
     }
 }
 
-impl CoordinatedHolder for Holder {
+impl Holder {
+    /// Waits for a change that has begun, for as long as a caller does.
+    fn await_change(
+        &self,
+        ending: Result<Ending, TransactionError>,
+    ) -> Calling<'static, Confirmed> {
+        let coordinator = Arc::clone(&self.coordinator);
+        Box::pin(async move {
+            coordinator.await_ending(ending?).await?;
+            Ok(Confirmed {
+                until: None,
+                is_durable: false,
+            })
+        })
+    }
+}
+
+/// The guard of a set of leases.
+impl RemoteGuard for Holder {
+    fn known(&self) -> Known {
+        Known {
+            mode: self.mode(),
+            deadline: self.deadline(),
+            is_in_session: self.session().is_some(),
+        }
+    }
+
+    fn live_until(&self) -> Option<Timestamp> {
+        Holder::live_until(self)
+    }
+
+    fn call(self: Arc<Self>, op: Op) -> Calling<'static, Confirmed> {
+        match op {
+            Op::Renew(ttl) => Box::pin(self.spawn_confirm(Some(ttl))),
+            Op::Release { .. } => self.await_change(self.end()),
+            Op::Abort(_) => {
+                self.abandon();
+                self.await_change(Err(TransactionError::Ended))
+            }
+            _ => Box::pin(async move { Holder::confirm(&self, None).await }),
+        }
+    }
+
+    fn confirm(&self) -> Confirmation {
+        self.share().spawn_confirm(None)
+    }
+
+    fn signal(&self) -> Arc<Signal> {
+        Holder::signal(&self.share())
+    }
+
+    fn upgrade(self: Arc<Self>, _: Mode, _: Duration, _: bool) -> Asking<Acquired> {
+        Box::pin(async { Err(AcquireError::Closed) })
+    }
+}
+
+impl RemoteGuard for Guard {
+    fn known(&self) -> Known {
+        self.holder.known()
+    }
+
+    fn live_until(&self) -> Option<Timestamp> {
+        Holder::live_until(&self.holder)
+    }
+
+    fn call(self: Arc<Self>, op: Op) -> Calling<'static, Confirmed> {
+        let ending = match op {
+            Op::Release { unclean } => self.release(unclean),
+            Op::Weaken(_) => self.downgrade(),
+            Op::Detach => {
+                self.detach();
+                Err(TransactionError::Ended)
+            }
+            _ => return RemoteGuard::call(Arc::clone(&self.holder), op),
+        };
+        self.holder.await_change(ending)
+    }
+
+    fn confirm(&self) -> Confirmation {
+        self.holder.spawn_confirm(None)
+    }
+
+    fn signal(&self) -> Arc<Signal> {
+        Holder::signal(&self.holder)
+    }
+
+    fn upgrade(self: Arc<Self>, mode: Mode, ttl: Duration, may_wait: bool) -> Asking<Acquired> {
+        Box::pin(Guard::upgrade(self, mode, ttl, may_wait))
+    }
+}
+
+impl RemoteTransaction for Holder {
     fn owner(&self) -> OwnerId {
         self.owner
     }
 
     fn len(&self) -> usize {
         Holder::len(self.unparked())
-    }
-
-    fn mode(&self) -> Option<Mode> {
-        Holder::mode(self)
     }
 
     fn token(&self, key: Key) -> Option<FencingToken> {
@@ -136,18 +200,6 @@ impl CoordinatedHolder for Holder {
 
     fn deadline(&self) -> Option<Timestamp> {
         Holder::deadline(self)
-    }
-
-    fn live_until(&self) -> Option<Timestamp> {
-        Holder::live_until(self)
-    }
-
-    fn is_in_session(&self) -> bool {
-        self.session().is_some()
-    }
-
-    fn signal(&self) -> Arc<Signal> {
-        Holder::signal(&self.share())
     }
 
     fn set_age(&self, age: u64) {
@@ -174,14 +226,6 @@ impl CoordinatedHolder for Holder {
         Holder::roll_back(self.unparked(), first)
     }
 
-    fn confirm(&self, ttl: Option<Duration>) -> Calling<'_, Confirmed> {
-        Box::pin(Holder::confirm(self, ttl))
-    }
-
-    fn spawn_confirm(&self, ttl: Option<Duration>) -> Answer<Result<Confirmed, TransactionError>> {
-        Holder::spawn_confirm(&self.share(), ttl)
-    }
-
     fn keep_alive(&self) -> Calling<'_, Option<Timestamp>> {
         Box::pin(async move { Holder::keep_alive(&self.share()).await })
     }
@@ -192,10 +236,6 @@ impl CoordinatedHolder for Holder {
 
     fn commit(&self) -> Calling<'_, ()> {
         Box::pin(Holder::commit(self.unparked()))
-    }
-
-    fn end(&self) -> Result<Ending, TransactionError> {
-        Holder::end(self.unparked())
     }
 
     fn abandon(&self) {
@@ -212,36 +252,5 @@ impl CoordinatedHolder for Holder {
 
     fn detach(&self) -> HolderId {
         Holder::detach(self.unparked())
-    }
-}
-
-impl CoordinatedLease for Entry {
-    fn holder(&self) -> &dyn CoordinatedHolder {
-        &*self.holder
-    }
-
-    fn number(&self) -> u64 {
-        self.number
-    }
-
-    fn token(&self) -> FencingToken {
-        self.token
-    }
-
-    fn release(&self) -> Result<Ending, TransactionError> {
-        Entry::release(self)
-    }
-
-    fn downgrade(&self) -> Result<Ending, TransactionError> {
-        Entry::downgrade(self)
-    }
-
-    fn upgrade(
-        &self,
-        mode: Mode,
-        ttl: Duration,
-        may_wait: bool,
-    ) -> Boxed<'_, Result<FencingToken, AcquireError>> {
-        Box::pin(Entry::upgrade(self, mode, ttl, may_wait))
     }
 }

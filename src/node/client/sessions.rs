@@ -1,9 +1,16 @@
-//! The leases of sessions. A session lives on its own node. Each of its leases is a holder with the
-//! session's TTL, so one that is lost leaves the others alone. A heartbeat renews all in one call.
-//! It prolongs the session only when all have answered, so a session that is cut off expires.
+//! The leases of sessions. A session lives on its own node, and has a *part* on each node that has
+//! some of its leases (`server/sessions.rs`). Each lease is a holder, so one that is lost leaves the
+//! others alone.
+//!
+//! A heartbeat names the shards, and each answers with a digest of the leases that it has prolonged.
+//! Where that differs, the leases of that shard are renewed by name, which finds those that are
+//! lost. The session is prolonged only when all have answered, so one that is cut off expires.
+//!
+//! A request carries the session's deadline, with that of each heartbeat that has begun. A later
+//! heartbeat names the request's position, and the request then checks that it has arrived.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
+use std::slice;
 use std::time::Duration;
 
 use super::delivery::Outcome;
@@ -11,43 +18,79 @@ use super::heartbeats::Caller;
 use super::holder::{Holder, Kind};
 use super::tasks::Running;
 use super::{Coordinator, NEVER};
-use crate::engine::seam::coordination::{Answer, Confirmed, Ending};
+use crate::engine::seam::coordination::{
+    Answer, Confirmation, Confirmed, Detail, Place, SessionOp, Target,
+};
 use crate::error::TransactionError;
-use crate::node::wire::{Item, Op};
+use crate::node::wire::leases::{InSession, LeaseOp};
+use crate::node::wire::{Digest, Found, Item, Op};
 use crate::queue::SessionCore;
+use crate::routing::{Span, SpanMap};
 use crate::sync::Arc;
-use crate::types::{HolderId, Loss, Tick, Timestamp, Token};
+use crate::table::BY_TOKEN;
+use crate::types::{HolderId, Key, Loss, Nanos, Tick, Timestamp, Token};
 
 /// By the ids of their cores.
 pub(super) type Sessions = BTreeMap<u64, Members>;
 
 /// The leases of a session, and its acquisitions under way.
-#[derive(Default)]
 pub(super) struct Members {
-    holders: BTreeMap<HolderId, Arc<Holder>>,
+    /// That of its parts.
+    id: HolderId,
+    holders: BTreeMap<HolderId, (Arc<Holder>, Place)>,
+    /// The shards that have granted its leases, as they were then.
+    shards: SpanMap<()>,
     /// How many have begun.
     heartbeats: u64,
+    /// The latest deadline that one of them has asked for.
+    promised: Tick,
     /// Ends the leases when the session expires.
     expiry: Option<Running>,
 }
 
+/// The holders that one item of a call stands for.
+#[derive(Default)]
+struct Group {
+    /// Those whose leases are in the node's part of the session.
+    holders: Vec<Arc<Holder>>,
+    /// A lease with several entries comes several times.
+    leases: Vec<(Key, Token)>,
+}
+
+/// A call for all leases of a session.
+#[derive(Default)]
+struct Round {
+    items: Vec<Item>,
+    /// One for each item.
+    groups: Vec<Group>,
+    /// Those that a node of release 0.3.0 has granted.
+    by_name: Vec<Arc<Holder>>,
+}
+
+impl Group {
+    fn digest(&mut self) -> Digest {
+        self.leases.sort_unstable();
+        self.leases.dedup();
+        let mut digest = Digest::default();
+        for &lease in &self.leases {
+            digest.add(lease, 0);
+        }
+        digest
+    }
+}
+
 impl Holder {
-    pub(crate) fn session(&self) -> Option<&Arc<SessionCore>> {
+    pub(super) fn session(&self) -> Option<&Arc<SessionCore>> {
         match &self.kind {
-            Kind::Lease(_, session) => session.as_ref(),
+            Kind::Lease { session, .. } => session.as_ref(),
             Kind::Transaction => None,
         }
     }
 
     pub(super) fn session_deadline(&self) -> Timestamp {
-        self.session()
-            .map_or(NEVER, |session| self.coordinator.deadline_of(session))
-    }
-
-    /// The number of its session's heartbeats. Each counts, *then* reads the leases.
-    pub(super) fn heartbeats(&self) -> Option<u64> {
-        let id = self.session()?.id;
-        Some(self.coordinator.sessions.lock().get(&id)?.heartbeats)
+        self.session().map_or(NEVER, |session| {
+            self.coordinator.start_of(session.deadline())
+        })
     }
 
     pub(super) fn is_session_over(&self) -> bool {
@@ -56,47 +99,77 @@ impl Holder {
     }
 
     /// A session ends, *then* takes its members. A holder joins, *then* checks the session.
-    pub(super) fn join_session(self: &Arc<Self>) {
-        let coordinator = &self.coordinator;
-        let Some(session) = self.session() else {
-            return;
-        };
-        let id = self.state.lock().id;
-        let mut sessions = coordinator.sessions.lock();
-        let is_first = !sessions.contains_key(&session.id);
-        sessions
-            .entry(session.id)
-            .or_default()
-            .holders
-            .insert(id, Arc::clone(self));
-        drop(sessions);
-        if is_first {
-            let mut expiry =
-                Some(coordinator.run(Arc::clone(coordinator).expire(Arc::clone(session))));
-            if let Some(members) = coordinator.sessions.lock().get_mut(&session.id) {
-                std::mem::swap(&mut members.expiry, &mut expiry);
+    #[inline]
+    pub(super) fn join_session(self: &Arc<Self>, targets: &[Target]) {
+        if let (Some(session), [target]) = (self.session(), targets) {
+            let id = self.state.lock().id;
+            if let Some(members) = self.coordinator.sessions.lock().get_mut(&session.id) {
+                let member = (Arc::clone(self), target.place.clone());
+                members.holders.insert(id, member);
             }
         }
     }
 
     pub(super) fn leave_session(&self) {
+        let Some(session) = self.session() else {
+            return;
+        };
         let id = self.state.lock().id;
-        if let Some(session) = self.session()
-            && let Some(members) = self.coordinator.sessions.lock().get_mut(&session.id)
-        {
-            members.holders.remove(&id);
+        let mut sessions = self.coordinator.sessions.lock();
+        let left = sessions
+            .get_mut(&session.id)
+            .and_then(|members| members.holders.remove(&id));
+        drop(sessions);
+        drop(left);
+    }
+
+    /// Notes the shard that has granted its lease in the session.
+    pub(super) fn note_shard(&self, shard: &Span) {
+        let mut sessions = self.coordinator.sessions.lock();
+        if let Some(members) = self.session().and_then(|own| sessions.get_mut(&own.id)) {
+            for piece in members.shards.missing(shard) {
+                members.shards.insert(piece, ());
+            }
         }
+    }
+
+    /// Makes a new lease last as long as its session, if a heartbeat has begun since its request.
+    pub(super) async fn catch_up_with_session(
+        self: &Arc<Self>,
+        heartbeats: u64,
+    ) -> Result<(), TransactionError> {
+        let coordinator = &self.coordinator;
+        let Some(session) = self.session() else {
+            return Ok(());
+        };
+        let missed = {
+            let sessions = coordinator.sessions.lock();
+            let members = sessions.get(&session.id);
+            let missed = members.filter(|own| own.heartbeats > heartbeats);
+            missed.map(|own| (own.id, own.promised))
+        };
+        let Some((id, promised)) = missed else {
+            return Ok(());
+        };
+        let ttl = coordinator
+            .start_of(promised)
+            .saturating_duration_since(coordinator.now());
+        let items = self.begin_call(&Op::Confirm(None))?;
+        if let Some(own) = items.first().filter(|_| self.state.lock().is_in_part) {
+            let item = coordinator.item_for(id, session, own.target.place.clone());
+            let op = Op::Lease(LeaseOp::KeepSession(Some(ttl)));
+            if coordinator.ask_one(op, &item).await.result.is_err() {
+                return Err(TransactionError::Unanswered);
+            }
+        }
+        let op = Op::Confirm(Some(ttl.max(coordinator.tick)));
+        self.ask_all(coordinator.patience(), op).await.map(drop)
     }
 }
 
 impl Coordinator {
-    fn deadline_of(&self, session: &SessionCore) -> Timestamp {
-        Timestamp::from_nanos(
-            session
-                .deadline()
-                .0
-                .saturating_mul(self.tick.as_nanos() as u64),
-        )
+    fn start_of(&self, tick: Tick) -> Timestamp {
+        Timestamp::from_nanos(tick.0.saturating_mul(self.tick.as_nanos() as u64))
     }
 
     fn is_over(&self, session: &SessionCore) -> bool {
@@ -107,132 +180,296 @@ impl Coordinator {
         Tick(self.now().as_nanos() / self.tick.as_nanos() as u64)
     }
 
-    async fn expire(self: Arc<Self>, session: Arc<SessionCore>) {
-        while !self.is_over(&session) && self.sleep_until(self.deadline_of(&session)).await {}
-        self.end_session(&session);
+    /// What a request says about its session, and the number of heartbeats that this covers.
+    pub(super) fn open_session(self: &Arc<Self>, session: &Arc<SessionCore>) -> (InSession, u64) {
+        let mut sessions = self.sessions.lock();
+        let is_new = !sessions.contains_key(&session.id);
+        let members = sessions.entry(session.id).or_insert_with(|| Members {
+            id: self.new_id(session.owner),
+            holders: BTreeMap::new(),
+            shards: SpanMap::default(),
+            heartbeats: 0,
+            promised: Tick::ZERO,
+            expiry: None,
+        });
+        let terms = InSession {
+            number: members.id.number(),
+            lasts: Nanos::ZERO,
+            until: self.start_of(members.promised.max(session.deadline())),
+        };
+        let heartbeats = members.heartbeats;
+        drop(sessions);
+        if is_new {
+            let mut expiry = Some(self.run(Arc::clone(self).expire(Arc::clone(session))));
+            if let Some(members) = self.sessions.lock().get_mut(&session.id) {
+                std::mem::swap(&mut members.expiry, &mut expiry);
+            }
+        }
+        (terms, heartbeats)
     }
 
-    fn members(&self, session: &SessionCore) -> Vec<Arc<Holder>> {
-        let sessions = self.sessions.lock();
-        match sessions.get(&session.id) {
-            Some(members) => members.holders.values().cloned().collect(),
-            None => vec![],
+    async fn expire(self: Arc<Self>, session: Arc<SessionCore>) {
+        while !self.is_over(&session) && self.sleep_until(self.start_of(session.deadline())).await {
+        }
+        // The thread that ends it early ends its leases too.
+        if self.start_of(session.deadline()) <= self.now() || self.is_closed() {
+            self.end_session(&session, false);
         }
     }
 
     /// The known deadline of each lease of a session that is not lost.
-    pub(crate) fn deadlines_in(&self, session: &SessionCore) -> impl Iterator<Item = Timestamp> {
-        self.members(session).into_iter().filter_map(|holder| {
+    pub(super) fn deadlines_in(&self, session: &SessionCore) -> Vec<Timestamp> {
+        let sessions = self.sessions.lock();
+        let members = sessions.get(&session.id).into_iter();
+        let holders = members.flat_map(|members| members.holders.values());
+        let holders: Vec<_> = holders.map(|(own, _)| Arc::clone(own)).collect();
+        drop(sessions);
+        let mut leases = BTreeMap::new();
+        for holder in holders {
             let state = holder.state.lock();
-            (state.check().is_ok() && !state.locks.is_empty()).then_some(state.until)
-        })
-    }
-
-    /// Checks the leases of a session. Those that are lost leave it.
-    pub(crate) fn confirm_session(
-        self: &Arc<Self>,
-        session: &Arc<SessionCore>,
-    ) -> Answer<Result<Confirmed, TransactionError>> {
-        self.confirm_members(session, None, Tick::ZERO)
-    }
-
-    /// Renews the leases of a session, and then makes the session last until that tick.
-    pub(crate) fn renew_session(
-        self: &Arc<Self>,
-        session: &Arc<SessionCore>,
-        ttl: Duration,
-        deadline: Tick,
-    ) -> Answer<Result<Confirmed, TransactionError>> {
-        if let Some(members) = self.sessions.lock().get_mut(&session.id) {
-            members.heartbeats += 1;
+            if let (Ok(()), Some(grant)) = (state.check(), state.locks.last()) {
+                leases.insert((grant.key, grant.token), state.until);
+            }
         }
-        self.confirm_members(session, Some(ttl), deadline)
+        leases.into_values().collect()
     }
 
-    fn confirm_members(
+    fn item_for(&self, id: HolderId, session: &SessionCore, place: Place) -> Item {
+        let target = Target {
+            key: Key::from_raw(0),
+            place,
+            detail: Detail::None,
+        };
+        Item {
+            id,
+            ttl: session.ttl,
+            ..self.item_of(target, Token::NONE, BY_TOKEN)
+        }
+    }
+
+    /// Sorts these members by their shards. A request under way has its own position.
+    fn round(
+        &self,
+        session: &SessionCore,
+        id: HolderId,
+        members: Vec<(Arc<Holder>, Place, Option<Span>)>,
+    ) -> Round {
+        let mut round = Round::default();
+        let mut groups = BTreeMap::<Box<[u8]>, (Place, Group)>::new();
+        for (holder, place, shard) in members {
+            let state = holder.state.lock();
+            let lease = state.locks.last();
+            let is_in_part = state.is_in_part;
+            drop(state);
+            if lease.is_some() && !is_in_part {
+                round.by_name.push(holder);
+                continue;
+            }
+            let start = shard.as_ref().map_or(place.start(), Span::start);
+            if !groups.contains_key(start) {
+                let place = shard.clone().map_or_else(|| place.clone(), Place::of);
+                groups.insert(start.into(), (place, Group::default()));
+            }
+            if let (Some(lease), Some((_, group))) = (lease, groups.get_mut(start)) {
+                group.leases.push((lease.key, lease.token.to_token()));
+                group.holders.push(holder);
+            }
+        }
+        for (place, group) in groups.into_values() {
+            round.items.push(self.item_for(id, session, place));
+            round.groups.push(group);
+        }
+        round
+    }
+
+    pub(super) fn on_session(
         self: &Arc<Self>,
         session: &Arc<SessionCore>,
-        ttl: Option<Duration>,
-        deadline: Tick,
-    ) -> Answer<Result<Confirmed, TransactionError>> {
-        let op = Op::Confirm(ttl);
-        let mut items = vec![];
-        let mut asked = vec![];
-        for holder in self.members(session) {
-            debug_assert_eq!(
-                holder.session().map(|own| own.id),
-                Some(session.id),
-                "a lease joins only its own session"
-            );
-            let first = items.len();
-            items.extend(holder.begin_call(&op).unwrap_or_default());
-            asked.push((holder, first..items.len()));
+        op: SessionOp,
+    ) -> Confirmation {
+        let deadline = match op {
+            SessionOp::End => return self.end_session(session, !session.was_closed()),
+            SessionOp::KeepAlive(deadline) => deadline,
+            SessionOp::Check => Tick::ZERO,
+        };
+        if !self.is_over(session) {
+            self.open_session(session);
         }
+        let mut sessions = self.sessions.lock();
+        let mut round = None;
+        if let Some(members) = sessions.get_mut(&session.id) {
+            members.heartbeats += u64::from(deadline > Tick::ZERO);
+            members.promised = members.promised.max(deadline);
+            round = Some((members.id, members.list()));
+        }
+        drop(sessions);
+        let round = round.map(|(id, members)| self.round(session, id, members));
         let (answer, mut caller) = Caller::new();
         let coordinator = Arc::clone(self);
         let session = Arc::clone(session);
         self.start(Box::pin(async move {
-            let mut conclude = |outcomes: &[Outcome]| {
-                caller.tell(coordinator.conclude(&session, deadline, &asked, &items, outcomes));
-            };
-            let mut call =
-                coordinator.call(op.clone(), None, &items, coordinator.patience_for(&op));
-            let outcomes = coordinator
-                .await_heartbeat(&mut call, &op, &mut conclude)
-                .await;
-            conclude(&outcomes);
+            let ttl = (deadline > Tick::ZERO).then_some(session.ttl);
+            let round = round.unwrap_or_default();
+            let answered = coordinator.confirm_round(round, ttl, &mut caller).await;
+            caller.tell(coordinator.conclude(&session, deadline, answered));
         }));
         answer
     }
 
-    /// Gives each lease that was `asked` its outcomes. If all have answered, the session lasts
-    /// until the `deadline`.
+    /// Returns whether all answers are durable. The caller is told when the patience has passed.
+    async fn confirm_round(
+        &self,
+        round: Round,
+        ttl: Option<Duration>,
+        caller: &mut Caller,
+    ) -> Result<bool, TransactionError> {
+        let Round {
+            items,
+            mut groups,
+            mut by_name,
+        } = round;
+        let op = Op::Lease(LeaseOp::KeepSession(ttl));
+        let mut call = self.call(op.clone(), None, &items, self.patience_for(&op));
+        let overdue = |_: &[Outcome]| caller.tell(Err(TransactionError::Unanswered));
+        let outcomes = self.await_heartbeat(&mut call, &op, overdue).await;
+        drop(call);
+        let mut answered = Ok(true);
+        for (group, outcome) in groups.iter_mut().zip(&outcomes) {
+            match &outcome.result {
+                Ok(Found::Digest(digest)) if *digest == group.digest() => {
+                    answered = answered.map(|all| all && outcome.is_durable);
+                    for holder in group.holders.drain(..) {
+                        // The digest says nothing about a `max_hold`.
+                        match holder.conditions().max_hold {
+                            Some(_) => by_name.push(holder),
+                            None => holder.note_heartbeat(&op, outcome),
+                        }
+                    }
+                }
+                Ok(_) => by_name.append(&mut group.holders),
+                Err(_) if self.is_closed() => answered = Err(TransactionError::Closed),
+                Err(_) => answered = Err(TransactionError::Unanswered),
+            }
+        }
+        let overdue = || caller.tell(Err(TransactionError::Unanswered));
+        let named = self.confirm_each(&by_name, ttl, overdue).await;
+        Ok(answered? & named?)
+    }
+
+    /// If all shards have answered, the session lasts until the `deadline`.
     fn conclude(
         &self,
         session: &SessionCore,
         deadline: Tick,
-        asked: &[(Arc<Holder>, Range<usize>)],
-        items: &[Item],
-        outcomes: &[Outcome],
+        answered: Result<bool, TransactionError>,
     ) -> Result<Confirmed, TransactionError> {
-        let mut answered = Ok(());
-        let mut is_durable = true;
-        for (holder, own) in asked {
-            match holder.end_call(&items[own.clone()], &outcomes[own.clone()]) {
-                Ok(confirmed) => is_durable &= confirmed.is_durable,
-                Err(error @ (TransactionError::Unanswered | TransactionError::Closed)) => {
-                    answered = Err(error);
-                }
-                Err(_) => holder.leave_session(),
-            }
-        }
         if answered.is_ok() {
             session.keep_alive(self.present_tick(), deadline);
         }
         if self.is_over(session) {
             return Err(TransactionError::Ended);
         }
-        let until = self
-            .deadlines_in(session)
-            .fold(self.deadline_of(session), Ord::min);
-        answered.map(|()| Confirmed {
-            until: Some(until),
-            is_durable,
+        let of_leases = self.deadlines_in(session).into_iter();
+        Ok(Confirmed {
+            until: Some(of_leases.fold(self.start_of(session.deadline()), Ord::min)),
+            is_durable: answered?,
         })
     }
 
-    /// Ends the leases and the acquisitions of a session that is over. Unless it was closed, the
-    /// leases are left to expire (invariant 5).
-    pub(crate) fn end_session(self: &Arc<Self>, session: &SessionCore) -> Ending {
-        let members = self.sessions.lock().remove(&session.id);
-        let mut items = vec![];
-        for holder in members.iter().flat_map(|members| members.holders.values()) {
-            let (own, _) = holder.take_all(TransactionError::Ended, Loss::SessionOver);
-            items.extend(
-                own.into_iter()
-                    .filter(|item| session.was_closed() || item.token == Token::NONE),
-            );
+    /// Ends the leases and the acquisitions of a session that is over. If it has expired, the shards
+    /// end its leases by themselves (invariant 5).
+    fn end_session(self: &Arc<Self>, session: &SessionCore, has_failed: bool) -> Confirmation {
+        let ended = Confirmed {
+            until: None,
+            is_durable: true,
+        };
+        let Some(mut members) = self.sessions.lock().remove(&session.id) else {
+            return Answer::ready(Ok(ended));
+        };
+        let is_closed = session.was_closed();
+        let has_failed = has_failed && self.now() < self.start_of(session.deadline());
+        let mut round = self.round(session, members.id, members.list());
+        if !is_closed && !has_failed {
+            round.items.clear();
         }
-        self.give_up(Op::Abort, None, items, session.ttl, || ())
+        // A node of release 0.3.0 has no part of the session, and needs the names of the leases.
+        let mut named = vec![];
+        let mut of_groups = BTreeMap::new();
+        for (id, (holder, _)) in &members.holders {
+            let (own, _) = holder.take_all(TransactionError::Ended, Loss::SessionOver);
+            if holder.state.lock().is_in_part {
+                of_groups.insert(*id, own);
+            } else {
+                named.extend(
+                    own.into_iter()
+                        .filter(|own| is_closed || own.token == Token::NONE),
+                );
+            }
+        }
+        let ttl = session.ttl;
+        let aborted = self.give_up(Op::Abort, None, named, ttl, || ());
+        let this = Arc::clone(self);
+        let end = move || async move {
+            let op = Op::Lease(LeaseOp::EndSession {
+                unclean: !is_closed,
+            });
+            let outcomes = this
+                .call(op, None, &round.items, this.persistence(ttl))
+                .await;
+            let mut named = vec![];
+            for (group, outcome) in round.groups.iter().zip(&outcomes) {
+                if outcome.is_of_old_node() && is_closed {
+                    let ids = group.holders.iter().map(|own| own.state.lock().id);
+                    named.extend(ids.filter_map(|id| of_groups.remove(&id)).flatten());
+                }
+            }
+            this.give_up(Op::Abort, None, named, ttl, || ()).await?;
+            aborted.await?;
+            let is_answered = outcomes.iter().all(|outcome| outcome.result.is_ok());
+            is_answered
+                .then_some(ended)
+                .ok_or(TransactionError::Unanswered)
+        };
+        let ending = self.spawn(Err(TransactionError::Closed), end);
+        let this = Arc::clone(self);
+        self.spawn(Err(TransactionError::Closed), move || async move {
+            let ended = this.within(this.patience(), ending).await;
+            ended.unwrap_or(Err(TransactionError::Unanswered))
+        })
+    }
+}
+
+impl Members {
+    /// Each holder with its position and its shard. It forgets the shards that have none.
+    fn list(&mut self) -> Vec<(Arc<Holder>, Place, Option<Span>)> {
+        let mut used = SpanMap::default();
+        let mut listed = Vec::with_capacity(self.holders.len());
+        for (holder, place) in self.holders.values() {
+            let shard = self.shards.find(place.start()).map(|own| own.0.clone());
+            if let Some(span) = shard.as_ref().filter(|span| used.get(span).is_none()) {
+                used.insert(span.clone(), ());
+            }
+            listed.push((Arc::clone(holder), place.clone(), shard));
+        }
+        self.shards = used;
+        listed
+    }
+}
+
+impl Holder {
+    /// Takes the answer of a shard whose part of the session has the lease.
+    fn note_heartbeat(&self, op: &Op, outcome: &Outcome) {
+        let mut state = self.state.lock();
+        let Some((item, _)) = state.locks.only() else {
+            return;
+        };
+        let item = item.clone();
+        drop(state);
+        let outcome = Outcome {
+            result: Ok(Found::Nothing),
+            ..outcome.clone()
+        };
+        // A loss is the guard's to report.
+        let _ = self.end_call(op, slice::from_ref(&item), slice::from_ref(&outcome));
     }
 }

@@ -184,6 +184,7 @@ impl Coordinator {
         self.timers.lock().alarm.take_if(|set| *set == alarm);
         let now = self.now().max(alarm);
         self.fire_peers(alarm, now);
+        self.fire_schedule(now);
         self.wake_sleepers(now);
         self.set_alarm();
     }

@@ -1,4 +1,4 @@
-//! The background work of a holder: automatic renewal, and the watch for a loss.
+//! The heartbeats of one holder: during a wait, and for the automatic renewal of a transaction.
 
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -8,7 +8,6 @@ use super::tasks::race;
 use super::timers::Timer;
 use crate::engine::seam::coordination::Boxed;
 use crate::error::TransactionError;
-use crate::queue::{Signal, add_watch};
 use crate::sync::Arc;
 use crate::types::{Loss, Timestamp};
 
@@ -134,80 +133,12 @@ impl Holder {
                 }
             };
             match holder.kind {
-                Kind::Lease(_, Some(_)) => limit.await,
+                Kind::Lease {
+                    session: Some(_), ..
+                } => limit.await,
                 _ => race(limit, holder.send_heartbeats(end)).await,
             }
         });
         self.keep(renewal, |state| &mut state.renewal);
-    }
-
-    /// The deadline, if the locks are known to be in force. Otherwise they count as lost for good.
-    pub(crate) fn live_until(&self) -> Option<Timestamp> {
-        let until = self.deadline().unwrap_or(super::NEVER);
-        let now = self.coordinator.now();
-        if until <= now {
-            let is_at_limit = self.state.lock().held_until <= now;
-            self.lose(if is_at_limit {
-                Loss::MaxHold
-            } else {
-                Loss::Expired
-            });
-        }
-        (until > now).then_some(until)
-    }
-
-    /// A signal that is set when a lock is over, or is no longer known to be safe.
-    pub(crate) fn signal(self: &Arc<Self>) -> Arc<Signal> {
-        let signal = Signal::new();
-        let mut state = self.state.lock();
-        if let Some(loss) = state.loss {
-            signal.set(loss);
-            return signal;
-        }
-        add_watch(&mut state.signals, Arc::downgrade(&signal), |watch| watch);
-        let is_watched = std::mem::replace(&mut state.is_watched, true);
-        drop(state);
-        if !is_watched {
-            let holder = scopeguard::guard(Arc::clone(self), |holder| {
-                if holder.coordinator.is_closed() {
-                    holder.lose(Loss::Closed);
-                }
-            });
-            let watch = self.coordinator.run(async move { holder.watch().await });
-            self.keep(watch, |state| &mut state.watch);
-        }
-        signal
-    }
-
-    /// Checks the locks for as long as a signal is kept.
-    async fn watch(&self) {
-        let coordinator = &self.coordinator;
-        // The known deadline may be the end of a term that was extended since.
-        if self
-            .deadline()
-            .is_some_and(|until| until <= coordinator.now())
-        {
-            let _ = self.confirm(None).await;
-        }
-        while let Some(until) = self.live_until() {
-            let now = coordinator.now();
-            let left = until.saturating_duration_since(now);
-            let check = async {
-                coordinator
-                    .sleep_until(
-                        now.saturating_add((left / 3).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)),
-                    )
-                    .await;
-                self.confirm(None).await
-            };
-            // The holder has noted the result.
-            coordinator.within(left, check).await;
-            let mut state = self.state.lock();
-            state.signals.retain(|signal| signal.strong_count() > 0);
-            state.is_watched = !state.signals.is_empty();
-            if !state.is_watched {
-                return;
-            }
-        }
     }
 }

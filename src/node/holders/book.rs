@@ -25,6 +25,7 @@ use crate::node::journal::{Log, NotedEnd};
 use crate::queue::{Acquired, LockName, Phase};
 use crate::routing::{KnownGate, ShardJournal, Span};
 use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, Ordering};
+use crate::table::FIRST_ENTRY;
 use crate::types::{HolderId, Key, Mode, Tick, Timestamp};
 
 /// The most notes of keys that a book keeps in a list.
@@ -64,6 +65,8 @@ pub(super) struct Book {
     pub(super) ends: Ends,
     /// The requests that wait.
     pub(super) waiting: BTreeSet<(Key, HolderId)>,
+    /// The holders of further entries in leases (`reentries.rs`). Some may have ended.
+    pub(super) reentries: BTreeSet<(Key, HolderId)>,
     /// `None` without a journal.
     pub(super) notes: Option<Box<Notes>>,
 }
@@ -372,6 +375,9 @@ impl Book {
         step: (u64, Mode),
         place: Place<'_>,
     ) {
+        if granted.handle.queued_code().is_some() && granted.handle.entry() != FIRST_ENTRY {
+            return self.add_reentry(id, (key, granted.token), granted.handle.entry());
+        }
         let is_logged = self.notes.is_some();
         let Some(record) = self.record_mut(id) else {
             return debug_assert!(false, "a request makes its record first");
@@ -519,6 +525,8 @@ impl Book {
             notes.ends.shrink_to_fit();
             notes.released.shrink_to_fit();
         }
+        let records = &self.records;
+        self.reentries.retain(|(_, id)| records.contains_key(id));
         self.records.shrink();
         self.ends.first_due()
     }
@@ -563,6 +571,7 @@ impl Book {
                 self.note_changed(id);
             }
         }
+        self.reentries.extend(&old.reentries);
         for (&id, spans) in &old.sessions {
             for known in spans.iter().filter(|known| known.overlaps(span)) {
                 let own = self.sessions.entry(id).or_default();
@@ -615,13 +624,16 @@ fn release(
     let is_queued = is_key && lock.handle.queued_code().is_some();
     let was_plain = release_in_table(engine, lock, now)
         || is_queued && queues.release_light(lock.handle, lock.id(), now);
+    // The token of this entry may go with it, while the lease stays.
+    let was_entered =
+        !was_plain && is_key && queues.was_entered(&engine.name(lock.key, lock.token));
     let released = if was_plain {
         Ok(())
     } else {
         release_slow(engine, lock)
     };
-    let has_ended =
-        was_plain || is_key && released.is_ok() && !queues.has_remains(lock.key, lock.token);
+    let has_ended = was_plain
+        || is_key && released.is_ok() && !was_entered && !queues.has_remains(lock.key, lock.token);
     if !lock.is_shipped {
         if !matches!(released, Err(TransactionError::Moved { .. })) {
             notes.take_back(id, lock.key);

@@ -91,6 +91,8 @@ pub(super) struct Call<'c> {
     /// The ends of the transaction that the node knows.
     pub(super) ends: EndsOfHolder,
     pub(super) is_prepared: bool,
+    /// The answer for the shard at hand waits for its journal. So it holds beyond the term.
+    pub(super) is_durable: bool,
     /// The locks for which the call has to be forwarded.
     pub(super) away: Vec<Away>,
     /// Set if it was forwarded to shards for which it waits in no journal.
@@ -127,6 +129,7 @@ impl Holder {
             has_stale_names: false,
             turn: None,
             has_unsettled: false,
+            upgrade: None,
             plain: Plain::default(),
         }
     }
@@ -230,6 +233,7 @@ impl<'c> Call<'c> {
             now: Timestamp::ZERO,
             ends: EndsOfHolder::new(),
             is_prepared: false,
+            is_durable: false,
             away: vec![],
             why_not_durable: None,
             keeps_tokens: false,
@@ -852,7 +856,15 @@ impl<'c> Call<'c> {
             return Some(time.after(tick + 1, core.ttl));
         }
         let mut has_locks = false;
+        let reentry = self.reentry();
         self.each_record(None, |call, _, book| {
+            if let Some(name) = &reentry
+                && book.is_serving()
+                && let Some(deadline) = call.deadline_of_reentry(name)
+            {
+                kept = kept.max(time.after(deadline + 1, core.ttl));
+                book.note_changed(call.id);
+            }
             let record = &book.records[&call.id];
             for lock in record.locks() {
                 let deadline = call.engine.transactions().deadline(lock.key, lock.token);

@@ -169,12 +169,13 @@ impl Book {
         }
         for (owner, token) in cut.locks_on(key) {
             let own = (key, HolderId::new(owner, 0))..=(key, HolderId::new(owner, u64::MAX));
-            let found = self.waiting.range(own).find(|&&(_, id)| {
+            // Several of them may have entered one lease.
+            let found = self.waiting.range(own).filter(|&&(_, id)| {
                 let waiting = self.record(id).and_then(Record::waiting);
                 let granted = waiting.and_then(|waiting| waiting.waiter.untaken());
                 granted.is_some_and(|granted| granted.token == token)
             });
-            if let Some(&(_, id)) = found {
+            for id in found.map(|&(_, id)| id).collect::<SmallVec<[_; 1]>>() {
                 self.catch_up(id);
             }
         }

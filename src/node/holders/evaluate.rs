@@ -11,7 +11,7 @@ use super::book::{Book, Shard, State};
 use super::call::Call;
 use super::record::Lock;
 use crate::error::TransactionError;
-use crate::node::client::tally;
+use crate::node::client::adapters::tally;
 use crate::queue::LockName;
 use crate::sync::Arc;
 use crate::table::Wanted;
@@ -36,6 +36,7 @@ impl Call<'_> {
     #[inline(never)]
     pub(super) fn confirm_lock(&self, lock: &Lock, ttl: Option<Duration>) -> Until {
         let transactions = self.engine.transactions().in_part();
+        let transactions = transactions.durable_if(self.is_durable);
         let confirmed = if let Some(ttl) = ttl {
             transactions.renew(lock.id(), ttl, self.now)
         } else {
@@ -136,11 +137,13 @@ impl Call<'_> {
         self.within_term(any, first)
     }
 
-    /// The part of a lock's deadline that the term of its shard covers.
+    /// The part of a lock's deadline that the term of its shard covers, or its journal.
     #[inline]
     pub(super) fn within_term(&self, lock: LockName, deadline: Tick) -> Until {
         match self.engine.authority().confirm(lock, deadline) {
-            Some(until) if self.engine.time.has_authority(self.now) => Ok(until),
+            Some(until) if self.engine.time.has_authority(self.now) => {
+                Ok(if self.is_durable { deadline } else { until })
+            }
             _ => Err(TransactionError::AuthorityLost),
         }
     }

@@ -15,13 +15,13 @@ use super::{Arrival, Departure, Holders, Leaving};
 use crate::engine::Engine;
 use crate::engine::seam::Op;
 use crate::engine::ticks::nanos;
-use crate::node::client::tally;
+use crate::node::client::adapters::tally;
 use crate::node::ends::{End, Ending};
 use crate::node::exported::SavedTransaction;
 use crate::node::released::Released;
 use crate::queue::{LockName, Phase, Steps, TransactionCore};
 use crate::routing::Span;
-use crate::sync::Arc;
+use crate::sync::{Arc, Ordering};
 use crate::types::{HolderId, Mode, OwnerId, Timestamp};
 
 /// The changes of a transaction that its record has brought to this node.
@@ -194,6 +194,10 @@ impl Holders {
                 matches!(book.state, State::Arriving),
                 "records arrive before their book serves"
             );
+            if let Some(name) = call.reentry() {
+                self.has_reentries.store(true, Ordering::SeqCst);
+                book.reentries.insert((name.key, id));
+            }
             let record = call.record_in(shard, &mut book);
             for (lock, rest) in &saved.released {
                 record.add_note(*lock, rest);

@@ -22,15 +22,16 @@ use super::record::{Lock, Record, Waiting};
 use super::verdicts::Piece;
 use crate::engine::{Conflict, Engine};
 use crate::error::{AcquireError, TransactionError};
+use crate::node::wire::leases::LeaseTerms;
 use crate::queue::{
     Acquired, Age, Entered, PlainRequest, Request, TransactionCore, WaitPolicy, Waiter, Work,
 };
 use crate::routing::{KnownGate, Span};
-use crate::sync::Arc;
 use crate::sync::wake::wake_all;
+use crate::sync::{Arc, Ordering};
 use crate::table::{FIRST_ENTRY, Given, table_can_hold};
 use crate::transaction::{InSpace, enter_request};
-use crate::types::{FencingToken, Key, Mode, Tick, Timestamp, Token};
+use crate::types::{FencingToken, HolderId, Key, Mode, Tick, Timestamp, Token};
 
 /// A request in a space gets the names of so many locks of its transaction. With more, the space
 /// searches for them.
@@ -404,7 +405,7 @@ impl Call<'_> {
         let is_special = self.is_prepared
             || asked.names_token()
             || !table_can_hold(mode)
-            || (self.queueing.as_ref()).is_some_and(|own| own.conditions.is_some());
+            || (self.queueing.as_ref()).is_some_and(|own| own.terms.is_some());
         if is_special || key.space_of_lock().is_some() || record.get(key).is_some() {
             return None;
         }
@@ -444,6 +445,7 @@ impl Call<'_> {
         let granted = self.ask_table(shard, &mut book, asked)?;
         drop(book);
         self.answer(asked.key, granted.token, asked.step).ok()?;
+        self.is_durable = !asked.is_provisional && shard.journal.is_some();
         let until = self.within_term((asked.key, granted.token), granted.deadline);
         Some((granted.token, until.ok()?))
     }
@@ -495,6 +497,10 @@ impl Call<'_> {
     ) -> Attempt {
         let engine = self.engine;
         let step = (asked.step, asked.mode);
+        // The server checks that the entry of a repeat is still there.
+        if let Some(name) = self.reentry() {
+            return Ok(Progress::Granted(FencingToken::granted(name.token)));
+        }
         // A range that a split has divided is found by the key of its bounds.
         let is_repeat = book.records[&self.id].has_step(asked.key, step);
         let key = if is_repeat {
@@ -675,10 +681,11 @@ impl Call<'_> {
             let given = asked.name().map_or(Given::Pinned, Given::Bytes);
             request.name = self.engine.shards().pin_given(key, given);
         }
-        if let Some(conditions) = &queueing.conditions {
-            request.plain.at_least = conditions.at_least;
-            request.options.lock_delay = conditions.lock_delay;
-            request.options.min_hold = conditions.min_hold;
+        if let Some(terms) = &queueing.terms {
+            self.take_terms(&mut request, terms)?;
+            if terms.conditions.replaces {
+                return Ok(Entered::Granted(self.engine.requests().replace(&request)?));
+            }
         }
         if let Some(token) = asked.succeeds {
             return Ok(Entered::Granted(
@@ -699,6 +706,27 @@ impl Call<'_> {
         let own = own.as_ref().map(|own| own.iter().copied());
         let entered = enter_request(self.engine, request, place, own.as_ref(), may_wait);
         entered.inspect_err(|_| core.state.lock().upgrading = None)
+    }
+
+    /// Gives the request for a lease its options and its session.
+    #[cold]
+    fn take_terms(&self, request: &mut Request, terms: &LeaseTerms) -> Result<(), AcquireError> {
+        let conditions = &terms.conditions;
+        request.is_remote = true;
+        request.plain.at_least = conditions.at_least;
+        request.options.lock_delay = conditions.lock_delay;
+        request.options.min_hold = conditions.min_hold;
+        request.options.max_hold = conditions.max_hold;
+        request.reentrant = conditions.is_reentrant;
+        if conditions.is_reentrant {
+            self.holders.has_reentries.store(true, Ordering::SeqCst);
+        }
+        if let Some(session) = &terms.session {
+            let id = HolderId::new(self.id.owner(), session.number);
+            let core = self.engine.sessions.with_id(id);
+            request.session = Some(core.ok_or(AcquireError::SessionOver)?);
+        }
+        Ok(())
     }
 
     /// A wound or an end may be the cause of any refusal.
@@ -759,6 +787,9 @@ impl Call<'_> {
         }
         // The record has it now, or has given it up.
         let refusal = waiter.take().and_then(Result::err);
+        if let Some(name) = self.reentry() {
+            answer = Some(Ok(Some(name.token)));
+        }
         let error = match (answer, refusal) {
             (Some(Ok(Some(token))), _) => return self.answer(key, token, waiting.step.0),
             (Some(Ok(None)), _) => return Ok(Progress::Again),

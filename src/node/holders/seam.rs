@@ -60,6 +60,7 @@ impl Records<Wide> for Holders {
     fn release_entry(&self, engine: &Engine, lock: LockName) -> bool {
         self.with_entered(engine, lock, |call| call.count_release())
             .is_some()
+            || self.defer_release(engine, lock)
     }
 
     fn counted_token(&self, engine: &Engine, lock: LockName) -> Option<Token> {

@@ -16,6 +16,7 @@ use crate::node::released::Released;
 use crate::node::wire::{Digest, Earlier, Format, Item, Op, Request, Summary};
 use crate::queue::{LockName, TransactionCore};
 use crate::sync::Arc;
+use crate::table::Name;
 use crate::transaction::handler::{lost, moved};
 use crate::types::{HolderId, Key, Tick, Token};
 
@@ -141,6 +142,11 @@ impl Address<'_> {
         })
     }
 
+    /// The name of the holder's further entry in a lease, if it has got one.
+    pub(in crate::node) fn reentry(self) -> Option<Name> {
+        self.evaluate(|call| call.reentry())
+    }
+
     pub(super) fn core(self) -> Option<Arc<TransactionCore>> {
         Some(Arc::clone(
             &self.holders.stripe(self.id).get(&self.id)?.core,
@@ -251,10 +257,27 @@ impl Call<'_> {
         Ok(Some(self.holder.core.ttl))
     }
 
+    /// Whether the record's lock has further entries. The journal would prolong all of them, so the
+    /// call has to name its own (`server/leases.rs`).
+    fn has_entered_lease(&self, book: &Book) -> bool {
+        let engine = self.engine;
+        book.records[&self.id].locks().iter().any(|lock| {
+            !lock.is_in_place(engine, self.now)
+                && engine
+                    .queues()
+                    .was_entered(&engine.name(lock.key, lock.token))
+        })
+    }
+
     fn confirm_all(&mut self, ttl: Option<Duration>, found: &mut Comparison<'_>) -> Option<Tick> {
         let mut first = Some(Tick::ENDLESS);
         self.each_record(None, |call, shard, book| {
             if book.is_serving() {
+                if found.summary.last_step == 1 && call.has_entered_lease(book) {
+                    first = None;
+                    return;
+                }
+                call.is_durable = shard.journal.is_some();
                 first = first.min(call.confirm_record(shard, book, ttl).ok());
                 call.compare(shard, &book.records[&call.id], found);
             } else if let Some(ttl) = ttl {
@@ -316,6 +339,7 @@ impl Call<'_> {
         for piece in pieces {
             let is_renewed = renewed.contains(&Arc::as_ptr(&piece.shard));
             let ttl = ttl.map(|ttl| ttl.filter(|_| !is_renewed));
+            self.is_durable = piece.shard.journal.is_some();
             let mut book = piece.shard.lock();
             let mut finding = ttl.and_then(|ttl| self.confirm_piece(piece, &book, ttl));
             // A hand-over may have upgraded the lock.

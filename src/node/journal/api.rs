@@ -452,6 +452,14 @@ impl Node {
         let engine = self.locks.engine();
         let raw = self.key(&key);
         let _pin = engine.shards().pin(raw, &key);
+        if let Some(coordinator) = engine.coordinator()
+            && let Some(target) = self.locks.named(&key).target(engine, coordinator)
+            && engine.shards().is_closed_at(target.place.start())
+            && engine.forwarding().is_on()
+        {
+            let check = coordinator.confirm(target, token.to_token());
+            return Durable::coordinated(engine, check);
+        }
         if let Err(NotServed { state, epoch }) = engine.shards().check(raw)
             && state == ShardState::Unrouted
             && engine.spaces().of(raw).is_none()

@@ -175,6 +175,7 @@ impl SessionHandler<'_, Wide> {
             // It may have expired here.
             let _ = self.engine.leases().end_session(&core, false);
         }
+        self.engine.sessions.note_exported(&core);
         let mut book = core.book.lock();
         // The image has its deadline, so it needs its heartbeats, with or without a lease.
         book.spans.insert(span.clone());

@@ -2,12 +2,14 @@
 
 use super::serve::{Serving, border_in, done};
 use crate::engine::Engine;
-use crate::engine::seam::coordination::{Conditions, Detail, Place};
+use crate::engine::seam::coordination::{Detail, Place};
 use crate::error::AcquireError;
-use crate::node::holders::{Asked, Piece, Queueing, Target};
+use crate::node::holders::{Asked, Piece, Queueing, Target, sight};
 use crate::node::lock::PartLock;
+use crate::node::wire::leases::{Entry, LeaseState, LeaseTerms};
 use crate::node::wire::waits::Turn;
 use crate::node::wire::{Ask, Found, Item, Verdict};
+use crate::queue::LockName;
 use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::transaction::InSpace;
@@ -16,6 +18,14 @@ use crate::types::{FencingToken, Key, Token};
 impl Serving<'_> {
     /// Asks for the locks of one holder. False if one has to ask a queue, in which it may wait.
     pub(super) fn lock(&mut self, pieces: &[Piece<'_>], ask: &Ask) -> bool {
+        if let Some(session) = ask.terms.as_ref().and_then(|terms| terms.session.as_ref()) {
+            for piece in pieces {
+                if let Err(error) = self.join_session(piece, session) {
+                    self.add(piece, refused(error), true);
+                    return true;
+                }
+            }
+        }
         let is_back = matches!(
             ask.turn,
             Some(Turn {
@@ -31,12 +41,12 @@ impl Serving<'_> {
         address.ask_free(
             pieces,
             |Piece { item, .. }| {
-                (conditions(item, ask).is_none() && is_key_at_place(engine, item))
+                (terms(item, ask).is_none() && is_key_at_place(engine, item))
                     .then(|| asked(engine, item, ask))
             },
             |piece, token, until| {
                 let granted = self.safe_until(Found::Lock(None, token), until);
-                self.add(piece, Verdict::Done(granted), ask.lease.is_some());
+                self.add(piece, Verdict::Done(granted), ask.is_lease);
             },
         );
         for piece in pieces {
@@ -47,7 +57,7 @@ impl Serving<'_> {
                 let asked = asked(engine, piece.item, ask);
                 let key = asked.key;
                 let mut queueing = Queueing {
-                    conditions: conditions(piece.item, ask),
+                    terms: terms(piece.item, ask),
                     ..Queueing::default()
                 };
                 if let Some(turn) = &ask.turn
@@ -71,9 +81,15 @@ impl Serving<'_> {
         answer: Result<FencingToken, AcquireError>,
     ) {
         let item = piece.item;
-        let mut is_final = ask.lease.is_some();
+        let mut is_final = ask.is_lease;
         let verdict = match (answer, border_in(item, &piece.shard)) {
-            (Ok(token), _) => self.granted(item, key, token.to_token()),
+            (Ok(token), _) if ask.terms.as_deref().is_some_and(LeaseTerms::names_entry) => {
+                return self.grant_entry(piece, ask, token.to_token());
+            }
+            (Ok(token), _) => {
+                let is_durable = ask.is_lease && piece.shard.logged().is_some();
+                self.granted(item, (key, token.to_token()), is_durable)
+            }
             (Err(AcquireError::AcrossShards), Some(border)) => {
                 let range = item.target.place.to_span();
                 done(Ok(Found::Borders(self.server.borders(
@@ -90,12 +106,38 @@ impl Serving<'_> {
         self.add(piece, verdict, is_final);
     }
 
-    fn granted(&self, item: &Item, asked: Key, token: Token) -> Verdict {
+    /// Adds the grant of a request that may have entered a lease, or is in a session.
+    #[cold]
+    fn grant_entry(&mut self, piece: &Piece<'_>, ask: &Ask, token: Token) {
+        let item = piece.item;
+        let engine = self.engine;
+        let reentry = self.address(item.id, item.ttl).reentry();
+        let name = reentry.unwrap_or_else(|| engine.transactions().name(item.target.key, token));
+        let is_in_session = ask.terms.as_ref().is_some_and(|own| own.session.is_some());
+        self.judge_lease(piece, |this, horizon| {
+            let lease = piece.while_served(|| sight(engine, &name))?;
+            let entry = Entry {
+                number: name.entry,
+                lease: LeaseState {
+                    token,
+                    ..this.state_of(&lease, horizon)
+                },
+                shard: is_in_session.then(|| piece.shard.span.clone()),
+            };
+            Ok(this.safe_until(
+                Found::Entry(Box::new(entry)),
+                lease.own_deadline.min(horizon),
+            ))
+        });
+    }
+
+    fn granted(&self, item: &Item, (asked, token): LockName, is_durable: bool) -> Verdict {
         let key = self.address(item.id, item.ttl).key_of(asked, token);
         // A look at a queue is no change for its journal.
         let _recording = self.engine.record(key);
         let found = Found::Lock((key != item.target.key).then(|| Box::new(key)), token);
-        match self.engine.transactions().in_part().owned_until(key, token) {
+        let transactions = self.engine.transactions().in_part();
+        match transactions.durable_if(is_durable).owned_until(key, token) {
             Ok(until) => Verdict::Done(self.safe_until(found, until)),
             // The repeat finds out why.
             Err(_) => Verdict::Later,
@@ -104,9 +146,9 @@ impl Serving<'_> {
 }
 
 /// The options of a lease, if the request is its first one and has any.
-pub(super) fn conditions(item: &Item, ask: &Ask) -> Option<Conditions> {
-    ask.lease
-        .filter(|own| *own != Conditions::default() && item.token == Token::NONE)
+pub(super) fn terms(item: &Item, ask: &Ask) -> Option<LeaseTerms> {
+    let terms = ask.terms.as_deref().copied();
+    terms.filter(|_| item.token == Token::NONE)
 }
 
 /// Whether the item is a key, which this node routes to the place that the item names.
@@ -147,12 +189,12 @@ pub(super) fn asked(engine: &Engine, item: &Item, ask: &Ask) -> Asked {
         max_hold: None,
         upgrades: FencingToken::new(item.token.0).ok(),
         succeeds: None,
-        is_provisional: ask.lease.is_none(),
+        is_provisional: !ask.is_lease,
     }
 }
 
 /// The verdict on a request for a lock that has failed.
-fn refused(error: AcquireError) -> Verdict {
+pub(super) fn refused(error: AcquireError) -> Verdict {
     match error {
         AcquireError::NotServed {
             state: ShardState::Unrouted,

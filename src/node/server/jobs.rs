@@ -103,6 +103,11 @@ impl Jobs {
         self.stripes[id.call as usize % STRIPES].lock()
     }
 
+    /// Watches take no job beyond this, so that they leave room for locks.
+    pub(super) fn is_half_full(&self) -> bool {
+        self.limit.is_half_reached()
+    }
+
     /// Drops all jobs. The node was dropped.
     pub(super) fn clear(&self) {
         drop(self.take_if(|_| true));

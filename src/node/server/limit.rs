@@ -41,6 +41,10 @@ impl Limit {
         debug_assert!(before >= count, "each job was counted");
     }
 
+    pub(super) fn is_half_reached(&self) -> bool {
+        self.jobs.load(Ordering::Relaxed) >= self.most / 2
+    }
+
     #[inline]
     pub(super) fn is_reached(&self) -> bool {
         self.jobs.load(Ordering::Relaxed) >= self.most

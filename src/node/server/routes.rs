@@ -60,7 +60,7 @@ impl Server {
     /// and they fit into `room` bytes.
     pub(super) fn borders(&self, range: &Span, first: &[u8], room: &mut usize) -> Borders {
         let mut borders = vec![first.into()];
-        let Some((_, rest)) = range.split_at_key(first).filter(|_| *room > 0) else {
+        let Some((_, rest)) = range.split_at(first).filter(|_| *room > 0) else {
             return borders.into();
         };
         let own = self.holders.shards_in(&rest);

@@ -116,9 +116,16 @@ impl<'r> Serving<'r> {
                         self.add(piece, self.by_token(piece.item, *op, &piece.shard), true);
                     }
                 }
+                Op::Lease(op) if op.is_for_session() => self.call_session(own, *op),
+                Op::Lease(op) if op.is_watch() && self.server.jobs.is_half_full() => {
+                    self.peek(&own[0], *op);
+                }
+                Op::Lease(op) if op.waits() => return false,
+                Op::Lease(op) => own.iter().for_each(|piece| self.call_lease(piece, *op)),
                 Op::Search(_) => break,
                 Op::Watch => return false,
                 Op::KeepPlace(since) => self.keep_place(own, *since),
+                _ if self.is_for_lease(own) && self.judge_entry(&own[0]) => {}
                 _ => {
                     self.judge_pieces(own);
                     if self.server.placeholders.is_used() {
@@ -222,15 +229,29 @@ impl<'r> Serving<'r> {
         }
     }
 
+    /// Whether these pieces of one holder are a single lease.
+    #[inline]
+    fn is_for_lease(&self, pieces: &[Piece<'_>]) -> bool {
+        let [Piece { item, .. }] = pieces else {
+            return false;
+        };
+        let is_first = item.step == 1 && !item.needs_step && item.token != Token::NONE;
+        item.names_entry || is_first && self.request.format == Format::Second
+    }
+
+    /// The time from the arrival of the request to that tick.
+    #[inline]
+    pub(super) fn time_until(&self, until: Tick) -> Nanos {
+        let time = &self.engine.time;
+        time.start_of(until.min(time.last_tick()))
+            .nanos_since(self.arrived)
+    }
+
     #[inline]
     pub(super) fn safe_until(&self, found: Found, until: Tick) -> Done {
-        let until = self
-            .engine
-            .time
-            .start_of(until.min(self.engine.time.last_tick()));
         Done {
             result: Ok(found),
-            lasts: until.nanos_since(self.arrived),
+            lasts: self.time_until(until),
             is_durable: false,
             borders: Borders::default(),
         }
@@ -381,6 +402,11 @@ fn extend(known: &mut Verdict, next: Verdict, border: &[u8]) -> bool {
         Verdict::Done(next) if done.result.is_err() || next.result.is_ok() => {
             done.lasts = done.lasts.min(next.lasts);
             done.is_durable &= next.is_durable;
+            if let (Ok(Found::Digest(own)), Ok(Found::Digest(next))) =
+                (&mut done.result, next.result)
+            {
+                own.merge(next);
+            }
             true
         }
         _ => {

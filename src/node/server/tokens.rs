@@ -1,13 +1,12 @@
-//! The verdicts on calls by token. Such a lease may have no record. So the call is carried out like
-//! that of a guard on another node, which leaves a receipt for its repeats.
+//! The verdicts on the calls by token of release 0.3.0. Each is carried out like that of a guard on
+//! another node, which leaves a receipt for its repeats.
 
 use super::serve::{Serving, done, lapsed};
-use crate::engine::seam::coordination::TokenOp;
 use crate::engine::seam::{Member, Op};
 use crate::error::AcquireError;
 use crate::node::call::{self, Call};
 use crate::node::holders::Shard;
-use crate::node::wire::{Borders, Done, Found, Item, Verdict};
+use crate::node::wire::{Borders, Done, Found, Item, TokenOp, Verdict};
 use crate::queue::Steps;
 use crate::table::BY_TOKEN;
 use crate::types::Token;

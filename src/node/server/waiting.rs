@@ -1,4 +1,4 @@
-//! The requests that wait: for a lock, or for a wound.
+//! The requests that wait: for a lock, an upgrade or an event.
 //!
 //! Each copy of a request gets one reply. So after an acknowledgement, the grant has to wait for
 //! the next copy. To spare short waits that round trip, only a wait that may be in a cycle across
@@ -10,13 +10,14 @@ use std::time::Duration;
 use scopeguard::{ScopeGuard, guard};
 
 use super::Server;
-use super::grants::{asked, conditions};
+use super::grants::{asked, terms};
 use super::serve::{Pieces, Serving, done};
 use super::waits::Present;
 use crate::engine::Engine;
 use crate::error::AcquireError;
 use crate::node::holders::{Piece, Queueing};
 use crate::node::lock::PartLock;
+use crate::node::wire::leases::LeaseOp;
 use crate::node::wire::waits::{Queued, WaitAddress};
 use crate::node::wire::{Ask, Format, Found, Item, Op, Reply, Request, Verdict};
 use crate::queue::Waiter;
@@ -36,6 +37,10 @@ impl Serving<'_> {
         match (self.request.op, pieces.first()) {
             (Op::Lock(ask), Some(piece)) => self.wait_for_lock(piece, ask).await,
             (Op::Watch, Some(piece)) => self.wait_for_wound(piece).await,
+            (&Op::Lease(LeaseOp::Upgrade { order, ttl, .. }), Some(piece)) => {
+                Box::pin(self.wait_for_upgrade(piece, order, ttl)).await;
+            }
+            (Op::Lease(op), Some(piece)) => Box::pin(self.watch(piece, *op)).await,
             _ => {}
         }
         self.finish();
@@ -97,7 +102,7 @@ impl Serving<'_> {
     /// Finds the place of a request in its queue.
     fn queueing(&self, item: &Item, ask: &Ask, key: Key) -> Queueing {
         let mut queueing = Queueing {
-            conditions: conditions(item, ask),
+            terms: terms(item, ask),
             piece: self.server.placeholders.order_of(item),
             is_coordinated: true,
             ..Queueing::default()
@@ -187,7 +192,8 @@ impl Server {
         let Some(item) = request.items.first().filter(|_| request.op.waits()) else {
             return reply;
         };
-        if let Some(before) = before
+        let is_watch = matches!(request.op, Op::Lease(op) if op.is_watch());
+        if let Some(before) = before.filter(|_| !is_watch)
             && let Some(shard) = self.holders.shard_at(item.target.place.start())
             && self.proofs.is_in_doubt(engine, &shard, before)
         {

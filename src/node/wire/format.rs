@@ -6,8 +6,8 @@
 //! A request travels in an envelope (`wire/format_1.rs`). The head of that has the expected
 //! node, and the number of the first holder.
 //!
-//! - request: flags, operation, \[turn\], \[list of rollbacks as two steps, list of aborted
-//!   numbers\], list of items or of summaries
+//! - request: flags, operation, \[further terms of a lease\], \[turn\], \[list of rollbacks as two
+//!   steps, list of aborted numbers\], list of items or of summaries
 //! - item: flags, \[holder\], key, place, \[detail\], step, \[mode\], \[token\]
 //! - summary: holder, last step, digest in eight bytes
 //! - holder: owner, its number XOR that of the holder before, TTL
@@ -49,7 +49,7 @@ fn pack<const N: usize>(flags: [bool; N]) -> u8 {
 
 #[inline]
 fn unpack<const N: usize>([byte]: [u8; 1]) -> Option<[bool; N]> {
-    (byte >> N == 0).then(|| std::array::from_fn(|at| byte >> at & 1 == 1))
+    (u16::from(byte) >> N == 0).then(|| std::array::from_fn(|at| byte >> at & 1 == 1))
 }
 
 /// The last holder in a request. Items that follow don't repeat it.
@@ -104,9 +104,9 @@ pub(in crate::node) fn write_request(
 #[inline]
 fn write_content(out: &mut Writer, request: &Request<'_>, mut holder: Holder) {
     let has_summaries = !request.summaries.is_empty();
-    let turn = match request.op {
-        Op::Lock(ask) => ask.turn.as_ref(),
-        _ => None,
+    let (turn, terms) = match request.op {
+        Op::Lock(ask) => (ask.turn.as_ref(), ask.terms.as_ref()),
+        _ => (None, None),
     };
     out.put([pack([
         request.expected.is_some(),
@@ -115,8 +115,12 @@ fn write_content(out: &mut Writer, request: &Request<'_>, mut holder: Holder) {
         has_summaries,
         turn.is_some(),
         request.is_repeat,
+        terms.is_some(),
     ])]);
     out.operation(request.op);
+    if let Some(terms) = terms {
+        out.further_terms(terms);
+    }
     if let Some(turn) = turn {
         out.turn(turn);
     }
@@ -150,8 +154,16 @@ fn read_request(envelope: &Envelope<'_>, routing: Routing, serve: Serve<'_>) -> 
         has_summaries,
         has_turn,
         is_repeat,
+        has_terms,
     ] = unpack(reader.take()?)?;
     let mut op = reader.operation(routing)?;
+    match &mut op {
+        _ if !has_terms => {}
+        Op::Lock(ask) if ask.is_lease => {
+            reader.further_terms(Arc::make_mut(ask.terms.get_or_insert_default()))?;
+        }
+        _ => return None,
+    }
     match &mut op {
         _ if !has_turn => {}
         Op::Lock(ask) => ask.turn = Some(reader.turn()?),
@@ -224,6 +236,7 @@ fn write_item(out: &mut Writer, op: &Op, item: &Item, holder: &mut Holder) {
         has_mode,
         has_token,
         item.needs_step,
+        item.names_entry,
     ])]);
     if has_holder {
         holder.write_next(out, item.id, item.ttl);
@@ -256,6 +269,7 @@ fn read_item(reader: &mut Reader<'_>, routing: Routing, holder: &mut Holder) -> 
         has_mode,
         has_token,
         needs_step,
+        names_entry,
     ] = unpack(reader.take()?)?;
     if has_holder {
         holder.read_next(reader)?;
@@ -292,6 +306,7 @@ fn read_item(reader: &mut Reader<'_>, routing: Routing, holder: &mut Holder) -> 
         },
         target: Target { key, place, detail },
         needs_step,
+        names_entry,
         seen: None,
     })
 }

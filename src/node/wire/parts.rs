@@ -4,19 +4,21 @@
 //! - operation: 0 lock, flag "waits", option of age, option of (least token, lock-delay, minimum
 //!   hold); 1 confirm, option of TTL; 2 prepare; 3 commit; 4 abort; 5 roll back, two steps; 6
 //!   probe, waits; 7 validate, 8 renew, 9 release by token, option of epoch. In format 2 also: 10
-//!   a search (`waits.rs`); 11 watch; 12 keep a place, step
+//!   a search (`waits.rs`); 11 watch; 12 keep a place, step; 13 a call for a lease (`leases.rs`)
 //! - detail: 0; 1 and a name; 2, the name of a space as a key, start, option of end, flag "numeric"
 //! - routes: list of spans, list of (span, leader `u64`)
 //! - result: 0; 1 a lock; 2 a border; 3 waits; 4 a lease, owner, mode; 5 an epoch; or from 16 on an
 //!   error with its fields, see [`Writer::refusal`]. In format 2 also: 6 a token in eight bytes; 7
-//!   a list of borders; 8 a graph
+//!   a list of borders; 8 a graph; 9 an entry; 10 a list of leases; 11 a refusal; 12 a loss; 13 a
+//!   digest in eight bytes
 //! - span: 0 and two slots as `u64`; 1 and one key; 2 and two keys
 //! - waits: list of: age, id, step
 
 use std::ops::Bound;
 
-use super::{Ask, Borders, Found, MOST_ITEMS, MOST_WAITS, Op, Routes, WaitId};
-use crate::engine::seam::coordination::{Bounds, Conditions, Detail, TokenOp};
+use super::leases::LeaseTerms;
+use super::{Ask, Borders, Digest, Found, MOST_ITEMS, MOST_WAITS, Op, Routes, TokenOp, WaitId};
+use crate::engine::seam::coordination::{Bounds, Conditions, Detail};
 use crate::error::AcquireError;
 use crate::node::bytes::{Reader, Writer};
 use crate::routing::{Routing, Span};
@@ -63,7 +65,9 @@ impl Writer {
             Op::Lock(ask) => {
                 self.put([0, ask.waits.into()]);
                 self.option(ask.age, Self::number);
-                self.option(ask.lease, |out, conditions| {
+                let conditions = || ask.terms.as_ref().map(|terms| terms.conditions);
+                let conditions = ask.is_lease.then(|| conditions().unwrap_or_default());
+                self.option(conditions, |out, conditions| {
                     out.token(conditions.at_least);
                     out.time(conditions.lock_delay);
                     out.time(conditions.min_hold);
@@ -86,6 +90,10 @@ impl Writer {
                 self.search(search);
             }
             Op::Watch => self.put([11]),
+            Op::Lease(op) => {
+                self.put([13]);
+                self.lease_op(*op);
+            }
             Op::KeepPlace(since) => self.numbers([12, *since]),
             Op::ByToken(TokenOp::Validate) => self.put([7]),
             Op::ByToken(TokenOp::Renew) => self.put([8]),
@@ -130,6 +138,7 @@ impl Writer {
             AcquireError::Unroutable => self.put([31]),
             // Not in format 1.
             AcquireError::Overloaded => self.put([33]),
+            AcquireError::SessionOver => self.put([34]),
             // The coordinator finds the other errors itself, or is told to try later.
             _ => self.put([32]),
         }
@@ -176,7 +185,7 @@ impl Writer {
 
     pub(in crate::node) fn result(&mut self, result: &Result<Found, Box<AcquireError>>) {
         match result {
-            Ok(Found::Nothing) => self.put([0]),
+            Ok(Found::Nothing | Found::OldNode) => self.put([0]),
             Ok(Found::Lock(Some(key), token)) => {
                 self.put([1]);
                 self.lock((**key, *token));
@@ -205,6 +214,23 @@ impl Writer {
             Ok(Found::Graph(graph)) => {
                 self.put([8]);
                 self.graph(graph);
+            }
+            Ok(Found::Entry(entry)) => {
+                self.put([9]);
+                self.granted_entry(entry);
+            }
+            Ok(Found::Leases(leases)) => {
+                self.put([10]);
+                self.list(leases, Self::lease_state);
+            }
+            Ok(Found::Refused(refusal)) => self.put([11, *refusal as u8]),
+            Ok(Found::Loss(loss)) => {
+                self.put([12]);
+                self.loss(*loss);
+            }
+            Ok(Found::Digest(digest)) => {
+                self.put([13]);
+                self.put(digest.0.to_le_bytes());
             }
             Err(error) => self.refusal(error),
         }
@@ -253,22 +279,30 @@ impl Reader<'_> {
         })
     }
 
-    fn conditions(&mut self) -> Option<Conditions> {
-        Some(Conditions {
-            at_least: Token(self.number()?),
-            lock_delay: self.time()?,
-            min_hold: self.time()?,
+    #[inline]
+    fn ask(&mut self) -> Option<Ask> {
+        let waits = self.is_set()?;
+        let age = self.option(Self::number)?;
+        let conditions = self.option(|reader| {
+            Some(Conditions {
+                at_least: Token(reader.number()?),
+                lock_delay: reader.time()?,
+                min_hold: reader.time()?,
+                ..Conditions::default()
+            })
+        })?;
+        Some(Ask {
+            waits,
+            age,
+            is_lease: conditions.is_some(),
+            terms: conditions.and_then(|conditions| LeaseTerms::of(conditions, None)),
+            turn: None,
         })
     }
 
     pub(in crate::node) fn operation(&mut self, routing: Routing) -> Option<Op> {
         Some(match self.take()? {
-            [0] => Op::Lock(Ask {
-                waits: self.is_set()?,
-                age: self.option(Self::number)?,
-                lease: self.option(Self::conditions)?,
-                turn: None,
-            }),
+            [0] => Op::Lock(self.ask()?),
             [1] => Op::Confirm(self.option(Self::time)?),
             [2] => Op::Prepare,
             [3] => Op::Commit,
@@ -281,6 +315,7 @@ impl Reader<'_> {
             [10] => Op::Search(Arc::new(self.search(routing)?)),
             [11] => Op::Watch,
             [12] => Op::KeepPlace(self.number()?),
+            [13] => Op::Lease(self.lease_op()?),
             _ => return None,
         })
     }
@@ -361,6 +396,7 @@ impl Reader<'_> {
             31 => AcquireError::Unroutable,
             32 => AcquireError::Unanswered,
             33 => AcquireError::Overloaded,
+            34 => AcquireError::SessionOver,
             _ => return None,
         })
     }
@@ -409,6 +445,11 @@ impl Reader<'_> {
             )),
             [7] => Ok(Found::Borders(self.borders()?)),
             [8] => Ok(Found::Graph(Box::new(self.graph(routing)?))),
+            [9] => Ok(Found::Entry(Box::new(self.granted_entry(routing)?))),
+            [10] => Ok(Found::Leases(self.lease_states()?)),
+            [11] => Ok(Found::Refused(self.lease_refusal()?)),
+            [12] => Ok(Found::Loss(self.loss()?)),
+            [13] => Ok(Found::Digest(Digest(self.hash()?))),
             [code] => Err(Box::new(self.refusal(code)?)),
         })
     }

@@ -3,7 +3,7 @@
 
 use super::Holder;
 use crate::queue::entries::{Entries, Entry};
-use crate::table::{FIRST_ENTRY, MAX_ENTRIES};
+use crate::table::MAX_ENTRIES;
 use crate::types::{Epoch, Mode, Tick, Token};
 
 /// Each epoch has so many numbers of its own. With the highest epoch, they end below
@@ -65,9 +65,9 @@ impl Numbering {
 }
 
 impl Holder {
-    /// `None` if the lease was entered only once.
+    /// `None` if the lease was entered only once, and has no former token.
     pub(crate) fn numbering(&self, tick: Tick) -> Option<Numbering> {
-        if self.next_number <= FIRST_ENTRY + 1 {
+        if !self.was_entered() && self.former.is_empty() {
             return None;
         }
         let mut entries = vec![];

@@ -283,7 +283,7 @@ impl<T> Drop for Run<'_, T> {
         let waiter = self.once.outcomes.lock().end(self.key, self.token, until);
         if let Some(waiter) = waiter {
             // If it has expired, the queue has been woken already.
-            let _ = self.once.locks.release_locally(self.key, waiter);
+            self.once.locks.release_in_background(self.key, waiter);
         }
     }
 }

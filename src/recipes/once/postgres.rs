@@ -139,7 +139,10 @@ impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
         }
         let mut new_turns = 0..NEW_TURNS;
         loop {
-            let lease = self.turn(self.key(key)).await.map_err(OnceError::Acquire)?;
+            let lease = self
+                .turn(self.key(key).key)
+                .await
+                .map_err(OnceError::Acquire)?;
             // At a higher level, the outcome of another process could not be read in the same
             // transaction.
             let transaction = client

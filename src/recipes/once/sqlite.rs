@@ -136,7 +136,7 @@ impl<T: FromSql + ToSql> Once<T> {
         }
         let mut new_turns = 0..NEW_TURNS;
         loop {
-            let lease = self.turn(self.key(key)).wait();
+            let lease = self.turn(self.key(key).key).wait();
             let lease = lease.map_err(OnceError::Acquire)?;
             if let Some(outcome) = self.find(connection, key)? {
                 return Ok(outcome);

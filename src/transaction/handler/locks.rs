@@ -91,8 +91,16 @@ impl TransactionHandler<'_> {
     }
 
     fn confirm(self, lock: LockName, deadline: Tick) -> Result<Tick, TransactionError> {
-        let until = self.engine.authority().confirm(lock, deadline);
-        until.ok_or(TransactionError::AuthorityLost)
+        match self.engine.authority().confirm(lock, deadline) {
+            Some(_) if self.is_durable => Ok(deadline),
+            until => until.ok_or(TransactionError::AuthorityLost),
+        }
+    }
+
+    /// The handler for answers that wait for a journal, if they do.
+    #[inline]
+    pub(crate) fn durable_if(self, is_durable: bool) -> Self {
+        Self { is_durable, ..self }
     }
 
     /// A tick before which the lock is safe.

@@ -3,13 +3,17 @@
 use super::{Call, Open};
 use crate::engine::seam::coordination::Place;
 use crate::error::AcquireError;
-use crate::node::wire::{Format, Found, Reply, Verdict};
+use crate::node::client::packing::Batch;
+use crate::node::wire::{Format, Found, Item, Op, Reply, Verdict};
+use crate::table::FIRST_ENTRY;
 use crate::types::Timestamp;
 
 /// The result of a call for one item.
 #[derive(Clone, Debug)]
 pub(crate) struct Outcome {
     pub(crate) result: Result<Found, Box<AcquireError>>,
+    /// When the request was first sent that has got the result. The times in that count from here.
+    pub(crate) sent: Timestamp,
     /// The lock is safe until then.
     pub(crate) until: Timestamp,
     pub(crate) is_durable: bool,
@@ -22,12 +26,25 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
+    pub(crate) fn failed(error: AcquireError) -> Self {
+        Self {
+            result: Err(Box::new(error)),
+            sent: Timestamp::ZERO,
+            until: Timestamp::ZERO,
+            at_most: Timestamp::ZERO,
+            call: 0,
+            is_durable: false,
+            node: None,
+        }
+    }
+
     /// Adds the result of one shard. An error of any piece counts.
     #[inline]
     fn add(&mut self, result: &Result<Found, Box<AcquireError>>) {
         let counts = match (&mut self.result, result) {
             (Ok(Found::Nothing), _) | (Ok(_), Err(_)) => true,
             (Ok(Found::Graph(known)), Ok(Found::Graph(further))) => return known.merge(further),
+            (Ok(Found::Digest(known)), Ok(Found::Digest(further))) => return known.merge(*further),
             (_, Ok(_)) => false,
             (Err(known), Err(_)) => **known == AcquireError::Unanswered,
         };
@@ -65,6 +82,7 @@ impl Call<'_> {
             for &index in own {
                 let of_outcome = self.outcome_of(index);
                 let outcome = &mut self.outcomes[of_outcome];
+                outcome.sent = open.sent;
                 outcome.until = outcome.until.min(until);
                 outcome.at_most = outcome.at_most.min(at_most);
                 outcome.is_durable &= done.is_durable;
@@ -82,6 +100,29 @@ impl Call<'_> {
             self.add_pieces(index, borders, &mut rest);
         }
         rest
+    }
+
+    /// Takes the items out of a batch that a node of release 0.3.0 would not understand. False if
+    /// none is left.
+    #[cold]
+    pub(super) fn adapt_to_old_node(&mut self, batch: &mut Batch) -> bool {
+        let is_known = self.op.is_in_format_1();
+        // Its record can stand for a first entry.
+        let has_record = |item: &Item| !item.names_entry || item.step == FIRST_ENTRY;
+        for index in std::mem::take(&mut batch.members) {
+            let item = &self.items[index];
+            if is_known && has_record(item) {
+                batch.members.push(index);
+            } else if is_known || matches!(self.op, Op::Lease(_)) {
+                let index = self.outcome_of(index);
+                let result = &mut self.outcomes[index].result;
+                if result.is_ok() {
+                    *result = Ok(Found::OldNode);
+                }
+            }
+        }
+        batch.count = batch.members.len();
+        batch.count > 0
     }
 
     fn outcome_of(&self, index: usize) -> usize {

@@ -14,6 +14,7 @@ use crate::node::client::peers::{
 use crate::node::client::{Coordinator, NEVER};
 use crate::node::pacing::jitter;
 use crate::node::wire::{Item, Op, Request, RequestId};
+use crate::sync::Arc;
 use crate::types::{Key, Mode, Nanos, Timestamp};
 
 pub(super) const FIRST_PAUSE: Nanos = Nanos(2_000_000);
@@ -135,6 +136,12 @@ impl Call<'_> {
             silence = self.with_jitter(silence, open.copies);
         }
         open.note_copy(has_failed, now);
+        if let Op::Lock(ask) = &mut self.op
+            && let Some(terms) = ask.terms.as_mut().filter(|own| own.session.is_some())
+            && let Some(session) = &mut Arc::make_mut(terms).session
+        {
+            session.lasts = session.until.nanos_since(now);
+        }
         if let Some((op, leaves)) = bundle {
             self.share(open, op, leaves, now);
         } else if !self.transmit(open, is_here) {

@@ -1,14 +1,14 @@
-//! Calls by token for a coordinator's lease that was entered again. `client/tally.rs` has
+//! Calls by token for a coordinator's lease that was entered again. `client/adapters/tally.rs` has
 //! the protocol.
 
 use std::collections::BTreeSet;
 
-use super::Holders;
-use super::book::State;
-use super::call::Call;
 use crate::engine::Engine;
 use crate::error::TransactionError;
-use crate::node::client::tally;
+use crate::node::client::adapters::tally;
+use crate::node::holders::Holders;
+use crate::node::holders::book::State;
+use crate::node::holders::call::Call;
 use crate::queue::LockName;
 use crate::sync::{AtomicBool, Mutex, Ordering};
 use crate::types::{HolderId, Key, Token};
@@ -16,7 +16,7 @@ use crate::types::{HolderId, Key, Token};
 /// The holders of such leases, by key. Some may have ended. A holder is added and removed under the
 /// lock of its stripe, and no lock is taken inside this one.
 #[derive(Debug, Default)]
-pub(super) struct Entered {
+pub(in crate::node::holders) struct Entered {
     holders: Mutex<BTreeSet<(Key, HolderId)>>,
     /// Saves all other calls the mutex. It is set before the second entry is granted, and before
     /// the gate of an import opens.
@@ -24,7 +24,7 @@ pub(super) struct Entered {
 }
 
 impl Entered {
-    pub(super) fn insert(&self, key: Key, id: HolderId) {
+    pub(in crate::node::holders) fn insert(&self, key: Key, id: HolderId) {
         let mut holders = self.holders.lock();
         holders.insert((key, id));
         self.has_any.store(true, Ordering::SeqCst);
@@ -47,7 +47,7 @@ impl Entered {
 impl Holders {
     /// Runs `f` if the lock is such a lease, and is in force. Returns its present token.
     #[inline]
-    pub(super) fn with_entered(
+    pub(in crate::node::holders) fn with_entered(
         &self,
         engine: &Engine,
         lock: LockName,
@@ -88,7 +88,7 @@ impl Holders {
         }
     }
 
-    pub(super) fn sweep_entered(&self) {
+    pub(in crate::node::holders) fn sweep_entered(&self) {
         let holders = self.entered.holders.lock().clone();
         for (key, id) in holders {
             self.unlist_if_ended(key, id);
@@ -118,14 +118,14 @@ impl Call<'_> {
         token
     }
 
-    pub(super) fn count_release(&mut self) {
+    pub(in crate::node::holders) fn count_release(&mut self) {
         let steps = tally::next_release(&self.holder.core.state.lock().undone);
         self.undo(&steps);
     }
 
     /// Runs after a count has risen.
     #[cold]
-    pub(super) fn settle_tally(&mut self) {
+    pub(in crate::node::holders) fn settle_tally(&mut self) {
         if tally::is_over(&self.holder.core.state.lock().undone) {
             self.undo(&tally::REQUESTS);
         }

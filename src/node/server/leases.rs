@@ -1,0 +1,178 @@
+//! The verdicts on calls that go to a lease itself. `holders/leases.rs` carries them out.
+
+use std::future::poll_fn;
+
+use scopeguard::guard;
+
+use super::grants::refused;
+use super::serve::{Serving, done, lapsed};
+use crate::error::AcquireError;
+use crate::node::holders::{Change, Failure, Piece, Sighting};
+use crate::node::wire::leases::{LeaseOp, LeaseState, MOST_LEASES};
+use crate::node::wire::waits::Queued;
+use crate::node::wire::{Done, Found, Op, Verdict};
+use crate::queue::Entered;
+use crate::routing::ShardState;
+use crate::table::{Given, Pin};
+use crate::types::{Nanos, Tick};
+
+impl Serving<'_> {
+    /// Lets the key be routed as long as the result lives.
+    pub(super) fn pin(&self, piece: &Piece<'_>) -> Option<Pin> {
+        let target = &piece.item.target;
+        let shards = self.engine.shards();
+        let needs_name = shards.routes()?.needs_name(target.key);
+        needs_name.then(|| shards.pin_given(target.key, Given::Bytes(target.place.start())))?
+    }
+
+    /// The end of what the node may promise in the shard. `None` if it can't answer for it now. A
+    /// verdict that waits for a journal holds beyond the term.
+    pub(super) fn horizon(&self, piece: &Piece<'_>) -> Option<Tick> {
+        let engine = self.engine;
+        let map = engine.node().routes.map();
+        let record = map.find(piece.shard.span.start())?;
+        let term = engine.node().end_of_terms(record);
+        let is_here = record.gate.state() != ShardState::Closed;
+        if !is_here || term <= engine.time.tick_of(engine.time.precise_now()) {
+            return None;
+        }
+        Some(piece.shard.logged().map_or(term, |_| Tick::ENDLESS))
+    }
+
+    /// Adds the verdict of a call for a key. `judge` gets the [horizon](Self::horizon).
+    pub(super) fn judge_lease(
+        &mut self,
+        piece: &Piece<'_>,
+        judge: impl FnOnce(&Self, Tick) -> Result<Done, Failure>,
+    ) {
+        let _pin = self.pin(piece);
+        let target = &piece.item.target;
+        let routes = self.engine.node().routes;
+        let is_at_place = routes.at(target.key, None, |own| own == target.place.start());
+        let judged = match self.horizon(piece) {
+            _ if is_at_place != Some(true) => Err(Failure::Denied(AcquireError::Unroutable)),
+            Some(horizon) => judge(self, horizon),
+            None => Err(Failure::Later),
+        };
+        let verdict = match judged {
+            // The shard may have closed or lost its term meanwhile, and its leases with it.
+            _ if self.horizon(piece).is_none() => Verdict::Later,
+            Ok(done) => Verdict::Done(done),
+            Err(Failure::Over | Failure::Denied(AcquireError::Lapsed { .. })) => lapsed(piece.item),
+            Err(Failure::Later) => Verdict::Later,
+            Err(Failure::Refused(refusal)) => done(Ok(Found::Refused(refusal))),
+            Err(Failure::Denied(error)) => refused(error),
+        };
+        self.add(piece, verdict, true);
+    }
+
+    pub(super) fn state_of(&self, lease: &Sighting, horizon: Tick) -> LeaseState {
+        LeaseState {
+            token: lease.token,
+            owner: lease.owner,
+            mode: lease.mode,
+            lasts: self.time_until(lease.deadline.min(horizon)),
+        }
+    }
+
+    fn found(&self, lease: &Sighting, horizon: Tick) -> Done {
+        let found = Found::Leases([self.state_of(lease, horizon)].into());
+        self.safe_until(found, lease.own_deadline.min(horizon))
+    }
+
+    fn changed(&self, change: &Change, horizon: Tick) -> Done {
+        let made = self.safe_until(Found::Nothing, Tick::ZERO);
+        match *change {
+            Change::Made => made,
+            Change::Lease(lease) => self.found(&lease, horizon),
+            Change::Lifted(lasts) => Done { lasts, ..made },
+        }
+    }
+
+    /// Gives the verdict on a check, a renewal or an end, unless that is for the holder's record.
+    /// The record of a lease can't stand for a renewal once that has further entries.
+    pub(super) fn judge_entry(&mut self, piece: &Piece<'_>) -> bool {
+        let engine = self.engine;
+        let item = piece.item;
+        let address = self.address(item.id, item.ttl);
+        match *self.request.op {
+            Op::Confirm(ttl)
+                if item.names_entry || engine.queues().was_entered(&piece.name(engine)) =>
+            {
+                // Also while the term has lapsed: it may be back in time.
+                let _pin = self.pin(piece);
+                let confirmed = piece.confirm_entry(engine, ttl);
+                self.judge_lease(piece, |this, horizon| Ok(this.found(&confirmed?, horizon)));
+            }
+            Op::Commit | Op::Abort if item.names_entry && !address.lists(piece) => {
+                self.judge_lease(piece, |this, horizon| {
+                    Ok(this.changed(&address.leave_entry(piece, false)?, horizon))
+                });
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    /// Carries out a call that does not wait.
+    pub(super) fn call_lease(&mut self, piece: &Piece<'_>, op: LeaseOp) {
+        let address = self.address(piece.item.id, piece.item.ttl);
+        self.judge_lease(piece, |this, horizon| match op {
+            LeaseOp::Holder => this.longest(piece, horizon),
+            LeaseOp::Holders => this.holders(piece, horizon),
+            LeaseOp::Upgrade { order, ttl, .. } => {
+                address.upgrade_entry(piece, (order, ttl), false)?;
+                Ok(this.found(&piece.confirm_entry(this.engine, None)?, horizon))
+            }
+            _ => Ok(this.changed(&address.change_lease(piece, op)?, horizon)),
+        });
+    }
+
+    /// The lease of the key that lasts longest, if it has one.
+    pub(super) fn longest(&self, piece: &Piece<'_>, horizon: Tick) -> Result<Done, Failure> {
+        let leases = self.engine.leases();
+        let key = piece.item.target.key;
+        let seen = piece.while_served(|| Ok(leases.live(key, self.engine.time.now())))?;
+        let states = seen.iter().map(|own| self.state_of(&own.into(), horizon));
+        Ok(self.safe_until(Found::Leases(states.collect()), Tick::ZERO))
+    }
+
+    /// The leases of the key with a higher token than the item's, as far as they fit.
+    fn holders(&self, piece: &Piece<'_>, horizon: Tick) -> Result<Done, Failure> {
+        let leases = self.engine.leases();
+        let key = piece.item.target.key;
+        let all = piece.while_served(|| Ok(leases.all_live(key, self.engine.time.now())))?;
+        let later = all
+            .iter()
+            .filter(|own| own.contents.token > piece.item.token);
+        let states = later
+            .take(MOST_LEASES / self.request.items.len())
+            .map(|own| self.state_of(&own.into(), horizon));
+        Ok(self.safe_until(Found::Leases(states.collect()), Tick::ZERO))
+    }
+
+    pub(super) async fn wait_for_upgrade(&mut self, piece: &Piece<'_>, order: u64, ttl: Nanos) {
+        let engine = self.engine;
+        let _pin = self.pin(piece);
+        let address = self.address(piece.item.id, piece.item.ttl);
+        let mut upgraded = Err(Failure::Later);
+        if self.horizon(piece).is_some() {
+            upgraded = address.upgrade_entry(piece, (order, ttl), true);
+        }
+        let answer = match upgraded {
+            Ok(Some(Entered::Waiting(waiter))) => {
+                // An upgrade that was granted meanwhile stays, and its repeat finds it.
+                let _leaves = guard((), |()| _ = engine.queues().leave_queue(&waiter, None));
+                self.server
+                    .acknowledge(engine, self.request, Queued::default());
+                let answer = poll_fn(|context| waiter.poll(context)).await;
+                answer.map(drop).map_err(Failure::Denied)
+            }
+            answered => answered.map(drop),
+        };
+        self.judge_lease(piece, |this, horizon| {
+            answer?;
+            Ok(this.found(&piece.confirm_entry(engine, None)?, horizon))
+        });
+    }
+}

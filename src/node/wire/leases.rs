@@ -1,0 +1,287 @@
+//! The calls for leases and sessions that format 2 has added, and their bytes.
+//!
+//! - further terms: option of `max_hold`, flag "reentrant", flag "replaces", option of (number of
+//!   the session, time that it lasts)
+//! - call: its code in [`Writer::lease_op`], and its fields in their order
+//! - lease: token, owner, mode, time that it lasts
+//! - entry: number, lease, option of the span of its shard
+
+use std::time::Duration;
+
+use super::{Digest, MOST_BYTES};
+use crate::engine::seam::coordination::Conditions;
+use crate::node::bytes::{Reader, Writer};
+use crate::routing::{Routing, Span};
+use crate::sync::Arc;
+use crate::types::{Loss, Mode, Nanos, OwnerId, Timestamp, Token};
+
+/// The most leases of one key in a reply. Each takes 40 bytes at most.
+pub(crate) const MOST_LEASES: usize = MOST_BYTES / 40;
+
+/// The index of each is its code.
+const LOSSES: [Loss; 6] = [
+    Loss::Expired,
+    Loss::Revoked,
+    Loss::Released,
+    Loss::SessionOver,
+    Loss::MaxHold,
+    Loss::Unwatched,
+];
+
+/// All that a request for a lease says besides its item.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LeaseTerms {
+    pub(crate) conditions: Conditions,
+    pub(crate) session: Option<InSession>,
+}
+
+/// The session of a request. Its owner and its TTL are those of the item.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct InSession {
+    /// That of its id.
+    pub(crate) number: u64,
+    /// The time for which it lasts, from the arrival of this copy.
+    pub(crate) lasts: Nanos,
+    /// Its deadline on the sender's clock. It is not sent.
+    pub(crate) until: Timestamp,
+}
+
+impl LeaseTerms {
+    /// Whether the grant is an [`Entry`].
+    pub(crate) fn names_entry(&self) -> bool {
+        self.conditions.is_reentrant || self.session.is_some()
+    }
+
+    /// `None` for a plain lease.
+    #[inline]
+    pub(crate) fn of(conditions: Conditions, session: Option<InSession>) -> Option<Arc<Self>> {
+        (session.is_some() || conditions != Conditions::default()).then(|| {
+            Arc::new(Self {
+                conditions,
+                session,
+            })
+        })
+    }
+}
+
+/// A call for a lease, a key or a session. The step of its item is the number of an entry.
+///
+/// An `order` numbers the changes of a guard's mode, so that no late copy undoes a later change.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum LeaseOp {
+    /// To the mode of the item. It also gives up an upgrade.
+    Weaken {
+        order: u64,
+    },
+    /// To the mode of the item. The guard's token stays valid until it has adopted the new one.
+    Upgrade {
+        order: u64,
+        ttl: Nanos,
+        waits: bool,
+    },
+    /// The guard has got the token of the item, in place of this one.
+    Adopt(Token),
+    Detach,
+    /// The release of a guard that a panic has dropped.
+    Fail,
+    /// Gives up a request whose reply is missing. Its grant leaves no trace.
+    Withdraw,
+    /// A release by token. It has the digest of the further entries whose guards are on the
+    /// sender's node.
+    Release(Digest),
+    SetTtl(Nanos),
+    Transfer(OwnerId),
+    Revoke,
+    LiftDelay,
+    /// The lease that lasts longest.
+    Holder,
+    /// Those with a higher token than the item. A full reply may lack further ones.
+    Holders,
+    /// Waits until the lease is over, or for a guard until it is transferred.
+    AwaitLoss,
+    /// Waits until the longest lease of the key has another token than the item, or another owner.
+    AwaitChange(OwnerId),
+    /// The item has the id of a session, and a span. It prolongs the session if it has a TTL.
+    KeepSession(Option<Duration>),
+    EndSession {
+        unclean: bool,
+    },
+}
+
+impl LeaseOp {
+    pub(crate) fn waits(self) -> bool {
+        self.is_watch() || matches!(self, Self::Upgrade { waits: true, .. })
+    }
+
+    /// Whether it only waits for an event.
+    pub(crate) fn is_watch(self) -> bool {
+        matches!(self, Self::AwaitLoss | Self::AwaitChange(_))
+    }
+
+    pub(crate) fn is_for_session(self) -> bool {
+        matches!(self, Self::KeepSession(_) | Self::EndSession { .. })
+    }
+}
+
+/// A lease with all its entries.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LeaseState {
+    pub(crate) token: Token,
+    pub(crate) owner: OwnerId,
+    pub(crate) mode: Mode,
+    /// From the arrival of the request.
+    pub(crate) lasts: Nanos,
+}
+
+/// A grant whose guard has to name its entry.
+#[derive(Clone, Debug)]
+pub(crate) struct Entry {
+    pub(crate) number: u64,
+    pub(crate) lease: LeaseState,
+    /// Set in a session, whose heartbeats name shards.
+    pub(crate) shard: Option<Span>,
+}
+
+/// Why a call has changed nothing, although its lease may be in force.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Refusal {
+    InSession,
+    /// The lease has a tally (`client/adapters/tally.rs`).
+    Counted,
+    NoMemory,
+}
+
+impl Writer {
+    /// Those that format 1 lacks.
+    pub(in crate::node) fn further_terms(&mut self, terms: &LeaseTerms) {
+        let conditions = &terms.conditions;
+        self.option(conditions.max_hold, Self::time);
+        self.put([conditions.is_reentrant.into(), conditions.replaces.into()]);
+        self.option(terms.session, |out, session| {
+            out.numbers([session.number, session.lasts.0]);
+        });
+    }
+
+    #[inline(never)]
+    pub(in crate::node) fn lease_op(&mut self, op: LeaseOp) {
+        match op {
+            LeaseOp::Weaken { order } => self.numbers([0, order]),
+            LeaseOp::Upgrade { order, ttl, waits } => self.numbers([1, order, ttl.0, waits.into()]),
+            LeaseOp::Adopt(token) => self.numbers([2, token.0]),
+            LeaseOp::Detach => self.put([3]),
+            LeaseOp::Fail => self.put([4]),
+            LeaseOp::Withdraw => self.put([5]),
+            LeaseOp::Release(guards) => self.numbers([6, guards.0]),
+            LeaseOp::SetTtl(ttl) => self.numbers([7, ttl.0]),
+            LeaseOp::Transfer(owner) => self.numbers([8, owner.0]),
+            LeaseOp::Revoke => self.put([9]),
+            LeaseOp::LiftDelay => self.put([10]),
+            LeaseOp::Holders => self.put([11]),
+            LeaseOp::Holder => self.put([16]),
+            LeaseOp::AwaitLoss => self.put([12]),
+            LeaseOp::AwaitChange(owner) => self.numbers([13, owner.0]),
+            LeaseOp::KeepSession(ttl) => {
+                self.put([14]);
+                self.option(ttl, Self::time);
+            }
+            LeaseOp::EndSession { unclean } => self.put([15, unclean.into()]),
+        }
+    }
+
+    pub(in crate::node) fn lease_state(&mut self, lease: &LeaseState) {
+        self.numbers([lease.token.0, lease.owner.0]);
+        self.mode(lease.mode, 0);
+        self.nanos(lease.lasts);
+    }
+
+    pub(in crate::node) fn granted_entry(&mut self, entry: &Entry) {
+        self.number(entry.number);
+        self.lease_state(&entry.lease);
+        self.option(entry.shard.as_ref(), Self::any_span);
+    }
+
+    pub(in crate::node) fn loss(&mut self, loss: Loss) {
+        let code = LOSSES.iter().position(|&own| own == loss);
+        self.put([code.unwrap_or_default() as u8]);
+    }
+}
+
+impl Reader<'_> {
+    pub(in crate::node) fn further_terms(&mut self, terms: &mut LeaseTerms) -> Option<()> {
+        terms.conditions.max_hold = self.option(Self::time)?;
+        terms.conditions.is_reentrant = self.is_set()?;
+        terms.conditions.replaces = self.is_set()?;
+        terms.session = self.option(|reader| {
+            Some(InSession {
+                number: reader.number()?,
+                lasts: reader.nanos()?,
+                until: Timestamp::ZERO,
+            })
+        })?;
+        Some(())
+    }
+
+    #[inline(never)]
+    pub(in crate::node) fn lease_op(&mut self) -> Option<LeaseOp> {
+        Some(match self.take()? {
+            [0] => LeaseOp::Weaken {
+                order: self.number()?,
+            },
+            [1] => LeaseOp::Upgrade {
+                order: self.number()?,
+                ttl: self.nanos()?,
+                waits: self.is_set()?,
+            },
+            [2] => LeaseOp::Adopt(self.token()?),
+            [3] => LeaseOp::Detach,
+            [4] => LeaseOp::Fail,
+            [5] => LeaseOp::Withdraw,
+            [6] => LeaseOp::Release(Digest(self.number()?)),
+            [7] => LeaseOp::SetTtl(self.nanos()?),
+            [8] => LeaseOp::Transfer(OwnerId(self.number()?)),
+            [9] => LeaseOp::Revoke,
+            [10] => LeaseOp::LiftDelay,
+            [11] => LeaseOp::Holders,
+            [16] => LeaseOp::Holder,
+            [12] => LeaseOp::AwaitLoss,
+            [13] => LeaseOp::AwaitChange(OwnerId(self.number()?)),
+            [14] => LeaseOp::KeepSession(self.option(Self::time)?),
+            [15] => LeaseOp::EndSession {
+                unclean: self.is_set()?,
+            },
+            _ => return None,
+        })
+    }
+
+    fn lease_state(&mut self) -> Option<LeaseState> {
+        Some(LeaseState {
+            token: self.token()?,
+            owner: OwnerId(self.number()?),
+            mode: self.mode()?,
+            lasts: self.nanos()?,
+        })
+    }
+
+    pub(in crate::node) fn lease_states(&mut self) -> Option<Box<[LeaseState]>> {
+        self.at_most(MOST_LEASES, Self::lease_state).map(Into::into)
+    }
+
+    pub(in crate::node) fn granted_entry(&mut self, routing: Routing) -> Option<Entry> {
+        Some(Entry {
+            number: self.number()?,
+            lease: self.lease_state()?,
+            shard: self.option(|reader| reader.any_span(routing))?,
+        })
+    }
+
+    pub(in crate::node) fn lease_refusal(&mut self) -> Option<Refusal> {
+        let [code] = self.take()?;
+        let all = [Refusal::InSession, Refusal::Counted, Refusal::NoMemory];
+        all.into_iter().find(|&own| own as u8 == code)
+    }
+
+    pub(in crate::node) fn loss(&mut self) -> Option<Loss> {
+        let [code] = self.take()?;
+        LOSSES.get(usize::from(code)).copied()
+    }
+}

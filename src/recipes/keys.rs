@@ -1,0 +1,151 @@
+//! The keys of recipes, which have to be found under each routing, and their lookups on any node.
+
+use std::panic::AssertUnwindSafe;
+
+use crate::engine::seam::coordination::{KeyFailure, KeyOp, KeyResult};
+use crate::manager::by_key::{Named, UNKNOWN, results};
+use crate::manager::remote::Wait;
+use crate::routing::Routing;
+use crate::table::Pin;
+use crate::types::Token;
+use crate::{AcquireError, Holder, Key, LockManager, ToKey};
+
+/// A key that its manager can route as long as this lives.
+#[derive(Clone, Debug)]
+pub(super) struct RecipeKey {
+    pub(super) key: Key,
+    /// Set if the node needs the bytes of its name.
+    pub(super) pin: Pinned,
+}
+
+#[derive(Debug)]
+pub(super) struct Pinned(AssertUnwindSafe<Option<Pin>>);
+
+impl Clone for Pinned {
+    fn clone(&self) -> Self {
+        Self(AssertUnwindSafe(self.0.clone()))
+    }
+}
+
+impl Pinned {
+    pub(super) fn is_needed(&self) -> bool {
+        self.0.is_some()
+    }
+}
+
+impl RecipeKey {
+    /// The key of that name. If no shard could ever have that, it is one that some shard has.
+    pub(super) fn new(locks: &LockManager, name: &impl ToKey) -> Self {
+        let key = locks.key(name);
+        let routes = locks.engine().shards().routes();
+        let has_no_bytes = name.key_bytes().is_none() && !name.is_key_identity();
+        match routes.map(|routes| routes.routing) {
+            Some(Routing::Ranges) if has_no_bytes && key.exact_bytes(&mut [0; 16]).is_none() => {
+                Self::derived(locks, "name", key, 0)
+            }
+            _ => Self::beside(locks, name, key),
+        }
+    }
+
+    /// A key that belongs to the recipe of that name. No key that a user can name is equal to it.
+    pub(super) fn derived(locks: &LockManager, kind: &str, name: Key, number: u64) -> Self {
+        let mut bytes = Vec::with_capacity(64);
+        bytes.extend_from_slice(b"tenure::recipes/");
+        bytes.extend_from_slice(kind.as_bytes());
+        bytes.push(0);
+        bytes.extend_from_slice(&name.as_raw().to_be_bytes());
+        bytes.extend_from_slice(&number.to_be_bytes());
+        Self::beside(locks, &bytes, name)
+    }
+
+    /// If callers choose the slots, a name without one gets that of `other`, or else the first.
+    fn beside(locks: &LockManager, name: &impl ToKey, other: Key) -> Self {
+        let engine = locks.engine();
+        let mut key = locks.key(name);
+        if let Some(Routing::Caller { slots }) = engine.shards().routes().map(|own| own.routing)
+            && !key.is_in_slot(name)
+        {
+            let slot = Some(other.slot()).filter(|&slot| slot < slots);
+            key = key.in_slot(slot.unwrap_or(0), &engine.seed);
+        }
+        Self {
+            key,
+            pin: Pinned(AssertUnwindSafe(engine.shards().pin(key, name))),
+        }
+    }
+}
+
+/// The error of a lookup that has no answer.
+pub(super) fn unanswered(failure: KeyFailure) -> AcquireError {
+    match failure {
+        KeyFailure::Closed => AcquireError::Closed,
+        KeyFailure::Unknown => UNKNOWN.into(),
+        _ => AcquireError::Unanswered,
+    }
+}
+
+/// Makes one call for all these leases. `None` on a manager that does not coordinate.
+async fn on_any_node(
+    locks: &LockManager,
+    op: KeyOp,
+    leases: &[(Key, Token)],
+    wait: Wait,
+) -> Option<Result<Vec<KeyResult>, AcquireError>> {
+    let engine = locks.engine();
+    let coordinator = engine.coordinator()?;
+    let locate = |&(key, token)| {
+        Some((
+            Named { key, bytes: None }.target(engine, coordinator)?,
+            token,
+        ))
+    };
+    let Some(targets) = leases.iter().map(locate).collect() else {
+        return Some(Err(AcquireError::Unroutable));
+    };
+    let call = coordinator.on_keys(op, targets);
+    Some(Ok(results(engine, call, leases.len(), wait).await))
+}
+
+/// The holder of each key.
+pub(super) async fn holders_of(
+    locks: &LockManager,
+    keys: &[Key],
+    wait: Wait,
+) -> Result<Vec<Option<Holder>>, AcquireError> {
+    let leases: Vec<_> = keys.iter().map(|&key| (key, Token::NONE)).collect();
+    let Some(results) = on_any_node(locks, KeyOp::Holder, &leases, wait).await else {
+        return Ok(keys.iter().map(|&key| locks.holder(key)).collect());
+    };
+    let holder = |result: KeyResult| Ok(result.map_err(unanswered)?.leases.pop());
+    results?.into_iter().map(holder).collect()
+}
+
+/// Whether each lease is in force, and was not transferred. If it `releases` them, that says
+/// whether it was so until now.
+pub(super) async fn are_owned(
+    locks: &LockManager,
+    leases: &[(Key, Token)],
+    releases: bool,
+    wait: Wait,
+) -> Result<Vec<bool>, AcquireError> {
+    let op = if releases {
+        KeyOp::ReleaseOwn
+    } else {
+        KeyOp::ValidateOwn
+    };
+    let Some(results) = on_any_node(locks, op, leases, wait).await else {
+        let engine = locks.engine();
+        let names = leases.iter().map(|&(key, token)| engine.name(key, token));
+        let is_owned = |name| match op {
+            KeyOp::ReleaseOwn => engine.leases().release_if_owned(&name, false),
+            _ => engine.leases().owned_until(&name).is_some(),
+        };
+        return Ok(names.map(is_owned).collect());
+    };
+    let is_owned = |result: KeyResult| match result {
+        Ok(_) => Ok(true),
+        Err(KeyFailure::Over) => Ok(false),
+        Err(failure) => Err(unanswered(failure)),
+    };
+    results?.into_iter().map(is_owned).collect()
+}

@@ -1,0 +1,393 @@
+//! The steps of a program, and how a seed chooses them.
+//!
+//! Time passes in ticks of 100 ms, and each duration ends in the second half of one. So an answer
+//! does not depend on the few milliseconds that a move may add to a lease.
+
+use std::time::Duration;
+
+use fastrand::Rng;
+use tenure::Mode;
+
+use crate::cluster::NAMES;
+
+pub(crate) const TICK: u64 = 100;
+
+/// A number of ticks, and a part of one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Time(pub(crate) u64);
+
+impl Time {
+    pub(crate) fn ttl(self) -> Duration {
+        Duration::from_millis(self.0 * TICK + 70)
+    }
+
+    /// It may follow a TTL.
+    pub(crate) fn delay(self) -> Duration {
+        Duration::from_millis(self.0 * TICK + 90)
+    }
+}
+
+/// Chooses among the values of a kind that exist, from the newest.
+pub(crate) type Pick = usize;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Caller {
+    pub(crate) node: usize,
+    /// It takes the form for tasks.
+    pub(crate) awaits: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Request {
+    pub(crate) key: usize,
+    pub(crate) owner: u64,
+    pub(crate) ttl: Time,
+    pub(crate) mode: Mode,
+    pub(crate) waits: bool,
+    pub(crate) is_reentrant: bool,
+    pub(crate) session: Option<Pick>,
+    pub(crate) lock_delay: Option<Time>,
+    pub(crate) min_hold: Option<Time>,
+    pub(crate) max_hold: Option<Time>,
+    pub(crate) has_floor: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reshape {
+    /// Split, merge, move or hand-over.
+    pub(crate) kind: u8,
+    pub(crate) from: usize,
+    pub(crate) to: usize,
+    pub(crate) at: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum GuardCall {
+    Inspect,
+    Renew(Time),
+    Release,
+    Drop,
+    Panic,
+    Detach,
+    Downgrade,
+    TryUpgrade(Mode, Time),
+    Upgrade(Time),
+    Watch,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum TokenCall {
+    Validate,
+    Renew(Time),
+    RenewAtLeast(Time),
+    Release,
+    SetTtl(Time),
+    Transfer(u64),
+    Watch,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum KeyCall {
+    Holder,
+    Holders,
+    Revoke,
+    LiftDelay,
+    Replace(u64, Time),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum SessionCall {
+    KeepAlive,
+    Inspect,
+    Watch,
+    Close,
+    Drop,
+    Panic,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum SetCall {
+    Inspect,
+    Renew(Time),
+    Watch,
+    Release,
+    Drop,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum TransactionCall {
+    Lock(usize, Mode),
+    LockAll([usize; 2], Mode),
+    LockRange([usize; 2], Mode),
+    Unlock(usize),
+    Savepoint,
+    Rollback,
+    KeepAlive,
+    Prepare,
+    Commit,
+    Restart,
+    Drop,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RecipeCall {
+    Campaign { owner: u64, ttl: Time, waits: bool },
+    Leader,
+    Depose,
+    Observe,
+    KeepLeading(Pick),
+    Resign(Pick),
+    RunOnce { key: usize, fails: bool },
+    Join(u64, Time),
+    Rebalance(Pick),
+    KeepMember(Pick),
+    Leave(Pick),
+    Members,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Step {
+    Acquire(Caller, Request),
+    /// Drops an acquisition or an upgrade that waits.
+    Cancel(Pick),
+    Guard(bool, Pick, GuardCall),
+    Token(Caller, Pick, TokenCall),
+    Key(Caller, usize, KeyCall),
+    Open(usize, u64, Time, Option<Time>),
+    Session(bool, Pick, SessionCall),
+    AcquireAll(usize, [usize; 2], u64, Time),
+    Set(Pick, SetCall),
+    Begin(usize, u64, Time),
+    Transaction(Pick, TransactionCall),
+    Recipe(Caller, RecipeCall),
+    Pass(u64),
+    Reshape(Reshape),
+}
+
+/// The choices that hold for a whole program, so that its calls meet often.
+struct Chooser<'r> {
+    rng: &'r mut Rng,
+    keys: Vec<usize>,
+    owners: u64,
+    /// One in so many requests has each option.
+    rarity: u8,
+    /// The weights of sessions, calls by token or key, sets, transactions, recipes and reshapes.
+    weights: [u32; 6],
+}
+
+impl Chooser<'_> {
+    fn key(&mut self) -> usize {
+        *self.rng.choice(&self.keys).unwrap()
+    }
+
+    fn owner(&mut self) -> u64 {
+        self.rng.u64(1..=self.owners)
+    }
+
+    fn time(&mut self) -> Time {
+        Time(self.rng.choice([3, 5, 9, 20, 20]).unwrap())
+    }
+
+    fn pick(&mut self) -> Pick {
+        self.rng.choice([0, 0, 0, 1, 1, 2, 3]).unwrap()
+    }
+
+    fn option(&mut self) -> Option<Time> {
+        (self.rng.u8(..self.rarity) == 0).then(|| self.time())
+    }
+
+    fn caller(&mut self) -> Caller {
+        Caller {
+            node: self.rng.usize(..2),
+            awaits: self.rng.bool(),
+        }
+    }
+
+    fn mode(&mut self) -> Mode {
+        match self.rng.u8(..12) {
+            0..5 => Mode::Exclusive,
+            5..9 => Mode::Shared,
+            9 => Mode::Permit { of: 2 },
+            10 => Mode::IntentionShared,
+            _ => Mode::IntentionExclusive,
+        }
+    }
+
+    fn request(&mut self) -> Request {
+        Request {
+            key: self.key(),
+            owner: self.owner(),
+            ttl: self.time(),
+            mode: self.mode(),
+            waits: self.rng.u8(..3) == 0,
+            is_reentrant: self.rng.u8(..self.rarity) < 2,
+            session: (self.weights[0] > 0 && self.rng.bool()).then(|| self.pick()),
+            lock_delay: self.option(),
+            min_hold: self.option(),
+            max_hold: self.option(),
+            has_floor: self.option().is_some(),
+        }
+    }
+
+    fn guard_call(&mut self) -> GuardCall {
+        match self.rng.u8(..16) {
+            0..3 => GuardCall::Inspect,
+            3..5 => GuardCall::Renew(self.time()),
+            5..7 => GuardCall::Release,
+            7 => GuardCall::Drop,
+            8 => GuardCall::Panic,
+            9..11 => GuardCall::Detach,
+            11 => GuardCall::Downgrade,
+            12 => GuardCall::TryUpgrade(self.mode(), self.time()),
+            13 => GuardCall::Upgrade(self.time()),
+            _ => GuardCall::Watch,
+        }
+    }
+
+    fn call_by_token_or_key(&mut self) -> Step {
+        let call = match self.rng.u8(..16) {
+            0..2 => Ok(TokenCall::Validate),
+            2..4 => Ok(TokenCall::Renew(self.time())),
+            4 => Ok(TokenCall::RenewAtLeast(self.time())),
+            5..8 => Ok(TokenCall::Release),
+            8 => Ok(TokenCall::SetTtl(self.time())),
+            9 => Ok(TokenCall::Transfer(self.owner())),
+            10 => Ok(TokenCall::Watch),
+            11 => Err(KeyCall::Holder),
+            12 => Err(KeyCall::Holders),
+            13 => Err(KeyCall::Revoke),
+            14 => Err(KeyCall::LiftDelay),
+            _ => Err(KeyCall::Replace(self.owner(), self.time())),
+        };
+        match call {
+            Ok(call) => Step::Token(self.caller(), self.pick(), call),
+            Err(call) => Step::Key(self.caller(), self.key(), call),
+        }
+    }
+
+    fn session_step(&mut self) -> Step {
+        let call = match self.rng.u8(..14) {
+            0..4 => {
+                return Step::Open(
+                    self.rng.usize(..2),
+                    self.owner(),
+                    self.time(),
+                    self.option(),
+                );
+            }
+            4..8 => SessionCall::KeepAlive,
+            8..10 => SessionCall::Inspect,
+            10 => SessionCall::Watch,
+            11 => SessionCall::Close,
+            12 => SessionCall::Drop,
+            _ => SessionCall::Panic,
+        };
+        Step::Session(self.rng.bool(), self.pick(), call)
+    }
+
+    fn set_step(&mut self) -> Step {
+        let keys = [self.key(), self.key()];
+        let call = match self.rng.u8(..8) {
+            0..3 => return Step::AcquireAll(self.rng.usize(..2), keys, self.owner(), self.time()),
+            3 => SetCall::Inspect,
+            4 => SetCall::Renew(self.time()),
+            5 => SetCall::Watch,
+            6 => SetCall::Release,
+            _ => SetCall::Drop,
+        };
+        Step::Set(self.pick(), call)
+    }
+
+    fn transaction_step(&mut self) -> Step {
+        let keys = [self.key(), self.key()];
+        let mode = self.rng.choice([Mode::Shared, Mode::Exclusive]).unwrap();
+        let call = match self.rng.u8(..20) {
+            // Each transaction is an owner of its own.
+            0..4 => {
+                return Step::Begin(self.rng.usize(..2), self.rng.u64(10..1 << 32), self.time());
+            }
+            4..9 => TransactionCall::Lock(keys[0], mode),
+            9 => TransactionCall::LockAll(keys, mode),
+            10..12 => TransactionCall::LockRange(keys, mode),
+            12 => TransactionCall::Unlock(keys[0]),
+            13 => TransactionCall::Savepoint,
+            14 => TransactionCall::Rollback,
+            15 => TransactionCall::KeepAlive,
+            16 => TransactionCall::Prepare,
+            17 => TransactionCall::Commit,
+            18 => TransactionCall::Restart,
+            _ => TransactionCall::Drop,
+        };
+        Step::Transaction(self.pick(), call)
+    }
+
+    fn recipe_step(&mut self) -> Step {
+        let call = match self.rng.u8(..18) {
+            0..3 => RecipeCall::Campaign {
+                owner: self.owner(),
+                ttl: self.time(),
+                waits: self.rng.bool(),
+            },
+            3 => RecipeCall::Leader,
+            4 => RecipeCall::Depose,
+            5 => RecipeCall::Observe,
+            6 => RecipeCall::KeepLeading(self.pick()),
+            7 => RecipeCall::Resign(self.pick()),
+            8 => RecipeCall::RunOnce {
+                key: self.key(),
+                fails: self.rng.bool(),
+            },
+            9..11 => RecipeCall::Join(self.rng.u64(1..4), self.time()),
+            11..15 => RecipeCall::Rebalance(self.pick()),
+            15 => RecipeCall::KeepMember(self.pick()),
+            16 => RecipeCall::Leave(self.pick()),
+            _ => RecipeCall::Members,
+        };
+        Step::Recipe(self.caller(), call)
+    }
+
+    fn step(&mut self) -> Step {
+        let weights = [[10, 10, 1, 4].as_slice(), &self.weights].concat();
+        let mut left = self.rng.u32(..weights.iter().sum::<u32>());
+        let is_chosen = |weight: &u32| left.checked_sub(*weight).map(|rest| left = rest).is_none();
+        match weights.iter().position(is_chosen).unwrap() {
+            0 => Step::Acquire(self.caller(), self.request()),
+            1 => Step::Guard(self.rng.bool(), self.pick(), self.guard_call()),
+            2 => Step::Cancel(self.pick()),
+            3 => Step::Pass(self.rng.choice([1, 1, 2, 4, 8]).unwrap()),
+            4 => self.session_step(),
+            5 => self.call_by_token_or_key(),
+            6 => self.set_step(),
+            7 => self.transaction_step(),
+            8 => self.recipe_step(),
+            _ => Step::Reshape(Reshape {
+                kind: self.rng.u8(..5),
+                from: self.rng.usize(..3),
+                to: self.rng.usize(..3),
+                at: self.rng.usize(..60),
+            }),
+        }
+    }
+}
+
+/// Some 40 steps. It ends with the holders of each key, now and after most leases have expired.
+pub(crate) fn random(rng: &mut Rng) -> Vec<Step> {
+    let mut keys: Vec<_> = (0..NAMES.len()).collect();
+    rng.shuffle(&mut keys);
+    keys.truncate(rng.choice([1, 2, 2, 5]).unwrap());
+    let mut chooser = Chooser {
+        keys,
+        owners: rng.u64(1..=3),
+        rarity: rng.choice([3, 8, 30]).unwrap(),
+        weights: [8, 12, 4, 14, 14, 5].map(|weight| weight * u32::from(rng.bool())),
+        rng,
+    };
+    let mut steps: Vec<_> = (0..40).map(|_| chooser.step()).collect();
+    for ticks in [0, 10, 15] {
+        steps.push(Step::Pass(ticks));
+        for key in chooser.keys.clone() {
+            steps.push(Step::Key(chooser.caller(), key, KeyCall::Holders));
+        }
+    }
+    steps
+}

@@ -1,0 +1,189 @@
+//! The steps of recipes. Their names have 16 bytes or more, so `Ranges` needs their bytes.
+
+use std::pin::{Pin, pin};
+use std::task::Poll;
+
+use tenure::recipes::{Campaign, Election, Leader, Leadership, Member, Observer, Once, ShardPool};
+use tenure::{AcquireError, LockManager};
+
+use crate::answer::Writer;
+use crate::cluster::NAMES;
+use crate::program::{Caller, RecipeCall, Time};
+use crate::run::{Log, either, index, now, poll};
+
+/// The index of the election's key among those of tokens. The shards of the pool follow it.
+const ELECTION: usize = NAMES.len();
+const SHARDS: usize = 5;
+
+pub(crate) struct Recipes {
+    campaigns: Vec<Campaign>,
+    observers: Vec<(Observer, Option<Leader>)>,
+    leaders: Vec<Leadership>,
+    members: Vec<Member>,
+    elections: [Election; 2],
+    pools: [ShardPool; 2],
+    onces: [Once<u64>; 2],
+    runs: u64,
+    locks: LockManager,
+}
+
+fn write_leader(out: &mut Writer<'_>, leader: Option<Leader>) {
+    if let Some(leader) = leader {
+        out.text(leader.owner).token(ELECTION, leader.token);
+    }
+}
+
+impl Recipes {
+    pub(crate) fn new(callers: [&LockManager; 2]) -> Self {
+        Self {
+            campaigns: vec![],
+            observers: vec![],
+            leaders: vec![],
+            members: vec![],
+            elections: callers.map(|locks| Election::new(locks, "leader of the bank")),
+            pools: callers.map(|locks| ShardPool::new(locks, "partitions of the bank", SHARDS)),
+            onces: callers.map(|locks| Once::new(locks, "payments of the bank", Time(5).ttl())),
+            runs: 0,
+            locks: callers[0].clone(),
+        }
+    }
+
+    fn elected(&mut self, answer: Result<Leadership, AcquireError>, log: &mut Log) {
+        match answer {
+            Ok(leadership) => {
+                log.write("campaign", Some(ELECTION), |out| {
+                    out.token(ELECTION, leadership.token());
+                });
+                self.leaders.push(leadership);
+            }
+            Err(error) => log.refusal("campaign", ELECTION, &error),
+        }
+    }
+
+    pub(crate) fn poll(&mut self, log: &mut Log) {
+        for mut campaign in std::mem::take(&mut self.campaigns) {
+            match poll(Pin::new(&mut campaign)) {
+                Poll::Ready(answer) => self.elected(answer, log),
+                Poll::Pending => self.campaigns.push(campaign),
+            }
+        }
+    }
+
+    /// The last leader that each observer has reported. It may have skipped earlier ones.
+    pub(crate) fn observe(&mut self, log: &mut Log) {
+        for (observer, last) in &mut self.observers {
+            while let Poll::Ready(leader) = poll(pin!(observer.changed())) {
+                *last = leader.unwrap();
+            }
+            log.write("Observer::changed", Some(ELECTION), |out| {
+                write_leader(out, *last)
+            });
+        }
+    }
+
+    pub(crate) fn take(&mut self, caller: Caller, call: RecipeCall, log: &mut Log) -> Option<()> {
+        let Caller { node, awaits } = caller;
+        let election = &self.elections[node];
+        let key = Some(ELECTION);
+        match call {
+            RecipeCall::Campaign { owner, ttl, waits } => {
+                let campaign = election.campaign(owner, ttl.ttl());
+                if waits {
+                    self.campaigns.push(campaign);
+                } else {
+                    self.elected(either!(awaits, campaign, try_now | try_async()), log);
+                }
+            }
+            RecipeCall::Leader if awaits => {
+                log.write("leader", key, |out| {
+                    write_leader(out, now(election.leader_async()).unwrap())
+                });
+            }
+            RecipeCall::Leader => {
+                log.write("leader", key, |out| write_leader(out, election.leader()))
+            }
+            RecipeCall::Depose if awaits => {
+                log.write("depose", key, |out| {
+                    write_leader(out, now(election.depose_async()).unwrap())
+                });
+            }
+            RecipeCall::Depose => {
+                log.write("depose", key, |out| write_leader(out, election.depose()))
+            }
+            RecipeCall::Observe => self.observers.push((election.observe(), None)),
+            RecipeCall::KeepLeading(pick) => {
+                let leadership = &self.leaders[index(pick, self.leaders.len())?];
+                let kept = either!(awaits, leadership, keep_alive | keep_alive_async());
+                log.deadline(("Leadership::keep_alive", key), &kept, self.locks.now());
+                log.write("is_leader", key, |out| _ = out.text(leadership.is_leader()));
+            }
+            RecipeCall::Resign(pick) => {
+                let leadership = self.leaders.remove(index(pick, self.leaders.len())?);
+                log.result(
+                    "resign",
+                    key,
+                    &either!(awaits, leadership, resign | resign_async()),
+                );
+            }
+            RecipeCall::RunOnce { key, fails } => {
+                self.runs += 1;
+                let outcome = if fails { Err(()) } else { Ok(self.runs) };
+                let once = &self.onces[node];
+                let outcome = if awaits {
+                    now(once.run_async(NAMES[key], async |_| outcome))
+                } else {
+                    once.run(NAMES[key], |_| outcome)
+                };
+                log.result("Once::run", None, &outcome);
+            }
+            _ => return self.take_in_pool(caller, call, log),
+        }
+        Some(())
+    }
+
+    fn take_in_pool(&mut self, caller: Caller, call: RecipeCall, log: &mut Log) -> Option<()> {
+        let Caller { node, awaits } = caller;
+        let pool = &self.pools[node];
+        let count = self.members.len();
+        match call {
+            RecipeCall::Join(worker, ttl) => {
+                let joined = either!(awaits, pool, join | join_async(worker, ttl.ttl()));
+                log.write("join", None, |out| out.result(&joined, |_, _| ()));
+                self.members.extend(joined.ok());
+            }
+            RecipeCall::Rebalance(pick) => {
+                let member = &mut self.members[index(pick, count)?];
+                let changes = either!(awaits, member, rebalance | rebalance_async());
+                log.write("rebalance", None, |out| {
+                    out.result(&changes, |out, changes| {
+                        out.text(&changes.lost);
+                        for &(shard, token) in &changes.gained {
+                            out.text(shard).token(ELECTION + 1 + shard, token);
+                        }
+                    });
+                });
+            }
+            RecipeCall::KeepMember(pick) => {
+                let member = &self.members[index(pick, count)?];
+                let kept = either!(awaits, member, keep_alive | keep_alive_async());
+                log.deadline(("Member::keep_alive", None), &kept, self.locks.now());
+            }
+            RecipeCall::Leave(pick) => {
+                let member = self.members.remove(index(pick, count)?);
+                log.result(
+                    "leave",
+                    None,
+                    &either!(awaits, member, leave | leave_async()),
+                );
+            }
+            _ => log.write("members", None, |out| {
+                // Their order is that of their tokens, which are of several shards.
+                let mut members = pool.members();
+                members.sort_unstable();
+                let owners: Vec<_> = (0..SHARDS).map(|at| Some(pool.owner(at)?.owner)).collect();
+                out.text(members).text(owners);
+            }),
+        }
+        Some(())
+    }
+}
