@@ -183,6 +183,12 @@ impl Undone {
         found.map_or(0, |at| self.0[at].end - start)
     }
 
+    /// Forgets the ranges that lie within this one.
+    pub(crate) fn remove_within(&mut self, steps: &Range<u64>) {
+        self.0
+            .retain(|own| own.start < steps.start || steps.end < own.end);
+    }
+
     /// False if it had all of these steps.
     pub(crate) fn insert(&mut self, mut steps: Range<u64>) -> bool {
         if steps.is_empty() {

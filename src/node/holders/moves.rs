@@ -10,6 +10,7 @@ use smallvec::smallvec;
 use super::absent::Failure;
 use super::book::{Book, Shard, State};
 use super::call::{Call, NewCore};
+use super::receipts;
 use super::record::{Lock, Record};
 use super::{Arrival, Departure, Holders, Leaving};
 use crate::engine::Engine;
@@ -371,6 +372,7 @@ impl Holders {
                 self.ended.unlist(end);
             }
             for (id, record) in old.records.iter() {
+                receipts::forget(&mut record.core.state.lock().undone);
                 let mut address = Record::new(Arc::clone(&record.core));
                 for lock in record.locks() {
                     if !engine.spaces().has_piece_of(lock.id()) {

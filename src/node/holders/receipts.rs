@@ -3,6 +3,7 @@
 //! Such a call must take effect once, whatever moves and failovers its repeats meet. So its facts
 //! have to be in each export and journal, also in those that release 0.3.0 passes on. They are
 //! stored as rollbacks of steps that no request uses. A cut writes those with the row of the key.
+//! Unlike a rollback, they are decisions of the shard, so the node [forgets](forget) them with it.
 
 use std::ops::Range;
 
@@ -17,6 +18,7 @@ const ORDERS: Range<u64> = 1 << 40..1 << 41;
 const RECEIPT: u64 = 1 << 62;
 const PART_SHIFT: u32 = 50;
 const PART_BITS: u32 = 48;
+const PARTS: u64 = 16;
 
 /// The value of part 0. A transaction by id is unlikely to have a rollback of just that step.
 const SEAL: u64 = 0x7c5e_19a4_d36b;
@@ -56,6 +58,15 @@ pub(super) fn has_passed(undone: &Undone, order: u64) -> bool {
 /// Refuses that change from now on, and all earlier ones.
 pub(super) fn pass(undone: &mut Undone, order: u64) {
     undone.insert(ORDERS.start..step_of(order) + 1);
+}
+
+/// Drops the facts and the receipt of a record whose shard closes. A failover may undo their calls,
+/// and the repeats then have to take effect.
+pub(super) fn forget(undone: &mut Undone) {
+    undone.remove_within(&(ORDERS.start..Fact::Released.step() + 1));
+    if Receipt::read(undone).is_some() {
+        undone.remove_within(&(RECEIPT..RECEIPT + (PARTS << PART_SHIFT)));
+    }
 }
 
 /// The result of a holder's one request.
@@ -103,7 +114,7 @@ impl Receipt {
 
     #[cold]
     fn read_slow(undone: &Undone) -> Self {
-        let mut numbers = [0; 8];
+        let mut numbers = [0; PARTS as usize / 2];
         for steps in undone.as_slice().iter().filter(|own| own.start >= RECEIPT) {
             let index = (steps.start - RECEIPT) >> PART_SHIFT;
             let value = steps.start & ((1 << PART_BITS) - 1);

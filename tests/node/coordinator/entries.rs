@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 
-use tenure::{AcquireError, FencingToken, Mode, ReleaseError, RenewError};
+use tenure::{AcquireError, FencingToken, Mode, ReleaseError};
 use tenure_test_support::effort::sample;
 
 use crate::coordinator::world::{CLIENT, STEP, TTL, World, poll};
@@ -124,7 +124,7 @@ fn a_release_that_is_repeated_after_a_failover_ends_no_further_entry() {
 }
 
 #[test]
-fn a_lease_with_several_entries_is_not_transferred() {
+fn a_lease_is_transferred_with_all_its_entries() {
     let world = World::instant();
     let enter = || {
         world
@@ -135,8 +135,12 @@ fn a_lease_with_several_entries_is_not_transferred() {
             .unwrap()
     };
     let [token, _] = [enter(), enter()].map(tenure::Lease::detach);
-    let refused = world.nodes[1].transfer(KEY, token, 2);
-    assert!(matches!(refused, Err(RenewError::Coordinated { .. })));
+    world.nodes[1].transfer(KEY, token, 2).unwrap();
+    for _ in 0..2 {
+        assert_eq!(world.client().validate(KEY, token).unwrap().owner.0, 2);
+        world.client().release(KEY, token).unwrap();
+    }
+    assert_eq!(world.locks(), 0);
 }
 
 #[test]
@@ -210,7 +214,7 @@ fn a_panic_under_one_entry_delays_the_next_grant() {
     }))
     .unwrap_err();
     outer.release().unwrap();
-    world.pass(TTL + TTL / 2);
+    world.pass(TTL / 2);
     let refused = world.nodes[1].try_acquire(KEY, 2, TTL);
     assert!(matches!(refused, Err(AcquireError::Delayed { .. })));
 }

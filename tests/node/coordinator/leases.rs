@@ -307,10 +307,7 @@ fn the_options_of_an_entry_are_its_own() {
         enter().wait().unwrap(),
         enter().auto_renew(10 * TTL).wait().unwrap(),
     );
-    assert!(matches!(
-        enter().lock_delay(TTL).try_now(),
-        Err(AcquireError::Held { .. })
-    ));
+    enter().lock_delay(TTL).wait().unwrap().release().unwrap();
     world.pass(2 * TTL);
     inner.release().unwrap();
     world.pass(TTL + STEP);

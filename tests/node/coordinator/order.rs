@@ -317,12 +317,8 @@ fn assert_other_locks_stay(fail: impl Fn(&Timed, &mut Transaction<'_>, &Space, T
             // As on a manager, an upgrade that is taken back keeps its new token.
             if !matches!((request, key), (Target::All(_), "a")) {
                 assert_eq!(transaction.token(key), Some(token), "{key}");
-                let is_valid = |at: usize| {
-                    world.nodes[at]
-                        .holder(key)
-                        .is_ok_and(|it| it.is_some_and(|it| it.token == token))
-                };
-                assert!((0..3).any(is_valid), "{key}");
+                let holder = world.run(world.client().holder_async(key)).unwrap();
+                assert_eq!(holder.unwrap().token, token, "{key}");
             }
         }
         for at in ["c", "k", "x"] {
