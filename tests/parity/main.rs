@@ -27,7 +27,7 @@ use crate::run::Run;
 
 /// After a change of the shards, the waiters find their new node within these milliseconds. Nothing
 /// expires in them.
-const SETTLING: [u64; 7] = [2, 3, 5, 10, 10, 10, 10];
+const SETTLING: [u64; 11] = [2, 3, 5, 5, 5, 5, 5, 5, 5, 10, 10];
 
 #[derive(Clone)]
 struct Program {
@@ -76,6 +76,8 @@ impl Both<'_> {
 impl Case for Program {
     type Step = Step;
 
+    const FAULT_LINES: usize = 2;
+
     fn run(&self) -> Notes {
         let clock = ManualClock::new();
         let builder = || {
@@ -101,15 +103,12 @@ impl Case for Program {
             both.take(step, &mut notes);
             let [expected, found] = both.runs.each_mut().map(Run::answers);
             notes.extend(expected.iter().map(|answer| answer.call));
-            match history.judge(&expected, &found) {
-                Ok(None) => {}
-                Ok(Some(difference)) => {
-                    notes.insert(difference.name());
-                    if difference.changes_locks() {
-                        return notes;
-                    }
-                }
-                Err(call) => panic!("{call} differs\nmanager: {expected:?}\ncluster: {found:?}"),
+            let verdict = history.judge(&expected, &found).unwrap_or_else(|fault| {
+                panic!("{fault}\nmanager: {expected:?}\ncluster: {found:?}")
+            });
+            notes.extend(verdict.differences.into_iter().map(Difference::name));
+            if verdict.has_diverged {
+                return notes;
             }
         }
         notes.insert("a program that agrees to its end");

@@ -59,9 +59,9 @@ macro_rules! either {
 }
 pub(crate) use either;
 
-pub(crate) struct Guard<'w> {
-    pub(crate) key: usize,
-    pub(crate) lease: Lease<'w>,
+struct Guard<'w> {
+    key: usize,
+    lease: Lease<'w>,
     /// Dropped with the guard.
     watch: Option<Lost>,
 }
@@ -157,9 +157,9 @@ pub(crate) struct Run<'w> {
     keys: &'w [Name],
     pub(crate) log: Log,
     waits: Vec<Wait<'w>>,
-    pub(crate) guards: Vec<Guard<'w>>,
-    pub(crate) sets: Vec<(MultiLease<'w>, Option<Lost>)>,
-    pub(crate) transactions: Vec<(Transaction<'w>, usize, Vec<Savepoint>)>,
+    guards: Vec<Guard<'w>>,
+    sets: Vec<(MultiLease<'w>, Option<Lost>)>,
+    transactions: Vec<(Transaction<'w>, usize, Vec<Savepoint>)>,
     sessions: Vec<(Session<'w>, Option<Lost>)>,
     watches: Vec<(usize, Option<Lost>)>,
     pub(crate) recipes: Recipes,
@@ -181,9 +181,25 @@ impl<'w> Run<'w> {
         }
     }
 
-    /// Takes the answers since the last call.
+    /// Takes the answers since the last call. Different calls have no order within a step.
     pub(crate) fn answers(&mut self) -> Vec<Answer> {
-        std::mem::take(&mut self.log.answers)
+        let mut answers = std::mem::take(&mut self.log.answers);
+        answers.sort_by_key(|answer| (answer.call, answer.key));
+        answers
+    }
+
+    pub(crate) fn key_of_guard(&self, pick: Pick) -> Option<usize> {
+        Some(self.guards[index(pick, self.guards.len())?].key)
+    }
+
+    pub(crate) fn has_guard(&self, key: usize) -> bool {
+        let is_upgrade = |wait: &Wait<'_>| matches!(wait, Wait::Upgrade(_, own, _) if *own == key);
+        self.guards.iter().any(|guard| guard.key == key) || self.waits.iter().any(is_upgrade)
+    }
+
+    pub(crate) fn is_in_set(&self, key: usize) -> bool {
+        let key = self.callers[0].key(self.keys[key]);
+        self.sets.iter().any(|(set, _)| set.token(key).is_some())
     }
 
     fn now(&self) -> Timestamp {
@@ -592,7 +608,11 @@ impl<'w> Run<'w> {
                 let kept = transaction.keep_alive().map(|end| end.unwrap_or(now));
                 log.deadline(("Transaction::keep_alive", None), &kept, now);
             }
-            TransactionCall::Prepare => log.result("prepare", None, &transaction.prepare()),
+            TransactionCall::Prepare => {
+                // A coordinator's `prepare` is a heartbeat too.
+                let prepared = transaction.keep_alive().and(transaction.prepare());
+                log.result("prepare", None, &prepared);
+            }
             TransactionCall::Restart => {
                 savepoints.clear();
                 transaction.restart();

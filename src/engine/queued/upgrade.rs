@@ -117,6 +117,17 @@ impl<L: Layout> QueueHandler<'_, L> {
             })
         })
     }
+
+    /// The error of an upgrade that would close a cycle with another one if it waited.
+    #[cold]
+    pub(crate) fn deadlock_of_upgrade(self, request: &Request) -> Option<AcquireError> {
+        let key = request.plain.key;
+        self.with_key(key, self.engine.table.hash(key), |locked| {
+            let mut queued = locked.queue()?;
+            let other = queued.deadlocked_upgrader(request)?;
+            Some(queued.deadlock_of(&[request.plain.owner, other]))
+        })
+    }
 }
 
 impl<L: Layout> LockedKey<'_, L> {

@@ -217,7 +217,8 @@ impl Coordinator {
         }
     }
 
-    /// The known deadline of each lease of a session that is not lost.
+    /// The known deadline of each lease of a session that is not lost. One with a `max_hold` may end
+    /// before its session, so it sets no limit to that.
     pub(super) fn deadlines_in(&self, session: &SessionCore) -> Vec<Timestamp> {
         let sessions = self.sessions.lock();
         let members = sessions.get(&session.id).into_iter();
@@ -228,7 +229,8 @@ impl Coordinator {
         for holder in holders {
             let state = holder.state.lock();
             if let (Ok(()), Some(grant)) = (state.check(), state.locks.last()) {
-                leases.insert((grant.key, grant.token), state.until);
+                let until = holder.conditions().max_hold.map_or(state.until, |_| NEVER);
+                leases.insert((grant.key, grant.token), until);
             }
         }
         leases.into_values().collect()

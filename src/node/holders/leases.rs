@@ -83,12 +83,13 @@ pub(in crate::node) enum Change {
     Lifted(Nanos),
 }
 
-/// Finds a lease that is in force. A guard has lost one that was transferred.
+/// Finds a lease that is in force. The guard of its first entry has lost one that was transferred.
 pub(in crate::node) fn sight(engine: &Engine, name: &Name) -> Result<Sighting, Failure> {
     let leases = engine.leases();
     let own = match name.entry {
         BY_TOKEN => Tick::ENDLESS,
-        _ => leases.owned_until(name).ok_or(Failure::Over)?,
+        FIRST_ENTRY => leases.owned_until(name).ok_or(Failure::Over)?,
+        _ => engine.queues().entry_deadline(name).ok_or(Failure::Over)?,
     };
     let seen = leases.validate(name, engine.time.now());
     let mut lease = Sighting::from(&seen.map_err(|_| Failure::Over)?);
@@ -258,7 +259,8 @@ impl Address<'_> {
             LeaseOp::Withdraw => self.evaluate(|call| call.withdraw(piece)),
             LeaseOp::Weaken { order } => self.in_book(piece, |call, _| {
                 sight(engine, &name)?;
-                if call.pass(order) {
+                // A permit has no upgrade to give up.
+                if call.pass(order) && !matches!(piece.item.mode, Mode::Permit { .. }) {
                     engine.leases().weaken(&name, piece.item.mode)?;
                 }
                 sight(engine, &name).map(Change::Lease)
@@ -330,8 +332,12 @@ impl Address<'_> {
             let entered = if may_wait {
                 engine.requests().enter_upgrade(&request)
             } else {
-                let granted = engine.queues().upgrade_now(&request);
-                granted.map(Entered::Granted).map_err(Into::into)
+                let queues = engine.queues();
+                let granted = queues.upgrade_now(&request).map(Entered::Granted);
+                granted.map_err(|denied| {
+                    let deadlock = queues.deadlock_of_upgrade(&request);
+                    deadlock.unwrap_or_else(|| denied.into())
+                })
             };
             if let Ok(Entered::Waiting(waiter)) = &entered {
                 call.holder.upgrade = Some(Arc::clone(waiter));

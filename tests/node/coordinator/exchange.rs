@@ -52,7 +52,19 @@ async fn each_call(client: &Node, owner: u64) -> bool {
         _ = lease.renew_async(TTL).await;
         _ = lease.downgrade_async().await;
         _ = lease.upgrade(TTL).await;
+        let _watches = [lease.lost(), client.lost("lease", lease.token())];
+        let entry = client.acquire("lease", owner, TTL).reentrant();
+        if let Ok(entry) = entry.auto_renew(TTL).await {
+            _ = client.release_async("lease", entry.detach()).await;
+        }
+        _ = client.set_ttl_async("lease", lease.token(), TTL).await;
+        _ = client.holders_async("lease").await;
+        _ = client.transfer_async("lease", lease.token(), 9).await;
+        _ = client.revoke_async("lease").await;
+        _ = client.lift_delay_async("lease").await;
     }
+    _ = client.replace_async("other", owner, TTL).await;
+    _ = client.holder_async("other").await;
     let session = client.session(owner, TTL).unwrap();
     let _leases = [session.acquire("b").await, session.acquire("y").await];
     _ = session.keep_alive_async().await;
@@ -68,13 +80,10 @@ fn deliver(
     polls: bool,
     replies: &Sender<Vec<u8>>,
 ) {
-    let keys = ["row", LONG_NAME, "lease", "b", "y"];
     let state = || {
-        (
-            node.len(),
-            node.waits_for().len(),
-            keys.map(|key| node.holders(key).ok()),
-        )
+        let mut leases: Vec<_> = node.iter().collect();
+        leases.sort_by_key(|lease| (lease.key, lease.token));
+        (node.len(), node.waits_for().len(), leases)
     };
     let message = &mut sound.to_vec();
     change(message);

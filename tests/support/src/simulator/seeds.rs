@@ -2,11 +2,12 @@
 //! for the same fault.
 //!
 //! `TENURE_TEST_SEED=17` runs that seed alone, and `TENURE_TEST_SEEDS=10000` sets the number of
-//! seeds. With both, that many run from that seed on. `TENURE_TEST_SHRINK=0` reports the cases as
-//! they are. `--nocapture` shows in how many runs each event has happened.
+//! seeds. With both, that many run from that seed on. `TENURE_TEST_SHRINK` sets the number of
+//! faults that are shrunk, and 0 reports the first as it is. `--nocapture` shows in how many runs
+//! each event has happened.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
 use std::sync::{Once, mpsc};
 use std::time::Duration;
@@ -20,8 +21,8 @@ use crate::effort::sample;
 /// A case that takes longer is in a deadlock. It is not shrunk.
 const PATIENCE: Duration = Duration::from_secs(60);
 const HANGS: &str = "the run does not end";
-/// So many failures are shrunk. Of the others, only the seeds and the faults are listed.
-const REPORTS: usize = 3;
+/// So many different faults are shrunk. Of the others, only the seeds and the faults are listed.
+const REPORTS: u64 = 3;
 
 /// One run of the simulator. Any part of its steps makes a case too.
 pub trait Case: Clone + Send + 'static {
@@ -34,6 +35,9 @@ pub trait Case: Clone + Send + 'static {
     fn describe(&self) -> String;
 
     fn steps(&mut self) -> &mut Vec<Self::Step>;
+
+    /// So many lines of a panic tell its fault from others. The first is its location.
+    const FAULT_LINES: usize = 1;
 
     /// The same step without options, if it has any.
     fn plain(_step: Self::Step) -> Option<Self::Step> {
@@ -165,10 +169,14 @@ fn check(case: &impl Case) -> Result<Notes, String> {
         .unwrap_or_else(|_| Err(HANGS.to_owned()))
 }
 
-/// Leaves out steps and options for as long as the case fails at the same location.
+fn fault<C: Case>(failure: &str) -> String {
+    failure.lines().take(C::FAULT_LINES).collect()
+}
+
+/// Leaves out steps and options for as long as the case has the same fault.
 fn shrink<C: Case>(mut case: C, mut failure: String) -> (C, String) {
     let mut keeps_failing = |case: &mut C, shorter: C| match check(&shorter) {
-        Err(new) if new.lines().next() == failure.lines().next() => {
+        Err(new) if fault::<C>(&new) == fault::<C>(&failure) => {
             *case = shorter;
             failure = new;
             true
@@ -228,6 +236,8 @@ pub fn simulate<C: Case>(percent: u64, events: &[&str], cases: impl Fn(u64) -> V
     };
     let mut counts = BTreeMap::<_, u64>::new();
     let mut failed = vec![];
+    let mut shrunk = BTreeSet::new();
+    let reports = variable("TENURE_TEST_SHRINK").unwrap_or(REPORTS).max(1) as usize;
     for seed in seeds {
         for case in cases(seed) {
             match check(&case) {
@@ -240,7 +250,9 @@ pub fn simulate<C: Case>(percent: u64, events: &[&str], cases: impl Fn(u64) -> V
                 Err(failure) if std::env::var_os("TENURE_BROKEN").is_some() => {
                     panic!("seed {seed} fails on {}: {failure}", case.describe());
                 }
-                Err(failure) if failed.len() < REPORTS => failed.push(report(seed, case, failure)),
+                Err(failure) if shrunk.len() < reports && shrunk.insert(fault::<C>(&failure)) => {
+                    failed.push(report(seed, case, failure));
+                }
                 Err(failure) => failed.push(format!(
                     "seed {seed} fails: {}",
                     failure.lines().nth(1).unwrap_or(&failure)
