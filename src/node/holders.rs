@@ -16,6 +16,7 @@
 //! | `absent.rs` | holders that have no record here, and yet are not new |
 //! | `leases.rs`, `receipts.rs` | calls that go to a lease itself; what their repeats find |
 //! | `reentries.rs` | the further entries of a lease, and its releases by token |
+//! | `bonds.rs` | the leases that belong to a set, or to a session that has moved |
 //! | `moves.rs` | export and import; locks that come from a guard, or go to one |
 //! | `cut.rs` | the changes for a journal |
 //! | `seam.rs` | the calls of the engine |
@@ -48,6 +49,7 @@
 
 mod absent;
 mod adapters;
+mod bonds;
 mod book;
 mod call;
 mod commit;

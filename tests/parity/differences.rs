@@ -6,12 +6,13 @@
 use std::collections::BTreeSet;
 
 use crate::answer::Answer;
-use crate::program::{GuardCall, Step, TokenCall};
+use crate::program::{GuardCall, Step, TokenCall, TransactionCall};
 use crate::run::Run;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Difference {
-    /// A request of a transaction does not check its other locks.
+    /// A transaction or a set that has lost a lock finds out late. Its call changes its other
+    /// locks all the same.
     LateLoss,
     /// The coordinator renews, at other moments than a manager, and sees no `set_ttl` of others.
     Renewal,
@@ -19,20 +20,18 @@ pub(crate) enum Difference {
     GuardedEntry,
     /// A transfer takes the lease from its first guard.
     Transfer,
-    /// The leases of an `acquire_all` can be renewed by token, and entered again.
-    Set,
-    /// A loss may have another cause, if nobody watched it or if several apply.
-    Cause,
+    /// A watch may name another cause. It ends early with its own entry, and at any time after an
+    /// upgrade has replaced its token.
+    Watch,
 }
 
 impl Difference {
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 5] = [
         Self::LateLoss,
         Self::Renewal,
         Self::GuardedEntry,
         Self::Transfer,
-        Self::Set,
-        Self::Cause,
+        Self::Watch,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -41,8 +40,7 @@ impl Difference {
             Self::Renewal => "difference: a renewal",
             Self::GuardedEntry => "difference: a guarded entry",
             Self::Transfer => "difference: a transfer",
-            Self::Set => "difference: a set",
-            Self::Cause => "difference: the cause of a loss",
+            Self::Watch => "difference: a watch",
         }
     }
 }
@@ -61,8 +59,11 @@ pub(crate) struct History {
     renewed: BTreeSet<usize>,
     entered: BTreeSet<usize>,
     upgraded: BTreeSet<usize>,
+    watched_in_set: BTreeSet<usize>,
     /// The keys on which a call was made that has a listed difference.
     causes: BTreeSet<(usize, Difference)>,
+    /// Those that a transaction or a set has asked for.
+    grouped: BTreeSet<usize>,
     begins_watch: bool,
 }
 
@@ -77,14 +78,14 @@ impl History {
             Step::Acquire(_, request) => {
                 let key = request.key;
                 self.renewed.extend(request.max_hold.and(Some(key)));
-                if request.is_reentrant {
-                    self.entered.insert(key);
-                    self.note_if(run.is_in_set(key), key, Difference::Set);
-                }
+                self.entered.extend(request.is_reentrant.then_some(key));
             }
             Step::Guard(_, pick, GuardCall::Upgrade(_) | GuardCall::TryUpgrade(..)) => {
                 self.upgraded.extend(run.key_of_guard(pick));
             }
+            Step::AcquireAll(_, keys, ..)
+            | Step::Transaction(_, TransactionCall::LockAll(keys, _)) => self.grouped.extend(keys),
+            Step::Transaction(_, TransactionCall::Lock(key, _)) => _ = self.grouped.insert(key),
             Step::Token(_, pick, call) => {
                 if let Some((key, _)) = run.lease_of(pick) {
                     self.note_call(key, call, run);
@@ -105,12 +106,9 @@ impl History {
                 let is_held = is_renewed || run.has_guard(key) || run.is_in_set(key);
                 self.note_if(is_held, key, Difference::Transfer);
             }
-            TokenCall::Renew(_) | TokenCall::RenewAtLeast(_) | TokenCall::SetTtl(_) => {
-                self.note_if(run.is_in_set(key), key, Difference::Set);
-                let stops_renewal = is_renewed && matches!(call, TokenCall::SetTtl(_));
-                self.note_if(stops_renewal, key, Difference::Renewal);
-            }
-            TokenCall::Validate | TokenCall::Watch => {}
+            TokenCall::SetTtl(_) => self.note_if(is_renewed, key, Difference::Renewal),
+            TokenCall::Watch => self.watched_in_set.extend(run.is_in_set(key).then_some(key)),
+            _ => {}
         }
     }
 
@@ -128,19 +126,26 @@ impl History {
         } else {
             let is_open = match expected.call {
                 "MultiLease::lost" => true,
-                "Lease::lost" => self.begins_watch || is_in(&self.entered),
-                "lost" => self.begins_watch || is_in(&self.entered) || is_in(&self.upgraded),
+                "Lease::lost" => self.begins_watch || is_in(&self.entered) || is_in(&self.upgraded),
+                "lost" => self.begins_watch || is_in(&self.entered) || is_in(&self.watched_in_set),
                 _ => false,
             };
-            is_open.then_some(Difference::Cause)
+            is_open.then_some(Difference::Watch)
         }
     }
 
     /// The reason for two answers that come from other locks, or lead to them.
     fn cause(&self, expected: Option<&Answer>, found: Option<&Answer>) -> Option<Difference> {
-        let is_request = |call| matches!(call, "try_lock" | "lock_all" | "a range");
-        if expected.is_some_and(|own| is_request(own.call) && own.text == "Lapsed ") {
+        if expected.is_some_and(finds_loss) {
             return Some(Difference::LateLoss);
+        }
+        let is_loss = |answer: Option<&Answer>, call, keys: &BTreeSet<usize>| {
+            answer.is_some_and(|own| own.call == call && keys.iter().any(|&key| own.key == Some(key)))
+        };
+        let is_early = is_loss(found, "Lease::lost", &self.entered)
+            && found.is_some_and(|own| matches!(own.text.trim(), "Expired" | "MaxHold"));
+        if is_early || [expected, found].iter().any(|&own| is_loss(own, "lost", &self.upgraded)) {
+            return Some(Difference::Watch);
         }
         let is_about = |key| {
             let mut answers = expected.into_iter().chain(found);
@@ -151,7 +156,11 @@ impl History {
     }
 
     /// Compares the answers of a step. The error names the first two that differ without a reason.
-    pub(crate) fn judge(&self, expected: &[Answer], found: &[Answer]) -> Result<Verdict, String> {
+    pub(crate) fn judge(&mut self, expected: &[Answer], found: &[Answer]) -> Result<Verdict, String> {
+        if expected.iter().any(finds_loss) {
+            let keys = self.grouped.iter();
+            self.causes.extend(keys.map(|&key| (key, Difference::LateLoss)));
+        }
         let mut verdict = Verdict::default();
         for at in 0..expected.len().max(found.len()) {
             let (expected, found) = (expected.get(at), found.get(at));
@@ -170,6 +179,15 @@ impl History {
             break;
         }
         Ok(verdict)
+    }
+}
+
+/// Whether a call of a transaction or a set has failed for a lock that it had lost before.
+fn finds_loss(answer: &Answer) -> bool {
+    match answer.call {
+        "try_lock" | "lock_all" | "a range" => answer.text == "Lapsed ",
+        "MultiLease::renew" => answer.text == "Expired ",
+        _ => false,
     }
 }
 

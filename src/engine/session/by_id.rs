@@ -303,11 +303,11 @@ impl<L: Layout> SessionHandler<'_, L> {
         cores.any(|core| core.book.lock().moved.contains(&lease))
     }
 
-    /// Whether the lease has arrived with a session by id that lives.
-    pub(crate) fn has_arrived_with(self, owner: OwnerId, lease: LockName) -> bool {
+    /// The session by id with which the lease has arrived, if that lives.
+    pub(crate) fn arrived_with(self, owner: OwnerId, lease: LockName) -> Option<Arc<SessionCore>> {
         let tick = self.engine.time.current_tick();
         let mut cores = self.engine.sessions.exported_of(owner).into_iter();
-        cores.any(|core| {
+        cores.find(|core| {
             let book = core.book.lock();
             book.is_by_id && book.moved.contains(&lease) && !core.is_over(tick)
         })

@@ -624,6 +624,8 @@ impl Holder {
         ] = outcomes
         {
             state.note_whole(outcome);
+        } else if let (Err(_), Some(whole)) = (answered, &mut state.whole) {
+            whole.until = Timestamp::ZERO;
         }
         let ttl = op
             .renewal()
@@ -704,7 +706,10 @@ impl Holder {
             (state.locks.grant_of(key), state.locks.take_key(key))
         };
         let Some(grant) = grant else {
-            return self.check().map(|()| false);
+            return match self.check() {
+                Err(TransactionError::Lost { .. }) | Ok(()) => Ok(false),
+                Err(error) => Err(error),
+            };
         };
         // A summary would have to have its other locks too.
         let items = grants.iter().flat_map(|(_, items)| items);

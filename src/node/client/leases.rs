@@ -51,7 +51,7 @@ pub(crate) struct Guard {
 #[derive(Clone, Copy)]
 pub(super) struct Whole {
     pub(super) mode: Mode,
-    /// It ends earlier if another entry is left.
+    /// It ends earlier if another entry is left, so it counts only until a check has no answer.
     pub(super) until: Timestamp,
 }
 
@@ -61,6 +61,7 @@ impl Coordinator {
         self: &Arc<Self>,
         targets: &[Target],
         request: &LeaseRequest,
+        first_step: u64,
     ) -> Result<(Arc<Holder>, Vec<FencingToken>), AcquireError> {
         let longest_wait = if request.is_persistent {
             Duration::MAX
@@ -78,6 +79,7 @@ impl Coordinator {
             let holder = guard(self.holder(request.owner, request.ttl, kind), |holder| {
                 _ = holder.end();
             });
+            holder.state.lock().next_step = first_step;
             holder.join_session(targets);
             let wanted = targets.iter().map(|target| (target.clone(), request.mode));
             let mut tokens = holder.lock(wanted.collect(), longest_wait).await;
@@ -117,7 +119,7 @@ impl Coordinator {
         request: &LeaseRequest,
     ) -> Result<Arc<Guard>, AcquireError> {
         let conditions = &request.conditions;
-        let holder = match self.acquire_all(slice::from_ref(&target), request).await {
+        let holder = match self.acquire_all(slice::from_ref(&target), request, 1).await {
             // A node of release 0.3.0 has taken it for a try.
             Err(AcquireError::Held { .. } | AcquireError::Delayed { .. })
                 if conditions.replaces =>
@@ -180,7 +182,7 @@ impl Coordinator {
     }
 
     /// Those of one owner.
-    fn leases_of(&self, key: Key, owner: OwnerId) -> Vec<Arc<Holder>> {
+    pub(super) fn leases_of(&self, key: Key, owner: OwnerId) -> Vec<Arc<Holder>> {
         let leases = self.leases.lock();
         let holders = leases
             .holders

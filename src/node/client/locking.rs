@@ -76,6 +76,8 @@ impl State {
         self.locks.grant_of(target.key).is_some_and(|grant| {
             let step = grant.step;
             let is_newest = match (&target.detail, &self.newest_range) {
+                // As on a manager, which would give it a new token.
+                (Detail::InSpace(_), _) if self.is_prepared && target.is_range() => false,
                 (Detail::InSpace(bounds), Some(newest)) if step == self.last_range => {
                     bounds.interval == newest.interval
                 }

@@ -11,6 +11,7 @@ use crate::engine::seam::coordination::{
     KeyOp, KeyResult, Known, LeaseRequest, RemoteGuard, RemoteTransaction, SessionOp, Target,
 };
 use crate::error::{AcquireError, TransactionError};
+use crate::node::wire::leases::STEPS_OF_SETS;
 use crate::queue::{Acquired, SessionCore, Signal};
 use crate::sync::Arc;
 use crate::table::{BY_TOKEN, FIRST_ENTRY};
@@ -36,8 +37,9 @@ impl Coordination for Arc<Coordinator> {
     ) -> Asking<(Arc<dyn RemoteGuard>, Vec<FencingToken>)> {
         let coordinator = Arc::clone(self);
         Box::pin(async move {
+            let first = STEPS_OF_SETS.start;
             let (holder, tokens) =
-                Coordinator::acquire_all(&coordinator, &targets, &request).await?;
+                Coordinator::acquire_all(&coordinator, &targets, &request, first).await?;
             Ok((holder as _, tokens))
         })
     }

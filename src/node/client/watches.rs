@@ -55,9 +55,28 @@ impl Coordinator {
 }
 
 impl Holder {
-    /// The deadline of the locks. That of a lease may come from its other entries.
-    pub(super) fn deadline_of_whole(&self) -> Option<Timestamp> {
+    /// The deadline of the locks. That of a lease may come from another entry on this node, which
+    /// can't be left unnoticed.
+    fn safe_until(&self) -> Option<Timestamp> {
         let own = self.deadline()?;
+        let state = self.state.lock();
+        let lease = state.locks.last();
+        let Some(lease) = lease.filter(|_| state.whole.is_some() && state.check().is_ok()) else {
+            return Some(own);
+        };
+        drop(state);
+        let mut others = self.coordinator.leases_of(lease.key, self.owner);
+        others.retain(|other| {
+            let its = other.state.lock().locks.last();
+            its.is_some_and(|its| its.token == lease.token && its.mode.covers(lease.mode))
+        });
+        let deadlines = others.iter().filter_map(|other| other.deadline());
+        Some(deadlines.fold(own, Ord::max))
+    }
+
+    /// The same, with the entries on other nodes that the last check has found.
+    pub(super) fn deadline_of_whole(&self) -> Option<Timestamp> {
+        let own = self.safe_until()?;
         let state = self.state.lock();
         let whole = state.whole.filter(|_| state.check().is_ok());
         drop(state);
@@ -68,7 +87,11 @@ impl Holder {
 
     /// That deadline, if the locks are known to be in force. Otherwise they count as lost for good.
     pub(super) fn live_until(&self) -> Option<Timestamp> {
-        let until = self.deadline_of_whole().unwrap_or(NEVER);
+        self.lose_unless(self.deadline_of_whole())
+    }
+
+    fn lose_unless(&self, until: Option<Timestamp>) -> Option<Timestamp> {
+        let until = until.unwrap_or(NEVER);
         let now = self.coordinator.now();
         if until <= now {
             let loss = self.state.lock().expiry(until, self.slack());
@@ -104,7 +127,7 @@ impl Holder {
 
     /// Runs for as long as a signal is kept.
     async fn watch(&self) {
-        let known = self.deadline_of_whole();
+        let known = self.safe_until();
         // The known deadline may be out of date, and one by token has none.
         if known.is_none_or(|until| until <= self.coordinator.now()) {
             let is_answered = self.confirm(None).await.is_ok();
@@ -173,7 +196,7 @@ impl Holder {
         let coordinator = &self.coordinator;
         let near = (self.ttl / 4).min(LONGEST_PAUSE);
         while self.keeps_signal() {
-            let until = self.deadline_of_whole().unwrap_or(NEVER);
+            let until = self.safe_until().unwrap_or(NEVER);
             let now = coordinator.now();
             let left = until.saturating_duration_since(now);
             let is_near = left <= near;
@@ -181,7 +204,7 @@ impl Holder {
                 // The holder notes the result.
                 coordinator.within(left, self.confirm(None)).await;
             }
-            if left.is_zero() && self.live_until().is_none() {
+            if left.is_zero() && self.lose_unless(self.safe_until()).is_none() {
                 return;
             }
             let pause = if is_near {

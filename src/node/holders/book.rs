@@ -67,6 +67,8 @@ pub(super) struct Book {
     pub(super) waiting: BTreeSet<(Key, HolderId)>,
     /// The holders of further entries in leases (`reentries.rs`). Some may have ended.
     pub(super) reentries: BTreeSet<(Key, HolderId)>,
+    /// The holders of sets that have asked for each key (`bonds.rs`). Some may have ended.
+    pub(super) sets: BTreeSet<(Key, HolderId)>,
     /// `None` without a journal.
     pub(super) notes: Option<Box<Notes>>,
 }
@@ -527,6 +529,7 @@ impl Book {
         }
         let records = &self.records;
         self.reentries.retain(|(_, id)| records.contains_key(id));
+        self.sets.retain(|(_, id)| records.contains_key(id));
         self.records.shrink();
         self.ends.first_due()
     }
@@ -572,6 +575,7 @@ impl Book {
             }
         }
         self.reentries.extend(&old.reentries);
+        self.sets.extend(&old.sets);
         for (&id, spans) in &old.sessions {
             for known in spans.iter().filter(|known| known.overlaps(span)) {
                 let own = self.sessions.entry(id).or_default();

@@ -26,7 +26,7 @@ use crate::queue::{Entered, PlainRequest, Request, WaitPolicy};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
 use crate::table::{BY_TOKEN, FIRST_ENTRY, Handle, Name, RenewalFailure};
-use crate::types::{Mode, Nanos, OwnerId, Tick, Token};
+use crate::types::{Key, Mode, Nanos, OwnerId, Tick, Token};
 
 /// The receipt of a release is kept for so long if a late copy could end a further entry (I1).
 const LONGEST_DELAY: Duration = Duration::from_secs(600);
@@ -97,16 +97,12 @@ pub(in crate::node) fn sight(engine: &Engine, name: &Name) -> Result<Sighting, F
     Ok(lease)
 }
 
-/// Fails for a lease whose session has come with it from another node. The engine knows no other
-/// link between the two.
-fn check_no_session(engine: &Engine, name: &Name, lease: &Sighting) -> Result<(), Failure> {
-    let sessions = engine.sessions();
-    if sessions.has_arrived_with(lease.owner, (name.key, lease.token))
-        && engine.leases().owned_until(name).is_some()
-    {
-        return Err(Failure::Refused(Refusal::InSession));
+/// Fails for a lease that only its set or its session may renew.
+fn check_unbound(engine: &Engine, book: &Book, key: Key, lease: &Sighting) -> Result<(), Failure> {
+    match book.bond(engine, lease.owner, (key, lease.token)) {
+        Some(_) => Err(Failure::Refused(Refusal::InSession)),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 /// The nodes may differ in their limits on TTLs, so this ignores them.
@@ -115,10 +111,10 @@ fn deadline_after(engine: &Engine, ttl: Nanos) -> Tick {
     time.resumed(time.now(), ttl).unwrap_or(time.last_tick())
 }
 
-fn renew(engine: &Engine, name: &Name, ttl: Duration) -> Result<(), Failure> {
+fn renew(engine: &Engine, book: &Book, name: &Name, ttl: Duration) -> Result<(), Failure> {
     let lease = sight(engine, name)?;
     if name.entry == BY_TOKEN {
-        check_no_session(engine, name, &lease)?;
+        check_unbound(engine, book, name.key, &lease)?;
     }
     let deadline = deadline_after(engine, nanos(ttl));
     match engine
@@ -149,17 +145,38 @@ impl Piece<'_> {
         }
     }
 
+    /// Runs `f` with the book of its key. The shard may have split or merged during a wait.
+    fn with_book<T>(&self, f: impl FnOnce(&Book) -> Result<T, Failure>) -> Result<T, Failure> {
+        let _postponed = postpone();
+        let position = self.item.target.place.start();
+        let mut shard = Arc::clone(&self.shard);
+        loop {
+            let book = shard.lock();
+            let State::Replaced(parts) = &book.state else {
+                return f(&book);
+            };
+            let part = parts.iter().find(|part| part.span.has(position));
+            let part = Arc::clone(part.ok_or(Failure::Later)?);
+            drop(book);
+            shard = part;
+        }
+    }
+
+    pub(in crate::node) fn is_served(&self) -> bool {
+        self.shard.lock().is_serving()
+    }
+
     /// Runs `f` while the shard serves. No export and no cut comes in between.
     pub(in crate::node) fn while_served<T>(
         &self,
         f: impl FnOnce() -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let _postponed = postpone();
-        let book = self.shard.lock();
-        if !book.is_serving() {
-            return Err(Failure::Later);
-        }
-        f()
+        self.with_book(|book| {
+            if !book.is_serving() {
+                return Err(Failure::Later);
+            }
+            f()
+        })
     }
 
     /// Checks the entry, and renews it if there is a TTL.
@@ -169,18 +186,18 @@ impl Piece<'_> {
         ttl: Option<Duration>,
     ) -> Result<Sighting, Failure> {
         let name = self.name(engine);
-        let _postponed = postpone();
-        let book = self.shard.lock();
-        let renewed = match ttl {
-            // Also the copy of an exported one, for the case of a thaw.
-            Some(ttl) if !matches!(book.state, State::Left) => renew(engine, &name, ttl),
-            _ => Ok(()),
-        };
-        if !book.is_serving() {
-            return Err(Failure::Later);
-        }
-        renewed?;
-        sight(engine, &name)
+        self.with_book(|book| {
+            let renewed = match ttl {
+                // Also the copy of an exported one, for the case of a thaw.
+                Some(ttl) if !matches!(book.state, State::Left) => renew(engine, book, &name, ttl),
+                _ => Ok(()),
+            };
+            if !book.is_serving() {
+                return Err(Failure::Later);
+            }
+            renewed?;
+            sight(engine, &name)
+        })
     }
 }
 
@@ -300,7 +317,7 @@ impl Address<'_> {
         let engine = self.engine;
         let name = piece.name(engine);
         let mode = piece.item.mode;
-        self.in_book(piece, |call, _| {
+        self.in_book(piece, |call, book| {
             if receipts::has_passed(&call.holder.core.state.lock().undone, order) {
                 return Err(Failure::Denied(AcquireError::TimedOut));
             }
@@ -311,7 +328,7 @@ impl Address<'_> {
                 engine.queues().share_mode(&name, mode);
                 return Ok(None);
             }
-            let is_in_session = check_no_session(engine, &name, &lease).is_err();
+            let is_in_session = check_unbound(engine, book, name.key, &lease).is_err();
             let plain = PlainRequest {
                 key: name.key,
                 owner: lease.owner,
@@ -477,7 +494,7 @@ impl Call<'_> {
             LeaseOp::Release(known) => self.release_by_token(book, name, known)?,
             LeaseOp::Transfer(owner) => engine.requests().transfer(name, owner)?,
             LeaseOp::SetTtl(ttl) => {
-                check_no_session(engine, name, &sight(engine, name)?)?;
+                check_unbound(engine, book, name.key, &sight(engine, name)?)?;
                 let deadline = deadline_after(engine, ttl);
                 engine.leases().set_deadline(name, deadline)?;
             }

@@ -199,6 +199,9 @@ impl Holders {
                 self.has_reentries.store(true, Ordering::SeqCst);
                 book.reentries.insert((name.key, id));
             }
+            for ((key, _), steps) in &locks {
+                book.note_step(id, *key, steps.first().map_or(0, |step| step.0));
+            }
             let record = call.record_in(shard, &mut book);
             for (lock, rest) in &saved.released {
                 record.add_note(*lock, rest);

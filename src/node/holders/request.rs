@@ -396,6 +396,7 @@ impl Call<'_> {
         let engine = self.engine;
         let key = asked.key;
         let mode = asked.mode;
+        book.note_step(self.id, key, asked.step);
         book.gate.refresh(&*engine.shards().routes()?, &shard.span);
         let core = &self.holder.core;
         let record = book.records.get_or_insert_with(self.id, || {
@@ -551,6 +552,9 @@ impl Call<'_> {
             return Err(AcquireError::Prepared);
         }
         self.check_further(further, &request)?;
+        if self.queueing.as_ref().is_some_and(|own| own.terms.is_some()) {
+            self.keep_out_of_bonds(book, (key, asked.mode), may_wait)?;
+        }
         let held = request
             .upgrade
             .and_then(|token| engine.transactions().mode_of(key, token));

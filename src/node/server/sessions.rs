@@ -80,7 +80,7 @@ impl Serving<'_> {
             leases = self.leases_of(&core);
         }
         for piece in pieces {
-            let horizon = piece.while_served(|| Ok(())).ok().and(self.horizon(piece));
+            let horizon = self.horizon(piece).filter(|_| piece.is_served());
             let verdict = match (horizon, op) {
                 (None, _) => Verdict::Later,
                 (Some(_), LeaseOp::EndSession { .. }) => done(Ok(Found::Nothing)),

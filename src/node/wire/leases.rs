@@ -6,6 +6,7 @@
 //! - lease: token, owner, mode, time that it lasts
 //! - entry: number, lease, option of the span of its shard
 
+use std::ops::Range;
 use std::time::Duration;
 
 use super::{Digest, MOST_BYTES};
@@ -17,6 +18,10 @@ use crate::types::{Loss, Mode, Nanos, OwnerId, Timestamp, Token};
 
 /// The most leases of one key in a reply. Each takes 40 bytes at most.
 pub(crate) const MOST_LEASES: usize = MOST_BYTES / 40;
+
+/// The steps of an `acquire_all`. They mark its leases in each record, also on a node of release
+/// 0.3.0. A transaction by id is unlikely to have just these.
+pub(crate) const STEPS_OF_SETS: Range<u64> = 0x5e7_5e70 << 32..0x5e7_5e71 << 32;
 
 /// The index of each is its code.
 const LOSSES: [Loss; 6] = [
