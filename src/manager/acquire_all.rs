@@ -251,7 +251,8 @@ impl<'m> AcquireAll<'m> {
     /// [`Holder::key`](crate::Holder::key) is that key.
     ///
     /// Returns `None` before the acquisition has begun, and in the cases of
-    /// [`Acquire::holder`](crate::Acquire::holder).
+    /// [`Acquire::holder`](crate::Acquire::holder). A coordinating node blocks for the nodes of all
+    /// keys, and returns the first lease of another owner.
     #[must_use]
     pub fn holder(&self) -> Option<Holder> {
         match &self.state {
@@ -265,6 +266,7 @@ impl<'m> AcquireAll<'m> {
                 let seen = engine.leases().live(self.keys[*held].0, now)?;
                 Some(Holder::within_term(engine, &seen, now))
             }
+            State::Coordinated(_) => self.holder_elsewhere(),
             _ => None,
         }
     }

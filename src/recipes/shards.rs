@@ -151,7 +151,8 @@ impl ShardPool {
         self.locks.holder(self.key(shard))
     }
 
-    /// Returns the workers that are members at the moment, in the order in which they joined.
+    /// Returns the workers that are members at the moment, in the order in which they joined. On a
+    /// node, they are in the order of their tokens, which may come from several shards.
     ///
     /// Two members that joined at the same time may be in either order. Costs one lookup for each
     /// member, and 32 at least.
@@ -203,7 +204,7 @@ impl ShardPool {
         // The shards of a cluster have epochs of their own, and no call raises their tokens.
         let is_one_manager = self.locks.engine().coordinator().is_none();
         let last = slots.last().filter(|_| is_one_manager);
-        let above = last.and_then(|slot| slot.token.next());
+        let mut above = last.and_then(|slot| slot.token.next());
         let mut number = 0;
         let slot = loop {
             let slot = session
@@ -218,6 +219,7 @@ impl ShardPool {
                 match try_to_keep(slot, wait).await {
                     Ok(slot) => break slot,
                     Err(AcquireError::Held { .. }) => {}
+                    Err(AcquireError::EpochExhausted { .. }) if above.take().is_some() => continue,
                     Err(error) => return Err(error),
                 }
             }

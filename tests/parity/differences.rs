@@ -107,7 +107,9 @@ impl History {
                 self.note_if(is_held, key, Difference::Transfer);
             }
             TokenCall::SetTtl(_) => self.note_if(is_renewed, key, Difference::Renewal),
-            TokenCall::Watch => self.watched_in_set.extend(run.is_in_set(key).then_some(key)),
+            TokenCall::Watch => self
+                .watched_in_set
+                .extend(run.is_in_set(key).then_some(key)),
             _ => {}
         }
     }
@@ -140,11 +142,16 @@ impl History {
             return Some(Difference::LateLoss);
         }
         let is_loss = |answer: Option<&Answer>, call, keys: &BTreeSet<usize>| {
-            answer.is_some_and(|own| own.call == call && keys.iter().any(|&key| own.key == Some(key)))
+            answer
+                .is_some_and(|own| own.call == call && keys.iter().any(|&key| own.key == Some(key)))
         };
         let is_early = is_loss(found, "Lease::lost", &self.entered)
             && found.is_some_and(|own| matches!(own.text.trim(), "Expired" | "MaxHold"));
-        if is_early || [expected, found].iter().any(|&own| is_loss(own, "lost", &self.upgraded)) {
+        if is_early
+            || [expected, found]
+                .iter()
+                .any(|&own| is_loss(own, "lost", &self.upgraded))
+        {
             return Some(Difference::Watch);
         }
         let is_about = |key| {
@@ -156,10 +163,15 @@ impl History {
     }
 
     /// Compares the answers of a step. The error names the first two that differ without a reason.
-    pub(crate) fn judge(&mut self, expected: &[Answer], found: &[Answer]) -> Result<Verdict, String> {
+    pub(crate) fn judge(
+        &mut self,
+        expected: &[Answer],
+        found: &[Answer],
+    ) -> Result<Verdict, String> {
         if expected.iter().any(finds_loss) {
             let keys = self.grouped.iter();
-            self.causes.extend(keys.map(|&key| (key, Difference::LateLoss)));
+            self.causes
+                .extend(keys.map(|&key| (key, Difference::LateLoss)));
         }
         let mut verdict = Verdict::default();
         for at in 0..expected.len().max(found.len()) {

@@ -4,13 +4,16 @@ use std::task::{Context, Poll, ready};
 
 use super::{AcquireAll, CoordinatedGrant, State};
 use crate::engine::Engine;
-use crate::engine::seam::coordination::Target;
+use crate::engine::seam::coordination::{KeyOp, Target};
 use crate::error::AcquireError;
+use crate::manager::by_key::results;
 use crate::manager::coordinated::{self, Pending};
 use crate::manager::multi_lease::{Backing, CoordinatedSet};
+use crate::manager::remote::{Wait, blocking};
 use crate::manager::{MultiLease, Session};
+use crate::snapshot::Holder;
 use crate::table;
-use crate::types::{FencingToken, Key, Mode};
+use crate::types::{FencingToken, Key, Mode, Token};
 
 impl<'m> AcquireAll<'m> {
     #[cold]
@@ -38,6 +41,17 @@ impl<'m> AcquireAll<'m> {
             targets.push(coordinated::target(engine, key, table::Given::Pinned)?);
         }
         Ok(targets)
+    }
+
+    #[cold]
+    pub(super) fn holder_elsewhere(&self) -> Option<Holder> {
+        let engine = self.engine.get();
+        let targets = self.targets().ok()?.into_iter();
+        let keys = targets.map(|target| (target, Token::NONE)).collect();
+        let call = engine.coordinator()?.on_keys(KeyOp::Holder, keys);
+        let found = blocking(results(engine, call, self.keys.len(), Wait::Block));
+        let mut leases = found.into_iter().flatten().flat_map(|own| own.leases);
+        leases.find(|lease| lease.owner != self.owner)
     }
 
     #[cold]

@@ -36,7 +36,8 @@ impl Book {
         let (key, token) = lease;
         engine.leases().owned_until(&engine.name(key, token))?;
         let of_owner = (key, HolderId::new(owner, 0))..=(key, HolderId::new(owner, u64::MAX));
-        let mut locks = (self.sets.range(of_owner)).filter_map(|&(_, id)| self.record(id)?.get(key));
+        let mut locks =
+            (self.sets.range(of_owner)).filter_map(|&(_, id)| self.record(id)?.get(key));
         if locks.any(|lock| lock.token == token) {
             return Some(Bond::Set);
         }

@@ -552,7 +552,11 @@ impl Call<'_> {
             return Err(AcquireError::Prepared);
         }
         self.check_further(further, &request)?;
-        if self.queueing.as_ref().is_some_and(|own| own.terms.is_some()) {
+        if self
+            .queueing
+            .as_ref()
+            .is_some_and(|own| own.terms.is_some())
+        {
             self.keep_out_of_bonds(book, (key, asked.mode), may_wait)?;
         }
         let held = request

@@ -30,7 +30,14 @@ impl Serving<'_> {
     pub(super) fn horizon(&self, piece: &Piece<'_>) -> Option<Tick> {
         let engine = self.engine;
         let map = engine.node().routes.map();
-        let record = map.find(piece.item.target.place.start().max(piece.shard.span.start()))?;
+        let record = map.find(
+            piece
+                .item
+                .target
+                .place
+                .start()
+                .max(piece.shard.span.start()),
+        )?;
         let term = engine.node().end_of_terms(record);
         let is_here = record.gate.state() != ShardState::Closed;
         if !is_here || term <= engine.time.tick_of(engine.time.precise_now()) {

@@ -4,9 +4,9 @@ use std::thread;
 use std::time::Duration;
 
 use tenure::Mode::Exclusive;
-use tenure::TransactionError;
 use tenure::node::cluster::{Cluster, Memory};
 use tenure::node::{Node, Routing};
+use tenure::{Lease, RenewError, TransactionError};
 
 const TTL: Duration = Duration::from_secs(60);
 
@@ -108,4 +108,25 @@ fn prepared_locks_outlive_a_member_that_is_dropped() {
     transaction.commit().unwrap();
     assert!(leases.iter().all(tenure::Lease::is_live));
     session.close().unwrap();
+}
+
+/// The TTL is far above the term.
+#[test]
+fn durable_leases_outlive_a_member_that_is_dropped_whether_watched_or_not() {
+    let term = Duration::from_secs(3);
+    let [a, _b, c] = members(true, term);
+    let acquire = |key| a.node().acquire(key, 1, TTL).wait().unwrap();
+    let leases: Vec<_> = (0..30_u64).map(acquire).collect();
+    let watches: Vec<_> = leases.iter().step_by(2).map(Lease::lost).collect();
+    let soon = a.node().now().saturating_add(3 * term);
+    assert!(leases.iter().all(|lease| lease.deadline() > soon));
+    assert!(!c.node().is_empty());
+    drop(c);
+    thread::sleep(2 * term);
+    for lease in &leases {
+        let mut answers = (0..8).map(|_| lease.renew(TTL));
+        let answer = answers.find(|answer| *answer != Err(RenewError::Unanswered));
+        answer.unwrap().unwrap();
+    }
+    assert!(watches.iter().all(|lost| lost.now().is_none()));
 }

@@ -209,10 +209,10 @@ impl Run {
                     Ok(())
                 }
             };
-            let is_lost = renewed.is_err_and(|error| error.remedy() == tenure::Remedy::Over);
+            let is_lost = (renewed.as_ref()).is_err_and(|own| own.remedy() == tenure::Remedy::Over);
             assert!(
                 !is_lost || until <= node.now(),
-                "seed {}: the lease of {owner} has ended early (I3)",
+                "seed {}: the lease of {owner} has ended early (I3): {renewed:?}",
                 self.seed
             );
         }

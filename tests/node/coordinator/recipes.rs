@@ -2,8 +2,8 @@
 
 use std::pin::pin;
 
-use tenure::node::{Node, Routing};
-use tenure::recipes::{Election, Once};
+use tenure::node::{Node, Routing, Span};
+use tenure::recipes::{Election, Once, ShardPool};
 
 use crate::coordinator::world::{CLIENT, TTL, World, poll};
 
@@ -55,4 +55,37 @@ fn an_operation_that_runs_once_awaits_its_renewal() {
         }
     }
     assert!(matches!(poll(run), std::task::Poll::Ready(Ok(7))));
+}
+
+/// Under `Ranges`, a key of more than 15 bytes is routed by its name.
+#[test]
+fn recipes_with_long_names_work_on_a_client_and_on_a_node_that_serves_all() {
+    let world = World::instant();
+    let alone = Node::new("bank", Routing::Ranges).unwrap();
+    alone.open(Span::keys("", ""), 1).unwrap();
+    for nodes in [[world.client(), &world.nodes[0]], [&alone; 2]] {
+        let [election, other] = nodes.map(|node| Election::new(node, "sixteen bytes .."));
+        let mut observer = other.observe();
+        let leadership = election.campaign(1, TTL).try_now().unwrap();
+        assert_eq!(other.leader().unwrap().token, leadership.token());
+        let seen = world.run(observer.changed()).unwrap();
+        assert_eq!(seen.unwrap().token, leadership.token());
+        assert_eq!(other.depose().unwrap().owner.0, 1);
+        assert!(!leadership.is_leader());
+
+        let once = Once::new(nodes[0], "payments of the bank", TTL);
+        for _ in 0..2 {
+            let outcome = once.run("a payment with a long name", |_| Ok::<_, ()>(7));
+            assert_eq!(outcome.unwrap(), 7);
+        }
+
+        let pools = nodes.map(|node| ShardPool::new(node, "partitions of the bank", 6));
+        let mut members = [0, 1].map(|at| pools[at].join(at as u64, TTL).unwrap());
+        let gained = members
+            .each_mut()
+            .map(|own| own.rebalance().unwrap().gained.len());
+        assert_eq!(gained, [3, 3]);
+        members[0].keep_alive().unwrap();
+        assert_eq!(pools[1].members().len(), 2);
+    }
 }

@@ -317,6 +317,13 @@ impl Timed {
         (output, self.cost.take())
     }
 
+    /// The cost of the work in the background for so long.
+    pub(crate) fn cost_of(&self, time: Millis) -> Cost {
+        self.cost.take();
+        self.pass(time);
+        self.cost.take()
+    }
+
     fn try_lock(&self, rival: &mut Transaction<'_>, place: Place, mode: Mode) -> bool {
         let space = self.nodes[RIVAL].space("names");
         let answer = match place {

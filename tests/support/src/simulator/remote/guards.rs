@@ -5,15 +5,16 @@
 //! lost, or a lock is called lost before its deadline. In most runs they lock the keys of the other
 //! callers, and the checker's rules then apply to them too.
 
+mod leases;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::fmt::Debug;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
 
-use tenure::{AcquireError, FencingToken, Lease, Mode, Remedy, Space, Transaction};
+use tenure::{AcquireError, FencingToken, Mode, Remedy, Space, Transaction};
 
 use super::ambush::{OpenCall, Operation};
 use super::checker::GuardEvent;
@@ -75,13 +76,18 @@ impl Guards {
                 Kind::Transaction,
                 Kind::Session,
                 Kind::Lease,
+                Kind::Lease,
             ]);
             let holder @ Holder { owner, .. } = self.new_holder(kind);
             let work = async {
                 match kind {
                     Kind::Transaction => self.transaction(holder).await,
                     Kind::Session => self.session(owner).await,
-                    Kind::Lease => self.lease(owner).await,
+                    Kind::Lease => match client.below(3) {
+                        0 => self.lease(owner).await,
+                        1 => self.reentries(owner).await,
+                        _ => self.election(owner).await,
+                    },
                 }
             };
             let cancellation = async {
@@ -420,84 +426,5 @@ impl Guards {
             .inspect(|()| self.enter(owner, GuardEvent::Ended))
             .inspect_err(|error| self.judge(owner, error, error.remedy(), until))
             .ok()
-    }
-
-    /// Counts on a lease, and returns until when.
-    fn count_on(&self, row: usize, lease: &Lease<'_>) -> Tick {
-        let until = self.server.tick_of(lease.deadline());
-        self.claim(lease.owner().0, row, lease.mode(), lease.token(), until);
-        until
-    }
-
-    async fn lease(&self, owner: u64) -> Option<()> {
-        let ttl = duration(self.client.setting.ttl);
-        let row = self.row();
-        let mode = self.mode();
-        self.asks(owner, row, mode, 0);
-        let request = self.server.node.acquire(&self.rows[row], owner, ttl);
-        let lease = self.wait(owner, &[row], mode, request.mode(mode)).await;
-        let mut lease = lease
-            .inspect_err(|error| self.judge(owner, error, error.remedy(), 0))
-            .ok()?;
-        self.got(owner, row, lease.token());
-        for _ in 0..self.client.pick(&[0, 1, 3]) {
-            let until = self.count_on(row, &lease);
-            self.client.sleep(self.client.pick(&[3, 20])).await;
-            if lease.mode() == Mode::Shared && self.client.chance(50) {
-                self.asks(owner, row, Mode::Exclusive, 0);
-                match self
-                    .wait(owner, &[row], Mode::Exclusive, lease.upgrade(ttl))
-                    .await
-                {
-                    Ok(()) => {
-                        self.got(owner, row, lease.token());
-                        self.note("coordinated upgrade");
-                    }
-                    Err(AcquireError::Deadlock { .. }) => {}
-                    Err(error) => self.judge(owner, &error, error.remedy(), until),
-                }
-            } else if let Err(error) = lease.renew_async(ttl).await {
-                self.judge(owner, &error, error.remedy(), until);
-            }
-        }
-        let until = self.count_on(row, &lease);
-        self.withdraw(owner);
-        let released = lease.release_async().await;
-        released
-            .inspect(|()| self.enter(owner, GuardEvent::Ended))
-            .inspect_err(|error| self.judge(owner, error, error.remedy(), until))
-            .ok()
-    }
-
-    async fn session(&self, owner: u64) -> Option<()> {
-        let session = self
-            .server
-            .node
-            .session(owner, duration(self.client.setting.ttl))
-            .unwrap();
-        let mut leases = BTreeMap::new();
-        for _ in 0..self.client.pick(&[1, 3]) {
-            let row = self.row();
-            if let Entry::Vacant(free) = leases.entry(row) {
-                let mode = self.mode();
-                self.asks(owner, row, mode, 0);
-                match session
-                    .acquire(&self.rows[row])
-                    .mode(mode)
-                    .try_async()
-                    .await
-                {
-                    Ok(lease) => self.got(owner, row, free.insert(lease).token()),
-                    Err(error) => self.judge(owner, &error, error.remedy(), 0),
-                }
-            }
-            self.client.sleep(self.client.pick(&[3, 20])).await;
-            session.keep_alive_async().await.ok()?;
-            for (&row, lease) in &leases {
-                self.count_on(row, lease);
-                self.note("coordinated session");
-            }
-        }
-        Some(())
     }
 }
