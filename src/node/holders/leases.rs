@@ -6,6 +6,7 @@
 //!
 //! | call | a repeat, or a late copy |
 //! |---|---|
+//! | the request for the lease | gets the same grant, unless its guard has made a change since |
 //! | check, renewal, adoption, `detach` | does no harm |
 //! | upgrade | finds the lease in its mode, unless a later downgrade refuses it |
 //! | downgrade, a guard's release | finds its fact |

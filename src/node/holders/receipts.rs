@@ -55,6 +55,14 @@ pub(super) fn has_passed(undone: &Undone, order: u64) -> bool {
     undone.contains(step_of(order))
 }
 
+/// Whether a request with that step is out of date. Once a guard has changed or left its entry, a
+/// late copy of its request would undo that.
+#[inline]
+pub(super) fn refuses(undone: &Undone, step: u64) -> bool {
+    !undone.is_empty()
+        && (undone.contains(step) || step == 1 && undone.length_from(ORDERS.start) > 0)
+}
+
 /// Refuses that change from now on, and all earlier ones.
 pub(super) fn pass(undone: &mut Undone, order: u64) {
     undone.insert(ORDERS.start..step_of(order) + 1);

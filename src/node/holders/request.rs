@@ -18,6 +18,7 @@ use self::across::FurtherBooks;
 use super::book::{Book, Place, Shard, State};
 use super::call::{Address, Call};
 use super::queueing::Queueing;
+use super::receipts;
 use super::record::{Lock, Record, Waiting};
 use super::verdicts::Piece;
 use crate::engine::{Conflict, Engine};
@@ -268,7 +269,7 @@ impl Call<'_> {
     #[inline(never)]
     pub(super) fn check_request(&self, step: u64) -> Result<(), AcquireError> {
         self.check_not_aborted()?;
-        if self.has_committed() || self.holder.core.state.lock().undone.contains(step) {
+        if self.has_committed() || receipts::refuses(&self.holder.core.state.lock().undone, step) {
             return Err(AcquireError::Aborted { by: None });
         }
         Ok(())

@@ -194,8 +194,16 @@ impl Run {
             let until = lease.deadline();
             claims.add((false, key), mode, lease.token(), until);
             self.pause().await;
-            let renewed = match self.below(3) {
+            let renewed = match self.below(4) {
                 0 => lease.renew_async(self.ttl).await.map(drop),
+                3 => {
+                    let entry = node.acquire(key, owner, self.ttl).shared().reentrant();
+                    if let Ok(entry) = entry.try_async().await {
+                        self.pause().await;
+                        drop(entry);
+                    }
+                    Ok(())
+                }
                 1 => {
                     mode = Mode::Shared;
                     claims.add((false, key), mode, lease.token(), until);

@@ -380,3 +380,16 @@ fn a_release_whose_shard_has_forgotten_it_reports_no_loss() {
     world.network().cut_off = None;
     assert_eq!(world.run(release), Err(ReleaseError::Unanswered));
 }
+
+#[test]
+fn a_late_copy_of_its_request_does_not_undo_a_downgrade() {
+    let world = World::new(false);
+    let mut request = pin!(world.client().acquire("k", 1, TTL));
+    assert!(poll(request.as_mut()).is_pending());
+    let copies = world.take();
+    let mut lease = world.run(request).unwrap();
+    world.run(lease.downgrade_async()).unwrap();
+    copies.iter().for_each(|copy| world.deliver(copy));
+    let held = world.nodes[1].validate("k", lease.token()).unwrap();
+    assert_eq!((held.mode, held.token), (Mode::Shared, lease.token()));
+}
