@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use fastrand::Rng;
-use tenure::node::{Change, Forwarded, LogReplica, Node, Routing, Span};
+use tenure::node::{Forwarded, LogReplica, Node, Routing, Span};
 use tenure::{Builder, HashSeed, Key, LockManager, ToKey};
 
 use crate::program::Reshape;
@@ -283,7 +283,7 @@ impl Cluster {
         }
     }
 
-    fn finish(&self, change: Change) -> Option<()> {
+    fn finish<E>(&self, change: impl Future<Output = Result<(), E>>) -> Option<()> {
         let mut change = pin!(change);
         let mut context = Context::from_waker(Waker::noop());
         (0..10).find_map(|_| {
@@ -297,7 +297,8 @@ impl Cluster {
 
     fn reshape_logs(&self, Reshape { kind, from, to, at }: Reshape) -> Option<&'static str> {
         let replicas = &self.network.logs[from];
-        let leader = replicas.iter().find(|replica| replica.is_leader())?;
+        let serving = replicas.iter().position(LogReplica::is_leader)?;
+        let leader = &replicas[serving];
         let spans = leader.shards();
         match kind {
             0 => {
@@ -317,9 +318,13 @@ impl Cluster {
                     .and(Some("move"))
             }
             _ => {
-                // In the other cases the next leader has only what has committed.
                 if at % 2 == 0 {
                     self.finish(leader.hand_over())?;
+                } else {
+                    // A failover would lose the grants of transactions that are not in the log.
+                    for span in &spans {
+                        self.finish(self.network.nodes[serving].flush(span))?;
+                    }
                 }
                 leader.deposed();
                 replicas[to].elected(to as u64);

@@ -1,7 +1,7 @@
 //! The only differences that a cluster may have. This list only shrinks.
 //!
-//! `docs/forwarding.md` explains them, with two more that no program here can meet: the calls about
-//! one node, and the tokens of a range.
+//! `docs/forwarding.md` explains them, with two more that no program here meets: the calls about
+//! one node, and the tokens of different shards.
 
 use std::collections::BTreeSet;
 
@@ -11,34 +11,38 @@ use crate::run::Run;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Difference {
-    /// A transaction or a set that has lost a lock finds out late. Its call changes its other
-    /// locks all the same.
-    LateLoss,
+    /// A call that asks no node knows only the last replies.
+    Replies,
+    /// Each shard answers for its own locks. A call of a transaction or a set may miss a loss in
+    /// another one, and one that fails may have renewed or upgraded some locks.
+    Shards,
     /// The coordinator renews, at other moments than a manager, and sees no `set_ttl` of others.
     Renewal,
-    /// A release by token, while the re-entered lease has a guard, may end another entry, or later.
-    GuardedEntry,
+    /// In a lease that was entered again, a guard may end with its own entry. A release by token
+    /// may end another entry, or do so later, while the lease has a guard.
+    Entry,
     /// A transfer takes the lease from its first guard.
     Transfer,
-    /// A watch may name another cause. It ends early with its own entry, and at any time after an
-    /// upgrade has replaced its token.
+    /// A watch may name another cause. One by token ends at any time after an upgrade.
     Watch,
 }
 
 impl Difference {
-    pub(crate) const ALL: [Self; 5] = [
-        Self::LateLoss,
+    pub(crate) const ALL: [Self; 6] = [
+        Self::Replies,
+        Self::Shards,
         Self::Renewal,
-        Self::GuardedEntry,
+        Self::Entry,
         Self::Transfer,
         Self::Watch,
     ];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::LateLoss => "difference: a late loss",
+            Self::Replies => "difference: the last replies",
+            Self::Shards => "difference: a call for several shards",
             Self::Renewal => "difference: a renewal",
-            Self::GuardedEntry => "difference: a guarded entry",
+            Self::Entry => "difference: an entry",
             Self::Transfer => "difference: a transfer",
             Self::Watch => "difference: a watch",
         }
@@ -58,6 +62,8 @@ pub(crate) struct Verdict {
 pub(crate) struct History {
     renewed: BTreeSet<usize>,
     entered: BTreeSet<usize>,
+    /// Those of them on which the entry of a guard may have lapsed.
+    lapsed: BTreeSet<usize>,
     upgraded: BTreeSet<usize>,
     watched_in_set: BTreeSet<usize>,
     /// The keys on which a call was made that has a listed difference.
@@ -95,12 +101,19 @@ impl History {
         }
     }
 
+    /// Notes the guards of the manager's `run` after a step.
+    pub(crate) fn note_guards(&mut self, run: &Run<'_>) {
+        let old = run.old_guards();
+        self.lapsed
+            .extend(old.filter(|key| self.entered.contains(key)));
+    }
+
     fn note_call(&mut self, key: usize, call: TokenCall, run: &Run<'_>) {
         let is_renewed = self.renewed.contains(&key);
         match call {
             TokenCall::Release => {
                 let is_guarded = self.entered.contains(&key) && run.has_guard(key);
-                self.note_if(is_guarded, key, Difference::GuardedEntry);
+                self.note_if(is_guarded, key, Difference::Entry);
             }
             TokenCall::Transfer(_) => {
                 let is_held = is_renewed || run.has_guard(key) || run.is_in_set(key);
@@ -120,16 +133,22 @@ impl History {
 
     /// The reason for two answers that leave the locks the same.
     fn excuse(&self, expected: &Answer, found: &Answer) -> Option<Difference> {
-        let is_in = |keys: &BTreeSet<usize>| expected.key.is_some_and(|key| keys.contains(&key));
+        let is_in = |keys: &BTreeSet<usize>| is_among(expected, keys);
         if (expected.call, expected.key) != (found.call, found.key) {
             None
         } else if expected.text == found.text {
             is_in(&self.renewed).then_some(Difference::Renewal)
+        } else if expected.call == "Lease::renew" {
+            let is_revoked = expected.text == "Expired " && found.text == "InSession ";
+            is_revoked.then_some(Difference::Replies)
         } else {
             let is_open = match expected.call {
                 "MultiLease::lost" => true,
                 "Lease::lost" => self.begins_watch || is_in(&self.entered) || is_in(&self.upgraded),
-                "lost" => self.begins_watch || is_in(&self.entered) || is_in(&self.watched_in_set),
+                // Its own timer may come before the report of the shard.
+                "lost" => {
+                    self.begins_watch || found.text == "Expired " || is_in(&self.watched_in_set)
+                }
                 _ => false,
             };
             is_open.then_some(Difference::Watch)
@@ -138,21 +157,18 @@ impl History {
 
     /// The reason for two answers that come from other locks, or lead to them.
     fn cause(&self, expected: Option<&Answer>, found: Option<&Answer>) -> Option<Difference> {
-        if expected.is_some_and(finds_loss) {
-            return Some(Difference::LateLoss);
+        if expected.is_some_and(|own| fails_in_part(own) && own.text == "Lapsed ") {
+            return Some(Difference::Shards);
         }
-        let is_loss = |answer: Option<&Answer>, call, keys: &BTreeSet<usize>| {
-            answer
-                .is_some_and(|own| own.call == call && keys.iter().any(|&key| own.key == Some(key)))
-        };
-        let is_early = is_loss(found, "Lease::lost", &self.entered)
-            && found.is_some_and(|own| matches!(own.text.trim(), "Expired" | "MaxHold"));
-        if is_early
-            || [expected, found]
-                .iter()
-                .any(|&own| is_loss(own, "lost", &self.upgraded))
-        {
+        let is_replaced = |own: &Answer| own.call == "lost" && is_among(own, &self.upgraded);
+        if expected.into_iter().chain(found).any(is_replaced) {
             return Some(Difference::Watch);
+        }
+        let says_lapsed = |own: &Answer| {
+            own.call.starts_with("Lease::") && matches!(own.text.trim(), "" | "Expired" | "MaxHold")
+        };
+        if found.is_some_and(|own| says_lapsed(own) && is_among(own, &self.lapsed)) {
+            return Some(Difference::Entry);
         }
         let is_about = |key| {
             let mut answers = expected.into_iter().chain(found);
@@ -168,10 +184,10 @@ impl History {
         expected: &[Answer],
         found: &[Answer],
     ) -> Result<Verdict, String> {
-        if expected.iter().any(finds_loss) {
+        if expected.iter().any(fails_in_part) {
             let keys = self.grouped.iter();
             self.causes
-                .extend(keys.map(|&key| (key, Difference::LateLoss)));
+                .extend(keys.map(|&key| (key, Difference::Shards)));
         }
         let mut verdict = Verdict::default();
         for at in 0..expected.len().max(found.len()) {
@@ -194,10 +210,15 @@ impl History {
     }
 }
 
-/// Whether a call of a transaction or a set has failed for a lock that it had lost before.
-fn finds_loss(answer: &Answer) -> bool {
+fn is_among(answer: &Answer, keys: &BTreeSet<usize>) -> bool {
+    answer.key.is_some_and(|key| keys.contains(&key))
+}
+
+/// Whether a call of a transaction or a set has failed because of one of several locks.
+fn fails_in_part(answer: &Answer) -> bool {
     match answer.call {
-        "try_lock" | "lock_all" | "a range" => answer.text == "Lapsed ",
+        "try_lock" | "a range" => answer.text == "Lapsed ",
+        "lock_all" => !answer.text.starts_with("Ok"),
         "MultiLease::renew" => answer.text == "Expired ",
         _ => false,
     }

@@ -16,6 +16,8 @@ pub(crate) const TICK: u64 = 100;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Time(pub(crate) u64);
 
+pub(crate) const SHORTEST: Time = Time(3);
+
 impl Time {
     pub(crate) fn ttl(self) -> Duration {
         Duration::from_millis(self.0 * TICK + 70)
@@ -185,7 +187,7 @@ impl Chooser<'_> {
     }
 
     fn time(&mut self) -> Time {
-        Time(self.rng.choice([3, 5, 9, 20, 20]).unwrap())
+        Time(self.rng.choice([SHORTEST.0, 5, 9, 20, 20]).unwrap())
     }
 
     fn pick(&mut self) -> Pick {

@@ -67,14 +67,16 @@ impl Recipes {
                 Poll::Pending => self.campaigns.push(campaign),
             }
         }
-    }
-
-    /// The last leader that each observer has reported. It may have skipped earlier ones.
-    pub(crate) fn observe(&mut self, log: &mut Log) {
         for (observer, last) in &mut self.observers {
             while let Poll::Ready(leader) = poll(pin!(observer.changed())) {
                 *last = leader.unwrap();
             }
+        }
+    }
+
+    /// The last leader that each observer has reported. It may have skipped earlier ones.
+    pub(crate) fn observe(&self, log: &mut Log) {
+        for (_, last) in &self.observers {
             log.write("Observer::changed", Some(ELECTION), |out| {
                 write_leader(out, *last)
             });

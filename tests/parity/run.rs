@@ -15,8 +15,8 @@ use tenure::{
 use crate::answer::{Answer, Tokens, Writer};
 use crate::cluster::{NAMES, Name};
 use crate::program::{
-    Caller, GuardCall, KeyCall, Pick, Request, SessionCall, SetCall, Step, TokenCall,
-    TransactionCall,
+    Caller, GuardCall, KeyCall, Pick, Request, SHORTEST, SessionCall, SetCall, Step, Time,
+    TokenCall, TransactionCall,
 };
 use crate::recipes::Recipes;
 
@@ -62,12 +62,18 @@ pub(crate) use either;
 struct Guard<'w> {
     key: usize,
     lease: Lease<'w>,
+    /// Its own entry lasts until then at least.
+    until: Timestamp,
     /// Dropped with the guard.
     watch: Option<Lost>,
 }
 
 enum Wait<'w> {
-    Acquire(usize, Waiting<'w, Result<Lease<'w>, AcquireError>>),
+    /// With the time for which its entry lasts at least.
+    Acquire(
+        (usize, Duration),
+        Waiting<'w, Result<Lease<'w>, AcquireError>>,
+    ),
     /// The future borrows the guard.
     Upgrade(
         Rc<RefCell<Guard<'w>>>,
@@ -197,6 +203,12 @@ impl<'w> Run<'w> {
         self.guards.iter().any(|guard| guard.key == key) || self.waits.iter().any(is_upgrade)
     }
 
+    /// The keys of the guards whose own entries may have lapsed.
+    pub(crate) fn old_guards(&self) -> impl Iterator<Item = usize> {
+        let old = self.guards.iter().filter(|guard| guard.until <= self.now());
+        old.map(|guard| guard.key)
+    }
+
     pub(crate) fn is_in_set(&self, key: usize) -> bool {
         let key = self.callers[0].key(self.keys[key]);
         self.sets.iter().any(|(set, _)| set.token(key).is_some())
@@ -293,13 +305,23 @@ impl<'w> Run<'w> {
         });
     }
 
-    fn granted(&mut self, call: &'static str, key: usize, answer: Result<Lease<'w>, AcquireError>) {
+    fn granted(
+        &mut self,
+        call: &'static str,
+        (key, lasts): (usize, Duration),
+        answer: Result<Lease<'w>, AcquireError>,
+    ) {
         match answer {
             Ok(lease) => {
                 self.log
                     .write(call, Some(key), |out| _ = out.text(lease.mode()));
-                let watch = None;
-                self.guards.push(Guard { key, lease, watch });
+                self.guards.push(Guard {
+                    key,
+                    lease,
+                    // A waiter may have been granted at the start of this tick.
+                    until: self.now().saturating_add(lasts / 2),
+                    watch: None,
+                });
                 self.describe_guard(self.guards.len() - 1);
             }
             Err(error) => self.log.refusal(call, key, &error),
@@ -334,11 +356,18 @@ impl<'w> Run<'w> {
         if let Some(&(_, token)) = last.filter(|_| request.has_floor) {
             acquire = acquire.at_least(token);
         }
+        let limits = [session.and(Some(SHORTEST)), request.max_hold].into_iter();
+        let lasts = limits
+            .flatten()
+            .map(Time::ttl)
+            .fold(request.ttl.ttl(), Ord::min);
         if request.waits {
-            return self.waits.push(Wait::Acquire(key, Box::pin(acquire)));
+            return self
+                .waits
+                .push(Wait::Acquire((key, lasts), Box::pin(acquire)));
         }
         let answer = either!(caller.awaits, acquire, try_now | try_async());
-        self.granted("a try", key, answer);
+        self.granted("a try", (key, lasts), answer);
     }
 
     fn on_guard(&mut self, awaits: bool, at: usize, call: GuardCall) {
@@ -498,7 +527,7 @@ impl<'w> Run<'w> {
                     locks,
                     replace | replace_async(key, owner, ttl.ttl())
                 );
-                self.granted("replace", at, answer);
+                self.granted("replace", (at, ttl.ttl()), answer);
             }
         }
     }

@@ -77,7 +77,7 @@ impl State {
             let step = grant.step;
             let is_newest = match (&target.detail, &self.newest_range) {
                 // As on a manager, which would give it a new token.
-                (Detail::InSpace(_), _) if self.is_prepared && target.is_range() => false,
+                (Detail::InSpace(_), _) if self.is_prepared => false,
                 (Detail::InSpace(bounds), Some(newest)) if step == self.last_range => {
                     bounds.interval == newest.interval
                 }

@@ -67,6 +67,9 @@ pub(super) struct Book {
     pub(super) waiting: BTreeSet<(Key, HolderId)>,
     /// The holders of further entries in leases (`reentries.rs`). Some may have ended.
     pub(super) reentries: BTreeSet<(Key, HolderId)>,
+    /// The holders whose receipts were written here (`receipts.rs`), each with its key and the name
+    /// of that. Some may have ended.
+    pub(super) decided: BTreeMap<HolderId, (Key, Option<Arc<[u8]>>)>,
     /// The holders of sets that have asked for each key (`bonds.rs`). Some may have ended.
     pub(super) sets: BTreeSet<(Key, HolderId)>,
     /// `None` without a journal.
@@ -378,6 +381,9 @@ impl Book {
         place: Place<'_>,
     ) {
         if granted.handle.queued_code().is_some() && granted.handle.entry() != FIRST_ENTRY {
+            if let Place::Key(name) = place {
+                self.decided.insert(id, (key, name));
+            }
             return self.add_reentry(id, (key, granted.token), granted.handle.entry());
         }
         let is_logged = self.notes.is_some();
@@ -530,6 +536,7 @@ impl Book {
         let records = &self.records;
         self.reentries.retain(|(_, id)| records.contains_key(id));
         self.sets.retain(|(_, id)| records.contains_key(id));
+        self.decided.retain(|id, _| records.contains_key(id));
         self.records.shrink();
         self.ends.first_due()
     }
@@ -576,6 +583,12 @@ impl Book {
         }
         self.reentries.extend(&old.reentries);
         self.sets.extend(&old.sets);
+        let routes = engine.node().routes;
+        for (&id, (key, name)) in &old.decided {
+            if routes.at(*key, name.as_deref(), |position| span.has(position)) != Some(false) {
+                self.decided.insert(id, (*key, name.clone()));
+            }
+        }
         for (&id, spans) in &old.sessions {
             for known in spans.iter().filter(|known| known.overlaps(span)) {
                 let own = self.sessions.entry(id).or_default();

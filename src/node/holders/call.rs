@@ -813,6 +813,10 @@ impl<'c> Call<'c> {
                 return call.note_all_away(shard, &book.records[&call.id], Op::Abort(by));
             }
             call.note_all_other_pieces(shard, book);
+            if by.is_none() && call.holders.has_reentries.load(Ordering::SeqCst) {
+                call.refuse_waiting(book, &|_| true);
+                call.cancel_reentry(shard, book);
+            }
             call.end_record(shard, book);
             book.add_end(until, &call.holders.ended.list(&new, 1));
             shards.push(Arc::clone(shard));

@@ -221,7 +221,7 @@ impl Address<'_> {
             call.record_in(&piece.shard, &mut book);
             book.catch_up(call.id);
             let result = f(call, &mut book);
-            book.note(call.id, piece.item.target.key);
+            book.note_decision(call.engine, call.id, piece.item.target.key);
             result
         })
     }
@@ -414,8 +414,7 @@ impl Call<'_> {
         book.catch_up(self.id);
         self.refuse_waiting(&mut book, &|_| true);
         let lock = book.record(self.id).and_then(|record| record.get(key));
-        let first = lock.map(|lock| self.engine.transactions().name(key, lock.token));
-        if let Some(name) = first.or_else(|| self.reentry()) {
+        if let Some(name) = lock.map(|lock| self.engine.transactions().name(key, lock.token)) {
             self.engine.queues().cancel_entry(&name);
             book.note(self.id, key);
         }

@@ -375,7 +375,9 @@ impl Holders {
                 self.ended.unlist(end);
             }
             for (id, record) in old.records.iter() {
-                receipts::forget(&mut record.core.state.lock().undone);
+                if old.decided.contains_key(&id) {
+                    receipts::forget(&mut record.core.state.lock().undone);
+                }
                 let mut address = Record::new(Arc::clone(&record.core));
                 for lock in record.locks() {
                     if !engine.spaces().has_piece_of(lock.id()) {

@@ -7,8 +7,10 @@
 
 use std::ops::Range;
 
+use super::book::Book;
+use crate::engine::Engine;
 use crate::queue::Undone;
-use crate::types::{Key, Mode, OwnerId, Token};
+use crate::types::{HolderId, Key, Mode, OwnerId, Token};
 
 /// The changes of a guard's mode are numbered from here.
 const ORDERS: Range<u64> = 1 << 40..1 << 41;
@@ -68,8 +70,18 @@ pub(super) fn pass(undone: &mut Undone, order: u64) {
     undone.insert(ORDERS.start..step_of(order) + 1);
 }
 
-/// Drops the facts and the receipt of a record whose shard closes. A failover may undo their calls,
-/// and the repeats then have to take effect.
+impl Book {
+    /// Notes that the holder may have got a fact or a receipt for that key.
+    pub(super) fn note_decision(&mut self, engine: &Engine, id: HolderId, key: Key) {
+        let routes = engine.node().routes;
+        let name = routes.needs_name(key).then(|| routes.name_of(key));
+        self.decided.insert(id, (key, name.flatten()));
+        self.note(id, key);
+    }
+}
+
+/// Drops the facts and the receipt of a record when the shard that has decided them closes. A
+/// failover may undo their calls, and the repeats then have to take effect.
 pub(super) fn forget(undone: &mut Undone) {
     undone.remove_within(&(ORDERS.start..Fact::Released.step() + 1));
     if Receipt::read(undone).is_some() {

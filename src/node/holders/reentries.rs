@@ -19,7 +19,7 @@
 //! All of that runs under the lock of the book. `tests/model/clusters/reentries.pml` checks it.
 
 use super::Holders;
-use super::book::Book;
+use super::book::{Book, Shard};
 use super::call::Call;
 use super::receipts::{self, Fact, Receipt};
 use crate::engine::Engine;
@@ -84,7 +84,7 @@ impl Book {
             return false;
         };
         Fact::DefersRelease.add_to(&mut record.core.state.lock().undone);
-        self.note(id, key);
+        self.note_decision(engine, id, key);
         true
     }
 }
@@ -142,6 +142,23 @@ impl Call<'_> {
             entry: receipt.number,
             ..self.engine.name(receipt.key?, receipt.token)
         })
+    }
+
+    /// Takes back the further entry of a holder that is aborted, since no guard has got it.
+    #[inline(never)]
+    pub(super) fn cancel_reentry(&mut self, shard: &Shard, book: &mut Book) {
+        book.catch_up(self.id);
+        if let Some(name) = self.reentry()
+            && self
+                .engine
+                .node()
+                .routes
+                .at(name.key, None, |at| shard.span.has(at))
+                == Some(true)
+        {
+            self.engine.queues().cancel_entry(&name);
+            book.note(self.id, name.key);
+        }
     }
 
     /// The deadline of the lease of that entry, while the entry is there. Its record has to last as

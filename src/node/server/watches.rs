@@ -11,7 +11,7 @@ use crate::node::holders::{Failure, Piece};
 use crate::node::wire::leases::LeaseOp;
 use crate::node::wire::waits::Queued;
 use crate::node::wire::{Done, Found, Verdict};
-use crate::table::FIRST_ENTRY;
+use crate::table::{BY_TOKEN, FIRST_ENTRY};
 use crate::types::{Loss, OwnerId, Tick, Token};
 
 /// The engine has no signal for a grant. So a watch reads a key so often that has no such signal.
@@ -27,10 +27,13 @@ impl Serving<'_> {
         horizon: Tick,
     ) -> Result<Option<Done>, Failure> {
         let LeaseOp::AwaitChange(owner) = op else {
-            return match piece.confirm_entry(self.engine, None) {
-                Err(Failure::Over) => Ok(Some(self.safe_until(Found::Loss(loss), Tick::ZERO))),
-                other => other.map(|_| None),
+            let is_lost = match piece.confirm_entry(self.engine, None) {
+                Err(Failure::Over) => true,
+                Err(failure) => return Err(failure),
+                // Its strongest entry has lapsed.
+                Ok(_) => piece.item.step == BY_TOKEN && loss == Loss::Expired,
             };
+            return Ok(is_lost.then(|| self.safe_until(Found::Loss(loss), Tick::ZERO)));
         };
         let longest = self.longest(piece, horizon)?;
         let seen = match &longest.result {

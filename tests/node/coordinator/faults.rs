@@ -310,7 +310,8 @@ fn run(seed: u64) -> Vec<(u64, Place, Timestamp)> {
         .flatten()
         .for_each(|message| world.deliver(message));
     world.pass(1000 * STEP);
-    assert_eq!(world.locks(), 0, "seed {seed}: a lock has leaked");
+    let left: Vec<_> = world.nodes.iter().flat_map(|node| node.iter()).collect();
+    assert_eq!(world.locks(), 0, "seed {seed}: a lock has leaked: {left:?}");
     world.network().requests = [0; 4];
     world.pass(TTL);
     assert_eq!(
