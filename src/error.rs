@@ -410,8 +410,8 @@ pub enum RenewError {
     /// A [coordinating](crate::node::NodeBuilder::coordinating) node has had no answer in time.
     /// The lease lasts until its earlier deadline, and the call may still take effect.
     Unanswered,
-    /// A coordinating node has entered the lease again, or has given up an upgrade of it. So it
-    /// can't be [transferred](crate::LockManager::transfer): that node keeps track of its entries.
+    /// The lease was entered again, or an upgrade of it was given up, with a node of release 0.3.0.
+    /// So it can't be [transferred](crate::LockManager::transfer): its coordinator counts entries.
     #[non_exhaustive]
     Coordinated {
         /// The token that was passed.
@@ -453,7 +453,7 @@ pub enum ReleaseError {
     /// A [coordinating](crate::node::NodeBuilder::coordinating) node has had no answer in time.
     /// The release of a guard goes on. That of a range by its token can be repeated.
     Unanswered,
-    /// A coordinating node can't tell whether a release by token has taken effect. A repeat could
+    /// A release by token on a coordinating node has had no answer in time. Another one could
     /// end a further entry of a reentrant lease. Without one, the lease ends by its deadline.
     InDoubt,
 }

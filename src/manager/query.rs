@@ -84,8 +84,8 @@ impl LockManager {
     /// If the lease was over before this call, the result is [`Revoked`](crate::Loss::Revoked),
     /// however it ended. On a node that does not have the key's shard, it is
     /// [`Moved`](crate::Loss::Moved). A [coordinating](crate::node::NodeBuilder::coordinating) node
-    /// follows the lease on any node instead, and says [`Unwatched`](crate::Loss::Unwatched) if that
-    /// does not answer at first.
+    /// follows the lease on any node instead, and says [`Unwatched`](crate::Loss::Unwatched) if
+    /// that does not answer at first.
     pub fn lost(&self, key: impl ToKey, token: FencingToken) -> Lost {
         let engine = &*self.engine;
         let name = engine.name(key.to_key(&engine.seed), token.to_token());

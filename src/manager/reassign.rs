@@ -151,7 +151,7 @@ impl LockManager {
     /// the lease.
     ///
     /// A [coordinating](crate::node::NodeBuilder::coordinating) node counts its lease as lost, and
-    /// no longer renews or releases it. The new owner does that by the token.
+    /// no longer renews or releases its first entry. The new owner does that by the token.
     ///
     /// From now on the key's queue holds the lease, so calls for it take a mutex.
     ///

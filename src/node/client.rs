@@ -14,7 +14,7 @@
 //! | `deadlock.rs`, `probes.rs` | the search for a cycle across nodes; that of release 0.3.0 |
 //! | `upkeep.rs`, `renewals.rs` | the heartbeats of one holder; those that many share |
 //! | `watches.rs` | the report of a loss |
-//! | `leases.rs`, `sessions.rs` | the guards of leases, and the sessions that have them |
+//! | `leases.rs`, `lease_state.rs`, `sessions.rs` | the guards of leases; their state; sessions |
 //! | `keys.rs` | calls by key and by token |
 //! | `adapters.rs` | leases on nodes of release 0.3.0 |
 //! | `delivery.rs` | a request for each node, repeated until it is answered |
@@ -25,7 +25,6 @@
 //!
 //! `node/wire.rs` has the messages, `node/server.rs` the side that serves, and
 //! `manager/coordinated.rs` that of the guards.
-//!
 //!
 //! # The states of a step
 //!
@@ -66,6 +65,7 @@ mod delivery;
 mod heartbeats;
 mod holder;
 mod keys;
+mod lease_state;
 mod leases;
 mod locking;
 mod locks;

@@ -53,8 +53,8 @@ pub(crate) struct Item {
     pub(crate) token: Token,
     /// The holder counts on the grant of that step, which may not have been durable.
     pub(crate) needs_step: bool,
-    /// Its step is the number of an entry of the lease, or `BY_TOKEN`. So the call goes to the lease
-    /// itself, and not to the holder's record. Format 1 has no such flag.
+    /// Its step is the number of an entry of the lease, or `BY_TOKEN`. So the call goes to the
+    /// lease itself, and not to the holder's record. Format 1 has no such flag.
     pub(crate) names_entry: bool,
     /// Set if a summary can stand for it. It is not sent.
     pub(crate) seen: Option<Seen>,

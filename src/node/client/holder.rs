@@ -8,12 +8,10 @@ use std::sync::atomic::Ordering;
 use std::task::Waker;
 use std::time::Duration;
 
-use super::adapters::entries::Entries;
 use super::delivery::{Newcomer, Outcome};
 use super::heartbeats::Caller;
-use super::leases::Whole;
+use super::lease_state::{Chores, Entries, Whole};
 use super::locks::{Grant, Locks};
-use super::renewals::Chores;
 use super::tasks::Running;
 use super::turns::{Parking, Waited};
 use super::{Coordinator, NEVER};

@@ -120,7 +120,8 @@ impl Coordinator {
         }
     }
 
-    /// Waits until the longest lease of the key is not that of this token and owner, and returns it.
+    /// Waits until the longest lease of the key is not that of this token and owner, and returns
+    /// it.
     pub(super) async fn await_change(
         &self,
         target: Target,

@@ -16,6 +16,7 @@ use scopeguard::{ScopeGuard, guard};
 
 use super::delivery::Outcome;
 use super::holder::{Holder, Kind, State};
+use super::lease_state::Whole;
 use super::upkeep::Watch;
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::{Ending, FIRST_GUARD, LeaseRequest, Target};
@@ -28,7 +29,7 @@ use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
 use crate::table::{FIRST_ENTRY, Handle};
-use crate::types::{FencingToken, Key, Loss, Mode, OwnerId, Tick, Timestamp, Token};
+use crate::types::{FencingToken, Key, Loss, Mode, OwnerId, Tick, Token};
 
 /// So many grants may be over before their replies have come. Then the TTL is too short.
 const ATTEMPTS: usize = 3;
@@ -45,14 +46,6 @@ pub(crate) struct Guard {
     pub(super) number: u64,
     /// Its thread was panicking already when it asked.
     is_unwinding: bool,
-}
-
-/// A lease with all its entries, as the last reply has described it.
-#[derive(Clone, Copy)]
-pub(super) struct Whole {
-    pub(super) mode: Mode,
-    /// It ends earlier if another entry is left, so it counts only until a check has no answer.
-    pub(super) until: Timestamp,
 }
 
 impl Coordinator {

@@ -1,10 +1,11 @@
 //! The leases of sessions. A session lives on its own node, and has a *part* on each node that has
-//! some of its leases (`server/sessions.rs`). Each lease is a holder, so one that is lost leaves the
-//! others alone.
+//! some of its leases (`server/sessions.rs`). Each lease is a holder, so one that is lost leaves
+//! the others alone.
 //!
-//! A heartbeat names the shards, and each answers with a digest of the leases that it has prolonged.
-//! Where that differs, the leases of that shard are renewed by name, which finds those that are
-//! lost. The session is prolonged only when all have answered, so one that is cut off expires.
+//! A heartbeat names the shards, and each answers with a digest of the leases that it has
+//! prolonged. Where that differs, the leases of that shard are renewed by name, which finds those
+//! that are lost. The session is prolonged only when all have answered, so one that is cut off
+//! expires.
 //!
 //! A request carries the session's deadline, with that of each heartbeat that has begun. A later
 //! heartbeat names the request's position, and the request then checks that it has arrived.
@@ -217,8 +218,8 @@ impl Coordinator {
         }
     }
 
-    /// The known deadline of each lease of a session that is not lost. One with a `max_hold` may end
-    /// before its session, so it sets no limit to that.
+    /// The known deadline of each lease of a session that is not lost. One with a `max_hold` may
+    /// end before its session, so it sets no limit to that.
     pub(super) fn deadlines_in(&self, session: &SessionCore) -> Vec<Timestamp> {
         let sessions = self.sessions.lock();
         let members = sessions.get(&session.id).into_iter();
@@ -378,8 +379,8 @@ impl Coordinator {
         })
     }
 
-    /// Ends the leases and the acquisitions of a session that is over. If it has expired, the shards
-    /// end its leases by themselves (invariant 5).
+    /// Ends the leases and the acquisitions of a session that is over. If it has expired, the
+    /// shards end its leases by themselves (invariant 5).
     fn end_session(self: &Arc<Self>, session: &SessionCore, has_failed: bool) -> Confirmation {
         let ended = Confirmed {
             until: None,

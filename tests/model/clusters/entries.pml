@@ -1,4 +1,4 @@
-/* The entries of a coordinator's reentrant lease (src/node/client/tally.rs), and their releases by token.
+/* The entries of a coordinator's reentrant lease (src/node/client/adapters/tally.rs), and their releases by token.
  *
  * A message that was sent may arrive at any later time, and any number of times. A failover keeps what has committed, raises
  * the epoch, and loses the receipts. The assertion: the lease ends only when each entry was released.

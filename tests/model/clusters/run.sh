@@ -57,6 +57,14 @@ check fails M_entries_are_reported_beside_a_guard -DEARLY_COUNT
 check fails M_entries_are_released_in_any_epoch -DANY_EPOCH
 check fails M_entries_are_released_without_a_receipt -DNO_RECEIPT
 
+model=reentries
+check holds reentries
+check fails M_reentries_are_released_at_once -DNO_DEFERRAL
+check fails M_reentries_are_released_by_each_copy -DNO_RECEIPT
+check fails M_reentries_keep_receipts_through_a_failover -DKEEPS_RECEIPT
+check fails M_reentries_forget_a_deferred_release -DNO_RESUMPTION
+check fails M_reentries_are_answered_before_the_commit -DEARLY_ANSWER
+
 model=quorum
 two=(-DCL=2 -DACQ=1 -DK=5 -DINIT=1)
 one=(-DCL=1 -DACQ=2 -DK=5 -DINIT=1)

@@ -3,7 +3,6 @@
 //! Its guards share one holder, which counts them and keeps their `max_hold`. An upgrade and a
 //! downgrade are steps of that holder. The lease stays so on any later node.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use super::tally;
 use crate::engine::seam::coordination::{Conditions, Ending, LeaseRequest, Target};
 use crate::error::{AcquireError, Cycle, TransactionError};
 use crate::node::client::holder::{Holder, State};
+use crate::node::client::lease_state::Entries;
 use crate::node::client::leases::Guard;
 use crate::node::client::tasks::race;
 use crate::node::client::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
@@ -21,29 +21,6 @@ use crate::node::wire::{Ask, Format, Item, Op};
 use crate::sync::Arc;
 use crate::table::FIRST_ENTRY;
 use crate::types::{FencingToken, Loss, Mode, Timestamp};
-
-/// The guards of such a lease.
-#[derive(Default)]
-pub(in crate::node::client) struct Entries {
-    /// The mode that each guard counts on, by its number.
-    modes: BTreeMap<u64, Mode>,
-    /// The end of the automatic renewal of each guard that has one.
-    renewals: BTreeMap<u64, Timestamp>,
-    is_upgrading: bool,
-    /// Set once a second entry was asked for, or an upgrade was given up.
-    tally: Option<Tally>,
-}
-
-#[derive(Clone, Copy, Default)]
-struct Tally {
-    /// Its shard counts the releases by token, and that is durable.
-    is_known: bool,
-    /// The number of the entries that were detached, and the mode that they need.
-    detached: u64,
-    mode: Option<Mode>,
-    /// The end of their automatic renewal.
-    renewed_until: Option<Timestamp>,
-}
 
 /// The automatic renewal that the entries of a lease have asked for.
 #[derive(Clone, Copy, PartialEq, Eq)]
