@@ -78,9 +78,7 @@ pub use self::log::{Change, LogBuilder, LogError, LogReplica, NextProposal, Prop
 use self::moves::ShardCounts;
 pub use self::served::Served;
 pub use self::shard::Shard;
-use crate::engine::seam::coordination::KeyOp;
-use crate::error::{AcquireError, BuildError, ValidateError};
-use crate::manager::remote::Wait;
+use crate::error::{AcquireError, BuildError};
 pub use crate::manager::{Durable, Flush};
 use crate::manager::{Lease, LockManager};
 use crate::queue::PlainRequest;
@@ -398,19 +396,17 @@ impl Node {
     ///
     /// [`NotServed`] if this node can't know the answer:
     ///
-    /// - The key's shard is not open. A [coordinating](NodeBuilder::coordinating) node blocks for
-    ///   the node of the key instead, and says [`Frozen`](ShardState::Frozen) if that does not
-    ///   answer.
+    /// - The key's shard is not open. This method asks no other node. On a
+    ///   [coordinating](NodeBuilder::coordinating) one, [`LockManager::holder`] and
+    ///   [`holder_async`](LockManager::holder_async) do.
     /// - It is [`Open`](ShardState::Open), but its term has lapsed. Another node may have granted
     ///   the key.
     /// - Under [`Routing::Ranges`], the [key of a range](crate::Space::key) does not tell its
     ///   shard. If the node has no such lock and does not serve all keys, the state is
     ///   [`Unrouted`](ShardState::Unrouted). Try to lock the range instead.
     pub fn holder(&self, key: impl ToKey) -> Result<Option<Holder>, NotServed> {
-        match self.ask_holders(KeyOp::Holder, &key) {
-            Some(found) => Ok(found?.pop()),
-            None => self.locks.read_known(&key, || self.locks.holder(&key)),
-        }
+        self.locks
+            .read_known(&key, || self.locks.longest_holder(self.key(&key)))
     }
 
     /// Returns all live leases of `key`, like [`LockManager::holders`].
@@ -419,8 +415,8 @@ impl Node {
     ///
     /// Those of [`holder`](Self::holder).
     pub fn holders(&self, key: impl ToKey) -> Result<Vec<Holder>, NotServed> {
-        self.ask_holders(KeyOp::Holders, &key)
-            .unwrap_or_else(|| self.locks.read_known(&key, || self.locks.holders(&key)))
+        self.locks
+            .read_known(&key, || self.locks.all_holders(self.key(&key)))
     }
 
     /// Does nothing, since a node has no reservation. It hides [`LockManager::resign`], so that the
@@ -429,18 +425,6 @@ impl Node {
                          `Journal::resign` or `Cluster::leave`")]
     pub fn resign(&self) {
         self.locks.resign();
-    }
-
-    /// Asks the node of the key for its leases, if this one coordinates and does not serve it.
-    fn ask_holders(&self, op: KeyOp, key: &impl ToKey) -> Option<Result<Vec<Holder>, NotServed>> {
-        let found = self.locks.ask(op, key, None, Wait::Block)?.holders_now();
-        Some(found.map_err(|error| match error {
-            ValidateError::NotServed { state, epoch } => NotServed { state, epoch },
-            _ => NotServed {
-                state: ShardState::Frozen,
-                epoch: 0,
-            },
-        }))
     }
 }
 

@@ -284,7 +284,7 @@ impl LockManager {
     pub async fn holder_async(&self, key: impl ToKey) -> Result<Option<Holder>, ValidateError> {
         match self.ask(KeyOp::Holder, &key, None, Wait::Yield) {
             Some(asked) => Ok(asked.holders().await?.pop()),
-            None => Ok(self.read_known(&key, || self.holder(&key))?),
+            None => Ok(self.read_known(&key, || self.longest_holder(self.key(&key)))?),
         }
     }
 
@@ -296,7 +296,7 @@ impl LockManager {
     pub async fn holders_async(&self, key: impl ToKey) -> Result<Vec<Holder>, ValidateError> {
         match self.ask(KeyOp::Holders, &key, None, Wait::Yield) {
             Some(asked) => asked.holders().await,
-            None => Ok(self.read_known(&key, || self.holders(&key))?),
+            None => Ok(self.read_known(&key, || self.all_holders(self.key(&key)))?),
         }
     }
 

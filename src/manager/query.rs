@@ -24,7 +24,7 @@ impl LockManager {
     ///
     /// A [coordinating](crate::node::NodeBuilder::coordinating) node blocks for the node of the
     /// key. If that does not answer, the result is `None`: to tell the two apart, call
-    /// [`Node::holder`](crate::Node::holder) or [`holder_async`](Self::holder_async).
+    /// [`holder_async`](Self::holder_async).
     #[must_use]
     pub fn holder(&self, key: impl ToKey) -> Option<Holder> {
         if let Some(asked) = self.ask(KeyOp::Holder, &key, None, Wait::Block) {
@@ -34,7 +34,7 @@ impl LockManager {
     }
 
     #[inline(never)]
-    fn longest_holder(&self, key: Key) -> Option<Holder> {
+    pub(crate) fn longest_holder(&self, key: Key) -> Option<Holder> {
         let engine = &*self.engine;
         let any = engine.name(key, Token::NONE);
         loop {
@@ -61,7 +61,7 @@ impl LockManager {
         self.all_holders(self.key(&key))
     }
 
-    fn all_holders(&self, key: Key) -> Vec<Holder> {
+    pub(crate) fn all_holders(&self, key: Key) -> Vec<Holder> {
         'again: loop {
             let mut holders = vec![];
             for seen in &self.all_live(key) {

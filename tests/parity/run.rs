@@ -234,7 +234,9 @@ impl<'w> Run<'w> {
             Step::Token(caller, pick, call) => self.by_token(caller, pick, call)?,
             Step::Key(caller, key, call) => self.by_key(caller, key, call),
             Step::Open(node, owner, ttl, delay) => {
-                let session = self.callers[node].session(owner, ttl.ttl()).unwrap();
+                // So that it does not end in the same instant as a lease.
+                let ttl = ttl.ttl().saturating_sub(Duration::from_millis(5));
+                let session = self.callers[node].session(owner, ttl).unwrap();
                 let delay = delay.map_or(Duration::ZERO, |time| time.delay());
                 self.sessions.push((session.lock_delay(delay), None));
             }

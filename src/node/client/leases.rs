@@ -81,7 +81,6 @@ impl Coordinator {
                 tokens = kept.map_err(Into::into).and(tokens);
             }
             match tokens {
-                Err(error @ AcquireError::Deadlock { .. }) => return Err(error),
                 _ if holder.is_session_over() => return Err(AcquireError::SessionOver),
                 // The node's part of the session has expired before a heartbeat has found it.
                 Err(AcquireError::Lapsed { .. } | AcquireError::SessionOver) => {}

@@ -16,7 +16,8 @@ fn a_client_finds_the_holder_of_a_key() {
     let lease = world.nodes[0].try_acquire(KEY, 7, TTL).unwrap();
     let locks: &LockManager = world.client();
     assert_eq!(locks.holder(KEY).unwrap().token, lease.token());
-    assert_eq!(world.client().holders(KEY).unwrap()[0].owner.0, 7);
+    assert_eq!(locks.holders(KEY)[0].owner.0, 7);
+    world.client().holder(KEY).unwrap_err();
 
     let mut waiting = locks.acquire(KEY, 8, TTL);
     assert!(poll(pin!(&mut waiting)).is_pending());
