@@ -94,6 +94,7 @@ const CROWD: usize = 8;
 
 /// Everything that an acquisition asks for.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Request {
     pub(crate) plain: PlainRequest,
     pub(crate) mode: Mode,

@@ -79,7 +79,7 @@ pub enum Routing {
     /// A shard is a range of keys, in the order of their bytes. An unsigned integer counts as 8
     /// bytes, big-endian. Tuples and negative integers belong to no shard. Nor do raw identities,
     /// unless they look like other keys: pass a UUID as a slice, `&id[..]`.
-    /// [Recipes](crate::recipes) make keys of their own, and so need another routing.
+    /// The keys of a [recipe](crate::recipes) can be routed for as long as a value of it lives.
     ///
     /// A grant searches the bounds of the shards. The node keeps the bytes of names that are longer
     /// than 15 bytes while they are in use, and those of about the last 8,192 leases that expired

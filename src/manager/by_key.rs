@@ -55,7 +55,7 @@ impl Named<'_> {
             reach.waits_for_journal || engine.forwarding().is_on()
         } else if shards.has_journal_at(position) {
             // This node may be deposed. Only a commit makes its answer true (I1).
-            reach.waits_for_journal
+            reach.waits_for_journal || coordinator.has_driven_logs()
         } else {
             // The guards on this node have to see the change. A refusal is the node's own.
             let _pin = shards.pin_given(self.key, Given::Bytes(position));

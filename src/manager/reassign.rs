@@ -64,6 +64,11 @@ impl LockManager {
                 deadline.map_err(|unchanged| renew_error(unchanged, token))
             }),
         }?;
+        if engine.coordinator().is_some() {
+            // No caller waits for this copy. It stops the coordinator's renewal, and tells its
+            // guards.
+            drop(self.ask(KeyOp::SetTtl(ttl), &key, Some(token), Wait::Yield));
+        }
         Ok(engine.time.start_of(deadline.min(term)))
     }
 

@@ -1,7 +1,7 @@
 //! A node's side of the seam to the core (`engine/seam.rs`).
 //!
 //! The engine owns the [`NodeState`], since guards and alarms have only the engine. The records and
-//! the coordinator have their sides in `holders/seam.rs` and `coordinator/seam.rs`.
+//! the coordinator have their sides in `holders/seam.rs` and `client/seam.rs`.
 
 use std::any::Any;
 use std::sync::OnceLock;

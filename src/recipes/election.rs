@@ -155,6 +155,9 @@ impl Election {
     /// This is an unclean end: a [lock-delay](Campaign::lock_delay) of the leader begins.
     /// [`LockManager::revoke`] does the same, but observers may then learn of it up to a second
     /// later.
+    ///
+    /// A coordinating node also says `None` if it gets no answer, although the term may have ended.
+    /// [`depose_async`](Self::depose_async) fails then.
     pub fn depose(&self) -> Option<Leader> {
         let revoked = self.locks.revoke(self.key).ok();
         self.announce();

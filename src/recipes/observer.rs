@@ -174,6 +174,9 @@ impl Observer {
     /// can't grant leases. Call it again once
     /// [`wait_for_authority`](crate::LockManager::wait_for_authority) returns `true`.
     ///
+    /// On a coordinating node, [`AcquireError::Unanswered`] if the node of the key does not answer.
+    /// That may come at once, so pause before the next call.
+    ///
     /// # Cancel safety
     ///
     /// The future may be dropped at any time. The next one reports the same change.

@@ -55,8 +55,9 @@ const BLOCK: u64 = 32;
 /// A pool of shards, each of which is owned by one member at a time.
 ///
 /// Its workers share one manager, or are on [coordinating](crate::node::NodeBuilder::coordinating)
-/// nodes. There each call blocks for other nodes, and has a form for tasks. To spread the shards of
-/// a [`Node`](crate::node::Node) over machines, use a [`Cluster`](crate::node::cluster::Cluster).
+/// nodes. There its calls block for other nodes. Those that change something have a form for
+/// tasks, and a query without an answer finds nothing. To spread the shards of a
+/// [`Node`](crate::node::Node) over machines, use a [`Cluster`](crate::node::cluster::Cluster).
 ///
 /// Members can join and leave at any time. Each member calls [`rebalance`](Member::rebalance) and
 /// [`keep_alive`](Member::keep_alive) regularly, and the shards spread evenly. Once every member

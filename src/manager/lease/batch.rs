@@ -110,7 +110,7 @@ impl<'m> Lease<'m> {
         for mut lease in leases {
             match lease.begin_release() {
                 Release::Done(answer) => answers.push(answer),
-                release => {
+                release @ Release::Remote(..) => {
                     forwarded.push((answers.len(), release, lease));
                     answers.push(Ok(()));
                 }

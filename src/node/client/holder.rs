@@ -88,6 +88,8 @@ pub(super) struct State {
     /// The key of a single lease, and the number of its first guard.
     pub(super) listing: Option<(Target, u64)>,
     pub(super) whole: Option<Whole>,
+    /// The other entries of its lease that this node has detached, and not released by token.
+    pub(super) detached_others: u32,
     /// The number of the changes of a lease's mode.
     pub(super) changes: u64,
     /// Its node has the lease in its part of the session.
@@ -230,6 +232,7 @@ impl Coordinator {
             longest_ttl: ttl,
             listing: None,
             whole: None,
+            detached_others: 0,
             changes: 0,
             is_in_part: false,
             early_loss: Loss::Revoked,

@@ -204,11 +204,16 @@ impl Coordinator {
             (KeyOp::Revoke, Ok(_)) => self.refresh_guards(key, None).await,
             (KeyOp::Release, Ok(_) | Err(KeyFailure::Unanswered)) => {
                 let guards = self.guards_of(key, Some(item.token));
+                let mut is_for_other = false;
+                for guard in &guards {
+                    let mut state = guard.state.lock();
+                    is_for_other |= state.detached_others > 0 || state.has_tally();
+                    state.detached_others = state.detached_others.saturating_sub(1);
+                }
                 if result.is_ok() {
                     self.confirm_as(&guards, Loss::Released).await;
-                } else if let [only] = &guards[..]
-                    && !only.state.lock().has_tally()
-                {
+                } else if let ([only], false) = (&guards[..], is_for_other) {
+                    // The release may have freed the key (I1).
                     only.lose(Loss::Released);
                 }
             }

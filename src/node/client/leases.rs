@@ -203,6 +203,10 @@ impl Drop for Holder {
 }
 
 impl State {
+    fn names_entry(&self) -> bool {
+        self.locks.iter().any(|(item, _)| item.names_entry)
+    }
+
     /// From now on, the calls for its one lease name that entry, or else the one that they have.
     pub(super) fn name_entry(&mut self, entry: Option<u64>) -> Option<Item> {
         let (item, _) = self.locks.only()?;
@@ -292,17 +296,25 @@ impl Guard {
         self.holder.state.lock().entries.is_some()
     }
 
-    /// The other guards of the lease no longer count on what this one has added to it.
-    fn withdraw_from_others(&self) {
-        let state = self.holder.state.lock();
-        let (Some(_), Some((target, _))) = (state.whole, &state.listing) else {
-            return;
+    /// The holders of the other entries of its lease on this node.
+    fn others(&self) -> Vec<Arc<Holder>> {
+        let holder = &self.holder;
+        let state = holder.state.lock();
+        let Some(lease) = state.locks.last().filter(|_| state.names_entry()) else {
+            return vec![];
         };
-        let key = target.key;
         drop(state);
-        for other in self.holder.coordinator.leases_of(key, self.holder.owner) {
+        let mut others = holder.coordinator.leases_of(lease.key, holder.owner);
+        others.retain(|other| !Arc::ptr_eq(other, holder));
+        others
+    }
+
+    /// No guard of the lease counts any longer on what this one has added to it.
+    fn withdraw_from_others(&self) {
+        for other in self.others() {
             other.state.lock().whole = None;
         }
+        self.holder.state.lock().whole = None;
     }
 
     /// Gives up the guard, and keeps its entry.
@@ -314,6 +326,10 @@ impl Guard {
         if holder.guarded_reentry().is_some() {
             let items = holder.state.lock().locks.items();
             holder.give_up(Op::Lease(LeaseOp::Detach), items);
+        }
+        for other in self.others() {
+            let mut state = other.state.lock();
+            state.detached_others = state.detached_others.saturating_add(1);
         }
         holder.detach();
     }

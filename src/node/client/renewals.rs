@@ -156,7 +156,9 @@ impl Coordinator {
             Arc::clone(&this).start(Box::pin(async move {
                 // Each has noted its result.
                 let _ = this.confirm_each(&holders, ttl, || ()).await;
-                holders.iter().for_each(|holder| holder.schedule());
+                for holder in &holders {
+                    holder.schedule();
+                }
             }));
         }
     }

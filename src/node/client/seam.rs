@@ -1,5 +1,6 @@
 //! The calls of guards. `engine/seam/coordination.rs` describes them.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Coordinator;
@@ -20,6 +21,10 @@ use crate::types::{FencingToken, HolderId, Interval, Key, Mode, OwnerId, Timesta
 impl Coordination for Arc<Coordinator> {
     fn patience(&self) -> Duration {
         Coordinator::patience(self)
+    }
+
+    fn has_driven_logs(&self) -> bool {
+        self.has_driven_logs.load(Ordering::Relaxed)
     }
 
     fn begin(&self, owner: OwnerId, ttl: Duration) -> Arc<dyn RemoteTransaction> {

@@ -67,14 +67,16 @@ pub(super) struct Book {
     pub(super) waiting: BTreeSet<(Key, HolderId)>,
     /// The holders of further entries in leases (`reentries.rs`). Some may have ended.
     pub(super) reentries: BTreeSet<(Key, HolderId)>,
-    /// The holders whose receipts were written here (`receipts.rs`), each with its key and the name
-    /// of that. Some may have ended.
-    pub(super) decided: BTreeMap<HolderId, (Key, Option<Arc<[u8]>>)>,
+    /// The holders whose receipts were written here (`receipts.rs`). Some may have ended.
+    pub(super) decided: BTreeMap<HolderId, NamedKey>,
     /// The holders of sets that have asked for each key (`bonds.rs`). Some may have ended.
     pub(super) sets: BTreeSet<(Key, HolderId)>,
     /// `None` without a journal.
     pub(super) notes: Option<Box<Notes>>,
 }
+
+/// A key, with the bytes of its name if it needs them to be routed.
+type NamedKey = (Key, Option<Arc<[u8]>>);
 
 /// What tells the position of a new lock.
 pub(super) enum Place<'s> {

@@ -81,6 +81,7 @@ pub(super) struct Scope<'s> {
 }
 
 /// See the head of this file.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Call<'c> {
     pub(super) engine: &'c Engine,
     pub(super) holders: &'c Holders,

@@ -161,3 +161,14 @@ fn a_watch_does_not_count_on_the_entry_of_another_node() {
     world.pass(TTL + STEP);
     assert_eq!(lost.now(), Some(Loss::Expired));
 }
+
+#[test]
+fn set_ttl_on_the_leader_stops_its_automatic_renewal() {
+    let world = World::new(true);
+    let leader = &world.nodes[0];
+    let request = leader.acquire("a", 1, TTL).auto_renew(100 * TTL);
+    let token = world.run(request).unwrap().detach();
+    leader.set_ttl("a", token, TTL).unwrap();
+    world.pass(TTL + 2 * STEP);
+    assert_eq!(world.locks(), 0);
+}

@@ -380,7 +380,7 @@ impl Guard {
         }
         drop(state);
         let own = Arc::clone(holder);
-        let weaken = move || async move {
+        let change = move || async move {
             let replaced = match weaker {
                 Some(item) => own.replace_steps(item).await,
                 None => Ok(()),
@@ -391,7 +391,7 @@ impl Guard {
         };
         Ok(holder
             .coordinator
-            .spawn(Err(TransactionError::Closed), weaken))
+            .spawn(Err(TransactionError::Closed), change))
     }
 
     /// Gives the lease a stronger mode, and returns its token.
