@@ -203,19 +203,7 @@ impl Coordinator {
         match (op, result) {
             (KeyOp::Revoke, Ok(_)) => self.refresh_guards(key, None).await,
             (KeyOp::Release, Ok(_) | Err(KeyFailure::Unanswered)) => {
-                let guards = self.guards_of(key, Some(item.token));
-                let mut is_for_other = false;
-                for guard in &guards {
-                    let mut state = guard.state.lock();
-                    is_for_other |= state.detached_others > 0 || state.has_tally();
-                    state.detached_others = state.detached_others.saturating_sub(1);
-                }
-                if result.is_ok() {
-                    self.confirm_as(&guards, Loss::Released).await;
-                } else if let ([only], false) = (&guards[..], is_for_other) {
-                    // The release may have freed the key (I1).
-                    only.lose(Loss::Released);
-                }
+                self.note_release(key, item.token, result.is_ok()).await;
             }
             (KeyOp::SetTtl(_), Ok(_) | Err(KeyFailure::Unanswered)) => {
                 for guard in self.guards_of(key, Some(item.token)) {
@@ -230,21 +218,44 @@ impl Coordinator {
         }
     }
 
+    /// Lets the guards of a lease see a release by token, which may have had no answer.
+    async fn note_release(&self, key: Key, token: Token, is_answered: bool) {
+        let mut guards = self.guards_of(key, Some(token));
+        // With a tally, it ends no entry of a guard.
+        guards.retain(|guard| !guard.state.lock().has_tally());
+        let mut is_for_other = false;
+        for guard in &guards {
+            let mut state = guard.state.lock();
+            is_for_other |= state.detached_others > 0;
+            state.detached_others = state.detached_others.saturating_sub(1);
+        }
+        let is_checked = is_answered && self.confirm_as(&guards, Loss::Released).await;
+        if let ([only], false) = (&guards[..], is_checked || is_for_other) {
+            // The release may have freed the key (I1).
+            only.lose(Loss::Released);
+        }
+    }
+
     /// Checks this node's leases on the key that have that token, or any.
     pub(super) async fn refresh_guards(&self, key: Key, token: Option<Token>) {
         let guards = self.guards_of(key, token);
         self.confirm_as(&guards, Loss::Revoked).await;
     }
 
-    /// Checks these leases. One that is over before its deadline has ended in that way.
-    async fn confirm_as(&self, guards: &[Arc<GuardHolder>], loss: Loss) {
+    /// Checks these leases. One that is over before its deadline has ended in that way. False if
+    /// their node does not answer soon: the caller has its result, and must not wait for that.
+    async fn confirm_as(&self, guards: &[Arc<GuardHolder>], loss: Loss) -> bool {
+        if guards.is_empty() {
+            return true;
+        }
         for guard in guards {
             guard.state.lock().early_loss = loss;
         }
-        // Each has noted its result.
-        let _ = self.confirm_each(guards, None, || ()).await;
+        let check = Box::pin(self.confirm_each(guards, None, || ()));
+        let checked = self.within(self.patience() / 4, check).await;
         for guard in guards {
             guard.state.lock().early_loss = Loss::Revoked;
         }
+        matches!(checked, Some(Ok(_)))
     }
 }
