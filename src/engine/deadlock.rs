@@ -158,7 +158,7 @@ impl Detector {
     }
 
     /// Whether every acquisition that waits looks for a cycle. Transactions do in any case.
-    pub(super) fn is_on(&self) -> bool {
+    pub(crate) fn is_on(&self) -> bool {
         self.policy.max_depth > 0
     }
 
@@ -205,7 +205,8 @@ impl Detector {
                 candidate.standing.begun = waiter.number();
             }
             // Without detection, other acquisitions do not expect to fail.
-            let may_fail = self.is_on() || waiter.request.work.is_some();
+            let is_transaction = waiter.request.work.is_some() && !candidate.standing.is_spared;
+            let may_fail = self.is_on() || is_transaction;
             candidates.push(may_fail.then_some(candidate));
         }
         let wanted = Candidate::of(&cycle[0]).standing.rule;

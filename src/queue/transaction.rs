@@ -142,6 +142,8 @@ pub(crate) struct Standing {
     pub(crate) begun: u64,
     pub(crate) locks: usize,
     pub(crate) was_restarted: bool,
+    /// It acquires leases, so it expects to fail only where each acquisition looks for cycles.
+    pub(crate) is_spared: bool,
     /// For a cycle that it closes.
     pub(crate) rule: Victim,
 }

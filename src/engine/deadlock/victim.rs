@@ -26,6 +26,7 @@ impl Candidate {
                 begun: age.number.unwrap_or_else(|| waiter.number()),
                 locks: work.map_or(0, |work| work.locks),
                 was_restarted: age.was_restarted,
+                is_spared: false,
                 rule: Victim::default(),
             }),
         }

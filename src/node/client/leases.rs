@@ -460,6 +460,10 @@ impl Guard {
             }
         };
         holder.end_call(&op, &items, &outcomes)?;
+        // The reply may be so old that the key has another holder.
+        if holder.state.lock().until <= coordinator.now() {
+            Box::pin(holder.confirm(None)).await?;
+        }
         ScopeGuard::into_inner(unfinished);
         self.adopt(items[0].token, lease.token, own.join(mode).join(lease.mode));
         Ok(true)

@@ -6,7 +6,7 @@ use std::task::Poll;
 
 use super::deadlock::{Detection, News};
 use super::delivery::{Call, Outcome};
-use super::holder::{Holder, State};
+use super::holder::{Holder, Kind, State};
 use super::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
 use crate::engine::seam::coordination::Boxed;
 use crate::error::AcquireError;
@@ -24,6 +24,7 @@ impl Holder {
             begun: self.coordinator.stamps.at(self.begun).0,
             locks: state.locks.len(),
             was_restarted: state.restarts > 0,
+            is_spared: matches!(self.kind, Kind::Lease { .. }),
             rule: self.coordinator.victim,
         };
         state.waited.turn_for(item, state.restarts, standing)

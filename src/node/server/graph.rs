@@ -126,6 +126,7 @@ impl Serving<'_> {
             age, mut standing, ..
         } = Candidate::of(waiter);
         standing.rule = self.engine.detector.rule_for(standing.rule);
+        standing.is_spared &= !self.engine.detector.is_on();
         let mut bytes = WAIT_BYTES + own.address.place.start().len();
         let mut wait = Wait {
             id,

@@ -3,7 +3,7 @@
 //! A *stamp* is a time of the cluster (`client/stamps.rs`), in eight bytes.
 //!
 //! - turn: step, option of a stamp and a byte for its pause, standing
-//! - standing: stamp, locks, flag "restarted", rule for victims from 0 to 2
+//! - standing: stamp, locks, a byte of 1 "restarted" and 2 "spared", rule for victims from 0 to 2
 //! - acknowledgement: two stamps, flags "needs a search" and "needs a copy"
 //! - search: stamp, then 0 announce, address, most waits; 1 follow, most waits; 2 confirm; 3 break,
 //!   step, option of the next member's id and token, stamp, option of a cycle; 4 report, cycle
@@ -170,7 +170,8 @@ impl Writer {
             Victim::Youngest => 1,
             Victim::FewestLocks => 2,
         };
-        self.put([standing.was_restarted.into(), rule]);
+        let flags = u8::from(standing.was_restarted) | u8::from(standing.is_spared) << 1;
+        self.put([flags, rule]);
     }
 
     pub(super) fn turn(&mut self, turn: &Turn) {
@@ -265,10 +266,13 @@ impl Reader<'_> {
     }
 
     fn standing(&mut self) -> Option<Standing> {
+        let (begun, locks) = (self.hash()?, self.count(usize::MAX)?);
+        let [flags] = self.take().filter(|&[flags]| flags < 4)?;
         Some(Standing {
-            begun: self.hash()?,
-            locks: self.count(usize::MAX)?,
-            was_restarted: self.is_set()?,
+            begun,
+            locks,
+            was_restarted: flags & 1 != 0,
+            is_spared: flags & 2 != 0,
             rule: match self.take()? {
                 [0] => Victim::Requester,
                 [1] => Victim::Youngest,

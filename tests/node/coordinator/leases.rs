@@ -393,3 +393,44 @@ fn a_late_copy_of_its_request_does_not_undo_a_downgrade() {
     let held = world.nodes[1].validate("k", lease.token()).unwrap();
     assert_eq!((held.mode, held.token), (Mode::Shared, lease.token()));
 }
+
+#[test]
+fn an_upgrade_whose_reply_is_taken_after_its_deadline_fails() {
+    let world = World::instant();
+    let share = |owner| world.client().acquire("k", owner, TTL).shared().try_now();
+    let (mut lease, other) = (share(1).unwrap(), share(2).unwrap());
+    let token = lease.token();
+    let mut upgrade = pin!(lease.upgrade(TTL));
+    assert!(poll(upgrade.as_mut()).is_pending());
+    other.release().unwrap();
+    world.pass(2 * TTL);
+    let next = world.client().try_acquire("k", 3, TTL).unwrap();
+    assert_eq!(world.run(upgrade), Err(AcquireError::Lapsed { token }));
+    assert!(next.is_live());
+}
+
+#[test]
+fn in_a_cycle_across_nodes_the_transaction_fails_and_not_the_set() {
+    let world = World::instant();
+    let client = world.client();
+    let order = |key: &&str| client.key(*key);
+    let mut keys = ["a", "x"];
+    keys.sort_by_key(order);
+    let mut work = client.transaction(1, TTL);
+    work.try_lock(keys[1], Mode::Exclusive).unwrap();
+    // The set is the younger one, and closes the cycle when it gets its first key.
+    let first = client.try_acquire(keys[0], 9, TTL).unwrap();
+    let mut set = pin!(client.acquire_all(keys, 2, TTL));
+    assert!(poll(set.as_mut()).is_pending());
+    let mut waits = Box::pin(work.lock(keys[0], Mode::Exclusive));
+    assert!(poll(waits.as_mut()).is_pending());
+    first.release().unwrap();
+    let failure = world.run(std::future::poll_fn(|context| {
+        assert!(set.as_mut().poll(context).is_pending(), "the set waits on");
+        waits.as_mut().poll(context)
+    }));
+    assert!(matches!(failure, Err(AcquireError::Deadlock { .. })));
+    drop(waits);
+    drop(work);
+    assert!(world.run(set).unwrap().is_live());
+}

@@ -180,7 +180,8 @@ pub(super) fn remedy(cycle: &[Member]) -> Remedy {
             owner: wait.id.owner(),
             standing: wait.standing,
         };
-        let candidates: Vec<_> = waits.clone().map(candidate).map(Some).collect();
+        let may_fail = |wait: &Wait| (!wait.standing.is_spared).then(|| candidate(wait));
+        let candidates: Vec<_> = waits.clone().map(may_fail).collect();
         let victim = choose(cycle[0].wait.standing.rule, &candidates);
         let mut waits: Vec<_> = waits.map(|own| (own.id.owner(), own.key)).collect();
         waits.rotate_left(victim);
