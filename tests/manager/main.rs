@@ -1,6 +1,7 @@
 //! A `LockManager`, and what is built on one.
 
 mod checkpoints;
+mod coordinated;
 mod leases;
 mod queues;
 mod recipes;

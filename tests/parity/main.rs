@@ -134,7 +134,7 @@ fn a_cluster_gives_the_answers_of_one_manager() {
         .into_iter()
         .filter(|&own| own != Difference::Replies);
     events.extend(usual.map(Difference::name));
-    seeds::simulate(100, &events, |seed| {
+    seeds::simulate(1000, &events, |seed| {
         let mut rng = fastrand::Rng::with_seed(seed).fork();
         let setting = Setting::random(&mut rng);
         let steps = program::random(&mut rng);

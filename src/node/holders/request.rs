@@ -692,7 +692,9 @@ impl Call<'_> {
         }
         if let Some(terms) = &queueing.terms {
             self.take_terms(&mut request, terms)?;
-            if terms.conditions.replaces {
+            // Only a plain lease can replace others. No coordinator asks for more.
+            let is_plain = place.is_none() && request.upgrade.is_none() && request.fits_table();
+            if terms.conditions.replaces && is_plain && request.mode == Mode::Exclusive {
                 return Ok(Entered::Granted(self.engine.requests().replace(&request)?));
             }
         }

@@ -424,6 +424,7 @@ fn in_a_cycle_across_nodes_the_transaction_fails_and_not_the_set() {
     assert!(poll(set.as_mut()).is_pending());
     let mut waits = Box::pin(work.lock(keys[0], Mode::Exclusive));
     assert!(poll(waits.as_mut()).is_pending());
+    world.pass(TTL / 10);
     first.release().unwrap();
     let failure = world.run(std::future::poll_fn(|context| {
         assert!(set.as_mut().poll(context).is_pending(), "the set waits on");

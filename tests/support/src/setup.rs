@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
-use tenure::node::{Export, Span};
+use tenure::node::{Export, Routing, Span};
 use tenure::{Builder, FencingToken, Key, Lease, LockManager, ManualClock, Node, ToKey};
 
 pub const SECOND: Duration = Duration::from_secs(1);
 pub const HOUR: Duration = Duration::from_secs(3600);
+
+/// With this variable, [`manual`] gives the manager of a coordinating node, and prints the name.
+pub const COORDINATED: &str = "TENURE_TEST_COORDINATED";
 
 pub fn on(clock: &ManualClock) -> Builder {
     LockManager::builder().clock(clock.clone()).driver(false)
@@ -19,8 +22,25 @@ pub fn manual() -> (LockManager, ManualClock) {
 
 pub fn manual_with(builder: Builder) -> (LockManager, ManualClock) {
     let clock = ManualClock::new();
-    let manager = builder.clock(clock.clone()).driver(false).build();
-    (manager.expect("these options are in order"), clock)
+    let builder = builder.clock(clock.clone()).driver(false);
+    if std::env::var_os(COORDINATED).is_some() {
+        return (coordinating(builder), clock);
+    }
+    (builder.build().expect("these options are in order"), clock)
+}
+
+/// The manager of a coordinating node. It has three shards, so that one `advance` serves all.
+fn coordinating(locks: Builder) -> LockManager {
+    let node = Node::builder("tests", Routing::Hashed { slots: 3 }).locks(locks);
+    let node = node
+        .coordinating()
+        .build()
+        .expect("a node has these options");
+    for slot in 0..3 {
+        node.open(slot..slot + 1, 1).unwrap();
+    }
+    println!("{COORDINATED}");
+    LockManager::clone(&node)
 }
 
 /// With a capacity of so many leases.
