@@ -160,7 +160,10 @@ fn a_keep_alive_and_the_death_of_a_session_agree() {
                 assert!(lease.is_live(), "round {round}");
                 assert_eq!(session.deadline(), deadline);
             }
-            Err(_) => assert!(!lease.is_live() && manager.holder(round).is_none()),
+            Err(_) => {
+                assert!(!lease.is_live(), "round {round}");
+                assert_eq!(manager.holder(round), None);
+            }
         }
     }
 }
