@@ -1,7 +1,7 @@
 //! Answers in a form that two managers can share: a token is the number of its first appearance,
 //! and a time is the number of ticks that are left.
 
-use std::fmt::Debug;
+use std::fmt::{Debug, Write};
 use std::time::Duration;
 
 use tenure::{FencingToken, Holder, Key};
@@ -53,7 +53,7 @@ impl Tokens {
 
 impl Writer<'_> {
     pub(crate) fn text(&mut self, text: impl Debug) -> &mut Self {
-        self.answer.text += &format!("{text:?} ");
+        write!(self.answer.text, "{text:?} ").unwrap();
         self
     }
 

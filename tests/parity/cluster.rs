@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use tenure::node::{Forwarded, LogReplica, Node, Routing, Span};
-use tenure::{Builder, HashSeed, Key, LockManager, ToKey};
+use tenure::{Builder, LockManager};
+use tenure_test_support::simulator::layout::Name;
 
 use crate::program::Reshape;
 
@@ -47,33 +48,6 @@ impl Setting {
             has_logs,
             has_member: !has_logs && rng.bool(),
         }
-    }
-}
-
-/// A key as a program names it.
-#[derive(Clone, Copy)]
-pub(crate) enum Name {
-    Text(&'static str),
-    InSlot(Key),
-}
-
-impl ToKey for Name {
-    fn to_key(&self, seed: &HashSeed) -> Key {
-        match self {
-            Self::Text(text) => text.to_key(seed),
-            Self::InSlot(key) => *key,
-        }
-    }
-
-    fn key_bytes(&self) -> Option<&[u8]> {
-        match self {
-            Self::Text(text) => Some(text.as_bytes()),
-            Self::InSlot(_) => None,
-        }
-    }
-
-    fn is_key_identity(&self) -> bool {
-        matches!(self, Self::InSlot(_))
     }
 }
 
@@ -130,12 +104,12 @@ impl Network {
     }
 
     fn receive(self: &Arc<Self>, call: Forwarded) {
-        let serves = |node: &&Node| {
+        let has_span = |node: &&Node| {
             node.shards()
                 .iter()
                 .any(|own| own.span.contains(call.span()))
         };
-        let server = self.nodes.iter().find(serves).unwrap_or(&self.nodes[0]);
+        let server = self.nodes.iter().find(has_span).unwrap_or(&self.nodes[0]);
         let network = Arc::downgrade(self);
         let bytes = call.bytes().to_vec();
         let reply = move |bytes| post(&network, Message::Answer(call, bytes));
@@ -220,7 +194,7 @@ impl Cluster {
             Routing::Caller { slots } => {
                 Name::InSlot(self.network.nodes[0].shard(at * 5 % slots).key(name))
             }
-            _ => Name::Text(name),
+            _ => Name::Text(name.to_owned()),
         };
         (0..).zip(NAMES).map(name).collect()
     }

@@ -60,7 +60,9 @@ impl Both<'_> {
             }
             Step::Reshape(change) => {
                 notes.extend(self.cluster.reshape(change));
-                SETTLING.into_iter().for_each(|millis| self.pass(millis));
+                for millis in SETTLING {
+                    self.pass(millis);
+                }
                 self.pass(TICK - SETTLING.iter().sum::<u64>());
             }
             _ => {

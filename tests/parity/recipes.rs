@@ -78,7 +78,7 @@ impl Recipes {
     pub(crate) fn observe(&self, log: &mut Log) {
         for (_, last) in &self.observers {
             log.write("Observer::changed", Some(ELECTION), |out| {
-                write_leader(out, *last)
+                write_leader(out, *last);
             });
         }
     }
@@ -98,19 +98,19 @@ impl Recipes {
             }
             RecipeCall::Leader if awaits => {
                 log.write("leader", key, |out| {
-                    write_leader(out, now(election.leader_async()).unwrap())
+                    write_leader(out, now(election.leader_async()).unwrap());
                 });
             }
             RecipeCall::Leader => {
-                log.write("leader", key, |out| write_leader(out, election.leader()))
+                log.write("leader", key, |out| write_leader(out, election.leader()));
             }
             RecipeCall::Depose if awaits => {
                 log.write("depose", key, |out| {
-                    write_leader(out, now(election.depose_async()).unwrap())
+                    write_leader(out, now(election.depose_async()).unwrap());
                 });
             }
             RecipeCall::Depose => {
-                log.write("depose", key, |out| write_leader(out, election.depose()))
+                log.write("depose", key, |out| write_leader(out, election.depose()));
             }
             RecipeCall::Observe => self.observers.push((election.observe(), None)),
             RecipeCall::KeepLeading(pick) => {

@@ -11,9 +11,10 @@ use std::time::Duration;
 use tenure::{
     AcquireError, Lease, LockManager, Lost, MultiLease, Savepoint, Session, Timestamp, Transaction,
 };
+use tenure_test_support::simulator::layout::Name;
 
 use crate::answer::{Answer, Tokens, Writer};
-use crate::cluster::{NAMES, Name};
+use crate::cluster::NAMES;
 use crate::program::{
     Caller, GuardCall, KeyCall, Pick, Request, SHORTEST, SessionCall, SetCall, Step, Time,
     TokenCall, TransactionCall,
@@ -115,7 +116,7 @@ impl Log {
         result: &Result<T, E>,
     ) {
         self.write(call, key, |out| {
-            out.result(result, |out, value| _ = out.text(value))
+            out.result(result, |out, value| _ = out.text(value));
         });
     }
 
@@ -128,7 +129,7 @@ impl Log {
     ) {
         self.write(call, key, |out| {
             out.result(result, |out, end| {
-                _ = out.time(end.saturating_duration_since(now))
+                _ = out.time(end.saturating_duration_since(now));
             });
         });
     }
@@ -210,7 +211,7 @@ impl<'w> Run<'w> {
     }
 
     pub(crate) fn is_in_set(&self, key: usize) -> bool {
-        let key = self.callers[0].key(self.keys[key]);
+        let key = self.callers[0].key(&self.keys[key]);
         self.sets.iter().any(|(set, _)| set.token(key).is_some())
     }
 
@@ -237,14 +238,14 @@ impl<'w> Run<'w> {
                 // So that it does not end in the same instant as a lease.
                 let ttl = ttl.ttl().saturating_sub(Duration::from_millis(5));
                 let session = self.callers[node].session(owner, ttl).unwrap();
-                let delay = delay.map_or(Duration::ZERO, |time| time.delay());
+                let delay = delay.map_or(Duration::ZERO, Time::delay);
                 self.sessions.push((session.lock_delay(delay), None));
             }
             Step::Session(awaits, pick, call) => {
                 self.on_session(awaits, index(pick, self.sessions.len())?, call);
             }
             Step::AcquireAll(node, keys, owner, ttl) => {
-                self.acquire_all(node, keys, owner, ttl.ttl())
+                self.acquire_all(node, keys, owner, ttl.ttl());
             }
             Step::Set(pick, call) => self.on_set(index(pick, self.sets.len())?, call),
             Step::Begin(node, owner, ttl) => {
@@ -336,9 +337,9 @@ impl<'w> Run<'w> {
             .session
             .and_then(|pick| index(pick, self.sessions.len()));
         let mut acquire = match session {
-            Some(at) => self.sessions[at].0.acquire(self.keys[key]),
+            Some(at) => self.sessions[at].0.acquire(&self.keys[key]),
             None => {
-                self.callers[caller.node].acquire(self.keys[key], request.owner, request.ttl.ttl())
+                self.callers[caller.node].acquire(&self.keys[key], request.owner, request.ttl.ttl())
             }
         };
         acquire = acquire.mode(request.mode);
@@ -435,7 +436,7 @@ impl<'w> Run<'w> {
     ) -> Option<()> {
         let (at, token) = self.lease_of(pick)?;
         let locks = self.callers[node];
-        let key = self.keys[at];
+        let key = &self.keys[at];
         let now = self.now();
         let (call, deadline) = match call {
             TokenCall::Renew(ttl) => (
@@ -487,7 +488,7 @@ impl<'w> Run<'w> {
 
     fn by_key(&mut self, Caller { node, awaits }: Caller, at: usize, call: KeyCall) {
         let locks = self.callers[node];
-        let key = self.keys[at];
+        let key = &self.keys[at];
         let named = (at, locks.key(key));
         match call {
             KeyCall::Holder => {
@@ -508,7 +509,9 @@ impl<'w> Run<'w> {
                     locks.holders(key)
                 };
                 self.log.write("holders", Some(at), |out| {
-                    holders.iter().for_each(|own| _ = out.holder(named, own));
+                    for own in &holders {
+                        out.holder(named, own);
+                    }
                 });
             }
             KeyCall::Revoke => {
@@ -563,7 +566,7 @@ impl<'w> Run<'w> {
 
     fn acquire_all(&mut self, node: usize, keys: [usize; 2], owner: u64, ttl: Duration) {
         let locks = self.callers[node];
-        let names = keys.map(|at| self.keys[at]);
+        let names = keys.map(|at| &self.keys[at]);
         let answer = locks
             .acquire_all(names, owner, ttl)
             .wait_timeout(Duration::ZERO);
@@ -604,13 +607,13 @@ impl<'w> Run<'w> {
         let (transaction, node, savepoints) = &mut self.transactions[at];
         let log = &mut self.log;
         match call {
-            TransactionCall::Lock(key, mode) => match transaction.try_lock(self.keys[key], mode) {
+            TransactionCall::Lock(key, mode) => match transaction.try_lock(&self.keys[key], mode) {
                 Ok(token) => log.write("try_lock", Some(key), |out| _ = out.token(key, token)),
                 Err(error) => log.refusal("try_lock", key, &error),
             },
             TransactionCall::LockAll(keys, mode) => {
                 let answer = transaction
-                    .lock_all(keys.map(|key| (self.keys[key], mode)))
+                    .lock_all(keys.map(|key| (&self.keys[key], mode)))
                     .try_now();
                 log.write("lock_all", None, |out| {
                     out.result(&answer, |out, tokens| {
@@ -631,10 +634,10 @@ impl<'w> Run<'w> {
                 log.result("a range", None, &answer.map(drop));
             }
             TransactionCall::Unlock(key) => {
-                log.result("unlock", Some(key), &transaction.unlock(self.keys[key]));
+                log.result("unlock", Some(key), &transaction.unlock(&self.keys[key]));
             }
             TransactionCall::Savepoint => savepoints.push(transaction.savepoint()),
-            TransactionCall::Rollback => _ = transaction.rollback_to(savepoints.pop()?),
+            TransactionCall::Rollback => transaction.rollback_to(savepoints.pop()?),
             TransactionCall::KeepAlive => {
                 let kept = transaction.keep_alive().map(|end| end.unwrap_or(now));
                 log.deadline(("Transaction::keep_alive", None), &kept, now);

@@ -155,15 +155,10 @@ fn a_keep_alive_and_the_death_of_a_session_agree() {
             manager.advance();
             renewer.join().expect("no panic")
         });
+        assert_eq!(lease.is_live(), kept.is_ok(), "round {round}");
         match kept {
-            Ok(deadline) => {
-                assert!(lease.is_live(), "round {round}");
-                assert_eq!(session.deadline(), deadline);
-            }
-            Err(_) => {
-                assert!(!lease.is_live(), "round {round}");
-                assert_eq!(manager.holder(round), None);
-            }
+            Ok(deadline) => assert_eq!(session.deadline(), deadline),
+            Err(_) => assert_eq!(manager.holder(round), None),
         }
     }
 }

@@ -86,7 +86,9 @@ fn with_failover<T>(world: &Arc<World>, has_committed: bool, call: impl Future<O
     let mut call = pin!(call);
     assert!(poll(call.as_mut()).is_pending());
     let requests = world.take();
-    requests.iter().for_each(|request| world.deliver(request));
+    for request in &requests {
+        world.deliver(request);
+    }
     if has_committed {
         world.commit();
     }

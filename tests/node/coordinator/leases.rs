@@ -389,7 +389,9 @@ fn a_late_copy_of_its_request_does_not_undo_a_downgrade() {
     let copies = world.take();
     let mut lease = world.run(request).unwrap();
     world.run(lease.downgrade_async()).unwrap();
-    copies.iter().for_each(|copy| world.deliver(copy));
+    for copy in &copies {
+        world.deliver(copy);
+    }
     let held = world.nodes[1].validate("k", lease.token()).unwrap();
     assert_eq!((held.mode, held.token), (Mode::Shared, lease.token()));
 }
