@@ -1,9 +1,9 @@
 //! Recipes for common uses of leases: leader election, shard ownership, a lock on a majority of
 //! nodes, and operations that run once.
 //!
-//! All are built on the leases of a [`LockManager`], so each is also an example for a recipe of
-//! your own. Their values own a handle of the manager: they can be stored, sent to other threads
-//! and held across `.await`, and they keep the manager running.
+//! All are built on the leases of a [`LockManager`](crate::LockManager), so each is also an example
+//! for a recipe of your own. Their values own a handle of the manager: they can be stored, sent to
+//! other threads and held across `.await`, and they keep the manager running.
 //!
 //! - [`Election`]: the holder of one key is the leader, and the first waiter leads next. It follows
 //!   the elections of Chubby (Burrows, 2006), of the `ZooKeeper` recipes and of etcd's
