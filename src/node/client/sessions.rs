@@ -5,7 +5,8 @@
 //! A heartbeat names the shards, and each answers with a digest of the leases that it has
 //! prolonged. Where that differs, the leases of that shard are renewed by name, which finds those
 //! that are lost. The session is prolonged only when all have answered, so one that is cut off
-//! expires.
+//! expires. The answer to its end has such a digest too: a snapshot by release 0.3.0 keeps a lease
+//! and forgets its session, so that lease is ended by name.
 //!
 //! A request carries the session's deadline, with that of each heartbeat that has begun. A later
 //! heartbeat names the request's position, and the request then checks that it has arrived.
@@ -69,14 +70,15 @@ struct Round {
 }
 
 impl Group {
-    fn digest(&mut self) -> Digest {
+    /// Whether the node's part of the session has had these leases, and no others.
+    fn is_reached_by(&mut self, outcome: &Outcome) -> bool {
         self.leases.sort_unstable();
         self.leases.dedup();
         let mut digest = Digest::default();
         for &lease in &self.leases {
             digest.add(lease, 0);
         }
-        digest
+        matches!(outcome.result, Ok(Found::Digest(found)) if found == digest)
     }
 }
 
@@ -339,7 +341,7 @@ impl Coordinator {
         let mut answered = Ok(true);
         for (group, outcome) in groups.iter_mut().zip(&outcomes) {
             match &outcome.result {
-                Ok(Found::Digest(digest)) if *digest == group.digest() => {
+                Ok(_) if group.is_reached_by(outcome) => {
                     answered = answered.map(|all| all && outcome.is_durable);
                     for holder in group.holders.drain(..) {
                         // The digest says nothing about a `max_hold`.
@@ -420,8 +422,8 @@ impl Coordinator {
                 .call(op, None, &round.items, this.persistence(ttl))
                 .await;
             let mut named = vec![];
-            for (group, outcome) in round.groups.iter().zip(&outcomes) {
-                if outcome.is_of_old_node() && is_closed {
+            for (group, outcome) in round.groups.iter_mut().zip(&outcomes) {
+                if is_closed && outcome.result.is_ok() && !group.is_reached_by(outcome) {
                     let ids = group.holders.iter().map(|own| own.state.lock().id);
                     named.extend(ids.filter_map(|id| of_groups.remove(&id)).flatten());
                 }

@@ -57,7 +57,8 @@ impl Serving<'_> {
         self.engine.sessions().note(core);
     }
 
-    /// Carries out a call for the pieces of one session.
+    /// Carries out a call for the pieces of one session. A verdict has the digest of the leases
+    /// that the call has reached.
     pub(super) fn call_session(&mut self, pieces: &[Piece<'_>], op: LeaseOp) {
         let engine = self.engine;
         let id = pieces[0].item.id;
@@ -70,22 +71,22 @@ impl Serving<'_> {
                 .iter()
                 .for_each(|piece| self.add(piece, Verdict::Later, false));
         };
-        let mut leases = vec![];
         match op {
-            LeaseOp::EndSession { unclean } => self.end_session(&core, pieces, unclean),
+            LeaseOp::EndSession { .. } => {}
             LeaseOp::KeepSession(Some(_)) => self.prolong_arrived(&core),
             _ => _ = engine.leases().apply_to_arrived(&core, Op::Check),
         }
-        if let LeaseOp::KeepSession(_) = op {
-            leases = self.leases_of(&core);
+        let leases = self.leases_of(&core);
+        if let LeaseOp::EndSession { unclean } = op {
+            self.end_session(&core, pieces, unclean);
         }
         for piece in pieces {
             let horizon = self.horizon(piece).filter(|_| piece.is_served());
+            let digest = Found::Digest(digest_in(&leases, piece));
             let verdict = match (horizon, op) {
                 (None, _) => Verdict::Later,
-                (Some(_), LeaseOp::EndSession { .. }) => done(Ok(Found::Nothing)),
+                (Some(_), LeaseOp::EndSession { .. }) => done(Ok(digest)),
                 (Some(horizon), _) => {
-                    let digest = Found::Digest(digest_in(&leases, piece));
                     Verdict::Done(self.safe_until(digest, core.until().min(horizon)))
                 }
             };

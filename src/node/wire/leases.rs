@@ -108,6 +108,7 @@ pub(crate) enum LeaseOp {
     AwaitChange(OwnerId),
     /// The item has the id of a session, and a span. It prolongs the session if it has a TTL.
     KeepSession(Option<Duration>),
+    /// Like a heartbeat, it is answered with the digest of the leases that it has reached.
     EndSession {
         unclean: bool,
     },
