@@ -529,7 +529,10 @@ impl<'t> LockRequest<'t> {
         if self.state.is_prepared() {
             return Err(AcquireError::Prepared);
         }
-        let request = self.request(own, may_wait)?;
+        if may_wait {
+            self.prepare_to_wait()?;
+        }
+        let request = self.request(own, may_wait);
         let _call = own.and_then(|_| self.state.hold_imports(engine));
         if own.is_some() {
             self.state.check_forfeits()?;
@@ -609,7 +612,20 @@ impl<'t> LockRequest<'t> {
         self.state.rare.as_ref().map_or(0, |rare| rare.ranges)
     }
 
-    fn request(&mut self, own: Option<usize>, may_wait: bool) -> Result<Request, AcquireError> {
+    /// Lets a search for deadlocks find the transaction.
+    fn prepare_to_wait(&mut self) -> Result<(), AcquireError> {
+        let engine = self.engine;
+        if self.state.locks.len() > 0 {
+            self.state.publish(engine)?;
+        } else if engine.shards().is_node() {
+            // Its owner may have locks here by a guard on another node
+            // (`engine/deadlock/search.rs`).
+            self.state.core(engine);
+        }
+        Ok(())
+    }
+
+    fn request(&mut self, own: Option<usize>, may_wait: bool) -> Request {
         let engine = self.engine;
         let state = &mut *self.state;
         let key = self.key;
@@ -618,13 +634,6 @@ impl<'t> LockRequest<'t> {
         let is_in_space = matches!(*self.target, Some(Target::InSpace(_)));
         if locks > 0 {
             request.waits = WaitPolicy::ForNoSlot;
-            if may_wait {
-                state.publish(engine)?;
-            }
-        } else if may_wait && engine.shards().is_node() {
-            // Its owner may have locks here by a guard on another node
-            // (`engine/deadlock/search.rs`).
-            state.core(engine);
         }
         if let Some(lock) = own.map(|at| *state.locks.at(at)) {
             request.upgrade = Some(lock.token);
@@ -650,7 +659,7 @@ impl<'t> LockRequest<'t> {
             is_in_space,
             order: Order::InTurn,
         });
-        Ok(request)
+        request
     }
 
     fn enter(&self, request: Request, may_wait: bool) -> Result<Entered, AcquireError> {
