@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::delivery::{Newcomer, Outcome};
 use super::heartbeats::Caller;
-use super::lease_state::{Chores, Entries, Whole};
+use super::lease_state::{Chores, Entries};
 use super::locks::{Grant, Locks};
 use super::tasks::Running;
 use super::turns::{Parking, Waited};
@@ -87,7 +87,9 @@ pub(super) struct State {
     longest_ttl: Duration,
     /// The key of a single lease, and the number of its first guard.
     pub(super) listing: Option<(Target, u64)>,
-    pub(super) whole: Option<Whole>,
+    /// The end of its lease with all entries, by the last reply. It comes earlier if another entry
+    /// is left, so it counts only until a check has no answer.
+    pub(super) whole: Option<Timestamp>,
     /// The other entries of its lease that this node has detached, and not released by token.
     pub(super) detached_others: u32,
     /// The number of the changes of a lease's mode.
@@ -626,7 +628,7 @@ impl Holder {
         {
             state.note_whole(outcome);
         } else if let (Err(_), Some(whole)) = (answered, &mut state.whole) {
-            whole.until = Timestamp::ZERO;
+            *whole = Timestamp::ZERO;
         }
         let ttl = op
             .renewal()

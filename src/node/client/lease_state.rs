@@ -5,14 +5,6 @@ use std::collections::BTreeMap;
 use super::delivery::Outcome;
 use crate::types::{Mode, Nanos, Timestamp};
 
-/// A lease with all its entries, as the last reply has described it.
-#[derive(Clone, Copy)]
-pub(super) struct Whole {
-    pub(super) mode: Mode,
-    /// It ends earlier if another entry is left, so it counts only until a check has no answer.
-    pub(super) until: Timestamp,
-}
-
 /// When a holder is due, and a number that orders those of one time.
 pub(super) type Slot = (Timestamp, u64);
 

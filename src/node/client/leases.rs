@@ -16,7 +16,6 @@ use scopeguard::{ScopeGuard, guard};
 
 use super::delivery::Outcome;
 use super::holder::{Holder, Kind, State};
-use super::lease_state::Whole;
 use super::upkeep::Watch;
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::{Ending, FIRST_GUARD, LeaseRequest, Target};
@@ -226,10 +225,7 @@ impl State {
             _ => None,
         };
         let Some(lease) = lease else { return };
-        self.whole = Some(Whole {
-            mode: lease.mode,
-            until: outcome.sent.saturating_plus(lease.lasts),
-        });
+        self.whole = Some(outcome.sent.saturating_plus(lease.lasts));
         if self.listing.is_some() {
             self.name_entry(None);
         }
@@ -237,11 +233,30 @@ impl State {
 }
 
 impl Holder {
-    /// The mode of a lease, until it has ended.
+    /// The mode of a lease, until it has ended: that of the entries with a guard on this node.
+    ///
+    /// A reply may name a stronger one, which an upgrade that was given up or an entry on another
+    /// node has caused. That may go unnoticed at any time, so no guard counts on it (I1).
     pub(super) fn mode(&self) -> Option<Mode> {
         let state = self.state.lock();
-        let own = state.locks.last()?.mode;
-        Some(state.whole.map_or(own, |whole| whole.mode.join(own)))
+        let own = state.locks.last()?;
+        if !state.names_entry() {
+            return Some(own.mode);
+        }
+        drop(state);
+        let now = self.coordinator.now();
+        let mut mode = own.mode;
+        for other in self.coordinator.leases_of(own.key, self.owner) {
+            let is_safe = other.deadline().is_some_and(|until| until > now);
+            let state = other.state.lock();
+            // After an upgrade, the entries of a lease have different tokens.
+            if let Some(its) = state.locks.last().filter(|_| is_safe && !state.is_detached)
+                && (its.token == own.token || !its.mode.is_compatible(own.mode))
+            {
+                mode = mode.join(its.mode);
+            }
+        }
+        Some(mode)
     }
 
     /// The number of its entry, if that is a further one and has a guard.
@@ -272,11 +287,9 @@ impl Holder {
 impl Guard {
     /// The parts of the guard. With its deadline in the past, no fast path takes it.
     pub(super) fn acquired(&self) -> Option<Acquired> {
-        let state = self.holder.state.lock();
-        let grant = state.locks.last()?;
-        let mode = state.whole.map_or(grant.mode, |whole| whole.mode);
+        let grant = self.holder.state.lock().locks.last()?;
         Some(Acquired {
-            handle: Handle::queued(mode.code(), self.number),
+            handle: Handle::queued(grant.mode.code(), self.number),
             token: grant.token.to_token(),
             deadline: Tick::ZERO,
         })
@@ -465,7 +478,7 @@ impl Guard {
             Box::pin(holder.confirm(None)).await?;
         }
         ScopeGuard::into_inner(unfinished);
-        self.adopt(items[0].token, lease.token, own.join(mode).join(lease.mode));
+        self.adopt(items[0].token, lease.token, own.join(mode));
         Ok(true)
     }
 

@@ -80,9 +80,7 @@ impl Holder {
         let state = self.state.lock();
         let whole = state.whole.filter(|_| state.check().is_ok());
         drop(state);
-        Some(whole.map_or(own, |whole| {
-            whole.until.min(self.session_deadline()).max(own)
-        }))
+        Some(whole.map_or(own, |whole| whole.min(self.session_deadline()).max(own)))
     }
 
     /// That deadline, if the locks are known to be in force. Otherwise they count as lost for good.

@@ -397,6 +397,47 @@ fn a_late_copy_of_its_request_does_not_undo_a_downgrade() {
 }
 
 #[test]
+fn a_guard_does_not_count_on_the_mode_of_an_upgrade_that_it_has_given_up() {
+    let world = World::new(false);
+    let request = world.client().acquire("k", 1, TTL).shared();
+    let mut lease = world.run(request).unwrap();
+    assert!(poll(pin!(lease.upgrade(TTL))).is_pending());
+    let upgrade_and_weakening = world.take();
+    world.deliver(&upgrade_and_weakening[0]);
+    // The renewal overtakes the weakening.
+    {
+        let mut renewal = pin!(lease.renew_async(TTL));
+        assert!(poll(renewal.as_mut()).is_pending());
+        world.settle();
+        assert!(matches!(poll(renewal), Poll::Ready(Ok(_))));
+    }
+    let share = || world.nodes[1].acquire("k", 2, TTL).shared().try_now();
+    assert!(share().is_err());
+    world.deliver(&upgrade_and_weakening[1]);
+    let _other = share().unwrap();
+    assert_eq!(lease.mode(), Mode::Shared);
+}
+
+#[test]
+fn a_guard_counts_on_the_mode_of_another_entry_only_if_its_node_has_that_guard() {
+    let world = World::instant();
+    let enter = |at: usize, mode| {
+        let request = world.nodes[at].acquire("k", 1, TTL).mode(mode);
+        request.reentrant().try_now().unwrap()
+    };
+    let near = enter(CLIENT, Mode::Exclusive);
+    let far = enter(0, Mode::Exclusive);
+    let reader = enter(CLIENT, Mode::Shared);
+    assert_eq!(reader.mode(), Mode::Exclusive);
+    drop(near);
+    reader.renew(TTL).unwrap();
+    drop(far);
+    let request = world.client().acquire("k", 2, TTL);
+    let _other = request.shared().try_now().unwrap();
+    assert_eq!(reader.mode(), Mode::Shared);
+}
+
+#[test]
 fn an_upgrade_whose_reply_is_taken_after_its_deadline_fails() {
     let world = World::instant();
     let share = |owner| world.client().acquire("k", owner, TTL).shared().try_now();
