@@ -4,7 +4,7 @@
 use std::fmt::{Debug, Write};
 use std::time::Duration;
 
-use tenure::{FencingToken, Holder, Key};
+use tenure::{FencingToken, Holder, Key, Mode};
 
 use crate::program::TICK;
 
@@ -15,6 +15,8 @@ pub(crate) struct Answer {
     pub(crate) key: Option<usize>,
     pub(crate) text: String,
     pub(crate) times: Vec<u64>,
+    /// The one that a guard has reported.
+    pub(crate) mode: Option<Mode>,
 }
 
 /// The tokens that a run has seen, each with the index of its key.
@@ -54,6 +56,11 @@ impl Tokens {
 impl Writer<'_> {
     pub(crate) fn text(&mut self, text: impl Debug) -> &mut Self {
         write!(self.answer.text, "{text:?} ").unwrap();
+        self
+    }
+
+    pub(crate) fn mode(&mut self, mode: Mode) -> &mut Self {
+        self.answer.mode = Some(mode);
         self
     }
 

@@ -5,13 +5,15 @@
 
 use std::collections::BTreeSet;
 
+use tenure_test_support::lock_modes::covers;
+
 use crate::answer::Answer;
-use crate::program::{GuardCall, Step, TokenCall, TransactionCall};
+use crate::program::{GuardCall, KeyCall, Step, TokenCall, TransactionCall};
 use crate::run::Run;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Difference {
-    /// A call that asks no node knows only the last replies.
+    /// A call that asks no node knows only the last replies, and the modes of its own node's guards.
     Replies,
     /// Each shard answers for its own locks. A call of a transaction or a set may miss a loss in
     /// another one, and one that fails may have renewed or upgraded some locks.
@@ -65,6 +67,8 @@ pub(crate) struct History {
     /// Those of them on which the entry of a guard may have lapsed.
     lapsed: BTreeSet<usize>,
     upgraded: BTreeSet<usize>,
+    /// Each key with the nodes of its guards. `None` stands for a detached entry, or a session.
+    places: BTreeSet<(usize, Option<usize>)>,
     watched_in_set: BTreeSet<usize>,
     /// The keys on which a call was made that has a listed difference.
     causes: BTreeSet<(usize, Difference)>,
@@ -81,13 +85,22 @@ impl History {
             Step::Guard(.., GuardCall::Watch) | Step::Token(.., TokenCall::Watch)
         );
         match step {
-            Step::Acquire(_, request) => {
+            Step::Acquire(caller, request) => {
                 let key = request.key;
+                let node = request.session.is_none().then_some(caller.node);
+                self.places.insert((key, node));
                 self.renewed.extend(request.max_hold.and(Some(key)));
                 self.entered.extend(request.is_reentrant.then_some(key));
             }
             Step::Guard(_, pick, GuardCall::Upgrade(_) | GuardCall::TryUpgrade(..)) => {
                 self.upgraded.extend(run.key_of_guard(pick));
+            }
+            Step::Guard(_, pick, GuardCall::Detach) => {
+                let key = run.key_of_guard(pick);
+                self.places.extend(key.map(|key| (key, None)));
+            }
+            Step::Key(caller, key, KeyCall::Replace(..)) => {
+                self.places.insert((key, Some(caller.node)));
             }
             Step::AcquireAll(_, keys, ..)
             | Step::Transaction(_, TransactionCall::LockAll(keys, _)) => self.grouped.extend(keys),
@@ -131,11 +144,22 @@ impl History {
         self.causes.extend(applies.then_some((key, difference)));
     }
 
+    fn has_several_places(&self, key: usize) -> bool {
+        let mut places = self.places.iter().filter(|own| own.0 == key);
+        places.next().is_some_and(|first| first.1.is_none()) || places.next().is_some()
+    }
+
     /// The reason for two answers that leave the locks the same.
     fn excuse(&self, expected: &Answer, found: &Answer) -> Option<Difference> {
         let is_in = |keys: &BTreeSet<usize>| is_among(expected, keys);
         if (expected.call, expected.key) != (found.call, found.key) {
             None
+        } else if expected.text == found.text && expected.mode != found.mode {
+            let is_weaker = covers(expected.mode?, found.mode?);
+            let is_on_time = expected.times == found.times || is_in(&self.renewed);
+            let is_apart = is_in(&self.entered)
+                && (is_in(&self.upgraded) || self.has_several_places(expected.key?));
+            (is_weaker && is_on_time && is_apart).then_some(Difference::Replies)
         } else if expected.text == found.text {
             is_in(&self.renewed).then_some(Difference::Renewal)
         } else if expected.call == "Lease::renew" {

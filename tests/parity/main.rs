@@ -131,11 +131,7 @@ impl Case for Program {
 #[test]
 fn a_cluster_gives_the_answers_of_one_manager() {
     let mut events = vec!["split", "merge", "move", "hand-over"];
-    // That one needs some thousands of seeds.
-    let usual = Difference::ALL
-        .into_iter()
-        .filter(|&own| own != Difference::Replies);
-    events.extend(usual.map(Difference::name));
+    events.extend(Difference::ALL.map(Difference::name));
     seeds::simulate(1000, &events, |seed| {
         let mut rng = fastrand::Rng::with_seed(seed).fork();
         let setting = Setting::random(&mut rng);

@@ -102,6 +102,7 @@ impl Log {
             key,
             text: String::new(),
             times: vec![],
+            mode: None,
         };
         let tokens = &mut self.tokens;
         let mut writer = Writer { tokens, answer };
@@ -316,8 +317,9 @@ impl<'w> Run<'w> {
     ) {
         match answer {
             Ok(lease) => {
-                self.log
-                    .write(call, Some(key), |out| _ = out.text(lease.mode()));
+                self.log.write(call, Some(key), |out| {
+                    _ = out.text("live").mode(lease.mode())
+                });
                 self.guards.push(Guard {
                     key,
                     lease,
@@ -381,7 +383,7 @@ impl<'w> Run<'w> {
         match call {
             GuardCall::Inspect => self.log.write("Lease::is_live", key, |out| {
                 if lease.is_live() {
-                    out.text(lease.mode()).time(lease.remaining());
+                    out.text("live").mode(lease.mode()).time(lease.remaining());
                 }
             }),
             GuardCall::Renew(ttl) => {

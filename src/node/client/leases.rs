@@ -233,7 +233,7 @@ impl State {
 }
 
 impl Holder {
-    /// The mode of a lease, until it has ended: that of the entries with a guard on this node.
+    /// The mode of a lease, until it has ended: that of this node's guards with its token.
     ///
     /// A reply may name a stronger one, which an upgrade that was given up or an entry on another
     /// node has caused. That may go unnoticed at any time, so no guard counts on it (I1).
@@ -249,9 +249,8 @@ impl Holder {
         for other in self.coordinator.leases_of(own.key, self.owner) {
             let is_safe = other.deadline().is_some_and(|until| until > now);
             let state = other.state.lock();
-            // After an upgrade, the entries of a lease have different tokens.
             if let Some(its) = state.locks.last().filter(|_| is_safe && !state.is_detached)
-                && (its.token == own.token || !its.mode.is_compatible(own.mode))
+                && its.token == own.token
             {
                 mode = mode.join(its.mode);
             }
