@@ -318,7 +318,7 @@ impl<'w> Run<'w> {
         match answer {
             Ok(lease) => {
                 self.log.write(call, Some(key), |out| {
-                    _ = out.text("live").mode(lease.mode())
+                    _ = out.text("live").mode(lease.mode());
                 });
                 self.guards.push(Guard {
                     key,
