@@ -13,7 +13,7 @@ use crate::run::Run;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Difference {
-    /// A call that asks no node knows only the last replies, and the modes of its own node's guards.
+    /// A call that asks no node knows only the last replies, and the modes of its node's guards.
     Replies,
     /// Each shard answers for its own locks. A call of a transaction or a set may miss a loss in
     /// another one, and one that fails may have renewed or upgraded some locks.
