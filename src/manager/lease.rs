@@ -448,7 +448,7 @@ impl<'m> Lease<'m> {
     #[must_use]
     pub fn mode(&self) -> Mode {
         if let Some(guard) = self.coordinated() {
-            return guard.known().mode.unwrap_or(self.handle().mode::<Wide>());
+            return guard.mode().unwrap_or(self.handle().mode::<Wide>());
         }
 
         let engine = self.engine.get();

@@ -79,6 +79,9 @@ pub(crate) trait RemoteGuard: Send + Sync {
     /// What the last replies have said.
     fn known(&self) -> Known;
 
+    /// `None` once it has ended. It may visit the other guards of the lease.
+    fn mode(&self) -> Option<Mode>;
+
     /// The deadline, if the leases are known to be in force. Otherwise they count as lost for good.
     fn live_until(&self) -> Option<Timestamp>;
 
@@ -282,8 +285,6 @@ pub(crate) type Confirmation = Answer<Result<Confirmed, TransactionError>>;
 /// The state of a guard, as the last replies have given it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Known {
-    /// `None` once it has ended.
-    pub(crate) mode: Option<Mode>,
     /// Not in the future after a loss. `None` without a lease.
     pub(crate) deadline: Option<Timestamp>,
     pub(crate) is_in_session: bool,

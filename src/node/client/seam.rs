@@ -114,10 +114,13 @@ impl Holder {
 impl RemoteGuard for Holder {
     fn known(&self) -> Known {
         Known {
-            mode: self.mode(),
             deadline: self.deadline(),
             is_in_session: self.session().is_some(),
         }
+    }
+
+    fn mode(&self) -> Option<Mode> {
+        Holder::mode(self)
     }
 
     fn live_until(&self) -> Option<Timestamp> {
@@ -152,6 +155,10 @@ impl RemoteGuard for Holder {
 impl RemoteGuard for Guard {
     fn known(&self) -> Known {
         self.holder.known()
+    }
+
+    fn mode(&self) -> Option<Mode> {
+        Holder::mode(&self.holder)
     }
 
     fn live_until(&self) -> Option<Timestamp> {
