@@ -444,7 +444,7 @@ impl<'m> Lease<'m> {
     /// Returns the mode of the lease, or its last mode if the lease has ended.
     ///
     /// Costs a few loads for a plain lease, unless a resize has moved it. Takes a lock for other
-    /// leases. The guard of a coordinating node counts only that node's guards with its token.
+    /// leases. The guard of a coordinating node counts only the entries that have a guard there.
     #[must_use]
     pub fn mode(&self) -> Mode {
         if let Some(guard) = self.coordinated() {

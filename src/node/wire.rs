@@ -239,6 +239,13 @@ impl Op {
         }
     }
 
+    /// Whether it asks for an entry, where a node of release 0.3.0 would see a second lease.
+    pub(crate) fn needs_entries(&self) -> bool {
+        let Self::Lock(ask) = self else { return false };
+        let terms = ask.terms.as_ref();
+        terms.is_some_and(|terms| terms.conditions.needs_entries)
+    }
+
     /// The others are not sent to a node of release 0.3.0, and find nothing there.
     pub(crate) fn is_in_format_1(&self) -> bool {
         !matches!(

@@ -157,8 +157,7 @@ impl History {
         } else if expected.text == found.text && expected.mode != found.mode {
             let is_weaker = covers(expected.mode?, found.mode?);
             let is_on_time = expected.times == found.times || is_in(&self.renewed);
-            let is_apart = is_in(&self.entered)
-                && (is_in(&self.upgraded) || self.has_several_places(expected.key?));
+            let is_apart = is_in(&self.entered) && self.has_several_places(expected.key?);
             (is_weaker && is_on_time && is_apart).then_some(Difference::Replies)
         } else if expected.text == found.text {
             is_in(&self.renewed).then_some(Difference::Renewal)

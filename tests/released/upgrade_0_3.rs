@@ -34,6 +34,11 @@ trait Client {
     fn refusals(&self, owner: u64) -> Work<'_, Vec<bool>>;
     /// Locks the first key. The returned work locks the second, and says if it met a deadlock.
     fn transfer(&self, owner: u64, keys: [&'static str; 2]) -> Work<'_, Work<'_, bool>>;
+    /// What the first guard of a shared lease says of its mode, while a second one changes that.
+    fn modes(&self, owner: u64) -> Work<'_, Vec<String>>;
+    /// Takes so many entries of a lease. The returned work takes two more, releases all, and says
+    /// whether the key is still held.
+    fn nest(&self, owner: u64, entries: usize, is_shared: bool) -> Work<'_, Work<'_, bool>>;
 }
 
 /// A node on a manual clock. A server has replicas of the logs 0 and 1.
@@ -61,7 +66,7 @@ fn keys(owner: u64) -> [String; 4] {
 macro_rules! version {
     ($module:ident, $library:ident) => {
         mod $module {
-            use $library::Mode::Exclusive;
+            use $library::Mode::{Exclusive, Shared};
             use $library::node::cluster::{Cluster, File};
             use $library::node::{Change, LogReplica, Node, NodeBuilder, Routing, Span};
             use $library::{AcquireError, LockManager, ManualClock};
@@ -204,6 +209,57 @@ macro_rules! version {
                         Ok(rest)
                     })
                 }
+
+                fn modes(&self, owner: u64) -> Work<'_, Vec<String>> {
+                    Box::pin(async move {
+                        let enter = || self.0.acquire(owner, owner, TTL).shared().reentrant();
+                        let (first, mut second) = (enter().await?, enter().await?);
+                        let mut modes = vec![first.mode()];
+                        second.upgrade(TTL).await?;
+                        modes.push(first.mode());
+                        second.downgrade_async().await?;
+                        modes.push(first.mode());
+                        second.upgrade(TTL).await?;
+                        modes.push(first.mode());
+                        second.release_async().await?;
+                        modes.push(first.mode());
+                        first.release_async().await?;
+                        Ok(modes.iter().map(|mode| format!("{mode:?}")).collect())
+                    })
+                }
+
+                fn nest(
+                    &self,
+                    owner: u64,
+                    entries: usize,
+                    is_shared: bool,
+                ) -> Work<'_, Work<'_, bool>> {
+                    let mode = if is_shared { Shared } else { Exclusive };
+                    let enter = move || async move {
+                        let request = self.0.acquire(owner, owner, TTL).mode(mode);
+                        request.reentrant().await
+                    };
+                    Box::pin(async move {
+                        let mut guards = vec![];
+                        for _ in 0..entries {
+                            guards.push(enter().await?);
+                        }
+                        let rest: Work<'_, bool> = Box::pin(async move {
+                            let token = guards[0].token();
+                            guards.extend(<[_; 2]>::from(tokio::try_join!(enter(), enter())?));
+                            // The second guard goes last.
+                            guards.rotate_left(2);
+                            for guard in guards {
+                                assert_eq!(guard.token(), token);
+                                let rival = self.0.acquire(owner, 0, TTL).try_async();
+                                assert!(is_refused(rival.await)?, "I1");
+                                guard.release_async().await?;
+                            }
+                            is_refused(self.0.acquire(owner, 0, TTL).try_async().await)
+                        });
+                        Ok(rest)
+                    })
+                }
             }
 
             impl Host for Of<Parts> {
@@ -275,6 +331,18 @@ struct System {
 }
 
 impl System {
+    fn new(server: fn() -> Outcome<Box<dyn Host>>) -> Outcome<Self> {
+        let (network, calls) = channel();
+        let system = Self {
+            servers: RefCell::new([server()?, server()?, server()?]),
+            clients: [old::client(network.clone())?, new::client(network)?],
+            calls,
+            turn: Cell::new(0),
+        };
+        system.elect([0, 1])?;
+        Ok(system)
+    }
+
     fn run<T>(&self, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
         let (mut work, servers) = (pin!(work), self.servers.borrow());
         for _ in 0..10_000 {
@@ -337,15 +405,8 @@ async fn finish(owner: u64, end: Work<'_>, rival: &dyn Client) -> Outcome {
 
 #[test]
 fn clients_of_both_versions_keep_their_locks_while_the_replicas_of_logs_are_replaced() -> Outcome {
-    let (network, calls) = channel();
-    let system = System {
-        servers: RefCell::new([old::server()?, old::server()?, old::server()?]),
-        clients: [old::client(network.clone())?, new::client(network)?],
-        calls,
-        turn: Cell::new(0),
-    };
+    let system = System::new(old::server)?;
     let [old_client, new_client] = &system.clients;
-    system.elect([0, 1])?;
     system.run(system.servers.borrow()[0].move_from(0))?;
     for index in 0..3 {
         let other = (index + 1) % 3;
@@ -367,6 +428,39 @@ fn clients_of_both_versions_keep_their_locks_while_the_replicas_of_logs_are_repl
         system.run(finish(10, old_work, &**new_client))?;
         system.run(finish(20, new_work, &**old_client))?;
         system.assert_a_deadlock_has_one_victim()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn the_guards_of_a_lease_report_the_same_modes_in_both_versions() -> Outcome {
+    for server in [old::server, new::server] {
+        let system = System::new(server)?;
+        let [old_client, new_client] = &system.clients;
+        let released = system.run(old_client.modes(10))?;
+        assert_eq!(released[..3], ["Shared", "Exclusive", "Shared"]);
+        assert_eq!(system.run(new_client.modes(20))?, released);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_lease_is_entered_again_after_a_failover_between_the_versions() -> Outcome {
+    // Server 2 is the new one. A request goes to the former leader first, or to any server.
+    for leaders in [[2, 0], [0, 2], [0, 1], [1, 1]] {
+        for (entries, is_shared) in [(1, true), (1, false), (2, true), (2, false)] {
+            for client in 0..2 {
+                let system = System::new(old::server)?;
+                system.replace(2, new::server()?, 0)?;
+                system.elect([leaders[0], 1])?;
+                let rest = system.run(system.clients[client].nest(10, entries, is_shared))?;
+                system.elect([leaders[1], 1])?;
+                println!("{leaders:?}, {entries} entries, shared: {is_shared}, client {client}");
+                // An old node has no call that ends the further entry of a new one.
+                let is_left_to_expire = (leaders, entries, client) == ([2, 0], 2, 1);
+                assert_eq!(system.run(rest)?, is_left_to_expire);
+            }
+        }
     }
     Ok(())
 }

@@ -227,6 +227,8 @@ pub(crate) struct Conditions {
     /// The shard sets the limit, and the coordinator renews.
     pub(crate) max_hold: Option<Duration>,
     pub(crate) is_reentrant: bool,
+    /// Its coordinator has a lease to enter, so it needs a node with entries. It is not sent.
+    pub(crate) needs_entries: bool,
     /// It ends the present leases of the key.
     pub(crate) replaces: bool,
 }
@@ -259,6 +261,7 @@ pub(crate) enum SessionOp {
 }
 
 /// The arguments of an acquisition.
+#[derive(Clone)]
 pub(crate) struct LeaseRequest {
     pub(crate) owner: OwnerId,
     pub(crate) ttl: Duration,

@@ -92,6 +92,8 @@ pub(super) struct State {
     pub(super) whole: Option<Timestamp>,
     /// The other entries of its lease that this node has detached, and not released by token.
     pub(super) detached_others: u32,
+    /// The newest token that the upgrade of another guard on this node has given its lease.
+    pub(super) upgraded_to: Token,
     /// The number of the changes of a lease's mode.
     pub(super) changes: u64,
     /// Its node has the lease in its part of the session.
@@ -235,6 +237,7 @@ impl Coordinator {
             listing: None,
             whole: None,
             detached_others: 0,
+            upgraded_to: Token::NONE,
             changes: 0,
             is_in_part: false,
             early_loss: Loss::Revoked,

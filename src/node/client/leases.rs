@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use scopeguard::{ScopeGuard, guard};
 
+use super::adapters::UNKNOWN_TO_OLD_NODE;
 use super::delivery::Outcome;
 use super::holder::{Holder, Kind, State};
 use super::upkeep::Watch;
@@ -24,7 +25,6 @@ use crate::error::{AcquireError, TransactionError};
 use crate::node::wire::leases::{LeaseOp, LeaseTerms};
 use crate::node::wire::{Found, Item, Op};
 use crate::queue::Acquired;
-use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
 use crate::table::{FIRST_ENTRY, Handle};
@@ -116,16 +116,14 @@ impl Coordinator {
             Err(AcquireError::Held { .. } | AcquireError::Delayed { .. })
                 if conditions.replaces =>
             {
-                let state = ShardState::Closed;
-                return Err(AcquireError::NotServed { state, epoch: 0 });
+                return Err(UNKNOWN_TO_OLD_NODE);
             }
             acquired => acquired?.0,
         };
         let number = self.guard_number();
         let listing = (target.key, holder.owner, number);
         let mut state = holder.state.lock();
-        let only = state.locks.only();
-        let is_of_old_node = only.is_some_and(|(own, _)| own.seen.is_none() && !own.names_entry);
+        let is_of_old_node = state.is_of_old_node();
         state.listing = Some((target, number));
         drop(state);
         let weak = Arc::downgrade(&holder);
@@ -173,7 +171,7 @@ impl Coordinator {
         holders.filter_map(|(_, own)| own.upgrade()).collect()
     }
 
-    /// Those of one owner.
+    /// Those of one owner, the oldest first.
     pub(super) fn leases_of(&self, key: Key, owner: OwnerId) -> Vec<Arc<Holder>> {
         let leases = self.leases.lock();
         let holders = leases
@@ -182,12 +180,11 @@ impl Coordinator {
         holders.filter_map(|(_, own)| own.upgrade()).collect()
     }
 
-    /// The owner's newest one, with the number of its first guard.
-    pub(super) fn newest_lease(&self, key: Key, owner: OwnerId) -> Option<(u64, Arc<Holder>)> {
+    pub(super) fn newest_lease(&self, key: Key, owner: OwnerId) -> Option<Arc<Holder>> {
         let leases = self.leases.lock();
         let of_owner = (key, owner, 0)..=(key, owner, u64::MAX);
         let mut newest_first = leases.holders.range(of_owner).rev();
-        newest_first.find_map(|(&(.., number), own)| Some((number, own.upgrade()?)))
+        newest_first.find_map(|(_, own)| own.upgrade())
     }
 }
 
@@ -204,6 +201,17 @@ impl Drop for Holder {
 impl State {
     fn names_entry(&self) -> bool {
         self.locks.iter().any(|(item, _)| item.names_entry)
+    }
+
+    /// Whether the last reply for its one lease was in format 1.
+    pub(super) fn is_of_old_node(&mut self) -> bool {
+        let only = self.locks.only();
+        only.is_some_and(|(own, _)| own.seen.is_none() && !own.names_entry)
+    }
+
+    /// The same for the entries of one lease, whose guards keep their tokens at an upgrade.
+    fn newest_token(&self) -> Option<Token> {
+        Some(self.upgraded_to.max(self.locks.last()?.token.to_token()))
     }
 
     /// From now on, the calls for its one lease name that entry, or else the one that they have.
@@ -233,7 +241,7 @@ impl State {
 }
 
 impl Holder {
-    /// The mode of a lease, until it has ended: that of this node's guards with its token.
+    /// The mode of a lease, until it has ended: that of its guards on this node.
     ///
     /// A reply may name a stronger one, which an upgrade that was given up or an entry on another
     /// node has caused. That may go unnoticed at any time, so no guard counts on it (I1).
@@ -243,6 +251,7 @@ impl Holder {
         if !state.names_entry() {
             return Some(own.mode);
         }
+        let lease = state.newest_token();
         drop(state);
         let now = self.coordinator.now();
         let mut mode = own.mode;
@@ -250,7 +259,7 @@ impl Holder {
             let is_safe = other.deadline().is_some_and(|until| until > now);
             let state = other.state.lock();
             if let Some(its) = state.locks.last().filter(|_| is_safe && !state.is_detached)
-                && its.token == own.token
+                && state.newest_token() == lease
             {
                 mode = mode.join(its.mode);
             }
@@ -484,6 +493,7 @@ impl Guard {
     /// Takes the token of an upgrade. The shard then forgets the old one.
     fn adopt(&self, old: Token, new: Token, mode: Mode) {
         let mut state = self.holder.state.lock();
+        let lease = state.newest_token();
         if let Some((item, held)) = state.locks.only() {
             item.token = new;
             item.mode = mode;
@@ -492,6 +502,12 @@ impl Guard {
         }
         let items = state.locks.items();
         drop(state);
+        for other in self.others() {
+            let mut state = other.state.lock();
+            if state.newest_token() == lease {
+                state.upgraded_to = state.upgraded_to.max(new);
+            }
+        }
         if new != old {
             self.holder.give_up(Op::Lease(LeaseOp::Adopt(old)), items);
         }

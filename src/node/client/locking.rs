@@ -18,6 +18,7 @@ use scopeguard::{ScopeGuard, guard};
 use smallvec::SmallVec;
 
 use super::NEVER;
+use super::adapters::UNKNOWN_TO_OLD_NODE;
 use super::delivery::{Call, Outcome};
 use super::holder::{Holder, Kind, State};
 use super::locks::{Held, Presence};
@@ -458,6 +459,7 @@ impl<'h> Locking<'h> {
             let (key, token) = match &outcome.result {
                 Ok(Found::Lock(key, token)) => (key.as_deref(), *token),
                 Ok(Found::Entry(entry)) => (None, entry.lease.token),
+                Ok(Found::OldNode) => return Err(UNKNOWN_TO_OLD_NODE),
                 _ => return Err(AcquireError::Unanswered),
             };
             is_short |= state.chores.note(outcome, nanos(item.ttl));

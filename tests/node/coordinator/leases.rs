@@ -438,6 +438,31 @@ fn a_guard_counts_on_the_mode_of_another_entry_only_if_its_node_has_that_guard()
 }
 
 #[test]
+fn the_guards_of_a_lease_count_on_each_others_upgrades() {
+    let world = World::instant();
+    let enter = || {
+        let request = world.client().acquire("k", 1, TTL).shared();
+        request.reentrant().try_now().unwrap()
+    };
+    let first = enter();
+    // Each upgrade gives the lease another token, and the first guard keeps its own.
+    for _ in 0..2 {
+        let mut writer = enter();
+        world.run(writer.upgrade(TTL)).unwrap();
+        let later = enter();
+        assert!(writer.token() > first.token());
+        assert_eq!([first.mode(), later.mode()], [Mode::Exclusive; 2]);
+        drop(writer);
+        assert_eq!([first.mode(), later.mode()], [Mode::Shared; 2]);
+    }
+    // A later lease of the owner is another one.
+    world.client().revoke("k").unwrap();
+    let mut other = enter();
+    world.run(other.upgrade(TTL)).unwrap();
+    assert_eq!(first.mode(), Mode::Shared);
+}
+
+#[test]
 fn an_upgrade_whose_reply_is_taken_after_its_deadline_fails() {
     let world = World::instant();
     let share = |owner| world.client().acquire("k", owner, TTL).shared().try_now();

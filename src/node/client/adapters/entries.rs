@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use scopeguard::{ScopeGuard, guard};
 
-use super::tally;
+use super::{UNKNOWN_TO_OLD_NODE, tally};
 use crate::engine::seam::coordination::{Conditions, Ending, LeaseRequest, Target};
 use crate::error::{AcquireError, Cycle, TransactionError};
 use crate::node::client::holder::{Holder, State};
@@ -17,7 +17,7 @@ use crate::node::client::leases::Guard;
 use crate::node::client::tasks::race;
 use crate::node::client::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
 use crate::node::client::{Coordinator, NEVER};
-use crate::node::wire::{Ask, Format, Item, Op};
+use crate::node::wire::{Ask, Item, Op};
 use crate::sync::Arc;
 use crate::table::FIRST_ENTRY;
 use crate::types::{FencingToken, Loss, Mode, Timestamp};
@@ -49,6 +49,15 @@ impl Coordinator {
         target: &Target,
         request: &LeaseRequest,
     ) -> Result<Arc<Guard>, AcquireError> {
+        let newest = self.newest_lease(target.key, request.owner);
+        if newest.is_some_and(|own| own.state.lock().entries.is_none()) {
+            let mut entry = request.clone();
+            entry.conditions.needs_entries = true;
+            match self.acquire_new(target.clone(), &entry).await {
+                Err(UNKNOWN_TO_OLD_NODE) => drop(self.adapt_lease(target, request, true)),
+                answer => return answer,
+            }
+        }
         let tried = self.adapted_lease(target, request).map(|own| own.0);
         if let Some(guard) = self.enter_again(target, request).await? {
             return Ok(guard);
@@ -65,16 +74,31 @@ impl Coordinator {
 
     /// The owner's newest guard for the key, if its shard can't count its entries.
     fn adapted_lease(&self, target: &Target, request: &LeaseRequest) -> Option<(u64, Arc<Holder>)> {
-        let (number, holder) = self.newest_lease(target.key, request.owner)?;
-        if holder.state.lock().entries.is_none() {
-            let routes = self.routes.lock();
-            let node = routes.nodes.at(target.place.start())?;
-            let is_old = routes.format_of(node) == Format::First;
-            drop(routes);
-            self.guard(number).filter(|own| is_old && own.adapt())?;
-        }
+        let holder = self.adapt_lease(target, request, false)?;
         let last = *holder.state.lock().entries().modes.last_key_value()?.0;
         Some((last, holder))
+    }
+
+    /// Adapts the owner's newest lease that allows it, if its node `is_old`, or was at its last
+    /// reply. The routes can't tell that: any node answers format 1 in that format.
+    fn adapt_lease(
+        &self,
+        target: &Target,
+        request: &LeaseRequest,
+        is_old: bool,
+    ) -> Option<Arc<Holder>> {
+        let holders = self.leases_of(target.key, request.owner);
+        holders.into_iter().rfind(|holder| {
+            let mut state = holder.state.lock();
+            if state.entries.is_some() {
+                return true;
+            }
+            let is_old = is_old || state.is_of_old_node();
+            let number = state.listing.as_ref().map(|own| own.1).filter(|_| is_old);
+            drop(state);
+            let guard = number.and_then(|number| self.guard(number));
+            guard.is_some_and(|own| own.adapt())
+        })
     }
 
     /// Enters a lease that another request of the owner gets, after the guard that was `tried`.

@@ -111,7 +111,7 @@ impl Call<'_> {
         let has_record = |item: &Item| !item.names_entry || item.step == FIRST_ENTRY;
         for index in std::mem::take(&mut batch.members) {
             let item = &self.items[index];
-            if is_known && has_record(item) {
+            if is_known && has_record(item) && !self.op.needs_entries() {
                 batch.members.push(index);
             } else if is_known || matches!(self.op, Op::Lease(_)) {
                 let index = self.outcome_of(index);
