@@ -65,6 +65,13 @@ check fails M_reentries_keep_receipts_through_a_failover -DKEEPS_RECEIPT
 check fails M_reentries_forget_a_deferred_release -DNO_RESUMPTION
 check fails M_reentries_are_answered_before_the_commit -DEARLY_ANSWER
 
+model=modes
+check holds modes
+check fails M_modes_are_taken_from_a_reply -DFROM_REPLY
+check fails M_modes_change_in_any_order -DANY_ORDER
+check fails M_modes_are_weakened_by_the_answer -DLATE_WEAKENING
+check fails M_modes_count_a_detached_entry -DCOUNTS_DETACHED
+
 model=quorum
 two=(-DCL=2 -DACQ=1 -DK=5 -DINIT=1)
 one=(-DCL=1 -DACQ=2 -DK=5 -DINIT=1)
