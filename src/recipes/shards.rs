@@ -46,7 +46,7 @@ use crate::manager::remote::{Wait, blocking};
 use crate::types::Token;
 use crate::{
     Acquire, AcquireError, FencingToken, Holder, Key, LockManager, Loss, Lost, Mode, OwnerId,
-    Session, SessionError, Timestamp, ToKey,
+    Session, SessionError, Timestamp, ToKey, ValidateError,
 };
 
 /// The number of slots in a block; see [`ShardPool::slots`].
@@ -152,6 +152,15 @@ impl ShardPool {
         self.locks.holder(self.key(shard))
     }
 
+    /// Like [`owner`](Self::owner), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`LockManager::holder_async`].
+    pub async fn owner_async(&self, shard: usize) -> Result<Option<Holder>, ValidateError> {
+        self.locks.holder_async(self.key(shard)).await
+    }
+
     /// Returns the workers that are members at the moment, in the order in which they joined. On a
     /// node, they are in the order of their tokens, which may come from several shards.
     ///
@@ -161,6 +170,17 @@ impl ShardPool {
     pub fn members(&self) -> Vec<OwnerId> {
         let slots = blocking(self.slots(Wait::Block)).unwrap_or_default();
         slots.iter().map(|slot| slot.worker).collect()
+    }
+
+    /// Like [`members`](Self::members), for a task.
+    ///
+    /// # Errors
+    ///
+    /// [`AcquireError::Unanswered`] if a coordinating node gets no answer, where `members` finds
+    /// nobody.
+    pub async fn members_async(&self) -> Result<Vec<OwnerId>, AcquireError> {
+        let slots = self.slots(Wait::Yield).await?;
+        Ok(slots.iter().map(|slot| slot.worker).collect())
     }
 
     /// Makes `worker` a member for `ttl`, counted from the last [`keep_alive`](Member::keep_alive).

@@ -180,9 +180,20 @@ impl Recipes {
             }
             _ => log.write("members", None, |out| {
                 // Their order is that of their tokens, which are of several shards.
-                let mut members = pool.members();
+                let mut members = if awaits {
+                    now(pool.members_async()).unwrap()
+                } else {
+                    pool.members()
+                };
                 members.sort_unstable();
-                let owners: Vec<_> = (0..SHARDS).map(|at| Some(pool.owner(at)?.owner)).collect();
+                let holder = |at| {
+                    if awaits {
+                        now(pool.owner_async(at)).unwrap()
+                    } else {
+                        pool.owner(at)
+                    }
+                };
+                let owners: Vec<_> = (0..SHARDS).map(|at| Some(holder(at)?.owner)).collect();
                 out.text(members).text(owners);
             }),
         }

@@ -4,6 +4,7 @@ use std::pin::pin;
 
 use tenure::node::{Node, Routing, Span};
 use tenure::recipes::{Election, Once, ShardPool};
+use tenure::{AcquireError, OwnerId, ValidateError};
 
 use crate::coordinator::world::{CLIENT, TTL, World, poll};
 
@@ -88,4 +89,20 @@ fn recipes_with_long_names_work_on_a_client_and_on_a_node_that_serves_all() {
         members[0].keep_alive().unwrap();
         assert_eq!(pools[1].members().len(), 2);
     }
+}
+
+#[test]
+fn a_pool_whose_node_does_not_answer_is_not_called_empty() {
+    let world = World::new(true);
+    let pool = ShardPool::new(world.client(), "pool", 1);
+    let mut member = world.run(pool.join_async(7, 100 * TTL)).unwrap();
+    world.run(member.rebalance_async()).unwrap();
+    assert_eq!(world.run(pool.members_async()), Ok(vec![OwnerId(7)]));
+    let holder = world.run(pool.owner_async(0)).unwrap();
+    assert_eq!(holder.unwrap().owner, OwnerId(7));
+    world.network().cut_off = Some(CLIENT);
+    let members = world.run(pool.members_async());
+    assert_eq!(members, Err(AcquireError::Unanswered));
+    let holder = world.run(pool.owner_async(0));
+    assert_eq!(holder, Err(ValidateError::Unanswered));
 }
