@@ -254,7 +254,7 @@ fn entries() -> impl Iterator<Item = Entry> {
 }
 
 /// The calls that the page on replication teaches.
-fn replicated() -> [Entry; 3] {
+fn replicated() -> [Entry; 4] {
     let entry = |name: &str, run: fn(u64) -> Done| Entry {
         name: name.to_owned(),
         repetitions: 20 * by_id::BATCH as u64,
@@ -265,6 +265,7 @@ fn replicated() -> [Entry; 3] {
         entry("replica_logged", transactions_on_a_replica),
         entry("coordinated_10", |times| coordinate(10, times)),
         entry("coordinated_pair", |times| coordinate(1, times)),
+        entry("coordinated_reentry", enter_again),
     ]
 }
 
@@ -424,20 +425,7 @@ fn heartbeats_by_id(has_journal: bool, times: u64) -> Done {
 /// A client takes and releases one lease, or runs a transaction of several keys. The count has the
 /// work of both nodes, and their messages.
 fn coordinate(keys: usize, times: u64) -> Done {
-    let (leader, clock) = leader(Routing::Ranges, false);
-    let locks = LockManager::builder()
-        .hash_seed(SEED)
-        .key_hash(KeyHash::Xxh3);
-    let locks = locks.driver(false).clock(clock.clone());
-    let client = nodes::builder(Routing::Ranges)
-        .locks(locks)
-        .coordinating()
-        .build()?;
-    client.forward_with(TTL, move |call| {
-        if let Ok(Some(answer)) = leader.node.receive(call.bytes()) {
-            let _ = call.answer(&answer);
-        }
-    });
+    let (client, clock) = client_of_a_leader()?;
     let mut numbers = Numbers::new(0, 1);
     let rows: Vec<_> = (0..keys).map(|_| Long::of(numbers.draw())).collect();
     let once = || -> Done {
@@ -456,6 +444,40 @@ fn coordinate(keys: usize, times: u64) -> Done {
         once().is_ok()
     });
     Ok(all_succeeded.then_some(()).ok_or("a call has failed")?)
+}
+
+/// A coordinator enters its lease again, reads the mode, and leaves.
+fn enter_again(times: u64) -> Done {
+    let (client, clock) = client_of_a_leader()?;
+    let row = Long::of(Numbers::new(0, 1).draw());
+    let enter = || {
+        let request = client.acquire(row.as_slice(), ME, TTL);
+        request.reentrant().try_now()
+    };
+    let _outer = enter()?;
+    let all_succeeded = Times(times).repeat(|| {
+        clock.advance(LATER);
+        enter().is_ok_and(|inner| inner.mode() == Mode::Exclusive && inner.release().is_ok())
+    });
+    Ok(all_succeeded.then_some(()).ok_or("a call has failed")?)
+}
+
+fn client_of_a_leader() -> Result<(Node, ManualClock), Box<dyn Error>> {
+    let (leader, clock) = leader(Routing::Ranges, false);
+    let locks = LockManager::builder()
+        .hash_seed(SEED)
+        .key_hash(KeyHash::Xxh3);
+    let locks = locks.driver(false).clock(clock.clone());
+    let client = nodes::builder(Routing::Ranges)
+        .locks(locks)
+        .coordinating()
+        .build()?;
+    client.forward_with(TTL, move |call| {
+        if let Ok(Some(answer)) = leader.node.receive(call.bytes()) {
+            let _ = call.answer(&answer);
+        }
+    });
+    Ok((client, clock))
 }
 
 fn everyday<L: Locks>(call: Call, times: u64) -> Done {
