@@ -56,6 +56,8 @@ pub(crate) struct Item {
     /// Its step is the number of an entry of the lease, or `BY_TOKEN`. So the call goes to the
     /// lease itself, and not to the holder's record. Format 1 has no such flag.
     pub(crate) names_entry: bool,
+    /// Its id has no record of the lease. It is not sent.
+    pub(crate) is_by_token: bool,
     /// Set if a summary can stand for it. It is not sent.
     pub(crate) seen: Option<Seen>,
 }
@@ -159,6 +161,13 @@ pub(crate) struct Ask {
     pub(crate) turn: Option<Turn>,
 }
 
+impl Ask {
+    /// The number of the holder whose lease it is to enter, if its coordinator has that.
+    pub(crate) fn entered(&self) -> Option<u64> {
+        self.terms.as_ref()?.conditions.enters
+    }
+}
+
 /// One wait of a holder, in a probe. The greatest in a cycle gives way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WaitId {
@@ -237,13 +246,6 @@ impl Op {
             Self::Confirm(ttl) | Self::Lease(LeaseOp::KeepSession(ttl)) => ttl,
             _ => None,
         }
-    }
-
-    /// Whether it asks for an entry, where a node of release 0.3.0 would see a second lease.
-    pub(crate) fn needs_entries(&self) -> bool {
-        let Self::Lock(ask) = self else { return false };
-        let terms = ask.terms.as_ref();
-        terms.is_some_and(|terms| terms.conditions.needs_entries)
     }
 
     /// The others are not sent to a node of release 0.3.0, and find nothing there.

@@ -2,8 +2,10 @@
 //! coordinators of both versions hold locks. `.ci/package programs` builds this with both
 //! libraries. The test of a `Cluster` runs in real time.
 
+mod failovers;
 mod rolling;
 
+use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::error::Error;
 use std::path::Path;
@@ -43,6 +45,7 @@ trait Client {
 
 /// A node on a manual clock. A server has replicas of the logs 0 and 1.
 trait Host: Client {
+    fn node(&self) -> &dyn Any;
     fn pass_a_round(&self);
     fn receive(&self, call: Call);
     fn elect(&self, log: usize, name: u64) -> Work<'static>;
@@ -263,6 +266,10 @@ macro_rules! version {
             }
 
             impl Host for Of<Parts> {
+                fn node(&self) -> &dyn Any {
+                    &self.0
+                }
+
                 fn pass_a_round(&self) {
                     self.1.clock.advance(ROUND);
                     self.0.advance();

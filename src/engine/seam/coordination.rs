@@ -227,8 +227,9 @@ pub(crate) struct Conditions {
     /// The shard sets the limit, and the coordinator renews.
     pub(crate) max_hold: Option<Duration>,
     pub(crate) is_reentrant: bool,
-    /// Its coordinator has a lease to enter, so it needs a node with entries. It is not sent.
-    pub(crate) needs_entries: bool,
+    /// The number of the first holder of the lease that it is to enter, if its coordinator has one.
+    /// It is then not sent to a node of release 0.3.0, which would see a second lease.
+    pub(crate) enters: Option<u64>,
     /// It ends the present leases of the key.
     pub(crate) replaces: bool,
 }

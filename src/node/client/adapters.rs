@@ -9,12 +9,3 @@
 mod calls;
 pub(super) mod entries;
 pub(crate) mod tally;
-
-use crate::error::AcquireError;
-use crate::routing::ShardState;
-
-/// The answer to a request for a lease that such a node would take for another one.
-pub(super) const UNKNOWN_TO_OLD_NODE: AcquireError = AcquireError::NotServed {
-    state: ShardState::Closed,
-    epoch: 0,
-};

@@ -250,6 +250,7 @@ impl<'w> Detection<'w> {
             token: Token::NONE,
             needs_step: false,
             names_entry: false,
+            is_by_token: false,
             seen: None,
             ..*self.awaited
         }

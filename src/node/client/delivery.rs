@@ -21,6 +21,7 @@
 //! | `Elsewhere`, `Later` | the item goes into a new request; after a pause, if none was done |
 //! | these for a summary | its items go into new requests, each by its name |
 //! | a reply in format 1 to an envelope | its items go into new requests in that format |
+//! | that from a node without its shards | it is repeated a few times, if it would lose by that |
 //!
 //! A request that waits for a lock is never replaced, so that it keeps its place in the queue.
 //! Neither is one that has reached a wrong node: an earlier copy may be under way on the right one.
@@ -40,7 +41,7 @@ use smallvec::SmallVec;
 
 pub(super) use self::inbox::Inboxes;
 use self::inbox::Replies;
-pub(crate) use self::outcomes::Outcome;
+pub(crate) use self::outcomes::{Outcome, UNKNOWN_TO_OLD_NODE};
 use super::packing::{Batch, Form};
 use super::peers::{RequestName, Stray};
 use super::timers::Timer;
@@ -308,8 +309,12 @@ impl<'c> Call<'c> {
             .pack(&self.items, chosen, least, &mut batches);
         self.open.reserve_exact(batches.len());
         for mut batch in batches.drain(..) {
-            if batch.form == Form::OldItems && !self.adapt_to_old_node(&mut batch) {
-                continue;
+            if batch.form == Form::OldItems {
+                if least != Form::OldItems && self.needs_format_2(&batch) {
+                    batch.form = Form::Items;
+                } else if !self.adapt_to_old_node(&mut batch) {
+                    continue;
+                }
             }
             self.requests += 1;
             self.open.push(Open {

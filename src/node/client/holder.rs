@@ -277,9 +277,11 @@ impl Coordinator {
         self.spawn(Err(TransactionError::Closed), move || async move {
             let start = coordinator.now();
             let is_withdrawal = matches!(op, Op::Lease(LeaseOp::Withdraw));
+            let is_release = matches!(op, Op::Commit);
+            let is_detach = matches!(op, Op::Lease(LeaseOp::Detach));
             let mut call = coordinator.call(op, earlier, &items, limit);
             let overdue = start.saturating_add(patience);
-            let outcomes = if let Some(outcomes) =
+            let mut outcomes = if let Some(outcomes) =
                 poll_fn(|context| call.poll_until(overdue, context)).await
             {
                 outcomes
@@ -292,8 +294,14 @@ impl Coordinator {
                 }
                 (&mut call).await
             };
-            if is_withdrawal && outcomes.iter().any(Outcome::is_of_old_node) {
-                coordinator.call(Op::Commit, None, &items, limit).await;
+            if outcomes.first().is_some_and(Outcome::is_of_old_node) {
+                if is_withdrawal {
+                    coordinator.call(Op::Commit, None, &items, limit).await;
+                } else if is_release {
+                    Box::pin(coordinator.ask_old_nodes(&Op::Commit, &items, &mut outcomes)).await;
+                } else if is_detach {
+                    coordinator.note_unheard_detach(&items[0]);
+                }
             }
             match worst(&items, &outcomes) {
                 // A shard remembers an end for the TTL. A later repeat finds its locks gone.

@@ -32,6 +32,7 @@ impl Coordinator {
             token,
             needs_step: false,
             names_entry: true,
+            is_by_token: true,
             seen: None,
         }
     }

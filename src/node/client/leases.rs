@@ -14,8 +14,7 @@ use std::time::Duration;
 
 use scopeguard::{ScopeGuard, guard};
 
-use super::adapters::UNKNOWN_TO_OLD_NODE;
-use super::delivery::Outcome;
+use super::delivery::{Outcome, UNKNOWN_TO_OLD_NODE};
 use super::holder::{Holder, Kind, State};
 use super::upkeep::Watch;
 use super::{Coordinator, NEVER};
@@ -210,7 +209,7 @@ impl State {
     }
 
     /// The same for the entries of one lease, whose guards keep their tokens at an upgrade.
-    fn newest_token(&self) -> Option<Token> {
+    pub(super) fn newest_token(&self) -> Option<Token> {
         Some(self.upgraded_to.max(self.locks.last()?.token.to_token()))
     }
 
@@ -249,7 +248,7 @@ impl Holder {
     pub(super) fn mode(&self) -> Option<Mode> {
         let state = self.state.lock();
         let own = state.locks.last()?;
-        if !state.names_entry() {
+        if state.listing.is_none() || state.entries.is_some() {
             return Some(own.mode);
         }
         let lease = state.newest_token();
@@ -430,7 +429,7 @@ impl Guard {
             let listing = self.holder.state.lock().listing.clone();
             let (target, _) = listing
                 .filter(|_| self.adapt())
-                .ok_or(AcquireError::Unanswered)?;
+                .ok_or(UNKNOWN_TO_OLD_NODE)?;
             Box::pin(self.upgrade_adapted(target, mode, ttl, may_wait)).await?;
         }
         self.acquired().ok_or(AcquireError::SessionOver)

@@ -18,8 +18,7 @@ use scopeguard::{ScopeGuard, guard};
 use smallvec::SmallVec;
 
 use super::NEVER;
-use super::adapters::UNKNOWN_TO_OLD_NODE;
-use super::delivery::{Call, Outcome};
+use super::delivery::{Call, Outcome, UNKNOWN_TO_OLD_NODE};
 use super::holder::{Holder, Kind, State};
 use super::locks::{Held, Presence};
 use super::peers::LONGEST_TIMEOUT;
@@ -326,6 +325,7 @@ impl<'h> Locking<'h> {
                 token,
                 needs_step: false,
                 names_entry: false,
+                is_by_token: false,
                 seen: None,
             });
             state.next_step += 1;

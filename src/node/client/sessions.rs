@@ -233,7 +233,7 @@ impl Coordinator {
             let state = holder.state.lock();
             if let (Ok(()), Some(grant)) = (state.check(), state.locks.last()) {
                 let until = holder.conditions().max_hold.map_or(state.until, |_| NEVER);
-                leases.insert((grant.key, grant.token), until);
+                leases.insert((grant.key, state.newest_token()), until);
             }
         }
         leases.into_values().collect()
@@ -263,7 +263,8 @@ impl Coordinator {
         let mut groups = BTreeMap::<Box<[u8]>, (Place, Group)>::new();
         for (holder, place, shard) in members {
             let state = holder.state.lock();
-            let lease = state.locks.last();
+            let key = state.locks.last().map(|grant| grant.key);
+            let lease = key.zip(state.newest_token());
             let is_in_part = state.is_in_part;
             drop(state);
             if lease.is_some() && !is_in_part {
@@ -276,7 +277,7 @@ impl Coordinator {
                 groups.insert(start.into(), (place, Group::default()));
             }
             if let (Some(lease), Some((_, group))) = (lease, groups.get_mut(start)) {
-                group.leases.push((lease.key, lease.token.to_token()));
+                group.leases.push(lease);
                 group.holders.push(holder);
             }
         }
@@ -428,7 +429,11 @@ impl Coordinator {
                     named.extend(ids.filter_map(|id| of_groups.remove(&id)).flatten());
                 }
             }
-            this.give_up(Op::Abort, None, named, ttl, || ()).await?;
+            match this.give_up(Op::Abort, None, named, ttl, || ()).await {
+                // The end of the session has reached it after all.
+                Ok(()) | Err(TransactionError::Lost { .. }) => {}
+                Err(error) => return Err(error),
+            }
             aborted.await?;
             let is_answered = outcomes.iter().all(|outcome| outcome.result.is_ok());
             is_answered

@@ -147,7 +147,10 @@ impl Piece<'_> {
     }
 
     /// Runs `f` with the book of its key. The shard may have split or merged during a wait.
-    fn with_book<T>(&self, f: impl FnOnce(&Book) -> Result<T, Failure>) -> Result<T, Failure> {
+    pub(super) fn with_book<T>(
+        &self,
+        f: impl FnOnce(&Book) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
         let _postponed = postpone();
         let position = self.item.target.place.start();
         let mut shard = Arc::clone(&self.shard);
@@ -204,7 +207,7 @@ impl Piece<'_> {
 
 impl Address<'_> {
     /// Runs `f` as a call of the holder, with the book of the piece.
-    fn in_book<T>(
+    pub(super) fn in_book<T>(
         self,
         piece: &Piece<'_>,
         mut f: impl FnMut(&mut Call<'_>, &mut Book) -> Result<T, Failure>,

@@ -20,16 +20,56 @@
 
 use super::Holders;
 use super::book::{Book, Shard};
-use super::call::Call;
+use super::call::{Address, Call};
+use super::leases::Failure;
 use super::receipts::{self, Fact, Receipt};
+use super::verdicts::Piece;
 use crate::engine::Engine;
+use crate::node::client::adapters::tally;
 use crate::node::wire::Digest;
 use crate::queue::LockName;
 use crate::sync::Ordering;
 use crate::table::Name;
 use crate::types::{HolderId, Key, Tick, Token};
 
+impl Address<'_> {
+    /// Gives the first holder of the lease that this one has entered its shield
+    /// (`client/adapters/tally.rs`). That is the one that the request has `named`, or one whose own
+    /// request may have been under way beside it.
+    pub(in crate::node) fn shield_first_entry(
+        self,
+        piece: &Piece<'_>,
+        named: Option<u64>,
+    ) -> Result<(), Failure> {
+        let (key, owner) = (piece.item.target.key, self.id.owner());
+        let of_owner = (key, HolderId::new(owner, 0))..=(key, HolderId::new(owner, u64::MAX));
+        let firsts: Vec<_> = piece.with_book(|book| {
+            let listed = book.unshielded.range(of_owner).map(|own| own.1);
+            let ids = listed.chain(named.map(|number| HolderId::new(owner, number)));
+            Ok(ids.map(|id| (id, book.record(id).is_some())).collect())
+        })?;
+        for (id, has_record) in firsts {
+            if has_record && id != self.id {
+                let shielded = Self { id, ..self }.in_book(piece, |call, _| {
+                    call.holder.core.state.lock().undone.insert(tally::shield());
+                    Ok(())
+                });
+                if let Err(Failure::Later) = shielded {
+                    return shielded;
+                }
+            }
+            piece.shard.lock().unshielded.remove(&(key, id));
+        }
+        Ok(())
+    }
+}
+
 impl Book {
+    #[cold]
+    pub(super) fn note_unshielded(&mut self, id: HolderId, key: Key) {
+        self.unshielded.insert((key, id));
+    }
+
     /// Notes that the holder's request has got that further entry.
     #[cold]
     pub(super) fn add_reentry(&mut self, id: HolderId, (key, token): LockName, entry: u64) {

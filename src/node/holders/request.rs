@@ -553,11 +553,10 @@ impl Call<'_> {
             return Err(AcquireError::Prepared);
         }
         self.check_further(further, &request)?;
-        if self
-            .queueing
-            .as_ref()
-            .is_some_and(|own| own.terms.is_some())
-        {
+        if let Some(terms) = self.queueing.as_ref().and_then(|own| own.terms.as_ref()) {
+            if terms.conditions.is_reentrant {
+                book.note_unshielded(self.id, key);
+            }
             self.keep_out_of_bonds(book, (key, asked.mode), may_wait)?;
         }
         let held = request

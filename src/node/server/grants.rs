@@ -115,6 +115,10 @@ impl Serving<'_> {
         let name = reentry.unwrap_or_else(|| engine.transactions().name(item.target.key, token));
         let is_in_session = ask.terms.as_ref().is_some_and(|own| own.session.is_some());
         self.judge_lease(piece, |this, horizon| {
+            if reentry.is_some() {
+                let address = this.address(item.id, item.ttl);
+                address.shield_first_entry(piece, ask.entered())?;
+            }
             let lease = piece.while_served(|| sight(engine, &name))?;
             let entry = Entry {
                 number: name.entry,

@@ -307,6 +307,7 @@ fn read_item(reader: &mut Reader<'_>, routing: Routing, holder: &mut Holder) -> 
         target: Target { key, place, detail },
         needs_step,
         names_entry,
+        is_by_token: false,
         seen: None,
     })
 }

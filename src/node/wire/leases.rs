@@ -1,7 +1,7 @@
 //! The calls for leases and sessions that format 2 has added, and their bytes.
 //!
-//! - further terms: option of `max_hold`, flag "reentrant", flag "replaces", option of (number of
-//!   the session, time that it lasts)
+//! - further terms: option of `max_hold`, flag "reentrant", flag "replaces", option of the number
+//!   of the holder that it enters, option of (number of the session, time that it lasts)
 //! - call: its code in [`Writer::lease_op`], and its fields in their order
 //! - lease: token, owner, mode, time that it lasts
 //! - entry: number, lease, option of the span of its shard
@@ -163,6 +163,7 @@ impl Writer {
         let conditions = &terms.conditions;
         self.option(conditions.max_hold, Self::time);
         self.put([conditions.is_reentrant.into(), conditions.replaces.into()]);
+        self.option(conditions.enters, Self::number);
         self.option(terms.session, |out, session| {
             out.numbers([session.number, session.lasts.0]);
         });
@@ -217,6 +218,7 @@ impl Reader<'_> {
         terms.conditions.max_hold = self.option(Self::time)?;
         terms.conditions.is_reentrant = self.is_set()?;
         terms.conditions.replaces = self.is_set()?;
+        terms.conditions.enters = self.option(Self::number)?;
         terms.session = self.option(|reader| {
             Some(InSession {
                 number: reader.number()?,

@@ -444,7 +444,8 @@ fn the_guards_of_a_lease_count_on_each_others_upgrades() {
         let request = world.client().acquire("k", 1, TTL).shared();
         request.reentrant().try_now().unwrap()
     };
-    let first = enter();
+    let first = world.client().acquire("k", 1, TTL).shared();
+    let first = first.try_now().unwrap();
     // Each upgrade gives the lease another token, and the first guard keeps its own.
     for _ in 0..2 {
         let mut writer = enter();
@@ -460,6 +461,19 @@ fn the_guards_of_a_lease_count_on_each_others_upgrades() {
     let mut other = enter();
     world.run(other.upgrade(TTL)).unwrap();
     assert_eq!(first.mode(), Mode::Shared);
+}
+
+#[test]
+fn a_session_counts_and_ends_a_lease_whose_guards_have_two_tokens() {
+    let world = World::new(true);
+    let session = world.client().session(1, TTL).unwrap();
+    let enter = || world.run(session.acquire("k").shared().reentrant());
+    let _first = enter().unwrap().into_owned();
+    let mut second = enter().unwrap().into_owned();
+    world.run(second.upgrade(TTL)).unwrap();
+    assert_eq!(session.len(), 1);
+    assert_eq!(world.run(session.close_async()), Ok(()));
+    assert_eq!(world.locks(), 0);
 }
 
 #[test]

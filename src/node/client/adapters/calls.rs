@@ -9,8 +9,7 @@ use crate::error::AcquireError;
 use crate::node::client::Coordinator;
 use crate::node::client::delivery::Outcome;
 use crate::node::wire::{Found, Item, Op, TokenOp};
-use crate::table::BY_TOKEN;
-use crate::types::Timestamp;
+use crate::types::{Loss, Timestamp};
 
 impl Outcome {
     #[inline]
@@ -40,14 +39,35 @@ impl Coordinator {
                     item.ttl = ttl;
                     Op::ByToken(TokenOp::Renew)
                 }
-                Op::Confirm(None) => Op::ByToken(TokenOp::Validate),
+                Op::Commit if item.is_by_token => {
+                    *outcome = self.release_by_old_call(&item).await;
+                    continue;
+                }
+                // The release of a further entry can only say whether that was in force.
+                Op::Confirm(None) | Op::Commit => Op::ByToken(TokenOp::Validate),
                 _ => continue,
             };
             *outcome = self.ask_one(old, &item).await;
             // The deadline may be that of another entry.
-            if matches!(op, Op::Confirm(None)) && item.step != BY_TOKEN {
+            if matches!(op, Op::Confirm(None)) && !item.is_by_token {
                 outcome.until = Timestamp::ZERO;
             }
+        }
+    }
+
+    /// An old node takes this entry for a guarded one, so its release by token ends the newest
+    /// entry instead. Unless a first entry has its shield, the later guards can't count on theirs.
+    pub(in crate::node::client) fn note_unheard_detach(&self, entry: &Item) {
+        let mut later = vec![];
+        for holder in self.leases_of(entry.target.key, entry.id.owner()) {
+            match holder.guarded_reentry() {
+                Some(number) if number > entry.step => later.push(holder),
+                None if holder.check().is_ok() && holder.has_first_entry() => return,
+                _ => {}
+            }
+        }
+        for holder in later {
+            holder.lose(Loss::Released);
         }
     }
 

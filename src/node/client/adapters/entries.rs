@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use scopeguard::{ScopeGuard, guard};
 
-use super::{UNKNOWN_TO_OLD_NODE, tally};
+use super::tally;
 use crate::engine::seam::coordination::{Conditions, Ending, LeaseRequest, Target};
 use crate::error::{AcquireError, Cycle, TransactionError};
+use crate::node::client::delivery::UNKNOWN_TO_OLD_NODE;
 use crate::node::client::holder::{Holder, State};
 use crate::node::client::lease_state::Entries;
 use crate::node::client::leases::Guard;
@@ -49,19 +50,26 @@ impl Coordinator {
         target: &Target,
         request: &LeaseRequest,
     ) -> Result<Arc<Guard>, AcquireError> {
-        let newest = self.newest_lease(target.key, request.owner);
-        if newest.is_some_and(|own| own.state.lock().entries.is_none()) {
+        if let Some(own) = self.newest_lease(target.key, request.owner) {
             let mut entry = request.clone();
-            entry.conditions.needs_entries = true;
-            match self.acquire_new(target.clone(), &entry).await {
-                Err(UNKNOWN_TO_OLD_NODE) => drop(self.adapt_lease(target, request, true)),
-                answer => return answer,
+            entry.conditions.enters = own.first_holder();
+            drop(own);
+            if entry.conditions.enters.is_some() {
+                match self.acquire_new(target.clone(), &entry).await {
+                    Err(UNKNOWN_TO_OLD_NODE) => {}
+                    answer => return answer,
+                }
             }
+            self.adapt_lease(target, request, true);
         }
-        let tried = self.adapted_lease(target, request).map(|own| own.0);
+        let tried = self.adapted_lease(target, request);
         if let Some(guard) = self.enter_again(target, request).await? {
             return Ok(guard);
         }
+        let mut request = request.clone();
+        // The shard may not know why that lease can't be entered.
+        request.conditions.is_reentrant = tried.as_ref().is_none_or(|own| own.1.check().is_err());
+        let (request, tried) = (&request, tried.map(|own| own.0));
         let new = self.acquire_new(target.clone(), request);
         match race(new, self.enter_later(target, request, tried)).await {
             // Its reply may have been the first one of an old node.
@@ -190,6 +198,21 @@ impl Coordinator {
 }
 
 impl Holder {
+    /// The number of the holder with its lease's first entry, as far as this node knows that.
+    /// `None` if no shard can enter the lease: it is adapted, or only this node knows its session.
+    fn first_holder(&self) -> Option<u64> {
+        let entered = self.conditions().enters.filter(|_| !self.has_first_entry());
+        let state = self.state.lock();
+        let is_apart = state.entries.is_some() || self.session().is_some() && !state.is_in_part;
+        (!is_apart).then(|| entered.unwrap_or(state.id.number()))
+    }
+
+    pub(super) fn has_first_entry(&self) -> bool {
+        let state = self.state.lock();
+        let mut items = state.locks.iter().map(|(item, _)| item);
+        items.any(|own| !own.names_entry || own.step == FIRST_ENTRY)
+    }
+
     /// Whether a lease has the options that a further entry asks for. Only its grant sets them.
     fn meets(&self, wanted: &Conditions) -> bool {
         let own = self.conditions();

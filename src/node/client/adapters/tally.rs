@@ -18,7 +18,14 @@
 //! repeated, only grows, and is in every format of exports and journals. Two nodes that have
 //! counted apart keep the higher count, which is never too high.
 //!
-//! `tests/model/clusters/entries.pml` checks this.
+//! # The shield
+//!
+//! A node of release 0.3.0 does not learn that a further entry of the engine is detached. Its
+//! release by token would end the first entry instead, whose guard goes on (I1). So a node that
+//! grants such an entry gives the first holder a [`shield`]: a count that no releases reach. An old
+//! node then only counts them, and the entry is left to expire. To later nodes it is no count.
+//!
+//! `tests/model/clusters/entries.pml` checks the counts.
 
 use std::ops::Range;
 
@@ -48,16 +55,21 @@ pub(super) fn detached(count: u64) -> Range<u64> {
     DETACHED..DETACHED + count
 }
 
+/// See the head of this file.
+pub(crate) const fn shield() -> Range<u64> {
+    DETACHED..DETACHED + WIDTH - 1
+}
+
 /// The rollback that counts a further release by token.
 pub(crate) fn next_release(undone: &Undone) -> Range<u64> {
     let count = undone.length_from(RELEASED) + 1;
     RELEASED..RELEASED + count
 }
 
-/// Whether it is one of these three rollbacks.
+/// Whether it is one of these rollbacks, and not the shield.
 #[inline]
 pub(crate) fn is_count(steps: &Range<u64>) -> bool {
-    matches!(steps.start, ENTERED | DETACHED | RELEASED)
+    matches!(steps.start, ENTERED | DETACHED | RELEASED) && *steps != shield()
 }
 
 /// Whether the lease has no entry left.

@@ -5,8 +5,15 @@ use crate::engine::seam::coordination::Place;
 use crate::error::AcquireError;
 use crate::node::client::packing::Batch;
 use crate::node::wire::{Format, Found, Item, Op, Reply, Verdict};
+use crate::routing::ShardState;
 use crate::table::FIRST_ENTRY;
-use crate::types::Timestamp;
+use crate::types::{Timestamp, Token};
+
+/// The answer to a request for a lease that a node of release 0.3.0 can't carry out.
+pub(crate) const UNKNOWN_TO_OLD_NODE: AcquireError = AcquireError::NotServed {
+    state: ShardState::Closed,
+    epoch: 0,
+};
 
 /// The result of a call for one item.
 #[derive(Clone, Debug)]
@@ -102,23 +109,38 @@ impl Call<'_> {
         rest
     }
 
+    /// Whether a node of release 0.3.0 has no call for the item, so that it ends with `OldNode`.
+    fn is_unknown_to_old_node(&self, item: &Item) -> bool {
+        // Its record can stand for a first entry.
+        let has_record = !item.names_entry || item.step == FIRST_ENTRY && !item.is_by_token;
+        match &self.op {
+            Op::Lease(_) => true,
+            Op::Lock(ask) if item.token == Token::NONE => ask.entered().is_some(),
+            op => op.is_in_format_1() && !has_record,
+        }
+    }
+
+    /// Whether format 1 has no request for one of these items. Then only the reply of their own
+    /// node shows that this is old: the routes may be out of date, and would stay so.
+    #[cold]
+    pub(super) fn needs_format_2(&self, batch: &Batch) -> bool {
+        let mut members = batch.members.iter();
+        members.any(|&index| self.is_unknown_to_old_node(&self.items[index]))
+    }
+
     /// Takes the items out of a batch that a node of release 0.3.0 would not understand. False if
     /// none is left.
     #[cold]
     pub(super) fn adapt_to_old_node(&mut self, batch: &mut Batch) -> bool {
-        let is_known = self.op.is_in_format_1();
-        // Its record can stand for a first entry.
-        let has_record = |item: &Item| !item.names_entry || item.step == FIRST_ENTRY;
         for index in std::mem::take(&mut batch.members) {
-            let item = &self.items[index];
-            if is_known && has_record(item) && !self.op.needs_entries() {
-                batch.members.push(index);
-            } else if is_known || matches!(self.op, Op::Lease(_)) {
+            if self.is_unknown_to_old_node(&self.items[index]) {
                 let index = self.outcome_of(index);
                 let result = &mut self.outcomes[index].result;
                 if result.is_ok() {
                     *result = Ok(Found::OldNode);
                 }
+            } else if self.op.is_in_format_1() {
+                batch.members.push(index);
             }
         }
         batch.count = batch.members.len();

@@ -14,6 +14,8 @@ use crate::types::{Nanos, Timestamp};
 const MOST_SUMMARIES: u32 = 4;
 /// A request that is turned away so often is not just in a move or an election.
 const QUICK_BOUNCES: u32 = 24;
+/// After so many bounces, an old node counts as the right one. Its reply may not list all spans.
+const MOST_OLD_NODES: u32 = 8;
 
 impl Call<'_> {
     /// A request that is over loses its items.
@@ -38,6 +40,9 @@ impl Call<'_> {
         }
         self.leave_window(open, now);
         if reply.format != open.batch.format() {
+            if self.may_find_new_node(open, reply) {
+                return self.note_bounce(open, true, now);
+            }
             return self.ask(
                 open.batch.members.drain(..),
                 Form::OldItems,
@@ -75,6 +80,19 @@ impl Call<'_> {
                 open.failures.saturating_add(1),
             );
         }
+    }
+
+    /// Whether an old node has none of the shards of a request that would lose by its format.
+    #[cold]
+    fn may_find_new_node(&self, open: &Open, reply: &Reply) -> bool {
+        let has_terms = matches!(&self.op, Op::Lock(ask) if ask.terms.is_some());
+        let is_there = |&index: &usize| {
+            let mut spans = reply.routes.iter().flat_map(|routes| &routes.serves);
+            spans.any(|span| span.has(self.items[index].target.place.start()))
+        };
+        open.bounces < MOST_OLD_NODES
+            && (has_terms || self.needs_format_2(&open.batch))
+            && !open.batch.members.iter().any(is_there)
     }
 
     /// Tells the peer of the reply's node how long that has taken.
