@@ -89,7 +89,8 @@ fn a_lease_excludes_and_its_tokens_rise() {
 fn growth_and_shrinking_under_fire_lose_nothing() {
     const ROUNDS: u64 = 4;
     const KEPT: u64 = 64;
-    let block = scaled(200_000) / THREADS;
+    // With fewer keys, the peak is too near the smallest table.
+    let block = scaled(200_000).max(20_000) / THREADS;
     let (manager, _clock) = manual();
     let kept: Vec<_> = (0..KEPT)
         .map(|key| take(&manager, u64::MAX - key, key))
