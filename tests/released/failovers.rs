@@ -78,8 +78,11 @@ fn without_a_first_entry_the_guard_that_an_old_node_would_end_is_told() -> Outco
     let (reader, writer) = (reader?, writer?);
     system.finish(first?.release_async())?;
     system.lead(OLD)?;
-    system.release_by_token(reader)?;
-    assert!(writer.deadline() <= system.client().now(), "I1");
+    let is_safe = || writer.deadline() > system.client().now();
+    assert!(!system.lets_a_reader_in() && is_safe());
+    reader.detach();
+    assert!(!system.lets_a_reader_in());
+    assert!(!is_safe(), "I1: any node may release by token now");
     Ok(())
 }
 
