@@ -46,10 +46,10 @@ impl Address<'_> {
         let firsts: Vec<_> = piece.with_book(|book| {
             let listed = book.unshielded.range(of_owner).map(|own| own.1);
             let ids = listed.chain(named.map(|number| HolderId::new(owner, number)));
-            Ok(ids.map(|id| (id, book.record(id).is_some())).collect())
+            Ok(ids.map(|id| (id, book.needs_shield(id))).collect())
         })?;
-        for (id, has_record) in firsts {
-            if has_record && id != self.id {
+        for (id, needs_shield) in firsts {
+            if needs_shield && id != self.id {
                 let shielded = Self { id, ..self }.in_book(piece, |call, _| {
                     call.holder.core.state.lock().undone.insert(tally::shield());
                     Ok(())
@@ -68,6 +68,19 @@ impl Book {
     #[cold]
     pub(super) fn note_unshielded(&mut self, id: HolderId, key: Key) {
         self.unshielded.insert((key, id));
+    }
+
+    /// A shield from before a failover may be only in this node's memory.
+    fn needs_shield(&self, id: HolderId) -> bool {
+        self.record(id).is_some_and(|record| {
+            let is_there = record
+                .core
+                .state
+                .lock()
+                .undone
+                .contains(tally::shield().end - 1);
+            !is_there || !self.decided.contains_key(&id)
+        })
     }
 
     /// Notes that the holder's request has got that further entry.
