@@ -71,18 +71,26 @@ fn a_release_by_token_on_an_old_node_leaves_the_first_entry_to_its_guard() -> Ou
 }
 
 #[test]
-fn without_a_first_entry_the_guard_that_an_old_node_would_end_is_told() -> Outcome {
-    let system = led_by(NEW)?;
-    let modes = [Mode::Exclusive, Mode::Shared, Mode::Exclusive];
-    let [first, reader, writer] = modes.map(|mode| system.finish(system.entry(mode)));
-    let (reader, writer) = (reader?, writer?);
-    system.finish(first?.release_async())?;
-    system.lead(OLD)?;
-    let is_safe = || writer.deadline() > system.client().now();
-    assert!(!system.lets_a_reader_in() && is_safe());
-    reader.detach();
-    assert!(!system.lets_a_reader_in());
-    assert!(!is_safe(), "I1: any node may release by token now");
+fn a_guard_whose_entry_an_old_node_may_end_is_told() -> Outcome {
+    // The first entry protects the others only while it is there.
+    for first_goes_early in [true, false] {
+        let system = led_by(NEW)?;
+        let modes = [Mode::Exclusive, Mode::Shared, Mode::Exclusive];
+        let [first, reader, writer] = modes.map(|mode| system.finish(system.entry(mode)));
+        let (mut first, reader, writer) = (Some(first?), reader?, writer?);
+        if let Some(first) = first.take_if(|_| first_goes_early) {
+            system.finish(first.release_async())?;
+        }
+        system.lead(OLD)?;
+        let is_safe = || writer.deadline() > system.client().now();
+        assert!(!system.lets_a_reader_in() && is_safe());
+        reader.detach();
+        assert!(!system.lets_a_reader_in());
+        if let Some(first) = first {
+            system.finish(first.release_async())?;
+        }
+        assert!(!is_safe(), "I1: any node may release by token now");
+    }
     Ok(())
 }
 

@@ -7,10 +7,10 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::slice;
 use std::sync::Weak;
 use std::task::Poll;
 use std::time::Duration;
+use std::{ptr, slice};
 
 use scopeguard::{ScopeGuard, guard};
 
@@ -208,7 +208,7 @@ impl State {
         only.is_some_and(|(own, _)| own.seen.is_none() && !own.names_entry)
     }
 
-    /// The same for the entries of one lease, whose guards keep their tokens at an upgrade.
+    /// Tells the entries of one lease from others, although an upgrade leaves them their tokens.
     pub(super) fn newest_token(&self) -> Option<Token> {
         Some(self.upgraded_to.max(self.locks.last()?.token.to_token()))
     }
@@ -253,9 +253,13 @@ impl Holder {
         }
         let lease = state.newest_token();
         drop(state);
-        let now = self.coordinator.now();
         let mut mode = own.mode;
-        for other in self.coordinator.leases_of(own.key, self.owner) {
+        let holders = self.coordinator.leases_of(own.key, self.owner);
+        for other in holders
+            .iter()
+            .filter(|other| !ptr::eq(Arc::as_ptr(other), self))
+        {
+            let now = self.coordinator.now();
             let is_safe = other.deadline().is_some_and(|until| until > now);
             let state = other.state.lock();
             if let Some(its) = state.locks.last().filter(|_| is_safe && !state.is_detached)

@@ -56,18 +56,12 @@ impl Coordinator {
     }
 
     /// An old node takes this entry for a guarded one, so its release by token ends the newest
-    /// entry instead. Unless a first entry has its shield, the later guards can't count on theirs.
+    /// entry instead. The later guards can't count on theirs: a shield goes with its first entry.
     pub(in crate::node::client) fn note_unheard_detach(&self, entry: &Item) {
-        let mut later = vec![];
         for holder in self.leases_of(entry.target.key, entry.id.owner()) {
-            match holder.guarded_reentry() {
-                Some(number) if number > entry.step => later.push(holder),
-                None if holder.check().is_ok() && holder.has_first_entry() => return,
-                _ => {}
+            if holder.guarded_reentry().is_some_and(|own| own > entry.step) {
+                holder.lose(Loss::Released);
             }
-        }
-        for holder in later {
-            holder.lose(Loss::Released);
         }
     }
 

@@ -207,7 +207,7 @@ impl Holder {
         (!is_apart).then(|| entered.unwrap_or(state.id.number()))
     }
 
-    pub(super) fn has_first_entry(&self) -> bool {
+    fn has_first_entry(&self) -> bool {
         let state = self.state.lock();
         let mut items = state.locks.iter().map(|(item, _)| item);
         items.any(|own| !own.names_entry || own.step == FIRST_ENTRY)

@@ -24,6 +24,8 @@
 //! release by token would end the first entry instead, whose guard goes on (I1). So a node that
 //! grants such an entry gives the first holder a [`shield`]: a count that no releases reach. An old
 //! node then only counts them, and the entry is left to expire. To later nodes it is no count.
+//! The shield is noted for the journal, *then* the verdict on the grant waits for its commit. It
+//! ends with the first entry.
 //!
 //! `tests/model/clusters/entries.pml` checks the counts.
 
