@@ -143,6 +143,7 @@ pub struct Node {
     old_logs: journal::OldLogs,
     routing: Routing,
     name: Arc<str>,
+    label: Arc<str>,
     fingerprint: u128,
     /// Whether this handle came from a cluster, which keeps the only one that changes shards.
     is_managed: bool,
@@ -240,6 +241,12 @@ impl Node {
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Returns this node's [name for operators](NodeBuilder::label).
+    #[must_use]
+    pub fn label(&self) -> &str {
+        &self.label
     }
 
     /// Returns how keys are routed.

@@ -9,6 +9,14 @@ use crate::manager::Builder;
 use crate::routing::{EPOCH_BITS, Routes};
 use crate::types::{HashSeed, KeyHash};
 
+/// The most bytes of a node's label.
+pub(super) const LONGEST_LABEL: usize = 128;
+
+/// The label of a node that was given none.
+pub(super) fn default_label(origin: u64) -> String {
+    format!("{:08x}", origin >> 32)
+}
+
 /// The options of a [`Node`], made by [`Node::builder`].
 ///
 /// ```
@@ -27,6 +35,7 @@ use crate::types::{HashSeed, KeyHash};
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct NodeBuilder {
     cluster: String,
+    label: Option<String>,
     routing: Routing,
     locks: Builder,
     epoch_bits: u32,
@@ -45,6 +54,7 @@ impl NodeBuilder {
     pub(super) fn new(cluster: &str, routing: Routing) -> Self {
         Self {
             cluster: cluster.to_owned(),
+            label: None,
             routing,
             locks: Builder::default(),
             epoch_bits: 20,
@@ -70,6 +80,36 @@ impl NodeBuilder {
     pub fn locks(mut self, locks: Builder) -> Self {
         self.locks = locks;
         self
+    }
+
+    /// Gives the node a name for operators, such as that of its host or its service. Default: eight
+    /// hexadecimal digits, which differ from one start to the next.
+    ///
+    /// Labels need not be unique, and no call is routed by one. A label is cut to 128 bytes.
+    ///
+    /// ```
+    /// use tenure::node::{Node, Routing};
+    ///
+    /// let node = Node::builder("bank", Routing::Ranges).label("billing-2").build()?;
+    /// assert_eq!(node.label(), "billing-2");
+    /// # Ok::<(), tenure::BuildError>(())
+    /// ```
+    pub fn label(mut self, label: impl Into<String>) -> Self {
+        let mut label = label.into();
+        while label.len() > LONGEST_LABEL {
+            label.pop();
+        }
+        self.label = Some(label);
+        self
+    }
+
+    /// Sets the label, unless the user has chosen one.
+    #[allow(dead_code, reason = "only some features have a better default")]
+    pub(in crate::node) fn label_or(self, default: &str) -> Self {
+        match self.label {
+            Some(_) => self,
+            None => self.label(default),
+        }
     }
 
     /// Follows Tokio's clock and starts no thread, whichever clock [`locks`](Self::locks) has: see
@@ -269,6 +309,8 @@ impl NodeBuilder {
         let fingerprint = seed.derive(&identity.concat()).get();
         let holders = seam::attach(locks.engine());
         let logs = std::sync::Arc::default();
+        let origin = locks.engine().origin;
+        let label = self.label.unwrap_or_else(|| default_label(origin));
         Ok(Node {
             server: Server::attach(
                 locks.engine(),
@@ -287,6 +329,7 @@ impl NodeBuilder {
             old_logs: super::journal::OldLogs::default(),
             routing: self.routing,
             name: self.cluster.into(),
+            label: label.into(),
             is_managed: false,
         })
     }
