@@ -374,8 +374,8 @@ impl Cluster {
     /// Hands all shards with their leases to the other members, and stops this one.
     ///
     /// If another member has just died, this takes up to a term. Before the answer, the member
-    /// delivers the calls that its guards have made so far. Its threads carry later ones until the
-    /// last handle is dropped.
+    /// waits until the drops, rollbacks and releases that it has begun so far are answered, for a
+    /// further term at most. Its threads carry later ones until the last handle is dropped.
     ///
     /// The last member closes its shards, and a new member can serve them after a term. Their
     /// leases end, unless the cluster has a [journal](ClusterBuilder::with_journal).

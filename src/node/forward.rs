@@ -11,6 +11,7 @@ use super::{Node, Routing, ShardError, Span};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Place;
 use crate::sync::Arc;
+use crate::types::Timestamp;
 
 /// A call of a guard, for the node that has its lock; see [`Node::forward_with`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -284,6 +285,22 @@ impl Node {
             reply(answer);
         }
         Ok(())
+    }
+}
+
+impl Node {
+    /// Whether a drop, rollback, release or abort of this node still waits for its answer, be it
+    /// coordinated or forwarded. That may last for minutes, so give a wait for it a limit.
+    pub(crate) fn has_clean_ups(&self) -> bool {
+        self.has_clean_ups_begun_by(Timestamp::MAX)
+    }
+
+    /// The same for those that began by that time. A busy node may never be without later ones.
+    pub(crate) fn has_clean_ups_begun_by(&self, time: Timestamp) -> bool {
+        let engine = self.locks.engine();
+        let coordinator = engine.any_coordinator();
+        coordinator.is_some_and(|coordinator| coordinator.has_clean_ups_begun_by(time))
+            || engine.outbox().has_clean_ups_begun_by(time)
     }
 }
 

@@ -217,6 +217,18 @@ impl OutboxHandler<'_> {
         self.outbox.courier.lock().clone()
     }
 
+    /// Whether a call that frees or weakens a lock, and began by that time, has no verdict yet.
+    pub(crate) fn has_clean_ups_begun_by(self, time: Timestamp) -> bool {
+        let calls = self.outbox.calls.lock();
+        calls.by_number.values().any(|pending| {
+            let keeps_lock = matches!(
+                pending.call.op,
+                Op::Check | Op::Renew(_) | Op::Durable | Op::Prepare
+            );
+            !keeps_lock && pending.asked <= time
+        })
+    }
+
     /// Sends one call for each of these locks. Without a courier, each is unanswered at once.
     pub(super) fn ask(
         self,

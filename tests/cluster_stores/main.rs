@@ -17,6 +17,7 @@ mod forwarding;
 mod hooks;
 mod journals;
 mod kills;
+mod leaving;
 mod members;
 mod pacing;
 mod placement;

@@ -274,7 +274,7 @@ impl Coordinator {
         let coordinator = Arc::clone(self);
         let patience = self.patience();
         let limit = self.persistence(ttl);
-        self.spawn(Err(TransactionError::Closed), move || async move {
+        self.spawn_clean_up(Err(TransactionError::Closed), move || async move {
             let start = coordinator.now();
             let is_withdrawal = matches!(op, Op::Lease(LeaseOp::Withdraw));
             let is_release = matches!(op, Op::Commit);

@@ -418,7 +418,7 @@ impl Guard {
         };
         Ok(holder
             .coordinator
-            .spawn(Err(TransactionError::Closed), downgrade))
+            .spawn_clean_up(Err(TransactionError::Closed), downgrade))
     }
 
     /// Gives its entry a stronger mode.

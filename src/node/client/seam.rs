@@ -62,7 +62,12 @@ impl Coordination for Arc<Coordinator> {
     fn on_keys(&self, op: KeyOp, leases: Vec<(Target, Token)>) -> KeyCall {
         let closed = vec![Err(KeyFailure::Closed); leases.len()];
         let call = Coordinator::on_keys(Arc::clone(self), op, leases);
-        self.spawn(closed, move || call)
+        match op {
+            KeyOp::Release | KeyOp::ReleaseOwn | KeyOp::Revoke => {
+                self.spawn_clean_up(closed, move || call)
+            }
+            _ => self.spawn(closed, move || call),
+        }
     }
 
     fn await_change(&self, target: Target, seen: (Token, OwnerId)) -> Boxed<'static, KeyResult> {

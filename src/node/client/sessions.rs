@@ -440,7 +440,7 @@ impl Coordinator {
                 .then_some(ended)
                 .ok_or(TransactionError::Unanswered)
         };
-        let ending = self.spawn(Err(TransactionError::Closed), end);
+        let ending = self.spawn_clean_up(Err(TransactionError::Closed), end);
         let this = Arc::clone(self);
         self.spawn(Err(TransactionError::Closed), move || async move {
             let ended = this.within(this.patience(), ending).await;

@@ -1,5 +1,8 @@
 //! Background work, without a thread. A task is polled by the thread that wakes it: the
 //! one that brings a reply, applies a journal's entry, or advances the node.
+//!
+//! A *clean-up* is a task that frees or weakens locks. A node that shuts down waits for those. One
+//! that takes several calls is a single task, so that it is never missed between two of them.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -12,6 +15,7 @@ use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::Answer;
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, Mutex, Ordering};
+use crate::types::Timestamp;
 
 /// The tasks that are pending, by their numbers.
 pub(super) type Tasks = foldhash::HashMap<u64, Arc<Task>>;
@@ -20,6 +24,8 @@ pub(super) struct Task {
     /// Dangling if the task is not among its tasks.
     coordinator: Weak<Coordinator>,
     number: u64,
+    /// When it began, if it is a clean-up. Otherwise `NEVER`.
+    cleans_up_since: Timestamp,
     stage: Mutex<Stage>,
 }
 
@@ -101,9 +107,18 @@ impl Coordinator {
         self: &Arc<Self>,
         future: Pin<Box<dyn Future<Output = ()> + Send>>,
     ) -> Arc<Task> {
+        self.start_task(future, NEVER)
+    }
+
+    fn start_task(
+        self: &Arc<Self>,
+        future: Pin<Box<dyn Future<Output = ()> + Send>>,
+        cleans_up_since: Timestamp,
+    ) -> Arc<Task> {
         let task = Arc::new(Task {
             coordinator: Arc::downgrade(self),
             number: self.next_number(),
+            cleans_up_since,
             stage: Mutex::new(Stage::Idle(future)),
         });
         self.tasks.lock().insert(task.number, Arc::clone(&task));
@@ -120,6 +135,7 @@ impl Coordinator {
         Running(Arc::new(Task {
             coordinator: Weak::new(),
             number: self.next_number(),
+            cleans_up_since: NEVER,
             stage: Mutex::new(Stage::Idle(Box::pin(future))),
         }))
     }
@@ -139,13 +155,39 @@ impl Coordinator {
         closed: T,
         make: impl FnOnce() -> F + Send + 'static,
     ) -> Answer<T> {
+        self.spawn_task(closed, make, NEVER)
+    }
+
+    /// Like [`spawn`](Self::spawn), for a clean-up.
+    pub(super) fn spawn_clean_up<T: Send + 'static, F: Future<Output = T> + Send>(
+        self: &Arc<Self>,
+        closed: T,
+        make: impl FnOnce() -> F + Send + 'static,
+    ) -> Answer<T> {
+        self.spawn_task(closed, make, self.now())
+    }
+
+    fn spawn_task<T: Send + 'static, F: Future<Output = T> + Send>(
+        self: &Arc<Self>,
+        closed: T,
+        make: impl FnOnce() -> F + Send + 'static,
+        cleans_up_since: Timestamp,
+    ) -> Answer<T> {
         let (answer, give) = Answer::pending();
         let result = scopeguard::guard(closed, give);
-        self.start(Box::pin(async move {
+        let future = Box::pin(async move {
             let mut result = result;
             *result = make().await;
-        }));
+        });
+        self.start_task(future, cleans_up_since);
         answer
+    }
+
+    /// Whether a clean-up that began by that time is still under way.
+    pub(crate) fn has_clean_ups_begun_by(&self, time: Timestamp) -> bool {
+        let tasks = self.tasks.lock();
+        let mut starts = tasks.values().map(|task| task.cleans_up_since);
+        starts.any(|since| since <= time && since != NEVER)
     }
 
     pub(crate) fn is_closed(&self) -> bool {

@@ -386,7 +386,10 @@ impl Guard {
             left.and(holder.send_count(tally::detached(detached)).await)
         };
         let closed = Err(TransactionError::Closed);
-        Ok(self.holder.coordinator.spawn(closed, leave_to_tokens))
+        Ok(self
+            .holder
+            .coordinator
+            .spawn_clean_up(closed, leave_to_tokens))
     }
 
     pub(in crate::node::client) fn downgrade_adapted(&self) -> Result<Ending, TransactionError> {
@@ -438,7 +441,7 @@ impl Guard {
         };
         Ok(holder
             .coordinator
-            .spawn(Err(TransactionError::Closed), change))
+            .spawn_clean_up(Err(TransactionError::Closed), change))
     }
 
     /// Gives the lease a stronger mode, and returns its token.

@@ -34,15 +34,12 @@ struct Queue {
     answers: Vec<(SessionId, Vec<u8>)>,
     digests: HashSet<u64, foldhash::fast::FixedState>,
     size: usize,
-    next_number: u64,
 }
 
 pub(super) struct Message {
     /// The smallest span with the key.
     pub(super) span: Span,
     pub(super) bytes: Vec<u8>,
-    /// Rises from one request to the next.
-    pub(super) number: u64,
     /// `None` for a copy.
     digest: Option<u64>,
 }
@@ -53,7 +50,6 @@ impl Message {
         Self {
             span: self.span.clone(),
             bytes: self.bytes.clone(),
-            number: self.number,
             digest: None,
         }
     }
@@ -70,12 +66,9 @@ impl Outbox {
             return false;
         }
         queue.size += bytes.len() + OVERHEAD;
-        let number = queue.next_number;
-        queue.next_number += 1;
         queue.fresh.push(Message {
             span,
             bytes,
-            number,
             digest: Some(digest),
         });
         queue.fresh.len() == 1
@@ -95,11 +88,6 @@ impl Outbox {
 
     pub(super) fn has_fresh(&self) -> bool {
         !self.queue.lock().fresh.is_empty()
-    }
-
-    /// The number of the next request.
-    pub(super) fn next_number(&self) -> u64 {
-        self.queue.lock().next_number
     }
 
     pub(super) fn take(&self) -> Vec<Message> {

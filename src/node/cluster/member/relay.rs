@@ -277,21 +277,6 @@ impl Relay {
     pub(super) fn is_busy(&self) -> bool {
         !self.held.is_empty() || self.peers.values().any(Peer::is_busy)
     }
-
-    /// Whether a request with a lower number has yet to be delivered, and can be.
-    pub(super) fn has_requests_below(&self, number: u64) -> bool {
-        self.peers
-            .values()
-            .any(|peer| peer.has_requests_below(number))
-            || self
-                .held
-                .values()
-                .any(|held| has_number_below(&held.requests, number))
-    }
-}
-
-fn has_number_below(requests: &[Message], number: u64) -> bool {
-    requests.iter().any(|request| request.number < number)
 }
 
 /// Whether the shard still exists, and requests for it have to wait.
@@ -307,19 +292,6 @@ impl Peer {
         let has_messages =
             self.sent.is_some() || !self.requests.is_empty() || !self.answers.is_empty();
         has_messages && !self.is_unresponsive
-    }
-
-    /// Whether the peer reads its batches, and has yet to read a request with a lower number.
-    fn has_requests_below(&self, number: u64) -> bool {
-        if self.is_unresponsive {
-            return false;
-        }
-        if let Some(batch) = &self.sent
-            && has_number_below(&batch.requests, number)
-        {
-            return true;
-        }
-        self.requests.iter().any(|request| request.number < number)
     }
 
     /// Stores as many messages as fit into one blob, unless a batch is in flight.

@@ -9,7 +9,8 @@
 //!
 //! 1. `Member`: it serves shards. After a call of `leave` it hands them over, until it has none. It
 //!    stops if no member can take them.
-//! 2. `Flushing`: it delivers the requests that its node has forwarded so far, for a term at most.
+//! 2. `Flushing`: it waits until the drops, rollbacks and releases that its node has begun so far
+//!    are answered, for a term at most. A delivery is not enough: the shard may have moved.
 //! 3. `Left`: it opens a session only to carry the requests of its guards, and changes only message
 //!    batches. It stops when it is dropped.
 //!
@@ -124,9 +125,9 @@ pub(crate) struct Worker {
 #[derive(Clone, Copy)]
 enum Role {
     Member,
-    /// Waits for the requests with numbers below this one.
+    /// Waits for the clean-ups that the node has begun by that time on its clock.
     Flushing {
-        below: u64,
+        begun_by: Timestamp,
         since: Instant,
     },
     Left {
@@ -703,6 +704,7 @@ impl Worker {
         };
         let map = &self.log.map;
         let term = self.shared.term;
+        let node = &self.shared.node;
         let has_successors = map.has_active_member();
         match self.role {
             Role::Member | Role::Flushing { .. } if self.leave_replies.is_empty() => {}
@@ -712,22 +714,20 @@ impl Worker {
                     return Err(ClusterError::Stopped);
                 }
             }
-            Role::Member if is_handing_over(session, map, self.shared.node.last_epoch()) => {}
+            Role::Member if is_handing_over(session, map, node.last_epoch()) => {}
             Role::Member => {
-                let below = self.shared.outbox.next_number();
                 self.role = Role::Flushing {
-                    below,
+                    begun_by: node.precise_now(),
                     since: Instant::now(),
                 };
-                // The next round takes these requests from the outbox.
                 self.shared.wake_worker();
             }
-            Role::Flushing { below, since } => {
-                if !session.relay.has_requests_below(below) || since.elapsed() > term {
+            Role::Flushing { begun_by, since } => {
+                if !node.has_clean_ups_begun_by(begun_by) || since.elapsed() > term {
                     self.leave();
                 }
             }
-            Role::Left { .. } if session.relay.is_busy() => {
+            Role::Left { .. } if session.relay.is_busy() || node.has_clean_ups() => {
                 self.role = Role::Left {
                     last_busy: Instant::now(),
                 }

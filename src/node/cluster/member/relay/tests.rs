@@ -131,7 +131,7 @@ fn requests_go_in_one_batch_without_their_repeats_and_the_answers_come_back() {
     }
     world.rounds(&[A]);
     world.request("y");
-    assert!(world.sides[A].relay.has_requests_below(1));
+    assert!(world.sides[A].relay.is_busy());
     world.rounds(&[B, A, B]);
     assert_eq!([world.take(B), world.take(A)], [["?x", "?y"], ["!x", "!y"]]);
     assert!(world.is_at_rest());
@@ -205,7 +205,7 @@ fn a_session_that_reads_no_batches_gets_one_request_at_a_time_until_it_does() {
     }
     world.sides[A].relay.term = HOUR;
     ask_all(&mut world);
-    assert!(!world.sides[A].relay.has_requests_below(u64::MAX));
+    assert!(!world.sides[A].relay.is_busy());
     world.rounds(&[B, A]);
     assert_eq!(world.take(B), ["?x"]);
     ask_all(&mut world);

@@ -1,0 +1,97 @@
+//! A member that leaves first frees the locks that it has given up. In real time.
+
+use std::time::Duration;
+
+use tenure::Mode;
+use tenure::node::cluster::{Cluster, ClusterBuilder, Memory, Store};
+use tenure::node::{Node, Routing};
+use tenure_test_support::stores::{LONG, SLOTS, done};
+
+use crate::relay::{Call, Outcome, Relay};
+
+const KEYS: std::ops::Range<u64> = 0..20;
+
+fn coordinator(store: impl Store, address: &str) -> ClusterBuilder {
+    let node = Node::builder("test", Routing::Hashed { slots: SLOTS }).coordinating();
+    let builder = Cluster::builder(node, store, address);
+    builder.term(LONG).shards(12).with_journal()
+}
+
+/// Takes locks on a member, and replaces all others. Then the member drops them, leaves and ends.
+fn assert_freed(take: impl Fn(&Node) -> Box<dyn Send + '_>) {
+    for serves in [false, true] {
+        let store = Memory::new();
+        let join = |address| done(coordinator(store.connect(), address).join());
+        let mut servers = ["a", "b", "c"].map(join);
+        let builder = coordinator(store.connect(), "client");
+        let client = done(
+            if serves {
+                builder
+            } else {
+                builder.routes_only()
+            }
+            .join(),
+        );
+        done(client.rebalance());
+        let guards = take(client.node());
+        for (server, address) in servers.iter_mut().zip(["d", "e", "f"]) {
+            done(server.leave());
+            *server = join(address);
+            done(server.rebalance());
+        }
+        // Now one request can't reach all the keys that a member had.
+        let fourth = join("g");
+        done(fourth.rebalance());
+        drop(guards);
+        done(client.leave());
+        drop(client);
+        done(servers[0].served());
+        let is_held = |&key: &u64| {
+            let mut all = servers.iter().chain([&fourth]);
+            !all.any(|server| server.node().holder(key) == Ok(None))
+        };
+        let held: Vec<_> = KEYS.filter(is_held).collect();
+        assert_eq!(held, [0_u64; 0], "it serves: {serves}");
+    }
+}
+
+#[test]
+fn leave_frees_the_locks_of_a_dropped_transaction_after_a_rolling_restart() {
+    assert_freed(|node| {
+        let mut transaction = node.transaction(1, LONG);
+        let keys = KEYS.map(|key| (key, Mode::Exclusive));
+        transaction.lock_all(keys).wait().unwrap();
+        transaction.prepare().unwrap();
+        Box::new(transaction)
+    });
+}
+
+#[test]
+fn leave_frees_a_dropped_set_after_a_rolling_restart() {
+    assert_freed(|node| Box::new(node.acquire_all(KEYS, 1, LONG).wait().unwrap()));
+}
+
+#[test]
+fn leave_frees_the_leases_of_a_dropped_session_after_a_rolling_restart() {
+    assert_freed(|node| {
+        let session = node.session(1, LONG).unwrap();
+        for key in KEYS {
+            session.try_acquire(key).unwrap().detach();
+        }
+        Box::new(session)
+    });
+}
+
+#[test]
+fn leave_ends_although_a_release_is_never_answered() {
+    let (store, term) = (Memory::new(), Duration::from_secs(2));
+    let deaf = Relay::new(&store);
+    let server = done(coordinator(deaf.clone(), "a").term(term).join());
+    let client = coordinator(store.connect(), "client").term(term);
+    let client = done(client.routes_only().join());
+    let lease = client.node().try_acquire("key", 1, LONG).unwrap();
+    deaf.only(Call::Read, Outcome::Fails);
+    drop(lease);
+    done(client.leave());
+    assert_ne!(server.node().holder("key"), Ok(None));
+}
