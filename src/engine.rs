@@ -43,7 +43,7 @@ mod lease_times;
 pub(crate) mod observe;
 pub(crate) mod queued;
 mod registry;
-mod report;
+pub(crate) mod report;
 pub(crate) mod seam;
 mod seen;
 pub(crate) mod session;

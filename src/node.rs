@@ -34,6 +34,8 @@
 //   cluster       nodes that share a map of shards in a store
 // Retries
 //   pacing        measured timeouts, backoff, jitter and budgets
+// Operations
+//   telemetry     reports to the `metrics` and `tracing` facades
 // Formats
 //   bytes         the frames, numbers and strings of exports, messages, deltas and entries
 
@@ -60,6 +62,7 @@ pub(crate) mod seam;
 mod served;
 mod server;
 mod shard;
+mod telemetry;
 mod terms;
 mod wire;
 

@@ -2,10 +2,27 @@
 //!
 //! They are kept in the thread's state, and delivered after the operation, with no lock held.
 
+use std::fmt;
+use std::sync::Arc;
+
 use crate::error::Cycle;
 use crate::events::Event;
 use crate::sync::wake::call_each;
 use crate::types::{Key, Nanos, Token};
+
+/// The function by which a node reports a deadlock under its own label.
+#[derive(Clone)]
+#[cfg_attr(
+    not(any(feature = "metrics", feature = "tracing")),
+    expect(dead_code, reason = "only the features call it")
+)]
+pub(crate) struct NodeReport(pub(crate) Arc<dyn Fn(&Cycle) + Send + Sync>);
+
+impl fmt::Debug for NodeReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeReport").finish_non_exhaustive()
+    }
+}
 
 /// A report for recorders and subscribers.
 #[derive(Clone, Debug)]
@@ -20,7 +37,7 @@ pub(crate) enum Report {
     GaveUp,
     /// A lease has ended that was held for this many nanoseconds.
     Held(Nanos),
-    Deadlock(Box<Cycle>),
+    Deadlock(Box<Cycle>, Option<NodeReport>),
     /// The manager stops renewing a lease, which has reached its `max_hold`.
     AutoRenewalEnded(Key, Token),
     Event(Event),
@@ -32,6 +49,10 @@ impl Report {
         self.record();
         #[cfg(feature = "tracing")]
         self.trace();
+        #[cfg(any(feature = "metrics", feature = "tracing"))]
+        if let Self::Deadlock(cycle, Some(node)) = self {
+            node.0(cycle);
+        }
         let _ = self;
     }
 
@@ -46,7 +67,7 @@ impl Report {
             Self::Held(nanos) => {
                 histogram!("tenure_hold_seconds").record(nanos.to_duration());
             }
-            Self::Deadlock(_) => counter!("tenure_deadlocks").increment(1),
+            Self::Deadlock(..) => counter!("tenure_deadlocks").increment(1),
             Self::AutoRenewalEnded(..) => counter!("tenure_keepers_given_up").increment(1),
             Self::Event(event) => {
                 counter!("tenure_events", "kind" => event.kind.name()).increment(1);
@@ -57,8 +78,8 @@ impl Report {
     #[cfg(feature = "tracing")]
     fn trace(&self) {
         match self {
-            Self::Waited(_) | Self::GaveUp | Self::Held(_) => {}
-            Self::Deadlock(cycle) => tracing::warn!(target: "tenure", %cycle, "deadlock"),
+            Self::Waited(_) | Self::GaveUp | Self::Held(_) | Self::Deadlock(_, Some(_)) => {}
+            Self::Deadlock(cycle, None) => tracing::warn!(target: "tenure", %cycle, "deadlock"),
             Self::AutoRenewalEnded(key, token) => tracing::warn!(
                 target: "tenure",
                 %key,

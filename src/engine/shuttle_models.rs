@@ -225,7 +225,7 @@ impl World {
             holders: engine
                 .shards()
                 .is_node()
-                .then(|| crate::node::seam::attach(&engine)),
+                .then(|| crate::node::seam::attach(&engine, "model")),
             engine,
             clock,
             visits: Arc::default(),

@@ -307,10 +307,10 @@ impl NodeBuilder {
         self.locks.tokio_time |= self.tokio_time;
         let locks = self.locks.build_for_node(seed, routes, terms)?;
         let fingerprint = seed.derive(&identity.concat()).get();
-        let holders = seam::attach(locks.engine());
         let logs = std::sync::Arc::default();
         let origin = locks.engine().origin;
         let label = self.label.unwrap_or_else(|| default_label(origin));
+        let holders = seam::attach(locks.engine(), &label);
         Ok(Node {
             server: Server::attach(
                 locks.engine(),

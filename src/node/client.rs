@@ -102,6 +102,7 @@ use self::tasks::Tasks;
 use self::timers::Timers;
 use crate::engine::seam::coordination::Place;
 use crate::engine::ticks::nanos;
+use crate::node::telemetry::Telemetry;
 use crate::node::wire::Request;
 use crate::sync::{Arc, AtomicBool, Mutex};
 use crate::types::{Timestamp, Victim};
@@ -158,6 +159,7 @@ pub(crate) struct Coordinator {
     leases: Mutex<Leases>,
     sessions: Mutex<Sessions>,
     schedule: Mutex<Schedule>,
+    telemetry: Telemetry,
 }
 
 impl Coordinator {
@@ -168,6 +170,7 @@ impl Coordinator {
         max_wait: Duration,
         victim: Victim,
         stamps: Arc<Stamps>,
+        telemetry: Telemetry,
     ) -> Self {
         Self {
             host,
@@ -190,6 +193,7 @@ impl Coordinator {
             leases: Mutex::default(),
             sessions: Mutex::default(),
             schedule: Mutex::default(),
+            telemetry,
         }
     }
 

@@ -53,6 +53,7 @@
 //! the map of shards; a journal's inbox. No waker runs under any of them.
 
 mod api;
+mod backlog;
 mod cut;
 mod delta;
 mod format;
@@ -94,11 +95,12 @@ use self::sequence::Sequence;
 pub(super) use self::time_marks::LEAST_PAUSE;
 use self::time_marks::TimeMarks;
 use super::handler::NodeHandler;
+use super::telemetry::{BacklogProbe, IfOn};
 use crate::engine::Engine;
 use crate::routing::{Span, SpanMap};
 use crate::sync::{AtomicBool, Mutex};
 use crate::table::HeldName;
-use crate::types::{Epoch, Key};
+use crate::types::{Epoch, Key, Timestamp};
 
 /// One journal.
 pub(crate) struct Log {
@@ -112,6 +114,7 @@ pub(crate) struct Log {
     is_cutting: AtomicBool,
     /// A copy from the state.
     writes_format_1: AtomicBool,
+    probe: BacklogProbe,
 }
 
 /// Omits the images, which may have millions of locks.
@@ -173,6 +176,7 @@ struct InFlight {
     interrupted: SpanMap<()>,
     /// Sorted when they are first searched.
     keys: Vec<Key>,
+    cut_at: IfOn<Timestamp>,
 }
 
 /// The operations on the journals of a node.

@@ -63,6 +63,7 @@ mod transit;
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub use self::builder::LogBuilder;
 pub use self::change::Change;
@@ -74,7 +75,7 @@ pub(super) use self::proposal::SharedThrottle;
 use self::replica::Replica;
 use self::requests::Request;
 use self::shared::Shared;
-use super::{Node, Span};
+use super::{Node, ShardError, Span};
 
 /// One node's replica of the locks in a replicated log of yours.
 ///
@@ -371,15 +372,51 @@ impl LogReplica {
     }
 
     /// Says why the replica can't do its work. Call it from a health check, or when callers get
-    /// `NotServed` or `Stalled` for long.
+    /// `NotServed` or `Stalled` for long. A [slow log](crate::manual::replication#slow-logs) is in
+    /// order here: [`check_within`](Self::check_within) reports that too.
     ///
     /// # Errors
     ///
     /// Each [`LogError`] names the duty that was left out, or the obstacle. A follower is in order
-    /// once the log has had a leader. [`FewEpochs`](super::ShardError::FewEpochs) is an early
+    /// once the log has had a leader. [`FewEpochs`](ShardError::FewEpochs) is an early
     /// warning on all replicas, which still work.
     pub fn check(&self) -> Result<(), LogError> {
         self.0.with(|replica, setup| replica.check(setup))
+    }
+
+    /// Like [`check`](Self::check), and also fails while commits take longer than `limit`. Use it
+    /// for a readiness check or an alert: a restart does not make the log faster.
+    ///
+    /// # Errors
+    ///
+    /// Those of `check`, and [`SlowCommits`](LogError::SlowCommits) if a proposal of this replica,
+    /// or a caller's wait for one, has been under way for longer than `limit`. A commit that has
+    /// taken longer counts until the next one, or for as long again as it took. A follower proposes
+    /// nothing, and so is never slow.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::node::{LogError, LogReplica, Node, Routing};
+    ///
+    /// let node = Node::new("bank", Routing::Hashed { slots: 16 })?;
+    /// let replica = LogReplica::new(&node, 1, 0..16)?;
+    /// replica.elected(0);
+    /// let _claim = replica.next_proposal().wait(); // it never reaches the log
+    /// std::thread::sleep(Duration::from_millis(20));
+    /// let checked = replica.check_within(Duration::from_millis(10));
+    /// assert!(matches!(checked, Err(LogError::SlowCommits { .. })));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn check_within(&self, limit: Duration) -> Result<(), LogError> {
+        self.0.with(|replica, setup| match replica.check(setup) {
+            // This warning may last for months, and must hide no stall.
+            checked @ (Ok(()) | Err(LogError::Shard(ShardError::FewEpochs { .. }))) => {
+                replica.check_commits(setup, limit).and(checked)
+            }
+            failed => failed,
+        })
     }
 }
 

@@ -53,7 +53,7 @@ use super::holders::{Arrival, Departure, Leaving};
 use super::journal::Log;
 use crate::engine::checkpoint::{Saver, import_keys, import_ranges};
 use crate::engine::observe::Scanned;
-use crate::routing::{Gate, NotServed, ShardError, ShardState, Span};
+use crate::routing::{Gate, NotServed, ShardError, ShardMap, ShardState, Span};
 use crate::sync::wake::postpone;
 use crate::sync::{Mutex, Ordering};
 use crate::types::{Epoch, Key, Loss, Tick};
@@ -81,6 +81,12 @@ impl NodeHandler<'_> {
         change(&mut self.engine.node_state().moves.0.lock())
     }
 
+    /// Changes the states of the shards in a span, during a change of shards.
+    fn change_gates(self, span: &Span, change: impl FnOnce(&mut ShardMap)) {
+        let telemetry = self.engine.telemetry();
+        (self.routes).change(span, |map| telemetry.changing_gates(map, span, change));
+    }
+
     /// The spans in their order, each once, if all are shards in one of these states.
     fn sorted(self, spans: &[Span], states: &[ShardState]) -> Result<Vec<Span>, ShardError> {
         let map = self.routes.map();
@@ -97,7 +103,7 @@ impl NodeHandler<'_> {
     /// Closes the gate of a shard, and returns the refusal that its callers get from now on.
     fn shut(self, span: &Span, state: ShardState) -> NotServed {
         let mut shut = None;
-        self.routes.change(span, |map| {
+        self.change_gates(span, |map| {
             map.update(span, |record| {
                 if state == ShardState::Closed {
                     debug_assert_eq!(record.gate.state(), ShardState::Frozen, "it freezes first");
@@ -162,8 +168,7 @@ impl NodeHandler<'_> {
                 debug_assert_eq!(exported_for, Epoch::NONE, "it thaws above its exports");
                 let open = gate.with_state(ShardState::Open);
                 holders.thaw(span, &|| {
-                    self.routes
-                        .change(span, |map| map.update(span, |record| record.gate = open));
+                    self.change_gates(span, |map| map.update(span, |record| record.gate = open));
                 });
             } else {
                 let journal = journal.as_ref();
@@ -534,7 +539,7 @@ impl NodeHandler<'_> {
             holders: &export.holders,
         };
         self.open_records(arrival, &|| {
-            self.routes.change(span, |map| {
+            self.change_gates(span, |map| {
                 map.update(span, |record| {
                     debug_assert!(
                         record.gate.state() == ShardState::Closed

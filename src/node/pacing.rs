@@ -2,6 +2,7 @@
 //!
 //! Nothing here reads a clock or a random source, so simulations replay exactly.
 
+mod last_commit;
 mod latency;
 #[cfg(test)]
 mod tests;
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+pub(super) use self::last_commit::LastCommit;
 pub(super) use self::latency::Latency;
 pub(super) use self::throttle::{Copies, Throttle};
 use crate::engine::ticks::nanos;

@@ -14,6 +14,7 @@ use super::journal::note_range;
 use super::moves::Moves;
 use super::outbox::Outbox;
 use super::served::awaiting::Awaiting;
+use super::telemetry::Telemetry;
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Coordination;
 use crate::engine::seam::{
@@ -34,10 +35,11 @@ pub(super) struct NodeState {
     pub(super) holders: Arc<Holders>,
     /// Each node has one, for the requests that it serves.
     pub(super) coordinator: OnceLock<Arc<Coordinator>>,
+    pub(super) telemetry: Telemetry,
 }
 
 /// Makes a node of an engine that has routes. Returns its records.
-pub(crate) fn attach(engine: &Engine) -> Arc<Holders> {
+pub(crate) fn attach(engine: &Engine, label: &str) -> Arc<Holders> {
     let holders = Arc::new(Holders::new(engine.node().routes.routing));
     let state = NodeState {
         moves: Moves::default(),
@@ -45,6 +47,7 @@ pub(crate) fn attach(engine: &Engine) -> Arc<Holders> {
         awaiting: Awaiting::default(),
         holders: Arc::clone(&holders),
         coordinator: OnceLock::new(),
+        telemetry: Telemetry::new(engine, label),
     };
     engine.attach(Box::new(state), Arc::clone(&holders) as _);
     holders
@@ -86,6 +89,7 @@ impl Host<Wide> for NodeState {
             coordinator.close();
         }
         self.outbox.close();
+        self.telemetry.close();
         wakers
     }
 }

@@ -113,6 +113,7 @@ impl Server {
             max_wait,
             victim,
             stamps,
+            engine.telemetry().clone(),
         ));
         let is_first = engine.node_state().coordinator.set(coordinator).is_ok();
         debug_assert!(is_first, "a node has one coordinator");

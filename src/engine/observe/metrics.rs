@@ -1,6 +1,6 @@
 //! Counts and times besides those of leases, taken where they add no cost to a fast path.
 
-use crate::engine::report::Report;
+use crate::engine::report::{NodeReport, Report};
 use crate::engine::thread_state::ThreadState;
 use crate::error::Cycle;
 use crate::events::Event;
@@ -16,6 +16,8 @@ pub(crate) struct Metrics {
     waited: AtomicU64,
     gave_up: AtomicU64,
     deadlocks: AtomicU64,
+    #[cfg(any(feature = "metrics", feature = "tracing"))]
+    node: std::sync::OnceLock<NodeReport>,
     #[cfg(feature = "histograms")]
     held: Times,
     #[cfg(feature = "histograms")]
@@ -39,7 +41,18 @@ impl Metrics {
     /// if it holds a lock.
     pub(crate) fn deadlock(&self, cycle: &Cycle) -> Report {
         self.deadlocks.fetch_add(1, Ordering::Relaxed);
-        Report::Deadlock(Box::new(cycle.clone()))
+        #[cfg(any(feature = "metrics", feature = "tracing"))]
+        let node = self.node.get().cloned();
+        #[cfg(not(any(feature = "metrics", feature = "tracing")))]
+        let node = None;
+        Report::Deadlock(Box::new(cycle.clone()), node)
+    }
+
+    /// Lets a node report each deadlock, in place of the manager's warning.
+    pub(crate) fn report_deadlocks_to(&self, node: NodeReport) {
+        #[cfg(any(feature = "metrics", feature = "tracing"))]
+        let node = self.node.set(node);
+        drop((self, node));
     }
 
     pub(crate) fn auto_renewal_ended(&self, thread: &mut ThreadState, key: Key, token: Token) {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::Coordinator;
 use super::delivery::{Call, Outcome};
 use crate::engine::seam::coordination::{Answer, Confirmed};
-use crate::error::TransactionError;
+use crate::error::{AcquireError, TransactionError};
 use crate::node::wire::Op;
 
 /// A call listens for the rest of its TTL, and for so long at most.
@@ -53,6 +53,7 @@ impl Coordinator {
             if let Some(outcomes) = poll_fn(|context| call.poll_within_patience(context)).await {
                 return outcomes;
             }
+            self.telemetry.undelivered(&AcquireError::Unanswered);
             overdue(&call.outcomes_so_far());
             let rest = ttl
                 .saturating_sub(self.patience_for(op))

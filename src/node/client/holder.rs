@@ -310,6 +310,12 @@ impl Coordinator {
                 {
                     Err(TransactionError::Unanswered)
                 }
+                Err(lost @ TransactionError::Lost { key, token })
+                    if is_release && items[0].token != Token::NONE =>
+                {
+                    (coordinator.telemetry).lost_at_release(items[0].id.owner(), key, token);
+                    Err(lost)
+                }
                 ended => ended.map(|()| answered()),
             }
         })
@@ -451,9 +457,38 @@ impl Holder {
             .locks
             .first()
             .map_or(TransactionError::Ended, Grant::lost);
-        let wakers = state.fail(0, error, loss);
+        let wakers = self.fail(&mut state, 0, error, loss);
         drop(state);
         wake_all(wakers);
+    }
+
+    /// Like [`State::fail`], for a loss that the holder has not asked for. The wakers report it.
+    #[inline]
+    pub(super) fn fail(
+        &self,
+        state: &mut State,
+        step: u64,
+        error: TransactionError,
+        loss: Loss,
+    ) -> Vec<Waker> {
+        let report = self.loss_report(state, error, loss);
+        let mut wakers = state.fail(step, error, loss);
+        wakers.extend(report);
+        wakers
+    }
+
+    /// The report of the first loss of a guard that has locks.
+    #[inline]
+    fn loss_report(&self, state: &State, error: TransactionError, loss: Loss) -> Option<Waker> {
+        let telemetry = &self.coordinator.telemetry;
+        telemetry.loss_report(self.owner, (error, loss), || {
+            let is_closed = matches!(&self.kind,
+                Kind::Lease { session: Some(session), .. } if session.was_closed());
+            // A holder by token has taken no step: it only watches the lease of another guard.
+            let is_guard = state.next_step > 1 && !state.is_detached;
+            let first = state.locks.first()?;
+            (is_guard && !is_closed && state.loss.is_none()).then_some((first.key, first.token))
+        })
     }
 
     /// Checks all locks, and with a TTL renews them.
@@ -628,7 +663,7 @@ impl Holder {
                 (Loss::Expired, Some(until)) => state.expiry(until, self.slack()),
                 _ => loss,
             };
-            wakers = state.fail(step, error, loss);
+            wakers = self.fail(&mut state, step, error, loss);
         }
         if let [
             outcome @ Outcome {
@@ -777,8 +812,11 @@ impl Holder {
         let mut state = self.state.lock();
         let before = state.check();
         let until = state.until;
+        let is_loss = loss == Loss::SessionOver;
+        let report = is_loss.then(|| self.loss_report(&state, error, loss));
         let items = state.take_from(0);
-        let wakers = state.fail(0, error, loss);
+        let mut wakers = state.fail(0, error, loss);
+        wakers.extend(report.flatten());
         state.until = until;
         state.has_ended |= error == TransactionError::Ended;
         let mut tasks = [None, None];

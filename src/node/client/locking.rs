@@ -159,7 +159,8 @@ impl Holder {
                 Poll::Pending => watch.poll(context).map(|error| Err(error.into())),
                 ready @ Poll::Ready(_) => ready,
             })
-            .await?;
+            .await
+            .inspect_err(|error| self.coordinator.telemetry.not_granted(error))?;
         }
         if self.needs_refresh(start, first, keys.len()) {
             self.ask_all(self.coordinator.patience(), Op::Confirm(Some(self.ttl)))
@@ -202,7 +203,7 @@ impl Holder {
                 .map(|grant| (grant.step, grant.lost())),
             _ => None,
         };
-        let wakers = failure.map(|(step, cause)| state.fail(step, cause, Loss::Expired));
+        let wakers = failure.map(|(step, cause)| self.fail(&mut state, step, cause, Loss::Expired));
         drop(state);
         wake_all(wakers.unwrap_or_default());
         error

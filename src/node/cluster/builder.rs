@@ -15,6 +15,7 @@ use super::pending::channel;
 use super::recovery::Recovery;
 use super::{Cluster, ClusterError, Handle, Hooks, Pending, Store};
 use crate::manager::remote::never_wait_on_this_thread;
+use crate::node::telemetry::MemberProbe;
 use crate::node::{Journal, Node, NodeBuilder, Routing, Span};
 use crate::types::Epoch;
 
@@ -316,6 +317,7 @@ impl ClusterBuilder {
         let shared = Arc::new(Shared {
             token_reserve: self.token_reserve.unwrap_or(node.token_reserve()),
             writer: has_writer.then(|| Arc::new(Writer::new(Journal::in_format_1(&node)))),
+            probe: MemberProbe::new(node.locks.engine().telemetry()),
             node,
             address: self.address.into(),
             only_routes: self.only_routes,
@@ -331,6 +333,7 @@ impl ClusterBuilder {
             changed: parking_lot::Condvar::new(),
         });
         shared.start_forwarding();
+        shared.start_reports();
         let (reply, pending) = channel();
         let joining = Joining {
             cluster: Cluster(Arc::new(Handle {

@@ -97,6 +97,16 @@ pub enum ClusterError {
     Stopped,
     /// The time to wait has passed. A change that was asked for may still happen.
     TimedOut,
+    /// The member has no term, and serves no shard until it has one again. Only
+    /// [`check_within`](super::Cluster::check_within) says so.
+    NoTerm,
+    /// The appends of the journal take longer than the limit of
+    /// [`check_within`](super::Cluster::check_within).
+    #[non_exhaustive]
+    SlowCommits {
+        /// The time of the slow append, or of the wait for it so far.
+        delay: Duration,
+    },
 }
 
 impl fmt::Display for ClusterError {
@@ -160,6 +170,11 @@ impl fmt::Display for ClusterError {
             ),
             Self::Stopped => f.write_str("the member has stopped: join again"),
             Self::TimedOut => f.write_str("the time to wait has passed; the change may still happen"),
+            Self::NoTerm => f.write_str("the member has no term, and tries to join again: see `last_error`"),
+            Self::SlowCommits { delay } => write!(
+                f,
+                "an append of the journal takes {delay:.1?} or more: check the store, and see `last_error`"
+            ),
         }
     }
 }

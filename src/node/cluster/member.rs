@@ -16,6 +16,7 @@
 //! | `lookup.rs` | a caller that waits until a key is served |
 //! | `outbox.rs` | the forwarded calls that have yet to be delivered |
 //! | `relay.rs` | carries these calls and their answers between members |
+//! | `health.rs` | the health check, and the reports for metrics and events |
 //! | `blobs.rs` | cuts exports and messages into the blobs of the store |
 //!
 //! # The path of a failover
@@ -30,6 +31,7 @@
 //! 5. `LocalShards::open` makes the node serve the shard, and `next_step` proposes `Served`.
 
 mod blobs;
+mod health;
 mod journaled;
 mod local_shards;
 pub(super) mod lookup;

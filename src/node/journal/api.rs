@@ -135,6 +135,7 @@ impl Journal {
     pub fn new(node: &Node) -> Self {
         let log = Log::new(TIMEOUT);
         log.count_among(&node.old_logs);
+        node.locks.engine().telemetry().add_source(&log);
         Self(Arc::new(Handle {
             node: node.clone(),
             log,
@@ -288,6 +289,7 @@ impl Journal {
     #[must_use = "no further delta comes until this one is applied"]
     pub fn cut(&self) -> Option<Vec<u8>> {
         let delta = self.handler().cut(&self.0.log)?;
+        self.0.node.locks.engine().telemetry().sample_later();
         let bytes = format::write(self.0.node.fingerprint, &delta);
         *self.0.last_cut.lock() = Some((bytes.clone(), delta));
         Some(bytes)

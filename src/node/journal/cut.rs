@@ -27,6 +27,7 @@ use crate::checkpoint::SavedRange;
 use crate::engine::checkpoint::Saver;
 use crate::engine::observe::Scanned;
 use crate::engine::seam::Core;
+use crate::node::telemetry::IfOn;
 use crate::queue::SessionCore;
 use crate::routing::{Span, SpanMap};
 use crate::sync::Ordering;
@@ -189,6 +190,7 @@ impl JournalHandler<'_> {
                 .collect(),
             interrupted: SpanMap::default(),
             keys,
+            cut_at: IfOn::new(|| self.engine.time.precise_now()),
         });
         Some(Delta {
             format,

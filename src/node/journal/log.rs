@@ -21,6 +21,7 @@ use super::image::{Image, has_key, range_within};
 use super::notes::Inbox;
 use super::sequence::{Edges, Sequence};
 use super::{JournalHandler, Led, Log, OldLogs, PORTABLE, Pins, State};
+use crate::node::telemetry::BacklogProbe;
 use crate::routing::{Record, Router, ShardError, ShardJournal, Span, SpanMap};
 use crate::sync::wake::postpone;
 use crate::sync::{AtomicBool, Mutex, Ordering};
@@ -72,6 +73,7 @@ impl Log {
             inbox: Mutex::new(Inbox::new(timeout)),
             is_cutting: AtomicBool::new(false),
             writes_format_1: AtomicBool::new(false),
+            probe: BacklogProbe::default(),
         })
     }
 
@@ -649,6 +651,9 @@ impl JournalHandler<'_> {
             closing.append(&mut state.stop_leading(span));
         }
         if is_awaited {
+            if let Some(delta) = &state.in_flight {
+                self.engine.telemetry().committed(delta.cut_at, now);
+            }
             state.in_flight = None;
             if let Some(round) = &mut state.round {
                 round.needs_commit = false;

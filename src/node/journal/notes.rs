@@ -133,6 +133,15 @@ impl Inbox {
         std::mem::take(&mut self.cutters).into_values().collect()
     }
 
+    /// Whether the next round has anything to do.
+    pub(super) fn has_notes(&self) -> bool {
+        let has_changes = !(self.keys.is_empty()
+            && self.spaces.values().all(BTreeMap::is_empty)
+            && self.sessions.is_empty()
+            && self.records.is_empty());
+        has_changes || self.needs_commit || !self.waits.is_empty()
+    }
+
     pub(super) fn needs_pruning(&self) -> bool {
         self.keys.len() > 2 * self.pruned + FEW_KEYS
     }
@@ -216,8 +225,9 @@ impl Log {
         let tick = engine
             .time
             .after(engine.time.tick_of(engine.time.now()), DEFERRAL);
-        engine.expiry().alarm(tick, move |_| {
+        engine.expiry().alarm(tick, move |engine| {
             let _postponed = postpone();
+            engine.telemetry().sample_later();
             if let Some(log) = log.upgrade() {
                 let mut inbox = log.inbox.lock();
                 let deferred = std::mem::take(&mut inbox.deferred);
@@ -378,6 +388,7 @@ fn collect(engine: &Engine) {
     let _postponed = postpone();
     if let Some(journals) = engine.journals() {
         journals.collect();
+        engine.telemetry().sample_later();
     }
 }
 

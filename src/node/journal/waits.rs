@@ -47,7 +47,7 @@ enum Wanted {
 pub(super) struct Wait {
     round: u64,
     /// The tick at which it began.
-    since: Tick,
+    pub(super) since: Tick,
     wanted: Vec<Wanted>,
     /// Its caller may have dropped it.
     commit: Weak<Commit>,
@@ -488,6 +488,7 @@ impl JournalHandler<'_> {
 
     fn follow_waits(self, logs: Entered) {
         let engine = self.engine;
+        engine.telemetry().sample_later();
         for (log, duties) in logs {
             if duties.needs_pruning {
                 engine.with_cold(engine.time.now(), |thread| self.prune(&log, thread));

@@ -12,6 +12,7 @@ use super::error::LogError;
 use super::proposal::{Proposal, Repeated, Timer};
 use super::setup::Setup;
 use super::state::State;
+use crate::node::telemetry::{Role, Standing};
 use crate::routing::Span;
 use crate::types::{Epoch, Timestamp};
 
@@ -57,6 +58,16 @@ impl Candidate {
 
     pub(super) fn displaced(name: u64, now: Timestamp) -> Self {
         Self::new(name, Stage::Quiet(now))
+    }
+
+    pub(super) fn standing(&self) -> Standing {
+        let role = match self.stage {
+            Stage::Elected => Role::Elected,
+            Stage::TimedOut => Role::TimedOut,
+            _ => Role::Standby,
+        };
+        let proposed_at = self.pending.as_ref().and_then(Repeated::proposed_at);
+        Standing { role, proposed_at }
     }
 
     pub(super) fn stands_by(&self) -> bool {

@@ -1,6 +1,7 @@
 //! The errors of a log's replica.
 
 use std::fmt;
+use std::time::Duration;
 
 use crate::error::Remedy;
 use crate::routing::{ShardError, Span};
@@ -92,6 +93,13 @@ pub enum LogError {
     /// The bytes are damaged or foreign, the node has refused a change of its shards, or a shard
     /// has few epochs left.
     Shard(ShardError),
+    /// Commits take longer than the limit of
+    /// [`check_within`](crate::node::LogReplica::check_within).
+    #[non_exhaustive]
+    SlowCommits {
+        /// The time of the slow commit, or of the wait for it so far.
+        delay: Duration,
+    },
 }
 
 impl LogError {
@@ -102,6 +110,7 @@ impl LogError {
             Self::NotLeader { .. } => Remedy::Elsewhere,
             Self::NotProposed
             | Self::NotCommitted
+            | Self::SlowCommits { .. }
             | Self::Unanswered { .. }
             | Self::Shard(
                 ShardError::NoAuthority
@@ -190,6 +199,10 @@ impl fmt::Display for LogError {
                  you have given its shards",
             ),
             Self::Shard(error) => error.fmt(f),
+            Self::SlowCommits { delay } => write!(
+                f,
+                "a commit takes {delay:.1?} or more: check the log's disks, its network and its quorum"
+            ),
         }
     }
 }

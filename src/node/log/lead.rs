@@ -8,6 +8,7 @@ use super::requests::Requests;
 use super::serving::Serving;
 use super::setup::Setup;
 use super::state::State;
+use crate::node::telemetry::{Role, Standing};
 
 /// Further answers to other logs are dropped. Their leaders ask again.
 const MOST_ANSWERS: usize = 1024;
@@ -37,6 +38,13 @@ impl Lead {
             step: None,
             has_cut: false,
             answers: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn standing(&self) -> Standing {
+        Standing {
+            role: Role::Leader,
+            proposed_at: self.step.as_ref().and_then(Repeated::proposed_at),
         }
     }
 

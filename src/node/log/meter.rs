@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::format::checksum_of;
 use super::proposal::{Proposal, time_limit};
 use super::setup::Setup;
-use crate::node::pacing::{Copies, Latency};
+use crate::node::pacing::{Copies, LastCommit, Latency};
 use crate::types::Timestamp;
 
 /// So many proposals are remembered. One may commit after its replica has gone on to the next.
@@ -21,6 +21,8 @@ pub(super) struct Meter {
     latency: Latency,
     /// The newest first.
     proposed: VecDeque<Proposed>,
+    /// It counts from the first copy, as the wait of a caller does.
+    pub(super) last: LastCommit,
 }
 
 struct Proposed {
@@ -62,6 +64,11 @@ impl Meter {
         self.proposed[0].copies.add(now);
     }
 
+    /// Whether the last proposal was a further copy.
+    pub(super) fn has_repeated(&self) -> bool {
+        (self.proposed.front()).is_some_and(|last| last.copies.count > 1)
+    }
+
     /// Notes an entry of any replica, with or without an effect.
     #[inline]
     pub(super) fn note_entry(&mut self, setup: &Setup, checksum: u64) {
@@ -75,6 +82,10 @@ impl Meter {
             Stage::UnderWay => {
                 throttle.lock().note_answer(own.copies, now);
                 let elapsed = now.saturating_duration_since(own.copies.first);
+                self.last = LastCommit {
+                    ended: now,
+                    took: elapsed,
+                };
                 if own.copies.count > 1 {
                     own.stage = Stage::Ambiguous(elapsed);
                     return;

@@ -139,6 +139,11 @@ impl Repeated {
         Some(self.proposal.clone())
     }
 
+    /// When its first copy was handed out.
+    pub(super) fn proposed_at(&self) -> Option<Timestamp> {
+        (self.copies.count > 0).then_some(self.copies.first)
+    }
+
     pub(super) fn has_timed_out(&self) -> bool {
         self.has_timed_out
     }

@@ -3,6 +3,7 @@
 mod apply;
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use super::candidate::Candidate;
 use super::change::Reply;
@@ -13,6 +14,7 @@ use super::proposal::{Proposal, TIMEOUT, Timer};
 use super::requests::{Request, Requests};
 use super::setup::Setup;
 use super::state::State;
+use crate::node::telemetry::{self, Standing};
 
 /// The replica is inspected once in so many times its patience, while it is elected.
 pub(super) const INSPECTION: u32 = 2;
@@ -56,6 +58,17 @@ impl Replica {
 
     pub(super) fn is_leader(&self) -> bool {
         matches!(self.role, Role::Leader(_))
+    }
+
+    pub(super) fn standing(&self) -> Standing {
+        match &self.role {
+            Role::Follower => Standing {
+                role: telemetry::Role::Follower,
+                proposed_at: None,
+            },
+            Role::Candidate(candidate) => candidate.standing(),
+            Role::Leader(lead) => lead.standing(),
+        }
     }
 
     pub(super) fn elect(&mut self, name: u64) {
@@ -153,6 +166,18 @@ impl Replica {
         let routes = setup.node.handler().routes;
         for (span, epoch) in self.state.shards.iter() {
             routes.check_epochs_left(span, *epoch)?;
+        }
+        Ok(())
+    }
+
+    /// Fails if a commit, or a wait for one, takes longer than the limit.
+    pub(super) fn check_commits(&self, setup: &Setup, limit: Duration) -> Result<(), LogError> {
+        let now = setup.node.precise_now();
+        let journals = setup.node.handler().journals();
+        let wait = journals.longest_wait(setup.journal.log(), now);
+        let delay = wait.max(self.meter.last.delay(self.standing().proposed_at, now));
+        if self.is_elected() && delay > limit {
+            return Err(LogError::SlowCommits { delay });
         }
         Ok(())
     }

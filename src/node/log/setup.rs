@@ -6,6 +6,7 @@ use super::entry::{Body, Entry, Message, Peer};
 use super::format;
 use super::proposal::Proposal;
 use super::state::State;
+use crate::node::telemetry::Telemetry;
 use crate::node::{Journal, Node};
 use crate::routing::Span;
 use crate::types::Epoch;
@@ -28,6 +29,11 @@ impl Setup {
     #[inline(never)]
     pub(super) fn whole(&self) -> Span {
         self.node.routing.whole()
+    }
+
+    #[inline]
+    pub(super) fn telemetry(&self) -> &Telemetry {
+        self.node.locks.engine().telemetry()
     }
 
     pub(super) fn proposal(&self, body: Body<'_>) -> Proposal {

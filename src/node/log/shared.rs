@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::proposal::{Proposal, Timer};
 use super::replica::{INSPECTION, Replica};
 use super::setup::Setup;
+use crate::node::telemetry::LogProbe;
 use crate::sync::Mutex;
 use crate::sync::wake::postpone;
 use crate::types::Timestamp;
@@ -24,6 +25,15 @@ struct Locked {
     wakes_at: Option<Timestamp>,
     /// The alarm for an inspection is set.
     is_inspected: bool,
+    probe: LogProbe,
+}
+
+impl Locked {
+    /// Reports the changes of the replica.
+    #[inline]
+    fn observe(&mut self, setup: &Setup) {
+        (self.probe).observe(|| self.replica.standing(), || setup.node.now());
+    }
 }
 
 impl Shared {
@@ -32,6 +42,7 @@ impl Shared {
             replica,
             wakes_at: None,
             is_inspected: false,
+            probe: LogProbe::new(setup.telemetry(), setup.id),
         });
         Arc::new(Self { setup, locked })
     }
@@ -39,7 +50,10 @@ impl Shared {
     /// Runs the call under the replica's lock.
     pub(super) fn with<R>(&self, call: impl FnOnce(&mut Replica, &Setup) -> R) -> R {
         let _postponed = postpone();
-        call(&mut self.locked.lock().replica, &self.setup)
+        let mut locked = self.locked.lock();
+        let result = call(&mut locked.replica, &self.setup);
+        locked.observe(&self.setup);
+        result
     }
 
     /// Runs the call under the replica's lock, and wakes the callers that wait for a proposal.
@@ -60,6 +74,7 @@ impl Shared {
             return;
         }
         locked.replica.elect(name);
+        locked.observe(&self.setup);
         if !std::mem::replace(&mut locked.is_inspected, true) {
             self.inspect_later();
         }
@@ -79,7 +94,9 @@ impl Shared {
         let proposal = locked.replica.proposal(&self.setup, &mut timer);
         if let Some(own) = proposal.as_ref().filter(|own| own.log == self.setup.id) {
             locked.replica.meter.note_proposal(own, timer.now);
+            (locked.probe).proposed(|| locked.replica.meter.has_repeated());
         }
+        locked.observe(&self.setup);
         let set = locked.wakes_at.filter(|&set| set > timer.now);
         if let Some(next) = timer.next.filter(|&next| set.is_none_or(|set| next < set)) {
             locked.wakes_at = Some(next);

@@ -110,7 +110,7 @@ impl NodeHandler<'_> {
         exported_for: Epoch,
         journal: Option<&Arc<Log>>,
     ) {
-        self.routes.change(whole, |map: &mut ShardMap| {
+        self.change_gates(whole, |map: &mut ShardMap| {
             let old = map.take(whole);
             let mut term: Option<Tick> = None;
             let mut is_stopped = false;

@@ -379,6 +379,8 @@ impl Server {
         {
             self.sweep_later(engine);
         }
+        // After that check: if it has found no job, the next one sets an alarm.
+        (engine.telemetry()).pending_requests(|| self.jobs.limit.count());
         for (id, mut job) in idle {
             job.waiter = None;
             if let Some(respond) = job.respond {

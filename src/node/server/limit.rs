@@ -41,6 +41,10 @@ impl Limit {
         debug_assert!(before >= count, "each job was counted");
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.jobs.load(Ordering::Relaxed)
+    }
+
     pub(super) fn is_half_reached(&self) -> bool {
         self.jobs.load(Ordering::Relaxed) >= self.most / 2
     }
@@ -68,6 +72,7 @@ impl Server {
             _ if limit.jobs.load(Ordering::Relaxed) / 2 >= limit.most => Verdict::Later,
             _ => return None,
         };
+        engine.telemetry().refused(!is_further_lock);
         let mut reply = Reply::pending(request.id, request.format);
         reply
             .verdicts

@@ -175,6 +175,10 @@ impl Call<'_> {
     #[cold]
     pub(super) fn fail(&mut self, open: &Open, error: &AcquireError) {
         self.abandon(open);
+        // The caller of a call that only listens has had its error.
+        if !self.is_listening {
+            self.coordinator.telemetry.undelivered(error);
+        }
         for &index in &open.batch.members {
             let index = self.outcome_of(index);
             self.outcomes[index].fail(error);

@@ -135,6 +135,8 @@ impl Call<'_> {
         if open.stage == Stage::Unanswered {
             silence = self.with_jitter(silence, open.copies);
         }
+        let was_unanswered = matches!(open.stage, Stage::Unanswered | Stage::UnderWay);
+        (self.coordinator.telemetry).sent(|| self.is_retry(open, has_failed), was_unanswered);
         open.note_copy(has_failed, now);
         if let Op::Lock(ask) = &mut self.op
             && let Some(terms) = ask.terms.as_mut().filter(|own| own.session.is_some())
@@ -152,6 +154,16 @@ impl Call<'_> {
         self.has_sent = true;
         open.due = open.last_sent.saturating_plus(silence);
         true
+    }
+
+    /// Whether the next copy makes up for one that was sent in vain. Those of a waiter only keep
+    /// its place.
+    fn is_retry(&self, open: &Open, has_failed: bool) -> bool {
+        match open.stage {
+            Stage::Unsent => open.failures > 0,
+            Stage::Unanswered => !(open.is_acknowledged && self.op.waits()),
+            _ => has_failed,
+        }
     }
 
     /// Whether a request that waits for no lock should have its verdicts by now.

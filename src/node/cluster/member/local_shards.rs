@@ -36,6 +36,7 @@ use crate::node::cluster::journal::commands::Writer;
 use crate::node::cluster::map::Map;
 use crate::node::cluster::map::record::{BlobRange, Phase, Record, bounds};
 use crate::node::cluster::{ClusterError, SessionId, Store};
+use crate::node::telemetry::Move;
 use crate::node::{Export, Node, ShardError, Span};
 use crate::types::Epoch;
 use crate::{DurableError, Flush, Timestamp};
@@ -143,6 +144,9 @@ impl LocalShards {
     /// Closes all shards, so that none is reclaimed.
     pub(super) fn release(&mut self) -> Result<(), ShardError> {
         close_all(&self.shared.node)?;
+        for span in self.held.keys() {
+            self.shared.telemetry().moved(span, Move::Lost);
+        }
         if let Some(journaled) = &self.journaled {
             journaled.forget(self.held.keys());
         }
@@ -266,7 +270,13 @@ impl LocalShards {
         if !departed.is_empty() {
             self.shared.node.close_all(&departed)?;
         }
+        let how = if self.is_withheld {
+            Move::Lost
+        } else {
+            Move::Sent
+        };
         for span in departed {
+            self.shared.telemetry().moved(&span, how);
             let epoch = self.held.remove(&span);
             self.frozen.remove(&span);
             self.backoffs.remove(&span);

@@ -21,6 +21,8 @@ use crate::node::cluster::map::Settings;
 use crate::node::cluster::pending::Reply;
 use crate::node::cluster::routes::Viewer;
 use crate::node::cluster::{ClusterError, Routes, SessionId, StoreError};
+use crate::node::pacing::LastCommit;
+use crate::node::telemetry::MemberProbe;
 
 const IDLE_POLL: Duration = Duration::from_millis(250);
 
@@ -52,6 +54,7 @@ pub(crate) struct Shared {
     pub(crate) state: Mutex<State>,
     /// The worker and the thread of the term wait here for a change of `state`.
     pub(crate) changed: Condvar,
+    pub(in crate::node) probe: MemberProbe,
 }
 
 #[derive(Default)]
@@ -68,6 +71,9 @@ pub(crate) struct State {
     /// How many keep-alives have succeeded since the writer began its append. `None` between
     /// appends.
     pub(crate) renewals_in_append: Option<u32>,
+    /// When the writer began the change that it is storing.
+    pub(super) append_began: Option<Timestamp>,
+    pub(super) last_append: LastCommit,
     /// A call has shown that the store has lost data. It is never reset.
     pub(crate) is_rolled_back: bool,
     /// The worker has a reason to begin a round now.
@@ -152,6 +158,7 @@ impl Shared {
             state.is_ended = true;
             state.stopped.get_or_insert(reason).clone()
         });
+        self.observe_status();
         self.node.stop_forwarding();
         self.end_hooks(&reason);
         if let Some(writer) = &self.writer {
@@ -168,8 +175,7 @@ impl Shared {
 
     /// Records a failed call of the store.
     pub(crate) fn report(&self, error: StoreError) {
-        #[cfg(feature = "tracing")]
-        tracing::warn!(target: "tenure", %error, "cluster");
+        self.observe_error(&error);
         let mut state = self.state.lock();
         if matches!(error, StoreError::RolledBack) {
             state.is_rolled_back = true;

@@ -128,8 +128,15 @@ impl Shared {
         if let Some(term) = term
             && !term.is_lost
         {
-            self.node.extend_term(self.end_of_term(term.renewed));
+            self.extend_term_from(term.renewed);
         }
+    }
+
+    fn extend_term_from(&self, renewed: Timestamp) {
+        // Before too: a short lapse may lie between two samples.
+        self.observe_status();
+        self.node.extend_term(self.end_of_term(renewed));
+        self.observe_status();
     }
 
     /// Records that the store has ended the session.
@@ -172,7 +179,7 @@ impl Shared {
         }
         drop(state);
         if is_renewed && !is_withheld {
-            self.node.extend_term(self.end_of_term(started));
+            self.extend_term_from(started);
         }
         if let Err(error) = answer {
             self.report(error);

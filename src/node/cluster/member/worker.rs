@@ -69,6 +69,7 @@ use crate::node::cluster::map::restarts::{Restarts, Suspects};
 use crate::node::cluster::map::{Map, Membership, spread};
 use crate::node::cluster::pending::Reply;
 use crate::node::cluster::{Cluster, ClusterError, Routes, SessionId, Store, StoreError};
+use crate::node::telemetry::MemberStatus;
 use crate::types::Epoch;
 
 /// The pause between rounds while shards are changing.
@@ -457,6 +458,7 @@ impl Worker {
             self.blob_ranges.insert(range, first_seen);
         }
         self.last_entry_seen = Instant::now();
+        shared.observe_map(map, self.session.as_ref().map(|session| session.id));
         shared
             .routes
             .store(Arc::new(Routes::new(Arc::clone(map), self.log.version)));
@@ -742,6 +744,7 @@ impl Worker {
     }
 
     fn leave(&mut self) {
+        self.shared.probe.observe(|| MemberStatus::Left);
         self.role = Role::Left {
             last_busy: Instant::now(),
         };

@@ -210,6 +210,7 @@ impl Writer {
             return false;
         };
         let session = open.session;
+        shared.begin_append();
         let written = open.write(change, &shared.node, |number, record, keep_from| {
             shared.state.lock().renewals_in_append = Some(0);
             let appended = self.repeat(shared, session, || {
@@ -221,6 +222,7 @@ impl Writer {
             }
             appended
         });
+        shared.end_append();
         if written.is_err() {
             *stream = None;
         }

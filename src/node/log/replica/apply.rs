@@ -8,6 +8,7 @@ use crate::node::log::format::{self, Snapshot};
 use crate::node::log::lead::Lead;
 use crate::node::log::setup::Setup;
 use crate::node::log::state::{Left, State};
+use crate::node::telemetry::Move;
 use crate::routing::{ShardError, Span};
 
 /// A repeat of one of so many last entries is compared with it.
@@ -218,6 +219,9 @@ impl Replica {
                 // Without memory to close the shard, it stays frozen. Its locks have left anyway.
                 let _ = setup.journal.forget(span);
                 self.state.leave(span, *to, locks);
+                if self.is_leader() {
+                    setup.telemetry().moved(span, Move::Sent);
+                }
                 setup.publish(&self.state, span);
             }
         }
@@ -311,6 +315,7 @@ impl Replica {
             setup.publish(&self.state, span);
             if let Role::Leader(lead) = &mut self.role {
                 lead.serving.open(setup, &self.state, span);
+                setup.telemetry().moved(span, Move::Received);
             }
         }
         self.answer(setup, from, Message::Receipt(receipt));

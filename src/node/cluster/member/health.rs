@@ -1,0 +1,179 @@
+//! The health of a member: its check, and its reports to `node/telemetry.rs`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::shared::Shared;
+use crate::Timestamp;
+use crate::engine::Engine;
+use crate::node::cluster::map::Map;
+use crate::node::cluster::map::record::{Phase, Record};
+use crate::node::cluster::{Cluster, ClusterError, SessionId, Status, StoreError};
+use crate::node::pacing::LastCommit;
+use crate::node::telemetry::{MapCounts, MemberStatus, Move, Source, StoreFailure, Telemetry};
+
+impl Cluster {
+    /// Says why the member can't serve its callers within `limit`. It asks no store. Use it for a
+    /// readiness check or an alert: a restart does not make the store faster.
+    ///
+    /// # Errors
+    ///
+    /// - The reason why the member has [stopped](Status::Stopped).
+    /// - [`ClusterError::NoTerm`] while it is [rejoining](Status::Rejoining).
+    /// - [`ClusterError::SlowCommits`] if an append of its journal, or a caller's wait for one, has
+    ///   been under way for longer than `limit`. An append that has taken longer counts until the
+    ///   next one ends, or for as long again as it took.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::node::cluster::{Cluster, Memory};
+    /// use tenure::node::{Node, Routing};
+    ///
+    /// let node = Node::builder("bank", Routing::Ranges);
+    /// let member = Cluster::builder(node, Memory::new(), "a").with_journal().join().wait()?;
+    /// member.served().wait()?;
+    /// member.check_within(Duration::from_secs(5))?;
+    /// member.leave().wait()?;
+    /// assert!(member.check_within(Duration::from_secs(5)).is_err());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn check_within(&self, limit: Duration) -> Result<(), ClusterError> {
+        match self.status() {
+            Status::Stopped(reason) => return Err(reason),
+            Status::Rejoining => return Err(ClusterError::NoTerm),
+            Status::Joined => {}
+        }
+        let delay = self.shared().commit_delay();
+        if delay > limit {
+            return Err(ClusterError::SlowCommits { delay });
+        }
+        Ok(())
+    }
+}
+
+impl Shared {
+    fn commit_delay(&self) -> Duration {
+        let Some(writer) = &self.writer else {
+            return Duration::ZERO;
+        };
+        let now = self.node.precise_now();
+        let journals = self.node.handler().journals();
+        let wait = journals.longest_wait(writer.journal.log(), now);
+        let state = self.state.lock();
+        wait.max(state.last_append.delay(state.append_began, now))
+    }
+
+    /// Notes that the writer begins to store a change.
+    pub(super) fn begin_append(&self) {
+        let now = self.node.precise_now();
+        self.state.lock().append_began = Some(now);
+    }
+
+    /// Notes that the change is stored, or given up.
+    pub(super) fn end_append(&self) {
+        let ended = self.node.precise_now();
+        let mut state = self.state.lock();
+        let began = state.append_began.take().unwrap_or(ended);
+        let took = ended.saturating_duration_since(began);
+        state.last_append = LastCommit { ended, took };
+    }
+
+    #[inline]
+    pub(super) fn telemetry(&self) -> &Telemetry {
+        self.node.locks.engine().telemetry()
+    }
+
+    /// Reports the status from now on, also while all threads of the member wait for the store.
+    pub(crate) fn start_reports(self: &Arc<Self>) {
+        self.observe_status();
+        self.telemetry().add_source(self);
+        self.telemetry().sample_later();
+    }
+
+    /// Reports the status, if it has changed. The caller does not hold the lock of the state.
+    pub(super) fn observe_status(&self) {
+        self.probe.observe(|| {
+            let stopped = self.state.lock().stopped.clone();
+            match stopped {
+                Some(ClusterError::Stopped) => MemberStatus::Dropped,
+                Some(error) => MemberStatus::Failed(error.to_string()),
+                None if self.node.term_left() == Some(Duration::ZERO) => MemberStatus::Rejoining,
+                None => MemberStatus::Joined,
+            }
+        });
+    }
+
+    /// Reports how a map differs from the published one, for the member with that session.
+    pub(super) fn observe_map(&self, map: &Map, session: Option<SessionId>) {
+        self.probe.observe_map(|| {
+            let routes = self.routes.load();
+            let before = routes.map();
+            self.report_peers(before, map);
+            for record in map.shards.missing_in(&before.shards) {
+                if Some(record.owner) == session
+                    && let Some(old) = before.shards.find(&record.span)
+                    && let Some(how) = arrival(old, record)
+                {
+                    self.telemetry().moved(&record.span, how);
+                }
+            }
+            let unopened = map.shards.unsettled().filter(|record| {
+                let is_on_owner = matches!(
+                    record.phase,
+                    Phase::Changing | Phase::Offered(_) | Phase::Departing(_)
+                );
+                !is_on_owner && !map.is_orphan(record)
+            });
+            MapCounts {
+                members: map.members.len(),
+                unserved_shards: unopened.count() + map.orphans().count(),
+            }
+        });
+    }
+
+    fn report_peers(&self, before: &Map, map: &Map) {
+        let is_peer = |address: &str| address != &*self.address;
+        for (session, member) in &before.members {
+            if !map.members.contains_key(session) && is_peer(&member.address) {
+                self.probe.peer_gone(&member.address, member.is_leaving);
+            }
+        }
+        for (session, member) in &map.members {
+            if !before.members.contains_key(session) && is_peer(&member.address) {
+                self.probe.peer_joined(&member.address);
+            }
+        }
+    }
+
+    pub(super) fn observe_error(&self, error: &StoreError) {
+        let kind = match error {
+            StoreError::Refused(_) => StoreFailure::Refused,
+            StoreError::SessionEnded => StoreFailure::SessionEnded,
+            StoreError::RolledBack => StoreFailure::RolledBack,
+            StoreError::Unavailable(_) | StoreError::Conflict => StoreFailure::Unavailable,
+        };
+        self.probe.store_failed(kind, error);
+    }
+}
+
+/// How a shard has come to the owner of its new record, if it has. That owner sees the first phase,
+/// since only it takes the next step.
+fn arrival(old: &Record, new: &Record) -> Option<Move> {
+    let is_same_owner = old.owner == new.owner;
+    match (old.phase, new.phase) {
+        (Phase::Departing(_), Phase::Changing) if is_same_owner => Some(Move::Cancelled),
+        (Phase::Vacant, _) | (_, Phase::Changing) => None,
+        _ if is_same_owner => None,
+        (_, Phase::Arriving(_)) => Some(Move::Received),
+        _ => Some(Move::TakenOver),
+    }
+}
+
+impl Source for Shared {
+    fn sample(&self, _: &Engine, now: Timestamp) -> Option<Duration> {
+        self.observe_status();
+        let state = self.state.lock();
+        let since = state.append_began.unwrap_or(now);
+        (state.stopped.is_none()).then(|| now.saturating_duration_since(since))
+    }
+}

@@ -1,0 +1,46 @@
+//! The changes of a journal that have not committed, for health checks and for metrics.
+
+use std::time::Duration;
+
+use super::{JournalHandler, Log};
+use crate::engine::Engine;
+use crate::node::telemetry::{Backlog, Source};
+use crate::types::Timestamp;
+
+impl JournalHandler<'_> {
+    /// For how long the oldest caller has waited for a commit.
+    pub(crate) fn longest_wait(self, log: &Log, now: Timestamp) -> Duration {
+        let since = log.oldest_wait(self.engine);
+        since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
+    }
+}
+
+impl Log {
+    fn oldest_wait(&self, engine: &Engine) -> Option<Timestamp> {
+        let since = self.inbox.lock().waits.front()?.since;
+        Some(engine.time.start_of(since))
+    }
+}
+
+impl Source for Log {
+    fn sample(&self, engine: &Engine, now: Timestamp) -> Option<Duration> {
+        // The thread that turns the wheel waits for no long cut or snapshot.
+        let Some(state) = self.state.try_lock() else {
+            return self.probe.last_age();
+        };
+        let cut_at = state.in_flight.as_ref().map(|delta| delta.cut_at);
+        let leads = state.led.iter().next().is_some();
+        let is_unread = !state.new.is_empty() || state.round.is_some();
+        drop(state);
+        let inbox = self.inbox.lock();
+        let has_notes = is_unread || inbox.has_notes();
+        let notes_after = (leads && has_notes).then_some(inbox.rounds);
+        drop(inbox);
+        let backlog = Backlog {
+            cut_at,
+            oldest_wait: self.oldest_wait(engine),
+            notes_after,
+        };
+        self.probe.age(&backlog, now)
+    }
+}

@@ -1,0 +1,165 @@
+//! The roles of a node's replicas of logs, and the age of their proposals.
+
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::{Event, IfOn, Series, Source, Telemetry};
+use crate::engine::Engine;
+use crate::types::Timestamp;
+
+/// The role of a replica, as an operator sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::node) enum Role {
+    Follower,
+    /// It was elected, and its claim has not committed.
+    Elected,
+    /// Its lead has ended since a step did not commit, and it claims the log again.
+    TimedOut,
+    Standby,
+    Leader,
+}
+
+impl Role {
+    fn series(self) -> Series {
+        match self {
+            Self::Follower => Series::Followers,
+            Self::Elected | Self::TimedOut => Series::Candidates,
+            Self::Standby => Series::Standbys,
+            Self::Leader => Series::Leaders,
+        }
+    }
+}
+
+/// The state of a replica after a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::node) struct Standing {
+    pub(in crate::node) role: Role,
+    /// When it first handed out the proposal that has not committed yet.
+    pub(in crate::node) proposed_at: Option<Timestamp>,
+}
+
+/// Reports the changes of one replica. It is behind the replica's lock.
+pub(in crate::node) struct LogProbe(IfOn<Observed>);
+
+struct Observed {
+    telemetry: Telemetry,
+    log: u64,
+    standing: Standing,
+    waiting: Arc<Waiting>,
+}
+
+/// Since when the replica has waited for a commit. No other lock is taken under this one.
+#[derive(Default)]
+struct Waiting(Mutex<Option<Timestamp>>);
+
+impl Source for Waiting {
+    fn sample(&self, _: &Engine, now: Timestamp) -> Option<Duration> {
+        let since = *self.0.lock();
+        since.map(|since| now.saturating_duration_since(since))
+    }
+}
+
+impl LogProbe {
+    /// For a new replica, which is a follower.
+    #[inline]
+    pub(in crate::node) fn new(telemetry: &Telemetry, log: u64) -> Self {
+        Self(IfOn::new(|| {
+            let waiting = Arc::default();
+            telemetry.add_source(&waiting);
+            if let Some(reporter) = telemetry.0.get() {
+                reporter.count(Series::Followers);
+            }
+            Observed {
+                telemetry: telemetry.clone(),
+                log,
+                standing: Standing {
+                    role: Role::Follower,
+                    proposed_at: None,
+                },
+                waiting,
+            }
+        }))
+    }
+
+    /// Reports how the replica has changed since the last call.
+    #[inline]
+    pub(in crate::node) fn observe(
+        &mut self,
+        standing: impl FnOnce() -> Standing,
+        now: impl FnOnce() -> Timestamp,
+    ) {
+        let Some(observed) = self.0.get_mut() else {
+            return;
+        };
+        let standing = standing();
+        let before = mem::replace(&mut observed.standing, standing);
+        if standing == before {
+            return;
+        }
+        let mut waiting = observed.waiting.0.lock();
+        *waiting = match standing.role {
+            // The log has committed nothing of this replica since, whatever it proposes now.
+            Role::TimedOut => waiting.or(standing.proposed_at),
+            Role::Elected if before.role == Role::Elected => *waiting,
+            Role::Elected => Some(now()),
+            Role::Follower | Role::Standby | Role::Leader => standing.proposed_at,
+        };
+        drop(waiting);
+        if standing.role != Role::Follower {
+            observed.telemetry.sample_later();
+        }
+        if standing.role != before.role {
+            observed.report_role(before.role);
+        }
+    }
+
+    /// Reports a proposal that was handed out.
+    #[inline]
+    pub(in crate::node) fn proposed(&self, is_repeat: impl FnOnce() -> bool) {
+        if let Some(reporter) = self.0.get().and_then(|own| own.telemetry.0.get())
+            && is_repeat()
+        {
+            reporter.count(Series::Repeats);
+        }
+    }
+}
+
+impl Observed {
+    #[cold]
+    fn report_role(&self, before: Role) {
+        let Some(reporter) = self.telemetry.0.get() else {
+            return;
+        };
+        let (log, role) = (self.log, self.standing.role);
+        reporter.shift(Some(before.series()), Some(role.series()));
+        if role == Role::Leader {
+            reporter.count(Series::Leads);
+            reporter.emit(|| Event::LeadBegan { log });
+        } else if before == Role::Leader {
+            let cause = match role {
+                Role::TimedOut => Series::TimedOut,
+                Role::Standby => Series::Displaced,
+                _ => Series::Deposed,
+            };
+            reporter.count(cause);
+            reporter.emit(|| match cause {
+                Series::TimedOut => Event::LeadTimedOut { log },
+                _ => Event::LeadEnded {
+                    log,
+                    cause: cause.label(),
+                },
+            });
+        }
+    }
+}
+
+impl Drop for Observed {
+    fn drop(&mut self) {
+        if let Some(reporter) = self.telemetry.0.get() {
+            reporter.add(self.standing.role.series(), -1);
+        }
+    }
+}

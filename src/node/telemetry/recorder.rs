@@ -1,0 +1,166 @@
+//! The handles that the recorder of `metrics` has given to one node.
+//!
+//! All series are registered at once. So a report looks nothing up, and each counter is at 0 before
+//! its first event, without which Prometheus would miss that event in an `increase`.
+
+#[cfg(not(feature = "metrics"))]
+pub(super) use self::absent::Recorder;
+#[cfg(feature = "metrics")]
+pub(super) use self::present::Recorder;
+
+#[cfg(feature = "metrics")]
+mod present {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+    use std::time::Duration;
+
+    use metrics::{Counter, Gauge, Histogram, Key, Label, Level, Metadata, Unit};
+
+    use crate::node::telemetry::series::{Kind, METRICS, Metric, Series};
+    use crate::sync::wake::catch_panic;
+
+    /// Its methods run the user's code.
+    pub(in crate::node::telemetry) struct Recorder {
+        /// By the number of the series. Empty if the recorder has panicked.
+        handles: Vec<Handle>,
+        /// A report changes a share, *then* reads this. `close` sets it, *then* takes the shares.
+        is_closed: AtomicBool,
+    }
+
+    enum Handle {
+        Counter(Counter),
+        /// With this node's share of its value. That of an age is 1 while the age is not zero.
+        Gauge(Gauge, AtomicI64),
+        Histogram(Histogram),
+    }
+
+    impl Recorder {
+        pub(in crate::node::telemetry) fn register(label: &str) -> Self {
+            let node = Label::new("node", Arc::<str>::from(label));
+            let mut handles = vec![];
+            catch_panic(|| {
+                handles = metrics::with_recorder(|recorder| {
+                    let all = METRICS.iter();
+                    all.flat_map(|metric| register(recorder, metric, &node))
+                        .collect()
+                });
+            });
+            Self {
+                handles,
+                is_closed: AtomicBool::new(false),
+            }
+        }
+
+        pub(in crate::node::telemetry) fn add(&self, series: Series, amount: i64) {
+            match self.handles.get(series as usize) {
+                Some(Handle::Counter(counter)) => counter.increment(amount.unsigned_abs()),
+                Some(Handle::Gauge(gauge, share)) => {
+                    share.fetch_add(amount, Ordering::SeqCst);
+                    change(gauge, amount);
+                    if self.is_closed.load(Ordering::SeqCst) {
+                        change(gauge, -share.swap(0, Ordering::SeqCst));
+                    }
+                }
+                Some(Handle::Histogram(_)) | None => {}
+            }
+        }
+
+        /// Makes that the node's share of a gauge.
+        pub(in crate::node::telemetry) fn set(&self, series: Series, value: i64) {
+            if let Some(Handle::Gauge(gauge, share)) = self.handles.get(series as usize) {
+                change(gauge, value - share.swap(value, Ordering::SeqCst));
+                if self.is_closed.load(Ordering::SeqCst) {
+                    change(gauge, -share.swap(0, Ordering::SeqCst));
+                }
+            }
+        }
+
+        /// Adds a time to a histogram, or makes it the value of a gauge.
+        pub(in crate::node::telemetry) fn record(&self, series: Series, time: Duration) {
+            match self.handles.get(series as usize) {
+                Some(Handle::Histogram(histogram)) => histogram.record(time),
+                Some(Handle::Gauge(gauge, is_set)) => {
+                    let was_set = is_set.swap((!time.is_zero()).into(), Ordering::SeqCst) != 0;
+                    if was_set || !time.is_zero() {
+                        gauge.set(time);
+                    }
+                    if self.is_closed.load(Ordering::SeqCst) && !time.is_zero() {
+                        self.record(series, Duration::ZERO);
+                    }
+                }
+                Some(Handle::Counter(_)) | None => {}
+            }
+        }
+
+        /// Takes the node's shares out of the gauges, for good.
+        pub(in crate::node::telemetry) fn close(&self) {
+            self.is_closed.store(true, Ordering::SeqCst);
+            for (number, handle) in self.handles.iter().enumerate() {
+                if number == Series::CommitLag as usize {
+                    self.record(Series::CommitLag, Duration::ZERO);
+                } else if let Handle::Gauge(gauge, share) = handle {
+                    change(gauge, -share.swap(0, Ordering::SeqCst));
+                }
+            }
+        }
+    }
+
+    #[expect(clippy::cast_precision_loss, reason = "the counts are far below 2^53")]
+    fn change(gauge: &Gauge, amount: i64) {
+        match amount {
+            0 => {}
+            1.. => gauge.increment(amount as f64),
+            _ => gauge.decrement(amount.unsigned_abs() as f64),
+        }
+    }
+
+    /// Describes a metric, and registers each of its series.
+    fn register(recorder: &dyn metrics::Recorder, metric: &Metric, node: &Label) -> Vec<Handle> {
+        static METADATA: Metadata<'_> = Metadata::new("tenure", Level::INFO, None);
+        let (name, description) = (metric.name.into(), metric.description.into());
+        let unit = metric.name.ends_with("_seconds").then_some(Unit::Seconds);
+        match metric.kind {
+            Kind::Counter => recorder.describe_counter(name, unit, description),
+            Kind::Gauge => recorder.describe_gauge(name, unit, description),
+            Kind::Histogram => recorder.describe_histogram(name, unit, description),
+        }
+        let mut handles = vec![];
+        for &further in metric.series {
+            let mut labels = vec![node.clone()];
+            labels.extend(further.iter().map(Label::from));
+            let key = Key::from_parts(metric.name, labels);
+            handles.push(match metric.kind {
+                Kind::Counter => Handle::Counter(recorder.register_counter(&key, &METADATA)),
+                Kind::Gauge => {
+                    Handle::Gauge(recorder.register_gauge(&key, &METADATA), AtomicI64::new(0))
+                }
+                Kind::Histogram => Handle::Histogram(recorder.register_histogram(&key, &METADATA)),
+            });
+        }
+        handles
+    }
+}
+
+#[cfg(not(feature = "metrics"))]
+#[expect(clippy::unused_self, reason = "the feature needs it")]
+mod absent {
+    use std::time::Duration;
+
+    use crate::node::telemetry::series::Series;
+
+    pub(in crate::node::telemetry) struct Recorder;
+
+    impl Recorder {
+        pub(in crate::node::telemetry) fn register(_: &str) -> Self {
+            Self
+        }
+
+        pub(in crate::node::telemetry) fn add(&self, _: Series, _: i64) {}
+
+        pub(in crate::node::telemetry) fn set(&self, _: Series, _: i64) {}
+
+        pub(in crate::node::telemetry) fn record(&self, _: Series, _: Duration) {}
+
+        pub(in crate::node::telemetry) fn close(&self) {}
+    }
+}
