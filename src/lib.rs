@@ -103,7 +103,12 @@ mod manager;
 pub mod node;
 mod queue;
 pub mod recipes;
-#[cfg(any(feature = "etcd", feature = "postgres", feature = "server"))]
+#[cfg(any(
+    feature = "etcd",
+    feature = "network",
+    feature = "postgres",
+    feature = "server"
+))]
 #[doc(hidden)]
 pub mod redact;
 pub mod replica;
@@ -156,6 +161,8 @@ pub use self::types::{
 /// Private parts for the fuzz targets.
 #[cfg(fuzzing)]
 pub mod fuzzing {
+    #[cfg(feature = "network")]
+    pub use crate::node::network::fuzz_control as network;
     pub use crate::wheel::fuzz_wheel as wheel;
 }
 
@@ -202,6 +209,9 @@ pub mod manual {
     page!(coordination, "../docs/coordination.md");
     page!(fencing, "../docs/fencing.md");
     page!(forwarding, "../docs/forwarding.md");
+    // Its examples need the feature.
+    #[cfg(any(feature = "network", not(doctest)))]
+    page!(network, "../docs/network.md");
     page!(overload, "../docs/overload.md");
     page!(guarantees, "../docs/guarantees.md");
     page!(guide, "../docs/guide.md");

@@ -28,6 +28,7 @@
 //   holders       the records, one for each holder and shard, and their evaluator
 //   adapters      transactions and sessions by id
 //   ends          the holders that have ended
+//   network       carries all these messages over TCP
 // Replication
 //   journal       turns locks into deltas, deltas into images, and an image into an open shard
 //   log           `LogReplica`: a journal with a protocol that decides who leads
@@ -55,6 +56,8 @@ pub(crate) mod journal;
 mod log;
 mod message;
 mod moves;
+#[cfg(feature = "network")]
+pub mod network;
 pub(crate) mod outbox;
 mod pacing;
 mod released;

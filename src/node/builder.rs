@@ -104,7 +104,6 @@ impl NodeBuilder {
     }
 
     /// Sets the label, unless the user has chosen one.
-    #[allow(dead_code, reason = "only some features have a better default")]
     pub(in crate::node) fn label_or(self, default: &str) -> Self {
         match self.label {
             Some(_) => self,

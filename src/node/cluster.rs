@@ -3,7 +3,7 @@
 //! Each [`Cluster`] is one member: a [`Node`], and its threads that talk to the [`Store`]. The
 //! members spread the shards evenly, and take over those of a member that has died. A shard that
 //! moves, splits or merges keeps its leases, and their guards continue working: the members carry
-//! their calls through the store.
+//! their calls, over [a network](crate::manual::network) or through the store.
 //!
 //! | you need | use |
 //! |---|---|
@@ -45,8 +45,8 @@
 //! asks four times a term how far the journals of all members are. At rest it appends only the
 //! time, once a second at most, and nothing if it has no lock.
 //!
-//! A call of a guard whose lock has moved takes two blobs and three entries of the log. Calls at
-//! the same time share them.
+//! Without a listener, a call to another member takes two blobs and three entries of the log. Calls
+//! at the same time share them.
 
 // builder    the options of a member, and the start of its threads
 // member/    those threads; its head has the path of a failover
@@ -144,7 +144,8 @@ impl Cluster {
     /// Begins to configure a member. The node is built with a term when the member joins.
     ///
     /// The address is any text by which callers find this member, such as `10.0.0.7:7000`. The
-    /// cluster only passes it on: members never connect to each other. Give each member its own.
+    /// cluster only passes it on, unless the member [listens](crate::manual::network) there. Give
+    /// each member its own. It is also the default [label](NodeBuilder::label) of its node.
     pub fn builder(
         node: NodeBuilder,
         store: impl Store,
@@ -171,6 +172,14 @@ impl Cluster {
     #[must_use]
     pub fn address(&self) -> &str {
         &self.shared().address
+    }
+
+    /// The member's [listener](ClusterBuilder::listen), for its addresses and its peers. Leave the
+    /// choice of those to the cluster.
+    #[cfg(feature = "network")]
+    #[must_use]
+    pub fn listener(&self) -> Option<&super::network::Listener> {
+        Some(&self.shared().direct.as_ref()?.listener)
     }
 
     /// Whether the member has a term, or why it has stopped.

@@ -46,7 +46,7 @@ impl PartialEq for Address {
 
 /// The node of a call, which it does not keep running.
 #[derive(Clone, Debug)]
-struct Sender {
+pub(super) struct Sender {
     engine: Weak<Engine>,
     fingerprint: u128,
     routing: Routing,
@@ -104,11 +104,26 @@ impl Forwarded {
     ///
     /// Those of that method.
     pub fn answer(&self, bytes: &[u8]) -> Result<(), ShardError> {
-        let Sender {
+        self.sender.answer(bytes)
+    }
+}
+
+impl Sender {
+    pub(super) fn of(node: &Node) -> Self {
+        Self {
+            engine: node.locks.engine().weak_share(),
+            fingerprint: node.fingerprint,
+            routing: node.routing,
+        }
+    }
+
+    /// See [`Forwarded::answer`].
+    pub(super) fn answer(&self, bytes: &[u8]) -> Result<(), ShardError> {
+        let Self {
             engine,
             fingerprint,
             routing,
-        } = &*self.sender;
+        } = self;
         let mut is_request = false;
         match engine.upgrade() {
             Some(engine) => {
@@ -187,11 +202,7 @@ impl Node {
         let fingerprint = self.fingerprint;
         let routing = self.routing;
         let logs = Arc::clone(&self.logs);
-        let sender = Arc::new(Sender {
-            engine: self.locks.engine().weak_share(),
-            fingerprint,
-            routing,
-        });
+        let sender = Arc::new(Sender::of(self));
         let send = Box::new(move |parcel| {
             let sender = Arc::clone(&sender);
             send(match parcel {

@@ -8,13 +8,19 @@ use super::journal::commands::Writer;
 use super::journal::stream_ends::StreamEnds;
 use super::map::Settings;
 use super::map::record::{are_in_order, bounds};
+#[cfg(feature = "network")]
+use super::member::direct::Direct;
 use super::member::shared::Shared;
+#[cfg(feature = "network")]
+use super::member::shared::default_patience;
 use super::member::term;
 use super::member::worker::{Joining, Worker};
 use super::pending::channel;
 use super::recovery::Recovery;
 use super::{Cluster, ClusterError, Handle, Hooks, Pending, Store};
 use crate::manager::remote::never_wait_on_this_thread;
+#[cfg(feature = "network")]
+use crate::node::network::{Bound, Network};
 use crate::node::telemetry::MemberProbe;
 use crate::node::{Journal, Node, NodeBuilder, Routing, Span};
 use crate::types::Epoch;
@@ -39,8 +45,17 @@ pub struct ClusterBuilder {
     has_journal: bool,
     keeps_format_1: bool,
     hooks: Option<Hooks>,
+    #[cfg(feature = "network")]
+    listens: Option<Listens>,
     /// Only tests set it: they can't use up an epoch.
     token_reserve: Option<u64>,
+}
+
+#[cfg(feature = "network")]
+struct Listens {
+    network: Network,
+    /// `None` for the member's own.
+    address: Option<String>,
 }
 
 #[derive(Debug)]
@@ -65,6 +80,8 @@ impl ClusterBuilder {
             has_journal: false,
             keeps_format_1: false,
             hooks: None,
+            #[cfg(feature = "network")]
+            listens: None,
             token_reserve: None,
         }
     }
@@ -186,6 +203,32 @@ impl ClusterBuilder {
         self
     }
 
+    /// Makes the member listen at its address, such as `10.0.0.1:7000`, and publish that in the
+    /// store. Needs the feature `network`.
+    ///
+    /// [Clients](Network::connect) and other members that listen then call it directly. With the
+    /// port 0, the system chooses one, and [`Cluster::address`] has it. The manual has
+    /// [an example](crate::manual::network).
+    #[cfg(feature = "network")]
+    pub fn listen(mut self, network: &Network) -> Self {
+        self.listens = Some(Listens {
+            network: network.clone(),
+            address: None,
+        });
+        self
+    }
+
+    /// Like [`listen`](Self::listen), at another address than the member's. Use it if that one is
+    /// for the requests of your own protocol.
+    #[cfg(feature = "network")]
+    pub fn listen_at(mut self, network: &Network, address: impl Into<String>) -> Self {
+        self.listens = Some(Listens {
+            network: network.clone(),
+            address: Some(address.into()),
+        });
+        self
+    }
+
     /// Builds the node, and joins the cluster. The first member creates it.
     ///
     /// The answer comes when the store lists the member. Its shards follow: see
@@ -194,7 +237,8 @@ impl ClusterBuilder {
     /// # Errors
     ///
     /// - [`ClusterError::BadOption`], [`ClusterError::NoJournals`], [`ClusterError::Build`] or
-    ///   [`ClusterError::Thread`] before the store is asked.
+    ///   [`ClusterError::Thread`] before the store is asked. So does `ClusterError::Network`, if it
+    ///   can't listen.
     /// - [`ClusterError::Store`] if the store refuses the member, or is unavailable for too long.
     /// - [`ClusterError::OtherFingerprint`], [`ClusterError::OtherTerm`] or
     ///   [`ClusterError::OtherJournal`] if the member does not fit the cluster.
@@ -306,13 +350,35 @@ impl ClusterBuilder {
         Ok(margin)
     }
 
-    fn start(self) -> Result<Pending<Cluster>, ClusterError> {
+    /// Binds the socket of the listener, if there is to be one.
+    #[cfg(feature = "network")]
+    fn bind(&mut self) -> Result<Option<(Network, Bound)>, ClusterError> {
+        let Some(Listens { network, address }) = self.listens.take() else {
+            return Ok(None);
+        };
+        let bound = network.bind_socket(address.as_ref().unwrap_or(&self.address))?;
+        bound.check_published()?;
+        if address.is_none() {
+            self.address.clone_from(&bound.address);
+        }
+        Ok(Some((network, bound)))
+    }
+
+    #[cfg_attr(not(feature = "network"), expect(unused_mut))]
+    fn start(mut self) -> Result<Pending<Cluster>, ClusterError> {
         let margin = self.check()?;
         let has_writer = self.has_journal && !self.only_routes;
         if has_writer && !self.store.keeps_journals() {
             return Err(ClusterError::NoJournals);
         }
-        let (node, spans) = build(self.node, self.shards, self.first_epoch)?;
+        #[cfg(feature = "network")]
+        let bound = self.bind()?;
+        let node = self.node.label_or(&self.address);
+        let (node, spans) = build(node, self.shards, self.first_epoch)?;
+        #[cfg(feature = "network")]
+        let listener = bound
+            .map(|(network, bound)| network.serve(&node, bound, default_patience(self.term)))
+            .transpose()?;
         // A new epoch has about half of its range left, or more.
         let shared = Arc::new(Shared {
             token_reserve: self.token_reserve.unwrap_or(node.token_reserve()),
@@ -329,6 +395,8 @@ impl ClusterBuilder {
             margin,
             routes: arc_swap::ArcSwap::default(),
             outbox: Arc::default(),
+            #[cfg(feature = "network")]
+            direct: listener.map(|listener| Direct::new(listener, self.term)),
             state: parking_lot::Mutex::default(),
             changed: parking_lot::Condvar::new(),
         });

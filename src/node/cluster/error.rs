@@ -7,6 +7,8 @@ use std::{fmt, io};
 
 use super::StoreError;
 use crate::BuildError;
+#[cfg(feature = "network")]
+use crate::node::network::NetworkError;
 use crate::node::{ShardError, Span};
 
 /// Why a call of a [`Cluster`](super::Cluster) failed.
@@ -107,6 +109,9 @@ pub enum ClusterError {
         /// The time of the slow append, or of the wait for it so far.
         delay: Duration,
     },
+    /// The member could not [listen](super::ClusterBuilder::listen).
+    #[cfg(feature = "network")]
+    Network(NetworkError),
 }
 
 impl fmt::Display for ClusterError {
@@ -175,6 +180,8 @@ impl fmt::Display for ClusterError {
                 f,
                 "an append of the journal takes {delay:.1?} or more: check the store, and see `last_error`"
             ),
+            #[cfg(feature = "network")]
+            Self::Network(error) => error.fmt(f),
         }
     }
 }
@@ -190,5 +197,12 @@ impl From<StoreError> for ClusterError {
 impl From<ShardError> for ClusterError {
     fn from(error: ShardError) -> Self {
         Self::Node(Arc::new(error))
+    }
+}
+
+#[cfg(feature = "network")]
+impl From<NetworkError> for ClusterError {
+    fn from(error: NetworkError) -> Self {
+        Self::Network(error)
     }
 }

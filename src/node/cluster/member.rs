@@ -14,6 +14,7 @@
 //! | `tokens.rs` | raises an epoch before its tokens run out |
 //! | `request.rs` | a caller's move, split or merge, as a goal for the map |
 //! | `lookup.rs` | a caller that waits until a key is served |
+//! | `direct.rs` | the listener, and the addresses for calls that need no store |
 //! | `outbox.rs` | the forwarded calls that have yet to be delivered |
 //! | `relay.rs` | carries these calls and their answers between members |
 //! | `health.rs` | the health check, and the reports for metrics and events |
@@ -31,6 +32,8 @@
 //! 5. `LocalShards::open` makes the node serve the shard, and `next_step` proposes `Served`.
 
 mod blobs;
+#[cfg(feature = "network")]
+pub(super) mod direct;
 mod health;
 mod journaled;
 mod local_shards;

@@ -16,8 +16,8 @@ pub const MAX_VALUE: usize = 1 << 20;
 /// - **A log** of entries with the indexes 1, 2, 3, and so on. It has the members, the shards,
 ///   their owners and their epochs. One entry can change any number of shards. Members remove old
 ///   entries, so the log stays short.
-/// - **Blobs**, which carry the leases of a shard from one member to the next, and the calls of
-///   guards whose locks have moved. They end with their session.
+/// - **Blobs**, which carry the leases of a shard from one member to the next, the calls of
+///   members without a listener, and the addresses of the others. They end with their session.
 /// - **Streams** of records, which are the journals of the members' locks. A stream belongs to one
 ///   session, is durable, and outlives the session. Streams are optional: see
 ///   [`keeps_journals`](Self::keeps_journals).
@@ -35,8 +35,8 @@ pub const MAX_VALUE: usize = 1 << 20;
 ///    [`append_record`](Self::append_record). That call and the others must not wait behind each
 ///    other.
 /// 4. At rest a member calls only `keep_alive`, [`wait`](Self::wait), [`read`](Self::read) from the
-///    last entry on, and [`stream_ends`](Self::stream_ends). These calls must not make the store
-///    grow.
+///    last entry on, and [`stream_ends`](Self::stream_ends). One that listens also calls
+///    [`blob`](Self::blob) once in a term. These calls must not make the store grow.
 /// 5. Members act on each entry that [`read`](Self::read) returns, also if its append has failed.
 ///    So `read` returns only entries that a crash or a failover can't undo. If the store shows a
 ///    write before it is durable, `read` has to sync it, or wait for its replication.

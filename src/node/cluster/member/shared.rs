@@ -9,22 +9,29 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use parking_lot::{Condvar, Mutex};
 
+#[cfg(feature = "network")]
+use super::direct::Direct;
 use super::lookup::Lookup;
 use super::outbox::Outbox;
 use super::request::Request;
 use crate::Timestamp;
-use crate::node::Node;
 use crate::node::cluster::hooks::{Hooks, WakeMember};
 use crate::node::cluster::journal::commands::Writer;
 use crate::node::cluster::journal::stream_ends::StreamEnds;
-use crate::node::cluster::map::Settings;
+use crate::node::cluster::map::{Map, Settings};
 use crate::node::cluster::pending::Reply;
 use crate::node::cluster::routes::Viewer;
-use crate::node::cluster::{ClusterError, Routes, SessionId, StoreError};
+use crate::node::cluster::{ClusterError, Routes, SessionId, Store, StoreError};
 use crate::node::pacing::LastCommit;
 use crate::node::telemetry::MemberProbe;
+use crate::node::{Forwarded, Node};
 
 const IDLE_POLL: Duration = Duration::from_millis(250);
+
+/// How long a call waits for its answer.
+pub(crate) fn default_patience(term: Duration) -> Duration {
+    2 * term
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Term {
@@ -51,6 +58,8 @@ pub(crate) struct Shared {
     pub(crate) token_reserve: u64,
     pub(crate) routes: ArcSwap<Routes>,
     pub(crate) outbox: Arc<Outbox>,
+    #[cfg(feature = "network")]
+    pub(crate) direct: Option<Direct>,
     pub(crate) state: Mutex<State>,
     /// The worker and the thread of the term wait here for a change of `state`.
     pub(crate) changed: Condvar,
@@ -138,18 +147,55 @@ impl Shared {
         change(&mut state)
     }
 
-    /// Makes the node put the calls of its guards into the outbox. They wait long enough for a
-    /// takeover.
+    /// Makes the node pass its calls to this member. They wait long enough for a takeover.
     pub(crate) fn start_forwarding(self: &Arc<Self>) {
+        let patience = default_patience(self.term);
+        #[cfg(feature = "network")]
+        let patience = (self.direct.as_ref()).map_or(patience, |own| own.listener.patience());
         // The node must not own itself.
         let shared = Arc::downgrade(self);
-        self.node.forward_with(2 * self.term, move |call| {
-            if let Some(shared) = shared.upgrade()
-                && shared.outbox.push(call.span().clone(), call.into_bytes())
-            {
-                shared.wake_worker();
+        self.node.forward_with(patience, move |call| {
+            if let Some(shared) = shared.upgrade() {
+                shared.send(call);
             }
         });
+    }
+
+    /// Sends a call over the network, or else puts it into the outbox.
+    fn send(&self, call: Forwarded) {
+        #[cfg(feature = "network")]
+        let Some(call) = (match &self.direct {
+            Some(direct) => direct.send(call, self.routes.load().map()),
+            None => Some(call),
+        }) else {
+            return;
+        };
+        if self.outbox.push(call.span().clone(), call.into_bytes()) {
+            self.wake_worker();
+        }
+    }
+
+    /// Keeps the addresses of listeners up to date, if this member has one.
+    #[cfg_attr(
+        not(feature = "network"),
+        expect(unused_variables, clippy::unused_self)
+    )]
+    pub(crate) fn follow_addresses(&self, store: &dyn Store, session: SessionId, map: &Map) {
+        #[cfg(feature = "network")]
+        if let Some(direct) = &self.direct
+            && let Err(error) = direct.follow(store, session, map)
+        {
+            self.report(error);
+        }
+    }
+
+    /// Lets the listener answer its last calls, and waits for that. The member's own calls go on.
+    #[cfg_attr(not(feature = "network"), expect(clippy::unused_self))]
+    pub(crate) fn drain_listener(&self) {
+        #[cfg(feature = "network")]
+        if let Some(direct) = &self.direct {
+            _ = direct.listener.drain().wait();
+        }
     }
 
     /// Ends the threads and the forwarding. Returns the first reason that was given.
@@ -160,6 +206,10 @@ impl Shared {
         });
         self.observe_status();
         self.node.stop_forwarding();
+        #[cfg(feature = "network")]
+        if let Some(direct) = &self.direct {
+            direct.listener.stop();
+        }
         self.end_hooks(&reason);
         if let Some(writer) = &self.writer {
             writer.end();

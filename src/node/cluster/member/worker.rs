@@ -288,6 +288,7 @@ impl Worker {
             return self.failed(StoreError::SessionEnded);
         }
         self.close_former_sessions();
+        (self.shared).follow_addresses(&*self.store, session, &self.log.map);
         self.work(&changes.sessions)
     }
 
@@ -753,6 +754,7 @@ impl Worker {
         });
         self.shared.end_hooks(&ClusterError::Stopped);
         self.end_session();
+        self.shared.drain_listener();
         for reply in self.leave_replies.drain(..) {
             reply.send(Ok(()));
         }

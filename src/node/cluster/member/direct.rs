@@ -1,0 +1,100 @@
+//! A member's listener, and the addresses of the other members' listeners.
+//!
+//! A member publishes its listener's address as a blob of its session, before it enters the map. So
+//! the map's format and each `Store` stay as they are, and a member without a listener ignores it.
+//! A store may lose a blob. So once in a term a member reads its own again, and those that it has
+//! not found.
+//!
+//! A call goes through the store (`relay.rs`) if its shard's owner has no listener, or can't be
+//! reached.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+
+use crate::node::Forwarded;
+use crate::node::cluster::map::Map;
+use crate::node::cluster::{SessionId, Store, StoreError};
+use crate::node::network::Listener;
+
+/// The highest number of a blob. The others of a session are removed from the lowest up.
+const ADDRESS_BLOB: u64 = u64::MAX >> 1;
+
+/// `None` for a member that has published none.
+type Addresses = BTreeMap<SessionId, Option<Arc<str>>>;
+
+pub(crate) struct Direct {
+    pub(crate) listener: Listener,
+    term: Duration,
+    /// Of the members that may have shards.
+    addresses: ArcSwap<Addresses>,
+    /// Only the worker takes this lock.
+    checked: Mutex<Option<Check>>,
+}
+
+/// When this session's address was last found in the store.
+#[derive(Clone, Copy)]
+struct Check {
+    session: SessionId,
+    at: Instant,
+}
+
+impl Direct {
+    pub(crate) fn new(listener: Listener, term: Duration) -> Self {
+        Self {
+            listener,
+            term,
+            addresses: ArcSwap::default(),
+            checked: Mutex::default(),
+        }
+    }
+
+    /// Returns the call if it has to go through the store.
+    pub(super) fn send(&self, call: Forwarded, map: &Map) -> Option<Forwarded> {
+        let owner_of = |call: &Forwarded| Some(map.shards.find(call.span())?.owner);
+        let addresses = self.addresses.load();
+        let address_of = |call: &Forwarded| addresses.get(&owner_of(call)?)?.clone();
+        let call = self.listener.try_send(call, &address_of)?;
+        // The next owner of an orphan probably listens, and the node repeats the call.
+        let is_orphan = owner_of(&call).is_some_and(|owner| !map.members.contains_key(&owner));
+        (!is_orphan).then_some(call)
+    }
+
+    /// Publishes this member's address, and reads those of new members.
+    pub(super) fn follow(
+        &self,
+        store: &dyn Store,
+        session: SessionId,
+        map: &Map,
+    ) -> Result<(), StoreError> {
+        let last = self.checked.lock().filter(|last| last.session == session);
+        let is_due = last.is_none_or(|last| last.at.elapsed() > self.term);
+        if is_due {
+            if last.is_none() || store.blob(session, ADDRESS_BLOB)?.is_none() {
+                store.put_blob(session, ADDRESS_BLOB, self.listener.address().as_bytes())?;
+            }
+            let at = Instant::now();
+            *self.checked.lock() = Some(Check { session, at });
+        }
+        let known = self.addresses.load_full();
+        let mut addresses = Addresses::new();
+        for (&member, _) in map.servers() {
+            let address = match known.get(&member) {
+                Some(address) if address.is_some() || !is_due => address.clone(),
+                _ => store
+                    .blob(member, ADDRESS_BLOB)?
+                    .and_then(|blob| Some(str::from_utf8(&blob).ok()?.into())),
+            };
+            addresses.insert(member, address);
+        }
+        if addresses != *known {
+            let peers = addresses.values().flatten().cloned().collect();
+            self.listener.announce(peers, Some(map.settings.founder));
+            self.addresses.store(Arc::new(addresses));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,191 @@
+//! A node that only calls.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::dialer::{self, Dialer, Peer};
+use super::error::NetworkError;
+use super::link::Link;
+use super::options::Options;
+use super::pending::Pending;
+use super::threads::Threads;
+use crate::node::pacing::backoff;
+use crate::node::{Node, NodeBuilder};
+
+const FIRST_PAUSE: Duration = Duration::from_millis(20);
+const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+/// How long a new client waits for the other nodes. Without them, its first calls are repeated.
+const SETTLING: Duration = Duration::from_millis(250);
+
+/// A coordinating [`Node`] without shards, and its connections. It dereferences to that node.
+///
+/// Cheap to clone, and all tasks of a process can share one. The connections last for as long as
+/// the node does, also through its clones and owned guards.
+#[derive(Clone)]
+pub struct Client {
+    node: Node,
+    dialer: Arc<Dialer>,
+    threads: Arc<Threads>,
+    patience: Duration,
+}
+
+fn build(node: NodeBuilder) -> Result<Node, NetworkError> {
+    let built = node.coordinating().build();
+    built.map_err(|error| NetworkError::Build(Arc::new(error)))
+}
+
+impl Client {
+    /// Without a builder, the first listener gives the node's options.
+    pub(super) fn start(
+        options: &Options,
+        node: Option<NodeBuilder>,
+        addresses: Result<Vec<Arc<str>>, NetworkError>,
+    ) -> Pending<Self> {
+        let start = || {
+            options.check()?;
+            let addresses = addresses?;
+            if addresses.is_empty() {
+                let reason = "give the address of one node or more";
+                return Err(NetworkError::BadOption { reason });
+            }
+            let node = node.map(build).transpose()?;
+            let threads = Threads::start(options.threads.unwrap_or(1))?;
+            let connecting = Self::connect(options.clone(), Arc::clone(&threads), node, addresses);
+            Ok(threads.run(connecting))
+        };
+        start().unwrap_or_else(Pending::failed)
+    }
+
+    async fn connect(
+        options: Options,
+        threads: Arc<Threads>,
+        node: Option<Node>,
+        addresses: Vec<Arc<str>>,
+    ) -> Result<Self, NetworkError> {
+        let (address, link) = first_link(&options, node.as_ref(), &addresses).await?;
+        let node = match node {
+            Some(node) => node,
+            None => build(link.welcome.builder())?,
+        };
+        let link = dialer::check(node.fingerprint(), &address, link)?;
+        let patience = options.patience.unwrap_or(link.welcome.patience);
+        let dialer = Dialer::new(&options.security, &threads, &node);
+        dialer.start_with(address, link);
+        dialer.give(addresses);
+        dialer.carry_calls(&node, &threads, patience);
+        _ = timeout(SETTLING, dialer.settle()).await;
+        Ok(Self {
+            node,
+            dialer,
+            threads,
+            patience,
+        })
+    }
+
+    /// The node, for all calls about locks.
+    #[must_use]
+    pub fn node(&self) -> &Node {
+        &self.node
+    }
+
+    /// The listeners that this client knows, and whether it is connected to each.
+    #[must_use]
+    pub fn peers(&self) -> Vec<Peer> {
+        self.dialer.peers()
+    }
+
+    /// Delivers the releases of the guards that were dropped so far, and then disconnects. Later
+    /// calls fail with `NotForwarding`, also on clones.
+    ///
+    /// A drop never waits. So call this before the process exits, or those locks stay until their
+    /// TTL ends. It leaves the locks of living guards as they are.
+    ///
+    /// # Errors
+    ///
+    /// [`NetworkError::Undelivered`] if a release has no answer within the patience.
+    pub fn close(&self) -> Pending<()> {
+        let client = self.clone();
+        self.threads.run(async move {
+            let delivered = dialer::deliver_clean_ups(&client.node, client.patience).await;
+            client.node.stop_forwarding();
+            client.dialer.stop();
+            delivered
+        })
+    }
+}
+
+/// Tries all addresses at once, until one works, each has refused for good, or the time is up.
+async fn first_link(
+    options: &Options,
+    node: Option<&Node>,
+    addresses: &[Arc<str>],
+) -> Result<(Arc<str>, Link), NetworkError> {
+    let (sender, mut outcomes) = mpsc::channel(1);
+    let mut tries = JoinSet::new();
+    for address in addresses {
+        let (address, sender) = (Arc::clone(address), sender.clone());
+        let security = options.security.clone();
+        let label = node.map_or("", Node::label).to_owned();
+        let fingerprint = node.map(Node::fingerprint);
+        tries.spawn(async move {
+            for attempt in 0..u32::MAX {
+                let opened = Link::open(&security, &address, &label, attempt).await;
+                let opened = opened.and_then(|link| match fingerprint {
+                    Some(fingerprint) => dialer::check(fingerprint, &address, link),
+                    None => Ok(link),
+                });
+                let is_last = opened.as_ref().err().is_none_or(NetworkError::is_lasting);
+                _ = sender.send((Arc::clone(&address), opened)).await;
+                if is_last {
+                    return;
+                }
+                sleep(backoff(FIRST_PAUSE, attempt, LONGEST_PAUSE)).await;
+            }
+        });
+    }
+    drop(sender);
+    let mut reported = NetworkError::unreachable(&addresses[0], io::ErrorKind::TimedOut);
+    let first = timeout(options.connect_timeout, async {
+        while let Some((address, outcome)) = outcomes.recv().await {
+            match outcome {
+                Ok(link) => return Some((address, link)),
+                // A refusal says more than another address that is down.
+                Err(error) if rank(&error) >= rank(&reported) => reported = error,
+                Err(_) => {}
+            }
+        }
+        None
+    });
+    first.await.ok().flatten().ok_or(reported)
+}
+
+fn rank(error: &NetworkError) -> u8 {
+    match error {
+        NetworkError::Unreachable { .. } => 0,
+        NetworkError::Full { .. } => 1,
+        _ => 2,
+    }
+}
+
+impl Deref for Client {
+    type Target = Node;
+
+    fn deref(&self) -> &Node {
+        &self.node
+    }
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Client")
+            .field("cluster", &self.node.name())
+            .field("peers", &self.peers())
+            .finish_non_exhaustive()
+    }
+}

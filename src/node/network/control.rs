@@ -1,0 +1,282 @@
+//! The frames of a connection that are no messages of a node.
+//!
+//! The dialer says `Hello`. The listener answers with a `Refusal`, or with `Welcome` and `News`. It
+//! sends further `News` at any time.
+//!
+//! Format 1, compact. `node/bytes.rs` has the frame, whose magic is `tenureNW`, and the forms.
+//!
+//! - 0, hello: the label of the dialer's node as a string
+//! - 1, refusal: 0 for another protocol, or 1 if the listener is full
+//! - 2, welcome: origin, patience, name as a string, routing (0 hashed, 1 by the caller, 2 ranges),
+//!   slots, epoch bits, key hash (0 `SipHash`, 1 XXH3), seed `u128`, fingerprint `u128`
+//! - 3, news: 1 if the listener is closing, option of lineage, list of addresses, list of span and
+//!   epoch
+//!
+//! A later version may add bytes at the end, and further kinds after the handshake. Both are
+//! skipped.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::address::{self, MOST_ADDRESSES};
+use super::queue::LONGEST_FRAME;
+use crate::node::bytes::{Frame, Reader, Writer};
+use crate::node::{Node, NodeBuilder, Routing, Span};
+use crate::routing::SpanMap;
+use crate::{HashSeed, KeyHash, LockManager};
+
+const FRAME: Frame = Frame {
+    magic: *b"tenureNW",
+    known: 1,
+    compact_from: 1,
+};
+
+/// The longest frame before a peer is let in.
+pub(super) const LONGEST_HELLO: usize = 4 << 10;
+/// The most bytes of spans in one piece of news. Calls for the others find their node by trial.
+const MOST_CLAIMED: usize = LONGEST_FRAME / 2;
+
+#[derive(Debug)]
+pub(super) enum Control {
+    Hello { label: String },
+    Refusal(Refusal),
+    Welcome(Welcome),
+    News(News),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Refusal {
+    Protocol,
+    Full,
+}
+
+/// What never changes about a listener's node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Welcome {
+    pub(super) origin: u64,
+    pub(super) patience: Duration,
+    pub(super) name: String,
+    routing: Routing,
+    epoch_bits: u32,
+    seed: HashSeed,
+    pub(super) fingerprint: u128,
+}
+
+/// What a listener knows now.
+#[derive(Debug, Default)]
+pub(super) struct News {
+    /// It takes no more calls, and answers those that it has.
+    pub(super) is_closing: bool,
+    /// Distinguishes a `Cluster` from another one with its name and options.
+    pub(super) lineage: Option<u64>,
+    pub(super) addresses: Vec<Arc<str>>,
+    /// The node's shards, with their epochs.
+    pub(super) claims: SpanMap<u64>,
+}
+
+impl Welcome {
+    pub(super) fn of(node: &Node, patience: Duration) -> Self {
+        let engine = node.locks.engine();
+        Self {
+            origin: engine.origin,
+            patience,
+            name: node.name().to_owned(),
+            routing: node.routing(),
+            epoch_bits: i64::BITS - 1 - node.handler().routes.counter_bits,
+            seed: engine.seed,
+            fingerprint: node.fingerprint(),
+        }
+    }
+
+    /// The options of a node of this cluster.
+    pub(super) fn builder(&self) -> NodeBuilder {
+        Node::builder(&self.name, self.routing)
+            .epoch_bits(self.epoch_bits)
+            .locks(LockManager::builder().hash_seed(self.seed))
+    }
+
+    pub(super) fn write(&self) -> Vec<u8> {
+        let mut out = begin(2);
+        out.number(self.origin);
+        out.time(self.patience);
+        out.whole_string(self.name.as_bytes());
+        out.put([match self.routing {
+            Routing::Hashed { .. } => 0,
+            Routing::Caller { .. } => 1,
+            Routing::Ranges => 2,
+        }]);
+        out.number(self.routing.slots().into());
+        out.number(self.epoch_bits.into());
+        out.put([match self.seed.key_hash() {
+            KeyHash::SipHash => 0,
+            KeyHash::Xxh3 => 1,
+        }]);
+        out.put(self.seed.get().to_le_bytes());
+        out.put(self.fingerprint.to_le_bytes());
+        out.finish()
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        let origin = reader.number()?;
+        let patience = reader.time()?;
+        let name = text(reader)?.to_owned();
+        let routing = match (reader.take()?, number(reader)?) {
+            ([0], slots) => Routing::Hashed { slots },
+            ([1], slots) => Routing::Caller { slots },
+            ([2], _) => Routing::Ranges,
+            _ => return None,
+        };
+        let epoch_bits = number(reader)?;
+        let hash = match reader.take()? {
+            [0] => KeyHash::SipHash,
+            [1] => KeyHash::Xxh3,
+            _ => return None,
+        };
+        Some(Self {
+            origin,
+            patience,
+            name,
+            routing,
+            epoch_bits,
+            seed: HashSeed::new(u128::from_le_bytes(reader.take()?)).with_key_hash(hash),
+            fingerprint: u128::from_le_bytes(reader.take()?),
+        })
+    }
+}
+
+/// The shards that are open or frozen on the node. A frozen one has no better node yet.
+pub(super) fn claims_of(node: &Node) -> SpanMap<u64> {
+    let routes = node.handler().routes;
+    let mut claims: Vec<(Span, u64)> = vec![];
+    let mut bytes = 0;
+    for record in routes.map().iter() {
+        if record.gate.state() == crate::ShardState::Closed {
+            continue;
+        }
+        let (span, epoch) = (&record.span, record.gate.epoch().0);
+        if let Some(last) = claims.last_mut().filter(|last| last.1 == epoch)
+            && let Some(joined) = last.0.join(span)
+        {
+            bytes = bytes - last.0.end().len() + span.end().len();
+            last.0 = joined;
+        } else {
+            // With the lengths and the epoch.
+            bytes += span.start().len() + span.end().len() + 20;
+            claims.push((span.clone(), epoch));
+        }
+        if bytes > MOST_CLAIMED {
+            claims.pop();
+            break;
+        }
+    }
+    SpanMap::of_sorted(claims).unwrap_or_default()
+}
+
+impl News {
+    pub(super) fn write(&self) -> Vec<u8> {
+        let mut out = begin(3);
+        out.put([self.is_closing.into()]);
+        out.option(self.lineage, Writer::number);
+        let addresses = &self.addresses[..self.addresses.len().min(MOST_ADDRESSES)];
+        out.list(addresses, |out, one| out.whole_string(one.as_bytes()));
+        out.number(self.claims.len() as u64);
+        for (span, epoch) in self.claims.iter() {
+            out.span(span);
+            out.number(*epoch);
+        }
+        out.finish()
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        let is_closing = reader.take()? != [0];
+        let lineage = reader.option(Reader::number)?;
+        let mut addresses = reader.list(text)?;
+        addresses.retain(|one| address::split(one).is_some());
+        addresses.truncate(MOST_ADDRESSES);
+        let claim = |reader: &mut Reader<'_>| {
+            let span = reader.span().filter(|span| !span.is_empty())?;
+            Some((span, reader.number()?))
+        };
+        Some(Self {
+            is_closing,
+            lineage,
+            addresses: addresses.into_iter().map(Into::into).collect(),
+            claims: SpanMap::of_sorted(reader.list(claim)?)?,
+        })
+    }
+}
+
+fn begin(kind: u8) -> Writer {
+    let mut out = Writer::new(FRAME, FRAME.known, 128);
+    out.put([kind]);
+    out
+}
+
+fn text<'b>(reader: &mut Reader<'b>) -> Option<&'b str> {
+    str::from_utf8(reader.whole_string()?).ok()
+}
+
+fn number(reader: &mut Reader<'_>) -> Option<u32> {
+    reader.number()?.try_into().ok()
+}
+
+pub(super) fn hello(label: &str) -> Vec<u8> {
+    let mut out = begin(0);
+    out.whole_string(label.as_bytes());
+    out.finish()
+}
+
+pub(super) fn refusal(refusal: Refusal) -> Vec<u8> {
+    let mut out = begin(1);
+    out.put([u8::from(refusal == Refusal::Full)]);
+    out.finish()
+}
+
+pub(super) fn is_control(frame: &[u8]) -> bool {
+    frame.starts_with(&FRAME.magic)
+}
+
+/// `None` if the frame is damaged, or is none that this version knows.
+pub(super) fn read(frame: &[u8]) -> Option<Control> {
+    let (_, mut reader) = Reader::new(frame, FRAME).ok()?;
+    Some(match reader.take()? {
+        [0] => Control::Hello {
+            label: text(&mut reader)?.to_owned(),
+        },
+        [1] => Control::Refusal(match reader.take()? {
+            [1] => Refusal::Full,
+            _ => Refusal::Protocol,
+        }),
+        [2] => Control::Welcome(Welcome::read(&mut reader)?),
+        [3] => Control::News(News::read(&mut reader)?),
+        _ => return None,
+    })
+}
+
+/// Reads these bytes as a frame, and as the content of one. What was read has to survive a round
+/// trip.
+#[cfg(any(fuzzing, all(test, not(any(tenure_loom, tenure_shuttle)))))]
+#[doc(hidden)]
+#[cfg_attr(not(fuzzing), expect(unreachable_pub))]
+pub fn fuzz_control(bytes: &[u8]) {
+    _ = read(bytes);
+    let mut out = Writer::new(FRAME, FRAME.known, bytes.len());
+    for &byte in bytes {
+        out.put([byte]);
+    }
+    let write = |control| match control {
+        Control::Hello { label } => hello(&label),
+        Control::Refusal(reason) => refusal(reason),
+        Control::Welcome(welcome) => welcome.write(),
+        Control::News(news) => {
+            _ = news.claims.find(bytes);
+            news.write()
+        }
+    };
+    if let Some(written) = read(&out.finish()).map(write) {
+        assert_eq!(read(&written).map(write).as_ref(), Some(&written));
+    }
+}
+
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+mod tests;

@@ -1,0 +1,435 @@
+//! The connections of one node to listeners: one to each address that it was given or has learned.
+//!
+//! A task for each address changes its state:
+//!
+//! | state | event | next state |
+//! |---|---|---|
+//! | connecting, down | the handshake succeeds | up |
+//! | connecting, down | the listener is this very node | own, for good |
+//! | connecting, down | the handshake fails | down |
+//! | up | the listener is closing, is silent, or has gone | down |
+//! | down | some node is up, and none lists the address | forgotten, unless it was given |
+//!
+//! All changes are made under the lock of `links`, which then publishes a new [`Table`]. A call
+//! reads only that. The node is never called under the lock.
+//!
+//! # Lineages
+//!
+//! A learned address may come to belong to another `Cluster` with the same name and secret. Its
+//! grants would give a key a second holder. So a dialer calls only the members of one lineage. It
+//! adopts another one only when none of those is up, and only from an address that it was given.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::control::News;
+use super::error::NetworkError;
+use super::events::Events;
+use super::link::{self, Incoming, Link};
+use super::queue::{self, Budget, Dropped};
+use super::security::Security;
+use super::table::{Table, Target};
+use super::threads::Threads;
+use crate::node::forward::Sender;
+use crate::node::pacing::{backoff, jitter};
+use crate::node::{Forwarded, Node};
+
+const FIRST_PAUSE: Duration = Duration::from_millis(10);
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// Between two looks at the node's clean-ups.
+const CLEAN_UP_POLL: Duration = Duration::from_millis(2);
+
+/// A listener that a node connects to.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Peer {
+    /// Its address, as it was given or learned.
+    pub address: String,
+    /// Whether calls can go to it now.
+    pub is_connected: bool,
+    /// Why they can't, once a try has failed.
+    pub error: Option<NetworkError>,
+}
+
+pub(super) struct Dialer {
+    security: Security,
+    runtime: Handle,
+    origin: u64,
+    fingerprint: u128,
+    answers: Sender,
+    /// The node, while it listens.
+    own_node: ArcSwapOption<Node>,
+    events: Events,
+    budget: Budget,
+    links: Mutex<Links>,
+    table: ArcSwap<Table>,
+    turn: AtomicUsize,
+    /// Tells of each change of `links`.
+    changes: watch::Sender<()>,
+    /// Ends the pauses of links that are down: a node may be back.
+    has_new_addresses: Notify,
+    stopped: CancellationToken,
+}
+
+#[derive(Default)]
+struct Links {
+    states: BTreeMap<Arc<str>, State>,
+    given: Vec<Arc<str>>,
+    lineage: Option<u64>,
+    /// The address and the news of this node's listener.
+    own: Option<(Arc<str>, Arc<News>)>,
+}
+
+enum State {
+    Connecting,
+    Up(queue::Sender, Arc<News>),
+    Down(NetworkError),
+    Own,
+}
+
+impl Links {
+    fn up(&self) -> impl Iterator<Item = (&Arc<str>, &queue::Sender, &Arc<News>)> {
+        self.states
+            .iter()
+            .filter_map(|(address, state)| match state {
+                State::Up(queue, news) => Some((address, queue, news)),
+                _ => None,
+            })
+    }
+
+    fn is_kin(&self, news: &News) -> bool {
+        news.lineage.is_none() || news.lineage == self.lineage
+    }
+
+    fn usable(&self) -> impl Iterator<Item = (&Arc<str>, &queue::Sender, &Arc<News>)> {
+        self.up().filter(|(_, _, news)| self.is_kin(news))
+    }
+
+    fn choose_lineage(&mut self) {
+        let own = self.own.as_ref().and_then(|(_, news)| news.lineage);
+        let present = self.usable().find_map(|(_, _, news)| news.lineage);
+        let mut given = self.up().filter(|link| self.given.contains(link.0));
+        let of_given = given.find_map(|(_, _, news)| news.lineage);
+        drop(given);
+        let first = self.up().find_map(|(_, _, news)| news.lineage);
+        self.lineage = own.or(present).or(of_given).or(self.lineage).or(first);
+    }
+
+    fn wanted(&self) -> BTreeSet<Arc<str>> {
+        let learned = self.usable().flat_map(|(_, _, news)| &news.addresses);
+        self.given.iter().chain(learned).cloned().collect()
+    }
+
+    fn table(&self) -> Table {
+        let others = self.usable().map(|(address, queue, news)| Target {
+            address: Arc::clone(address),
+            news: Arc::clone(news),
+            queue: Some(queue.clone()),
+        });
+        let own = self.own.iter().map(|(address, news)| Target {
+            address: Arc::clone(address),
+            news: Arc::clone(news),
+            queue: None,
+        });
+        Table(others.chain(own).collect())
+    }
+}
+
+impl Dialer {
+    pub(super) fn new(security: &Security, threads: &Threads, node: &Node) -> Arc<Self> {
+        Arc::new(Self {
+            security: security.clone(),
+            runtime: threads.handle.clone(),
+            origin: node.locks.engine().origin,
+            fingerprint: node.fingerprint(),
+            answers: Sender::of(node),
+            own_node: ArcSwapOption::empty(),
+            events: Events::of(node),
+            budget: Budget::default(),
+            links: Mutex::default(),
+            table: ArcSwap::default(),
+            turn: AtomicUsize::new(0),
+            changes: watch::Sender::new(()),
+            has_new_addresses: Notify::new(),
+            stopped: CancellationToken::new(),
+        })
+    }
+
+    /// Becomes the node's courier. The threads then run for as long as the node lives.
+    pub(super) fn carry_calls(
+        self: &Arc<Self>,
+        node: &Node,
+        threads: &Arc<Threads>,
+        patience: Duration,
+    ) {
+        let (dialer, threads) = (Arc::clone(self), Arc::clone(threads));
+        node.forward_with(patience, move |call| {
+            let _running = &threads;
+            dialer.send(call);
+        });
+    }
+
+    /// Sends a call to the node that claims its key, or else to the next one in turn.
+    fn send(&self, call: Forwarded) {
+        let table = self.table.load();
+        let target = table
+            .claimant(call.span().start())
+            .or_else(|| table.in_turn(self.turn.fetch_add(1, Ordering::Relaxed)));
+        match target {
+            Some(target) => self.deliver(target, call),
+            None => self.events.dropped(Dropped::NotConnected),
+        }
+    }
+
+    /// Sends a call to the node that claims its key, or else to its `owner`. Returns it if neither
+    /// is connected.
+    pub(super) fn try_send(
+        &self,
+        call: Forwarded,
+        owner: &dyn Fn(&Forwarded) -> Option<Arc<str>>,
+    ) -> Option<Forwarded> {
+        let table = self.table.load();
+        let claimant = table.claimant(call.span().start());
+        match claimant.or_else(|| table.at(&owner(&call)?)) {
+            Some(target) => self.deliver(target, call),
+            None => return Some(call),
+        }
+        None
+    }
+
+    fn deliver(&self, target: &Target, call: Forwarded) {
+        if let Some(queue) = &target.queue {
+            if let Err(reason) = queue.push(call.into_bytes()) {
+                self.events.dropped(reason);
+            }
+        } else if let Some(node) = &*self.own_node.load() {
+            let answers = self.answers.clone();
+            _ = node.receive_with(call.bytes(), move |answer| _ = answers.answer(&answer));
+        }
+    }
+
+    /// Replaces the addresses that are never forgotten.
+    pub(super) fn give(self: &Arc<Self>, addresses: Vec<Arc<str>>) {
+        self.update(|links| links.given = addresses);
+        self.has_new_addresses.notify_waiters();
+    }
+
+    /// Lets the calls for this node's own shards skip the network, until `forget_own`.
+    pub(super) fn set_own_node(self: &Arc<Self>, node: &Node, address: &Arc<str>) {
+        self.own_node.store(Some(Arc::new(node.clone())));
+        self.update(|links| {
+            links.states.insert(Arc::clone(address), State::Own);
+            links.own = Some((Arc::clone(address), Arc::default()));
+        });
+    }
+
+    pub(super) fn set_own_news(self: &Arc<Self>, news: Arc<News>) {
+        self.update(|links| {
+            if let Some(own) = &mut links.own {
+                own.1 = news;
+            }
+        });
+    }
+
+    /// The node no longer listens. Its address may become another node's.
+    pub(super) fn forget_own(self: &Arc<Self>) {
+        self.update(|links| {
+            links.own = None;
+            links.states.retain(|_, state| !matches!(state, State::Own));
+        });
+        self.own_node.store(None);
+    }
+
+    /// Closes all connections, for good.
+    pub(super) fn stop(self: &Arc<Self>) {
+        self.stopped.cancel();
+        self.update(|_| ());
+    }
+
+    pub(super) fn peers(&self) -> Vec<Peer> {
+        let links = self.links.lock();
+        let peers = links.states.iter().filter_map(|(address, state)| {
+            let (is_connected, error) = match state {
+                State::Own => return None,
+                State::Connecting => (false, None),
+                State::Up(_, news) if links.is_kin(news) => (true, None),
+                State::Up(..) => {
+                    let cause = io::Error::other("its node is a member of another cluster");
+                    (false, Some(NetworkError::unreachable(address, cause)))
+                }
+                State::Down(error) => (false, Some(error.clone())),
+            };
+            Some(Peer {
+                address: address.to_string(),
+                is_connected,
+                error,
+            })
+        });
+        peers.collect()
+    }
+
+    /// Waits until each known address has been tried once.
+    pub(super) async fn settle(&self) {
+        let mut changes = self.changes.subscribe();
+        let is_connecting = |state: &State| matches!(state, State::Connecting);
+        while self.links.lock().states.values().any(is_connecting) {
+            _ = changes.changed().await;
+        }
+    }
+
+    fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut Links) -> T) -> T {
+        let mut links = self.links.lock();
+        let result = change(&mut links);
+        if self.stopped.is_cancelled() {
+            *links = Links::default();
+        }
+        links.choose_lineage();
+        let mut new = links.wanted();
+        new.retain(|address| !links.states.contains_key(address));
+        for address in &new {
+            links.states.insert(Arc::clone(address), State::Connecting);
+        }
+        self.table.store(Arc::new(links.table()));
+        drop(links);
+        for address in new {
+            self.spawn(address, None);
+        }
+        self.changes.send_replace(());
+        result
+    }
+
+    /// Begins with a link that is open already.
+    pub(super) fn start_with(self: &Arc<Self>, address: Arc<str>, link: Link) {
+        self.update(|links| links.states.insert(Arc::clone(&address), State::Connecting));
+        self.spawn(address, Some(link));
+    }
+
+    fn spawn(self: &Arc<Self>, address: Arc<str>, first: Option<Link>) {
+        let task = Arc::clone(self).keep_connected(address, first);
+        let task = self.stopped.clone().run_until_cancelled_owned(task);
+        self.runtime.spawn(task);
+    }
+
+    async fn keep_connected(self: Arc<Self>, address: Arc<str>, mut first: Option<Link>) {
+        let mut failures = 0;
+        for attempt in (0..=u32::MAX).cycle() {
+            let mut wake_up = std::pin::pin!(self.has_new_addresses.notified());
+            let opened = match first.take() {
+                Some(link) => Ok(link),
+                None => Link::open(&self.security, &address, &self.events.label, attempt).await,
+            };
+            let error = match opened.and_then(|link| check(self.fingerprint, &address, link)) {
+                Ok(link) if link.welcome.origin == self.origin => {
+                    self.update(|links| links.states.insert(address, State::Own));
+                    return;
+                }
+                Ok(link) => {
+                    let since = Instant::now();
+                    let error = self.run(&address, link).await;
+                    if since.elapsed() > LONGEST_PAUSE {
+                        failures = 0;
+                    }
+                    wake_up.set(self.has_new_addresses.notified());
+                    error
+                }
+                Err(error) => error,
+            };
+            self.events.failed(&error, failures == 0);
+            if !self.note_failure(&address, error) {
+                return;
+            }
+            let pause = backoff(FIRST_PAUSE, failures, LONGEST_PAUSE);
+            failures = failures.saturating_add(1);
+            tokio::select! {
+                () = sleep(jitter(pause, self.origin, attempt)) => {}
+                () = wake_up => sleep(FIRST_PAUSE).await,
+            }
+        }
+    }
+
+    /// Returns whether the address is still needed.
+    fn note_failure(self: &Arc<Self>, address: &Arc<str>, error: NetworkError) -> bool {
+        self.update(|links| {
+            links.states.insert(Arc::clone(address), State::Down(error));
+            let is_needed = links.usable().next().is_none() || links.wanted().contains(address);
+            if !is_needed {
+                links.states.remove(address);
+            }
+            is_needed
+        })
+    }
+
+    /// Returns why the connection has ended.
+    async fn run(self: &Arc<Self>, address: &Arc<str>, link: Link) -> NetworkError {
+        self.events.connected(address);
+        scopeguard::defer! { self.events.disconnected(); }
+        let (sender, receiver) = self.budget.queue();
+        let state = State::Up(sender, Arc::clone(&link.news));
+        self.update(|links| links.states.insert(Arc::clone(address), state));
+        let ended = link.run(receiver, |incoming| match incoming {
+            Incoming::Answer(answer) => {
+                if self.answers.answer(answer).is_err() {
+                    self.events.bad_message();
+                }
+            }
+            Incoming::News(news) => self.take_news(address, news),
+        });
+        match ended.await {
+            Ok(()) => link::closing(address),
+            Err(cause) => NetworkError::unreachable(address, cause),
+        }
+    }
+
+    fn take_news(self: &Arc<Self>, address: &str, news: News) {
+        let has_new_addresses = self.update(|links| match links.states.get_mut(address) {
+            // The queue loses its senders, so this side of the connection is closed.
+            Some(state) if news.is_closing => {
+                *state = State::Down(link::closing(address));
+                false
+            }
+            Some(State::Up(_, known)) => {
+                let differs = known.addresses != news.addresses;
+                *known = Arc::new(news);
+                differs
+            }
+            _ => false,
+        });
+        if has_new_addresses {
+            self.has_new_addresses.notify_waiters();
+        }
+    }
+}
+
+/// Fails unless the listener's node has that fingerprint.
+pub(super) fn check(fingerprint: u128, address: &str, link: Link) -> Result<Link, NetworkError> {
+    if link.welcome.fingerprint == fingerprint {
+        return Ok(link);
+    }
+    Err(NetworkError::OtherCluster {
+        address: address.to_owned(),
+        name: link.welcome.name,
+    })
+}
+
+/// Waits until the releases that the node has begun in the background have their answers.
+pub(super) async fn deliver_clean_ups(node: &Node, patience: Duration) -> Result<(), NetworkError> {
+    let since = Instant::now();
+    let begun_by = node.precise_now();
+    while node.has_clean_ups_begun_by(begun_by) {
+        if since.elapsed() > patience {
+            return Err(NetworkError::Undelivered);
+        }
+        sleep(CLEAN_UP_POLL).await;
+    }
+    Ok(())
+}

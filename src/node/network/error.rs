@@ -1,0 +1,153 @@
+//! Why a node could not listen or connect.
+
+use std::error::Error;
+use std::sync::Arc;
+use std::{fmt, io};
+
+use crate::BuildError;
+
+/// Why a call of the [network](super) failed, or why a [peer](super::Peer) is not connected.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum NetworkError {
+    /// An option or a secret is invalid.
+    BadOption {
+        /// Which one, and what it has to be.
+        reason: &'static str,
+    },
+    /// An address is invalid.
+    BadAddress {
+        /// The address, without any password in it.
+        address: String,
+        /// What it has to be.
+        reason: &'static str,
+    },
+    /// The certificates or the key can't be used.
+    Tls {
+        /// What is wrong. It never quotes them.
+        reason: String,
+    },
+    /// The node could not be built.
+    Build(Arc<BuildError>),
+    /// A thread could not be started.
+    Thread(Arc<io::Error>),
+    /// The system refused to listen at the address.
+    Bind {
+        /// That address.
+        address: String,
+        /// The system's error.
+        cause: Arc<io::Error>,
+    },
+    /// A listener without security would be reachable from other machines.
+    Exposed {
+        /// Its address.
+        address: String,
+    },
+    /// No connection to the address was made, or it has ended.
+    Unreachable {
+        /// That address.
+        address: String,
+        /// The last error.
+        cause: Arc<io::Error>,
+    },
+    /// One side did not accept the other's secret or certificate, or they have different kinds of
+    /// [`Security`](super::Security). Another kind of server gives this error too.
+    Refused {
+        /// The listener's address.
+        address: String,
+        /// The error of the handshake.
+        cause: Arc<io::Error>,
+    },
+    /// The listener has [all its connections](super::Network::max_connections).
+    Full {
+        /// Its address.
+        address: String,
+    },
+    /// The listener's node has another name, routing, number of epoch bits, key hash or hash seed.
+    OtherCluster {
+        /// Its address.
+        address: String,
+        /// The name of its cluster.
+        name: String,
+    },
+    /// The listener speaks another protocol, or a version of it that this one does not know.
+    Protocol {
+        /// Its address.
+        address: String,
+    },
+    /// Some releases had no answer within the patience. Their locks end with their TTL.
+    Undelivered,
+    /// The network has stopped.
+    Stopped,
+}
+
+impl NetworkError {
+    /// Whether another try needs a change by an operator.
+    pub(super) fn is_lasting(&self) -> bool {
+        matches!(
+            self,
+            Self::Refused { .. } | Self::OtherCluster { .. } | Self::Protocol { .. }
+        )
+    }
+
+    pub(super) fn unreachable(address: &str, cause: impl Into<io::Error>) -> Self {
+        Self::Unreachable {
+            address: address.to_owned(),
+            cause: Arc::new(cause.into()),
+        }
+    }
+}
+
+impl fmt::Display for NetworkError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::BadOption { reason } => f.write_str(reason),
+            Self::BadAddress { address, reason } => {
+                write!(f, "the address {address:?} can't be used: {reason}")
+            }
+            Self::Tls { reason } => f.write_str(reason),
+            Self::Build(error) => write!(f, "could not build the node: {error}"),
+            Self::Thread(error) => write!(f, "could not start the network's threads: {error}"),
+            Self::Bind { address, cause } => write!(
+                f,
+                "could not listen at {address} ({cause}): choose a free port on an address of \
+                 this machine, or set `Network::bind`"
+            ),
+            Self::Exposed { address } => write!(
+                f,
+                "anyone who reaches {address} could take and end locks: use `Security::secret` or \
+                 `Security::tls`, or else `Security::open_to_anyone`"
+            ),
+            Self::Unreachable { address, cause } => write!(
+                f,
+                "could not reach {address} ({cause}): check that a node listens there"
+            ),
+            Self::Refused { address, cause } => write!(
+                f,
+                "the handshake with {address} failed ({cause}): check that a node listens there, \
+                 with the same secret or a trusted certificate for that address"
+            ),
+            Self::Full { address } => write!(
+                f,
+                "{address} takes no more connections: raise its `max_connections`, or let the \
+                 tasks of a process share one client"
+            ),
+            Self::OtherCluster { address, name } => write!(
+                f,
+                "{address} is a node of the cluster {name:?}, with another name, routing, \
+                 `epoch_bits`, `key_hash` or hash seed: check the address, and build this node \
+                 like the others"
+            ),
+            Self::Protocol { address } => write!(
+                f,
+                "{address} speaks another protocol: check the address, or upgrade the older side"
+            ),
+            Self::Undelivered => {
+                f.write_str("some releases had no answer in time; their locks end with their TTL")
+            }
+            Self::Stopped => f.write_str("the network has stopped: connect again"),
+        }
+    }
+}
+
+impl Error for NetworkError {}

@@ -1,0 +1,307 @@
+//! A node that serves: its socket, the news that it announces, and its shutdown.
+//!
+//! # A shutdown
+//!
+//! 1. The node's own clean-ups are delivered.
+//! 2. The socket is closed, and the news says that the listener is closing.
+//! 3. Each peer stops sending, and closes its side of the connection.
+//! 4. The listener answers the calls that it has read, and closes its own side.
+//! 5. The connections that are left after [`DRAIN`] are cut.
+
+use std::fmt;
+use std::future::poll_fn;
+use std::net::SocketAddr;
+use std::num::NonZero;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::address::{self, Bound};
+use super::admission::Admission;
+use super::control::{self, News, Welcome};
+use super::dialer::{self, Dialer, Peer};
+use super::error::NetworkError;
+use super::events::Events;
+use super::inbound::{DRAIN, Service};
+use super::options::Options;
+use super::pending::Pending;
+use super::queue::Budget;
+use super::threads::Threads;
+use crate::node::{Forwarded, Node};
+
+const MOST_THREADS: usize = 4;
+/// Between two looks at the node's shards. A look reads one word.
+const NEWS_POLL: Duration = Duration::from_millis(10);
+/// The most bytes a second that news takes, over all connections.
+const NEWS_RATE: f64 = 16e6;
+const LONGEST_NEWS_PAUSE: Duration = Duration::from_secs(1);
+/// After `accept` has failed, as it does when the process has no file left.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
+
+/// Serves a node's shards over the network; see [`Network::listen`](super::Network::listen).
+///
+/// Dropping it closes its socket and cuts its connections, like a crash. The node's own calls go on
+/// for as long as the node lives.
+#[must_use = "dropping a listener closes it"]
+pub struct Listener {
+    shared: Arc<Shared>,
+    threads: Arc<Threads>,
+    patience: Duration,
+    local_address: SocketAddr,
+}
+
+/// What a listener shares with its tasks.
+struct Shared {
+    address: Arc<str>,
+    service: Service,
+    dialer: Arc<Dialer>,
+    /// Under a lock, so that the port is free when a drop returns.
+    socket: Mutex<Option<TcpListener>>,
+    /// News is made and published under this lock, so that none overtakes a later one.
+    notice: Mutex<Notice>,
+    /// Ends all tasks of the listener.
+    closed: CancellationToken,
+}
+
+/// The news besides the shards.
+#[derive(Default)]
+struct Notice {
+    is_closing: bool,
+    lineage: Option<u64>,
+    addresses: Vec<Arc<str>>,
+}
+
+impl Listener {
+    pub(super) fn start(
+        options: &Options,
+        node: &Node,
+        bound: Bound,
+        patience: Duration,
+    ) -> Result<Self, NetworkError> {
+        let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
+        let threads = Threads::start(options.threads.unwrap_or(cpus.min(MOST_THREADS)))?;
+        let address: Arc<str> = bound.address.as_str().into();
+        let (socket, local_address) = {
+            let _runtime = threads.handle.enter();
+            bound.listen()?
+        };
+        let shared = Arc::new(Shared {
+            address,
+            service: Service {
+                node: node.clone(),
+                security: options.security.clone(),
+                admission: Admission::new(options.max_connections),
+                budget: Budget::default(),
+                events: Arc::new(Events::of(node)),
+                welcome: Welcome::of(node, patience).write().into(),
+                news: watch::Sender::new(Bytes::new()),
+            },
+            dialer: Dialer::new(&options.security, &threads, node),
+            socket: Mutex::new(Some(socket)),
+            notice: Mutex::default(),
+            closed: CancellationToken::new(),
+        });
+        shared.dialer.set_own_node(node, &shared.address);
+        shared.publish(|_| ());
+        let tasks = Arc::clone(&shared);
+        threads.handle.spawn(async move {
+            let both = async { tokio::join!(tasks.accept_all(), tasks.follow_shards()) };
+            tasks.closed.run_until_cancelled(both).await;
+        });
+        Ok(Self {
+            shared,
+            threads,
+            patience,
+            local_address,
+        })
+    }
+
+    /// The address that it was given, with the chosen port in place of 0.
+    #[must_use]
+    pub fn address(&self) -> &str {
+        &self.shared.address
+    }
+
+    /// The address of its socket.
+    #[must_use]
+    pub fn local_address(&self) -> SocketAddr {
+        self.local_address
+    }
+
+    /// The other listeners that its node knows, and whether it is connected to each.
+    #[must_use]
+    pub fn peers(&self) -> Vec<Peer> {
+        self.shared.dialer.peers()
+    }
+
+    /// Replaces the addresses of the other listeners, as when a node is added. Clients learn of it
+    /// at once.
+    ///
+    /// # Errors
+    ///
+    /// [`NetworkError::BadAddress`], or [`NetworkError::BadOption`] for more than 4,096.
+    pub fn set_peers(
+        &self,
+        peers: impl IntoIterator<Item = impl AsRef<str>>,
+    ) -> Result<(), NetworkError> {
+        self.announce(address::check_all(peers)?, None);
+        Ok(())
+    }
+
+    /// Delivers the releases of the guards that its node has dropped, and takes no more calls. Then
+    /// it answers those that it has, for two seconds at most, and closes.
+    ///
+    /// It moves no shard. Hand your leads over first, so that callers find another node at once.
+    ///
+    /// # Errors
+    ///
+    /// [`NetworkError::Undelivered`] if a release has no answer within the patience. The listener
+    /// is closed then too.
+    pub fn shutdown(self) -> Pending<()> {
+        Arc::clone(&self.threads).run(async move {
+            let node = &self.shared.service.node;
+            let delivered = dialer::deliver_clean_ups(node, self.patience).await;
+            self.shared.drain().await;
+            delivered
+        })
+    }
+
+    /// Steps 2 to 5 of a shutdown.
+    pub(in crate::node) fn drain(&self) -> Pending<()> {
+        let shared = Arc::clone(&self.shared);
+        self.threads.run(async move {
+            shared.drain().await;
+            Ok(())
+        })
+    }
+
+    /// Cuts all connections in both directions.
+    pub(in crate::node) fn stop(&self) {
+        self.shared.dialer.stop();
+        self.shared.close();
+    }
+
+    /// Tells clients of these peers, and connects to them.
+    pub(in crate::node) fn announce(&self, peers: Vec<Arc<str>>, lineage: Option<u64>) {
+        self.shared.publish(|notice| {
+            notice.addresses.clone_from(&peers);
+            notice.lineage = lineage;
+            self.shared.dialer.give(peers);
+        });
+    }
+
+    pub(super) fn carry_calls(&self) {
+        let Shared {
+            dialer, service, ..
+        } = &*self.shared;
+        dialer.carry_calls(&service.node, &self.threads, self.patience);
+    }
+
+    pub(in crate::node) fn patience(&self) -> Duration {
+        self.patience
+    }
+
+    /// See [`Dialer::try_send`].
+    pub(in crate::node) fn try_send(
+        &self,
+        call: Forwarded,
+        owner: &dyn Fn(&Forwarded) -> Option<Arc<str>>,
+    ) -> Option<Forwarded> {
+        self.shared.dialer.try_send(call, owner)
+    }
+}
+
+impl Shared {
+    async fn accept_all(self: &Arc<Self>) {
+        let accept = || {
+            poll_fn(|context| match &*self.socket.lock() {
+                Some(socket) => socket.poll_accept(context).map(Some),
+                None => Poll::Ready(None),
+            })
+        };
+        while let Some(accepted) = accept().await {
+            let Ok((socket, from)) = accepted else {
+                sleep(ACCEPT_PAUSE).await;
+                continue;
+            };
+            let handshake = self.service.admission.begin(from.ip());
+            let shared = Arc::clone(self);
+            tokio::spawn(async move {
+                let serving = shared.service.serve(socket, from, handshake);
+                shared.closed.run_until_cancelled(serving).await;
+            });
+            // A flood gets one turn like any connection, and a displaced handshake frees its file.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Announces the node's shards when they have changed.
+    async fn follow_shards(&self) {
+        let mut announced = None;
+        loop {
+            let generation = self.service.node.handler().routes.generation();
+            let mut pause = NEWS_POLL;
+            if announced.replace(generation) != Some(generation) {
+                let bytes = self.publish(|_| ()) * (1 + self.service.news.receiver_count());
+                #[expect(clippy::cast_precision_loss, reason = "it is an estimate")]
+                let sending = Duration::from_secs_f64(bytes as f64 / NEWS_RATE);
+                pause = sending.clamp(NEWS_POLL, LONGEST_NEWS_PAUSE);
+            }
+            sleep(pause).await;
+        }
+    }
+
+    /// Changes the notice, and sends it to all peers with the shards. Returns the length of that.
+    fn publish(&self, change: impl FnOnce(&mut Notice)) -> usize {
+        let mut notice = self.notice.lock();
+        change(&mut notice);
+        let news = News {
+            is_closing: notice.is_closing,
+            lineage: notice.lineage,
+            addresses: notice.addresses.clone(),
+            claims: control::claims_of(&self.service.node),
+        };
+        let frame = Bytes::from(news.write());
+        let length = frame.len();
+        if *self.service.news.borrow() != frame {
+            self.service.news.send_replace(frame);
+            self.dialer.set_own_news(Arc::new(news));
+        }
+        length
+    }
+
+    async fn drain(&self) {
+        self.socket.lock().take();
+        self.publish(|notice| notice.is_closing = true);
+        _ = timeout(DRAIN, self.service.news.closed()).await;
+        self.close();
+    }
+
+    fn close(&self) {
+        self.socket.lock().take();
+        self.closed.cancel();
+        self.dialer.forget_own();
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        self.shared.close();
+    }
+}
+
+impl fmt::Debug for Listener {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Listener")
+            .field("address", &self.address())
+            .field("peers", &self.peers())
+            .finish_non_exhaustive()
+    }
+}

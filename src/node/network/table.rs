@@ -1,0 +1,41 @@
+//! Which connection gets a call.
+//!
+//! Each listener announces its own shards with their epochs. A call goes to the connected node that
+//! claims its key with the highest epoch. So a paused or deposed owner loses its calls as soon as
+//! its successor serves, and no node needs to know the shards of the others.
+
+use std::sync::Arc;
+
+use super::control::News;
+use super::queue;
+
+/// The nodes that can be called now. It never changes.
+#[derive(Debug, Default)]
+pub(super) struct Table(pub(super) Vec<Target>);
+
+#[derive(Debug)]
+pub(super) struct Target {
+    pub(super) address: Arc<str>,
+    pub(super) news: Arc<News>,
+    /// `None` for the node itself.
+    pub(super) queue: Option<queue::Sender>,
+}
+
+impl Table {
+    /// Takes a search for each node.
+    pub(super) fn claimant(&self, position: &[u8]) -> Option<&Target> {
+        let claims = self.0.iter().filter_map(|target| {
+            let (_, epoch) = target.news.claims.find(position)?;
+            Some((target, *epoch))
+        });
+        Some(claims.max_by_key(|(_, epoch)| *epoch)?.0)
+    }
+
+    pub(super) fn at(&self, address: &str) -> Option<&Target> {
+        self.0.iter().find(|target| *target.address == *address)
+    }
+
+    pub(super) fn in_turn(&self, turn: usize) -> Option<&Target> {
+        self.0.get(turn.checked_rem(self.0.len())?)
+    }
+}

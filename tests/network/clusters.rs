@@ -1,0 +1,359 @@
+//! Members of a `Cluster` that listen, and their clients.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use tenure::node::cluster::{Changes, Cluster, Memory, SessionId, Store, StoreError};
+use tenure::node::network::Client;
+use tenure::node::{Node, Routing};
+use tenure::{KeyHash, LockManager, Mode};
+use tenure_test_support::patience::{PATIENCE, eventually};
+use tenure_test_support::stores::done;
+use tenure_test_support::stores::switch::Switch;
+
+use crate::proxy::Proxy;
+use crate::{ANY_PORT, LONG, assert_works, connect, join, member, node, plain};
+
+/// A store that counts the writes of all its handles.
+#[derive(Clone, Default)]
+struct Writes {
+    /// Entries of the log, and blobs.
+    relayed: Arc<AtomicU64>,
+    records: Arc<AtomicU64>,
+}
+
+struct Counted(Memory, Writes);
+
+impl Writes {
+    fn now(&self) -> [u64; 2] {
+        [&self.relayed, &self.records].map(|count| count.load(Ordering::SeqCst))
+    }
+}
+
+impl Store for Counted {
+    fn open_session(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
+        self.0.open_session(session, term)
+    }
+
+    fn keep_alive(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
+        self.0.keep_alive(session, term)
+    }
+
+    fn close_session(&self, session: SessionId) -> Result<(), StoreError> {
+        self.0.close_session(session)
+    }
+
+    fn read(&self, after: u64) -> Result<Changes, StoreError> {
+        self.0.read(after)
+    }
+
+    fn append(&self, index: u64, entry: &[u8], keep_from: u64) -> Result<(), StoreError> {
+        self.1.relayed.fetch_add(1, Ordering::SeqCst);
+        self.0.append(index, entry, keep_from)
+    }
+
+    fn put_blob(&self, session: SessionId, number: u64, blob: &[u8]) -> Result<(), StoreError> {
+        self.1.relayed.fetch_add(1, Ordering::SeqCst);
+        self.0.put_blob(session, number, blob)
+    }
+
+    fn blob(&self, session: SessionId, number: u64) -> Result<Option<Vec<u8>>, StoreError> {
+        self.0.blob(session, number)
+    }
+
+    fn remove_blobs(&self, session: SessionId, below: u64) -> Result<(), StoreError> {
+        self.0.remove_blobs(session, below)
+    }
+
+    fn wait(&self, after: u64, timeout: Duration) -> bool {
+        self.0.wait(after, timeout)
+    }
+
+    fn keeps_journals(&self) -> bool {
+        true
+    }
+
+    fn append_record(
+        &self,
+        session: SessionId,
+        number: u64,
+        record: &[u8],
+        keep_from: u64,
+    ) -> Result<(), StoreError> {
+        self.1.records.fetch_add(1, Ordering::SeqCst);
+        self.0.append_record(session, number, record, keep_from)
+    }
+
+    fn records(&self, session: SessionId, after: u64) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
+        self.0.records(session, after)
+    }
+
+    fn streams(&self) -> Result<Vec<SessionId>, StoreError> {
+        self.0.streams()
+    }
+
+    fn remove_stream(&self, session: SessionId) -> Result<(), StoreError> {
+        self.0.remove_stream(session)
+    }
+}
+
+fn connected(client: &Client) -> usize {
+    client
+        .peers()
+        .iter()
+        .filter(|peer| peer.is_connected)
+        .count()
+}
+
+fn connect_to_all(members: &[Cluster]) -> Client {
+    let client = connect(&plain(), members[0].address());
+    eventually("all members", || connected(&client) == members.len());
+    client
+}
+
+fn key_of(member: &Cluster) -> u64 {
+    let is_own = |key: &u64| {
+        let route = member.owner_of(*key).unwrap();
+        route.address.as_deref() == Some(member.address())
+    };
+    (0..10_000).find(is_own).unwrap()
+}
+
+#[test]
+fn a_lock_and_its_release_take_two_writes_from_a_client_and_from_a_member() {
+    const PAIRS: u64 = 100;
+    let (store, writes) = (Memory::new(), Writes::default());
+    let members = [(); 3].map(|()| {
+        let store = Counted(store.connect(), writes.clone());
+        let builder = Cluster::builder(node().coordinating(), store, ANY_PORT);
+        join(builder.with_journal().listen(&plain()))
+    });
+    let client = connect_to_all(&members);
+    let peers = || members[0].listener().unwrap().peers();
+    eventually("peers", || {
+        peers().iter().filter(|peer| peer.is_connected).count() == 2
+    });
+    for caller in [client.node(), members[0].node()] {
+        let (before, start) = (writes.now(), std::time::Instant::now());
+        for key in 0..PAIRS {
+            caller.try_acquire(key, 1, LONG).unwrap().release().unwrap();
+        }
+        let [relayed, records] = writes.now();
+        assert_eq!(relayed, before[0]);
+        // Each member may store the time once a second.
+        let time_marks = 3 * (start.elapsed().as_secs() + 1);
+        assert!(records - before[1] <= 2 * PAIRS + time_marks, "{records}");
+    }
+}
+
+/// Each client has a lease that it renews, and takes and releases others.
+fn assert_no_lease_is_lost_in_a_rolling_restart(clients: u64) {
+    const TTL: Duration = Duration::from_secs(10);
+    let store = Memory::new();
+    let network = plain().threads(1);
+    let start = || join(member(store.connect()).listen(&network));
+    let mut members: Vec<_> = (0..3).map(|_| start()).collect();
+    let clients: Vec<_> = (0..clients)
+        .map(|_| connect(&network, members[0].address()))
+        .collect();
+    let renewed = (0..).zip(&clients).map(|(key, client): (u64, _)| {
+        let lease = client
+            .acquire(key, key, TTL)
+            .auto_renew(Duration::MAX)
+            .wait();
+        lease.unwrap()
+    });
+    let renewed: Vec<_> = renewed.collect();
+    let is_over = AtomicBool::new(false);
+    thread::scope(|scope| {
+        scopeguard::defer! { is_over.store(true, Ordering::SeqCst); }
+        for (own, group) in (0_u64..).zip(clients.chunks(clients.len() / 4)) {
+            let is_over = &is_over;
+            scope.spawn(move || {
+                for (turn, client) in (0_u64..).zip(group.iter().cycle()) {
+                    if is_over.load(Ordering::SeqCst) {
+                        return;
+                    }
+                    let lease = client.try_acquire((own, turn), 1, LONG).unwrap();
+                    lease.release().unwrap();
+                    thread::sleep(Duration::from_millis(5));
+                }
+            });
+        }
+        // Each member gets a new port, so the address that the clients were given is gone.
+        for _ in 0..3 {
+            done(members.remove(0).leave());
+            members.push(start());
+            thread::sleep(TTL * 2 / 5);
+        }
+    });
+    let lost = renewed.iter().filter(|lease| !lease.is_live()).count();
+    assert_eq!(lost, 0);
+    let held = members.iter().map(|member| member.node().len());
+    assert_eq!(held.sum::<usize>(), clients.len());
+}
+
+#[test]
+fn no_renewed_lease_of_32_clients_is_lost_in_a_rolling_restart() {
+    assert_no_lease_is_lost_in_a_rolling_restart(32);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn no_renewed_lease_of_320_clients_is_lost_in_a_rolling_restart() {
+    use rustix::process::{Resource, getrlimit, setrlimit};
+    let mut files = getrlimit(Resource::Nofile);
+    files.current = files.maximum;
+    setrlimit(Resource::Nofile, files).unwrap();
+    assert_no_lease_is_lost_in_a_rolling_restart(320);
+}
+
+#[test]
+fn a_transaction_keeps_its_locks_through_the_crash_of_the_member_that_its_client_was_given() {
+    let store = Memory::new();
+    let start = || member(store.connect()).term(Duration::from_secs(2));
+    let mut members = Vec::from([(); 3].map(|()| join(start().listen(&plain()))));
+    let client = connect(&plain().patience(PATIENCE), members[0].address());
+    let mut batch = client.transaction(1, LONG);
+    let keys = (0..30_u64).map(|key| (key, Mode::Exclusive));
+    let tokens = batch.lock_all(keys).wait().unwrap();
+    batch.prepare().unwrap();
+
+    drop(members.remove(0));
+    for (key, token) in (0_u64..).zip(tokens) {
+        client.validate(key, token).unwrap();
+    }
+    batch.commit().unwrap();
+}
+
+#[test]
+fn members_with_and_without_a_listener_lock_each_other_s_keys() {
+    let store = Memory::new();
+    let builder = |address| Cluster::builder(node().coordinating(), store.connect(), address);
+    let members = [
+        join(builder("without")),
+        join(builder(ANY_PORT).listen(&plain())),
+        join(builder("own protocol").listen_at(&plain(), ANY_PORT)),
+    ];
+    assert_eq!(members[2].address(), "own protocol");
+    for owner in &members {
+        done(owner.served());
+        let key = key_of(owner);
+        for caller in &members {
+            let lease = caller.node().try_acquire(key, 1, LONG).unwrap();
+            owner.node().validate(key, lease.token()).unwrap();
+            lease.release().unwrap();
+        }
+    }
+    let peers = members[1].listener().unwrap().peers();
+    let addresses: Vec<_> = peers.iter().map(|peer| &peer.address).collect();
+    assert_eq!(addresses, [members[2].listener().unwrap().address()]);
+}
+
+#[test]
+fn members_that_cannot_reach_each_other_call_through_the_store() {
+    let store = Memory::new();
+    let nowhere = Proxy::new();
+    let hidden = Cluster::builder(node(), store.connect(), &nowhere.address);
+    let hidden = join(hidden.listen(&plain().bind(ANY_PORT.parse().unwrap())));
+    let caller = Cluster::builder(node().coordinating(), store.connect(), ANY_PORT);
+    let caller = join(caller.listen(&plain()));
+    done(hidden.served());
+    let lease = caller.node().try_acquire(key_of(&hidden), 1, LONG).unwrap();
+    assert_eq!(hidden.node().len(), 1);
+    lease.release().unwrap();
+}
+
+#[test]
+fn an_address_that_the_store_has_lost_is_published_again() {
+    let store = Memory::new();
+    let start = || member(store.connect()).term(Duration::from_secs(2));
+    let first = join(start().listen(&plain()));
+    for session in store.read(0).unwrap().sessions {
+        store.remove_blobs(session, u64::MAX).unwrap();
+    }
+    let second = join(start().listen(&plain()));
+    connect_to_all(&[second, first]);
+}
+
+#[test]
+fn a_member_that_has_left_still_releases_and_takes_no_connection() {
+    let store = Memory::new();
+    let members = [(); 2].map(|()| join(member(store.connect()).listen(&plain())));
+    done(members[0].served());
+    let key = key_of(&members[0]);
+    let lease = members[0].node().try_acquire(key, 1, LONG).unwrap();
+    done(members[0].leave());
+    assert!(std::net::TcpStream::connect(members[0].address()).is_err());
+    assert_eq!(members[1].node().len(), 1);
+    lease.release().unwrap();
+    assert!(members[1].node().is_empty());
+}
+
+#[test]
+fn a_client_does_not_call_another_cluster_that_has_got_a_learned_address() {
+    let (ours, theirs) = (Memory::new(), Memory::new());
+    let reused = Proxy::new();
+    let seed = join(member(ours.connect()).listen(&plain()));
+    let behind = plain().bind(ANY_PORT.parse().unwrap());
+    let _ours = join(member(ours.connect()).listen_at(&behind, &reused.address));
+    // Its epochs are higher, so it would get each call.
+    let stranger = join(member(theirs).first_epoch(100).listen(&plain()));
+    reused.lead_to(stranger.listener().unwrap().local_address());
+
+    let client = connect(&plain(), seed.address());
+    eventually("the stranger to be found out", || {
+        let mut errors = client.peers().into_iter().filter_map(|peer| peer.error);
+        errors.any(|error| error.to_string().contains("another cluster"))
+    });
+    done(seed.served());
+    let _lease = client.try_acquire(key_of(&seed), 1, LONG).unwrap();
+    assert_eq!([seed.node().len(), stranger.node().len()], [1, 0]);
+}
+
+#[test]
+fn a_client_outlasts_a_cluster_that_is_set_up_anew() {
+    let first = join(member(Memory::new()).listen(&plain()));
+    let address = first.address().to_owned();
+    let client = connect(&plain(), &address);
+    assert_works(&client);
+    drop(first);
+    let _second = join(member(Memory::new()).listen_at(&plain(), address));
+    assert_works(&client);
+}
+
+#[test]
+fn an_outage_of_the_store_within_the_ttl_ends_no_lease_of_a_client() {
+    let (store, switch) = (Memory::new(), Switch::default());
+    let term = Duration::from_secs(2);
+    let start = || member(switch.wire(store.connect())).term(term);
+    let members = [(); 3].map(|()| join(start().listen(&plain())));
+    let client = connect_to_all(&members);
+    let take = |key: u64| {
+        client
+            .acquire(key, 1, 6 * term)
+            .auto_renew(Duration::MAX)
+            .wait()
+    };
+    let leases: Vec<_> = (0..20).map(|key| take(key).unwrap()).collect();
+    switch.cut_off();
+    thread::sleep(3 * term);
+    switch.reconnect();
+    thread::sleep(4 * term);
+    assert!(leases.iter().all(tenure::Lease::is_live));
+}
+
+#[test]
+fn a_tool_discovers_the_options_of_a_cluster() {
+    let locks = LockManager::builder().key_hash(KeyHash::Xxh3);
+    let node = Node::builder("shop", Routing::Ranges)
+        .locks(locks)
+        .epoch_bits(16);
+    let member = join(Cluster::builder(node, Memory::new(), ANY_PORT).listen(&plain()));
+    let tool = plain().discover([member.address()]).wait().unwrap();
+    let name = "a name that is long enough to be hashed";
+    let lease = tool.try_acquire(name, 1, LONG).unwrap();
+    member.node().validate(name, lease.token()).unwrap();
+}

@@ -1,0 +1,159 @@
+//! Listeners without a store: nodes with logs, and nodes whose user moves the shards.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tenure::Mode;
+use tenure::node::network::Listener;
+use tenure::node::{LogReplica, Node};
+use tenure_test_support::patience::eventually;
+
+use crate::proxy::Proxy;
+use crate::{ANY_PORT, LONG, NO_PEERS, SLOTS, connect, node, plain};
+
+fn listen_all(nodes: &[Node]) -> Vec<Listener> {
+    let listen = |node| plain().listen(node, ANY_PORT, NO_PEERS).unwrap();
+    let listeners: Vec<_> = nodes.iter().map(listen).collect();
+    for listener in &listeners {
+        listener
+            .set_peers(listeners.iter().map(Listener::address))
+            .unwrap();
+    }
+    listeners
+}
+
+/// A log in memory. A replica that `is_cut_off` neither proposes nor applies.
+struct Log {
+    replicas: Vec<LogReplica>,
+    is_cut_off: [AtomicBool; 3],
+    index: Mutex<u64>,
+}
+
+impl Log {
+    /// Its thread ends with it.
+    fn start(nodes: &[Node; 3]) -> Arc<Self> {
+        let replica = |node| LogReplica::new(node, 1, 0..SLOTS).unwrap();
+        let log = Arc::new(Self {
+            replicas: nodes.iter().map(replica).collect(),
+            is_cut_off: Default::default(),
+            index: Mutex::new(0),
+        });
+        let weak = Arc::downgrade(&log);
+        thread::spawn(move || {
+            while let Some(log) = weak.upgrade() {
+                log.commit_proposals();
+                thread::sleep(Duration::from_millis(1));
+            }
+        });
+        log
+    }
+
+    fn commit_proposals(&self) {
+        let all = self.replicas.iter().zip(&self.is_cut_off);
+        let connected = all.filter(|(_, is_cut_off)| !is_cut_off.load(Ordering::SeqCst));
+        let connected: Vec<_> = connected.map(|(replica, _)| replica).collect();
+        for proposal in connected.iter().filter_map(|own| own.next_proposal().now()) {
+            let mut index = self.index.lock();
+            *index += 1;
+            for replica in &connected {
+                replica.apply(*index, proposal.bytes()).unwrap();
+            }
+        }
+    }
+}
+
+#[test]
+fn a_client_with_one_address_follows_a_log_past_a_leader_that_believes_it_still_leads() {
+    let nodes = [(); 3].map(|()| node().coordinating().build().unwrap());
+    let listeners = listen_all(&nodes);
+    let log = Log::start(&nodes);
+    log.replicas[1].elected(1);
+
+    let client = connect(&plain(), listeners[0].address());
+    let mut transfer = client.transaction(1, LONG);
+    let token = transfer.try_lock("alice", Mode::Exclusive).unwrap();
+    transfer.prepare().unwrap();
+
+    log.is_cut_off[1].store(true, Ordering::SeqCst);
+    log.replicas[2].elected(2);
+    transfer.keep_alive().unwrap();
+    nodes[2].validate("alice", token).unwrap();
+    transfer.commit().unwrap();
+    // Servers call each other, and themselves.
+    assert!(nodes[0].try_acquire("alice", 2, LONG).unwrap().token() > token);
+    nodes[2]
+        .try_acquire("bob", 2, LONG)
+        .unwrap()
+        .release()
+        .unwrap();
+}
+
+#[test]
+fn a_call_goes_to_the_node_of_its_key_and_to_no_other() {
+    let nodes = [(); 2].map(|()| node().build().unwrap());
+    let own = nodes[0].span_of("alice").unwrap();
+    nodes[0].open(&own, 1).unwrap();
+    let listen = |node| plain().listen(node, ANY_PORT, NO_PEERS).unwrap();
+    let listeners = nodes.each_ref().map(listen);
+    let proxies = listeners
+        .each_ref()
+        .map(|one| Proxy::to(one.local_address()));
+    let addresses = proxies.each_ref().map(|proxy| &proxy.address);
+    let client = plain().connect(node(), addresses).wait().unwrap();
+    eventually("both", || {
+        client.peers().iter().all(|peer| peer.is_connected)
+    });
+    let has_calls = |proxy: &Proxy| {
+        let bytes = proxy.record(|| {
+            for _ in 0..20 {
+                client
+                    .try_acquire("alice", 1, LONG)
+                    .unwrap()
+                    .release()
+                    .unwrap();
+            }
+        });
+        bytes.windows(5).any(|text| text == b"alice")
+    };
+    assert_eq!(proxies.each_ref().map(has_calls), [true, false]);
+
+    nodes[0].freeze(&own).unwrap();
+    nodes[1]
+        .import(&nodes[0].export(&own, 2).unwrap(), 2)
+        .unwrap();
+    eventually("the news of the move", || !has_calls(&proxies[0]));
+    assert!(has_calls(&proxies[1]));
+}
+
+#[test]
+fn a_guard_of_a_node_that_does_not_coordinate_follows_its_lock() {
+    let nodes = [(); 2].map(|()| node().build().unwrap());
+    let _listeners = listen_all(&nodes);
+    let [a, b] = &nodes;
+    a.open(0..SLOTS, 1).unwrap();
+    let lease = a.try_acquire("alice", 1, LONG).unwrap();
+    a.freeze(0..SLOTS).unwrap();
+    b.import(&a.export(0..SLOTS, 2).unwrap(), 2).unwrap();
+    a.close(0..SLOTS).unwrap();
+    assert_eq!(b.len(), 1);
+    lease.release().unwrap();
+    assert!(b.is_empty());
+}
+
+#[test]
+fn a_client_learns_of_new_peers_and_forgets_those_that_have_gone() {
+    let nodes = [(); 3].map(|()| node().build().unwrap());
+    let mut listeners = listen_all(&nodes);
+    let client = connect(&plain(), listeners[0].address());
+    eventually("all peers", || client.peers().len() == 3);
+    listeners.pop();
+    for listener in &listeners {
+        listener
+            .set_peers(listeners.iter().map(Listener::address))
+            .unwrap();
+    }
+    eventually("two peers", || client.peers().len() == 2);
+}
