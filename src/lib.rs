@@ -212,6 +212,7 @@ pub mod manual {
     // Its examples need the feature.
     #[cfg(any(feature = "network", not(doctest)))]
     page!(network, "../docs/network.md");
+    page!(monitoring, "../docs/monitoring.md");
     page!(overload, "../docs/overload.md");
     page!(guarantees, "../docs/guarantees.md");
     page!(guide, "../docs/guide.md");

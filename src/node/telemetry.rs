@@ -97,6 +97,9 @@ impl<T> IfOn<T> {
 #[derive(Clone)]
 pub(crate) struct Telemetry(IfOn<Arc<Reporter>>);
 
+#[cfg(not(any(feature = "metrics", feature = "tracing")))]
+const _: () = assert!(size_of::<(Telemetry, LogProbe, MemberProbe, BacklogProbe)>() == 0);
+
 struct Reporter {
     label: Box<str>,
     recorder: Recorder,

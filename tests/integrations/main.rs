@@ -1,8 +1,10 @@
-//! `Retry`, Tokio's time, and the reports to the `metrics` facade. `tests/subscriber.rs` tests
-//! `tracing`, since a global subscriber needs its own process.
+//! `Retry`, Tokio's time, the reports to the `metrics` facade, and the events of nodes.
+//! `tests/subscriber.rs` has those of a manager, whose subscriber needs a process of its own.
 
 mod hosts;
 mod metrics;
+#[cfg(feature = "tracing")]
+mod monitoring;
 mod replay;
 mod retry;
 mod tokio_time;

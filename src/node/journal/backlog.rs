@@ -30,16 +30,17 @@ impl Source for Log {
         };
         let cut_at = state.in_flight.as_ref().map(|delta| delta.cut_at);
         let leads = state.led.iter().next().is_some();
-        let is_unread = !state.new.is_empty() || state.round.is_some();
+        let is_unread = cut_at.is_none() && (!state.new.is_empty() || state.round.is_some());
         drop(state);
         let inbox = self.inbox.lock();
-        let has_notes = is_unread || inbox.has_notes();
-        let notes_after = (leads && has_notes).then_some(inbox.rounds);
+        let has_notes = leads && (is_unread || inbox.has_notes());
+        let round = inbox.rounds;
         drop(inbox);
         let backlog = Backlog {
             cut_at,
             oldest_wait: self.oldest_wait(engine),
-            notes_after,
+            round,
+            has_notes,
         };
         self.probe.age(&backlog, now)
     }

@@ -139,7 +139,8 @@ impl Inbox {
             && self.spaces.values().all(BTreeMap::is_empty)
             && self.sessions.is_empty()
             && self.records.is_empty());
-        has_changes || self.needs_commit || !self.waits.is_empty()
+        // A wait that has timed out has left the list.
+        has_changes || self.needs_commit || self.is_stalled
     }
 
     pub(super) fn needs_pruning(&self) -> bool {

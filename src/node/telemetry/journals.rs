@@ -13,8 +13,10 @@ pub(in crate::node) struct Backlog {
     pub(in crate::node) cut_at: Option<IfOn<Timestamp>>,
     /// When the oldest wait for a commit began.
     pub(in crate::node) oldest_wait: Option<Timestamp>,
-    /// The number of the last round, if there are notes for the next one.
-    pub(in crate::node) notes_after: Option<u64>,
+    /// The number of the last round of cuts.
+    pub(in crate::node) round: u64,
+    /// There are changes that no cut has read.
+    pub(in crate::node) has_notes: bool,
 }
 
 /// Gives the backlog of one journal its age.
@@ -24,8 +26,10 @@ pub(in crate::node) struct BacklogProbe(IfOn<Mutex<Sampled>>);
 #[derive(Default)]
 struct Sampled {
     /// A note has no time, which would cost each grant. So it counts from the first sample that
-    /// finds it: this has the number of the last round then, and the time.
+    /// finds it: this has the number of the round that will take it, and the time.
     notes: Option<(u64, Timestamp)>,
+    /// The same for the notes that the round in flight has taken.
+    taken: Option<(u64, Timestamp)>,
     age: Duration,
 }
 
@@ -33,14 +37,15 @@ impl BacklogProbe {
     /// The age of the backlog, or `None` if it is empty.
     pub(in crate::node) fn age(&self, backlog: &Backlog, now: Timestamp) -> Option<Duration> {
         let mut sampled = self.0.get()?.lock();
-        let known = sampled.notes;
-        sampled.notes = backlog.notes_after.map(|round| match known {
-            Some((same, since)) if same == round => (round, since),
-            _ => (round, now),
-        });
+        let is_in_flight = |&(round, _): &_| round == backlog.round && backlog.cut_at.is_some();
+        sampled.taken = (sampled.taken.filter(is_in_flight)).or(sampled.notes.filter(is_in_flight));
+        let next = backlog.round + 1;
+        let known = sampled.notes.filter(|&(round, _)| round == next);
+        sampled.notes = backlog.has_notes.then(|| known.unwrap_or((next, now)));
         let starts = [
             backlog.cut_at.and_then(|time| time.get().copied()),
             backlog.oldest_wait,
+            sampled.taken.map(|(_, since)| since),
             sampled.notes.map(|(_, since)| since),
         ];
         let start = starts.into_iter().flatten().min();
@@ -56,7 +61,7 @@ impl BacklogProbe {
 }
 
 impl Telemetry {
-    /// Reports that the delta which was cut at that time is applied. Its cut has asked for a sample.
+    /// Reports that the delta which was cut at that time is applied. A sample follows each cut.
     #[inline]
     pub(in crate::node) fn committed(&self, cut_at: IfOn<Timestamp>, now: Timestamp) {
         if let (Some(reporter), Some(&cut_at)) = (self.0.get(), cut_at.get()) {

@@ -1,0 +1,8 @@
+//! The metrics and events of nodes, and their health checks: `docs/monitoring.md`.
+
+mod calls;
+mod logs;
+mod members;
+mod observer;
+mod page;
+mod world;
