@@ -7,6 +7,7 @@
 //! | `recorder.rs` | the handles that the recorder has given to one node |
 //! | `sampler.rs` | the alarm that measures a stall while it lasts |
 //! | `shards.rs`, `journals.rs`, `logs.rs`, `members.rs`, `calls.rs` | the reports, by subject |
+//! | `connections.rs` | those of the network |
 //!
 //! # Rules
 //!
@@ -19,6 +20,8 @@
 //! 4. *A node at rest sets no alarm*, unless it is a member of a cluster.
 
 mod calls;
+#[cfg(feature = "network")]
+mod connections;
 mod events;
 mod journals;
 mod logs;
@@ -30,6 +33,8 @@ mod shards;
 
 use std::sync::Arc;
 
+#[cfg(feature = "network")]
+pub(super) use self::connections::{ConnectionProbe, Refused, Unsent};
 use self::events::Event;
 pub(super) use self::journals::{Backlog, BacklogProbe};
 pub(super) use self::logs::{LogProbe, Role, Standing};

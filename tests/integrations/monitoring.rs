@@ -3,6 +3,8 @@
 mod calls;
 mod logs;
 mod members;
+#[cfg(feature = "network")]
+mod network;
 mod observer;
 mod page;
 mod world;

@@ -1,53 +1,45 @@
-//! What operators are told about the connections of one node.
+//! What operators are told about the connections of one node. `node/telemetry.rs` has the names.
 
-use std::net::SocketAddr;
+use std::ops::Deref;
 use std::sync::Arc;
 
-use super::error::NetworkError;
 use super::queue::Dropped;
 use crate::node::Node;
+pub(super) use crate::node::telemetry::Refused;
+use crate::node::telemetry::{ConnectionProbe, Unsent};
 
-/// Why a listener has closed a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Refused {
-    /// It has failed the check of the security, or speaks another protocol.
-    Stranger,
-    /// It has sent or read nothing in time, or had to make room for another handshake.
-    Slow,
-    Oversized,
-    Full,
-}
-
-#[derive(Clone, Debug)]
+/// The node's label for its peers, and its probe. The caller of a report holds no lock.
 pub(super) struct Events {
     pub(super) label: Arc<str>,
+    probe: ConnectionProbe,
 }
 
-#[expect(clippy::unused_self)]
 impl Events {
     pub(super) fn of(node: &Node) -> Self {
         Self {
             label: node.label().into(),
+            probe: ConnectionProbe::new(node.locks.engine().telemetry()),
         }
     }
 
-    /// A listener has let a peer in. `closed` follows.
-    pub(super) fn accepted(&self, _from: SocketAddr, _label: &str) {}
-
-    pub(super) fn closed(&self) {}
-
-    pub(super) fn refused(&self, _from: SocketAddr, _reason: Refused) {}
-
-    /// This node has connected to a listener. `disconnected` follows.
-    pub(super) fn connected(&self, _address: &str) {}
-
-    pub(super) fn disconnected(&self) {}
-
-    /// A connection to a listener has ended or was not made. A new try follows.
-    pub(super) fn failed(&self, _error: &NetworkError, _is_first: bool) {}
-
-    pub(super) fn dropped(&self, _reason: Dropped) {}
+    pub(super) fn dropped(&self, reason: Dropped) {
+        self.probe.unsent(match reason {
+            Dropped::NotConnected => Unsent::NotConnected,
+            Dropped::QueueFull => Unsent::QueueFull,
+            Dropped::TooLong => Unsent::TooLong,
+        });
+    }
 
     /// The node has refused a message, which may be of a later version.
-    pub(super) fn bad_message(&self) {}
+    pub(super) fn bad_message(&self) {
+        self.probe.unsent(Unsent::Unreadable);
+    }
+}
+
+impl Deref for Events {
+    type Target = ConnectionProbe;
+
+    fn deref(&self) -> &ConnectionProbe {
+        &self.probe
+    }
 }

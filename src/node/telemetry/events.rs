@@ -1,5 +1,7 @@
 //! The level, message and fields of each event. Each has the target `tenure` and the field `node`.
 
+use std::net::SocketAddr;
+
 use crate::error::Cycle;
 use crate::routing::Span;
 use crate::types::{FencingToken, Key};
@@ -7,7 +9,10 @@ use crate::types::{FencingToken, Key};
 /// Defines [`Event`]. Each field is shown by its `Display`.
 macro_rules! events {
     ($($event:ident $level:ident $message:literal { $($field:ident: $type:ty),* $(,)? })+) => {
-        #[cfg_attr(not(feature = "tracing"), expect(dead_code, reason = "it reads the fields"))]
+        #[cfg_attr(
+            not(all(feature = "network", feature = "tracing")),
+            allow(dead_code, reason = "one feature makes some, and the other reads them")
+        )]
         pub(super) enum Event {
             $($event { $($field: $type),* },)+
         }
@@ -57,6 +62,12 @@ events! {
     RequestRepeated TRACE "request repeated" { cause: &'static str }
     RequestFailed DEBUG "request failed" { error: &'static str }
     LockLost WARN "lock lost" { cause: &'static str, owner: u64, key: Key, token: FencingToken }
+
+    Accepted DEBUG "connection accepted" { from: SocketAddr, peer: String }
+    ConnectionRefused WARN "connection refused" { from: SocketAddr, reason: &'static str }
+    Connected INFO "connected" { address: String }
+    ConnectionFailed WARN "connection failed" { error: String }
+    MessageDropped DEBUG "message dropped" { reason: &'static str }
 }
 
 /// Whether any subscriber may want events. It runs none of them.

@@ -40,7 +40,9 @@ mod present {
             let mut handles = vec![];
             catch_panic(|| {
                 handles = metrics::with_recorder(|recorder| {
-                    let all = METRICS.iter();
+                    let all = METRICS.iter().take_while(|metric| {
+                        cfg!(feature = "network") || !metric.name.starts_with("tenure_network_")
+                    });
                     all.flat_map(|metric| register(recorder, metric, &node))
                         .collect()
                 });

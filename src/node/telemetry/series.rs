@@ -28,6 +28,7 @@ macro_rules! metrics {
     )+) => {
         /// A metric with one value for each label.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[cfg_attr(not(feature = "network"), allow(dead_code, reason = "some are the network's"))]
         pub(super) enum Series {
             $($($series,)+)+
         }
@@ -137,5 +138,26 @@ metrics! {
         SessionOver(cause = "session_over"),
         MaxHold(cause = "max_hold"),
         FoundAtRelease(cause = "found_at_release"),
+    }
+
+    // These come last: without their feature, they are not registered.
+    Gauge "tenure_network_connections" "Open connections that have passed their handshake." {
+        Inbound(direction = "inbound"),
+        Outbound(direction = "outbound"),
+    }
+    Counter "tenure_network_refusals_total" "Connections that the listener has closed." {
+        Stranger(reason = "stranger"),
+        SlowPeer(reason = "slow"),
+        Oversized(reason = "oversized"),
+        Full(reason = "full"),
+    }
+    Counter "tenure_network_reconnects_total" "Outbound connections that have ended or failed." {
+        Reconnects
+    }
+    Counter "tenure_network_dropped_messages_total" "Calls and answers that were dropped." {
+        NotConnected(reason = "not_connected"),
+        QueueFull(reason = "queue_full"),
+        TooLong(reason = "too_long"),
+        Unreadable(reason = "unreadable"),
     }
 }

@@ -57,7 +57,9 @@ fn the_page_lists_each_series_of_a_node_with_its_type() {
     let observer = Observer::new("page");
     let build = |label: &str| Node::builder("bank", Routing::Ranges).label(label).build();
     observer.build(build).unwrap();
-    assert_eq!(observer.series(), series());
+    let mut listed = series();
+    listed.retain(|name, _| cfg!(feature = "network") || !name.starts_with("tenure_network_"));
+    assert_eq!(observer.series(), listed);
 }
 
 #[test]
