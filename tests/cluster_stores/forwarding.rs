@@ -83,9 +83,9 @@ fn a_release_goes_through_whichever_call_of_the_store_fails_for_a_while() {
 #[test]
 fn a_commit_of_many_locks_takes_few_letters_and_leaves_the_store_at_rest() {
     let store = Memory::new();
-    let from = Relay::new(&store);
+    let (from, to) = (Relay::new(&store), Relay::new(&store));
     let a = first(from.clone(), 1);
-    let b = done(member(store.connect(), "b").join());
+    let b = done(member(to.clone(), "b").join());
     let mut transaction = a.node().transaction(1, LONG);
     for key in 0..20_000_u64 {
         transaction.try_lock(key, Mode::Exclusive).unwrap();
@@ -95,13 +95,11 @@ fn a_commit_of_many_locks_takes_few_letters_and_leaves_the_store_at_rest() {
     assert!(b.node().is_empty());
     assert!(from.count(Call::PutBlob) < 1_000);
 
-    let has_blobs =
-        |session| (0..1_000).any(|number| store.blob(session, number).unwrap().is_some());
     eventually(|| {
         let (before, reads) = (store.read(0).unwrap(), from.count(Call::Read));
         wait_until(|| from.count(Call::Read) > reads + 2);
         let is_at_rest = store.read(0).unwrap().last == before.last;
-        (is_at_rest && !before.sessions.into_iter().any(has_blobs)).then_some(())
+        (is_at_rest && !from.has_blobs() && !to.has_blobs()).then_some(())
     });
 }
 

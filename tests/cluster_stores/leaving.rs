@@ -8,10 +8,11 @@ use tenure::node::{Node, Routing};
 use tenure_test_support::stores::{LONG, SLOTS, done};
 
 use crate::relay::{Call, Outcome, Relay};
+use crate::wait_until;
 
 const KEYS: std::ops::Range<u64> = 0..20;
 
-fn coordinator(store: impl Store, address: &str) -> ClusterBuilder {
+pub(crate) fn coordinator(store: impl Store, address: &str) -> ClusterBuilder {
     let node = Node::builder("test", Routing::Hashed { slots: SLOTS }).coordinating();
     let builder = Cluster::builder(node, store, address);
     builder.term(LONG).shards(12).with_journal()
@@ -90,7 +91,12 @@ fn leave_ends_although_a_release_is_never_answered() {
     let client = coordinator(store.connect(), "client").term(term);
     let client = done(client.routes_only().join());
     let lease = client.node().try_acquire("key", 1, LONG).unwrap();
-    deaf.only(Call::Read, Outcome::Fails);
+    deaf.rule(|call| match call {
+        Call::Read | Call::Blob => Outcome::Fails,
+        _ => Outcome::Works,
+    });
+    // No call that works is under way any more.
+    wait_until(|| server.last_error().is_some());
     drop(lease);
     done(client.leave());
     assert_ne!(server.node().holder("key"), Ok(None));

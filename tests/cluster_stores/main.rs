@@ -10,6 +10,7 @@ macro_rules! assert_refused {
 }
 
 mod chaos;
+mod clients;
 mod failures;
 mod file;
 mod file_streams;

@@ -44,6 +44,10 @@ struct State {
     rule: Rule,
     counts: BTreeMap<Call, usize>,
     late: Vec<Box<dyn FnOnce() + Send>>,
+    /// All blobs that were put.
+    blobs: Vec<(SessionId, u64)>,
+    /// Whether one call may read several blobs.
+    reads_many_blobs: bool,
     /// The records that the `Memory` has refused, if the relay takes any.
     misfits: Option<BTreeMap<(SessionId, u64), Vec<u8>>>,
 }
@@ -55,6 +59,8 @@ impl Relay {
             rule: Arc::new(|_| Outcome::Works),
             counts: BTreeMap::new(),
             late: Vec::new(),
+            blobs: Vec::new(),
+            reads_many_blobs: true,
             misfits: None,
         })))
     }
@@ -96,6 +102,11 @@ impl Relay {
         self.0.lock().unwrap().store = store.connect();
     }
 
+    /// Behaves like a store with the default of `Store::blobs`.
+    pub(crate) fn read_blobs_singly(&self) {
+        self.0.lock().unwrap().reads_many_blobs = false;
+    }
+
     /// Behaves like a store that does not check records.
     #[cfg(unix)]
     pub(crate) fn take_any_record(&self) {
@@ -115,6 +126,13 @@ impl Relay {
 
     pub(crate) fn count(&self, call: Call) -> usize {
         self.counts().get(&call).copied().unwrap_or(0)
+    }
+
+    /// Whether the store still has a blob that was put through this relay.
+    pub(crate) fn has_blobs(&self) -> bool {
+        let state = self.0.lock().unwrap();
+        let found = state.store.blobs(&state.blobs).unwrap();
+        found.iter().any(Option::is_some)
     }
 
     fn pass<T>(
@@ -169,6 +187,7 @@ impl Store for Relay {
     }
 
     fn put_blob(&self, session: SessionId, number: u64, blob: &[u8]) -> Result<(), StoreError> {
+        self.0.lock().unwrap().blobs.push((session, number));
         let blob = blob.to_vec();
         self.pass(Call::PutBlob, move |store| {
             store.put_blob(session, number, &blob)
@@ -177,6 +196,17 @@ impl Store for Relay {
 
     fn blob(&self, session: SessionId, number: u64) -> Result<Option<Vec<u8>>, StoreError> {
         self.pass(Call::Blob, move |store| store.blob(session, number))
+    }
+
+    fn blobs(&self, wanted: &[(SessionId, u64)]) -> Result<Vec<Option<Vec<u8>>>, StoreError> {
+        // As many as `Etcd` and `Postgres` read.
+        let most = if self.0.lock().unwrap().reads_many_blobs {
+            64
+        } else {
+            1
+        };
+        let wanted = wanted[..wanted.len().min(most)].to_vec();
+        self.pass(Call::Blob, move |store| store.blobs(&wanted))
     }
 
     fn remove_blobs(&self, session: SessionId, below: u64) -> Result<(), StoreError> {

@@ -36,7 +36,8 @@ pub const MAX_VALUE: usize = 1 << 20;
 ///    other.
 /// 4. At rest a member calls only `keep_alive`, [`wait`](Self::wait), [`read`](Self::read) from the
 ///    last entry on, and [`stream_ends`](Self::stream_ends). One that listens also calls
-///    [`blob`](Self::blob) once in a term. These calls must not make the store grow.
+///    [`blob`](Self::blob) once in a term. These calls must not make the store grow. For some
+///    20 s after a call that went through the store, a member also polls [`blobs`](Self::blobs).
 /// 5. Members act on each entry that [`read`](Self::read) returns, also if its append has failed.
 ///    So `read` returns only entries that a crash or a failover can't undo. If the store shows a
 ///    write before it is durable, `read` has to sync it, or wait for its replication.
@@ -100,7 +101,8 @@ pub trait Store: Send + Sync + 'static {
     /// Stores a blob of 1 to [`MAX_VALUE`] bytes until it is removed or its session ends. It need
     /// not be durable.
     ///
-    /// A session never uses a number for two different contents. Numbers are below 2^63.
+    /// A session never uses a number for two different contents. Numbers are below 2^63, and come
+    /// in any order. One may be lower than those that were removed before.
     ///
     /// # Errors
     ///
@@ -113,6 +115,22 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls.
     fn blob(&self, session: SessionId, number: u64) -> Result<Option<Vec<u8>>, StoreError>;
+
+    /// Reads the first few of these blobs, each given by its session and number. It returns what
+    /// [`blob`](Self::blob) would for each, in their order, and at least one unless none is wanted.
+    ///
+    /// Members poll for each other's forwarded calls with this. The default reads one blob. Read
+    /// as many as one request to your store can, and a member can serve more clients.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls.
+    fn blobs(&self, wanted: &[(SessionId, u64)]) -> Result<Vec<Option<Vec<u8>>>, StoreError> {
+        let first = wanted.iter().take(1);
+        first
+            .map(|&(session, number)| self.blob(session, number))
+            .collect()
+    }
 
     /// Removes all blobs of the session whose number is below `below`. It is no error if there are
     /// none.

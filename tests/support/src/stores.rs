@@ -76,6 +76,7 @@ macro_rules! store_tests {
             the_longest_values_are_stored
             a_session_is_listed_until_it_is_closed
             a_session_ends_no_sooner_than_a_term_after_its_keep_alive
+            many_blobs_are_read_in_the_order_asked_for
             blobs_last_until_they_are_removed_or_their_session_ends
         );
         $crate::store_tests!($fixture, streams:

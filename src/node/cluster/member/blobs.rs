@@ -1,7 +1,7 @@
 //! Carries exports and message batches through the store. A list of items, each after its length,
 //! is cut into the blobs of a [`BlobRange`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::node::cluster::map::format::{Reader, put_bytes};
 use crate::node::cluster::map::record::BlobRange;
@@ -18,20 +18,35 @@ impl Items {
     }
 }
 
-/// The blobs of one session. Their numbers rise, and the oldest are removed first.
+/// A session counts its blobs from here. Lower numbers are for the first batch to each session.
+const FIRST_COUNTED: u64 = 1 << 62;
+
+/// The number under which any session stores its first batch for that one.
+pub(super) fn first_number_for(recipient: SessionId) -> u64 {
+    recipient.get() >> 1
+}
+
+/// The blobs of one session. Those with the lowest numbers are removed first.
 pub(super) struct Blobs {
     session: SessionId,
     next: u64,
-    removed_below: u64,
+    /// The numbers that the store may have.
+    stored: BTreeSet<u64>,
 }
 
 impl Blobs {
     pub(super) fn new(session: SessionId) -> Self {
         Self {
             session,
-            next: 0,
-            removed_below: 0,
+            next: FIRST_COUNTED,
+            stored: BTreeSet::new(),
         }
+    }
+
+    /// Sets so many numbers aside, and returns the first. They are above all earlier ones.
+    pub(super) fn reserve(&mut self, count: u64) -> u64 {
+        self.next += count;
+        self.next - count
     }
 
     /// Stores the items in a blob range. It uses up the numbers even if it fails.
@@ -40,15 +55,28 @@ impl Blobs {
         store: &dyn Store,
         items: &Items,
     ) -> Result<BlobRange, StoreError> {
-        let first = self.next;
+        let first = self.reserve(items.0.len().div_ceil(MAX_VALUE) as u64);
+        self.put(store, first, items)
+    }
+
+    /// Stores the items from that number on. The caller has reserved enough, and uses them once.
+    pub(super) fn put(
+        &mut self,
+        store: &dyn Store,
+        first: u64,
+        items: &Items,
+    ) -> Result<BlobRange, StoreError> {
+        let mut end = first;
         for blob in items.0.chunks(MAX_VALUE) {
-            self.next += 1;
-            store.put_blob(self.session, self.next - 1, blob)?;
+            let is_new = self.stored.insert(end);
+            debug_assert!(is_new && end < self.next, "the number is not reserved");
+            store.put_blob(self.session, end, blob)?;
+            end += 1;
         }
         Ok(BlobRange {
             sender: self.session,
             first,
-            end: self.next,
+            end,
         })
     }
 
@@ -75,17 +103,17 @@ impl Blobs {
         &mut self,
         store: &dyn Store,
         needed: &mut dyn Iterator<Item = BlobRange>,
-        at_least: u64,
+        at_least: usize,
     ) -> Result<(), StoreError> {
-        if self.next >= self.removed_below + at_least {
+        if self.stored.len() >= at_least {
             let own = needed.filter(|blob_range| blob_range.sender == self.session);
             let below = own
                 .map(|blob_range| blob_range.first)
                 .min()
                 .unwrap_or(self.next);
-            if below >= self.removed_below + at_least {
+            if self.stored.range(..below).take(at_least).count() == at_least {
                 store.remove_blobs(self.session, below)?;
-                self.removed_below = below;
+                self.stored = self.stored.split_off(&below);
             }
         }
         Ok(())

@@ -86,6 +86,12 @@ impl Outbox {
         mem::take(&mut self.queue.lock().answers)
     }
 
+    /// Whether it has a request or an answer that the worker has yet to take.
+    pub(super) fn has_messages(&self) -> bool {
+        let queue = self.queue.lock();
+        !queue.fresh.is_empty() || !queue.answers.is_empty()
+    }
+
     pub(super) fn has_fresh(&self) -> bool {
         !self.queue.lock().fresh.is_empty()
     }

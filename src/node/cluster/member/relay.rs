@@ -1,43 +1,61 @@
 //! Carries the requests that a node forwards to the member that serves their keys, and the answers
 //! back.
 //!
-//! Requests and answers travel in *batches*, each stored in a blob range. The map lists the batches
-//! that have yet to be read, so an append wakes the recipient, and a snapshot loses none. At most
-//! one batch is in flight from one session to another. Later messages make up the next one.
+//! Messages travel in *batches*, each stored in a blob of its sender. Appends to the log compete
+//! with each other and wake all members, so batches avoid it: two sessions that are in touch poll
+//! for each other's next blob. The map only lists a batch that its recipient would not find, or not
+//! soon.
 //!
-//! 1. The sender *stores* the batch.
-//! 2. The sender's entry *publishes* it in the map.
-//! 3. The recipient passes its messages to the node, and removes it from the map. The same entry
-//!    publishes the answers that are ready.
-//! 4. The sender removes its blobs.
+//! | file | job |
+//! |---|---|
+//! | this file | routes the messages, and gives each peer its turn at the store |
+//! | `peer.rs` | the batches to and from one session, and their states |
+//! | `header.rs` | the bytes that link and acknowledge batches |
 //!
 //! A request waits with its sender while its shard is changing. No step has to succeed, since the
-//! node repeats a request until it is answered:
+//! node repeats a request until it is answered.
 //!
-//! - A batch is lost if either session ends, or if a member of an earlier version writes a
-//!   snapshot.
-//! - A batch that is not read within a term is withdrawn. Members of earlier versions read none. So
-//!   the next batches to that session have one request each, until it reads one.
+//! # Members of earlier versions
+//!
+//! Those of releases 0.2.0 and 0.3.0 don't poll. They read the batches that the map lists, and
+//! acknowledge each by removing it from there. They expect the same at once. A member that polls
+//! acknowledges in its next header, so the removal of its batches waits until the log is quiet.
+//!
+//! Still earlier ones read no batches, and their snapshots drop the list. A session that has read
+//! nothing for a term gets one request in each batch, until it reads one.
 
-use std::collections::{BTreeMap, VecDeque};
+mod header;
+mod peer;
+
+use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::blobs::{self, Blobs, Items};
+use self::peer::Peer;
+use super::blobs::Blobs;
 use super::outbox::{Message, Outbox};
 use crate::node::Span;
 use crate::node::cluster::map::record::{BlobRange, Phase};
 use crate::node::cluster::map::{Link, Map};
-use crate::node::cluster::{MAX_VALUE, SessionId, Store, StoreError};
+use crate::node::cluster::{SessionId, Store, StoreError};
 use crate::node::wire::format_1::is_of_coordinator;
 
-/// More answers to one session are dropped. One batch has fewer requests.
-const MOST_ANSWERS: usize = 1 << 17;
 /// More requests for one shard that is changing are dropped.
 const MOST_HELD: usize = 1 << 19;
-/// The most bytes that a message's length takes in a batch.
-const LENGTH_BYTES: usize = 4;
+/// One exchange polls, follows announcements and stores batches so often at most. Between two
+/// exchanges the worker sees to its shards.
+const MOST_POLLS: usize = 4;
+const MOST_FOLLOWED: usize = 8;
+const MOST_STORED: usize = 8;
+/// Each member reads each entry. So the log counts as *quiet* after this time for each session
+/// without an entry, which holds the reads for hints to 100 a second in the whole cluster.
+const QUIET_PER_SESSION: Duration = Duration::from_millis(10);
+/// An entry that only tidies up the list of batches waits for so much longer.
+const TIDY_DELAY: Duration = Duration::from_secs(1);
+
+/// Takes a message with its sender. An answer goes into the outbox, at once or later.
+type Receive<'r> = &'r dyn Fn(SessionId, &[u8]);
 
 /// The forwarded messages of one session.
 pub(super) struct Relay {
@@ -50,24 +68,6 @@ pub(super) struct Relay {
     version: u64,
 }
 
-#[derive(Default)]
-struct Peer {
-    requests: VecDeque<Message>,
-    answers: VecDeque<Vec<u8>>,
-    sent: Option<Batch>,
-    /// The last batch from this peer that was read.
-    read: Option<BlobRange>,
-    /// It has not read the last batch.
-    is_unresponsive: bool,
-}
-
-struct Batch {
-    blob_range: BlobRange,
-    requests: Vec<Message>,
-    stored: Instant,
-    is_published: bool,
-}
-
 struct Held {
     requests: Vec<Message>,
     since: Instant,
@@ -78,7 +78,33 @@ struct Held {
 pub(super) struct View<'v> {
     pub(super) map: &'v Map,
     pub(super) version: u64,
+    /// The index of the log's last entry, and when that was first read.
+    pub(super) last: u64,
+    pub(super) last_seen: Instant,
+    /// In rising order.
     pub(super) sessions: &'v [SessionId],
+}
+
+impl<'v> View<'v> {
+    fn has_session(self, session: SessionId) -> bool {
+        self.sessions.binary_search(&session).is_ok()
+    }
+
+    fn has_link(self, link: Link) -> bool {
+        self.has_session(link.to) && self.has_session(link.from)
+    }
+
+    /// The batches that the map lists for that session, from those that live.
+    fn batches_to(self, to: SessionId) -> impl Iterator<Item = BlobRange> + use<'v> {
+        let lowest = self.sessions.first().map(|&from| Link { to, from });
+        let listed = lowest
+            .into_iter()
+            .flat_map(|link| self.map.batches.range(link..));
+        listed
+            .take_while(move |(link, _)| link.to == to)
+            .map(|(_, blob_range)| *blob_range)
+            .filter(move |blob_range| self.has_session(blob_range.sender))
+    }
 }
 
 impl Relay {
@@ -93,44 +119,90 @@ impl Relay {
         }
     }
 
-    /// Reads the batches to this session, and stores its next ones. `receive` takes a message with
-    /// its sender. An answer goes into the outbox, at once or later.
+    /// Reads batches to this session, and stores its next ones, in a bounded number of calls.
+    /// [`next_exchange`](Self::next_exchange) says when there is more to do.
     pub(super) fn exchange(
         &mut self,
         store: &dyn Store,
         blobs: &mut Blobs,
         view: View<'_>,
-        receive: &dyn Fn(SessionId, &[u8]),
+        receive: Receive<'_>,
     ) -> Result<(), StoreError> {
-        // The answers come first, so that the node does not repeat the requests that the outbox
-        // forgets next.
-        let read = self.read_batches(store, view.map, receive);
+        let followed = self.follow_announcements(store, view, receive);
+        let read = followed.and_then(|()| self.poll(store, receive));
         self.end_batches(view);
         self.route_requests(view, receive);
         self.route_answers(receive);
-        let mut peers = self.peers.values_mut();
-        let stored = peers.try_for_each(|peer| peer.store_batch(store, blobs));
-        read.and(stored)
+        read.and(self.store_batches(store, blobs))
     }
 
-    fn read_batches(
+    /// When the next exchange is due, unless the outbox or the log gets something before.
+    pub(super) fn next_exchange(&self, view: View<'_>) -> Option<Instant> {
+        if self.unread(view).next().is_some() {
+            return Some(Instant::now());
+        }
+        let times = |peer: &Peer| [peer.poll_due(self.term), peer.store_due()];
+        self.peers.values().flat_map(times).flatten().min()
+    }
+
+    fn peer(&mut self, session: SessionId) -> &mut Peer {
+        let peer = self.peers.entry(session);
+        peer.or_insert_with(|| Peer::new(self.session, session))
+    }
+
+    /// The announcements to this session that it has yet to follow.
+    fn unread(&self, view: View<'_>) -> impl Iterator<Item = BlobRange> {
+        view.batches_to(self.session).filter(|&announced| {
+            let peer = self.peers.get(&announced.sender);
+            !peer.is_some_and(|peer| peer.has_followed(announced))
+        })
+    }
+
+    fn follow_announcements(
         &mut self,
         store: &dyn Store,
-        map: &Map,
-        receive: &dyn Fn(SessionId, &[u8]),
+        view: View<'_>,
+        receive: Receive<'_>,
     ) -> Result<(), StoreError> {
-        for (link, blob_range) in &map.batches {
-            if link.to != self.session {
-                continue;
+        let outbox = Arc::clone(&self.outbox);
+        let unread: Vec<_> = self.unread(view).take(MOST_FOLLOWED).collect();
+        for announced in unread {
+            let from = announced.sender;
+            let receive = |bytes: &[u8]| receive(from, bytes);
+            self.peer(from)
+                .follow(store, announced, &outbox, &receive)?;
+        }
+        Ok(())
+    }
+
+    /// Polls the peers that are due, the most overdue first. The others come along, if the store
+    /// reads several blobs in one call.
+    fn poll(&mut self, store: &dyn Store, receive: Receive<'_>) -> Result<(), StoreError> {
+        let mut turns = Vec::new();
+        for (&from, peer) in &self.peers {
+            if let Some(due) = peer.poll_due(self.term) {
+                turns.push((due, (from, peer.expected())));
             }
-            let peer = self.peers.entry(link.from).or_default();
-            if peer.read != Some(*blob_range) {
-                let bytes = blobs::fetch(store, *blob_range)?;
-                for message in blobs::items(&bytes) {
-                    receive(link.from, message);
+        }
+        turns.sort_unstable();
+        let now = Instant::now();
+        let due = turns.partition_point(|(due, _)| *due <= now);
+        let wanted: Vec<_> = turns.into_iter().map(|(_, blob)| blob).collect();
+        let mut polled = 0;
+        for _ in 0..MOST_POLLS {
+            if polled >= due {
+                break;
+            }
+            let found = store.blobs(&wanted[polled..])?;
+            for (&(from, _), blob) in wanted[polled..].iter().zip(&found) {
+                if let Some(peer) = self.peers.get_mut(&from) {
+                    peer.note_poll(blob.as_deref(), &self.outbox, &|bytes| receive(from, bytes));
                 }
-                peer.read = Some(*blob_range);
-                peer.is_unresponsive = false;
+            }
+            polled += found.len();
+            // A message that is ready does not wait behind polls that may find nothing.
+            if self.outbox.has_messages() {
+                break;
             }
         }
         Ok(())
@@ -139,33 +211,36 @@ impl Relay {
     /// Ends the batches that were read or have waited for too long, and drops all messages to
     /// sessions that have ended.
     fn end_batches(&mut self, view: View<'_>) {
+        let from = self.session;
         self.peers.retain(|&to, peer| {
-            let lives = view.sessions.contains(&to);
-            if let Some(batch) = &mut peer.sent {
-                let link = Link {
-                    to,
-                    from: self.session,
-                };
-                let is_listed = view.map.batches.get(&link) == Some(&batch.blob_range);
-                let is_read = batch.is_published && !is_listed;
-                batch.is_published |= is_listed;
-                if is_read || !lives || batch.stored.elapsed() > self.term {
-                    peer.is_unresponsive = !is_read;
-                    self.outbox.forget_all(mem::take(&mut batch.requests));
-                    peer.sent = None;
-                }
-            }
-            if !lives || peer.is_unresponsive {
-                self.outbox.forget_all(mem::take(&mut peer.requests).into());
-                peer.answers = VecDeque::new();
+            let lives = view.has_session(to);
+            if lives {
+                let listed = view.map.batches.get(&Link { to, from }).copied();
+                peer.end_batches(listed, view.last, self.term, &self.outbox);
+            } else {
+                peer.drop_messages(&self.outbox);
             }
             lives
         });
     }
 
+    /// Stores the batches that are due, the most overdue first.
+    fn store_batches(&mut self, store: &dyn Store, blobs: &mut Blobs) -> Result<(), StoreError> {
+        let now = Instant::now();
+        let mut turns = Vec::new();
+        for peer in self.peers.values_mut() {
+            if let Some(due) = peer.store_due().filter(|due| *due <= now) {
+                turns.push((due, peer));
+            }
+        }
+        turns.sort_by_key(|(due, _)| *due);
+        let mut chosen = turns.into_iter().take(MOST_STORED);
+        chosen.try_for_each(|(_, peer)| peer.store_batch(store, blobs, self.term))
+    }
+
     /// Queues each new request for the owner of its shard, or holds it. Does the same with the held
     /// ones after a change.
-    fn route_requests(&mut self, view: View<'_>, receive: &dyn Fn(SessionId, &[u8])) {
+    fn route_requests(&mut self, view: View<'_>, receive: Receive<'_>) {
         let has_changed = mem::replace(&mut self.version, view.version) != view.version;
         let mut released = Vec::new();
         self.held.retain(|span, held| {
@@ -178,7 +253,8 @@ impl Relay {
             }
             !held.requests.is_empty()
         });
-        for request in released.into_iter().chain(self.outbox.take()) {
+        let outbox = Arc::clone(&self.outbox);
+        for request in released.into_iter().chain(outbox.take()) {
             let Some(record) = view.map.shards.find(&request.span) else {
                 self.outbox.forget(request);
                 continue;
@@ -196,8 +272,10 @@ impl Relay {
             if record.owner == self.session {
                 receive(self.session, &request.bytes);
                 self.outbox.forget(request);
+            } else if view.has_session(record.owner) {
+                self.peer(record.owner).queue_request(request, &outbox);
             } else {
-                self.queue(record.owner, request);
+                self.outbox.forget(request);
             }
         }
     }
@@ -214,68 +292,91 @@ impl Relay {
         }
     }
 
-    fn route_answers(&mut self, receive: &dyn Fn(SessionId, &[u8])) {
+    fn route_answers(&mut self, receive: Receive<'_>) {
         for (to, answer) in self.outbox.take_answers() {
             if to == self.session {
                 receive(to, &answer);
-            } else if let Some(peer) = self.peers.get_mut(&to)
-                && !peer.is_unresponsive
-                && peer.answers.len() < MOST_ANSWERS
-            {
-                peer.answers.push_back(answer);
+            } else if let Some(peer) = self.peers.get_mut(&to) {
+                peer.queue_answer(answer);
             }
         }
     }
 
-    fn queue(&mut self, to: SessionId, request: Message) {
-        debug_assert_ne!(to, self.session, "a session sends itself a batch");
-        let peer = self.peers.entry(to).or_default();
-        if peer.is_unresponsive && !peer.requests.is_empty() {
-            self.outbox.forget(request);
+    /// Whether the [draft](Self::draft) is worth an entry of its own.
+    pub(super) fn needs_entry(&self, view: View<'_>) -> bool {
+        let quiet_after = QUIET_PER_SESSION.saturating_mul(view.sessions.len() as u32);
+        let silence = view.last_seen.elapsed();
+        let mut peers = self.peers.values();
+        if peers.any(|peer| peer.unannounced(silence >= quiet_after).is_some()) {
+            return true;
+        }
+        let tidies = silence >= quiet_after + TIDY_DELAY;
+        let is_polling = |session| self.peers.get(&session).is_some_and(Peer::is_polling);
+        view.map.batches.iter().any(|(&link, &blob_range)| {
+            if link.to == self.session {
+                self.is_over(view, link, blob_range) && (tidies || !is_polling(link.from))
+            } else if link.from == self.session {
+                // A recipient that polls removes it, with those of other senders.
+                self.is_over(view, link, blob_range) && !is_polling(link.to)
+            } else {
+                tidies && !view.has_link(link)
+            }
+        })
+    }
+
+    /// Whether this session knows that no member will read a listed batch.
+    fn is_over(&self, view: View<'_>, link: Link, blob_range: BlobRange) -> bool {
+        let peer = |session| self.peers.get(&session);
+        if !view.has_link(link) {
+            true
+        } else if link.to == self.session {
+            peer(link.from).is_some_and(|peer| peer.has_followed(blob_range))
+        } else if link.from == self.session {
+            !peer(link.to).is_some_and(|peer| peer.blob_ranges().any(|own| own == blob_range))
         } else {
-            peer.requests.push_back(request);
+            false
         }
     }
 
-    /// Publishes the batches of this session, and removes those that it has read or withdrawn.
-    pub(super) fn draft(&self, map: &mut Map, sessions: &[SessionId]) {
-        map.batches.retain(|&Link { to, from }, blob_range| {
-            let last_read = self.peers.get(&from).and_then(|peer| peer.read);
-            let is_read = to == self.session && last_read == Some(*blob_range);
-            !is_read && from != self.session && sessions.contains(&to) && sessions.contains(&from)
-        });
-        for (&to, peer) in self.peers.iter().filter(|(to, _)| sessions.contains(to)) {
-            if let Some(batch) = &peer.sent {
-                map.batches.insert(
-                    Link {
-                        to,
-                        from: self.session,
-                    },
-                    batch.blob_range,
-                );
+    /// Announces the batches of this session, and removes those that are over.
+    pub(super) fn draft(&self, draft: &mut Map, view: View<'_>) {
+        (draft.batches).retain(|&link, &mut blob_range| !self.is_over(view, link, blob_range));
+        let from = self.session;
+        for (&to, peer) in &self.peers {
+            if let Some(blob_range) = peer.unannounced(true)
+                && view.has_session(to)
+            {
+                draft.batches.insert(Link { to, from }, blob_range);
             }
         }
     }
 
-    /// Records that the draft is in the log. The next read may show a batch as read already.
-    pub(super) fn conclude(&mut self) {
+    /// Records that the draft is in the log, at that index. No exchange may come between the two.
+    pub(super) fn conclude(&mut self, index: u64) {
         for peer in self.peers.values_mut() {
-            if let Some(batch) = &mut peer.sent {
-                batch.is_published = true;
-            }
+            peer.note_announcement(index);
         }
     }
 
     /// The blob ranges that a member may still read.
     pub(super) fn blob_ranges(&self) -> impl Iterator<Item = BlobRange> {
-        self.peers
-            .values()
-            .filter_map(|peer| Some(peer.sent.as_ref()?.blob_range))
+        self.peers.values().flat_map(Peer::blob_ranges)
     }
 
-    /// Whether a message is waiting, or in flight to a session that reads its batches.
+    /// Whether a message is waiting, or a request is in flight to a session that reads its batches.
     pub(super) fn is_busy(&self) -> bool {
         !self.held.is_empty() || self.peers.values().any(Peer::is_busy)
+    }
+
+    /// Whether a message waits for an entry of another member.
+    pub(super) fn waits_for_log(&self) -> bool {
+        let mut peers = self.peers.values();
+        !self.held.is_empty() || peers.any(|peer| peer.is_busy() && !peer.is_polling())
+    }
+
+    /// Whether a batch has come or gone within that time.
+    pub(super) fn was_active_within(&self, time: Duration) -> bool {
+        self.peers.values().any(|peer| peer.idle_time() < time)
     }
 }
 
@@ -286,65 +387,10 @@ fn is_changing(map: &Map, span: &Span) -> bool {
         .is_some_and(|record| !map.is_open(record))
 }
 
-impl Peer {
-    /// Whether the peer reads its batches, and has messages to come.
-    fn is_busy(&self) -> bool {
-        let has_messages =
-            self.sent.is_some() || !self.requests.is_empty() || !self.answers.is_empty();
-        has_messages && !self.is_unresponsive
-    }
-
-    /// Stores as many messages as fit into one blob, unless a batch is in flight.
-    fn store_batch(&mut self, store: &dyn Store, blobs: &mut Blobs) -> Result<(), StoreError> {
-        if self.sent.is_some() {
-            return Ok(());
-        }
-        let messages = self
-            .answers
-            .iter()
-            .chain(self.requests.iter().map(|request| &request.bytes));
-        let mut size = 0;
-        let mut count = 0;
-        let mut items = Items::default();
-        for message in messages {
-            size += message.len() + LENGTH_BYTES;
-            // The first message goes out even if it needs several blobs.
-            if count > 0 && size > MAX_VALUE {
-                break;
-            }
-            items.push(message);
-            count += 1;
-        }
-        if count == 0 {
-            // Frees the memory of a burst.
-            self.requests = VecDeque::new();
-            self.answers = VecDeque::new();
-            return Ok(());
-        }
-        let blob_range = blobs.send(store, &items)?;
-        debug_assert!(
-            blob_range.first < blob_range.end,
-            "the log would take an empty batch for a removal"
-        );
-        let answers = count.min(self.answers.len());
-        self.answers.drain(..answers);
-        self.sent = Some(Batch {
-            blob_range,
-            requests: self.requests.drain(..count - answers).collect(),
-            stored: Instant::now(),
-            is_published: false,
-        });
-        Ok(())
-    }
-}
-
 impl Drop for Relay {
     fn drop(&mut self) {
         for peer in self.peers.values_mut() {
-            if let Some(batch) = peer.sent.take() {
-                self.outbox.forget_all(batch.requests);
-            }
-            self.outbox.forget_all(mem::take(&mut peer.requests).into());
+            peer.drop_messages(&self.outbox);
         }
         for held in self.held.values_mut() {
             self.outbox.forget_all(mem::take(&mut held.requests));

@@ -2,6 +2,7 @@
 //! blobs.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::blobs::Blobs;
 use super::local_shards::LocalShards;
@@ -11,8 +12,10 @@ use crate::node::cluster::map::Map;
 use crate::node::cluster::map::record::Record;
 use crate::node::cluster::{SessionId, Store};
 
-/// A member that has an entry to append removes blobs only when there are so many.
-const BLOBS_TO_REMOVE: u64 = 16;
+/// A busy member removes blobs only when there are so many.
+const BLOBS_TO_REMOVE: usize = 16;
+/// It counts as busy for so long after a batch, and while it has an entry to append.
+const BUSY_TIME: Duration = Duration::from_secs(1);
 
 /// Dropping it closes the shards.
 pub(super) struct Session {
@@ -51,7 +54,7 @@ impl Session {
         let mut needed = arriving
             .chain(self.local_shards.blob_ranges())
             .chain(self.relay.blob_ranges());
-        let at_least = if has_entry_to_append {
+        let at_least = if has_entry_to_append || self.relay.was_active_within(BUSY_TIME) {
             BLOBS_TO_REMOVE
         } else {
             1
@@ -70,7 +73,7 @@ fn receive(shared: &Arc<Shared>, from: SessionId, bytes: &[u8]) {
         if let Some(shared) = weak.upgrade()
             && shared.outbox.push_answer(from, answer)
         {
-            shared.wake_worker();
+            shared.wake_relay();
         }
     });
 }

@@ -67,6 +67,7 @@ pub(crate) struct Shared {
 }
 
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct State {
     pub(crate) term: Option<Term>,
     /// Calls that the worker has yet to take.
@@ -87,6 +88,8 @@ pub(crate) struct State {
     pub(crate) is_rolled_back: bool,
     /// The worker has a reason to begin a round now.
     pub(crate) is_woken: bool,
+    /// The outbox has new messages. They need no read of the log.
+    pub(crate) has_messages: bool,
     /// The index of the last entry that the worker has read.
     pub(crate) last_read: u64,
     /// Why the member takes no more calls. It is never reset.
@@ -139,6 +142,12 @@ impl Shared {
         self.update(|_| ());
     }
 
+    /// Makes the worker take the messages from the outbox now.
+    pub(crate) fn wake_relay(&self) {
+        self.state.lock().has_messages = true;
+        self.changed.notify_all();
+    }
+
     /// Changes the state, and wakes the threads that wait for it.
     pub(crate) fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();
@@ -171,7 +180,7 @@ impl Shared {
             return;
         };
         if self.outbox.push(call.span().clone(), call.into_bytes()) {
-            self.wake_worker();
+            self.wake_relay();
         }
     }
 

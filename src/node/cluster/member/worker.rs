@@ -5,6 +5,9 @@
 //! and the others begin a new round. A member treats an unknown outcome like a lost race: it acts
 //! only on what it reads, which is durable (rule 5 of [`Store`]).
 //!
+//! A round appends before it exchanges forwarded messages, so that a busy member is as likely to
+//! win as an idle one. Between rounds, the thread exchanges them by the last read (`relay.rs`).
+//!
 //! A member has three roles in turn:
 //!
 //! 1. `Member`: it serves shards. After a call of `leave` it hands them over, until it has none. It
@@ -57,7 +60,7 @@ use super::lookup::Lookup;
 use super::relay::View;
 use super::request::{self, Request};
 use super::session::Session;
-use super::shared::{Shared, Term};
+use super::shared::{Shared, State, Term};
 use super::tokens::{self, TokenWatch};
 use crate::Timestamp;
 use crate::node::Span;
@@ -95,6 +98,8 @@ pub(crate) struct Worker {
     shared: Arc<Shared>,
     store: Arc<dyn Store>,
     log: Log,
+    /// Those of the last read, in rising order.
+    sessions: Vec<SessionId>,
     joining: Option<Joining>,
     role: Role,
     session: Option<Session>,
@@ -151,6 +156,7 @@ impl Worker {
             shared,
             store,
             log: Log::default(),
+            sessions: Vec::new(),
             joining: Some(joining),
             role: Role::Member,
             session: None,
@@ -196,10 +202,48 @@ impl Worker {
                     return;
                 }
             };
+            self.relay_for(pause);
+        }
+    }
+
+    /// Exchanges forwarded messages for that time, or until there is a reason to begin a round.
+    fn relay_for(&mut self, pause: Duration) {
+        let started = Instant::now();
+        loop {
+            let due = (self.session.as_ref()).and_then(|own| own.relay.next_exchange(self.view()));
             let mut state = self.shared.state.lock();
-            self.shared
-                .changed
-                .wait_while_for(&mut state, |state| !state.is_woken, pause);
+            // After a failure the map may be stale, and the store gets a rest.
+            let has_failed = state.failures != self.failures;
+            let mut timeout = pause.saturating_sub(started.elapsed());
+            if let Some(due) = due.filter(|_| !has_failed) {
+                timeout = timeout.min(due.saturating_duration_since(Instant::now()));
+            }
+            let is_idle = |state: &mut State| !state.is_woken && !state.has_messages;
+            (self.shared.changed).wait_while_for(&mut state, is_idle, timeout);
+            if state.is_woken || has_failed || started.elapsed() >= pause {
+                return;
+            }
+            state.has_messages = false;
+            drop(state);
+            let Some(mut session) = self.session.take() else {
+                return;
+            };
+            session.exchange_messages(&*self.store, self.view());
+            let needs_entry = session.relay.needs_entry(self.view());
+            self.session = Some(session);
+            if needs_entry {
+                return;
+            }
+        }
+    }
+
+    fn view(&self) -> View<'_> {
+        View {
+            map: &self.log.map,
+            version: self.log.version,
+            last: self.log.last,
+            last_seen: self.last_entry_seen,
+            sessions: &self.sessions,
         }
     }
 
@@ -260,13 +304,15 @@ impl Worker {
         };
         let read = self.store.read(after);
         self.is_cut_off = read.is_err();
-        let changes = match read {
+        let mut changes = match read {
             Ok(changes) => changes,
             Err(error) => {
                 self.next_check = Instant::now();
                 return self.failed(error);
             }
         };
+        changes.sessions.sort_unstable();
+        self.sessions.clone_from(&changes.sessions);
         let before = self.log.last;
         self.log.follow(&changes)?;
         if let Some(joining) = &self.joining {
@@ -350,6 +396,7 @@ impl Worker {
     fn take_calls(&mut self) -> Result<bool, ClusterError> {
         let mut state = self.shared.state.lock();
         state.is_woken = false;
+        state.has_messages = false;
         if state.is_rolled_back {
             return Err(self.log.rolled_back());
         }
@@ -481,7 +528,7 @@ impl Worker {
         Ok(())
     }
 
-    /// The part of a round that needs a living session.
+    /// The part of a round that needs a living session. The `sessions` are in rising order.
     fn work(&mut self, sessions: &[SessionId]) -> Result<Next, ClusterError> {
         let Some(mut session) = self.session.take() else {
             return Ok(Next::Now);
@@ -518,22 +565,18 @@ impl Worker {
             // A step that changes nothing is in the log already.
             self.conclude_requests(true);
         }
-        let version = self.log.version;
-        session.exchange_messages(
-            &*store,
-            View {
-                map: &map,
-                version,
-                sessions,
-            },
-        );
-        session.relay.draft(&mut draft, sessions);
-
-        let has_change = !is_settled || draft.batches != map.batches;
-        let next = if has_change {
-            self.propose(&mut session, &draft)?
+        session.relay.draft(&mut draft, self.view());
+        let has_change =
+            !is_settled || (draft.batches != map.batches && session.relay.needs_entry(self.view()));
+        let proposed = has_change.then(|| self.propose(&mut session, &draft));
+        let proposed = proposed.transpose()?;
+        session.exchange_messages(&*store, self.view());
+        let next = if let Some(next) = proposed {
+            next
+        } else if session.relay.needs_entry(self.view()) {
+            Next::Now
         } else if (has_stream && self.are_shards_changing())
-            || session.relay.is_busy()
+            || session.relay.waits_for_log()
             || !self.leave_replies.is_empty()
         {
             Next::Soon
@@ -577,7 +620,10 @@ impl Worker {
     fn answer_calls(&mut self, session: SessionId, sessions: &[SessionId]) {
         let map = &self.log.map;
         let max_epoch = self.shared.node.last_epoch();
-        let is_complete = map.members.keys().all(|member| sessions.contains(member));
+        let is_complete = map
+            .members
+            .keys()
+            .all(|member| sessions.binary_search(member).is_ok());
         if map.members.contains_key(&session) && is_complete {
             if let Some(Joining { cluster, reply, .. }) = self.joining.take() {
                 reply.send(Ok(cluster));
@@ -597,7 +643,9 @@ impl Worker {
             Some(joining) if !self.log.is_created() => joining.first_map(&self.shared, session.id),
             _ => Map::clone(&self.log.map),
         };
-        draft.members.retain(|member, _| sessions.contains(member));
+        draft
+            .members
+            .retain(|member, _| sessions.binary_search(member).is_ok());
         let member = draft
             .members
             .entry(session.id)
@@ -692,7 +740,7 @@ impl Worker {
         self.conclude_requests(outcome.is_ok());
         match outcome {
             Ok(()) => {
-                session.relay.conclude();
+                session.relay.conclude(self.log.last + 1);
                 Ok(Next::Now)
             }
             Err(StoreError::Conflict) => Ok(Next::Now),

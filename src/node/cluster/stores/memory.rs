@@ -177,6 +177,12 @@ impl Store for Memory {
             .cloned())
     }
 
+    fn blobs(&self, wanted: &[(SessionId, u64)]) -> Result<Vec<Option<Vec<u8>>>, StoreError> {
+        let data = self.data()?;
+        let find = |(session, number): &_| data.sessions.get(session)?.blobs.get(number).cloned();
+        Ok(wanted.iter().map(find).collect())
+    }
+
     fn remove_blobs(&self, session: SessionId, below: u64) -> Result<(), StoreError> {
         if let Ok(session) = self.data()?.session(session) {
             session.blobs = session.blobs.split_off(&below);

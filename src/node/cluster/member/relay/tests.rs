@@ -1,11 +1,14 @@
 //! Two sessions that take turns on one map. A request begins with `?`, and its answer with `!`.
 
 use std::cell::RefCell;
+use std::thread;
 
+use super::header::Header;
 use super::*;
-use crate::node::cluster::Memory;
 use crate::node::cluster::map::Membership;
 use crate::node::cluster::map::record::Record;
+use crate::node::cluster::member::blobs::{self, Items};
+use crate::node::cluster::{MAX_VALUE, Memory};
 use crate::types::Epoch;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -22,6 +25,9 @@ struct World {
     store: Memory,
     map: Map,
     version: u64,
+    /// The number of entries, and when the last one came.
+    last: u64,
+    last_seen: Instant,
     sessions: Vec<SessionId>,
     sides: [Side; 2],
 }
@@ -53,6 +59,9 @@ impl World {
             store,
             map,
             version: 0,
+            last: 0,
+            // The log never counts as quiet.
+            last_seen: Instant::now() + HOUR,
             sessions: vec![id(A), id(B)],
             sides,
         };
@@ -76,8 +85,33 @@ impl World {
         outbox.push(3.into(), format!("?{request}").into());
     }
 
-    /// Returns the draft, which is not in the log yet.
-    fn exchange(&mut self, side: usize) -> Map {
+    fn view(&self) -> View<'_> {
+        View {
+            map: &self.map,
+            version: self.version,
+            last: self.last,
+            last_seen: self.last_seen,
+            sessions: &self.sessions,
+        }
+    }
+
+    /// Appends the draft if it is needed. Returns whether it was.
+    fn append(&mut self, side: usize) -> bool {
+        let relay = &self.sides[side].relay;
+        let is_needed = relay.needs_entry(self.view());
+        if is_needed {
+            let mut draft = self.map.clone();
+            relay.draft(&mut draft, self.view());
+            self.map = draft;
+            self.last += 1;
+        }
+        is_needed
+    }
+
+    /// Exchanges once, when the next poll is due.
+    fn exchange(&mut self, side: usize) {
+        let due = self.sides[side].relay.next_exchange(self.view());
+        thread::sleep(due.map_or(Duration::ZERO, |due| due - Instant::now()));
         let Side {
             relay,
             blobs,
@@ -94,19 +128,61 @@ impl World {
         let view = View {
             map: &self.map,
             version: self.version,
+            last: self.last,
+            last_seen: self.last_seen,
             sessions: &self.sessions,
         };
         relay.exchange(&self.store, blobs, view, &receive).unwrap();
-        let mut draft = self.map.clone();
-        relay.draft(&mut draft, &self.sessions);
-        draft
     }
 
     fn rounds(&mut self, sides: &[usize]) {
         for &side in sides {
-            self.map = self.exchange(side);
-            self.sides[side].relay.conclude();
+            self.exchange(side);
+            if self.append(side) {
+                self.sides[side].relay.conclude(self.last);
+            }
         }
+    }
+
+    /// Lets both take turns until A has so many messages, and returns those.
+    fn await_answers(&mut self, count: usize) -> Vec<String> {
+        let started = Instant::now();
+        while self.sides[A].received.len() < count {
+            assert!(started.elapsed() < Duration::from_secs(60));
+            self.rounds(&[A, B]);
+        }
+        self.take(A)
+    }
+
+    fn ask(&mut self, request: &str) {
+        self.request(request);
+        assert_eq!(self.await_answers(1), [format!("!{request}")]);
+    }
+
+    fn lose_blobs(&self, side: usize) {
+        self.store.remove_blobs(id(side), u64::MAX >> 1).unwrap();
+    }
+
+    /// B does what a member of release 0.3.0 does in a round. Returns what it has read.
+    fn round_of_earlier_b(&mut self, messages: &[&[u8]]) -> Vec<Vec<u8>> {
+        let (a, b) = (id(A), id(B));
+        let mut read = Vec::new();
+        if let Some(listed) = self.map.batches.remove(&Link { to: b, from: a }) {
+            let bytes = blobs::fetch(&self.store, listed).unwrap();
+            let known = blobs::items(&bytes).filter(|item| Header::parse(item).is_none());
+            read.extend(known.map(<[u8]>::to_vec));
+        }
+        if !messages.is_empty() {
+            let mut items = Items::default();
+            for message in messages {
+                items.push(message);
+            }
+            let sent = self.sides[B].blobs.send(&self.store, &items).unwrap();
+            let unread = self.map.batches.insert(Link { to: a, from: b }, sent);
+            assert_eq!(unread, None, "it would wait for the removal");
+        }
+        self.last += 1;
+        read
     }
 
     fn take(&mut self, side: usize) -> Vec<String> {
@@ -116,10 +192,9 @@ impl World {
             .collect()
     }
 
+    /// Whether nothing is left to deliver.
     fn is_at_rest(&self) -> bool {
-        let is_idle =
-            |side: &Side| !side.relay.is_busy() && side.relay.blob_ranges().next().is_none();
-        self.map.batches.is_empty() && self.sides.iter().all(is_idle)
+        self.sides.iter().all(|side| !side.relay.is_busy())
     }
 }
 
@@ -149,8 +224,7 @@ fn many_requests_and_one_longer_than_a_blob_arrive_in_their_order() {
     for request in &requests {
         world.request(request);
     }
-    world.rounds(&[A, B].repeat(6));
-    let answers = world.take(A);
+    let answers = world.await_answers(requests.len());
     assert!(answers.iter().map(|answer| &answer[1..]).eq(&requests));
     assert!(world.is_at_rest());
 }
@@ -160,7 +234,8 @@ fn a_batch_is_read_once_even_if_its_sender_publishes_it_again() {
     let mut world = World::new();
     world.request("x");
     // The answer to this append is lost.
-    world.map = world.exchange(A);
+    world.exchange(A);
+    assert!(world.append(A));
     world.rounds(&[B, A, B, A]);
     assert_eq!([world.take(B), world.take(A)], [["?x"], ["!x"]]);
     assert!(world.is_at_rest());
@@ -203,6 +278,8 @@ fn a_session_that_reads_no_batches_gets_one_request_at_a_time_until_it_does() {
     while !world.is_at_rest() {
         world.rounds(&[A]);
     }
+    // Its worker removes the batch that it has withdrawn.
+    world.lose_blobs(A);
     world.sides[A].relay.term = HOUR;
     ask_all(&mut world);
     assert!(!world.sides[A].relay.is_busy());
@@ -232,4 +309,91 @@ fn a_repeat_is_delivered_after_a_batch_was_lost() {
         world.rounds(&[A]);
         assert_eq!(world.take(A), ["?x", "!x"]);
     }
+}
+
+#[test]
+fn only_the_first_batch_between_two_sessions_takes_an_entry() {
+    let mut world = World::new();
+    for number in 0..20 {
+        world.ask(&number.to_string());
+    }
+    assert_eq!(world.last, 1);
+}
+
+#[test]
+fn a_quiet_log_is_tidied_up_and_all_blobs_are_given_up_in_the_end() {
+    let mut world = World::new();
+    world.ask("x");
+    assert_eq!(world.map.batches.len(), 1);
+    world.last_seen = Instant::now().checked_sub(2 * TIDY_DELAY).unwrap();
+    for side in &mut world.sides {
+        side.relay.term = Duration::from_millis(1);
+    }
+    thread::sleep(Duration::from_millis(2));
+    world.rounds(&[A, B]);
+    assert!(world.map.batches.is_empty());
+    for side in &world.sides {
+        assert_eq!(side.relay.blob_ranges().count(), 0);
+        assert_eq!(side.relay.next_exchange(world.view()), None);
+    }
+}
+
+#[test]
+fn a_batch_after_a_pause_is_announced_only_if_the_log_is_quiet() {
+    let mut world = World::new();
+    world.ask("x");
+    // The hint holds for a quarter of this time.
+    thread::sleep(Duration::from_secs(4));
+    world.request("y");
+    world.exchange(A);
+    assert!(!world.append(A));
+    world.last_seen = Instant::now().checked_sub(TIDY_DELAY / 10).unwrap();
+    assert!(world.append(A));
+}
+
+#[test]
+fn a_batch_is_announced_when_its_recipient_has_stopped_polling() {
+    let mut world = World::new();
+    world.ask("x");
+    for side in &mut world.sides {
+        side.relay.term = Duration::from_secs(1);
+    }
+    while (world.sides[B].relay.next_exchange(world.view())).is_some() {
+        world.rounds(&[B]);
+    }
+    world.request("y");
+    world.rounds(&[A, B]);
+    assert_eq!(world.take(B), ["?x", "?y"]);
+}
+
+#[test]
+fn a_chain_goes_on_long_before_a_term_has_passed_if_the_store_loses_a_blob() {
+    for (side, rounds) in [(A, &[A][..]), (B, &[A, B])] {
+        let mut world = World::new();
+        world.ask("x");
+        world.request("y");
+        world.rounds(rounds);
+        world.lose_blobs(side);
+        assert_eq!(world.await_answers(1), ["!y"]);
+    }
+}
+
+#[test]
+fn a_member_of_release_0_3_gets_each_batch_in_the_map_and_sees_its_own_removed_at_once() {
+    let mut world = World::new();
+    for _ in 0..3 {
+        world.request("x");
+        world.rounds(&[A]);
+        world.request("y");
+        world.rounds(&[A]);
+        assert_eq!(world.round_of_earlier_b(&[b"!x"]), [b"?x"]);
+        world.rounds(&[A]);
+        assert_eq!(world.round_of_earlier_b(&[b"!y", b"?z"]), [b"?y"]);
+        world.rounds(&[A]);
+        assert_eq!(world.round_of_earlier_b(&[]), [b"!z"]);
+        world.rounds(&[A]);
+        assert_eq!(world.take(A), ["!x", "!y", "?z"]);
+    }
+    assert!(world.is_at_rest() && world.map.batches.is_empty());
+    assert_eq!(world.sides[A].relay.next_exchange(world.view()), None);
 }
