@@ -20,6 +20,7 @@ mod journals;
 mod kills;
 mod leaving;
 mod members;
+mod outages;
 mod pacing;
 mod placement;
 mod relay;
