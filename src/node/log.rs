@@ -9,7 +9,7 @@
 //! | `candidate.rs`, `lead.rs`, `proposal.rs` | what it proposes, and when it repeats that |
 //! | `meter.rs` | how long its proposals take to commit |
 //! | `serving.rs`, `requests.rs`, `shipments.rs` | the leader's shards, and their changes |
-//! | `directory.rs` | the logs of one node |
+//! | `directory.rs`, `signs.rs` | the logs of one node; the probes that their standbys share |
 //!
 //! # Roles
 //!
@@ -56,6 +56,7 @@ mod serving;
 mod setup;
 mod shared;
 mod shipments;
+mod signs;
 mod state;
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;
@@ -158,7 +159,8 @@ impl LogReplica {
     ///
     /// If a later claim displaces it, it stands by, and takes over again when that leader is
     /// silent. So for a log without elections, call this once on each node. A log at rest then gets
-    /// a small entry from each of them, once in the [patience](LogBuilder::patience).
+    /// a small entry from each of them, once in the [patience](LogBuilder::patience). Logs whose
+    /// leaders have the same name [share these](crate::manual::replication#idle-logs).
     pub fn elected(&self, name: u64) {
         self.0.elect(name);
     }
@@ -344,8 +346,13 @@ impl LogReplica {
     }
 
     /// Returns the name that the last leader has passed to [`elected`](Self::elected).
+    ///
+    /// A replica that stands by takes this for a caller, and checks that the leader of an
+    /// [idle log](crate::manual::replication#idle-logs) lives.
     #[must_use]
     pub fn leader(&self) -> Option<u64> {
+        let setup = &self.0.setup;
+        setup.node.logs.note_caller(setup.id);
         self.0.with(|replica, _| replica.state.leader)
     }
 

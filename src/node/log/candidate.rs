@@ -4,10 +4,18 @@
 //! it is not told that it was deposed, it *stands by*: it claims again only when the leader has
 //! left a probe unanswered. So two replicas that both believe in their election do not take turns,
 //! and the log is never left to one that has stopped.
+//!
+//! | a standby is | event | becomes |
+//! |---|---|---|
+//! | any | a claim, or a step with a change | quiet: it probes after the time for a commit |
+//! | any | a step that only answers a probe | resting: it probes as `signs.rs` says |
+//! | quiet, resting | a probe of any replica | probed: it claims after the time for a commit |
 
 use std::hash::{BuildHasher, RandomState};
 
-use super::entry::{Body, Claim};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::entry::{Action, Body, Claim};
 use super::error::LogError;
 use super::proposal::{Proposal, Repeated, Timer};
 use super::setup::Setup;
@@ -18,6 +26,9 @@ use crate::types::{Epoch, Timestamp};
 
 /// The wait for the answer to a probe doubles so many times at most.
 const MOST_DOUBLINGS: u64 = 6;
+/// Whatever other logs show, an idle log is probed after so many times the patience, or up to twice
+/// as many.
+const REST: u32 = 60;
 
 pub(super) struct Candidate {
     pub(super) name: u64,
@@ -33,6 +44,8 @@ enum Stage {
     TimedOut,
     /// It has applied no claim or step since then.
     Quiet(Timestamp),
+    /// The same, and the last step has shown that the leader lives and is idle.
+    Resting(Timestamp),
     /// It has applied a probe then, and no claim or step since.
     Probed(Timestamp),
 }
@@ -71,10 +84,13 @@ impl Candidate {
     }
 
     pub(super) fn stands_by(&self) -> bool {
-        matches!(self.stage, Stage::Quiet(_) | Stage::Probed(_))
+        matches!(
+            self.stage,
+            Stage::Quiet(_) | Stage::Resting(_) | Stage::Probed(_)
+        )
     }
 
-    /// When it applied the last claim or step, if it stands by and no probe has followed.
+    /// When it applied the last claim or step, if it stands by and the log is not idle.
     pub(super) fn quiet_since(&self) -> Option<Timestamp> {
         match self.stage {
             Stage::Quiet(since) => Some(since),
@@ -90,14 +106,18 @@ impl Candidate {
         }
     }
 
-    pub(super) fn note_step(&mut self, now: Timestamp) {
+    pub(super) fn note_step(&mut self, action: &Action<'_>, now: Timestamp) {
         if self.stands_by() {
-            self.note_claim(now);
+            self.pending = None;
+            self.stage = match action {
+                Action::Stay => Stage::Resting(now),
+                _ => Stage::Quiet(now),
+            };
         }
     }
 
     pub(super) fn note_probe(&mut self, now: Timestamp) {
-        if let Stage::Quiet(_) = self.stage {
+        if let Stage::Quiet(_) | Stage::Resting(_) = self.stage {
             self.stage = Stage::Probed(now);
             self.pending = None;
         }
@@ -123,6 +143,10 @@ impl Candidate {
                 let is_due = timer.has_passed(since, timer.commit_time());
                 return is_due.then_some(Body::Probe(state.tip));
             }
+            Stage::Resting(since) if !state.has_yielded => {
+                let is_due = self.ends_rest(setup, state, since, timer);
+                return is_due.then_some(Body::Probe(state.tip));
+            }
             Stage::Probed(since) if !state.has_yielded => {
                 // A takeover of many locks may take longer than the patience, on each replica.
                 let patience = timer.commit_time() * (1 << state.silent_leads.min(MOST_DOUBLINGS));
@@ -142,6 +166,16 @@ impl Candidate {
             spans,
             above,
         }))
+    }
+
+    /// Whether an idle log has to be probed now.
+    fn ends_rest(&self, setup: &Setup, state: &State, since: Timestamp, timer: &mut Timer) -> bool {
+        // Logs and standbys differ in this, so that their probes don't all come at once.
+        let spread = xxh3_64_with_seed(&self.name.to_le_bytes(), setup.id) % u64::from(REST);
+        let rest = timer.patience * (REST + spread as u32);
+        let logs = &setup.node.logs;
+        timer.has_passed(since, rest.max(timer.commit_time()))
+            || (state.leader).is_none_or(|leader| logs.wants_probe(leader, since, timer))
     }
 
     pub(super) fn check(&self, setup: &Setup, state: &State) -> Result<(), LogError> {

@@ -6,10 +6,12 @@
 use std::collections::BTreeMap;
 
 use super::error::LogError;
+use super::proposal::Timer;
+use super::signs::Signs;
 use super::state::State;
 use crate::routing::{Span, SpanMap};
 use crate::sync::Mutex;
-use crate::types::Epoch;
+use crate::types::{Epoch, Timestamp};
 
 /// No other lock is taken under this one.
 #[derive(Debug, Default)]
@@ -22,6 +24,7 @@ struct Logs {
     /// The spans that the replicas were built with, and the ids of their logs.
     given: SpanMap<u64>,
     owners: SpanMap<Owner>,
+    signs: Signs,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -54,6 +57,7 @@ impl Directory {
         let mut logs = self.0.lock();
         let removed = logs.leaders.remove(&log);
         debug_assert!(removed.is_some(), "a replica is removed once");
+        logs.signs.forget(log);
         for span in given {
             logs.given.remove(span);
         }
@@ -116,11 +120,34 @@ impl Directory {
         leaders
     }
 
-    /// The leader of the log that has the position.
+    /// The leader of the log that has the position, for a caller that looks for it.
     pub(in crate::node) fn leader_at(&self, position: &[u8]) -> Option<u64> {
-        let logs = self.0.lock();
-        let (_, owner) = logs.owners.find(position)?;
-        *logs.leaders.get(&owner.log)?
+        let mut logs = self.0.lock();
+        let log = logs.owners.find(position)?.1.log;
+        let leader = *logs.leaders.get(&log)?;
+        logs.signs.note_caller(log);
+        leader
+    }
+
+    /// Notes a call that has come to this node, which does not serve its position.
+    pub(in crate::node) fn note_stray_call(&self, position: &[u8]) {
+        self.leader_at(position);
+    }
+
+    /// Notes a caller that looks for the leader of that log.
+    pub(super) fn note_caller(&self, log: u64) {
+        self.0.lock().signs.note_caller(log);
+    }
+
+    /// Notes a step that a standby has applied.
+    pub(super) fn note_step(&self, log: u64, leader: u64, now: Timestamp) {
+        let Logs { signs, leaders, .. } = &mut *self.0.lock();
+        signs.note_step(log, leader, now, leaders);
+    }
+
+    /// Whether the standby of an idle log has to probe it now. Its last step came at `since`.
+    pub(super) fn wants_probe(&self, leader: u64, since: Timestamp, timer: &mut Timer) -> bool {
+        self.0.lock().signs.wants_probe(leader, since, timer)
     }
 }
 

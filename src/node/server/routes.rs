@@ -21,6 +21,9 @@ impl Server {
         if !is_expected || request.format == Format::First {
             reply.node = Some(engine.origin);
         }
+        if is_misrouted {
+            self.logs.note_stray_call(position);
+        }
         if !is_expected || is_misrouted {
             reply.routes = Some(Box::new(self.all_routes(position)));
         } else if request.asks_leader && !self.logs.is_empty() {

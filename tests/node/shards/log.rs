@@ -4,6 +4,7 @@ mod changes;
 mod costs;
 mod epochs;
 mod formats;
+mod idle;
 mod leads;
 mod mistakes;
 mod ranges;

@@ -234,7 +234,10 @@ impl Replica {
                     self.meter
                         .note_gap(setup, now.saturating_duration_since(since));
                 }
-                candidate.note_step(now);
+                candidate.note_step(&step.action, now);
+                if let Some(leader) = self.state.leader {
+                    setup.node.logs.note_step(setup.id, leader, now);
+                }
             }
             Role::Leader(lead) => {
                 lead.note_step(setup, &self.state, &step.action);
