@@ -66,8 +66,8 @@ use crossbeam_utils::CachePadded;
 use self::authority::{Authority, AuthorityHandler};
 use self::base::Base;
 use self::capacity::Capacity;
-pub(crate) use self::deadlock::Policy;
 use self::deadlock::{Detector, WaitHandler};
+pub(crate) use self::deadlock::{Policy, Rival};
 #[cfg(feature = "tokio")]
 pub(crate) use self::expiry::task;
 use self::expiry::{Alarms, ExpiryHandler, Timers};
@@ -86,7 +86,7 @@ use self::registry::Registry;
 use self::seam::{Seam, Shards};
 pub(crate) use self::seen::Seen;
 use self::session::{SessionHandler, Sessions};
-pub(crate) use self::spaces::{Gone, SpaceCore, SpaceRequest};
+pub(crate) use self::spaces::{Gone, Placement, SpaceCore, SpaceRequest};
 use self::spaces::{SpaceHandler, Spaces};
 use self::thread_state::{StateOwner, ThreadState};
 use self::ticks::Timeline;
@@ -144,6 +144,7 @@ impl<L: Layout> Deref for Engine<L> {
 
 /// The settings that an engine is built from.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Options {
     pub(crate) seed: HashSeed,
     pub(crate) time: Timeline,
@@ -153,6 +154,7 @@ pub(crate) struct Options {
     pub(crate) max_waiters: usize,
     pub(crate) deadlocks: Policy,
     pub(crate) introspection: bool,
+    pub(crate) tells_names: bool,
     pub(crate) keep_expired: bool,
     pub(crate) max_raise: u64,
     pub(crate) origin: Origin,
@@ -177,6 +179,7 @@ impl Options {
             max_waiters: usize::MAX,
             deadlocks: Policy::default(),
             introspection: false,
+            tells_names: false,
             keep_expired: false,
             max_raise: u64::MAX,
             origin: Origin::default(),
@@ -195,7 +198,8 @@ impl<L: Layout> Engine<L> {
         let table = Table::new(options.buckets, hasher)?.with_origin(options.origin)?;
         let table = table
             .with_routes(options.routes)
-            .with_names(options.introspection);
+            .with_names(options.introspection)
+            .telling_names(options.tells_names);
         let table = table.with_capacity_limit(options.max_leases.is_some());
         let role = match &*table.routes {
             _ if options.coordinates => observe::Role::Coordinator,

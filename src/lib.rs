@@ -154,8 +154,8 @@ pub use self::transaction::{
     TransactionLock,
 };
 pub use self::types::{
-    FencingToken, HashSeed, HolderId, Key, KeyHash, Loss, Mode, OwnerId, Prevention, RowKey,
-    Timestamp, ToKey, TokenError, Victim,
+    FencingToken, HashSeed, HolderId, Key, KeyHash, Loss, Mode, OwnerId, ParseHolderIdError,
+    Prevention, RowKey, Timestamp, ToKey, TokenError, Victim,
 };
 
 /// Private parts for the fuzz targets.
@@ -213,6 +213,7 @@ pub mod manual {
     #[cfg(any(feature = "network", not(doctest)))]
     page!(network, "../docs/network.md");
     page!(monitoring, "../docs/monitoring.md");
+    page!(inspection, "../docs/operations.md");
     page!(overload, "../docs/overload.md");
     page!(guarantees, "../docs/guarantees.md");
     page!(guide, "../docs/guide.md");

@@ -7,6 +7,7 @@
 //
 // The node
 //   builder       its options
+//   label         its name for operators
 //   shard         the handle for the keys of one span
 //   terms         its authority lease, and those of its shards
 //   served        the wait until a key is served
@@ -29,6 +30,8 @@
 //   adapters      transactions and sessions by id
 //   ends          the holders that have ended
 //   network       carries all these messages over TCP
+// Operators
+//   inspect       lists and ends the locks of all nodes
 // Replication
 //   journal       turns locks into deltas, deltas into images, and an image into an open shard
 //   log           `LogReplica`: a journal with a protocol that decides who leads
@@ -52,7 +55,9 @@ mod exported;
 mod forward;
 pub(crate) mod handler;
 pub(crate) mod holders;
+pub mod inspect;
 pub(crate) mod journal;
+mod label;
 mod log;
 mod message;
 mod moves;

@@ -11,7 +11,7 @@ mod timestamp;
 mod token;
 mod victim;
 
-pub use self::holder_id::HolderId;
+pub use self::holder_id::{HolderId, ParseHolderIdError};
 pub(crate) use self::interval::{Interval, Point};
 pub(crate) use self::key::{BucketHasher, MAX_SLOTS, sort_by_key};
 pub use self::key::{HashSeed, Key, KeyHash, RowKey, ToKey};

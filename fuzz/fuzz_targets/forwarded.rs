@@ -1,10 +1,11 @@
 //! The messages between nodes, with any changes and a correct checksum: an export with transactions
 //! and sessions, the calls that their guards forward, and the answers. Each is taken or refused
 //! with a reason, and a close leaves nothing behind. The same for a coordinator's requests and
-//! replies, in both formats.
+//! replies, in both formats, and for those of an inspection.
 //!
 //! Most inputs are changes of the messages of this version. An input that begins with an export of
-//! a release is that export and further messages, each behind its length as a `u32`.
+//! a release is that export and further messages, each behind its length as a `u32`. One that
+//! begins with `IN` has changes of an inspection.
 //!
 //! `RUSTC_BOOTSTRAP=1 cargo fuzz run forwarded -- -max_total_time=60`
 
@@ -16,6 +17,7 @@ use std::time::Duration;
 use arbitrary::{Arbitrary, Unstructured};
 use libfuzzer_sys::fuzz_target;
 use siphasher::sip::SipHasher24;
+use tenure::node::inspect::Cursor;
 use tenure::node::{Export, Routing, Span};
 use tenure::{HolderId, LockManager, ManualClock, Mode, Node};
 
@@ -23,10 +25,13 @@ use self::released::Setup;
 
 #[path = "../../tests/node/coordinator/exchange.rs"]
 mod exchange;
+#[path = "../../tests/inspect/exchange.rs"]
+mod inspection;
 #[path = "../../tests/node/coordinator/messages.rs"]
 mod messages;
 mod released;
 
+const INSPECTION: &[u8] = b"IN";
 const CHECKSUM_BYTES: usize = 8;
 const TTL: Duration = Duration::from_secs(1);
 const LONG_NAME: &str = "a name of forty bytes, which has a hash.";
@@ -61,6 +66,8 @@ fn change(mut bytes: Vec<u8>, changes: Option<Changes>) -> Vec<u8> {
 fuzz_target!(|bytes: &[u8]| {
     if let Some(setup) = bytes.get(size_of::<u32>()..).and_then(Setup::released) {
         receive(setup, bytes);
+    } else if let Some(rest) = bytes.strip_prefix(INSPECTION) {
+        inspect(rest);
     } else if let Ok(input) = Input::arbitrary_take_rest(Unstructured::new(bytes)) {
         exchange(input);
     }
@@ -153,6 +160,29 @@ fn exchange(input: Input) {
         new.close(shard.span).unwrap();
     }
     assert!(old.is_empty() && new.is_empty());
+}
+
+/// Changes the messages of an inspection behind their fingerprints, also in their lengths.
+fn inspect(bytes: &[u8]) {
+    const HEAD: usize = 28;
+    let text = String::from_utf8_lossy(bytes);
+    if let Ok(cursor) = text.parse::<Cursor>() {
+        assert_eq!(cursor.to_string(), text.to_lowercase());
+    }
+    if let Ok(id) = text.parse::<HolderId>() {
+        assert_eq!(id.to_string().parse(), Ok(id));
+    }
+    let input = <(bool, Vec<Changes>)>::arbitrary_take_rest(Unstructured::new(bytes));
+    let (has_ranges, changes) = input.unwrap_or_default();
+    let mut changes = changes.into_iter();
+    inspection::run(has_ranges, |message| {
+        for (at, new) in changes.next().into_iter().flatten() {
+            let length = message.len() - CHECKSUM_BYTES;
+            let start = HEAD + usize::from(at & 0xfff) % (length - HEAD + 1);
+            message.splice(start..length.min(start + usize::from(at >> 12)), new);
+        }
+        inspection::reseal(message);
+    });
 }
 
 /// Changes whole messages, or only their contents. The length of a content may change too.

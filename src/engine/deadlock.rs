@@ -40,7 +40,7 @@ mod victim;
 
 use std::collections::VecDeque;
 
-pub(crate) use self::edges::Obstacle;
+pub(crate) use self::edges::{Obstacle, Rival};
 use self::owners::Owners;
 use self::search::{Found, Search};
 pub(crate) use self::victim::{Candidate, choose, choose_to_pass};
@@ -50,7 +50,7 @@ use crate::queue::{Entered, Request, WaitPolicy, Waiter, Work};
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, MODELLED, Mutex};
 use crate::table::Layout;
-use crate::types::{Key, OwnerId, Prevention, Token, Victim};
+use crate::types::{Key, OwnerId, Prevention, Timestamp, Token, Victim};
 
 /// Number of cycles that are kept for inspection.
 const KEPT: usize = 16;
@@ -77,7 +77,16 @@ pub(crate) struct Detector {
     policy: Policy,
     owners: Mutex<Owners>,
     confirming: Mutex<()>,
-    found: Mutex<VecDeque<Cycle>>,
+    found: Mutex<VecDeque<Kept>>,
+}
+
+/// A cycle that is kept for inspection.
+#[derive(Clone, Debug)]
+pub(crate) struct Kept {
+    pub(crate) cycle: Cycle,
+    pub(crate) found: Timestamp,
+    /// The number of those before it.
+    pub(crate) number: u64,
 }
 
 /// A lease or a waiter that blocks a waiter.
@@ -219,16 +228,26 @@ impl Detector {
     }
 
     /// Keeps a cycle for inspection.
-    pub(super) fn keep(&self, cycle: &Cycle) {
+    pub(super) fn keep(&self, cycle: &Cycle, now: Timestamp) {
         let mut found = self.found.lock();
+        let number = found.back().map_or(0, |last| last.number + 1);
         if found.len() == KEPT {
             found.pop_front();
         }
-        found.push_back(cycle.clone());
+        found.push_back(Kept {
+            cycle: cycle.clone(),
+            found: now,
+            number,
+        });
     }
 
     /// The last cycles, the oldest first.
     pub(crate) fn last(&self) -> Vec<Cycle> {
+        self.kept().into_iter().map(|kept| kept.cycle).collect()
+    }
+
+    /// The same, with their times.
+    pub(crate) fn kept(&self) -> Vec<Kept> {
         self.found.lock().iter().cloned().collect()
     }
 }
@@ -442,7 +461,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     }
 
     pub(crate) fn count_deadlock(self, cycle: &Cycle) {
-        self.engine.detector.keep(cycle);
+        self.engine.detector.keep(cycle, self.engine.time.now());
         report::deliver(vec![self.engine.metrics.deadlock(cycle)]);
     }
 

@@ -202,6 +202,15 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         })
     }
 
+    /// Ends one lease of a key, with all its entries. False if it was over.
+    #[cold]
+    pub(crate) fn revoke_one(self, name: &Name) -> bool {
+        self.engine.with_cold(self.engine.time.now(), |thread| {
+            let mut locked = self.engine.queues().lock(thread, name.key, name.hash);
+            locked.revoke_token(name.token)
+        })
+    }
+
     /// The live lease of the key; if there are several, the one that lasts longest. Ends leases
     /// that are over.
     #[inline(never)]

@@ -12,6 +12,7 @@
 //!
 //! A fast path that is under way while the first observer comes may emit no event.
 
+mod details;
 mod events;
 pub(crate) mod metrics;
 mod scan;

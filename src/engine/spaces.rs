@@ -18,6 +18,7 @@
 //! | `waits.rs` | the queries of deadlock detection |
 
 mod grant;
+mod listed;
 mod locks;
 mod notes;
 mod regions;
@@ -32,6 +33,7 @@ use std::task::Waker;
 use foldhash::fast::RandomState;
 
 pub(crate) use self::grant::SpaceRequest;
+pub(crate) use self::listed::Placement;
 pub(crate) use self::locks::Gone;
 use self::regions::{RegionIndex, Regions};
 use super::hooks::PartHooks;

@@ -112,7 +112,7 @@ impl LockManager {
         if self.engine.shards().wants_names() {
             for asked in given {
                 let key = asked.to_key(seed);
-                if let Some(name) = self.engine.shards().name_of(key, &asked) {
+                if let Some(name) = self.engine.shards().name_to_keep(key, &asked) {
                     names.push((key, name));
                 }
                 keys.push((key, FencingToken::MIN));

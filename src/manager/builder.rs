@@ -90,6 +90,8 @@ pub struct Builder {
     /// The shards of a node.
     routes: Option<Routes>,
     pub(crate) coordinates: bool,
+    /// Its coordinator sends the names of keys along.
+    pub(crate) tells_names: bool,
 }
 
 impl Default for Builder {
@@ -122,6 +124,7 @@ impl Default for Builder {
             key_seed: None,
             routes: None,
             coordinates: false,
+            tells_names: false,
         }
     }
 }
@@ -588,6 +591,7 @@ impl Builder {
             max_waiters: self.max_waiters,
             deadlocks: self.deadlocks,
             introspection: self.introspection,
+            tells_names: self.tells_names,
             keep_expired: self.keep_expired,
             max_raise: self.max_raise,
             origin: self.origin,

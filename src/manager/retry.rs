@@ -72,7 +72,7 @@ impl LockManager {
     fn pinned(&self, named: impl ToKey) -> (NamedKey, Option<crate::table::Pin>) {
         let key = self.key(&named);
         let shards = self.engine.shards();
-        let name = if shards.wants_name_of(key) {
+        let name = if shards.wants_name_of(key) || shards.tells_name_of(key) {
             named.name()
         } else {
             None

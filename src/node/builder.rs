@@ -2,20 +2,13 @@
 
 use std::time::Duration;
 
+use super::label::{LONGEST_LABEL, default_label};
 use super::server::Server;
 use super::{Node, Routing, seam};
 use crate::error::BuildError;
 use crate::manager::Builder;
 use crate::routing::{EPOCH_BITS, Routes};
 use crate::types::{HashSeed, KeyHash};
-
-/// The most bytes of a node's label.
-pub(super) const LONGEST_LABEL: usize = 128;
-
-/// The label of a node that was given none.
-pub(super) fn default_label(origin: u64) -> String {
-    format!("{:08x}", origin >> 32)
-}
 
 /// The options of a [`Node`], made by [`Node::builder`].
 ///
@@ -45,6 +38,7 @@ pub struct NodeBuilder {
     has_shard_terms: bool,
     indexes_shards: bool,
     coordinates: bool,
+    key_names: Option<bool>,
     tokio_time: bool,
     max_wait: Duration,
     max_pending_requests: usize,
@@ -64,6 +58,7 @@ impl NodeBuilder {
             has_shard_terms: false,
             indexes_shards: false,
             coordinates: false,
+            key_names: None,
             tokio_time: false,
             max_wait: Duration::from_secs(60),
             max_pending_requests: 1 << 18,
@@ -85,7 +80,9 @@ impl NodeBuilder {
     /// Gives the node a name for operators, such as that of its host or its service. Default: eight
     /// hexadecimal digits, which differ from one start to the next.
     ///
-    /// Labels need not be unique, and no call is routed by one. A label is cut to 128 bytes.
+    /// [Lists](Node::inspect) show it for the locks that the node serves or has asked for. So a
+    /// coordinator sends it with each request. Labels need not be unique, and no call is routed by
+    /// one. A label is cut to 128 bytes.
     ///
     /// ```
     /// use tenure::node::{Node, Routing};
@@ -227,6 +224,20 @@ impl NodeBuilder {
         self
     }
 
+    /// Sets whether the node keeps the names of the keys that coordinators lock on it, so that
+    /// [lists](Node::inspect) show no hashes. Default: only if it is a member of a
+    /// [cluster](super::cluster), listens on the network, or has
+    /// [`introspection`](Builder::introspection).
+    ///
+    /// A coordinator sends the first 160 bytes of each name that its key does not have, unless it
+    /// has found that no node keeps them. With `false`, it never sends any: set that if they are
+    /// secret. [`Routing::Ranges`] and the node's own `introspection` use names in any case. The
+    /// manual has [the cost](crate::manual::inspection#costs).
+    pub fn key_names(mut self, keeps: bool) -> Self {
+        self.key_names = Some(keeps);
+        self
+    }
+
     /// Sets for how long a request of a [coordinating](Self::coordinating) node waits for its
     /// locks, on the node's clock. Default: a minute. `Duration::MAX` sets no limit.
     ///
@@ -303,20 +314,22 @@ impl NodeBuilder {
         routes.has_spare_epochs = self.has_spare_epochs;
         let terms = (self.has_term, self.has_shard_terms);
         self.locks.coordinates = self.coordinates;
+        self.locks.tells_names = self.coordinates && self.key_names != Some(false);
         self.locks.tokio_time |= self.tokio_time;
         let locks = self.locks.build_for_node(seed, routes, terms)?;
         let fingerprint = seed.derive(&identity.concat()).get();
         let logs = std::sync::Arc::default();
         let origin = locks.engine().origin;
+        let given = self.label.clone();
         let label = self.label.unwrap_or_else(|| default_label(origin));
         let holders = seam::attach(locks.engine(), &label);
-        Ok(Node {
+        let node = Node {
             server: Server::attach(
                 locks.engine(),
                 &holders,
                 &logs,
-                self.routing,
-                fingerprint,
+                (self.routing, fingerprint),
+                given,
                 self.max_wait,
                 self.max_pending_requests,
             ),
@@ -330,6 +343,10 @@ impl NodeBuilder {
             name: self.cluster.into(),
             label: label.into(),
             is_managed: false,
-        })
+        };
+        if let Some(keeps) = self.key_names {
+            node.keep_names(keeps);
+        }
+        Ok(node)
     }
 }

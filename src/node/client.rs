@@ -104,6 +104,8 @@ use crate::engine::seam::coordination::Place;
 use crate::engine::ticks::nanos;
 use crate::node::telemetry::Telemetry;
 use crate::node::wire::Request;
+use crate::queue::SessionCore;
+use crate::routing::Span;
 use crate::sync::{Arc, AtomicBool, Mutex};
 use crate::types::{Timestamp, Victim};
 
@@ -125,6 +127,9 @@ pub(crate) trait Host: Send + Sync {
 
     /// Hands a request to the courier, for the node that serves the place. False without a courier.
     fn send(&self, place: Place, leader: Option<u64>, request: &Request<'_>) -> bool;
+
+    /// Ends a session of this node uncleanly, as if it had expired.
+    fn fail_session(&self, session: &Arc<SessionCore>);
 
     /// Drops the requests that wait on this node.
     fn close(&self);
@@ -204,6 +209,11 @@ impl Coordinator {
 
     pub(crate) fn now(&self) -> Timestamp {
         self.host.now()
+    }
+
+    /// The spans that replies have named, each with the origin of its node.
+    pub(crate) fn known_places(&self) -> Vec<(Span, u64)> {
+        self.routes.lock().nodes.to_vec()
     }
 
     /// How long a caller waits for an answer.

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::message::{self, Message};
 use super::outbox::{Courier, Parcel};
-use super::wire::{Serve, format};
-use super::{Node, Routing, ShardError, Span};
+use super::wire::{Reply, Serve, format};
+use super::{Node, Routing, ShardError, Span, inspect};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Place;
 use crate::sync::Arc;
@@ -127,7 +127,7 @@ impl Sender {
         let mut is_request = false;
         match engine.upgrade() {
             Some(engine) => {
-                _ = dispatch(&engine, *fingerprint, *routing, bytes, &mut |_| {
+                _ = dispatch(&engine, None, *fingerprint, *routing, bytes, &mut |_| {
                     is_request = true;
                 })?;
             }
@@ -249,6 +249,7 @@ impl Node {
         let mut reply = None;
         let answer = dispatch(
             engine,
+            Some(self),
             self.fingerprint,
             self.routing,
             bytes,
@@ -283,13 +284,20 @@ impl Node {
         let fingerprint = self.fingerprint;
         let engine = self.locks.engine();
         let mut reply = Some(reply);
-        let answer = dispatch(engine, fingerprint, self.routing, bytes, &mut |request| {
-            if let Some(reply) = reply.take() {
-                self.server.receive(engine, request, move |server, answer| {
-                    reply(format::write_reply(server.fingerprint, answer));
-                });
-            }
-        })?;
+        let answer = dispatch(
+            engine,
+            Some(self),
+            fingerprint,
+            self.routing,
+            bytes,
+            &mut |request| {
+                if let Some(reply) = reply.take() {
+                    self.server.receive(engine, request, move |server, answer| {
+                        reply(format::write_reply(server.fingerprint, answer));
+                    });
+                }
+            },
+        )?;
         if let Some(answer) = answer
             && let Some(reply) = reply
         {
@@ -315,21 +323,29 @@ impl Node {
     }
 }
 
-/// Takes a message. A coordinator's request goes to `serve`. Returns the answer to a guard's call.
+/// Takes a message. A coordinator's request goes to `serve`. Returns the answer to a guard's call,
+/// or that of the `node` to an inspection.
 fn dispatch(
     engine: &Engine,
+    node: Option<&Node>,
     fingerprint: u128,
     routing: Routing,
     bytes: &[u8],
     serve: Serve<'_>,
 ) -> Result<Option<Vec<u8>>, ShardError> {
-    let take = |reply| {
+    let take = |reply: Reply| {
+        if let (Some(_), Some(routes)) = (reply.node, &reply.routes) {
+            engine.table.note_wish_for_names(routes.wants_names);
+        }
         if let Some(coordinator) = engine.any_coordinator() {
             coordinator.receive(reply);
         }
     };
     if format::read(fingerprint, routing, bytes, serve, &take)? {
         return Ok(None);
+    }
+    if inspect::is_message(bytes) {
+        return inspect::receive(engine, node, (fingerprint, routing), bytes);
     }
     let outbox = engine.outbox();
     Ok(match message::read(fingerprint, bytes)? {

@@ -19,6 +19,7 @@
 //! | `bonds.rs` | the leases that belong to a set, or to a session that has moved |
 //! | `moves.rs` | export and import; locks that come from a guard, or go to one |
 //! | `cut.rs` | the changes for a journal |
+//! | `operators.rs` | the locks in an operator's lists; the end that one asks for |
 //! | `seam.rs` | the calls of the engine |
 //!
 //! # Invariants
@@ -58,6 +59,7 @@ mod ended;
 mod evaluate;
 mod leases;
 mod moves;
+mod operators;
 mod pieces;
 mod queueing;
 mod receipts;
@@ -87,6 +89,7 @@ use self::book::State;
 pub(super) use self::call::Address;
 use self::ended::Ended;
 pub(super) use self::leases::{Change, Failure, Sighting, sight};
+pub(super) use self::operators::Recorded;
 pub(super) use self::queueing::Queueing;
 pub(super) use self::request::{Asked, Pending, Progress, Target};
 pub(super) use self::verdicts::{Piece, Shards};

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::client::Coordinator;
 use super::holders::Holders;
+use super::inspect::Inspections;
 use super::journal::note_range;
 use super::moves::Moves;
 use super::outbox::Outbox;
@@ -33,6 +34,9 @@ pub(super) struct NodeState {
     pub(super) outbox: Outbox,
     pub(super) awaiting: Awaiting,
     pub(super) holders: Arc<Holders>,
+    pub(super) inspections: Inspections,
+    /// Whether the records keep the names that coordinators tell. Unset means no.
+    pub(super) keeps_names: OnceLock<bool>,
     /// Each node has one, for the requests that it serves.
     pub(super) coordinator: OnceLock<Arc<Coordinator>>,
     pub(super) telemetry: Telemetry,
@@ -46,6 +50,8 @@ pub(crate) fn attach(engine: &Engine, label: &str) -> Arc<Holders> {
         outbox: Outbox::default(),
         awaiting: Awaiting::default(),
         holders: Arc::clone(&holders),
+        inspections: Inspections::default(),
+        keeps_names: OnceLock::new(),
         coordinator: OnceLock::new(),
         telemetry: Telemetry::new(engine, label),
     };
@@ -62,6 +68,11 @@ impl Engine {
             .host()
             .and_then(|host| (host as &dyn Any).downcast_ref());
         state.expect("the builder of a node attaches its state")
+    }
+
+    #[inline(never)]
+    pub(super) fn keeps_told_names(&self) -> bool {
+        self.node_state().keeps_names.get() == Some(&true)
     }
 
     /// The coordinator, whether this node's own guards use it or not.

@@ -16,6 +16,7 @@
 //! | `gatherings.rs` | the order of waiters that come back after a move |
 //! | `placeholders.rs` | the places of ranges that wait across shards |
 //! | `proofs.rs` | the flushes that show waiters that this node still leads |
+//! | `names.rs` | the labels of clients, and the names of keys in deadlocks |
 //! | `graph.rs`, `probes.rs` | answers to a search for deadlocks; to that of release 0.3.0 |
 
 mod draft;
@@ -26,6 +27,7 @@ mod graph;
 mod jobs;
 mod leases;
 mod limit;
+mod names;
 mod placeholders;
 mod probes;
 mod proofs;
@@ -42,6 +44,7 @@ use std::time::Duration;
 
 use self::gatherings::Gatherings;
 use self::jobs::Jobs;
+use self::names::Names;
 use self::placeholders::Placeholders;
 use self::probes::Probes;
 use self::proofs::Proofs;
@@ -51,12 +54,13 @@ use super::client::{Coordinator, Host, Stamps};
 use super::holders::Holders;
 use super::log::Directory;
 use super::outbox::Parcel;
-use super::wire::{Reply, Request, format};
+use super::wire::{Reply, Request, RequestId, format};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Place;
+use crate::queue::SessionCore;
 use crate::sync::wake::{catch_panic, run_unless_postponed};
 use crate::sync::{Arc, Mutex};
-use crate::types::{Nanos, Timestamp, Victim};
+use crate::types::{HolderId, Key, Nanos, Timestamp, Victim};
 
 /// See the head of this file.
 pub(super) struct Server {
@@ -65,6 +69,9 @@ pub(super) struct Server {
     logs: Arc<Directory>,
     routing: Routing,
     pub(super) fingerprint: u128,
+    /// The label of this node, unless that is the default.
+    label: Option<String>,
+    names: Mutex<Names>,
     jobs: Jobs,
     probes: Mutex<Probes>,
     waits: Mutex<Waits>,
@@ -80,8 +87,8 @@ impl Server {
         engine: &Engine,
         holders: &Arc<Holders>,
         logs: &Arc<Directory>,
-        routing: Routing,
-        fingerprint: u128,
+        (routing, fingerprint): (Routing, u128),
+        label: Option<String>,
         max_wait: Duration,
         max_jobs: usize,
     ) -> Arc<Self> {
@@ -95,6 +102,8 @@ impl Server {
             logs: Arc::clone(logs),
             routing,
             fingerprint,
+            names: Mutex::new(Names::new(engine.origin, label.as_deref())),
+            label,
             jobs: Jobs::new(max_jobs),
             probes: Mutex::default(),
             waits: Mutex::default(),
@@ -118,6 +127,29 @@ impl Server {
         let is_first = engine.node_state().coordinator.set(coordinator).is_ok();
         debug_assert!(is_first, "a node has one coordinator");
         server
+    }
+
+    /// Notes the label of the request's coordinator at their first contact, and now and then
+    /// afterwards, so that it is not forgotten.
+    #[inline]
+    fn note_client(&self, engine: &Engine, request: &Request<'_>) {
+        let RequestId { origin, call, .. } = request.id;
+        if request.expected != Some(engine.origin)
+            || call.is_multiple_of(61)
+            || request.op.renewal().is_some()
+        {
+            self.names.lock().note_client(origin, request.label);
+        }
+    }
+
+    /// The label of the coordinator that has made the id, if this node has heard of that.
+    pub(super) fn client_of(&self, id: HolderId) -> Option<String> {
+        self.names.lock().client_of(id)
+    }
+
+    /// The name of a key for which a holder of other locks has waited lately.
+    pub(super) fn awaited_name(&self, key: Key) -> Option<Arc<[u8]>> {
+        self.names.lock().awaited(key)
     }
 }
 
@@ -172,10 +204,17 @@ impl Host for Arc<Server> {
         else {
             return false;
         };
-        let bytes = format::write_request(self.fingerprint, self.routing, request);
+        let label = self.label.as_deref();
+        let bytes = format::write_request(self.fingerprint, self.routing, request, label);
         let parcel = Parcel::Request(place, leader, bytes);
         run_unless_postponed(move || catch_panic(|| (courier.send)(parcel)));
         true
+    }
+
+    fn fail_session(&self, session: &Arc<SessionCore>) {
+        if let Some(engine) = self.engine.upgrade() {
+            engine.sessions().end(session, true);
+        }
     }
 
     fn close(&self) {

@@ -275,6 +275,8 @@ pub(crate) struct Request<'r> {
     pub(crate) asks_leader: bool,
     /// It is not the first copy. Format 1 does not say.
     pub(crate) is_repeat: bool,
+    /// In a request that was read in format 2: the label of its sender, unless that is the default.
+    pub(crate) label: Option<&'r str>,
     pub(crate) op: &'r Op,
     /// Only a request for one holder has these.
     pub(crate) earlier: Option<&'r Earlier>,
@@ -327,6 +329,8 @@ pub(crate) struct Routes {
     pub(crate) serves: Vec<Span>,
     /// Some spans with the leaders of their logs, as far as that node knows.
     pub(crate) leaders: Vec<(Span, u64)>,
+    /// It keeps the names of keys. Only a reply in format 2 that names its node says so.
+    pub(crate) wants_names: bool,
 }
 
 impl Reply {

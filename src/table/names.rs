@@ -34,6 +34,7 @@ mod labels;
 
 use std::any::Any;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
 
 use self::labels::{Buffer, Labels, Stored};
 use super::array::Array;
@@ -62,6 +63,27 @@ pub(super) struct Names<L: Layout> {
     /// Each cell has a label, for introspection. Otherwise only those of the keys that need a name
     /// to be routed have one.
     is_for_all: bool,
+    /// Whether the node's coordinator tells names, from [`UNASKED`] on. It publishes nothing.
+    telling: AtomicU8,
+}
+
+/// The node has no coordinator, or that keeps its names to itself.
+const NEVER: u8 = 0;
+/// No node that has answered keeps names.
+const UNWANTED: u8 = 1;
+/// No node has answered yet. So the first locks have their names too.
+const UNASKED: u8 = 2;
+const WANTED: u8 = 3;
+
+impl<L: Layout> Names<L> {
+    fn new(is_for_all: bool) -> Box<Self> {
+        Box::new(Self {
+            labels: Labels::new(),
+            pins: Pins::new(),
+            is_for_all,
+            telling: AtomicU8::new(NEVER),
+        })
+    }
 }
 
 impl<L: Layout> Table<L> {
@@ -69,14 +91,44 @@ impl<L: Layout> Table<L> {
     /// the table yet.
     pub(crate) fn with_names(mut self, introspection: bool) -> Self {
         let is_needed = introspection || self.routes.as_ref().is_some_and(Routes::has_ranges);
-        *self.names = is_needed.then(|| {
-            Box::new(Names {
-                labels: Labels::new(),
-                pins: Pins::new(),
-                is_for_all: introspection,
-            })
-        });
+        *self.names = is_needed.then(|| Names::new(introspection));
         self
+    }
+
+    /// Lets a coordinator tell names that no cell keeps. No thread has seen the table yet.
+    pub(crate) fn telling_names(mut self, tells: bool) -> Self {
+        if tells {
+            let names = self.names.get_or_insert_with(|| Names::new(false));
+            *names.telling.get_mut() = UNASKED;
+        }
+        self
+    }
+
+    /// Whether the coordinator tells the name of that key to its node, for operators.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn tells_name_of(&self, key: Key) -> bool {
+        let tells = |names: &Names<L>| names.telling.load(Ordering::Relaxed) >= UNASKED;
+        self.names.as_deref().is_some_and(tells) && key.hides_name()
+    }
+
+    /// Notes whether a node keeps such names. One that does decides for good.
+    pub(crate) fn note_wish_for_names(&self, is_wanted: bool) {
+        if let Some(names) = self.names.as_deref() {
+            let new = if is_wanted { WANTED } else { UNWANTED };
+            let change = |old| matches!(old, UNASKED | UNWANTED).then_some(new);
+            let _ = (names.telling).fetch_update(Ordering::Relaxed, Ordering::Relaxed, change);
+        }
+    }
+
+    /// Keeps a name for the coordinator, as long as the result lives.
+    pub(crate) fn pin_to_tell(&self, key: Key, name: &[u8]) -> Option<Pin> {
+        Some(self.pin_copy(&self.names.as_deref()?.pins, key, name))
+    }
+
+    /// The name that is [kept](Self::pin_to_tell) for the coordinator.
+    pub(crate) fn name_to_tell(&self, key: Key) -> Option<Arc<[u8]>> {
+        let names = self.names.as_deref().filter(|_| self.tells_name_of(key))?;
+        Some(names.pins.get(key)?.bytes)
     }
 
     /// The routes of a node, for keys of any kind.

@@ -1,6 +1,7 @@
 //! The name of a transaction or a session in a cluster.
 
 use std::fmt;
+use std::str::FromStr;
 
 use super::OwnerId;
 
@@ -17,6 +18,7 @@ use super::OwnerId;
 /// let id = HolderId::new(7, 1_700_000_000_123);
 /// assert_eq!((id.owner(), id.number()), (OwnerId(7), 1_700_000_000_123));
 /// assert_eq!(id.to_string(), "7/1700000000123");
+/// assert_eq!("7/1700000000123".parse(), Ok(id));
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
@@ -50,3 +52,31 @@ impl fmt::Display for HolderId {
         write!(f, "{}/{}", self.owner, self.number)
     }
 }
+
+/// Parses the form in which an id prints.
+impl FromStr for HolderId {
+    type Err = ParseHolderIdError;
+
+    fn from_str(text: &str) -> Result<Self, ParseHolderIdError> {
+        let number = |digits: &str| {
+            let is_plain = digits.bytes().all(|byte| byte.is_ascii_digit());
+            digits.parse::<u64>().ok().filter(|_| is_plain)
+        };
+        let parts = text.split_once('/');
+        let id = parts.and_then(|(owner, own)| Some(Self::new(number(owner)?, number(own)?)));
+        id.ok_or(ParseHolderIdError)
+    }
+}
+
+/// The text is not that of a [`HolderId`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ParseHolderIdError;
+
+impl fmt::Display for ParseHolderIdError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an id is an owner and a number with a slash between them, such as 7/1700")
+    }
+}
+
+impl std::error::Error for ParseHolderIdError {}

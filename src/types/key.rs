@@ -127,6 +127,20 @@ impl Key {
         Self(TAG_PARTS | seed.hash(bytes) & ((1 << TAG_SHIFT) - 1))
     }
 
+    /// The bytes of a string that is stored as it is.
+    pub(crate) fn short_name(self) -> Option<Vec<u8>> {
+        let is_string = self.0 >> TAG_SHIFT >> 4 == TAG_BYTES >> TAG_SHIFT >> 4;
+        self.exact_bytes(&mut [0; 16])
+            .filter(|_| is_string)
+            .map(<[u8]>::to_vec)
+    }
+
+    /// Whether it may be a hash of its name: of a long string, of several parts, or in a slot.
+    #[inline]
+    pub(crate) fn hides_name(self) -> bool {
+        matches!(self.0 >> TAG_SHIFT, 0x05 | 0x06 | 0x80..)
+    }
+
     /// The name that the key came from, if it can be recovered.
     fn decode(self, buffer: &mut [u8; 16]) -> Decoded<'_> {
         let low = self.0 as u64;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Blocker, BlockerQuery, FEW_LOCKS, WaitHandler, cycle_of};
-use crate::queue::{FIRST_NUMBER, HolderCache, TransactionCore, Waiter};
+use crate::queue::{FIRST_NUMBER, HolderCache, LockName, TransactionCore, Waiter};
 use crate::snapshot::WaitEdge;
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
@@ -19,14 +19,38 @@ pub(crate) struct Obstacle {
     pub(crate) may_pass: bool,
 }
 
+/// A lock that excludes a waiter, or a waiter right before it.
+pub(crate) enum Rival {
+    Lock(LockName),
+    Waiter(Arc<Waiter>),
+}
+
 impl<L: Layout> WaitHandler<'_, L> {
+    /// All waiters, in any order.
+    pub(crate) fn all(self) -> Vec<Arc<Waiter>> {
+        let _postponed = postpone();
+        let mut waiters = vec![];
+        self.engine.queues().all_waiters(&mut waiters);
+        self.engine.spaces().all_waiters(&mut waiters);
+        waiters
+    }
+
+    /// The rivals of a waiter, but not many more than `most`.
+    pub(crate) fn in_the_way_of(self, waiter: &Arc<Waiter>, most: usize) -> Vec<Rival> {
+        let _postponed = postpone();
+        let blockers = self.blockers(waiter, BlockerQuery::Edges, most);
+        let rival = |blocker| match blocker {
+            Blocker::Lease { key, token, .. } => Rival::Lock((key, token)),
+            Blocker::Waiter(ahead) => Rival::Waiter(ahead),
+        };
+        blockers.into_iter().flatten().map(rival).collect()
+    }
+
     /// The edges of all waiters, in the order of their arrival.
     pub(crate) fn edges(self) -> Vec<WaitEdge> {
         let _postponed = postpone();
-        let mut waiters = vec![];
+        let mut waiters = self.all();
         let mut edges = vec![];
-        self.engine.queues().all_waiters(&mut waiters);
-        self.engine.spaces().all_waiters(&mut waiters);
         waiters.sort_by_key(|waiter| waiter.number());
         let now = self.engine.time.now();
         for waiter in &waiters {

@@ -207,6 +207,19 @@ impl<L: Layout> LockedKey<'_, L> {
         seen
     }
 
+    /// Revokes the lease with that token. False if there is none.
+    pub(in crate::engine) fn revoke_token(&mut self, token: Token) -> bool {
+        self.serve();
+        if !self.has_queue() && !self.stripe.is_closed() {
+            self.mark();
+        }
+        let mut leases = self.list_leases().into_iter();
+        let lease = leases.find(|lease| lease.contents.token == token);
+        let was_live = lease.is_some_and(|lease| self.revoke_one(&lease.contents));
+        self.serve();
+        was_live
+    }
+
     /// Revokes all leases of the key, and returns them. The caller serves the queue before and
     /// afterwards.
     pub(super) fn end_all(&mut self) -> Vec<Seen> {

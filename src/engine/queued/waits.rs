@@ -180,7 +180,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         let cycle = Box::new(Cycle {
             waits: waits.collect(),
         });
-        self.base.detector.keep(&cycle);
+        self.base.detector.keep(&cycle, self.base.time.now());
         self.thread.reports.push(self.base.metrics.deadlock(&cycle));
         AcquireError::Deadlock { cycle }
     }

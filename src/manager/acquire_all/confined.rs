@@ -38,7 +38,11 @@ impl<'m> AcquireAll<'m> {
         coordinated::check(engine, self.ttl, Mode::Exclusive)?;
         let mut targets = Vec::with_capacity(self.keys.len());
         for &(key, _) in &self.keys {
-            targets.push(coordinated::target(engine, key, table::Given::Pinned)?);
+            let told = engine.table.name_to_tell(key);
+            let given = told
+                .as_deref()
+                .map_or(table::Given::Pinned, table::Given::Bytes);
+            targets.push(coordinated::target(engine, key, given)?);
         }
         Ok(targets)
     }

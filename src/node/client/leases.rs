@@ -79,6 +79,13 @@ impl Coordinator {
                 tokens = kept.map_err(Into::into).and(tokens);
             }
             match tokens {
+                // An operator has ended the session on that shard.
+                Err(AcquireError::Aborted { by: None }) if request.session.is_some() => {
+                    if let Some(session) = &request.session {
+                        self.fail_session(session);
+                    }
+                    return Err(AcquireError::SessionOver);
+                }
                 _ if holder.is_session_over() => return Err(AcquireError::SessionOver),
                 // The node's part of the session has expired before a heartbeat has found it.
                 Err(AcquireError::Lapsed { .. } | AcquireError::SessionOver) => {}

@@ -63,6 +63,10 @@ impl Names {
         Some(self.0.find(position)?.1)
     }
 
+    pub(super) fn to_vec(&self) -> Vec<(Span, u64)> {
+        self.0.iter().cloned().collect()
+    }
+
     /// Notes that the node does not serve the position.
     pub(super) fn forget(&mut self, position: &[u8], node: u64) {
         if let Some((span, _)) = self

@@ -23,7 +23,7 @@ use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::{
     Answer, Confirmation, Confirmed, Detail, Place, SessionOp, Target,
 };
-use crate::error::TransactionError;
+use crate::error::{AcquireError, TransactionError};
 use crate::node::wire::leases::{InSession, LeaseOp};
 use crate::node::wire::{Digest, Found, Item, Op};
 use crate::queue::SessionCore;
@@ -317,6 +317,9 @@ impl Coordinator {
             let ttl = (deadline > Tick::ZERO).then_some(session.ttl);
             let round = round.unwrap_or_default();
             let answered = coordinator.confirm_round(round, ttl, &mut caller).await;
+            if answered == Err(TransactionError::Ended) {
+                coordinator.fail_session(&session);
+            }
             caller.tell(coordinator.conclude(&session, deadline, answered));
         }));
         answer
@@ -339,6 +342,10 @@ impl Coordinator {
         let overdue = |_: &[Outcome]| caller.tell(Err(TransactionError::Unanswered));
         let outcomes = self.await_heartbeat(&mut call, &op, overdue).await;
         drop(call);
+        let mut errors = outcomes.iter().filter_map(|own| own.result.as_ref().err());
+        if errors.any(|error| **error == AcquireError::SessionOver) {
+            return Err(TransactionError::Ended);
+        }
         let mut answered = Ok(true);
         for (group, outcome) in groups.iter_mut().zip(&outcomes) {
             match &outcome.result {
@@ -380,6 +387,15 @@ impl Coordinator {
             until: Some(of_leases.fold(self.start_of(session.deadline()), Ord::min)),
             is_durable: answered?,
         })
+    }
+
+    /// Ends a session that a shard has called over: an operator has ended it there.
+    #[cold]
+    pub(super) fn fail_session(self: &Arc<Self>, session: &Arc<SessionCore>) {
+        if !self.is_over(session) {
+            self.host.fail_session(session);
+            self.end_session(session, true);
+        }
     }
 
     /// Ends the leases and the acquisitions of a session that is over. If it has expired, the

@@ -66,6 +66,14 @@ impl Routes {
         }
     }
 
+    /// Each shard with the number of its owner's session.
+    pub(super) fn owners(&self) -> Vec<(Span, u64)> {
+        let shards = self.map.shards.iter();
+        shards
+            .map(|own| (own.span.clone(), own.owner.get()))
+            .collect()
+    }
+
     /// Whether a member besides that one takes shards.
     pub(super) fn has_successor_of(&self, session: SessionId) -> bool {
         let mut others = self.map.members.keys().filter(|other| **other != session);

@@ -423,6 +423,16 @@ impl Book {
         self.note(id, key);
     }
 
+    /// Gives a lock of the record the name that its request has told.
+    #[inline]
+    pub(super) fn note_told(&mut self, id: HolderId, key: Key, told: Option<&Arc<[u8]>>) {
+        if told.is_some()
+            && let Some(lock) = self.record_mut(id).and_then(|record| record.get_mut(key))
+        {
+            lock.note_told(told);
+        }
+    }
+
     /// Lets a record take the answer that its request has got from another thread. A wound is
     /// taken by [`Call`](super::call::Call).
     #[inline]
@@ -462,6 +472,7 @@ impl Book {
                     Place::Key(waiting.name.clone())
                 };
                 self.enter(id, waiter.key(), &granted, waiting.step, place);
+                self.note_told(id, waiter.key(), waiting.told.as_ref());
             }
             None => record.core.state.lock().upgrading = None,
         }

@@ -297,7 +297,7 @@ impl Call<'_> {
 
 impl Shard {
     /// Whether it serves, and has no record of that holder.
-    pub(super) fn has_ended(&self, id: HolderId) -> bool {
+    pub(in crate::node) fn has_ended(&self, id: HolderId) -> bool {
         let book = self.lock();
         book.is_serving() && !book.records.contains_key(&id)
     }

@@ -344,14 +344,14 @@ impl Lock {
         Likely {
             token: self.token,
             handle: self.handle,
-            name: self.name.as_ref(),
+            name: self.routing_name(),
         }
     }
 
     #[inline]
     fn set_shipped_alone(&mut self, engine: &Engine, is_alone: bool) {
         self.is_shipped_alone = is_alone;
-        if let Some(name) = &self.name
+        if let Some(name) = self.routing_name()
             && is_alone
             && self.pin.is_none()
         {

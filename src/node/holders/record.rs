@@ -28,12 +28,16 @@ pub(super) struct Lock {
     pub(super) handle: Handle,
     /// It lasts until that tick, unless its cell has changed.
     pub(super) deadline: Tick,
+    /// The deadline with which this node has granted it, or 0.
+    pub(super) first_deadline: Tick,
     /// The identities of the requests that it has answered, in the order of their steps. A lock of
     /// a guard has none.
     pub(super) steps: Steps,
     /// The bytes of a key that needs them to be routed. The table drops them with the lease. The
     /// fast path copies them only for a journal.
     pub(super) name: Option<Arc<[u8]>>,
+    /// Its coordinator has told that name for operators. No routing needs it, so it is not shipped.
+    pub(super) is_name_told: bool,
     /// The journal's image may list it.
     pub(super) is_shipped: bool,
     /// The image has got it by itself, as a plain lease. So a commit's end can stand for its
@@ -66,8 +70,10 @@ impl Lock {
             token: granted.token,
             handle: granted.handle,
             deadline: granted.deadline,
+            first_deadline: granted.deadline,
             steps,
             name: None,
+            is_name_told: false,
             is_shipped: false,
             is_shipped_alone: false,
             pin: None,
@@ -119,6 +125,21 @@ impl Lock {
         self.handle.queued_code().is_none()
             && engine.time.is_before(now, self.deadline)
             && engine.is_unchanged(self.handle, self.key, self.token, self.deadline)
+    }
+
+    /// The bytes of a key that needs them to be routed.
+    #[inline]
+    pub(super) fn routing_name(&self) -> Option<&Arc<[u8]>> {
+        self.name.as_ref().filter(|_| !self.is_name_told)
+    }
+
+    /// Keeps the name that a request has told, if it has none.
+    #[inline]
+    pub(super) fn note_told(&mut self, told: Option<&Arc<[u8]>>) {
+        if let Some(told) = told.filter(|_| self.name.is_none()) {
+            self.name = Some(Arc::clone(told));
+            self.is_name_told = true;
+        }
     }
 
     /// Copies its name from the table, before its shard splits or leaves.
@@ -175,6 +196,8 @@ pub(super) struct Waiting {
     pub(super) span: Span,
     /// As in a [`Lock`].
     pub(super) name: Option<Arc<[u8]>>,
+    /// The name that only operators need.
+    pub(super) told: Option<Arc<[u8]>>,
 }
 
 /// See the head of `holders.rs`.

@@ -46,6 +46,8 @@ pub(in crate::node) enum Target {
     Named(SmallVec<[u8; 48]>),
     /// The same, for the lock to keep without a copy.
     Shared(Arc<[u8]>),
+    /// The name that only operators need, on a node whose table does not keep it.
+    Told(Arc<[u8]>),
     InSpace(Box<InSpace>),
 }
 
@@ -88,6 +90,12 @@ pub(in crate::node) enum Progress {
 type Attempt = Result<Progress, AcquireError>;
 
 impl Pending {
+    /// One that no record has noted yet.
+    fn new(waiting: Arc<Waiting>) -> Self {
+        let shards = SmallVec::new();
+        Self { waiting, shards }
+    }
+
     pub(in crate::node) fn waiter(&self) -> &Arc<Waiter> {
         &self.waiting.waiter
     }
@@ -104,7 +112,15 @@ impl Asked {
         match &self.target {
             Target::Named(name) => Some(name),
             Target::Shared(name) => Some(name),
-            Target::Nameless | Target::InSpace(_) => None,
+            Target::Nameless | Target::Told(_) | Target::InSpace(_) => None,
+        }
+    }
+
+    #[inline]
+    fn told(&self) -> Option<&Arc<[u8]>> {
+        match &self.target {
+            Target::Told(name) => Some(name),
+            _ => None,
         }
     }
 
@@ -417,11 +433,13 @@ impl Call<'_> {
         let name = self.name_of(asked);
         if self.holder.is_published {
             book.enter(self.id, key, &granted, step, Place::Key(name));
+            book.note_told(self.id, key, asked.told());
         } else {
-            record.insert_fast(Lock {
+            let lock = record.insert_fast(Lock {
                 name,
                 ..Lock::new(key, &granted, SmallVec::from_buf([step]))
             });
+            lock.note_told(asked.told());
             if matches!(mode, Mode::Permit { .. }) {
                 core.state.lock().has_permit = true;
             }
@@ -577,6 +595,7 @@ impl Call<'_> {
                     _ => Place::Key(self.name_of(asked)),
                 };
                 book.enter(self.id, key, &granted, step, place);
+                book.note_told(self.id, key, asked.told());
                 for (shard, book) in &mut further.books {
                     self.record_in(shard, book);
                     book.enter(self.id, key, &granted, step, Place::InSpace(&span));
@@ -589,9 +608,9 @@ impl Call<'_> {
                     step,
                     span,
                     name: self.name_of(asked),
+                    told: asked.told().cloned(),
                 });
-                let shards = SmallVec::new();
-                let mut pending = Pending { waiting, shards };
+                let mut pending = Pending::new(waiting);
                 self.wait_in(shard, book, &mut pending);
                 for (shard, book) in &mut further.books {
                     self.wait_in(shard, book, &mut pending);

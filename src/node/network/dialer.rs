@@ -172,6 +172,12 @@ impl Dialer {
         threads: &Arc<Threads>,
         patience: Duration,
     ) {
+        let watched = Arc::downgrade(self);
+        node.set_atlas(move || {
+            watched
+                .upgrade()
+                .map_or(vec![], |own| own.table.load().places())
+        });
         let (dialer, threads) = (Arc::clone(self), Arc::clone(threads));
         node.forward_with(patience, move |call| {
             let _running = &threads;

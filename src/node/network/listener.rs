@@ -85,6 +85,7 @@ impl Listener {
         bound: Bound,
         patience: Duration,
     ) -> Result<Self, NetworkError> {
+        node.keep_names(true);
         let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
         let threads = Threads::start(options.threads.unwrap_or(cpus.min(MOST_THREADS)))?;
         let address: Arc<str> = bound.address.as_str().into();

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::control::News;
 use super::queue;
+use crate::routing::Span;
 
 /// The nodes that can be called now. It never changes.
 #[derive(Debug, Default)]
@@ -29,6 +30,21 @@ impl Table {
             Some((target, *epoch))
         });
         Some(claims.max_by_key(|(_, epoch)| *epoch)?.0)
+    }
+
+    /// All claims, each with the index of its node.
+    pub(super) fn places(&self) -> Vec<(Span, u64)> {
+        let mut places = vec![];
+        for (index, target) in (0..).zip(&self.0) {
+            places.extend(
+                target
+                    .news
+                    .claims
+                    .iter()
+                    .map(|(span, _)| (span.clone(), index)),
+            );
+        }
+        places
     }
 
     pub(super) fn at(&self, address: &str) -> Option<&Target> {

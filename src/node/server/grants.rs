@@ -177,6 +177,7 @@ pub(super) fn asked(engine: &Engine, item: &Item, ask: &Ask) -> Asked {
         Detail::Name(name) if engine.shards().wants_name_of(key) => {
             Target::Shared(Arc::clone(name))
         }
+        Detail::Name(name) if engine.keeps_told_names() => Target::Told(Arc::clone(name)),
         Detail::Name(_) | Detail::None => Target::Nameless,
         Detail::InSpace(bounds) => {
             let place;

@@ -166,6 +166,7 @@ impl Server {
         responder: &mut dyn FnMut() -> Option<Respond>,
     ) -> Option<Reply> {
         let coordinator = engine.any_coordinator()?;
+        self.note_client(engine, request);
         loop {
             if let Some(repeat) = self.repeat(engine, request, responder) {
                 return Some(repeat);
@@ -259,6 +260,7 @@ impl Server {
                 expected,
                 asks_leader,
                 is_repeat: false,
+                label: None,
                 op: &op,
                 earlier: None,
                 items: &[&item],

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use super::Server;
 use super::serve::{Serving, done};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::{Bounds, Detail, Place};
@@ -180,14 +181,21 @@ impl Serving<'_> {
 
     #[cold]
     pub(super) fn withdraw_placeholders_of(&self, id: HolderId) {
-        let placeholders = &self.server.placeholders;
+        self.server.withdraw_placeholders(self.engine, id);
+    }
+}
+
+impl Server {
+    /// Takes out the placeholders of the steps that the holder has given up.
+    pub(in crate::node) fn withdraw_placeholders(&self, engine: &Engine, id: HolderId) {
+        let placeholders = &self.placeholders;
         for step in placeholders.steps_of(id) {
-            if self.server.holders.may_ask(self.engine, id, step) {
+            if self.holders.may_ask(engine, id, step) {
                 continue;
             }
             let range = placeholders.all.lock().remove(&(id, step));
             for waiter in range.unwrap_or_default().waiters.values() {
-                self.engine.waits().leave(waiter, None);
+                engine.waits().leave(waiter, None);
             }
         }
     }

@@ -25,22 +25,24 @@ impl Server {
             self.logs.note_stray_call(position);
         }
         if !is_expected || is_misrouted {
-            reply.routes = Some(Box::new(self.all_routes(position)));
+            reply.routes = Some(Box::new(self.all_routes(engine, position)));
         } else if request.asks_leader && !self.logs.is_empty() {
             let leaders = self.logs.leaders_in(&self.routing.span_at(position));
             reply.routes = Some(Box::new(Routes {
                 serves: vec![],
                 leaders,
+                wants_names: false,
             }));
         }
     }
 
     #[cold]
-    fn all_routes(&self, position: &[u8]) -> Routes {
+    fn all_routes(&self, engine: &Engine, position: &[u8]) -> Routes {
         let leaders = self.logs.leaders_in(&self.routing.whole());
         Routes {
             serves: self.spans_from(position),
             leaders: fitting(leaders, position, |entry| &entry.0),
+            wants_names: engine.keeps_told_names() || engine.table.labels_all(),
         }
     }
 

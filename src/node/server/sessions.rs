@@ -42,6 +42,10 @@ impl Serving<'_> {
         let sessions = self.engine.sessions();
         let before = self.engine.sessions.with_id(id).map(|core| core.deadline());
         let core = self.part_of_session(id, piece, session.lasts)?;
+        // `SessionOver` would say that this part has expired, and the request would come again.
+        if core.is_closed_by_id() {
+            return Err(AcquireError::Aborted { by: None });
+        }
         sessions.record_in(&core, &piece.shard.span);
         if before != Some(core.deadline()) {
             self.prolong_arrived(&core);
@@ -86,6 +90,8 @@ impl Serving<'_> {
             let verdict = match (horizon, op) {
                 (None, _) => Verdict::Later,
                 (Some(_), LeaseOp::EndSession { .. }) => done(Ok(digest)),
+                // An operator has ended it.
+                _ if core.is_closed_by_id() => done(Err(AcquireError::SessionOver)),
                 (Some(horizon), _) => {
                     Verdict::Done(self.safe_until(digest, core.until().min(horizon)))
                 }

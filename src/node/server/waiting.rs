@@ -14,6 +14,7 @@ use super::grants::{asked, terms};
 use super::serve::{Pieces, Serving, done};
 use super::waits::Present;
 use crate::engine::Engine;
+use crate::engine::seam::coordination::Detail;
 use crate::error::AcquireError;
 use crate::node::holders::{Piece, Queueing};
 use crate::node::lock::PartLock;
@@ -52,6 +53,13 @@ impl Serving<'_> {
         let server = self.server;
         let asked = asked(engine, item, ask);
         let key = asked.key;
+        if let Detail::Name(name) = &item.target.detail
+            && key.hides_name()
+            && (engine.keeps_told_names() || engine.shards().wants_name_of(key))
+            && ask.turn.is_some_and(|turn| turn.standing.locks > 0)
+        {
+            server.names.lock().note_awaited(key, name);
+        }
         let queueing = self.queueing(item, ask, key);
         server.gatherings.pass(key, queueing.position).await;
         let mut lock = PartLock::new(self.address(item.id, item.ttl), asked);

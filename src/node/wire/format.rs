@@ -6,8 +6,8 @@
 //! A request travels in an envelope (`wire/format_1.rs`). The head of that has the expected
 //! node, and the number of the first holder.
 //!
-//! - request: flags, operation, \[further terms of a lease\], \[turn\], \[list of rollbacks as two
-//!   steps, list of aborted numbers\], list of items or of summaries
+//! - request: flags, \[label\], operation, \[further terms of a lease\], \[turn\], \[list of
+//!   rollbacks as two steps, list of aborted numbers\], list of items or of summaries
 //! - item: flags, \[holder\], key, place, \[detail\], step, \[mode\], \[token\]
 //! - summary: holder, last step, digest in eight bytes
 //! - holder: owner, its number XOR that of the holder before, TTL
@@ -31,6 +31,7 @@ use super::{
 };
 use crate::engine::seam::coordination::{Detail, Place, Target};
 use crate::node::bytes::{Reader, Writer};
+use crate::node::label::label_of;
 use crate::node::message::{DAMAGED, FOREIGN, MALFORMED};
 use crate::node::wire::format_1::{self, Envelope};
 use crate::routing::{Routing, ShardError};
@@ -84,6 +85,7 @@ pub(in crate::node) fn write_request(
     fingerprint: u128,
     routing: Routing,
     request: &Request<'_>,
+    label: Option<&str>,
 ) -> Vec<u8> {
     if request.format == Format::First {
         return format_1::write_request(fingerprint, request);
@@ -95,14 +97,17 @@ pub(in crate::node) fn write_request(
         .iter()
         .map(|item| 22 + item.target.place.start().len());
     let turn = if request.op.waits() { 32 } else { 0 };
-    let bytes = turn + names.sum::<usize>() + 16 * (1 + request.summaries.len());
+    let bytes = label.map_or(0, str::len)
+        + turn
+        + names.sum::<usize>()
+        + 16 * (1 + request.summaries.len());
     format_1::write_envelope(fingerprint, routing, request.id, head, bytes, |out| {
-        write_content(out, request, Holder::before_first(first));
+        write_content(out, request, label, Holder::before_first(first));
     })
 }
 
 #[inline]
-fn write_content(out: &mut Writer, request: &Request<'_>, mut holder: Holder) {
+fn write_content(out: &mut Writer, request: &Request<'_>, label: Option<&str>, mut holder: Holder) {
     let has_summaries = !request.summaries.is_empty();
     let (turn, terms) = match request.op {
         Op::Lock(ask) => (ask.turn.as_ref(), ask.terms.as_ref()),
@@ -116,7 +121,11 @@ fn write_content(out: &mut Writer, request: &Request<'_>, mut holder: Holder) {
         turn.is_some(),
         request.is_repeat,
         terms.is_some(),
+        label.is_some(),
     ])]);
+    if let Some(label) = label {
+        out.whole_string(label.as_bytes());
+    }
     out.operation(request.op);
     if let Some(terms) = terms {
         out.further_terms(terms);
@@ -155,7 +164,12 @@ fn read_request(envelope: &Envelope<'_>, routing: Routing, serve: Serve<'_>) -> 
         has_turn,
         is_repeat,
         has_terms,
+        has_label,
     ] = unpack(reader.take()?)?;
+    let mut label = None;
+    if has_label {
+        label = Some(label_of(reader.whole_string()?)?);
+    }
     let mut op = reader.operation(routing)?;
     match &mut op {
         _ if !has_terms => {}
@@ -188,6 +202,7 @@ fn read_request(envelope: &Envelope<'_>, routing: Routing, serve: Serve<'_>) -> 
                 expected: expects.then_some(expected),
                 asks_leader,
                 is_repeat,
+                label,
                 op: &op,
                 earlier: earlier.as_ref(),
                 items,
@@ -327,6 +342,10 @@ pub(in crate::node) fn write_reply(fingerprint: u128, reply: &Reply) -> Vec<u8> 
         reply.queued.is_some(),
         reply.is_for_repeat,
         reply.held_millis > 0,
+        reply
+            .routes
+            .as_ref()
+            .is_some_and(|routes| routes.wants_names),
     ])]);
     if let Some(node) = reply.node {
         out.number(node);
@@ -399,13 +418,23 @@ fn read_reply(reader: &mut Reader<'_>, routing: Routing) -> Option<Reply> {
         number: reader.number()?,
     };
     let mut reply = Reply::pending(id, Format::Second);
-    let [has_node, has_routes, is_queued, is_for_repeat, was_held] = unpack(reader.take()?)?;
+    let [
+        has_node,
+        has_routes,
+        is_queued,
+        is_for_repeat,
+        was_held,
+        wants_names,
+    ] = unpack(reader.take()?)?;
     reply.is_for_repeat = is_for_repeat;
     if has_node {
         reply.node = Some(reader.number()?);
     }
     if has_routes {
-        reply.routes = Some(reader.routes(routing)?);
+        let routes = reply.routes.insert(reader.routes(routing)?);
+        routes.wants_names = wants_names;
+    } else if wants_names {
+        return None;
     }
     if is_queued {
         reply.queued = Some(Box::new(reader.queued()?));

@@ -217,6 +217,7 @@ fn read_request(
         format: Format::First,
         expected,
         is_repeat: false,
+        label: None,
         asks_leader: true,
         op,
         earlier: None,

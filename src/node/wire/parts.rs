@@ -403,6 +403,7 @@ impl Reader<'_> {
 
     pub(in crate::node) fn routes(&mut self, routing: Routing) -> Option<Box<Routes>> {
         Some(Box::new(Routes {
+            wants_names: false,
             serves: self.at_most(MOST_ITEMS, |reader| reader.any_span(routing))?,
             leaders: self.at_most(MOST_ITEMS, |reader| {
                 Some((reader.any_span(routing)?, reader.number()?))

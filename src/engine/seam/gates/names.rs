@@ -6,8 +6,17 @@ use crate::routing::NotServed;
 use crate::table::{Given, Layout, Pin};
 use crate::types::{Key, ToKey};
 
+/// A coordinator tells so many bytes of a name that no node needs for routing.
+const LONGEST_TOLD: usize = 160;
+
 impl<L: Layout> ShardHandler<'_, L> {
-    /// Whether the table keeps the names of any keys.
+    /// Whether the coordinator tells the name of that key to its node, for operators.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn tells_name_of(self, key: Key) -> bool {
+        self.table.tells_name_of(key)
+    }
+
+    /// Whether the table keeps the names of any keys, or the coordinator may tell them.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn wants_names(self) -> bool {
         self.table.has_names()
@@ -25,7 +34,8 @@ impl<L: Layout> ShardHandler<'_, L> {
         (named.key_bytes().is_some() || named.is_key_identity()) && self.wants_names()
     }
 
-    /// Runs `f` on the name that the table wants of this key. It never gets [`Given::Pinned`].
+    /// Runs `f` on the name that the table or the coordinator wants of this key. It never gets
+    /// [`Given::Pinned`].
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn with_name<R>(
         self,
@@ -40,6 +50,10 @@ impl<L: Layout> ShardHandler<'_, L> {
         } else if table.labels_all() {
             text = named.name();
             text.as_deref().map(str::as_bytes)
+        } else if self.tells_name_of(key) {
+            text = named.key_bytes().is_none().then(|| named.name()).flatten();
+            let bytes = named.key_bytes().or(text.as_deref().map(str::as_bytes));
+            bytes.map(|bytes| &bytes[..bytes.len().min(LONGEST_TOLD)])
         } else {
             None
         };
@@ -59,6 +73,14 @@ impl<L: Layout> ShardHandler<'_, L> {
     #[inline(never)]
     fn name_of_slow(self, key: Key, named: &impl ToKey) -> Option<Pin> {
         self.with_name(key, named, |given| self.pin_given(key, given))
+    }
+
+    /// The same, for a request that the coordinator may get later.
+    pub(crate) fn name_to_keep(self, key: Key, named: &impl ToKey) -> Option<Pin> {
+        self.with_name(key, named, |given| match given {
+            Given::Bytes(name) if !self.wants_name_of(key) => self.table.pin_to_tell(key, name),
+            _ => self.pin_given(key, given),
+        })
     }
 
     /// The pin that a request has to carry, for a name from [`with_name`](Self::with_name).
@@ -98,9 +120,9 @@ impl<L: Layout> ShardHandler<'_, L> {
         if pin.is_none()
             && self.wants_names()
             && named.is_key_identity()
-            && self
-                .routes()
-                .is_some_and(|routes| !routes.serves_all_keys())
+            && self.routes().is_some_and(|routes| {
+                (routes.has_ranges() || self.table.labels_all()) && !routes.serves_all_keys()
+            })
         {
             self.check(key)?;
         }

@@ -348,6 +348,7 @@ impl Call<'_> {
             expected: open.batch.node,
             asks_leader: false,
             is_repeat: open.copies > 1,
+            label: None,
             op: &self.op,
             earlier: self.earlier.as_deref(),
             items: &items,

@@ -165,6 +165,7 @@ impl Coordinator {
             expected: node,
             asks_leader: addressee.leader.is_none(),
             is_repeat: false,
+            label: None,
             op: &addressee.op.to_op(),
             earlier: None,
             items: &items,

@@ -163,6 +163,12 @@ impl Shared {
         let patience = (self.direct.as_ref()).map_or(patience, |own| own.listener.patience());
         // The node must not own itself.
         let shared = Arc::downgrade(self);
+        let member = shared.clone();
+        self.node.keep_names(true);
+        self.node.set_atlas(move || {
+            let routes = member.upgrade().map(|shared| shared.routes.load_full());
+            routes.map_or(vec![], |routes| routes.owners())
+        });
         self.node.forward_with(patience, move |call| {
             if let Some(shared) = shared.upgrade() {
                 shared.send(call);

@@ -1,0 +1,69 @@
+//! The details of one lease, for the lists of a node.
+
+use std::time::Duration;
+
+use super::{Scan, Scanned};
+use crate::queue::{Holder, LockName, SessionCore};
+use crate::sync::Arc;
+use crate::table::Layout;
+use crate::types::{Mode, OwnerId, Timestamp};
+
+/// A live lease, or a lock in a space.
+pub(crate) struct Details {
+    pub(crate) owner: OwnerId,
+    pub(crate) mode: Mode,
+    pub(crate) remaining: Duration,
+    pub(crate) granted: Option<Timestamp>,
+    pub(crate) session: Option<Arc<SessionCore>>,
+    pub(crate) was_transferred: bool,
+}
+
+impl Details {
+    fn add(&mut self, holder: &Holder) {
+        self.granted = holder.granted.or(self.granted);
+        self.session.clone_from(&holder.session);
+        self.was_transferred = holder.was_transferred;
+    }
+}
+
+impl<L: Layout> Scan<'_, L> {
+    /// `None` if the lease is over.
+    pub(crate) fn describe(self, (key, token): LockName) -> Option<Details> {
+        let engine = self.engine;
+        let now = engine.time.now();
+        let name = engine.name(key, token);
+        let space = engine.spaces().of(key);
+        let seen = match &space {
+            Some(space) => engine.spaces().validate(space, (key, token)).ok()?,
+            None => engine.leases().validate(&name, now).ok()?,
+        };
+        let mut details = Details {
+            owner: seen.contents.owner,
+            mode: seen.mode,
+            remaining: engine.time.until(seen.contents.deadline, now),
+            granted: engine.table.granted_at(key, token),
+            session: None,
+            was_transferred: false,
+        };
+        if let Some(space) = space {
+            details.granted = engine.spaces().granted_at(&space, (key, token));
+        } else if seen.handle.is_in_session() {
+            // The table has it, and only a scan of its key finds the session.
+            engine.queues().with_key(key, name.hash, |locked| {
+                locked.scan(&mut |part, _| {
+                    if let Scanned::Queue(_, queue) = part
+                        && let Some(holder) = queue.holders.get(token)
+                    {
+                        details.add(holder);
+                    }
+                });
+            });
+        } else {
+            engine.queues().read_holder(&name, |holder| {
+                details.add(holder);
+                Some(())
+            });
+        }
+        Some(details)
+    }
+}

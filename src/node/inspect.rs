@@ -1,0 +1,419 @@
+//! The locks of a whole cluster, from any of its nodes: who holds what, who blocks whom, and a call
+//! that ends a transaction or session everywhere.
+//!
+//! Start with [`Node::inspect`]. The manual has [a page for operators](crate::manual::inspection).
+
+// The asking node
+//   survey        puts one question to all nodes
+//   probes        where it looks for them
+//   gathered      puts their findings together
+// The nodes that serve
+//   serve         replies to a request
+//   scan          finds the locks of a page
+//   end           ends a holder
+// Both
+//   query, found  the public arguments and results
+//   messages      requests and replies
+//   format        their bytes
+//   spans         sets of positions
+//   state         what a node keeps between messages
+
+mod end;
+mod format;
+mod found;
+mod gathered;
+mod messages;
+mod probes;
+mod query;
+mod scan;
+mod serve;
+mod spans;
+mod state;
+mod survey;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::pin::Pin;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use self::format::Message;
+pub(super) use self::format::is_message;
+use self::found::Row;
+pub use self::found::{
+    Cursor, Deadlock, Ended, HotKey, KeyName, Lock, Page, ParseCursorError, Wait,
+};
+use self::messages::{Listing, Question, Rows};
+use self::query::MOST_ROWS;
+pub use self::query::Query;
+use self::spans::Spans;
+pub(super) use self::state::Inspections;
+use self::survey::Scope;
+use super::{Node, Routing, ShardError, Span, message};
+use crate::engine::Engine;
+use crate::engine::block_on::block_on;
+use crate::sync::Arc;
+use crate::types::HolderId;
+
+/// The timeout on a node without a courier.
+const LOCAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Node {
+    /// Returns a handle that lists and ends the locks of all nodes.
+    ///
+    /// It needs no option, and no shard on this node. Its messages take the way of
+    /// [`forward_with`](Self::forward_with). Without that, only this node's shards answer.
+    pub fn inspect(&self) -> Inspector {
+        let patience = self.engine().node_state().outbox.patience();
+        Inspector(Scope {
+            node: self.clone(),
+            spans: Spans::of([self.routing.whole()]),
+            timeout: patience.unwrap_or(LOCAL_TIMEOUT),
+            shards: vec![],
+            is_overdue: Arc::default(),
+        })
+    }
+
+    /// Decides whether the node [keeps names](super::NodeBuilder::key_names), unless that is
+    /// decided.
+    pub(in crate::node) fn keep_names(&self, keeps: bool) {
+        let engine = self.engine();
+        let _ = engine.node_state().keeps_names.set(keeps);
+        if engine.keeps_told_names() {
+            engine.table.note_wish_for_names(true);
+        }
+    }
+
+    /// Tells inspections where the shards are, so that they need not search. `shards` lists all
+    /// that a call can reach, each with a number that is equal for those of one node. It must not
+    /// own this node.
+    pub(in crate::node) fn set_atlas(
+        &self,
+        shards: impl Fn() -> Vec<(Span, u64)> + Send + Sync + 'static,
+    ) {
+        let inspections = &self.engine().node_state().inspections;
+        let old = inspections.atlas.lock().replace(Arc::new(shards));
+        drop(old);
+    }
+}
+
+/// Takes a message of an inspection. Returns the reply to a request, which needs a `node`.
+#[cold]
+pub(super) fn receive(
+    engine: &Engine,
+    node: Option<&Node>,
+    (fingerprint, routing): (u128, Routing),
+    bytes: &[u8],
+) -> Result<Option<Vec<u8>>, ShardError> {
+    match format::read(fingerprint, routing, bytes)? {
+        Message::Request(request) => {
+            let reply = serve::reply(node.ok_or(message::UNKNOWN)?, &request);
+            Ok(Some(format::write_reply(fingerprint, &reply)))
+        }
+        Message::Reply(reply) => {
+            if reply.id.origin == engine.origin {
+                engine.node_state().inspections.deliver(reply);
+            }
+            Ok(None)
+        }
+    }
+}
+
+/// Lists and ends the locks of a cluster; made by [`Node::inspect`]. It keeps its node running.
+///
+/// No call fails. Each result names the shards that have not answered within the timeout. A list is
+/// no snapshot: the nodes read their locks one after the other, while grants go on.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+/// use tenure::node::inspect::Query;
+/// use tenure::node::{Node, Routing};
+///
+/// let node = Node::new("bank", Routing::Hashed { slots: 16 })?;
+/// node.open(0..16, 1)?;
+/// let _lease = node.try_acquire("alice", 7, Duration::from_secs(30))?;
+///
+/// let page = node.inspect().locks(Query::new().owner(7)).wait(); // or `.await`
+/// assert!(page.is_complete());
+/// assert_eq!(page.items[0].key.to_string(), "alice");
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone)]
+#[must_use = "an inspector does nothing by itself"]
+pub struct Inspector(Scope);
+
+impl Inspector {
+    /// Sets how long a call waits for the shards, on the node's clock. Default: the patience of
+    /// [`Node::forward_with`], or else 10 s.
+    ///
+    /// All nodes are asked at once, so silent ones cost one timeout together.
+    /// [`waits`](Self::waits) and [`deadlocks`](Self::deadlocks) then ask those that have answered
+    /// a second question, with a timeout of its own.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.0.timeout = timeout;
+        self
+    }
+
+    /// Asks only for this span. Set it if your shards leave a part of the key space out, since no
+    /// node answers for that part.
+    pub fn within(mut self, span: impl Into<Span>) -> Self {
+        let span = span.into().within(&self.0.node.routing.whole());
+        self.0.spans = self.0.spans.within(&Spans::of(span));
+        self
+    }
+
+    /// Leaves out these spans. Pass those that have [not answered](Page::unanswered) for one page,
+    /// so that the next pages don't wait for them again.
+    pub fn except(mut self, spans: impl IntoIterator<Item = Span>) -> Self {
+        let spans = Spans::of(self.of_cluster(spans));
+        self.0.spans = self.0.spans.without(&spans);
+        self
+    }
+
+    /// Names shards at which to look for nodes. Without a [`Cluster`](super::cluster::Cluster) or a
+    /// log, a call has to guess where the shards of a silent node end, and may miss a node between
+    /// them.
+    pub fn with_shards(mut self, shards: impl IntoIterator<Item = Span>) -> Self {
+        let shards = self.of_cluster(shards);
+        self.0.shards.extend(shards);
+        self
+    }
+
+    /// The parts of the spans that this cluster has.
+    fn of_cluster(&self, spans: impl IntoIterator<Item = Span>) -> Vec<Span> {
+        let whole = self.0.node.routing.whole();
+        spans
+            .into_iter()
+            .filter_map(|span| span.within(&whole))
+            .collect()
+    }
+
+    fn inquire<T, F>(&self, ask: impl FnOnce(Scope) -> F) -> Inquiry<T>
+    where
+        F: Future<Output = T> + Send + 'static,
+    {
+        let scope = Scope {
+            is_overdue: Arc::default(),
+            ..self.0.clone()
+        };
+        Inquiry {
+            call: Box::pin(ask(scope.clone())),
+            scope,
+        }
+    }
+
+    /// Lists a page of the locks that are held or waited for.
+    ///
+    /// The holders of a key come together, in the order of their tokens, and then its waiters in
+    /// the order of their arrival. Keys come in a fixed order that has no meaning. So a lock that
+    /// is held throughout is on exactly one page, also if its shard moves.
+    ///
+    /// For each page, each node reads all of its locks, some 30,000 in a request.
+    pub fn locks(&self, query: Query) -> Inquiry<Page<Lock>> {
+        self.inquire(|scope| async move {
+            let (found, unanswered) = scope.survey(list(query, Rows::All)).await;
+            Page {
+                items: found
+                    .entries
+                    .into_values()
+                    .map(|entry| entry.lock)
+                    .collect(),
+                next: found.last.map(Cursor),
+                unanswered: unanswered.into_vec(),
+            }
+        })
+    }
+
+    /// Lists a page of the waiters, each with its blockers. The query chooses among the waiters.
+    ///
+    /// It costs about as much as a page of [`locks`](Self::locks), and less if nothing waits.
+    pub fn waits(&self, query: Query) -> Inquiry<Page<Wait>> {
+        self.inquire(|mut scope| async move {
+            let (found, mut unanswered) = scope.survey(list(query, Rows::Waiters)).await;
+            let blockers = found.entries.values().flat_map(|entry| &entry.blockers);
+            let blockers = blockers.copied().collect();
+            let locks = describe(&mut scope, blockers, &mut unanswered).await;
+            let waits = found.entries.into_values().map(|entry| Wait {
+                blockers: (entry.blockers.iter())
+                    .filter_map(|row| Some(named_by(&entry.lock, locks.get(row)?.clone())))
+                    .collect(),
+                has_more_blockers: entry.has_more_blockers,
+                waiter: entry.lock,
+            });
+            Page {
+                items: waits.collect(),
+                next: found.last.map(Cursor),
+                unanswered: unanswered.into_vec(),
+            }
+        })
+    }
+
+    /// Lists the keys that have the most waiters now, from the first: up to `limit`, which counts
+    /// as 1 at least and 1,000 at most. There is no next page.
+    pub fn hot_keys(&self, limit: usize) -> Inquiry<Page<HotKey>> {
+        self.inquire(|scope| async move {
+            let (found, unanswered) = scope.survey(Question::Hot(limit.clamp(1, MOST_ROWS))).await;
+            Page {
+                items: found.hot,
+                next: None,
+                unanswered: unanswered.into_vec(),
+            }
+        })
+    }
+
+    /// Lists the last 64 deadlocks, from the newest. There is no next page.
+    ///
+    /// Each node keeps the last 16 whose victims have waited on it, in its memory. It reports them
+    /// for as long as it serves one of the shards that are asked for.
+    pub fn deadlocks(&self) -> Inquiry<Page<Deadlock>> {
+        self.inquire(|mut scope| async move {
+            let (mut found, unanswered) = scope.survey(Question::Deadlocks).await;
+            let waits = found.deadlocks.iter_mut().flat_map(|own| &mut own.waits);
+            let nameless = waits.map(|(_, key)| key).filter(|key| key.key.hides_name());
+            let nameless: Vec<_> = nameless.collect();
+            if !nameless.is_empty() {
+                let keys = nameless.iter().map(|key| key.key).take(MOST_ROWS).collect();
+                scope.spans = scope.spans.without(&unanswered);
+                let (named, _) = scope.survey(Question::Names(keys)).await;
+                for key in nameless {
+                    key.name = named.names.get(&key.key).cloned();
+                }
+            }
+            Page {
+                items: found.deadlocks,
+                next: None,
+                unanswered: unanswered.into_vec(),
+            }
+        })
+    }
+
+    /// Ends the transaction, session or lease with that [id](Lock::holder) on all shards, like
+    /// PostgreSQL's `pg_terminate_backend`.
+    ///
+    /// Its locks are freed as by [`revoke`](crate::LockManager::revoke), and its waits fail. Each
+    /// shard then refuses its requests for five minutes at least. A shard with a journal confirms
+    /// only when that is durable. The holder learns of it at its next call, or at once if it waits
+    /// for a lock or for `lost`. It is safe to repeat the call, or to make it for an unknown id.
+    ///
+    /// **A prepared transaction is ended too**, and may be writing at that moment. Only the fencing
+    /// tokens protect your resource from it: the next holder of each key gets a higher one. Its
+    /// `commit` fails, but its writes so far stay. Look at [`Lock::is_prepared`] first.
+    ///
+    /// A node that is asked for [some spans](Self::within) frees the locks in its other ones too.
+    ///
+    /// # Cancel safety
+    ///
+    /// If it is dropped, some shards may have ended the holder, and others not.
+    pub fn end(&self, id: HolderId) -> Inquiry<Ended> {
+        self.inquire(|scope| async move {
+            let (found, unconfirmed) = scope.survey(Question::End(id)).await;
+            let mut ended = Ended {
+                unconfirmed: unconfirmed.into_vec(),
+                ..Ended::default()
+            };
+            for counts in found.counts.values() {
+                ended.locks = ended.locks.saturating_add(counts.locks);
+                ended.waits = ended.waits.saturating_add(counts.waits);
+                ended.was_prepared |= counts.was_prepared;
+            }
+            ended
+        })
+    }
+}
+
+fn list(query: Query, rows: Rows) -> Question {
+    Question::List(Listing {
+        query,
+        rows,
+        last: None,
+    })
+}
+
+/// A lock that has moved has lost its name, which a waiter for its key has told again.
+fn named_by(waiter: &Lock, mut blocker: Lock) -> Lock {
+    if blocker.key.name.is_none() && blocker.key.key == waiter.key.key {
+        blocker.key.name.clone_from(&waiter.key.name);
+    }
+    blocker
+}
+
+/// Reads these rows from the spans that are not `unanswered`, and adds those that fall silent.
+async fn describe(
+    scope: &mut Scope,
+    mut rows: BTreeSet<Row>,
+    unanswered: &mut Spans,
+) -> BTreeMap<Row, Lock> {
+    let mut locks = BTreeMap::new();
+    while !rows.is_empty() {
+        scope.spans = scope.spans.without(unanswered);
+        let some: Vec<_> = rows.iter().copied().take(MOST_ROWS).collect();
+        let bounds = (some[0], some[some.len() - 1]);
+        let question = list(Query::new().limit(MOST_ROWS), Rows::Only(some));
+        let (found, silent) = scope.survey(question).await;
+        *unanswered = unanswered.with(&silent);
+        let last = found.last.unwrap_or(bounds.1).clamp(bounds.0, bounds.1);
+        rows.retain(|row| *row > last);
+        locks.extend(
+            found
+                .entries
+                .into_iter()
+                .map(|(row, entry)| (row, entry.lock)),
+        );
+    }
+    locks
+}
+
+impl fmt::Debug for Inspector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Inspector")
+            .field("spans", &self.0.spans.as_slice())
+            .field("timeout", &self.0.timeout)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A call of an [`Inspector`]: `.await` it on any runtime, or call [`wait`](Self::wait). It begins
+/// at its first poll.
+///
+/// # Cancel safety
+///
+/// May be dropped at any time. It sends nothing more then.
+#[must_use = "an inquiry does nothing until it is awaited or waited for"]
+pub struct Inquiry<T> {
+    call: Pin<Box<dyn Future<Output = T> + Send>>,
+    scope: Scope,
+}
+
+impl<T> Inquiry<T> {
+    /// Blocks the thread until the call has ended. That must not be the thread that carries its
+    /// messages. On a clock that nobody moves, the timeout passes in real time.
+    #[must_use]
+    pub fn wait(mut self) -> T {
+        let engine = self.scope.node.engine();
+        loop {
+            let limit = Instant::now().checked_add(self.scope.timeout);
+            let limit = limit.filter(|_| !engine.time.is_real_time());
+            if let Some(result) = block_on(&mut self.call, limit, Some(engine)) {
+                return result;
+            }
+            self.scope.is_overdue.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+impl<T> Future for Inquiry<T> {
+    type Output = T;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        self.call.as_mut().poll(context)
+    }
+}
+
+impl<T> fmt::Debug for Inquiry<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Inquiry").finish_non_exhaustive()
+    }
+}

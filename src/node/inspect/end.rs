@@ -1,0 +1,151 @@
+//! Ends a transaction or session on one node, for an operator.
+//!
+//! An id does not say which of the two it names, and a node may know neither yet. So each shard
+//! gets the end of both, as if their coordinator had sent it. Moves and journals then carry these
+//! ends like any others, and they refuse later requests.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::messages::{Counts, Ending, SPAN_BYTES};
+use super::spans::Spans;
+use super::state::{End, Group};
+use crate::engine::Engine;
+use crate::engine::seam::Op;
+use crate::node::Node;
+use crate::node::holders::Shard;
+use crate::queue::{Phase, SessionCore};
+use crate::sync::Arc;
+use crate::sync::wake::postpone;
+use crate::types::HolderId;
+
+/// A shard refuses the requests of the holder for so long at least.
+const MEMORY: Duration = Duration::from_secs(300);
+
+/// Ends the holder in these shards, and begins the flushes of their journals.
+pub(super) fn carry_out(
+    node: &Node,
+    id: HolderId,
+    spans: &Spans,
+    mut shards: Vec<Arc<Shard>>,
+) -> End {
+    let engine = node.engine();
+    let mut counts = Counts::default();
+    let has_session_ended = end_session(engine, id, &shards, &mut counts);
+    end_guards(engine, id, &mut counts);
+    let evicted = node.holders.evict(engine, id, MEMORY, &shards);
+    node.server.withdraw_placeholders(engine, id);
+    counts.locks += evicted.locks;
+    counts.waits += u64::from(evicted.has_waited);
+    counts.was_prepared |= evicted.was_prepared;
+    // Afterwards: a shard that still serves was not exported without the ends.
+    shards.retain(|shard| has_session_ended && shard.has_ended(id));
+
+    let mut by_journal = BTreeMap::<_, Vec<_>>::new();
+    for shard in shards {
+        let serial = shard.logged().map(|(log, _)| log.serial);
+        by_journal.entry(serial).or_default().push(shard);
+    }
+    let with_flush = |shards: Vec<Arc<Shard>>| {
+        let journal = engine.journals().zip(shards[0].logged());
+        let spans = shards.iter().map(|shard| &shard.span);
+        let flush = journal.map(|(journals, (log, _))| journals.flush_shards(log, spans));
+        Group { shards, flush }
+    };
+    End {
+        counts,
+        spans: spans.clone(),
+        groups: by_journal.into_values().map(with_flush).collect(),
+    }
+}
+
+/// Says which spans have the end for good.
+pub(super) fn progress(end: &End) -> Ending {
+    let mut confirmed = vec![];
+    let mut is_pending = false;
+    for Group { shards, flush } in &end.groups {
+        match flush.as_ref().map(|flush| flush.now()) {
+            None => confirmed.extend(shards),
+            Some(None) => is_pending = true,
+            // The flush has to be one of the lead that has got the end.
+            Some(Some(Ok(_))) => confirmed.extend(shards.iter().filter(|shard| !shard.has_left())),
+            Some(Some(Err(_))) => {}
+        }
+    }
+    let confirmed = Spans::of(confirmed.into_iter().map(|shard| shard.span.clone()));
+    Ending {
+        counts: end.counts,
+        confirmed: confirmed.within(&end.spans).fitting(&[], 2 * SPAN_BYTES),
+        is_pending,
+    }
+}
+
+fn count_session(engine: &Engine, core: &SessionCore, counts: &mut Counts) {
+    let _postponed = postpone();
+    let book = core.book.lock();
+    let mut leases = book.all_leases();
+    let waiters = book.waiters.clone();
+    drop(book);
+    leases.sort_unstable();
+    leases.dedup();
+    // It still lists those that have left with their shards.
+    leases.retain(|&(key, token)| {
+        engine
+            .leases()
+            .owned_until(&engine.name(key, token))
+            .is_some()
+    });
+    counts.locks += leases.len() as u64;
+    let waiters = waiters.iter().filter_map(std::sync::Weak::upgrade);
+    counts.waits += waiters.filter(|waiter| !waiter.is_answered()).count() as u64;
+}
+
+/// Ends the node's part of a session with that id. False if the node can't open one.
+fn end_session(engine: &Engine, id: HolderId, shards: &[Arc<Shard>], counts: &mut Counts) -> bool {
+    let sessions = engine.sessions();
+    let tick = engine.time.current_tick();
+    let Ok(core) = sessions.part_of(id, engine.time.nearest_ttl(MEMORY), tick) else {
+        return false;
+    };
+    if !core.is_over(tick) {
+        count_session(engine, &core, counts);
+    }
+    // First: a request that finds the part over, but not closed, would open it anew.
+    let mut book = core.book.lock();
+    book.closed_late = Some(tick);
+    book.asked_ttl = book.asked_ttl.max(MEMORY);
+    drop(book);
+    for shard in shards {
+        sessions.record_in(&core, &shard.span);
+    }
+    sessions.end(&core, true);
+    sessions.note(&core);
+    let leases = engine.leases();
+    leases.apply_to_arrived(&core, Op::Close { unclean: true });
+    true
+}
+
+/// Ends the transaction or session with that id, if its guard is on this node and has no
+/// coordinator.
+fn end_guards(engine: &Engine, id: HolderId, counts: &mut Counts) {
+    let transactions = engine.transactions();
+    if let Some(core) = transactions.with_guard(id) {
+        let has_waited = core.waiter().is_some();
+        let state = core.state.lock();
+        let (locks, phase) = (state.locks.len(), state.phase);
+        drop(state);
+        if transactions.abort(&core, None) {
+            counts.locks += locks as u64;
+            counts.waits += u64::from(has_waited);
+            counts.was_prepared |= phase == Phase::Prepared;
+        }
+    }
+    if let Some(core) = engine.sessions.get(id.number() ^ engine.origin)
+        && engine.sessions().future_id(&core) == id
+        && !core.is_over(engine.time.current_tick())
+    {
+        count_session(engine, &core, counts);
+        // An error says that it has expired, which is as good.
+        let _ = engine.leases().end_session(&core, true);
+    }
+}

@@ -1,0 +1,408 @@
+//! The messages of an inspection, as bytes.
+//!
+//! `node/bytes.rs` has the frame, which is compact and whose magic is `tenureIN`. A node of release
+//! 0.3.0 refuses that magic, and sends no reply. Each part has its fields in the order of the
+//! method that writes it. A choice is a byte that counts its alternatives from 0.
+//!
+//! - fingerprint of the cluster `u128`; the asking node, its survey, and the number of the request
+//! - a request: 0, position, option of a task
+//! - or a reply: 1, its node, body
+
+use super::found::{Deadlock, HotKey, KeyName, Lock, Row};
+use super::messages::{
+    Body, Counts, Ending, Entry, Findings, Hint, Listing, Located, MOST_BLOCKERS, MOST_HINTS,
+    MOST_WAITS, Question, Reply, Request, RequestId, Rows, Slice, Task,
+};
+use super::query::{LONGEST_NAME, MOST_ROWS, Query};
+use super::spans::Spans;
+use crate::node::bytes::{Frame, Reader, Writer};
+use crate::node::label::label_of;
+use crate::node::message::read_frame;
+use crate::routing::{Routing, ShardError};
+use crate::snapshot::SpaceRange;
+use crate::types::{FencingToken, OwnerId};
+
+const FRAME: Frame = Frame {
+    magic: *b"tenureIN",
+    known: 1,
+    compact_from: 1,
+};
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Message {
+    Request(Request),
+    Reply(Reply),
+}
+
+/// Whether the bytes claim to be a message of an inspection.
+pub(in crate::node) fn is_message(bytes: &[u8]) -> bool {
+    bytes.starts_with(&FRAME.magic)
+}
+
+fn begin(fingerprint: u128, id: RequestId, is_reply: bool) -> Writer {
+    let mut out = Writer::new(FRAME, FRAME.known, 256);
+    out.put(fingerprint.to_le_bytes());
+    out.numbers([id.origin, id.survey, id.number, is_reply.into()]);
+    out
+}
+
+pub(super) fn write_request(fingerprint: u128, request: &Request) -> Vec<u8> {
+    let mut out = begin(fingerprint, request.id, false);
+    out.whole_string(&request.position);
+    out.option(request.task.as_ref(), |out, task| {
+        out.number(task.node);
+        write_spans(out, &task.spans);
+        write_slice(out, task.slice);
+        write_question(out, &task.question);
+    });
+    out.finish()
+}
+
+pub(super) fn write_reply(fingerprint: u128, reply: &Reply) -> Vec<u8> {
+    let mut out = begin(fingerprint, reply.id, true);
+    out.number(reply.node);
+    match &reply.body {
+        Body::Located(located) => {
+            out.put([0]);
+            write_spans(&mut out, &located.serves);
+            out.option(located.leader, Writer::number);
+            out.list(&located.hints, |out, hint| {
+                out.whole_string(&hint.position);
+                out.option(hint.leader, Writer::number);
+            });
+            out.put([located.knows_all.into()]);
+        }
+        Body::Found(findings, next) => {
+            out.put([1]);
+            write_findings(&mut out, findings);
+            out.option(*next, write_slice);
+        }
+        Body::Ending(ending) => {
+            out.put([2]);
+            let counts = ending.counts;
+            out.numbers([counts.locks, counts.waits, counts.was_prepared.into()]);
+            write_spans(&mut out, &ending.confirmed);
+            out.put([ending.is_pending.into()]);
+        }
+    }
+    out.finish()
+}
+
+pub(super) fn read(
+    fingerprint: u128,
+    routing: Routing,
+    bytes: &[u8],
+) -> Result<Message, ShardError> {
+    read_frame(FRAME, fingerprint, bytes, |reader| {
+        let id = RequestId {
+            origin: reader.number()?,
+            survey: reader.number()?,
+            number: reader.number()?,
+        };
+        Some(if reader.is_set()? {
+            Message::Reply(Reply {
+                id,
+                node: reader.number()?,
+                body: read_body(reader, routing)?,
+            })
+        } else {
+            Message::Request(Request {
+                id,
+                position: read_position(reader, routing)?,
+                task: reader.option(|reader| read_task(reader, routing))?,
+            })
+        })
+    })
+}
+
+fn read_task(reader: &mut Reader<'_>, routing: Routing) -> Option<Task> {
+    Some(Task {
+        node: reader.number()?,
+        spans: read_spans(reader, routing)?,
+        slice: read_slice(reader)?,
+        question: read_question(reader)?,
+    })
+}
+
+fn read_body(reader: &mut Reader<'_>, routing: Routing) -> Option<Body> {
+    Some(match reader.take()? {
+        [0] => Body::Located(Located {
+            serves: read_spans(reader, routing)?,
+            leader: reader.option(Reader::number)?,
+            hints: reader.at_most(MOST_HINTS, |reader| {
+                Some(Hint {
+                    position: read_position(reader, routing)?,
+                    leader: reader.option(Reader::number)?,
+                })
+            })?,
+            knows_all: reader.is_set()?,
+        }),
+        [1] => Body::Found(read_findings(reader)?, reader.option(read_slice)?),
+        [2] => Body::Ending(Ending {
+            counts: Counts {
+                locks: reader.number()?,
+                waits: reader.number()?,
+                was_prepared: reader.is_set()?,
+            },
+            confirmed: read_spans(reader, routing)?,
+            is_pending: reader.is_set()?,
+        }),
+        _ => return None,
+    })
+}
+
+fn read_position(reader: &mut Reader<'_>, routing: Routing) -> Option<Vec<u8>> {
+    let position = reader.whole_string()?;
+    let has_form = routing == Routing::Ranges || position.len() == size_of::<u32>();
+    (has_form && routing.whole().has(position)).then(|| position.to_vec())
+}
+
+fn write_spans(out: &mut Writer, spans: &Spans) {
+    out.list(spans.as_slice(), Writer::any_span);
+}
+
+fn read_spans(reader: &mut Reader<'_>, routing: Routing) -> Option<Spans> {
+    Some(Spans::of(reader.list(|reader| reader.any_span(routing))?))
+}
+
+fn write_slice(out: &mut Writer, slice: Slice) {
+    out.number(slice.part);
+    out.put([slice.bits]);
+}
+
+fn read_slice(reader: &mut Reader<'_>) -> Option<Slice> {
+    let part = reader.number()?;
+    let [bits] = reader.take()?;
+    (u32::from(bits) < u32::BITS).then_some(Slice { part, bits })
+}
+
+fn write_row(out: &mut Writer, row: Row) {
+    out.key(row.key);
+    out.numbers([row.waits.into(), row.number]);
+}
+
+fn read_row(reader: &mut Reader<'_>) -> Option<Row> {
+    Some(Row {
+        key: reader.key()?,
+        waits: reader.is_set()?,
+        number: reader.number()?,
+    })
+}
+
+fn read_limit(reader: &mut Reader<'_>) -> Option<usize> {
+    reader.count(MOST_ROWS).filter(|&limit| limit > 0)
+}
+
+fn read_name(reader: &mut Reader<'_>) -> Option<Vec<u8>> {
+    let name = reader.whole_string()?;
+    (name.len() <= LONGEST_NAME).then(|| name.to_vec())
+}
+
+fn write_label(out: &mut Writer, label: &str) {
+    out.whole_string(label.as_bytes());
+}
+
+fn read_label(reader: &mut Reader<'_>) -> Option<String> {
+    label_of(reader.whole_string()?).map(str::to_owned)
+}
+
+fn write_question(out: &mut Writer, question: &Question) {
+    match question {
+        Question::List(Listing { query, rows, last }) => {
+            out.put([0]);
+            out.whole_string(&query.prefix);
+            out.owner(query.owner);
+            out.option(query.holder, Writer::id);
+            out.option(query.after, write_row);
+            out.number(query.limit as u64);
+            match rows {
+                Rows::All => out.put([0]),
+                Rows::Waiters => out.put([1]),
+                Rows::Only(rows) => {
+                    out.put([2]);
+                    out.list(rows, |out, row| write_row(out, *row));
+                }
+            }
+            out.option(*last, write_row);
+        }
+        Question::Hot(limit) => out.numbers([1, *limit as u64]),
+        Question::Deadlocks => out.put([2]),
+        Question::Names(keys) => {
+            out.put([3]);
+            out.list(keys, |out, key| out.key(*key));
+        }
+        Question::End(id) => {
+            out.put([4]);
+            out.id(*id);
+        }
+    }
+}
+
+fn read_question(reader: &mut Reader<'_>) -> Option<Question> {
+    Some(match reader.take()? {
+        [0] => Question::List(Listing {
+            query: Query {
+                prefix: read_name(reader)?,
+                owner: reader.owner()?,
+                holder: reader.option(Reader::id)?,
+                after: reader.option(read_row)?,
+                limit: read_limit(reader)?,
+            },
+            rows: match reader.take()? {
+                [0] => Rows::All,
+                [1] => Rows::Waiters,
+                [2] => {
+                    let rows = reader.at_most(MOST_ROWS, read_row)?;
+                    rows.is_sorted().then_some(Rows::Only(rows))?
+                }
+                _ => return None,
+            },
+            last: reader.option(read_row)?,
+        }),
+        [1] => Question::Hot(read_limit(reader)?),
+        [2] => Question::Deadlocks,
+        [3] => Question::Names(reader.at_most(MOST_ROWS, Reader::key)?),
+        [4] => Question::End(reader.id()?),
+        _ => return None,
+    })
+}
+
+fn write_key(out: &mut Writer, key: &KeyName) {
+    out.key(key.key);
+    out.option(key.name.as_deref(), Writer::whole_string);
+    out.option(key.range.as_ref(), |out, range| {
+        out.key(range.space);
+        out.whole_string(&range.start);
+        out.option(range.end.as_deref(), Writer::whole_string);
+        out.option(range.numbers.as_ref(), |out, numbers| {
+            out.numbers([*numbers.start(), *numbers.end()]);
+        });
+    });
+}
+
+fn read_key(reader: &mut Reader<'_>) -> Option<KeyName> {
+    Some(KeyName {
+        key: reader.key()?,
+        name: reader.option(read_name)?,
+        range: reader.option(|reader| {
+            Some(SpaceRange {
+                space: reader.key()?,
+                start: read_name(reader)?,
+                end: reader.option(read_name)?,
+                numbers: reader.option(|reader| Some(reader.number()?..=reader.number()?))?,
+            })
+        })?,
+    })
+}
+
+fn write_entry(out: &mut Writer, entry: &Entry) {
+    let lock = &entry.lock;
+    write_key(out, &lock.key);
+    out.number(lock.number);
+    out.option(lock.remaining, Writer::time);
+    out.mode(lock.mode, 0);
+    out.number(lock.owner.0);
+    out.option(lock.age, Writer::time);
+    out.option(lock.holder, Writer::id);
+    out.put([lock.in_session.into(), lock.is_prepared.into()]);
+    out.option(lock.client.as_deref(), write_label);
+    write_label(out, &lock.node);
+    out.list(&entry.blockers, |out, row| write_row(out, *row));
+    out.put([entry.has_more_blockers.into()]);
+}
+
+fn read_entry(reader: &mut Reader<'_>) -> Option<Entry> {
+    let key = read_key(reader)?;
+    let number = reader.number()?;
+    let remaining = reader.option(Reader::time)?;
+    let token = remaining.map(|_| FencingToken::new(number));
+    Some(Entry {
+        lock: Lock {
+            key,
+            number,
+            remaining,
+            token: token.transpose().ok()?,
+            mode: reader.mode()?,
+            owner: OwnerId(reader.number()?),
+            age: reader.option(Reader::time)?,
+            holder: reader.option(Reader::id)?,
+            in_session: reader.is_set()?,
+            is_prepared: reader.is_set()?,
+            client: reader.option(read_label)?,
+            node: read_label(reader)?,
+        },
+        blockers: reader.at_most(MOST_BLOCKERS, read_row)?,
+        has_more_blockers: reader.is_set()?,
+    })
+}
+
+fn write_findings(out: &mut Writer, findings: &Findings) {
+    out.list(&findings.entries, write_entry);
+    out.option(findings.last, write_row);
+    out.list(&findings.hot, |out, hot| {
+        write_key(out, &hot.key);
+        out.number(hot.waiters);
+        out.time(hot.longest_wait);
+        out.time(hot.total_wait);
+        write_label(out, &hot.node);
+    });
+    out.list(&findings.deadlocks, |out, deadlock| {
+        out.time(deadlock.age);
+        out.list(&deadlock.waits, |out, (owner, key)| {
+            out.number(owner.0);
+            write_key(out, key);
+        });
+        out.number(deadlock.length);
+        write_label(out, &deadlock.node);
+        out.numbers(deadlock.identity.into());
+    });
+    out.list(&findings.names, |out, (key, name)| {
+        out.key(*key);
+        out.whole_string(name);
+    });
+}
+
+fn read_findings(reader: &mut Reader<'_>) -> Option<Findings> {
+    Some(Findings {
+        entries: reader.at_most(MOST_ROWS, read_entry)?,
+        last: reader.option(read_row)?,
+        hot: reader.at_most(MOST_ROWS, |reader| {
+            Some(HotKey {
+                key: read_key(reader)?,
+                waiters: reader.number()?,
+                longest_wait: reader.time()?,
+                total_wait: reader.time()?,
+                node: read_label(reader)?,
+            })
+        })?,
+        deadlocks: reader.at_most(MOST_ROWS, |reader| {
+            Some(Deadlock {
+                age: reader.time()?,
+                waits: reader.at_most(MOST_WAITS, |reader| {
+                    Some((OwnerId(reader.number()?), read_key(reader)?))
+                })?,
+                length: reader.number()?,
+                node: read_label(reader)?,
+                identity: (reader.number()?, reader.number()?),
+            })
+        })?,
+        names: reader.at_most(MOST_ROWS, |reader| {
+            Some((reader.key()?, read_name(reader)?))
+        })?,
+    })
+}
+
+/// No less than the size of an entry or a hot key with that key, apart from its labels and
+/// blockers.
+pub(super) fn size_of_key(key: &KeyName) -> usize {
+    let bounds =
+        |range: &SpaceRange| 48 + range.start.len() + range.end.as_ref().map_or(0, Vec::len);
+    112 + key.name.as_ref().map_or(0, Vec::len) + key.range.as_ref().map_or(0, bounds)
+}
+
+/// No less than the size of the entry in a message.
+pub(super) fn size_of_entry(entry: &Entry) -> usize {
+    let lock = &entry.lock;
+    let labels = lock.node.len() + lock.client.as_ref().map_or(0, String::len);
+    size_of_key(&lock.key) + labels + 27 * entry.blockers.len()
+}

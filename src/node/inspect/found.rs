@@ -1,0 +1,251 @@
+//! The results of an inspection.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use crate::routing::Span;
+use crate::snapshot::SpaceRange;
+use crate::types::{FencingToken, HolderId, Key, Mode, OwnerId};
+
+/// A key or a range, with its name if a node knows that.
+///
+/// Prints the name, or else the [`Key`]. Control characters and bytes that are not UTF-8 are
+/// escaped, so that no name can pass for a further line.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KeyName {
+    /// The key, as a node stores it.
+    pub key: Key,
+    /// The bytes of its name, which may be cut off: see [names](crate::manual::inspection#names).
+    /// `None` for a number, a range, and a key of which only the hash is known.
+    pub name: Option<Vec<u8>>,
+    /// The bounds, if it is a position or a range of a [`Space`](crate::Space).
+    pub range: Option<SpaceRange>,
+}
+
+impl KeyName {
+    /// Whether the name starts with these bytes. A number or a range counts as it prints.
+    pub(super) fn starts_with(&self, prefix: &[u8]) -> bool {
+        match &self.name {
+            Some(name) => name.starts_with(prefix),
+            None => prefix.is_empty() || self.to_string().as_bytes().starts_with(prefix),
+        }
+    }
+}
+
+impl fmt::Display for KeyName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = match (&self.range, &self.name) {
+            (Some(range), _) => return write!(f, "{range}"),
+            (None, None) => return write!(f, "{}", self.key),
+            (None, Some(name)) => name,
+        };
+        for chunk in name.utf8_chunks() {
+            for character in chunk.valid().chars() {
+                if character.is_control() {
+                    write!(f, "{}", character.escape_default())?;
+                } else {
+                    write!(f, "{character}")?;
+                }
+            }
+            write!(f, "{}", chunk.invalid().escape_ascii())?;
+        }
+        Ok(())
+    }
+}
+
+/// A lock that is held or waited for, like a row of PostgreSQL's `pg_locks`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Lock {
+    /// Its key or range.
+    pub key: KeyName,
+    /// The mode in which it is held or wanted.
+    pub mode: Mode,
+    /// Its owner.
+    pub owner: OwnerId,
+    /// The fencing token of the grant. `None` for a waiter.
+    pub token: Option<FencingToken>,
+    /// How long it lasts if it is not renewed. `None` for a waiter.
+    pub remaining: Option<Duration>,
+    /// For how long it has been held or waited for on its node, if that is known.
+    pub age: Option<Duration>,
+    /// The id of its transaction or session, or of a coordinator's lease: pass it to
+    /// [`end`](super::Inspector::end). A lock without one can be
+    /// [revoked](crate::LockManager::revoke).
+    pub holder: Option<HolderId>,
+    /// Whether that id is of a session.
+    pub in_session: bool,
+    /// Whether its transaction is prepared on this node, and so may be writing.
+    pub is_prepared: bool,
+    /// The [label](crate::node::NodeBuilder::label) of the node that has asked for it, if known.
+    pub client: Option<String>,
+    /// The label of the node that serves it.
+    pub node: String,
+    /// The value of its token, or the number of a waiter.
+    pub(super) number: u64,
+}
+
+impl Lock {
+    /// Returns `true` if it is held, and `false` if it is waited for.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.token.is_some()
+    }
+
+    pub(super) fn row(&self) -> Row {
+        Row {
+            key: self.key.key,
+            waits: !self.is_held(),
+            number: self.number,
+        }
+    }
+}
+
+/// A waiter with those that are in its way, like PostgreSQL's `pg_blocking_pids`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Wait {
+    /// The request that waits.
+    pub waiter: Lock,
+    /// The locks that exclude it, and the waiters right before it: up to 16. They are read a moment
+    /// later, and those that have ended by then are left out.
+    pub blockers: Vec<Lock>,
+    /// Whether it has more blockers than are listed.
+    pub has_more_blockers: bool,
+}
+
+/// A key that has waiters.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HotKey {
+    /// The key or range.
+    pub key: KeyName,
+    /// The number of its waiters.
+    pub waiters: u64,
+    /// The longest time for which one of them has waited.
+    pub longest_wait: Duration,
+    /// The sum of these times.
+    pub total_wait: Duration,
+    /// The label of the node that serves it.
+    pub node: String,
+}
+
+/// A deadlock that was ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Deadlock {
+    /// How long ago that was.
+    pub age: Duration,
+    /// Its first 64 owners, each with the key that it waited for. The first one was the victim.
+    pub waits: Vec<(OwnerId, KeyName)>,
+    /// The number of all its waits.
+    pub length: u64,
+    /// The label of the node on which the victim has waited.
+    pub node: String,
+    /// The origin of that node, and the number of deadlocks that it has had before.
+    pub(super) identity: (u64, u64),
+}
+
+/// A list, with the shards that it leaves out.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Page<T> {
+    /// The entries. A page may be short, or even empty, and still have a next one.
+    pub items: Vec<T>,
+    /// The start of the [next page](super::Query::after), or `None` if this is the last one.
+    pub next: Option<Cursor>,
+    /// The spans for which no node has answered in time, in their order. Any entry there may be
+    /// missing. Adjacent shards come as one span.
+    pub unanswered: Vec<Span>,
+}
+
+impl<T> Page<T> {
+    /// Returns `true` if all shards have answered.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.unanswered.is_empty()
+    }
+}
+
+/// The result of [`end`](super::Inspector::end). It counts only what this call has found, so a
+/// repeat counts nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Ended {
+    /// The number of locks that it has freed. A range counts once for each of its shards.
+    pub locks: u64,
+    /// The number of waits that it has ended.
+    pub waits: u64,
+    /// Whether the transaction was prepared on one of the nodes.
+    pub was_prepared: bool,
+    /// The spans that have not confirmed the end in time, in their order. Locks there may still be
+    /// held: repeat the call.
+    pub unconfirmed: Vec<Span>,
+}
+
+impl Ended {
+    /// Returns `true` if all shards have confirmed the end.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.unconfirmed.is_empty()
+    }
+}
+
+/// Names a lock in a list, and gives lists their order. A lock that is held keeps it through moves
+/// and failovers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Row {
+    pub(super) key: Key,
+    pub(super) waits: bool,
+    /// The value of its token, or the number of a waiter.
+    pub(super) number: u64,
+}
+
+/// The place in a list at which a page has ended.
+///
+/// It prints as 49 letters and digits, and parses from those. No node keeps anything for it, so it
+/// never expires, and any node of the cluster can go on from it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Cursor(pub(super) Row);
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Row { key, waits, number } = self.0;
+        let kind = if waits { 'w' } else { 'h' };
+        write!(f, "{:032x}{kind}{number:016x}", key.as_raw())
+    }
+}
+
+impl FromStr for Cursor {
+    type Err = ParseCursorError;
+
+    fn from_str(text: &str) -> Result<Self, ParseCursorError> {
+        let is_number = |digits: &str, length| {
+            digits.len() == length && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
+        };
+        let (key, number) = text
+            .split_once(['h', 'w'])
+            .filter(|(key, number)| is_number(key, 32) && is_number(number, 16))
+            .ok_or(ParseCursorError)?;
+        Ok(Self(Row {
+            key: Key::from_raw(u128::from_str_radix(key, 16).map_err(|_| ParseCursorError)?),
+            waits: text.contains('w'),
+            number: u64::from_str_radix(number, 16).map_err(|_| ParseCursorError)?,
+        }))
+    }
+}
+
+/// The text is not that of a [`Cursor`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ParseCursorError;
+
+impl fmt::Display for ParseCursorError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("this is no cursor: pass the text that an earlier page has given")
+    }
+}
+
+impl std::error::Error for ParseCursorError {}

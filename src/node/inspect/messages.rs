@@ -1,0 +1,151 @@
+//! The requests of an inspection, and their replies. `format.rs` has their bytes.
+//!
+//! A request without a [`Task`] only asks its receiver what it serves, which is cheap. A task is
+//! for one node and some of its spans. Any other node says what it serves instead, and so does that
+//! one if it has lost one of these spans.
+
+use super::found::{Deadlock, HotKey, Lock, Row};
+use super::query::Query;
+use super::spans::Spans;
+use crate::types::{HolderId, Key};
+
+/// The bytes that a message has for its spans.
+pub(super) const SPAN_BYTES: usize = 64 << 10;
+/// The bytes that a reply has for its entries.
+pub(super) const ENTRY_BYTES: usize = 160 << 10;
+/// The most hints of a reply.
+pub(super) const MOST_HINTS: usize = 256;
+/// The most blockers of a waiter.
+pub(super) const MOST_BLOCKERS: usize = 16;
+/// The most waits of a deadlock.
+pub(super) const MOST_WAITS: usize = 64;
+
+/// Names a request. A repeat has the same name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct RequestId {
+    pub(super) origin: u64,
+    pub(super) survey: u64,
+    pub(super) number: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Request {
+    pub(super) id: RequestId,
+    /// The position to which it was sent.
+    pub(super) position: Vec<u8>,
+    pub(super) task: Option<Task>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Task {
+    /// The origin of the node that it is for.
+    pub(super) node: u64,
+    pub(super) spans: Spans,
+    pub(super) slice: Slice,
+    pub(super) question: Question,
+}
+
+/// How far the scan of a node has come (`scan.rs`). It begins at the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Slice {
+    pub(super) part: u64,
+    /// The table counts as 2^`bits` classes of keys.
+    pub(super) bits: u8,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Question {
+    List(Listing),
+    /// So many of the keys with the most waiters.
+    Hot(usize),
+    Deadlocks,
+    /// The names of keys that were waited for.
+    Names(Vec<Key>),
+    End(HolderId),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Listing {
+    pub(super) query: Query,
+    pub(super) rows: Rows,
+    /// The page ends here at the latest, by what other replies have brought.
+    pub(super) last: Option<Row>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Rows {
+    All,
+    /// Each with its blockers.
+    Waiters,
+    /// Sorted.
+    Only(Vec<Row>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Reply {
+    pub(super) id: RequestId,
+    /// The origin of the node that replies.
+    pub(super) node: u64,
+    pub(super) body: Body,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Body {
+    Located(Located),
+    /// For all spans of the task. It goes on at that slice, if there is one.
+    Found(Findings, Option<Slice>),
+    Ending(Ending),
+}
+
+/// What a node serves, and knows about others.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Located {
+    pub(super) serves: Spans,
+    /// The name under which it leads logs.
+    pub(super) leader: Option<u64>,
+    pub(super) hints: Vec<Hint>,
+    /// The hints are from a map of all shards.
+    pub(super) knows_all: bool,
+}
+
+/// A position at which some node may be found.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Hint {
+    pub(super) position: Vec<u8>,
+    pub(super) leader: Option<u64>,
+}
+
+/// A lock in a reply. Only a waiter has blockers, and only if they were asked for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Entry {
+    pub(super) lock: Lock,
+    pub(super) blockers: Vec<Row>,
+    pub(super) has_more_blockers: bool,
+}
+
+/// Each question fills one of the lists.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Findings {
+    pub(super) entries: Vec<Entry>,
+    /// Rows behind this one were left out.
+    pub(super) last: Option<Row>,
+    pub(super) hot: Vec<HotKey>,
+    pub(super) deadlocks: Vec<Deadlock>,
+    pub(super) names: Vec<(Key, Vec<u8>)>,
+}
+
+/// How far a node has come with an end. A repeat of its request gets the same counts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Ending {
+    pub(super) counts: Counts,
+    pub(super) confirmed: Spans,
+    /// Some spans wait for their journals. Otherwise the rest has failed.
+    pub(super) is_pending: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Counts {
+    pub(super) locks: u64,
+    pub(super) waits: u64,
+    pub(super) was_prepared: bool,
+}

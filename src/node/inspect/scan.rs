@@ -1,0 +1,391 @@
+//! Finds the locks of a page on one node.
+//!
+//! No index has the order of a list, since each grant would have to pay for it. So a page reads all
+//! *parts* of the node, in this order:
+//!
+//! | parts | have |
+//! |---|---|
+//! | the stripes of the records | the locks of coordinators, with their holders and names |
+//! | the classes of the table | all leases, also those without a record |
+//! | the spaces | all positions and ranges |
+//! | the queues | all waiters |
+//!
+//! A lock stays in its part, so a scan finds each one that lasts throughout. One request reads a
+//! *slice*: parts until it has seen some 30,000 locks. It notes only their rows, and then describes
+//! the first of those. The asking node merges the slices, so this one keeps nothing between them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::format::{size_of_entry, size_of_key};
+use super::found::{HotKey, KeyName, Lock, Row};
+use super::gathered::sort_by_heat;
+use super::messages::{ENTRY_BYTES, Entry, Findings, Listing, MOST_BLOCKERS, Rows, Slice, Task};
+use super::query::LONGEST_NAME;
+use super::spans::Spans;
+use crate::engine::{Placement, Rival};
+use crate::node::Node;
+use crate::node::holders::{Holders, Recorded};
+use crate::queue::{Phase, TransactionCore, Waiter};
+use crate::sync::Arc;
+use crate::sync::wake::postpone;
+use crate::types::{FencingToken, HolderId, Key, Mode, OwnerId, Token};
+
+/// A slice ends after so many locks and empty parts.
+const SLICE: usize = 1 << 15;
+/// A scan begins anew if the table has grown by more than so many doublings.
+const MOST_GROWTH: u32 = 8;
+
+/// Where a row was found.
+enum Source {
+    Record(Recorded),
+    Engine,
+    Queue(Arc<Waiter>),
+}
+
+/// The first rows that may be on the page.
+struct Candidates<'l> {
+    listing: &'l Listing,
+    rows: Vec<(Row, Source)>,
+    /// Rows behind this one were left out.
+    last: Option<Row>,
+    seen: usize,
+}
+
+impl Candidates<'_> {
+    fn offer(&mut self, row: Row, owner: OwnerId, source: impl FnOnce() -> Source) {
+        self.seen += 1;
+        let Listing { query, rows, last } = self.listing;
+        if query.after.is_some_and(|after| row <= after)
+            || self.last.or(*last).is_some_and(|last| row > last)
+            || !query.admits(owner)
+            || matches!(rows, Rows::Only(rows) if rows.binary_search(&row).is_err())
+        {
+            return;
+        }
+        self.rows.push((row, source()));
+        // One part may have any number of locks.
+        if self.rows.len() == 4 * SLICE {
+            let (_, middle, _) = self.rows.select_nth_unstable_by_key(2 * SLICE, |own| own.0);
+            let last = middle.0;
+            self.rows.retain(|own| own.0 <= last);
+            self.last = Some(last);
+        }
+    }
+}
+
+fn held(key: Key, token: Token) -> Row {
+    Row {
+        key,
+        waits: false,
+        number: token.0,
+    }
+}
+
+fn waiting(waiter: &Waiter) -> Row {
+    Row {
+        key: waiter.key(),
+        waits: true,
+        number: waiter.number(),
+    }
+}
+
+/// Reads one slice. Returns the next one, if there is any. `None` if the scan has to begin anew.
+pub(super) fn list(
+    node: &Node,
+    task: &Task,
+    listing: &Listing,
+) -> Option<(Findings, Option<Slice>)> {
+    let engine = node.engine();
+    let mut slice = task.slice;
+    if slice.part == 0 {
+        slice.bits = engine.scan().class_bits() as u8;
+    }
+    let bits = u32::from(slice.bits);
+    if engine.scan().class_bits() > bits + MOST_GROWTH {
+        return None;
+    }
+    let stripes = Holders::PARTS as u64;
+    let spaces = stripes + (1 << bits);
+    let queues = spaces + 1;
+    if listing.rows == Rows::Waiters {
+        slice.part = slice.part.max(queues);
+    }
+    let mut found = Candidates {
+        listing,
+        rows: vec![],
+        last: None,
+        seen: 0,
+    };
+    while slice.part <= queues && found.seen < SLICE {
+        if slice.part < stripes {
+            node.holders
+                .each_lock(slice.part as usize, &mut |(key, token), owner, recorded| {
+                    found.offer(held(key, token), owner, || Source::Record(recorded()));
+                });
+        } else if slice.part < spaces {
+            for lease in engine.scan().collect((slice.part - stripes) as usize, bits) {
+                let lease = lease.contents;
+                found.offer(held(lease.key, lease.token), lease.owner, || Source::Engine);
+            }
+        } else if slice.part == spaces {
+            engine.spaces().each_lock(&mut |(key, token), owner| {
+                found.offer(held(key, token), owner, || Source::Engine);
+            });
+        } else {
+            for waiter in engine.waits().all() {
+                let owner = waiter.request.plain.owner;
+                found.offer(waiting(&waiter), owner, || Source::Queue(waiter));
+            }
+        }
+        found.seen += 1;
+        slice.part += 1;
+    }
+    let next = (slice.part <= queues).then_some(slice);
+    Some((describe_first(node, &task.spans, found), next))
+}
+
+/// Describes as many candidates as meet the conditions, and fit into the page and the reply.
+fn describe_first(node: &Node, spans: &Spans, mut found: Candidates<'_>) -> Findings {
+    let Listing { query, rows, .. } = found.listing;
+    let describer = Describer {
+        node,
+        spans,
+        prefix: &query.prefix,
+    };
+    // Of two candidates for a row, the record knows more.
+    (found.rows).sort_unstable_by_key(|(row, source)| (*row, matches!(source, Source::Engine)));
+    found.rows.dedup_by_key(|own| own.0);
+    let mut findings = Findings {
+        last: found.last,
+        ..Findings::default()
+    };
+    let mut bytes = 0;
+    for (row, source) in &found.rows {
+        let lock = match source {
+            Source::Record(recorded) => describer.holder(*row, Some(recorded)),
+            Source::Engine => describer.holder(*row, None),
+            Source::Queue(waiter) => describer.waiter(waiter),
+        };
+        let is_wanted = |lock: &Lock| query.holder.is_none_or(|id| lock.holder == Some(id));
+        let Some(lock) = lock.filter(is_wanted) else {
+            continue;
+        };
+        if findings.entries.len() == query.limit || bytes >= ENTRY_BYTES {
+            findings.last = findings.entries.last().map(|entry| entry.lock.row());
+            break;
+        }
+        let mut blockers = vec![];
+        if let (Source::Queue(waiter), Rows::Waiters) = (source, rows) {
+            let rivals = node
+                .engine()
+                .waits()
+                .in_the_way_of(waiter, MOST_BLOCKERS + 1);
+            blockers.extend(rivals.into_iter().map(|rival| match rival {
+                Rival::Lock((key, token)) => held(key, token),
+                Rival::Waiter(ahead) => waiting(&ahead),
+            }));
+        }
+        let has_more_blockers = blockers.len() > MOST_BLOCKERS;
+        blockers.truncate(MOST_BLOCKERS);
+        let entry = Entry {
+            lock,
+            blockers,
+            has_more_blockers,
+        };
+        bytes += size_of_entry(&entry);
+        findings.entries.push(entry);
+    }
+    findings
+}
+
+/// The keys in these spans that have the most waiters.
+pub(super) fn hot_keys(node: &Node, spans: &Spans, limit: usize) -> Vec<HotKey> {
+    let engine = node.engine();
+    let mut by_key = BTreeMap::<Key, Vec<Arc<Waiter>>>::new();
+    for waiter in engine.waits().all() {
+        by_key.entry(waiter.key()).or_default().push(waiter);
+    }
+    let now = engine.time.now();
+    let mut queues: Vec<_> = by_key.into_values().collect();
+    queues.sort_by_cached_key(|queue| {
+        let since = queue.iter().map(|waiter| waiter.since).min();
+        (std::cmp::Reverse(queue.len()), since)
+    });
+    let describer = Describer {
+        node,
+        spans,
+        prefix: &[],
+    };
+    let mut hot = vec![];
+    let mut bytes = 0;
+    for queue in queues {
+        if hot.len() == limit || bytes >= ENTRY_BYTES {
+            break;
+        }
+        // The first ones are the most likely to have left.
+        let Some(lock) = queue
+            .iter()
+            .rev()
+            .find_map(|waiter| describer.waiter(waiter))
+        else {
+            continue;
+        };
+        let ages = queue
+            .iter()
+            .map(|waiter| now.saturating_duration_since(waiter.since));
+        bytes += size_of_key(&lock.key) + lock.node.len();
+        hot.push(HotKey {
+            key: lock.key,
+            waiters: queue.len() as u64,
+            longest_wait: ages.clone().max().unwrap_or_default(),
+            total_wait: ages.fold(Duration::ZERO, Duration::saturating_add),
+            node: lock.node,
+        });
+    }
+    sort_by_heat(&mut hot);
+    hot
+}
+
+/// The name of a key: its own bytes, the table's label, or the one that a coordinator has `told`.
+pub(super) fn name_of(node: &Node, key: Key, told: Option<&[u8]>) -> Option<Vec<u8>> {
+    let cut = |name: &[u8]| name[..name.len().min(LONGEST_NAME)].to_vec();
+    let known = key.short_name().or_else(|| told.map(cut));
+    known.or_else(|| node.engine().table.with_name(key, cut))
+}
+
+/// Describes the locks that are in these spans, and whose names have the prefix.
+struct Describer<'d> {
+    node: &'d Node,
+    spans: &'d Spans,
+    prefix: &'d [u8],
+}
+
+impl Describer<'_> {
+    fn key(&self, key: Key, told: Option<&[u8]>, place: Option<Placement>) -> Option<KeyName> {
+        let mut named = KeyName {
+            key,
+            name: None,
+            range: None,
+        };
+        let routes = self.node.engine().node().routes;
+        if let Some(Placement { mut range, extent }) = place {
+            range.start.truncate(LONGEST_NAME);
+            range
+                .end
+                .iter_mut()
+                .for_each(|end| end.truncate(LONGEST_NAME));
+            named.range = Some(range);
+            let is_here = self.spans.has(extent.start()) || self.spans.overlaps(&extent);
+            return (is_here && named.starts_with(self.prefix)).then_some(named);
+        }
+        named.name = name_of(self.node, key, told);
+        let is_here = || routes.at(key, None, |position| self.spans.has(position)) == Some(true);
+        (named.starts_with(self.prefix) && is_here()).then_some(named)
+    }
+
+    /// `None` also if the lock is over.
+    fn holder(&self, row: Row, recorded: Option<&Recorded>) -> Option<Lock> {
+        let engine = self.node.engine();
+        let name = (row.key, Token(row.number));
+        let told = recorded.and_then(|own| own.name.as_deref());
+        let key = self.key(row.key, told, engine.spaces().placement_of_lock(name))?;
+        let lease = engine.scan().describe(name)?;
+        let recorded = recorded.filter(|_| !lease.was_transferred);
+        let guard = match recorded {
+            None => engine.transactions().publisher(lease.owner, name),
+            Some(_) => None,
+        };
+        let core = recorded.map(|own| &own.core).or(guard.as_ref());
+        let session = lease
+            .session
+            .or_else(|| engine.sessions().arrived_with(lease.owner, name));
+        let session = session.filter(|_| !lease.was_transferred);
+        // The first deadline of a lease in a session is the session's.
+        let of_record = recorded
+            .filter(|_| session.is_none())
+            .and_then(|own| own.granted(engine));
+        let now = engine.time.now();
+        let lock = Lock {
+            token: Some(FencingToken::granted(name.1)),
+            remaining: Some(lease.remaining),
+            age: lease
+                .granted
+                .or(of_record)
+                .map(|time| now.saturating_duration_since(time)),
+            ..self.lock(key, row, lease.owner, lease.mode)
+        };
+        let session = session.map(|core| engine.sessions().future_id(&core));
+        Some(self.with_holder(lock, core, session))
+    }
+
+    /// `None` also if the waiter has its answer.
+    fn waiter(&self, waiter: &Arc<Waiter>) -> Option<Lock> {
+        let _postponed = postpone();
+        let engine = self.node.engine();
+        let request = &waiter.request;
+        let core = request.core();
+        let id = core.map(|core| core.id_in(&core.state.lock()));
+        let told = id.and_then(|id| self.node.holders.name_awaited_by(id, waiter));
+        let place = if request.is_in_space() {
+            Some(engine.spaces().placement_of_waiter(waiter)?)
+        } else {
+            None
+        };
+        let key = self.key(waiter.key(), told.as_deref(), place)?;
+        let lock = Lock {
+            age: Some(engine.time.now().saturating_duration_since(waiter.since)),
+            ..self.lock(key, waiting(waiter), request.plain.owner, request.mode)
+        };
+        let session = request
+            .session
+            .as_ref()
+            .map(|core| engine.sessions().future_id(core));
+        (!waiter.is_answered()).then(|| self.with_holder(lock, core, session))
+    }
+
+    fn lock(&self, key: KeyName, row: Row, owner: OwnerId, mode: Mode) -> Lock {
+        Lock {
+            key,
+            mode,
+            owner,
+            token: None,
+            remaining: None,
+            age: None,
+            holder: None,
+            in_session: false,
+            is_prepared: false,
+            client: None,
+            node: self.node.label().to_owned(),
+            number: row.number,
+        }
+    }
+
+    /// Each lease of a coordinator's session has an id of its own. An operator needs the session's.
+    fn with_holder(
+        &self,
+        mut lock: Lock,
+        core: Option<&Arc<TransactionCore>>,
+        session: Option<HolderId>,
+    ) -> Lock {
+        if let Some(core) = core {
+            let state = core.state.lock();
+            lock.holder = Some(core.id_in(&state));
+            lock.is_prepared = state.phase == Phase::Prepared;
+        }
+        lock.holder = session.or(lock.holder);
+        lock.in_session = session.is_some();
+        lock.client = lock.holder.and_then(|id| self.client_of(id));
+        lock
+    }
+
+    fn client_of(&self, id: HolderId) -> Option<String> {
+        let engine = self.node.engine();
+        let is_own = engine.transactions().with_guard(id).is_some()
+            || engine.sessions.get(id.number() ^ engine.origin).is_some();
+        if is_own {
+            return Some(self.node.label().to_owned());
+        }
+        self.node.server.client_of(id)
+    }
+}

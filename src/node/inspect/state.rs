@@ -1,0 +1,106 @@
+//! What a node keeps for inspections: the replies to its own, and the ends that it carries out.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::task::{Context, Poll, Waker};
+
+use super::messages::{Counts, Reply, RequestId};
+use super::spans::Spans;
+use crate::engine::seam::Commit;
+use crate::node::holders::Shard;
+use crate::routing::Span;
+use crate::sync::wake::wake_all;
+use crate::sync::{Arc, Mutex};
+
+/// Further replies are dropped until the survey has taken these. Their requests are repeated.
+const MOST_REPLIES: usize = 1024;
+/// A repeat of an earlier end is carried out anew.
+const MOST_ENDS: usize = 64;
+
+/// Lists all shards of the cluster, each with a number that is equal for those of one node.
+pub(in crate::node) type Atlas = Arc<dyn Fn() -> Vec<(Span, u64)> + Send + Sync>;
+
+/// See the head of this file. No lock is taken inside these.
+#[derive(Default)]
+pub(in crate::node) struct Inspections {
+    /// By the numbers of their surveys.
+    inboxes: Mutex<BTreeMap<u64, Inbox>>,
+    ends: Mutex<VecDeque<(RequestId, Arc<End>)>>,
+    pub(super) atlas: Mutex<Option<Atlas>>,
+}
+
+#[derive(Default)]
+struct Inbox {
+    replies: Vec<Reply>,
+    waker: Option<Waker>,
+}
+
+/// An end that this node has carried out.
+pub(super) struct End {
+    pub(super) counts: Counts,
+    /// The spans that were asked for.
+    pub(super) spans: Spans,
+    /// The shards that have it, by their journals.
+    pub(super) groups: Vec<Group>,
+}
+
+/// The shards of one journal, or those without any.
+pub(super) struct Group {
+    pub(super) shards: Vec<Arc<Shard>>,
+    pub(super) flush: Option<Arc<Commit>>,
+}
+
+impl Inspections {
+    pub(super) fn open_inbox(&self, survey: u64) {
+        self.inboxes.lock().insert(survey, Inbox::default());
+    }
+
+    pub(super) fn close_inbox(&self, survey: u64) {
+        let inbox = self.inboxes.lock().remove(&survey);
+        drop(inbox);
+    }
+
+    /// Passes a reply to its survey, unless that is over.
+    pub(super) fn deliver(&self, reply: Reply) {
+        let mut waker = None;
+        if let Some(inbox) = self.inboxes.lock().get_mut(&reply.id.survey)
+            && inbox.replies.len() < MOST_REPLIES
+        {
+            inbox.replies.push(reply);
+            waker = inbox.waker.take();
+        }
+        wake_all(waker.into_iter().collect());
+    }
+
+    /// Ready while the survey has replies.
+    pub(super) fn poll_replies(&self, survey: u64, context: &Context<'_>) -> Poll<()> {
+        // Wakers are cloned and dropped outside of the lock.
+        let mut waker = Some(context.waker().clone());
+        let mut inboxes = self.inboxes.lock();
+        match inboxes.get_mut(&survey) {
+            Some(inbox) if inbox.replies.is_empty() => {
+                std::mem::swap(&mut inbox.waker, &mut waker);
+                Poll::Pending
+            }
+            _ => Poll::Ready(()),
+        }
+    }
+
+    pub(super) fn take_replies(&self, survey: u64) -> Vec<Reply> {
+        let mut inboxes = self.inboxes.lock();
+        let inbox = inboxes.get_mut(&survey);
+        inbox.map_or(vec![], |inbox| std::mem::take(&mut inbox.replies))
+    }
+
+    pub(super) fn end_of(&self, id: RequestId) -> Option<Arc<End>> {
+        let ends = self.ends.lock();
+        Some(Arc::clone(&ends.iter().find(|own| own.0 == id)?.1))
+    }
+
+    pub(super) fn keep_end(&self, id: RequestId, end: &Arc<End>) {
+        let mut ends = self.ends.lock();
+        ends.push_back((id, Arc::clone(end)));
+        let oldest = (ends.len() > MOST_ENDS).then(|| ends.pop_front());
+        drop(ends);
+        drop(oldest);
+    }
+}

@@ -1,0 +1,10 @@
+//! The lists of an operator, and the end of a holder on all nodes.
+
+mod clusters;
+mod ends;
+mod exchange;
+mod lists;
+mod messages;
+mod silence;
+mod waits;
+mod world;
