@@ -1,9 +1,11 @@
-//! The commands for shell scripts, which are clients of a lock server: `tenure run` and
-//! `tenure locks`.
+//! The commands for shell scripts, which are clients: `tenure run` and `tenure locks` of a lock
+//! server, and `tenure cluster` of the library's nodes.
 
 mod client;
+mod cluster;
 mod escape;
 mod locks;
+mod print;
 mod run;
 
 use std::io;
@@ -15,20 +17,22 @@ use clap::Subcommand;
 pub(crate) enum Command {
     Run(Box<run::Args>),
     Locks(Box<locks::Args>),
+    Cluster(Box<cluster::Args>),
     #[cfg(unix)]
     #[command(flatten)]
     Stage(run::Stage),
 }
 
-/// Runs the command. `run` has exit codes of its own, so it ends the process.
+/// Runs the command. `run` and `cluster` have exit codes of their own, so they end the process.
 ///
 /// # Errors
 ///
-/// `locks` can't reach a server, or can't write its output.
+/// `locks` or `cluster` can't reach a server, or can't write its output.
 pub(crate) fn run(command: &Command) -> io::Result<bool> {
     match command {
         Command::Run(args) => process::exit(run::run(args)),
         Command::Locks(args) => locks::run(args).map(|()| true),
+        Command::Cluster(args) => process::exit(cluster::run(args)?),
         #[cfg(unix)]
         Command::Stage(stage) => process::exit(run::run_stage(stage)),
     }

@@ -4,13 +4,14 @@ mod entry;
 mod output;
 
 use std::ffi::OsString;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, Write};
 use std::time::Instant;
 
 use self::entry::Entry;
 use super::client::{
     self, CONNECT_PERIOD, Client, FAILOVER_PERIOD, Failure, Node, RETRY_PAUSE, TIMEOUT,
 };
+use super::print;
 
 /// The number of hash slots of a cluster.
 const SLOTS: usize = 16_384;
@@ -42,17 +43,13 @@ pub(super) fn run(args: &Args) -> io::Result<()> {
     // A scan may return a name twice.
     entries.dedup_by(|a, b| a.name == b.name);
 
-    let mut out = BufWriter::new(io::stdout().lock());
-    let written = if args.json {
-        output::json(&entries, &mut out)
-    } else {
-        output::table(&entries, &mut out)
-    };
-    match written.and_then(|()| out.flush()) {
-        // The reader has all that it wants, as in `tenure locks | head`.
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        result => result,
-    }
+    print::to_stdout(|out| {
+        if args.json {
+            output::json(&entries, out)
+        } else {
+            output::table(&entries, out)
+        }
+    })
 }
 
 /// Starts again after a failure, since a cursor is of no use on another node.

@@ -1,6 +1,8 @@
 //! The lists of an operator, and the end of a holder on all nodes.
 
 mod clusters;
+#[cfg(all(unix, feature = "serve"))]
+mod command;
 mod ends;
 mod exchange;
 mod lists;

@@ -95,8 +95,8 @@ fn texts<'a>(name: &str, value: &'a OsStr) -> Result<Vec<&'a OsStr>, Error> {
     }
 }
 
-/// Whether the variable belongs to tests or to `tenure run`, or is one that Kubernetes sets for a
-/// service such as `tenure` or `tenure-tls`.
+/// Whether the variable belongs to tests, `tenure run` or `tenure cluster`, or is one that
+/// Kubernetes sets for a service such as `tenure` or `tenure-tls`.
 fn is_foreign(name: &str, value: &OsStr) -> bool {
     let is_numbered =
         |(_, port): (&str, &str)| port.starts_with(|character: char| character.is_ascii_digit());
@@ -107,6 +107,9 @@ fn is_foreign(name: &str, value: &OsStr) -> bool {
         "TENURE_LOCK",
         "TENURE_TOKEN",
         "TENURE_HOLDERS",
+        "TENURE_NODES",
+        "TENURE_NETWORK_SECRET",
+        "TENURE_NETWORK_SECRET_FILE",
     ];
     name.starts_with("TENURE_TEST_")
         || of_run.contains(&name)

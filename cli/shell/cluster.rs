@@ -1,0 +1,215 @@
+//! `tenure cluster`: lists and ends the locks of nodes that listen on the library's network.
+
+mod connection;
+mod json;
+mod tables;
+mod words;
+
+use std::ffi::OsString;
+use std::io::{self, Write};
+
+use clap::Subcommand;
+use tenure::HolderId;
+use tenure::node::Span;
+use tenure::node::inspect::{Cursor, Inquiry, Inspector, KeyName, Page, Query};
+
+use super::print;
+
+/// The exit code if some shards have not answered.
+const PARTIAL: i32 = 3;
+/// So many of them are named on the standard error.
+const NAMED_SPANS: usize = 8;
+
+/// List the locks of a cluster of the library's nodes, or end a transaction there
+///
+/// The exit code is 3 if some shards have not answered.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+
+    /// Print JSON instead of a table
+    #[arg(long, global = true)]
+    json: bool,
+
+    #[command(flatten)]
+    connection: connection::Options,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// List the locks that are held or waited for
+    Locks(Choice),
+    /// List the waiters, each with the locks and waiters in its way
+    Waits(Choice),
+    /// List the keys with the most waiters
+    Hot {
+        /// List at most this many
+        #[arg(long, value_name = "NUMBER", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
+        limit: u16,
+    },
+    /// List the last deadlocks, from the newest
+    Deadlocks,
+    /// End a transaction, session or lease on all shards
+    End {
+        /// Its id, from the column HOLDER of a list
+        id: HolderId,
+
+        /// End it even if it is prepared, and so may be writing
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+struct Choice {
+    /// List only the keys whose names start with this
+    prefix: Option<OsString>,
+
+    /// List only those of this owner
+    #[arg(long, value_name = "NUMBER")]
+    owner: Option<u64>,
+
+    /// List only those of this transaction or session
+    #[arg(long, value_name = "ID")]
+    holder: Option<HolderId>,
+
+    /// List at most this many
+    #[arg(long, value_name = "NUMBER", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
+
+    /// Go on behind an earlier list, which has named this cursor
+    #[arg(long, value_name = "CURSOR")]
+    after: Option<Cursor>,
+}
+
+impl Choice {
+    /// Reads pages up to the limit, and sorts their entries by name.
+    fn read<T>(
+        &self,
+        inspector: &Inspector,
+        list: fn(&Inspector, Query) -> Inquiry<Page<T>>,
+        key_of: fn(&T) -> &KeyName,
+    ) -> Page<T> {
+        let prefix = self.prefix.as_deref().unwrap_or_default();
+        let mut query = Query::new().prefix(prefix.as_encoded_bytes());
+        query = self.owner.into_iter().fold(query, Query::owner);
+        query = self.holder.into_iter().fold(query, Query::holder);
+        query = self.after.into_iter().fold(query, Query::after);
+        let limit = self.limit as usize;
+        let mut all = list(inspector, query.clone().limit(limit)).wait();
+        while let Some(next) = all.next.filter(|_| all.items.len() < limit) {
+            // A silent node costs one timeout, and not one for each page.
+            let rest = inspector.clone().except(all.unanswered.iter().cloned());
+            let query = query.clone().after(next).limit(limit - all.items.len());
+            let page = list(&rest, query).wait();
+            all.items.extend(page.items);
+            all.unanswered.extend(page.unanswered);
+            all.next = page.next;
+        }
+        all.unanswered.sort();
+        all.items
+            .sort_by_cached_key(|item| (key_of(item).to_string(), key_of(item).key));
+        all
+    }
+}
+
+/// Runs the command, and returns its exit code.
+pub(super) fn run(args: &Args) -> io::Result<i32> {
+    let client = args.connection.connect()?;
+    let inspector = client.node().inspect().timeout(args.connection.timeout);
+    let unanswered = match &args.command {
+        Command::Locks(choice) => {
+            let page = choice.read(&inspector, Inspector::locks, |lock| &lock.key);
+            args.show(page, tables::locks, ("locks", json::lock))?
+        }
+        Command::Waits(choice) => {
+            let page = choice.read(&inspector, Inspector::waits, |wait| &wait.waiter.key);
+            args.show(page, tables::waits, ("waits", json::wait))?
+        }
+        Command::Hot { limit } => {
+            let page = inspector.hot_keys((*limit).into()).wait();
+            args.show(page, tables::hot_keys, ("keys", json::hot_key))?
+        }
+        Command::Deadlocks => {
+            let page = inspector.deadlocks().wait();
+            args.show(page, tables::deadlocks, ("deadlocks", json::deadlock))?
+        }
+        Command::End { id, force } => args.end(inspector, *id, *force)?,
+    };
+    Ok(if unanswered.is_empty() { 0 } else { PARTIAL })
+}
+
+impl Args {
+    /// Prints a list, and returns the spans that it lacks.
+    fn show<T>(
+        &self,
+        page: Page<T>,
+        table: fn(&[T], &mut dyn Write) -> io::Result<()>,
+        (name, object): (&str, json::Object<T>),
+    ) -> io::Result<Vec<Span>> {
+        print::to_stdout(|out| {
+            if self.json {
+                json::page(name, &page, object, out)
+            } else {
+                table(&page.items, out)
+            }
+        })?;
+        if let Some(next) = page.next {
+            note(&format!(
+                "there may be more: raise --limit, or go on with --after {next}"
+            ));
+        }
+        note_spans("the list is incomplete: no answer for", &page.unanswered);
+        Ok(page.unanswered)
+    }
+
+    /// Ends a holder, and returns the spans that have not confirmed that.
+    fn end(&self, inspector: Inspector, id: HolderId, force: bool) -> io::Result<Vec<Span>> {
+        let mut silent = vec![];
+        if !force {
+            let page = inspector.locks(Query::new().holder(id)).wait();
+            if page.items.iter().any(|lock| lock.is_prepared) {
+                return Err(io::Error::other(format!(
+                    "{id} is prepared, and may be writing: wait for its commit, or give --force"
+                )));
+            }
+            silent = page.unanswered;
+        }
+        // They would cost a second timeout, and it may be prepared there.
+        let mut ended = inspector.except(silent.iter().cloned()).end(id).wait();
+        ended.unconfirmed.extend(silent);
+        ended.unconfirmed.sort();
+        print::to_stdout(|out| {
+            if self.json {
+                json::ended(id, &ended, out)
+            } else {
+                tables::ended(id, &ended, out)
+            }
+        })?;
+        note_spans(
+            "repeat the command: no confirmation from",
+            &ended.unconfirmed,
+        );
+        Ok(ended.unconfirmed)
+    }
+}
+
+fn note(text: &str) {
+    // The terminal may be closed, and the exit code says it too.
+    let _ = writeln!(io::stderr(), "tenure: {text}");
+}
+
+fn note_spans(text: &str, spans: &[Span]) {
+    let mut named: Vec<_> = spans
+        .iter()
+        .take(NAMED_SPANS)
+        .map(Span::to_string)
+        .collect();
+    if spans.len() > NAMED_SPANS {
+        named.push(format!("and {} more", spans.len() - NAMED_SPANS));
+    }
+    if !named.is_empty() {
+        note(&format!("{text} {}", named.join(", ")));
+    }
+}

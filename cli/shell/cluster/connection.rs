@@ -1,0 +1,113 @@
+//! The options that say where the nodes are, and how to prove that one may call them.
+
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{env, io};
+
+use tenure::node::network::{Client, Network, Security};
+
+use crate::secrets;
+use crate::serve::parse_duration;
+use crate::shell::escape;
+
+/// No flag takes the secret itself, since other users of the machine can see flags.
+const SECRET: &str = "TENURE_NETWORK_SECRET";
+const SECRET_FILE: &str = "TENURE_NETWORK_SECRET_FILE";
+
+#[derive(Debug, clap::Args)]
+#[group(skip)]
+#[command(next_help_heading = "Connection")]
+pub(super) struct Options {
+    /// HOST:PORT of some nodes. One that works is enough
+    #[arg(
+        long,
+        global = true,
+        value_name = "ADDRESS,…",
+        env = "TENURE_NODES",
+        hide_env_values = true
+    )]
+    nodes: Option<String>,
+
+    /// A file with the cluster's secret. Without it and without certificates,
+    /// `TENURE_NETWORK_SECRET` has the secret, or `TENURE_NETWORK_SECRET_FILE` names the file
+    #[arg(long, global = true, value_name = "FILE")]
+    secret_file: Option<PathBuf>,
+
+    /// For mutual TLS: a PEM file with the authorities to trust
+    #[arg(long, global = true, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+
+    /// For mutual TLS: a PEM file with this client's certificate
+    #[arg(long, global = true, value_name = "FILE")]
+    cert_file: Option<PathBuf>,
+
+    /// For mutual TLS: a PEM file with its private key
+    #[arg(long, global = true, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+
+    /// How long to wait for a connection, and then for the shards
+    #[arg(long, global = true, value_name = "DURATION", default_value = "5s", value_parser = parse_timeout)]
+    pub(super) timeout: Duration,
+}
+
+fn parse_timeout(text: &str) -> Result<Duration, String> {
+    let timeout = parse_duration(text)?;
+    if timeout.is_zero() {
+        return Err("no shard can answer in no time: give more than 0".into());
+    }
+    Ok(timeout)
+}
+
+fn read(origin: &str, path: &Path) -> io::Result<String> {
+    secrets::read(path).map_err(|error| io::Error::other(format!("{origin}: {error}")))
+}
+
+/// The error may quote what a peer has sent.
+fn failure(error: impl Display) -> io::Error {
+    io::Error::other(escape::message(&error.to_string()))
+}
+
+impl Options {
+    pub(super) fn connect(&self) -> io::Result<Client> {
+        let nodes = self.nodes.as_deref().filter(|nodes| !nodes.is_empty());
+        let nodes =
+            nodes.ok_or_else(|| failure("name a node by --nodes HOST:PORT, or in TENURE_NODES"))?;
+        // An error about one part of the list could show a piece of a password that has a comma.
+        if nodes.contains('@') {
+            return Err(failure(
+                "--nodes: write HOST:PORT, without a user or a password",
+            ));
+        }
+        let network = Network::new(self.security()?).connect_timeout(self.timeout);
+        network
+            .discover(nodes.split(',').map(str::trim))
+            .wait()
+            .map_err(failure)
+    }
+
+    fn security(&self) -> io::Result<Security> {
+        // A script passes an empty value for a setting that it does not have.
+        let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
+        let tls = (&self.ca_file, &self.cert_file, &self.key_file);
+        let security = match (tls, &self.secret_file) {
+            ((Some(authorities), Some(certificate), Some(key)), None) => Security::tls(
+                read("--ca-file", authorities)?,
+                read("--cert-file", certificate)?,
+                read("--key-file", key)?,
+            ),
+            ((None, None, None), Some(path)) => Security::secret(read("--secret-file", path)?),
+            ((None, None, None), None) => match (variable(SECRET), variable(SECRET_FILE)) {
+                (Some(secret), _) => Security::secret(secret.as_encoded_bytes()),
+                (None, Some(path)) => Security::secret(read(SECRET_FILE, path.as_ref())?),
+                (None, None) => Ok(Security::none()),
+            },
+            _ => {
+                return Err(failure(
+                    "give either --secret-file, or all of --ca-file, --cert-file and --key-file",
+                ));
+            }
+        };
+        security.map_err(failure)
+    }
+}

@@ -1,0 +1,39 @@
+//! The words that tables and JSON share.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use tenure::Mode;
+use tenure::node::inspect::{KeyName, Lock};
+
+/// The name of a key. One without a name comes as it prints.
+pub(super) fn name(key: &KeyName) -> Cow<'_, [u8]> {
+    match &key.name {
+        Some(name) => name.into(),
+        None => key.to_string().into_bytes().into(),
+    }
+}
+
+pub(super) fn mode(mode: Mode) -> String {
+    match mode {
+        Mode::Exclusive => "exclusive".into(),
+        Mode::Shared => "shared".into(),
+        Mode::Permit { of } => format!("permit-of-{of}"),
+        Mode::IntentionShared => "intention-shared".into(),
+        Mode::IntentionExclusive => "intention-exclusive".into(),
+        Mode::SharedIntentionExclusive => "shared-intention-exclusive".into(),
+        other => format!("{other:?}").to_lowercase(),
+    }
+}
+
+pub(super) fn state(lock: &Lock) -> &'static str {
+    match (lock.is_held(), lock.is_prepared) {
+        (false, _) => "waiting",
+        (true, false) => "held",
+        (true, true) => "prepared",
+    }
+}
+
+pub(super) fn millis(time: Duration) -> u64 {
+    time.as_millis().try_into().unwrap_or(u64::MAX)
+}

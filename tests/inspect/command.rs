@@ -1,0 +1,282 @@
+//! `tenure cluster` as a process, against two listeners on loopback; in real time.
+
+use std::process::{Command, Output};
+use std::thread;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tenure::node::network::{Client, Listener, Network, Security};
+use tenure::node::{Node, NodeBuilder, Routing, Span};
+use tenure::{AcquireError, Mode, TransactionError};
+use tenure_test_support::patience::eventually;
+use tenure_test_support::secured::Certificates;
+
+const TTL: Duration = Duration::from_secs(600);
+const SECRET: &str = "a secret of this test alone";
+const ALICE: &str = "accounts/alice/balance";
+const ZOE: &str = "users/zoe/last-login";
+
+/// One server has the keys before `m`, and one the others.
+struct Service {
+    network: Network,
+    servers: [Node; 2],
+    listeners: Vec<Listener>,
+}
+
+fn node(label: &str) -> NodeBuilder {
+    Node::builder("bank", Routing::Ranges).label(label)
+}
+
+impl Service {
+    fn new(security: Security) -> Self {
+        let network = Network::new(security).patience(TTL);
+        let shards = [
+            ("server-1", Span::keys("", "m")),
+            ("server-2", Span::keys("m", "")),
+        ];
+        let servers = shards.map(|(label, span)| {
+            let server = node(label).build().unwrap();
+            server.open(span, 1).unwrap();
+            server
+        });
+        let second = network.listen(&servers[1], "127.0.0.1:0", [""; 0]).unwrap();
+        let first = network
+            .listen(&servers[0], "127.0.0.1:0", [second.address()])
+            .unwrap();
+        Self {
+            network,
+            servers,
+            listeners: vec![first, second],
+        }
+    }
+
+    fn with_secret() -> Self {
+        Self::new(Security::secret(SECRET).unwrap())
+    }
+
+    fn client(&self, label: &str) -> Client {
+        let connecting = self
+            .network
+            .connect(node(label), [self.listeners[0].address()]);
+        connecting.wait().unwrap()
+    }
+
+    /// The command without a secret. Its timeout is long, unless the arguments have one.
+    fn command(&self, arguments: &str) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_tenure"));
+        command
+            .env_clear()
+            .env("TENURE_NODES", self.listeners[0].address());
+        command.arg("cluster").args(arguments.split(' '));
+        if !arguments.contains("--timeout") {
+            command.args(["--timeout", "10m"]);
+        }
+        command
+    }
+
+    fn run(&self, arguments: &str) -> Output {
+        self.command(arguments)
+            .env("TENURE_NETWORK_SECRET", SECRET)
+            .output()
+            .unwrap()
+    }
+
+    fn json(&self, arguments: &str) -> Value {
+        let output = self.run(&format!("{arguments} --json"));
+        assert_eq!(output.status.code(), Some(0), "{output:?}");
+        serde_json::from_slice(&output.stdout).unwrap()
+    }
+
+    /// The words of each line.
+    fn table(&self, arguments: &str) -> Vec<Vec<String>> {
+        let output = self.run(arguments);
+        assert_eq!(output.status.code(), Some(0), "{output:?}");
+        let text = String::from_utf8(output.stdout).unwrap();
+        println!("$ tenure cluster {arguments}\n{text}");
+        let words = |line: &str| line.split_whitespace().map(str::to_owned).collect();
+        text.lines().map(words).collect()
+    }
+
+    fn await_waiters(&self, server: usize) {
+        eventually("a waiter", || !self.servers[server].waits_for().is_empty());
+    }
+}
+
+fn errors(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+#[test]
+fn an_operator_finds_and_ends_the_transaction_that_blocks_another() {
+    let service = Service::with_secret();
+    let (billing, shop) = (service.client("billing"), service.client("shop"));
+    let mut stuck = billing.transaction(7, TTL);
+    let wanted = [(ALICE, Mode::Exclusive), (ZOE, Mode::Shared)];
+    let old = stuck.lock_all(wanted).wait().unwrap();
+    stuck.prepare().unwrap();
+    let blocked = thread::spawn(move || shop.transaction(8, TTL).lock(ALICE, Mode::Shared).wait());
+    service.await_waiters(0);
+
+    let waits = service.table("waits");
+    assert_eq!(
+        [&waits[1][0], &waits[1][2], &waits[1][6], &waits[1][7]],
+        [ALICE, "shop", "billing", "prepared"]
+    );
+    let id = &waits[1][5];
+    let wait = &service.json("waits accounts/ --owner 8")["waits"][0];
+    assert_eq!(wait["blockers"][0]["holder"], json!(id));
+    assert_eq!(wait["blockers"][0]["token"], json!(old[0].to_string()));
+    assert_eq!(
+        (&wait["waiter"]["state"], &wait["waiter"]["token"]),
+        (&json!("waiting"), &Value::Null)
+    );
+    assert_eq!(service.table("hot")[1][..2], [ALICE, "1"]);
+    assert_eq!(service.json("hot --limit 1")["keys"][0]["node"], "server-1");
+    let locks = service.table(&format!("locks --holder {id}"));
+    assert_eq!(locks.len(), 3);
+    assert_eq!(
+        locks[2][..6],
+        [ZOE, "prepared", "shared", "7", id, "billing"]
+    );
+
+    let refused = service.run(&format!("end {id}"));
+    assert_eq!(refused.status.code(), Some(1));
+    assert!(errors(&refused).contains("--force"));
+    stuck.keep_alive().unwrap();
+    assert_eq!(
+        service.table(&format!("end {id} --force"))[1],
+        [id, "2", "0", "yes"]
+    );
+    assert!(blocked.join().unwrap().unwrap() > old[0]);
+    assert_eq!(stuck.commit(), Err(TransactionError::Aborted { by: None }));
+    let repeated = service.json(&format!("end {id}"));
+    assert_eq!(
+        (&repeated["locks"], &repeated["complete"]),
+        (&json!(0), &json!(true))
+    );
+}
+
+#[test]
+fn a_deadlock_is_listed_with_its_victim() {
+    let service = Service::with_secret();
+    let client = service.client("shop");
+    let (mut first, mut second) = (client.transaction(1, TTL), client.transaction(2, TTL));
+    first.lock(ALICE, Mode::Exclusive).wait().unwrap();
+    second.lock(ZOE, Mode::Exclusive).wait().unwrap();
+    let results = thread::scope(|scope| {
+        let first = scope.spawn(move || first.lock(ZOE, Mode::Exclusive).wait());
+        service.await_waiters(1);
+        let second = scope.spawn(move || second.lock(ALICE, Mode::Exclusive).wait());
+        [first, second].map(|thread| thread.join().unwrap())
+    });
+    let victim = results
+        .iter()
+        .position(|own| matches!(own, Err(AcquireError::Deadlock { .. })));
+    let (owner, key) = [("1", ZOE), ("2", ALICE)][victim.unwrap()];
+    eventually("the report of the deadlock", || {
+        service
+            .servers
+            .iter()
+            .any(|server| !server.deadlocks().is_empty())
+    });
+    assert_eq!(service.table("deadlocks")[1][2..5], [owner, key, "yes"]);
+    let first = &service.json("deadlocks")["deadlocks"][0]["waits"][0];
+    assert_eq!(*first, json!({"key": key, "owner": owner, "victim": true}));
+}
+
+#[test]
+fn hostile_names_stay_one_word_and_a_list_goes_on_behind_its_cursor() {
+    let service = Service::with_secret();
+    let client = service.client("two words\n\x1b[2J");
+    for name in [&b"a\n\x1b[2J\"quoted\""[..], b"z\xff, which is no UTF-8"] {
+        client.try_acquire(name, 1, TTL).unwrap().detach();
+    }
+    let text = String::from_utf8(service.run("locks").stdout).unwrap();
+    assert_eq!((text.lines().count(), text.contains('\x1b')), (3, false));
+    let locks = &service.json("locks")["locks"];
+    assert_eq!(locks[0]["key"], "a\n\x1b[2J\"quoted\"");
+    assert_eq!(locks[0]["client"], "two words\n\x1b[2J");
+    assert!(locks[1]["key_hex"].as_str().unwrap().starts_with("7aff"));
+
+    for number in 0..1500_u64 {
+        service.servers[0]
+            .try_acquire(number, 2, TTL)
+            .unwrap()
+            .detach();
+    }
+    let first = service.json("locks --owner 2 --limit 1200");
+    let rest = service.json(&format!(
+        "locks --owner 2 --after {}",
+        first["next"].as_str().unwrap()
+    ));
+    let counts = [&first, &rest].map(|page| page["locks"].as_array().unwrap().len());
+    assert_eq!((counts, &rest["next"]), ([1200, 300], &Value::Null));
+}
+
+#[test]
+fn a_partial_answer_is_said_and_has_its_own_exit_code() {
+    let mut service = Service::with_secret();
+    drop(service.listeners.pop());
+    let _lease = service.servers[0].try_acquire(ALICE, 1, TTL).unwrap();
+    for (arguments, field) in [("locks", "unanswered"), ("end 1/1", "unconfirmed")] {
+        // A run may be too slow to hear the first server either.
+        eventually("the answer of the first server", || {
+            let output = service.run(&format!("{arguments} --json --timeout 1s"));
+            let Ok(printed) = serde_json::from_slice::<Value>(&output.stdout) else {
+                return false;
+            };
+            assert_eq!(
+                (output.status.code(), &printed["complete"]),
+                (Some(3), &json!(false))
+            );
+            printed[field] == json!([r#"keys "m".."#]) && errors(&output).contains(r#"keys "m".."#)
+        });
+    }
+}
+
+#[test]
+fn the_command_needs_the_secret_or_a_certificate() {
+    let service = Service::with_secret();
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("secret"), format!("{SECRET}\n")).unwrap();
+    let run = |command: &mut Command| command.current_dir(&directory).output().unwrap();
+    assert!(
+        run(&mut service.command("hot --secret-file secret"))
+            .status
+            .success()
+    );
+    assert!(
+        run(service
+            .command("hot")
+            .env("TENURE_NETWORK_SECRET_FILE", "secret"))
+        .status
+        .success()
+    );
+    let wrong = run(service
+        .command("hot")
+        .env("TENURE_NETWORK_SECRET", "another secret, of some length"));
+    assert_eq!((wrong.status.code(), wrong.stdout.len()), (Some(1), 0));
+    assert!(!errors(&wrong).contains("another secret"));
+    for (arguments, code, advice) in [
+        ("hot --secret-file absent", 1, "--secret-file: can't read"),
+        ("hot --ca-file secret", 1, "all of --ca-file"),
+        ("hot --nodes=", 1, "name a node"),
+        ("hot --nodes user:password@127.0.0.1:1", 1, "without a user"),
+        ("end 7", 2, "an id is an owner and a number"),
+        ("locks --after 7", 2, "no cursor"),
+        ("locks --timeout 0", 2, "more than 0"),
+    ] {
+        let output = run(&mut service.command(arguments));
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        assert!(errors(&output).contains(advice), "{output:?}");
+    }
+
+    let files = Certificates::new();
+    let [authority, certificate, key] =
+        ["ca.pem", "server.pem", "server.key"].map(|name| files.read(name));
+    let service = Service::new(Security::tls(authority, certificate, key).unwrap());
+    let mut command =
+        service.command("hot --ca-file ca.pem --cert-file client.pem --key-file client.key");
+    let output = command.current_dir(files.path()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
