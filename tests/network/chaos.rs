@@ -1,1 +1,284 @@
-//! x
+//! Three members in processes of their own, on a real etcd or `PostgreSQL`. They are killed, paused
+//! and cut off while clients compete for keys. The judge knows only what the clients were told.
+//!
+//! Set `TENURE_CHAOS_ROUNDS` for more rounds of all faults.
+
+use std::io::{self, BufRead, BufReader};
+use std::net::SocketAddr;
+use std::process::{self, Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use std::{env, thread};
+
+use parking_lot::Mutex;
+use rustix::process::{Pid, Signal, kill_process};
+use tenure::node::Node;
+use tenure::node::cluster::{Cluster, Etcd, Postgres};
+use tenure::node::network::{Network, Security};
+use tenure::{FencingToken, Mode};
+use tenure_test_support::patience::{PATIENCE, eventually};
+use tenure_test_support::servers::{self, unique};
+use tenure_test_support::stores::done;
+
+use crate::proxy::Proxy;
+use crate::{ANY_PORT, LONG, SECRET, node};
+
+/// The cluster, the member's address, the port of its store, and the kind of that.
+const MEMBER: &str = "TENURE_TEST_MEMBER";
+const TERM: Duration = Duration::from_secs(2);
+/// Longer than a failover, so that a lock that one has lost gets a second holder.
+const TTL: Duration = Duration::from_secs(4);
+/// The keys below this are fought over. As many above it are held for the whole run.
+const KEYS: u64 = 24;
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Kill,
+    Pause,
+    CutOffFromStore,
+    CutOffFromCallers,
+    CutOffFromAll,
+}
+
+fn network() -> Network {
+    Network::new(Security::secret(SECRET).unwrap())
+}
+
+fn run_if_member() {
+    let Ok(member) = env::var(MEMBER) else { return };
+    let [name, address, port, kind] = member.split(' ').collect::<Vec<_>>()[..] else {
+        panic!("{MEMBER} has four words");
+    };
+    thread::spawn(|| {
+        _ = io::stdin().read_line(&mut String::new());
+        process::exit(0)
+    });
+    let builder = if kind == "etcd" {
+        let store = Etcd::new([format!("http://127.0.0.1:{port}")], name);
+        Cluster::builder(node(), store.unwrap(), address)
+    } else {
+        let config = format!("host=127.0.0.1 port={port} user=postgres").parse();
+        Cluster::builder(
+            node(),
+            Postgres::new(config.unwrap(), name).unwrap(),
+            address,
+        )
+    };
+    let network = network().bind(ANY_PORT.parse().unwrap());
+    let member = done(builder.term(TERM).with_journal().listen(&network).join());
+    println!("\n{MEMBER} {}", member.listener().unwrap().local_address());
+    loop {
+        thread::park();
+    }
+}
+
+/// A member's process, behind a proxy to its listener and one to its store.
+struct Member {
+    command: Command,
+    child: Child,
+    front: Proxy,
+    back: Proxy,
+}
+
+impl Member {
+    fn start(name: &str, kind: &str, store: SocketAddr) -> Self {
+        let (front, back) = (Proxy::new(), Proxy::to(store));
+        let port = back.address.rsplit(':').next().unwrap();
+        let mut command = Command::new(env::current_exe().unwrap());
+        command
+            .args([thread::current().name().unwrap(), "--exact", "--nocapture"])
+            .env(MEMBER, format!("{name} {} {port} {kind}", front.address))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
+        Self {
+            child: spawn(&mut command, &front),
+            command,
+            front,
+            back,
+        }
+    }
+
+    fn set(&mut self, fault: Fault, is_on: bool) {
+        let signal = |signal| kill_process(Pid::from_child(&self.child), signal).unwrap();
+        match fault {
+            Fault::Kill if is_on => signal(Signal::KILL),
+            Fault::Kill => {
+                self.child.wait().unwrap();
+                self.child = spawn(&mut self.command, &self.front);
+            }
+            Fault::Pause => signal(if is_on { Signal::STOP } else { Signal::CONT }),
+            Fault::CutOffFromStore => self.back.set_cut_off(is_on),
+            Fault::CutOffFromCallers => self.front.set_cut_off(is_on),
+            Fault::CutOffFromAll => {
+                self.back.set_cut_off(is_on);
+                self.front.set_cut_off(is_on);
+            }
+        }
+    }
+}
+
+fn spawn(command: &mut Command, front: &Proxy) -> Child {
+    let mut child = command.spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.as_mut().unwrap()).lines();
+    let address = lines.find_map(|line| line.unwrap().strip_prefix(MEMBER)?.trim().parse().ok());
+    front.lead_to(address.expect("the member joins"));
+    child
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        _ = self.child.kill();
+        _ = self.child.wait();
+    }
+}
+
+/// A caller was entitled to a key for this time.
+#[derive(Clone, Copy, Debug)]
+struct Tenancy {
+    key: u64,
+    token: FencingToken,
+    from: Instant,
+    until: Instant,
+}
+
+#[derive(Default)]
+struct History(Mutex<Vec<Tenancy>>);
+
+impl History {
+    /// Takes keys by a lease or a transaction. Some locks are left to expire.
+    fn step(&self, client: &Node, owner: u64, random: &mut fastrand::Rng) {
+        let key = random.u64(..2 * KEYS);
+        let pause = Duration::from_millis(random.u64(..30));
+        let expiry = Instant::now() + TTL;
+        let note = |key, token, from, until: Instant| {
+            let until = until.min(expiry);
+            self.0.lock().push(Tenancy {
+                key,
+                token,
+                from,
+                until,
+            });
+        };
+        if random.bool() {
+            if let Ok(lease) = client.try_acquire(key, owner, TTL) {
+                let from = Instant::now();
+                if random.u8(..12) == 0 {
+                    return note(key, lease.detach(), from, expiry);
+                }
+                thread::sleep(pause);
+                note(key, lease.token(), from, Instant::now());
+            }
+        } else {
+            let mut transfer = client.transaction(owner, TTL);
+            let keys = [key, (key + 1 + random.u64(..KEYS - 1)) % KEYS];
+            let tokens = keys.map(|key| transfer.try_lock(key, Mode::Exclusive));
+            if let [Ok(one), Ok(other)] = tokens
+                && transfer.prepare().is_ok()
+            {
+                let from = Instant::now();
+                thread::sleep(pause);
+                note(keys[0], one, from, Instant::now());
+                note(keys[1], other, from, Instant::now());
+                _ = transfer.commit();
+            }
+        }
+        thread::sleep(pause / 4);
+    }
+
+    /// Waits until each key that is fought over was granted once more.
+    #[track_caller]
+    fn await_all_keys(&self, what: &str) {
+        let before = self.0.lock().len();
+        eventually(what, || {
+            thread::sleep(Duration::from_millis(50));
+            let all = self.0.lock();
+            (0..KEYS).all(|key| all[before..].iter().any(|tenancy| tenancy.key == key))
+        });
+    }
+
+    fn judge(self) {
+        let mut all = self.0.into_inner();
+        // A grant that came after its deadline entitles to nothing.
+        all.retain(|tenancy| tenancy.from < tenancy.until);
+        all.sort_by_key(|tenancy| (tenancy.key, tenancy.from));
+        for pair in all.windows(2).filter(|pair| pair[0].key == pair[1].key) {
+            assert!(pair[0].until <= pair[1].from, "two holders: {pair:?}");
+            assert!(pair[0].token < pair[1].token, "a token fell: {pair:?}");
+        }
+        let stolen = all.iter().find(|tenancy| tenancy.key >= KEYS);
+        assert!(stolen.is_none(), "two holders: {stolen:?}");
+        println!("{} grants", all.len());
+    }
+}
+
+fn assert_safe_under_faults(kind: &str, store: &str) {
+    let name = unique("chaos");
+    let mut members = [(); 3].map(|()| Member::start(&name, kind, store.parse().unwrap()));
+    let addresses = members
+        .each_ref()
+        .map(|member| member.front.address.clone());
+    let connect = |patience| {
+        let connecting = network().patience(patience).connect(node(), &addresses);
+        connecting.wait().unwrap()
+    };
+    let keeper = connect(PATIENCE);
+    let kept = (KEYS..2 * KEYS).map(|key| keeper.try_acquire(key, 0, LONG).unwrap());
+    let kept: Vec<_> = kept.collect();
+    let clients = [(); 3].map(|()| connect(TERM / 2));
+    let (history, is_over) = (History::default(), AtomicBool::new(false));
+    let rounds = env::var("TENURE_CHAOS_ROUNDS").map_or(1, |rounds| rounds.parse().unwrap());
+    thread::scope(|scope| {
+        scopeguard::defer! { is_over.store(true, Ordering::SeqCst); }
+        for (owner, client) in (1..=9).zip(clients.iter().cycle()) {
+            let (history, is_over) = (&history, &is_over);
+            scope.spawn(move || {
+                let mut random = fastrand::Rng::with_seed(owner);
+                while !is_over.load(Ordering::SeqCst) {
+                    history.step(client, owner, &mut random);
+                }
+            });
+        }
+        let faults = [
+            Fault::Kill,
+            Fault::Pause,
+            Fault::CutOffFromStore,
+            Fault::CutOffFromCallers,
+            Fault::CutOffFromAll,
+        ];
+        for (turn, &fault) in faults
+            .iter()
+            .cycle()
+            .take(rounds * faults.len())
+            .enumerate()
+        {
+            history.await_all_keys(&format!("all keys before {fault:?}"));
+            let victim = &mut members[turn % 3];
+            victim.set(fault, true);
+            thread::sleep(TERM);
+            // A member that has its store keeps its shards.
+            if !matches!(fault, Fault::CutOffFromCallers) {
+                history.await_all_keys(&format!("all keys during {fault:?}"));
+            }
+            victim.set(fault, false);
+        }
+        history.await_all_keys("all keys at the end");
+    });
+    history.judge();
+    for lease in kept {
+        lease.release().unwrap();
+    }
+}
+
+#[test]
+fn kills_pauses_and_partitions_on_etcd_give_no_second_holder() {
+    run_if_member();
+    let server = servers::Etcd::start();
+    assert_safe_under_faults("etcd", server.endpoint().trim_start_matches("http://"));
+}
+
+#[test]
+fn kills_pauses_and_partitions_on_postgres_give_no_second_holder() {
+    run_if_member();
+    let server = servers::Postgres::start();
+    assert_safe_under_faults("postgres", &format!("127.0.0.1:{}", server.port()));
+}

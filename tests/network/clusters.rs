@@ -148,14 +148,15 @@ fn a_lock_and_its_release_take_two_writes_from_a_client_and_from_a_member() {
     }
 }
 
-/// Each client has a lease that it renews, and takes and releases others.
-fn assert_no_lease_is_lost_in_a_rolling_restart(clients: u64) {
+/// Each client also takes and releases other keys. The benchmark `network` has 320 of them.
+#[test]
+fn no_renewed_lease_of_32_clients_is_lost_in_a_rolling_restart() {
     const TTL: Duration = Duration::from_secs(10);
     let store = Memory::new();
     let network = plain().threads(1);
     let start = || join(member(store.connect()).listen(&network));
     let mut members: Vec<_> = (0..3).map(|_| start()).collect();
-    let clients: Vec<_> = (0..clients)
+    let clients: Vec<_> = (0..32)
         .map(|_| connect(&network, members[0].address()))
         .collect();
     let renewed = (0..).zip(&clients).map(|(key, client): (u64, _)| {
@@ -193,21 +194,6 @@ fn assert_no_lease_is_lost_in_a_rolling_restart(clients: u64) {
     assert_eq!(lost, 0);
     let held = members.iter().map(|member| member.node().len());
     assert_eq!(held.sum::<usize>(), clients.len());
-}
-
-#[test]
-fn no_renewed_lease_of_32_clients_is_lost_in_a_rolling_restart() {
-    assert_no_lease_is_lost_in_a_rolling_restart(32);
-}
-
-#[test]
-#[cfg(target_os = "linux")]
-fn no_renewed_lease_of_320_clients_is_lost_in_a_rolling_restart() {
-    use rustix::process::{Resource, getrlimit, setrlimit};
-    let mut files = getrlimit(Resource::Nofile);
-    files.current = files.maximum;
-    setrlimit(Resource::Nofile, files).unwrap();
-    assert_no_lease_is_lost_in_a_rolling_restart(320);
 }
 
 #[test]

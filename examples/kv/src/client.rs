@@ -8,10 +8,10 @@ use parking_lot::Mutex;
 use tenure::node::Node;
 use tokio::time::sleep;
 
+use crate::locks;
 use crate::network::{CALL_TIMEOUT, Network};
 use crate::protocol::{Action, Answer, Call, Entry, PATIENCE, Refusal, Reply, Status};
 use crate::rows::{Change, Row};
-use crate::{courier, locks};
 
 pub(crate) struct Client {
     /// Its leases and transactions lock any key, whichever node serves it.
@@ -27,12 +27,10 @@ fn unexpected<T>(answer: &Answer) -> Result<T, Refusal> {
 
 impl Client {
     pub(crate) fn new(addresses: &[SocketAddr]) -> anyhow::Result<Self> {
-        let locks = locks::node().coordinating().build()?;
-        let network = Network::new(addresses);
-        courier::start(&locks, network.clone());
+        let connecting = locks::network().connect(locks::node(), locks::addresses(addresses));
         Ok(Self {
-            locks,
-            network,
+            locks: connecting.wait()?.node().clone(),
+            network: Network::new(addresses),
             leaders: Mutex::default(),
         })
     }

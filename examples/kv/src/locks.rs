@@ -4,6 +4,7 @@
 //! takes and installs snapshots.
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,11 +12,12 @@ use anyhow::Result;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tenure::node::network::{self, Security};
 use tenure::node::{LogReplica, Node, NodeBuilder, Routing};
 use tenure::{KeyHash, LockManager};
 
 use crate::network::Network;
-use crate::protocol::{Answer, Call, Entry, Keys, Reply};
+use crate::protocol::{Answer, Call, Entry, Keys, PATIENCE, Reply};
 use crate::raft::{Options, Raft, StateMachine};
 use crate::rows::Rows;
 
@@ -23,6 +25,22 @@ use crate::rows::Rows;
 pub(crate) fn node() -> NodeBuilder {
     let locks = LockManager::builder().key_hash(KeyHash::Xxh3);
     Node::builder("kv", Routing::Ranges).locks(locks)
+}
+
+/// `tenure` carries the calls of its guards by itself. On several machines, give it a secret.
+pub(crate) fn network() -> network::Network {
+    network::Network::new(Security::none())
+        .patience(PATIENCE)
+        .connect_timeout(PATIENCE)
+}
+
+/// It listens at the port after that of the store's own protocol.
+pub(crate) fn address(own: SocketAddr) -> SocketAddr {
+    SocketAddr::new(own.ip(), own.port().wrapping_add(1))
+}
+
+pub(crate) fn addresses(nodes: &[SocketAddr]) -> Vec<String> {
+    nodes.iter().map(|&own| address(own).to_string()).collect()
 }
 
 /// This node's replica of one Raft group.

@@ -1,7 +1,6 @@
 //! A replicated key-value store whose locks outlive their leader. `README.md` says where to begin.
 
 mod client;
-mod courier;
 mod load;
 mod locks;
 mod measure;

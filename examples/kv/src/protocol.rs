@@ -31,8 +31,6 @@ pub(crate) enum Call {
         group: u64,
         bytes: Bytes,
     },
-    /// A call of a client's guard.
-    Locks(Bytes),
     /// For the leader of that key. Repeating it is harmless.
     Request(String, Action),
     /// The node runs a round of the benchmark on its own tasks.

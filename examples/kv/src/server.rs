@@ -8,7 +8,6 @@ use anyhow::{Context, Result};
 use futures_util::future::try_join_all;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-use crate::courier;
 use crate::load::Caller;
 use crate::locks::{self, Group};
 use crate::network::{Connection, Network};
@@ -41,6 +40,10 @@ pub(crate) async fn serve(options: Options<'_>) -> Result<()> {
     for number in 0..GROUPS {
         groups.push(Group::start(&node, number, options).await?);
     }
+    let own = options.id as usize;
+    let peers = locks::addresses(options.addresses);
+    let address = peers.get(own).context("the node has no address")?;
+    let _listener = locks::network().listen(&node, address, &peers)?;
     let store = Arc::new(Store {
         id: options.id,
         node,
@@ -55,13 +58,9 @@ pub(crate) async fn serve(options: Options<'_>) -> Result<()> {
         });
         async { task.await? }
     });
-    let address = options
-        .addresses
-        .get(options.id as usize)
-        .context("the node has no address")?;
     tokio::try_join!(
         try_join_all(replicas),
-        listen(bind(*address)?.listen(1024)?, &store)
+        listen(bind(options.addresses[own])?.listen(1024)?, &store)
     )?;
     Ok(())
 }
@@ -85,10 +84,6 @@ async fn serve_connection(stream: TcpStream, store: Arc<Store>) -> Result<()> {
             Call::Proposal { group, bytes } => {
                 store.group(group)?.raft.submit(Entry::Locks(bytes)).await;
                 caller.send(&()).await?;
-            }
-            Call::Locks(call) => {
-                let answer = courier::answer(&store.node, &call).await?;
-                caller.send(&answer).await?;
             }
             Call::Request(key, action) => caller.send(&store.answer(&key, action).await).await?,
             Call::Bench(round) => {

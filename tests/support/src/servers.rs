@@ -170,6 +170,15 @@ impl Postgres {
         Self(Server::start(Kind::Postgres))
     }
 
+    /// The same with more arguments. A later setting replaces an earlier one.
+    pub fn start_with(arguments: &[&str]) -> Self {
+        let setup = Setup {
+            arguments: arguments.iter().map(ToString::to_string).collect(),
+            ..Setup::default()
+        };
+        Self(Server::Own(Own::start(Kind::Postgres, setup)))
+    }
+
     /// The same, and all roles but `postgres` need TLS, a client certificate and a password.
     pub fn start_with_tls(certificates: &Path) -> Self {
         let setup = Setup {

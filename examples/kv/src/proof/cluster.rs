@@ -8,6 +8,7 @@ use tempfile::TempDir;
 use tokio::net::TcpSocket;
 
 use crate::client::Client;
+use crate::locks;
 use crate::raft::Timing;
 use crate::server::bind;
 
@@ -19,19 +20,17 @@ pub(crate) struct Cluster {
     commands: Vec<Command>,
     processes: Vec<Process>,
     pub(super) addresses: Vec<SocketAddr>,
-    _ports: Vec<TcpSocket>,
+    _ports: Vec<[TcpSocket; 2]>,
     _directory: TempDir,
 }
 
 impl Cluster {
     pub(crate) fn start(timing: Timing, snapshot_interval: u64) -> Result<Self> {
         let directory = TempDir::with_prefix("tenure-kv-")?;
-        let ports: Vec<_> = (0..NODES)
-            .map(|_| bind((Ipv4Addr::LOCALHOST, 0).into()))
-            .collect::<Result<_, _>>()?;
+        let ports: Vec<_> = (0..NODES).map(|_| reserve_ports()).collect::<Result<_>>()?;
         let addresses: Vec<_> = ports
             .iter()
-            .map(TcpSocket::local_addr)
+            .map(|[own, _]| own.local_addr())
             .collect::<Result<_, _>>()?;
         let program = std::env::current_exe()?;
         let command = |node: usize| {
@@ -86,6 +85,19 @@ impl Cluster {
             }
         }
         Ok(())
+    }
+}
+
+/// A free port for a node, and the one for its locks.
+fn reserve_ports() -> Result<[TcpSocket; 2]> {
+    loop {
+        let own = bind((Ipv4Addr::LOCALHOST, 0).into())?;
+        // Without the options that share a port, it fails if another run has that one.
+        let next = TcpSocket::new_v4()?;
+        if next.bind(locks::address(own.local_addr()?)).is_ok() {
+            next.set_reuseaddr(true)?;
+            return Ok([own, next]);
+        }
     }
 }
 

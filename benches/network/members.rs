@@ -1,0 +1,100 @@
+//! The processes of the members: this program, with [`MEMBER`] set. All options are the defaults.
+
+use std::env;
+use std::io::{self, BufRead, BufReader};
+use std::process::{self, Child, Command, Stdio};
+
+use tenure::node::cluster::{Cluster, Etcd, Postgres};
+use tenure::node::network::{Client, Network, Security};
+use tenure::node::{Node, NodeBuilder, Routing};
+use tenure_test_support::servers::unique;
+
+use crate::stores::Server;
+
+/// The name of the cluster, and the address of its store.
+const MEMBER: &str = "TENURE_BENCH_MEMBER";
+
+fn node(cluster: &str) -> NodeBuilder {
+    Node::builder(cluster, Routing::Hashed { slots: 1024 })
+}
+
+fn network() -> Network {
+    Network::new(Security::secret("the secret of a benchmark").expect("it is long enough"))
+}
+
+/// Joins, prints its address, and leaves when its input ends.
+pub(crate) fn run_if_child() {
+    let Ok(member) = env::var(MEMBER) else { return };
+    let (name, store) = member.split_once(' ').expect("two parts");
+    let own = "127.0.0.1:0";
+    let builder = if store.starts_with("http") {
+        Cluster::builder(node(name), Etcd::new([store], name).expect("a name"), own)
+    } else {
+        let store = Postgres::new(store.parse().expect("settings"), name);
+        Cluster::builder(node(name), store.expect("a name"), own)
+    };
+    let joining = builder.with_journal().listen(&network()).join();
+    let member = joining.wait().expect("the member joins");
+    member.rebalance().wait().expect("an even spread");
+    println!("{}", member.address());
+    _ = io::stdin().read_line(&mut String::new());
+    member.leave().wait().expect("the member leaves");
+    process::exit(0)
+}
+
+pub(crate) struct Members {
+    name: String,
+    store: String,
+    network: Network,
+    /// Each with its address, the oldest first.
+    processes: Vec<(Child, String)>,
+}
+
+impl Members {
+    pub(crate) fn start(server: &Server) -> Self {
+        let mut members = Self {
+            name: unique("bench"),
+            store: server.address(),
+            network: network(),
+            processes: vec![],
+        };
+        for _ in 0..3 {
+            members.add();
+        }
+        members
+    }
+
+    fn add(&mut self) {
+        let mut child = Command::new(env::current_exe().expect("this program"))
+            .env(MEMBER, format!("{} {}", self.name, self.store))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("a process");
+        let mut lines = BufReader::new(child.stdout.take().expect("a pipe")).lines();
+        let address = lines.next().expect("the member joins").expect("text");
+        self.processes.push((child, address));
+    }
+
+    /// The oldest member leaves, and a new one joins at another port.
+    pub(crate) fn replace_one(&mut self) {
+        // This closes its input first.
+        let status = self.processes.remove(0).0.wait();
+        assert!(status.expect("its status").success(), "it could not leave");
+        self.add();
+    }
+
+    pub(crate) fn client(&self) -> Client {
+        let connecting = (self.network).connect(node(&self.name), [&self.processes[0].1]);
+        connecting.wait().expect("the client connects")
+    }
+}
+
+impl Drop for Members {
+    fn drop(&mut self) {
+        for (child, _) in &mut self.processes {
+            _ = child.kill();
+            _ = child.wait();
+        }
+    }
+}
