@@ -202,6 +202,27 @@ fn a_proxy_that_keeps_sessions_is_not_taken_for_a_pooler() {
 }
 
 #[test]
+fn appends_go_on_when_their_session_has_lost_its_prepared_statement() {
+    let server = server();
+    let store = store(&server.config());
+    store.open_session(ME, LONG).unwrap();
+    store.append_record(ME, 1, b"first", 0).unwrap();
+    server.psql(&[
+        "CREATE SEQUENCE losses",
+        "CREATE FUNCTION forget() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
+         IF EXISTS (TABLE pg_prepared_statements) THEN \
+         PERFORM nextval('losses'); DEALLOCATE ALL; END IF; RETURN NEW; END $$",
+        "CREATE TRIGGER forget BEFORE INSERT ON tenure_cluster_records \
+         FOR EACH ROW EXECUTE FUNCTION forget()",
+    ]);
+    for number in 2..=4 {
+        store.append_record(ME, number, b"later", 0).unwrap();
+    }
+    assert_eq!(store.records(ME, 0).unwrap().len(), 4);
+    assert_eq!(server.psql(&["SELECT nextval('losses') - 1"]), "1");
+}
+
+#[test]
 fn a_member_hears_of_a_new_entry_with_and_without_a_pooler() {
     let server = server();
     let pooler = PgBouncer::start(&server, 3);

@@ -72,7 +72,7 @@ fn a_session_ends_although_its_link_went_silent_before_a_commit() {
     members.other.close_session(ME).unwrap();
     let calls: [(_, Call); 4] = [
         ("SET renewed", |store| drop(store.keep_alive(ME, LONG))),
-        ("INTO tenure_cluster_records", |store| {
+        ("EXECUTE tenure_append_record", |store| {
             drop(store.append_record(ME, 2, b"second", 0));
         }),
         ("INTO tenure_cluster_blobs", |store| {

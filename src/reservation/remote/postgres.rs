@@ -4,6 +4,7 @@ pub(crate) mod borrowed;
 pub(crate) mod commit;
 mod dial;
 pub(crate) mod literal;
+mod prepared;
 pub(crate) mod request;
 
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use tokio_postgres::{Client, Error};
 use self::dial::Link;
 pub(crate) use self::dial::Servers;
 use self::literal::{Literal, Parameter};
+use self::prepared::Prepared;
 use self::request::{Row, Sender};
 use super::rest::{has_rested, replacement};
 use super::retry::{Fault, Reconnect, unavailable, with_causes};
@@ -68,6 +70,7 @@ pub(crate) struct Connection {
     last_used: Instant,
     /// `None` until [`listen`](Self::listen) is called on this link.
     notifications: Option<Notifications>,
+    prepared: Prepared,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -85,6 +88,9 @@ impl Reconnect for Connection {
     fn disconnect(&mut self) {
         self.link = None;
         self.notifications = None;
+        if self.prepared != Prepared::Never {
+            self.prepared = Prepared::NotYet;
+        }
     }
 }
 
@@ -99,6 +105,7 @@ impl Connection {
             link: None,
             last_used: Instant::now(),
             notifications: None,
+            prepared: Prepared::NotYet,
         }
     }
 
@@ -200,17 +207,24 @@ impl Connection {
         self.notifications == Some(Notifications::Unavailable)
     }
 
+    async fn is_own_session(&self, sender: &Sender) -> Result<bool, Error> {
+        let name = self.servers.application_name();
+        Ok(!sender
+            .query(IS_OWN_SESSION, &[text(&name)])
+            .await?
+            .is_empty())
+    }
+
     /// Asks for notifications, unless there is a pooler.
     pub(crate) async fn listen(&mut self) -> Result<(), Fault> {
         let sender = self.sender().await?;
-        let name = self.servers.application_name();
-        let own = sender.query(IS_OWN_SESSION, &[text(&name)]).await;
-        self.notifications = Some(if own.map_err(|error| self.fault(&error))?.is_empty() {
-            Notifications::Unavailable
-        } else {
+        let is_own = self.is_own_session(&sender).await;
+        self.notifications = Some(if is_own.map_err(|error| self.fault(&error))? {
             let listening = sender.query(&format!("LISTEN {CHANNEL}"), &[]).await;
             listening.map_err(|error| self.fault(&error))?;
             Notifications::Sent
+        } else {
+            Notifications::Unavailable
         });
         Ok(())
     }

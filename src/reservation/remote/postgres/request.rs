@@ -12,6 +12,7 @@
 //!
 //! **A request needs nothing of its session, and leaves nothing in it.** Its settings end with its
 //! transaction, and it prepares no statement. So a pooler may give each request another session.
+//! `prepared.rs` has an exception for sessions that no pooler has.
 //!
 //! The simple protocol has no parameters and no binary values. So bytes take twice their length on
 //! the wire.

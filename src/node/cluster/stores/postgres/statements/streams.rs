@@ -20,6 +20,8 @@ use super::{
     unsigned,
 };
 use crate::node::cluster::store::{SessionId, StoreError};
+use crate::reservation::remote::postgres::commit::DURABLE;
+use crate::reservation::remote::postgres::text;
 use crate::reservation::remote::retry::Fault;
 
 const TABLE: &str = "tenure_cluster_records";
@@ -92,13 +94,17 @@ impl Statements {
         }
         let [session, keep_from, number] =
             [session.get(), keep_from.min(number), number].map(signed);
+        let cluster = self.connection.purpose.topic.clone();
         let parameters = [
+            text(&cluster),
             int(&session),
             int(&number),
             (&record, Type::BYTEA),
             int(&keep_from),
         ];
-        let rows = self.query(APPEND, &parameters).await?;
+        let append = APPEND.replace("DURABLE", DURABLE);
+        let rows = (self.connection).query_prepared("tenure_append_record", &append, &parameters);
+        let rows = rows.await?;
         let row = rows.first().ok_or_else(foreign_row)?;
         Ok(match (column(row, 0)?, column(row, 1)?) {
             (true, _) if column(row, 2)? => Ok(()),
