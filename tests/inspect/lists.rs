@@ -375,3 +375,18 @@ fn text_that_is_no_cursor_or_id_is_refused() {
         assert!(bad.parse::<HolderId>().is_err(), "{bad}");
     }
 }
+
+#[test]
+fn a_list_goes_on_behind_the_locks_that_one_request_can_note() {
+    let world = World::with(HASHED, vec![((0..48).into(), 0)], WITH_NAMES);
+    let server = &world.servers[0];
+    let (rows, mut scan) = (server.space("rows"), server.transaction(1, TTL));
+    // A space is read at one go, and has more locks here than a request keeps in memory.
+    for position in 0..135_000 {
+        scan.try_lock_at(&rows, position, Mode::Shared).unwrap();
+    }
+    let query = Query::new().prefix("rows[13499");
+    let first = world.run(world.inspect().locks(query.clone()));
+    assert!(first.next.is_some() && first.items.len() < 11);
+    assert_eq!(world.list(query).len(), 11);
+}
