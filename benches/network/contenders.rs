@@ -20,7 +20,7 @@ const CONNECTIONS: usize = 64;
 pub(crate) enum Locker {
     Tenure(Client),
     /// All keys share this lease.
-    Etcd(KvClient, i64),
+    Etcd(Box<KvClient>, i64),
     Postgres(Arc<[Connection]>),
 }
 
@@ -53,7 +53,7 @@ impl Locker {
                 let client = etcd_client::Client::connect([server.endpoint()], None).await;
                 let mut client = client.expect("etcd");
                 let lease = client.lease_grant(3_600, None).await.expect("a lease");
-                Self::Etcd(client.kv_client(), lease.id())
+                Self::Etcd(Box::new(client.kv_client()), lease.id())
             }
             Server::Postgres(server) => {
                 let columns = "key text PRIMARY KEY, token bigserial, deadline timestamptz";
