@@ -6,6 +6,10 @@
 //! for each other's next blob. The map only lists a batch that its recipient would not find, or not
 //! soon.
 //!
+//! Many clients may begin at once, as after a failover, and only one can announce its batch in each
+//! entry. So a session that hears from a new peer holds a *roll call*: it polls all others once.
+//! Those that it finds are acknowledged, and no longer try to append.
+//!
 //! | file | job |
 //! |---|---|
 //! | this file | routes the messages, and gives each peer its turn at the store |
@@ -49,7 +53,7 @@ const MOST_POLLS: usize = 4;
 const MOST_FOLLOWED: usize = 8;
 const MOST_STORED: usize = 8;
 /// Each member reads each entry. So the log counts as *quiet* after this time for each session
-/// without an entry, which holds the reads for hints to 100 a second in the whole cluster.
+/// without an entry, at the earliest. That holds the reads for hints to 100 a second in all.
 const QUIET_PER_SESSION: Duration = Duration::from_millis(10);
 /// An entry that only tidies up the list of batches waits for so much longer.
 const TIDY_DELAY: Duration = Duration::from_secs(1);
@@ -166,11 +170,21 @@ impl Relay {
     ) -> Result<(), StoreError> {
         let outbox = Arc::clone(&self.outbox);
         let unread: Vec<_> = self.unread(view).take(MOST_FOLLOWED).collect();
+        let term = self.term;
+        let mut has_new_peer = false;
         for announced in unread {
             let from = announced.sender;
-            let receive = |bytes: &[u8]| receive(from, bytes);
-            self.peer(from)
-                .follow(store, announced, &outbox, &receive)?;
+            let peer = self.peer(from);
+            let was_in_touch = peer.is_in_touch(term);
+            peer.follow(store, announced, &outbox, &|bytes| receive(from, bytes))?;
+            has_new_peer |= !was_in_touch && peer.is_polling();
+        }
+        if has_new_peer {
+            for &session in view.sessions {
+                if session != self.session {
+                    self.peer(session).add_to_roll_call();
+                }
+            }
         }
         Ok(())
     }
@@ -304,7 +318,9 @@ impl Relay {
 
     /// Whether the [draft](Self::draft) is worth an entry of its own.
     pub(super) fn needs_entry(&self, view: View<'_>) -> bool {
-        let quiet_after = QUIET_PER_SESSION.saturating_mul(view.sessions.len() as u32);
+        let least = QUIET_PER_SESSION.saturating_mul(view.sessions.len() as u32);
+        // Up to twice that, by random bits of the session. Otherwise all would append at once.
+        let quiet_after = least + least / 256 * u32::from((self.session.get() >> 32) as u8);
         let silence = view.last_seen.elapsed();
         let mut peers = self.peers.values();
         if peers.any(|peer| peer.unannounced(silence >= quiet_after).is_some()) {

@@ -90,9 +90,10 @@ struct Batch {
     is_awaited: bool,
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Peer {
     kind: Kind,
-    /// When a batch last went in either direction.
+    /// When a batch last went in either direction, or else when the peer was added.
     active: Instant,
 
     requests: VecDeque<Message>,
@@ -118,6 +119,8 @@ pub(super) struct Peer {
     /// When its last header was read.
     heard: Option<Instant>,
     polled: Instant,
+    /// It gets one poll, even if it is not in touch.
+    is_in_roll_call: bool,
     acknowledge_by: Option<Instant>,
 }
 
@@ -142,6 +145,7 @@ impl Peer {
             followed: None,
             heard: None,
             polled: now,
+            is_in_roll_call: false,
             acknowledge_by: None,
         }
     }
@@ -183,9 +187,19 @@ impl Peer {
         pause.min(LONGEST_POLL).min(term / 8).max(SHORTEST_POLL)
     }
 
+    /// Whether its last batch of either direction is so recent that it is polled.
+    pub(super) fn is_in_touch(&self, term: Duration) -> bool {
+        let has_batches = self.heard.is_some() || self.last_stored.is_some();
+        has_batches && self.polled < self.active + 2 * trust(term) || self.is_awaited()
+    }
+
+    pub(super) fn add_to_roll_call(&mut self) {
+        self.is_in_roll_call = true;
+    }
+
     /// When to poll next. `None` if the peer would announce its next batch.
     pub(super) fn poll_due(&self, term: Duration) -> Option<Instant> {
-        let is_listening = self.polled < self.active + 2 * trust(term) || self.is_awaited();
+        let is_listening = self.is_in_touch(term) || self.is_in_roll_call;
         (is_listening && self.kind != Kind::Earlier)
             .then(|| self.polled + self.poll_pause(self.polled, term))
     }
@@ -198,6 +212,7 @@ impl Peer {
         receive: &dyn Fn(&[u8]),
     ) {
         self.polled = Instant::now();
+        self.is_in_roll_call = false;
         if let Some(bytes) = blob {
             self.read(self.expected, bytes, outbox, receive);
         }

@@ -1,4 +1,4 @@
-//! Two sessions that take turns on one map. A request begins with `?`, and its answer with `!`.
+//! Sessions that take turns on one map. A request begins with `?`, and its answer with `!`.
 
 use std::cell::RefCell;
 use std::thread;
@@ -14,6 +14,7 @@ use crate::types::Epoch;
 const HOUR: Duration = Duration::from_secs(3600);
 const A: usize = 0;
 const B: usize = 1;
+const C: usize = 2;
 
 struct Side {
     relay: Relay,
@@ -29,7 +30,7 @@ struct World {
     last: u64,
     last_seen: Instant,
     sessions: Vec<SessionId>,
-    sides: [Side; 2],
+    sides: [Side; 3],
 }
 
 fn id(side: usize) -> SessionId {
@@ -40,7 +41,7 @@ impl World {
     /// B serves the one shard.
     fn new() -> Self {
         let (store, mut map) = (Memory::new(), Map::default());
-        let sides = [A, B].map(|side| {
+        let sides = [A, B, C].map(|side| {
             store.open_session(id(side), HOUR).unwrap();
             let member = Membership {
                 address: String::new(),
@@ -62,7 +63,7 @@ impl World {
             last: 0,
             // The log never counts as quiet.
             last_seen: Instant::now() + HOUR,
-            sessions: vec![id(A), id(B)],
+            sessions: vec![id(A), id(B), id(C)],
             sides,
         };
         world.set_shard(B, Phase::Served);
@@ -297,7 +298,7 @@ fn a_repeat_is_delivered_after_a_batch_was_lost() {
         world.request("x");
         world.rounds(&[A]);
         if recipient_ends {
-            world.sessions.pop();
+            world.sessions.remove(B);
         } else {
             // A member of an earlier version writes a snapshot.
             world.map.batches.clear();
@@ -317,6 +318,22 @@ fn only_the_first_batch_between_two_sessions_takes_an_entry() {
     for number in 0..20 {
         world.ask(&number.to_string());
     }
+    assert_eq!(world.last, 1);
+}
+
+#[test]
+fn one_announcement_serves_all_clients_that_begin_at_once() {
+    let mut world = World::new();
+    world.request("x");
+    world.sides[C].relay.outbox.push(3.into(), "?y".into());
+    // It loses the race for the entry.
+    world.exchange(C);
+    world.rounds(&[A]);
+    for _ in 0..3 {
+        world.rounds(&[B]);
+    }
+    world.rounds(&[C]);
+    assert_eq!(world.take(C), ["!y"]);
     assert_eq!(world.last, 1);
 }
 
