@@ -1,5 +1,6 @@
 //! A member that leaves first frees the locks that it has given up. In real time.
 
+use std::thread;
 use std::time::Duration;
 
 use tenure::Mode;
@@ -22,7 +23,8 @@ pub(crate) fn coordinator(store: impl Store, address: &str) -> ClusterBuilder {
 fn assert_freed(take: impl Fn(&Node) -> Box<dyn Send + '_>) {
     for serves in [false, true] {
         let store = Memory::new();
-        let join = |address| done(coordinator(store.connect(), address).join());
+        let of_servers = Relay::new(&store);
+        let join = |address| done(coordinator(of_servers.clone(), address).join());
         let mut servers = ["a", "b", "c"].map(join);
         let builder = coordinator(store.connect(), "client");
         let client = done(
@@ -43,6 +45,13 @@ fn assert_freed(take: impl Fn(&Node) -> Box<dyn Send + '_>) {
         // Now one request can't reach all the keys that a member had.
         let fourth = join("g");
         done(fourth.rebalance());
+        // So a second request can't slip in before the client has gone.
+        of_servers.rule(|call| {
+            if call == Call::Blob {
+                thread::sleep(Duration::from_millis(100));
+            }
+            Outcome::Works
+        });
         drop(guards);
         done(client.leave());
         drop(client);
