@@ -980,8 +980,9 @@ fn authority_lost(f: &mut fmt::Formatter<'_>) -> fmt::Result {
 
 fn unanswered(f: &mut fmt::Formatter<'_>) -> fmt::Result {
     f.write_str(
-        "no node has answered for the lock in time: try again, and check that its shard is served, that the \
-         bytes of `forward_with` reach `receive` there, and that the answers come back to `receive` here",
+        "no node has answered for the lock in time: try again, and check that its shard is served; on the \
+         network, see `peers()`; otherwise check that the bytes of `forward_with` reach `receive` there, and \
+         that the answers come back to `receive` here",
     )
 }
 

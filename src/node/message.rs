@@ -93,6 +93,7 @@ pub(super) fn read(fingerprint: u128, bytes: &[u8]) -> Result<Message, ShardErro
 }
 
 /// Reads a message of this cluster, whose `content` follows the fingerprint.
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(super) fn read_frame<'b, T>(
     frame: Frame,
     fingerprint: u128,

@@ -39,6 +39,7 @@
 // admission    which connections a listener keeps
 // dialer       the connections of a node to listeners
 // link         one of those: it connects again and again
+// lineage      tells two clusters with one name apart
 // table        which connection gets a call
 // connection   frames, batches and timeouts, for both ends
 // queue        the bounded messages that wait for a connection
@@ -61,6 +62,7 @@ mod dialer;
 mod error;
 mod events;
 mod inbound;
+mod lineage;
 mod link;
 mod listener;
 mod options;
@@ -160,7 +162,8 @@ impl Network {
         let peers = address::check_all(peers)?;
         let bound = self.bind_socket(address.as_ref())?;
         let listener = self.serve(node, bound, options::PATIENCE)?;
-        listener.announce(peers, None);
+        listener.open(None);
+        listener.announce(peers);
         listener.carry_calls();
         Ok(listener)
     }
@@ -175,6 +178,7 @@ impl Network {
     ///
     /// - [`NetworkError::Refused`], [`NetworkError::OtherCluster`] or [`NetworkError::Protocol`],
     ///   as soon as each address has given one of these.
+    /// - [`NetworkError::OtherStore`] if two of the addresses answer for different clusters.
     /// - [`NetworkError::Unreachable`] or [`NetworkError::Full`] after the
     ///   [timeout](Self::connect_timeout).
     /// - [`NetworkError::BadAddress`], [`NetworkError::BadOption`], [`NetworkError::Build`] or
@@ -207,7 +211,7 @@ impl Network {
         address::bind(address, self.0.bind, &self.0.security)
     }
 
-    /// The second step. The listener has no peers, and does not carry the node's calls yet.
+    /// The second step. The listener is not open yet, and does not carry the node's calls.
     pub(super) fn serve(
         &self,
         node: &Node,

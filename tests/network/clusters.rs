@@ -6,9 +6,9 @@ use std::thread;
 use std::time::Duration;
 
 use tenure::node::cluster::{Changes, Cluster, Memory, SessionId, Store, StoreError};
-use tenure::node::network::Client;
+use tenure::node::network::{Client, NetworkError};
 use tenure::node::{Node, Routing};
-use tenure::{KeyHash, LockManager, Mode};
+use tenure::{AcquireError, KeyHash, LockManager, Mode};
 use tenure_test_support::patience::{PATIENCE, eventually};
 use tenure_test_support::stores::done;
 use tenure_test_support::stores::switch::Switch;
@@ -292,7 +292,7 @@ fn a_client_does_not_call_another_cluster_that_has_got_a_learned_address() {
     let client = connect(&plain(), seed.address());
     eventually("the stranger to be found out", || {
         let mut errors = client.peers().into_iter().filter_map(|peer| peer.error);
-        errors.any(|error| error.to_string().contains("another cluster"))
+        errors.any(|error| matches!(error, NetworkError::OtherStore { .. }))
     });
     done(seed.served());
     let _lease = client.try_acquire(key_of(&seed), 1, LONG).unwrap();
@@ -300,13 +300,43 @@ fn a_client_does_not_call_another_cluster_that_has_got_a_learned_address() {
 }
 
 #[test]
-fn a_client_outlasts_a_cluster_that_is_set_up_anew() {
+fn a_client_never_changes_to_a_cluster_on_another_store() {
     let first = join(member(Memory::new()).listen(&plain()));
     let address = first.address().to_owned();
-    let client = connect(&plain(), &address);
-    assert_works(&client);
+    let client = connect(&plain().patience(Duration::from_secs(1)), &address);
     drop(first);
-    let _second = join(member(Memory::new()).listen_at(&plain(), address));
+    let stray = join(member(Memory::new()).listen_at(&plain(), address));
+    eventually("the stray member to be found out", || {
+        matches!(
+            client.peers()[0].error,
+            Some(NetworkError::OtherStore { .. })
+        )
+    });
+    let refused = client.try_acquire("alice", 1, LONG);
+    assert!(matches!(refused, Err(AcquireError::Unanswered)));
+    assert!(stray.node().is_empty());
+}
+
+#[test]
+fn a_client_is_refused_if_its_addresses_are_of_two_clusters() {
+    let members = [(); 2].map(|()| join(member(Memory::new()).listen(&plain())));
+    // The second handshake may come too late on a busy machine.
+    eventually("the refusal", || {
+        let connected = plain().discover(members.iter().map(Cluster::address));
+        matches!(connected.wait(), Err(NetworkError::OtherStore { .. }))
+    });
+}
+
+#[test]
+fn a_client_goes_on_after_the_recovery_of_its_cluster() {
+    let store = Memory::new();
+    let builder = || member(store.connect()).term(Duration::from_secs(1));
+    let first = join(builder().listen(&plain()));
+    let address = first.address().to_owned();
+    let client = connect(&plain().patience(PATIENCE), &address);
+    drop(first);
+    done(builder().recover(Duration::ZERO, 100));
+    let _second = join(builder().listen_at(&plain(), address));
     assert_works(&client);
 }
 

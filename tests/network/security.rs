@@ -152,6 +152,21 @@ fn a_listener_beyond_loopback_needs_security_or_to_be_asked_for_by_name() {
 }
 
 #[test]
+fn a_member_with_another_secret_gets_no_shard() {
+    let store = Memory::new();
+    let member = |secret| {
+        let member = Cluster::builder(node(), store.connect(), ANY_PORT);
+        member.listen(&with_secrets(&[secret])).join().wait()
+    };
+    let first = member(SECRET).unwrap();
+    let error = member(OTHER_SECRET).unwrap_err();
+    assert_says(&error.to_string(), &["another secret"]);
+    first.served().wait().unwrap();
+    assert_eq!(first.routes().members().len(), 1);
+    member(SECRET).unwrap();
+}
+
+#[test]
 fn a_member_does_not_publish_an_address_that_nobody_can_call() {
     let member = Cluster::builder(node(), Memory::new(), "0.0.0.0:0");
     let joined = member.listen(&with_secrets(&[SECRET])).join().wait();

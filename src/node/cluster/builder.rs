@@ -242,6 +242,7 @@ impl ClusterBuilder {
     /// - [`ClusterError::Store`] if the store refuses the member, or is unavailable for too long.
     /// - [`ClusterError::OtherFingerprint`], [`ClusterError::OtherTerm`] or
     ///   [`ClusterError::OtherJournal`] if the member does not fit the cluster.
+    /// - `ClusterError::Network` also if the members that listen refuse its secret or certificate.
     /// - [`ClusterError::Damaged`] or [`ClusterError::Format`] if it can't read the store's
     ///   entries.
     /// - [`ClusterError::RolledBack`] if the store has lost data, and is yet to be

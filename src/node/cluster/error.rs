@@ -109,7 +109,7 @@ pub enum ClusterError {
         /// The time of the slow append, or of the wait for it so far.
         delay: Duration,
     },
-    /// The member could not [listen](super::ClusterBuilder::listen).
+    /// The member could not [listen](super::ClusterBuilder::listen), or the others have refused it.
     #[cfg(feature = "network")]
     Network(NetworkError),
 }

@@ -77,9 +77,16 @@ impl Client {
         let patience = options.patience.unwrap_or(link.welcome.patience);
         let dialer = Dialer::new(&options.security, &threads, &node);
         dialer.start_with(address, link);
-        dialer.give(addresses);
+        dialer.give(addresses.clone());
+        dialer.settle(SETTLING).await;
+        // This client can't know which of two clusters is meant. A learned address is only stale.
+        let peers = dialer.peers().into_iter();
+        let given = peers.filter(|peer| addresses.iter().any(|own| **own == peer.address));
+        let mut errors = given.filter_map(|peer| peer.error);
+        if let Some(error) = errors.find(|error| matches!(error, NetworkError::OtherStore { .. })) {
+            return Err(error);
+        }
         dialer.carry_calls(&node, &threads, patience);
-        _ = timeout(SETTLING, dialer.settle()).await;
         Ok(Self {
             node,
             dialer,
@@ -167,7 +174,7 @@ async fn first_link(
 
 fn rank(error: &NetworkError) -> u8 {
     match error {
-        NetworkError::Unreachable { .. } => 0,
+        NetworkError::Unreachable { .. } | NetworkError::Closed { .. } => 0,
         NetworkError::Full { .. } => 1,
         _ => 2,
     }

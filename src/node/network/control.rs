@@ -8,9 +8,9 @@
 //! - 0, hello: the label of the dialer's node as a string
 //! - 1, refusal: 0 for another protocol, or 1 if the listener is full
 //! - 2, welcome: origin, patience, name as a string, routing (0 hashed, 1 by the caller, 2 ranges),
-//!   slots, epoch bits, key hash (0 `SipHash`, 1 XXH3), seed `u128`, fingerprint `u128`
-//! - 3, news: 1 if the listener is closing, option of lineage, list of addresses, list of span and
-//!   epoch
+//!   slots, epoch bits, key hash (0 `SipHash`, 1 XXH3), seed `u128`, fingerprint `u128`, option
+//!   of founder
+//! - 3, news: 1 if the listener is closing, list of addresses, list of span and epoch
 //!
 //! A later version may add bytes at the end, and further kinds after the handshake. Both are
 //! skipped.
@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::address::{self, MOST_ADDRESSES};
+use super::lineage::Lineage;
 use super::queue::LONGEST_FRAME;
 use crate::node::bytes::{Frame, Reader, Writer};
 use crate::node::{Node, NodeBuilder, Routing, Span};
@@ -60,6 +61,7 @@ pub(super) struct Welcome {
     epoch_bits: u32,
     seed: HashSeed,
     pub(super) fingerprint: u128,
+    pub(super) lineage: Lineage,
 }
 
 /// What a listener knows now.
@@ -67,15 +69,13 @@ pub(super) struct Welcome {
 pub(super) struct News {
     /// It takes no more calls, and answers those that it has.
     pub(super) is_closing: bool,
-    /// Distinguishes a `Cluster` from another one with its name and options.
-    pub(super) lineage: Option<u64>,
     pub(super) addresses: Vec<Arc<str>>,
     /// The node's shards, with their epochs.
     pub(super) claims: SpanMap<u64>,
 }
 
 impl Welcome {
-    pub(super) fn of(node: &Node, patience: Duration) -> Self {
+    pub(super) fn of(node: &Node, patience: Duration, lineage: Lineage) -> Self {
         let engine = node.locks.engine();
         Self {
             origin: engine.origin,
@@ -85,6 +85,7 @@ impl Welcome {
             epoch_bits: i64::BITS - 1 - node.handler().routes.counter_bits,
             seed: engine.seed,
             fingerprint: node.fingerprint(),
+            lineage,
         }
     }
 
@@ -113,6 +114,7 @@ impl Welcome {
         }]);
         out.put(self.seed.get().to_le_bytes());
         out.put(self.fingerprint.to_le_bytes());
+        out.option(self.lineage.0, Writer::number);
         out.finish()
     }
 
@@ -140,6 +142,7 @@ impl Welcome {
             epoch_bits,
             seed: HashSeed::new(u128::from_le_bytes(reader.take()?)).with_key_hash(hash),
             fingerprint: u128::from_le_bytes(reader.take()?),
+            lineage: Lineage(reader.option(Reader::number)?),
         })
     }
 }
@@ -176,7 +179,6 @@ impl News {
     pub(super) fn write(&self) -> Vec<u8> {
         let mut out = begin(3);
         out.put([self.is_closing.into()]);
-        out.option(self.lineage, Writer::number);
         let addresses = &self.addresses[..self.addresses.len().min(MOST_ADDRESSES)];
         out.list(addresses, |out, one| out.whole_string(one.as_bytes()));
         out.number(self.claims.len() as u64);
@@ -189,7 +191,6 @@ impl News {
 
     fn read(reader: &mut Reader<'_>) -> Option<Self> {
         let is_closing = reader.take()? != [0];
-        let lineage = reader.option(Reader::number)?;
         let mut addresses = reader.list(text)?;
         addresses.retain(|one| address::split(one).is_some());
         addresses.truncate(MOST_ADDRESSES);
@@ -199,7 +200,6 @@ impl News {
         };
         Some(Self {
             is_closing,
-            lineage,
             addresses: addresses.into_iter().map(Into::into).collect(),
             claims: SpanMap::of_sorted(reader.list(claim)?)?,
         })

@@ -12,12 +12,6 @@
 //!
 //! All changes are made under the lock of `links`, which then publishes a new [`Table`]. A call
 //! reads only that. The node is never called under the lock.
-//!
-//! # Lineages
-//!
-//! A learned address may come to belong to another `Cluster` with the same name and secret. Its
-//! grants would give a key a second holder. So a dialer calls only the members of one lineage. It
-//! adopts another one only when none of those is up, and only from an address that it was given.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -29,12 +23,13 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::control::News;
 use super::error::NetworkError;
 use super::events::Events;
+use super::lineage::Lineage;
 use super::link::{self, Incoming, Link};
 use super::queue::{self, Budget, Dropped};
 use super::security::Security;
@@ -85,7 +80,9 @@ pub(super) struct Dialer {
 struct Links {
     states: BTreeMap<Arc<str>, State>,
     given: Vec<Arc<str>>,
-    lineage: Option<u64>,
+    lineage: Lineage,
+    /// The address of the listener that this node has had.
+    former: Option<Arc<str>>,
     /// The address and the news of this node's listener.
     own: Option<(Arc<str>, Arc<News>)>,
 }
@@ -107,31 +104,13 @@ impl Links {
             })
     }
 
-    fn is_kin(&self, news: &News) -> bool {
-        news.lineage.is_none() || news.lineage == self.lineage
-    }
-
-    fn usable(&self) -> impl Iterator<Item = (&Arc<str>, &queue::Sender, &Arc<News>)> {
-        self.up().filter(|(_, _, news)| self.is_kin(news))
-    }
-
-    fn choose_lineage(&mut self) {
-        let own = self.own.as_ref().and_then(|(_, news)| news.lineage);
-        let present = self.usable().find_map(|(_, _, news)| news.lineage);
-        let mut given = self.up().filter(|link| self.given.contains(link.0));
-        let of_given = given.find_map(|(_, _, news)| news.lineage);
-        drop(given);
-        let first = self.up().find_map(|(_, _, news)| news.lineage);
-        self.lineage = own.or(present).or(of_given).or(self.lineage).or(first);
-    }
-
     fn wanted(&self) -> BTreeSet<Arc<str>> {
-        let learned = self.usable().flat_map(|(_, _, news)| &news.addresses);
+        let learned = self.up().flat_map(|(_, _, news)| &news.addresses);
         self.given.iter().chain(learned).cloned().collect()
     }
 
     fn table(&self) -> Table {
-        let others = self.usable().map(|(address, queue, news)| Target {
+        let others = self.up().map(|(address, queue, news)| Target {
             address: Arc::clone(address),
             news: Arc::clone(news),
             queue: Some(queue.clone()),
@@ -224,6 +203,11 @@ impl Dialer {
         }
     }
 
+    /// Comes before the first address.
+    pub(super) fn set_lineage(&self, lineage: Lineage) {
+        self.links.lock().lineage = lineage;
+    }
+
     /// Replaces the addresses that are never forgotten.
     pub(super) fn give(self: &Arc<Self>, addresses: Vec<Arc<str>>) {
         self.update(|links| links.given = addresses);
@@ -250,7 +234,9 @@ impl Dialer {
     /// The node no longer listens. Its address may become another node's.
     pub(super) fn forget_own(self: &Arc<Self>) {
         self.update(|links| {
-            links.own = None;
+            if let Some((address, _)) = links.own.take() {
+                links.former = Some(address);
+            }
             links.states.retain(|_, state| !matches!(state, State::Own));
         });
         self.own_node.store(None);
@@ -268,11 +254,7 @@ impl Dialer {
             let (is_connected, error) = match state {
                 State::Own => return None,
                 State::Connecting => (false, None),
-                State::Up(_, news) if links.is_kin(news) => (true, None),
-                State::Up(..) => {
-                    let cause = io::Error::other("its node is a member of another cluster");
-                    (false, Some(NetworkError::unreachable(address, cause)))
-                }
+                State::Up(..) => (true, None),
                 State::Down(error) => (false, Some(error.clone())),
             };
             Some(Peer {
@@ -284,13 +266,16 @@ impl Dialer {
         peers.collect()
     }
 
-    /// Waits until each known address has been tried once.
-    pub(super) async fn settle(&self) {
+    /// Waits until each known address has been tried once, or for that time.
+    pub(super) async fn settle(&self, limit: Duration) {
         let mut changes = self.changes.subscribe();
         let is_connecting = |state: &State| matches!(state, State::Connecting);
-        while self.links.lock().states.values().any(is_connecting) {
-            _ = changes.changed().await;
-        }
+        let settled = async {
+            while self.links.lock().states.values().any(is_connecting) {
+                _ = changes.changed().await;
+            }
+        };
+        _ = timeout(limit, settled).await;
     }
 
     fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut Links) -> T) -> T {
@@ -299,7 +284,6 @@ impl Dialer {
         if self.stopped.is_cancelled() {
             *links = Links::default();
         }
-        links.choose_lineage();
         let mut new = links.wanted();
         new.retain(|address| !links.states.contains_key(address));
         for address in &new {
@@ -316,6 +300,7 @@ impl Dialer {
 
     /// Begins with a link that is open already.
     pub(super) fn start_with(self: &Arc<Self>, address: Arc<str>, link: Link) {
+        self.set_lineage(link.welcome.lineage);
         self.update(|links| links.states.insert(Arc::clone(&address), State::Connecting));
         self.spawn(address, Some(link));
     }
@@ -334,7 +319,7 @@ impl Dialer {
                 Some(link) => Ok(link),
                 None => Link::open(&self.security, &address, &self.events.label, attempt).await,
             };
-            let error = match opened.and_then(|link| check(self.fingerprint, &address, link)) {
+            let error = match opened.and_then(|link| self.admit(&address, link)) {
                 Ok(link) if link.welcome.origin == self.origin => {
                     self.update(|links| links.states.insert(address, State::Own));
                     return;
@@ -350,7 +335,8 @@ impl Dialer {
                 }
                 Err(error) => error,
             };
-            self.events.failed(&error, failures == 0);
+            let is_news = self.is_news(&address, &error, failures);
+            self.events.failed(&error, is_news);
             if !self.note_failure(&address, error) {
                 return;
             }
@@ -363,11 +349,31 @@ impl Dialer {
         }
     }
 
+    fn admit(&self, address: &str, link: Link) -> Result<Link, NetworkError> {
+        let link = check(self.fingerprint, address, link)?;
+        if self.links.lock().lineage.follow(link.welcome.lineage) {
+            return Ok(link);
+        }
+        let address = address.to_owned();
+        Err(NetworkError::OtherStore { address })
+    }
+
+    /// Whether an operator should hear of a failure, which follows so many others. A listener that
+    /// has shut down is none.
+    fn is_news(&self, address: &Arc<str>, error: &NetworkError, failures: u32) -> bool {
+        let links = self.links.lock();
+        if error.is_lasting() {
+            return !matches!(links.states.get(address), Some(State::Down(last)) if last.is_lasting());
+        }
+        let is_closed = matches!(error, NetworkError::Closed { .. });
+        failures == 0 && !is_closed && links.former.as_ref() != Some(address)
+    }
+
     /// Returns whether the address is still needed.
     fn note_failure(self: &Arc<Self>, address: &Arc<str>, error: NetworkError) -> bool {
         self.update(|links| {
             links.states.insert(Arc::clone(address), State::Down(error));
-            let is_needed = links.usable().next().is_none() || links.wanted().contains(address);
+            let is_needed = links.up().next().is_none() || links.wanted().contains(address);
             if !is_needed {
                 links.states.remove(address);
             }
@@ -391,7 +397,10 @@ impl Dialer {
             Incoming::News(news) => self.take_news(address, news),
         });
         match ended.await {
-            Ok(()) => link::closing(address),
+            Ok(()) if !matches!(self.links.lock().states.get(address), Some(State::Up(..))) => {
+                link::closing(address)
+            }
+            Ok(()) => NetworkError::unreachable(address, io::ErrorKind::UnexpectedEof),
             Err(cause) => NetworkError::unreachable(address, cause),
         }
     }

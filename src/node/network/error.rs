@@ -70,6 +70,17 @@ pub enum NetworkError {
         /// The name of its cluster.
         name: String,
     },
+    /// The listener is of a cluster with this name, but with another store than the first one that
+    /// this node has met. The two know nothing of each other's locks.
+    OtherStore {
+        /// Its address.
+        address: String,
+    },
+    /// The listener has shut down, or its member has left.
+    Closed {
+        /// Its address.
+        address: String,
+    },
     /// The listener speaks another protocol, or a version of it that this one does not know.
     Protocol {
         /// Its address.
@@ -86,7 +97,10 @@ impl NetworkError {
     pub(super) fn is_lasting(&self) -> bool {
         matches!(
             self,
-            Self::Refused { .. } | Self::OtherCluster { .. } | Self::Protocol { .. }
+            Self::Refused { .. }
+                | Self::OtherCluster { .. }
+                | Self::OtherStore { .. }
+                | Self::Protocol { .. }
         )
     }
 
@@ -138,6 +152,12 @@ impl fmt::Display for NetworkError {
                  `epoch_bits`, `key_hash` or hash seed: check the address, and build this node \
                  like the others"
             ),
+            Self::OtherStore { address } => write!(
+                f,
+                "{address} and another node have one cluster name but different stores: stop the \
+                 member whose store is wrong, or connect anew if the cluster was set up anew"
+            ),
+            Self::Closed { address } => write!(f, "{address} has shut down"),
             Self::Protocol { address } => write!(
                 f,
                 "{address} speaks another protocol: check the address, or upgrade the older side"

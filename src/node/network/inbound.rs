@@ -5,7 +5,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,7 +31,8 @@ pub(super) struct Service {
     pub(super) admission: Arc<Admission>,
     pub(super) budget: Budget,
     pub(super) events: Arc<Events>,
-    pub(super) welcome: Bytes,
+    /// Set before the first connection is accepted.
+    pub(super) welcome: OnceLock<Bytes>,
     /// Each connection that was let in has a receiver.
     pub(super) news: watch::Sender<Bytes>,
 }
@@ -93,7 +94,8 @@ impl Service {
         let mut news = self.news.subscribe();
         news.mark_changed();
         reader.allow_long_frames();
-        writer.send(self.welcome.clone()).await?;
+        let welcome = self.welcome.get().ok_or(io::ErrorKind::NotConnected)?;
+        writer.send(welcome.clone()).await?;
         let (answers, queue) = self.budget.queue();
         let mut writing = std::pin::pin!(writer.run(queue, Some(news)));
         tokio::select! {

@@ -67,7 +67,8 @@ impl Link {
 }
 
 pub(super) fn closing(address: &str) -> NetworkError {
-    NetworkError::unreachable(address, io::Error::other("the node has shut down"))
+    let address = address.to_owned();
+    NetworkError::Closed { address }
 }
 
 async fn shake_hands(

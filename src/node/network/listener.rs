@@ -12,7 +12,7 @@ use std::fmt;
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::num::NonZero;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -30,6 +30,7 @@ use super::dialer::{self, Dialer, Peer};
 use super::error::NetworkError;
 use super::events::Events;
 use super::inbound::{DRAIN, Service};
+use super::lineage::Lineage;
 use super::options::Options;
 use super::pending::Pending;
 use super::queue::Budget;
@@ -42,6 +43,8 @@ const NEWS_POLL: Duration = Duration::from_millis(10);
 /// The most bytes a second that news takes, over all connections.
 const NEWS_RATE: f64 = 16e6;
 const LONGEST_NEWS_PAUSE: Duration = Duration::from_secs(1);
+/// How long a member that joins waits for its first handshakes.
+const SETTLING: Duration = Duration::from_secs(1);
 /// After `accept` has failed, as it does when the process has no file left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 
@@ -74,7 +77,6 @@ struct Shared {
 #[derive(Default)]
 struct Notice {
     is_closing: bool,
-    lineage: Option<u64>,
     addresses: Vec<Arc<str>>,
 }
 
@@ -101,7 +103,7 @@ impl Listener {
                 admission: Admission::new(options.max_connections),
                 budget: Budget::default(),
                 events: Arc::new(Events::of(node)),
-                welcome: Welcome::of(node, patience).write().into(),
+                welcome: OnceLock::new(),
                 news: watch::Sender::new(Bytes::new()),
             },
             dialer: Dialer::new(&options.security, &threads, node),
@@ -111,17 +113,29 @@ impl Listener {
         });
         shared.dialer.set_own_node(node, &shared.address);
         shared.publish(|_| ());
-        let tasks = Arc::clone(&shared);
-        threads.handle.spawn(async move {
-            let both = async { tokio::join!(tasks.accept_all(), tasks.follow_shards()) };
-            tasks.closed.run_until_cancelled(both).await;
-        });
         Ok(Self {
             shared,
             threads,
             patience,
             local_address,
         })
+    }
+
+    /// Begins to take connections, as a member of the cluster with that founder. Only the first
+    /// call counts.
+    pub(in crate::node) fn open(&self, founder: Option<u64>) {
+        let service = &self.shared.service;
+        if service.welcome.get().is_some() {
+            return;
+        }
+        let welcome = Welcome::of(&service.node, self.patience, Lineage(founder));
+        _ = service.welcome.set(welcome.write().into());
+        self.shared.dialer.set_lineage(welcome.lineage);
+        let tasks = Arc::clone(&self.shared);
+        self.threads.handle.spawn(async move {
+            let both = async { tokio::join!(tasks.accept_all(), tasks.follow_shards()) };
+            tasks.closed.run_until_cancelled(both).await;
+        });
     }
 
     /// The address that it was given, with the chosen port in place of 0.
@@ -152,7 +166,7 @@ impl Listener {
         &self,
         peers: impl IntoIterator<Item = impl AsRef<str>>,
     ) -> Result<(), NetworkError> {
-        self.announce(address::check_all(peers)?, None);
+        self.announce(address::check_all(peers)?);
         Ok(())
     }
 
@@ -190,12 +204,26 @@ impl Listener {
     }
 
     /// Tells clients of these peers, and connects to them.
-    pub(in crate::node) fn announce(&self, peers: Vec<Arc<str>>, lineage: Option<u64>) {
+    pub(in crate::node) fn announce(&self, peers: Vec<Arc<str>>) {
         self.shared.publish(|notice| {
             notice.addresses.clone_from(&peers);
-            notice.lineage = lineage;
             self.shared.dialer.give(peers);
         });
+    }
+
+    /// Fails if a peer refuses this node's security, and none accepts it.
+    pub(in crate::node) fn check_security(&self) -> Pending<()> {
+        let dialer = Arc::clone(&self.shared.dialer);
+        self.threads.run(async move {
+            dialer.settle(SETTLING).await;
+            let peers = dialer.peers();
+            if peers.iter().any(|peer| peer.is_connected) {
+                return Ok(());
+            }
+            let mut errors = peers.into_iter().filter_map(|peer| peer.error);
+            let refusal = errors.find(|error| matches!(error, NetworkError::Refused { .. }));
+            refusal.map_or(Ok(()), Err)
+        })
     }
 
     pub(super) fn carry_calls(&self) {
@@ -265,7 +293,6 @@ impl Shared {
         change(&mut notice);
         let news = News {
             is_closing: notice.is_closing,
-            lineage: notice.lineage,
             addresses: notice.addresses.clone(),
             claims: control::claims_of(&self.service.node),
         };

@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig, crypto, version};
+use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, ServerConfig, crypto, version};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::error::NetworkError;
@@ -169,7 +169,19 @@ impl Security {
                 (connector, name.map_err(invalid)?)
             }
         };
-        Ok(Box::new(connector.connect(name, socket).await?))
+        let stream = connector.connect(name, socket).await;
+        Ok(Box::new(stream.map_err(|error| self.explain(error))?))
+    }
+
+    /// Under a secret, the user has no certificate that could be wrong.
+    fn explain(&self, error: io::Error) -> io::Error {
+        let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+        match (&self.0, cause) {
+            (Kind::Secret(..), Some(rustls::Error::InvalidCertificate(_))) => {
+                io::Error::new(io::ErrorKind::InvalidData, "it has another secret")
+            }
+            _ => error,
+        }
     }
 }
 

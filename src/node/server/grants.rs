@@ -170,7 +170,7 @@ fn is_key_at_place(engine: &Engine, item: &Item) -> bool {
     }
 }
 
-#[inline]
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(super) fn asked(engine: &Engine, item: &Item, ask: &Ask) -> Asked {
     let mut key = item.target.key;
     let target = match &item.target.detail {

@@ -63,13 +63,17 @@ impl Direct {
         (!is_orphan).then_some(call)
     }
 
-    /// Publishes this member's address, and reads those of new members.
+    /// Opens the listener once the cluster exists. Publishes this member's address, and reads those
+    /// of new members.
     pub(super) fn follow(
         &self,
         store: &dyn Store,
         session: SessionId,
         map: &Map,
     ) -> Result<(), StoreError> {
+        if map.shards.len() > 0 {
+            self.listener.open(Some(map.settings.founder));
+        }
         let last = self.checked.lock().filter(|last| last.session == session);
         let is_due = last.is_none_or(|last| last.at.elapsed() > self.term);
         if is_due {
@@ -92,7 +96,7 @@ impl Direct {
         }
         if addresses != *known {
             let peers = addresses.values().flatten().cloned().collect();
-            self.listener.announce(peers, Some(map.settings.founder));
+            self.listener.announce(peers);
             self.addresses.store(Arc::new(addresses));
         }
         Ok(())

@@ -204,6 +204,20 @@ impl Shared {
         }
     }
 
+    /// Fails if the other members refuse this one's secret or certificate. Their clients could not
+    /// reach the shards that it would get.
+    #[cfg_attr(
+        not(feature = "network"),
+        expect(clippy::unused_self, clippy::unnecessary_wraps)
+    )]
+    pub(crate) fn check_security(&self) -> Result<(), ClusterError> {
+        #[cfg(feature = "network")]
+        if let Some(direct) = &self.direct {
+            direct.listener.check_security().wait()?;
+        }
+        Ok(())
+    }
+
     /// Lets the listener answer its last calls, and waits for that. The member's own calls go on.
     #[cfg_attr(not(feature = "network"), expect(clippy::unused_self))]
     pub(crate) fn drain_listener(&self) {

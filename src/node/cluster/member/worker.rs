@@ -335,6 +335,9 @@ impl Worker {
         }
         self.close_former_sessions();
         (self.shared).follow_addresses(&*self.store, session, &self.log.map);
+        if self.joining.is_some() && !self.log.map.members.contains_key(&session) {
+            self.shared.check_security()?;
+        }
         self.work(&changes.sessions)
     }
 
