@@ -55,7 +55,7 @@ enum Command {
         /// Its id, from the column HOLDER of a list
         id: HolderId,
 
-        /// End it even if it is prepared, and so may be writing
+        /// End it even if it is prepared and so may be writing, or if some shards do not answer
         #[arg(long)]
         force: bool,
     },
@@ -135,7 +135,7 @@ pub(super) fn run(args: &Args) -> io::Result<i32> {
             let page = inspector.deadlocks().wait();
             args.show(page, tables::deadlocks, ("deadlocks", json::deadlock))?
         }
-        Command::End { id, force } => args.end(inspector, *id, *force)?,
+        Command::End { id, force } => args.end(&inspector, *id, *force)?,
     };
     Ok(if unanswered.is_empty() { 0 } else { PARTIAL })
 }
@@ -164,22 +164,18 @@ impl Args {
         Ok(page.unanswered)
     }
 
-    /// Ends a holder, and returns the spans that have not confirmed that.
-    fn end(&self, inspector: Inspector, id: HolderId, force: bool) -> io::Result<Vec<Span>> {
-        let mut silent = vec![];
+    /// Ends a holder, and returns the spans that have not answered.
+    fn end(&self, inspector: &Inspector, id: HolderId, force: bool) -> io::Result<Vec<Span>> {
         if !force {
-            let page = inspector.locks(Query::new().holder(id)).wait();
-            if page.items.iter().any(|lock| lock.is_prepared) {
-                return Err(io::Error::other(format!(
-                    "{id} is prepared, and may be writing: wait for its commit, or give --force"
-                )));
+            // An end on the other shards would reach the silent ones too, when they move.
+            let silent = check_not_prepared(inspector, id)?;
+            if !silent.is_empty() {
+                note_spans(&format!("{id} may be prepared: no answer for"), &silent);
+                note("nothing was ended: repeat the command, or give --force");
+                return Ok(silent);
             }
-            silent = page.unanswered;
         }
-        // They would cost a second timeout, and it may be prepared there.
-        let mut ended = inspector.except(silent.iter().cloned()).end(id).wait();
-        ended.unconfirmed.extend(silent);
-        ended.unconfirmed.sort();
+        let ended = inspector.end(id).wait();
         print::to_stdout(|out| {
             if self.json {
                 json::ended(id, &ended, out)
@@ -187,11 +183,31 @@ impl Args {
                 tables::ended(id, &ended, out)
             }
         })?;
+        if ended.locks == 0 && ended.waits == 0 {
+            note(&format!("no lock and no wait was found under the id {id}"));
+        }
         note_spans(
             "repeat the command: no confirmation from",
             &ended.unconfirmed,
         );
         Ok(ended.unconfirmed)
+    }
+}
+
+/// Fails if a lock of the holder is prepared. Returns the spans for which that is unknown.
+fn check_not_prepared(inspector: &Inspector, id: HolderId) -> io::Result<Vec<Span>> {
+    let mut query = Query::new().holder(id).limit(usize::MAX);
+    loop {
+        let page = inspector.locks(query.clone()).wait();
+        if page.items.iter().any(|lock| lock.is_prepared) {
+            return Err(io::Error::other(format!(
+                "{id} is prepared, and may be writing: wait for its commit, or give --force"
+            )));
+        }
+        match page.next {
+            Some(next) if page.is_complete() => query = query.after(next),
+            _ => return Ok(page.unanswered),
+        }
     }
 }
 

@@ -303,6 +303,8 @@ impl Inspector {
     /// `commit` fails, but its writes so far stay. Look at [`Lock::is_prepared`] first.
     ///
     /// A node that is asked for [some spans](Self::within) frees the locks in its other ones too.
+    /// A shard that is silent or [left out](Self::except) gets the end of a transaction when it
+    /// meets one that has it on the same node, after a move or a failover.
     ///
     /// # Cancel safety
     ///

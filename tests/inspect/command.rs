@@ -218,7 +218,7 @@ fn a_partial_answer_is_said_and_has_its_own_exit_code() {
     let mut service = Service::with_secret();
     drop(service.listeners.pop());
     let _lease = service.servers[0].try_acquire(ALICE, 1, TTL).unwrap();
-    for (arguments, field) in [("locks", "unanswered"), ("end 1/1", "unconfirmed")] {
+    for (arguments, field) in [("locks", "unanswered"), ("end 1/1 --force", "unconfirmed")] {
         // A run may be too slow to hear the first server either.
         eventually("the answer of the first server", || {
             let output = service.run(&format!("{arguments} --json --timeout 1s"));
@@ -232,6 +232,45 @@ fn a_partial_answer_is_said_and_has_its_own_exit_code() {
             printed[field] == json!([r#"keys "m".."#]) && errors(&output).contains(r#"keys "m".."#)
         });
     }
+}
+
+#[test]
+fn an_end_without_force_ends_nothing_while_a_shard_is_silent() {
+    let mut service = Service::with_secret();
+    let client = service.client("billing");
+    let mut transfer = client.transaction(7, TTL);
+    transfer.lock(ALICE, Mode::Exclusive).wait().unwrap();
+    let id = service.table("locks")[1][4].clone();
+    drop(service.listeners.pop());
+
+    eventually("the answer of the first server", || {
+        let refused = service.run(&format!("end {id} --timeout 1s"));
+        assert!(refused.stdout.is_empty(), "{refused:?}");
+        refused.status.code() == Some(3) && errors(&refused).contains("nothing was ended")
+    });
+    transfer.keep_alive().unwrap();
+
+    eventually("the end on the first server", || {
+        let forced = service.run(&format!("end {id} --force --timeout 1s"));
+        let table = String::from_utf8(forced.stdout).unwrap();
+        assert!(matches!(table.split_whitespace().last(), None | Some("-")));
+        !table.is_empty() && service.servers[0].is_empty()
+    });
+}
+
+#[test]
+fn an_end_says_if_it_has_found_nothing() {
+    let service = Service::with_secret();
+    let output = service.run("end 1/1");
+    assert!(output.status.success(), "{output:?}");
+    assert!(errors(&output).contains("no lock and no wait was found under the id 1/1"));
+    assert_eq!(service.json("end 1/1")["was_prepared"], Value::Null);
+
+    let client = service.client("billing");
+    let mut transfer = client.transaction(7, TTL);
+    transfer.lock(ALICE, Mode::Exclusive).wait().unwrap();
+    let id = &service.table("locks")[1][4];
+    assert_eq!(service.table(&format!("end {id}"))[1], [id, "1", "0", "no"]);
 }
 
 #[test]

@@ -263,3 +263,20 @@ fn the_guards_of_a_node_that_does_not_coordinate_are_ended_too() {
     assert_eq!(session.keep_alive(), Err(SessionError::Over));
     assert_eq!(transfer.commit(), Err(ABORTED));
 }
+
+#[test]
+fn an_end_reaches_a_shard_that_it_has_left_out_when_that_moves() {
+    let world = World::new(HASHED);
+    let client = world.client("worker");
+    let key = world.key_on(0);
+    let mut transfer = client.transaction(1, TTL);
+    world.run(transfer.lock(&key, Mode::Exclusive)).unwrap();
+    let table = world.table.borrow().clone();
+    let spared = table.iter().filter(|own| own.1 == 0);
+    let others = world.inspect().except(spared.map(|own| own.0.clone()));
+    world.run(others.end(id_of(&world, 1)));
+    assert_eq!(world.all().len(), 1);
+    let span = client.span_of(&key).unwrap();
+    world.move_shard(table.iter().position(|own| own.0.contains(&span)).unwrap());
+    assert_eq!(world.all(), []);
+}

@@ -141,5 +141,8 @@ pub(super) fn ended(id: HolderId, ended: &Ended, out: &mut dyn Write) -> io::Res
         r#""holder":"{id}","locks":{},"waits":{},"#,
         ended.locks, ended.waits
     )?;
-    writeln!(out, r#""was_prepared":{}}}"#, ended.was_prepared)
+    match words::was_prepared(ended) {
+        Some(was) => writeln!(out, r#""was_prepared":{was}}}"#),
+        None => writeln!(out, r#""was_prepared":null}}"#),
+    }
 }

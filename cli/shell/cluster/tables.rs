@@ -132,7 +132,7 @@ pub(super) fn ended(id: HolderId, ended: &Ended, out: &mut dyn Write) -> io::Res
         id.to_string(),
         ended.locks.to_string(),
         ended.waits.to_string(),
-        if ended.was_prepared { "yes" } else { "no" }.to_owned(),
+        cell(words::was_prepared(ended).map(|was| if was { "yes" } else { "no" })),
     ];
     print::table(
         ["ENDED", "LOCKS", "WAITS", "PREPARED"],

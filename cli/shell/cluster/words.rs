@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use tenure::Mode;
-use tenure::node::inspect::{KeyName, Lock};
+use tenure::node::inspect::{Ended, KeyName, Lock};
 
 /// The name of a key. One without a name comes as it prints.
 pub(super) fn name(key: &KeyName) -> Cow<'_, [u8]> {
@@ -32,6 +32,12 @@ pub(super) fn state(lock: &Lock) -> &'static str {
         (true, false) => "held",
         (true, true) => "prepared",
     }
+}
+
+/// `None` if a silent shard may have it as prepared, or if no shard has had anything of it.
+pub(super) fn was_prepared(ended: &Ended) -> Option<bool> {
+    let is_known = ended.is_complete() && (ended.locks > 0 || ended.waits > 0);
+    (ended.was_prepared || is_known).then_some(ended.was_prepared)
 }
 
 pub(super) fn millis(time: Duration) -> u64 {

@@ -178,7 +178,7 @@ pub struct Ended {
     pub locks: u64,
     /// The number of waits that it has ended.
     pub waits: u64,
-    /// Whether the transaction was prepared on one of the nodes.
+    /// Whether the transaction was prepared on one of the nodes that have answered.
     pub was_prepared: bool,
     /// The spans that have not confirmed the end in time, in their order. Locks there may still be
     /// held: repeat the call.
