@@ -42,7 +42,8 @@ impl LockManager {
         id: HolderId,
         ttl: Duration,
     ) -> Result<Session<'_>, AcquireError> {
-        let core = self.engine.sessions().by_id(id, ttl)?;
+        let sessions = self.engine.sessions();
+        let core = sessions.by_id(sessions.resolve(id), ttl)?;
         let mut session = Session::new(EngineRef::Borrowed(&self.engine, None), core).kept_open();
         session.is_by_id = true;
         Ok(session)
@@ -164,9 +165,18 @@ impl<'m> Session<'m> {
 
     /// Returns the id by which calls find the session on each node that has some of its leases: see
     /// [`Node::session_by_id`](crate::Node::session_by_id). Ask for it before they move.
+    ///
+    /// [Lists](crate::Node::inspect) show this id, and
+    /// [`end`](crate::node::inspect::Inspector::end) takes it.
     #[must_use]
     pub fn id(&self) -> HolderId {
-        self.engine.get().sessions().id_of(&self.core)
+        let sessions = self.engine.get().sessions();
+        let Some(coordinator) = self.coordinator() else {
+            return sessions.id_of(&self.core);
+        };
+        let id = coordinator.id_of_session(&self.core);
+        sessions.list_coordinated(id, &self.core);
+        id
     }
 
     /// Returns the TTL of the session.

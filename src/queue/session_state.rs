@@ -62,6 +62,8 @@ pub(crate) struct Book {
     pub(crate) moved: BTreeSet<(Key, Token)>,
     /// Its id in the cluster, together with its owner, if it has one.
     pub(crate) number: Option<u64>,
+    /// The number of the id under which a coordinator sends its leases to their nodes.
+    pub(crate) coordinated_number: Option<u64>,
     /// It was opened by its id, and has no guard on this node.
     pub(crate) is_by_id: bool,
     /// The tick at which its coordinator has last closed it, if it was over before.

@@ -12,9 +12,29 @@ use crate::manager::coordinated;
 use crate::manager::remote::{Sent, Wait, blocking};
 use crate::queue::TransactionCore;
 use crate::sync::Arc;
-use crate::types::{OwnerId, Tick, Timestamp};
+use crate::types::{HolderId, OwnerId, Tick, Timestamp};
 
 impl Transaction<'_> {
+    /// Returns the id that [lists](crate::Node::inspect) show for the transaction, and that
+    /// [`end`](crate::node::inspect::Inspector::end) takes.
+    ///
+    /// Ask again after a [`restart`](Self::restart), which may change it. The call has the cost of
+    /// [`handle`](Self::handle).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// let locks = tenure::LockManager::new();
+    /// let mut transfer = locks.transaction(7, Duration::from_secs(10));
+    /// println!("the transfer is {}", transfer.id());
+    /// ```
+    #[must_use]
+    pub fn id(&mut self) -> HolderId {
+        self.handle().id()
+    }
+
     /// Returns a handle by which another thread or task keeps the transaction alive, or aborts it.
     ///
     /// From then on each lock takes the transaction's mutex for a moment.
@@ -66,6 +86,15 @@ enum Target {
 }
 
 impl TransactionHandle {
+    /// Like [`Transaction::id`].
+    #[must_use]
+    pub fn id(&self) -> HolderId {
+        match &self.target {
+            Target::Local(core) => core.id_in(&core.state.lock()),
+            Target::Coordinated(holder) => holder.id(),
+        }
+    }
+
     /// Returns the owner of the transaction.
     #[must_use]
     pub fn owner(&self) -> OwnerId {

@@ -280,3 +280,51 @@ fn an_end_reaches_a_shard_that_it_has_left_out_when_that_moves() {
     world.move_shard(table.iter().position(|own| own.0.contains(&span)).unwrap());
     assert_eq!(world.all(), []);
 }
+
+#[test]
+fn a_session_has_the_id_that_lists_show_and_that_ends_it() {
+    for (round, world) in (0..).zip(worlds()) {
+        let client = world.client("worker");
+        let session = client.session(1, TTL).unwrap();
+        let early = (round % 2 == 0).then(|| session.id());
+        let _lease = world.run(session.acquire("job")).unwrap();
+        let id = early.unwrap_or_else(|| session.id());
+        assert_eq!(id, id_of(&world, 1));
+        assert_eq!(world.run(world.inspect().end(id)).locks, 1);
+        let heartbeat = world.run(session.keep_alive_async());
+        assert_eq!((heartbeat, session.id()), (Err(SessionError::Over), id));
+    }
+}
+
+#[test]
+fn the_id_of_a_session_finds_it_on_a_node_that_coordinates_and_serves() {
+    let node = Node::builder("bank", HASHED).coordinating();
+    let node = node.build().unwrap();
+    node.open(0..48, 1).unwrap();
+    let session = node.session(1, TTL).unwrap();
+    let id = session.id();
+    let found = node.session_by_id(id, 2 * TTL).unwrap();
+    assert_eq!((found.id(), found.ttl()), (id, TTL));
+    let _lease = session.try_acquire("job").unwrap();
+    let locks = node.inspect().locks(Query::new()).wait().items;
+    assert_eq!(locks[0].holder, Some(id));
+    found.close().unwrap();
+    assert!(session.try_acquire("other").is_err());
+}
+
+#[test]
+fn a_transaction_has_the_id_that_lists_show_also_after_a_restart() {
+    let world = World::new(HASHED);
+    let key = world.key_on(0);
+    for node in [&world.client("worker"), &world.servers[0]] {
+        let mut transfer = node.transaction(1, TTL);
+        for _ in 0..2 {
+            transfer.restart();
+            let id = transfer.id();
+            world.run(transfer.lock(&key, Mode::Exclusive)).unwrap();
+            assert_eq!((id_of(&world, 1), transfer.handle().id()), (id, id));
+        }
+        assert_eq!(world.run(world.inspect().end(transfer.id())).locks, 1);
+        assert_eq!(world.run(transfer.commit_async()), Err(ABORTED));
+    }
+}

@@ -70,6 +70,9 @@ pub(crate) trait Coordination: Send + Sync {
     /// The deadline of each lease of a session.
     fn deadlines_in(&self, session: &SessionCore) -> Vec<Timestamp>;
 
+    /// The id under which the nodes know the leases of a session. It never changes.
+    fn id_of_session(&self, session: &SessionCore) -> HolderId;
+
     /// Makes a call for all leases of a session, in the background.
     fn on_session(&self, session: &Arc<SessionCore>, op: SessionOp) -> Confirmation;
 }
@@ -102,6 +105,7 @@ pub(crate) trait RemoteGuard: Send + Sync {
 /// A transaction whose locks are on any node. A method without a comment is that of
 /// [`Transaction`](crate::Transaction).
 pub(crate) trait RemoteTransaction: Debug + Send + Sync {
+    fn id(&self) -> HolderId;
     fn owner(&self) -> OwnerId;
     fn len(&self) -> usize;
     fn token(&self, key: Key) -> Option<FencingToken>;

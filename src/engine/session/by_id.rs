@@ -188,8 +188,26 @@ impl<L: Layout> SessionHandler<'_, L> {
         }
     }
 
+    /// Lets calls by id on this node find a coordinator's session, whose parts have that id.
+    pub(crate) fn list_coordinated(self, id: HolderId, core: &Arc<SessionCore>) {
+        if core.book.lock().number.is_none() {
+            self.give_id(alias_of(id), core, None);
+        }
+    }
+
+    /// The id under which this node lists the session that a caller means.
+    pub(crate) fn resolve(self, id: HolderId) -> HolderId {
+        let is_coordinated = self.engine.coordinator().is_some()
+            && (self.engine.sessions.with_id(alias_of(id)))
+                .is_some_and(|core| core.book.lock().coordinated_number == Some(id.number()));
+        if is_coordinated { alias_of(id) } else { id }
+    }
+
     /// The id of a session. It gets one now if it has none.
     pub(crate) fn id_of(self, core: &Arc<SessionCore>) -> HolderId {
+        if let Some(number) = core.book.lock().coordinated_number {
+            return HolderId::new(core.owner, number);
+        }
         let id = self.future_id(core);
         if core.book.lock().number.is_none() {
             self.give_id(id, core, None);
@@ -326,6 +344,12 @@ impl<L: Layout> SessionHandler<'_, L> {
             }
         }
     }
+}
+
+/// The id under which a coordinator's session is listed on its own node. That node may have a part
+/// of the session too, which has the `id` itself.
+fn alias_of(id: HolderId) -> HolderId {
+    HolderId::new(id.owner(), !id.number())
 }
 
 /// Sets the signals, and wakes their tasks. The caller holds no lock.

@@ -93,6 +93,10 @@ impl Coordination for Arc<Coordinator> {
         Coordinator::deadlines_in(self, session)
     }
 
+    fn id_of_session(&self, session: &SessionCore) -> HolderId {
+        Coordinator::id_of_session(self, session)
+    }
+
     fn on_session(&self, session: &Arc<SessionCore>, op: SessionOp) -> Confirmation {
         Coordinator::on_session(self, session, op)
     }
@@ -197,6 +201,10 @@ impl RemoteGuard for Guard {
 }
 
 impl RemoteTransaction for Holder {
+    fn id(&self) -> HolderId {
+        self.state.lock().id
+    }
+
     fn owner(&self) -> OwnerId {
         self.owner
     }

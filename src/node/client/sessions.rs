@@ -183,12 +183,22 @@ impl Coordinator {
         Tick(self.now().as_nanos() / self.tick.as_nanos() as u64)
     }
 
+    /// The id of the session's parts.
+    pub(super) fn id_of_session(&self, session: &SessionCore) -> HolderId {
+        let new = || self.new_id(session.owner).number();
+        let mut book = session.book.lock();
+        HolderId::new(
+            session.owner,
+            *book.coordinated_number.get_or_insert_with(new),
+        )
+    }
+
     /// What a request says about its session, and the number of heartbeats that this covers.
     pub(super) fn open_session(self: &Arc<Self>, session: &Arc<SessionCore>) -> (InSession, u64) {
         let mut sessions = self.sessions.lock();
         let is_new = !sessions.contains_key(&session.id);
         let members = sessions.entry(session.id).or_insert_with(|| Members {
-            id: self.new_id(session.owner),
+            id: self.id_of_session(session),
             holders: BTreeMap::new(),
             shards: SpanMap::default(),
             heartbeats: 0,
