@@ -316,6 +316,15 @@ impl Coordinator {
                     (coordinator.telemetry).lost_at_release(items[0].id.owner(), key, token);
                     Err(lost)
                 }
+                Err(aborted @ TransactionError::Aborted { by: None }) if is_release => {
+                    let Item {
+                        id, target, token, ..
+                    } = &items[0];
+                    if let Ok(token) = FencingToken::new(token.0) {
+                        coordinator.telemetry.revoked(id.owner(), target.key, token);
+                    }
+                    Err(aborted)
+                }
                 ended => ended.map(|()| answered()),
             }
         })
@@ -785,7 +794,12 @@ impl Holder {
                 coordinator.patience(),
             )
             .await;
-        worst(&items, &outcomes)?;
+        worst(&items, &outcomes).inspect_err(|&error| {
+            let is_revoked = error == TransactionError::Aborted { by: None };
+            if is_revoked && self.state.lock().loss.is_none() {
+                coordinator.telemetry.revoked(self.owner, key, grant.token);
+            }
+        })?;
         for ending in self.roll_back_each(scopeguard::ScopeGuard::into_inner(unconfirmed)) {
             coordinator.await_ending(ending).await?;
         }

@@ -97,6 +97,8 @@ impl Telemetry {
     ) -> Option<Waker> {
         let reporter = self.0.get()?;
         let cause = match (error, loss) {
+            // A holder's own abort is not reported, so this is an operator's.
+            (TransactionError::Aborted { by: None }, _) => Series::Revoked,
             (TransactionError::Aborted { .. }, _) => Series::Aborted,
             (_, Loss::Expired) => Series::Expired,
             (_, Loss::Revoked) => Series::Revoked,
@@ -121,10 +123,21 @@ impl Telemetry {
     /// Reports a lock that its shard has found lost at its release or its commit.
     #[inline]
     pub(in crate::node) fn lost_at_release(&self, owner: OwnerId, key: Key, token: FencingToken) {
+        self.lost(Series::FoundAtRelease, owner, key, token);
+    }
+
+    /// Reports a lock whose release has found that an operator has ended its holder.
+    #[cold]
+    pub(in crate::node) fn revoked(&self, owner: OwnerId, key: Key, token: FencingToken) {
+        self.lost(Series::Revoked, owner, key, token);
+    }
+
+    #[inline]
+    fn lost(&self, cause: Series, owner: OwnerId, key: Key, token: FencingToken) {
         if let Some(reporter) = self.0.get() {
             let report = LostLock {
                 reporter: Arc::clone(reporter),
-                cause: Series::FoundAtRelease,
+                cause,
                 owner,
                 key,
                 token,

@@ -394,3 +394,31 @@ fn a_wounded_transaction_counts_as_aborted_and_one_that_ends_itself_does_not() {
     drop((older, younger));
     assert_eq!(observer.nonzero(LOST), [format!("{LOST} cause=aborted 1")]);
 }
+
+#[test]
+fn an_operators_end_counts_once_as_revoked_whichever_call_finds_it() {
+    for call in ["commit", "prepare", "keep_alive", "lock", "unlock"] {
+        let bank = Bank::new(&format!("ended-{call}"));
+        let [key, other] = bank.keys;
+        let mut transaction = bank.transaction(7, key);
+        let token = transaction.token(key).unwrap();
+        if call == "commit" {
+            bank.run(transaction.prepare_async()).unwrap();
+        }
+        let ended = bank.run(bank.client.inspect().end(transaction.id()));
+        assert_eq!(ended.locks, 1);
+        assert!(match call {
+            "prepare" => bank.run(transaction.prepare_async()).is_err(),
+            "keep_alive" => bank.run(transaction.keep_alive_async()).is_err(),
+            "lock" => bank.run(transaction.lock(other, Mode::Shared)).is_err(),
+            "unlock" => bank.run(transaction.unlock_async(key)).is_err(),
+            _ => true,
+        });
+        assert!(bank.run(transaction.commit_async()).is_err());
+        bank.pass(100);
+        let counted = [format!("{LOST} cause=revoked 1")];
+        assert_eq!(bank.of_client.nonzero(LOST), counted, "{call}");
+        let event = format!("lock lost cause=revoked owner=7 key={key} token={token}");
+        assert_eq!(bank.of_client.events("lock"), [event]);
+    }
+}
