@@ -219,12 +219,20 @@ impl Op {
         )
     }
 
-    /// The part of a target that its requests need.
+    /// The part of a target that its requests need. A check repeats a name that was told for
+    /// operators, since a move or a failover loses that.
     pub(crate) fn detail_of<'t>(&self, target: &'t Target) -> &'t Detail {
-        if let Self::Lock(_) | Self::KeepPlace(_) = self {
-            &target.detail
-        } else {
-            &Detail::None
+        match self {
+            Self::Lock(_) | Self::KeepPlace(_) => &target.detail,
+            Self::Confirm(_) | Self::Prepare
+                if matches!(
+                    (&target.detail, &target.place),
+                    (Detail::Name(_), Place::Slot(_))
+                ) =>
+            {
+                &target.detail
+            }
+            _ => &Detail::None,
         }
     }
 

@@ -390,3 +390,30 @@ fn a_list_goes_on_behind_the_locks_that_one_request_can_note() {
     assert!(first.next.is_some() && first.items.len() < 11);
     assert_eq!(world.list(query).len(), 11);
 }
+
+#[test]
+fn a_renewal_brings_back_the_name_that_a_move_or_failover_has_lost() {
+    for world in [World::new(HASHED), World::with_logs(HASHED)] {
+        let client = world.client("worker");
+        let renewing = client.acquire(account(0), 1, TTL).auto_renew(100 * TTL);
+        let _lease = world.run(renewing).unwrap();
+        let keys: Vec<_> = (0..12).map(account).collect();
+        let mut transfer = client.transaction(2, TTL);
+        let wanted = keys[1..].iter().map(|key| (key, Mode::Exclusive));
+        world.run(transfer.lock_all(wanted)).unwrap();
+        world.run(transfer.keep_alive_async()).unwrap();
+        for leader in [1, 2] {
+            match world.logs.len() {
+                0 => (0..12).for_each(|at| world.move_shard(at)),
+                _ => world.fail_over(leader),
+            }
+            assert!(world.all().iter().any(|lock| lock.key.name.is_none()));
+            match leader {
+                1 => _ = world.run(transfer.keep_alive_async()).unwrap(),
+                _ => world.run(transfer.prepare_async()).unwrap(),
+            }
+            world.pass(TTL / 2);
+            assert_eq!(names(&world.list(Query::new().prefix("accounts/"))), keys);
+        }
+    }
+}

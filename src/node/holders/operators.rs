@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use super::book::Shard;
 use super::record::Lock;
-use super::{Holders, STRIPES};
+use super::{Holders, Piece, STRIPES};
 use crate::engine::Engine;
+use crate::engine::seam::coordination::{Detail, Place};
 use crate::engine::ticks::nanos;
 use crate::node::ends::{Ending, Ends};
 use crate::queue::{LockName, TransactionCore, Waiter};
@@ -47,6 +48,23 @@ impl Shard {
     }
 }
 
+impl Piece<'_> {
+    /// Gives the item's lock the name that a move or a failover has lost.
+    pub(in crate::node) fn restore_name(&self) {
+        let target = &self.item.target;
+        // Under `Routing::Ranges`, a name is needed for routing, and so is never lost.
+        let (Detail::Name(name), Place::Slot(_)) = (&target.detail, &target.place) else {
+            return;
+        };
+        self.shard.visit(|_, book| {
+            let record = book.records.get_mut(&self.item.id);
+            if let Some(lock) = record.and_then(|record| record.get_mut(target.key)) {
+                lock.note_told(Some(name));
+            }
+        });
+    }
+}
+
 impl Holders {
     /// The number of parts for [`each_lock`](Self::each_lock). A holder stays in its part.
     pub(in crate::node) const PARTS: usize = STRIPES;
@@ -71,6 +89,21 @@ impl Holders {
                 }
             });
         }
+    }
+
+    /// Whether the holder has a lock whose name neither its key nor its record has.
+    pub(in crate::node) fn lacks_names(&self, id: HolderId) -> bool {
+        let shards = self.stripe(id).get(&id).map(|own| own.shards.clone());
+        let is_nameless =
+            |lock: &Lock| lock.name.is_none() && lock.key.hides_name() && lock.extent().is_none();
+        let mut lacks = false;
+        for listed in shards.into_iter().flatten() {
+            listed.visit(|_, book| {
+                let record = book.record(id);
+                lacks |= record.is_some_and(|record| record.locks().iter().any(is_nameless));
+            });
+        }
+        lacks
     }
 
     /// The name that the holder has given for the key of its waiter.
