@@ -160,6 +160,12 @@ impl Args {
                 "there may be more: raise --limit, or go on with --after {next}"
             ));
         }
+        if page.unnamed > 0 {
+            note(&format!(
+                "locks that were left out since their names are unknown: {}",
+                page.unnamed
+            ));
+        }
         note_spans("the list is incomplete: no answer for", &page.unanswered);
         Ok(page.unanswered)
     }

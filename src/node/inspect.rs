@@ -222,6 +222,7 @@ impl Inspector {
                     .map(|entry| entry.lock)
                     .collect(),
                 next: found.last.map(Cursor),
+                unnamed: found.census.unnamed(),
                 unanswered: unanswered.into_vec(),
             }
         })
@@ -246,6 +247,7 @@ impl Inspector {
             Page {
                 items: waits.collect(),
                 next: found.last.map(Cursor),
+                unnamed: found.census.unnamed(),
                 unanswered: unanswered.into_vec(),
             }
         })
@@ -259,6 +261,7 @@ impl Inspector {
             Page {
                 items: found.hot,
                 next: None,
+                unnamed: 0,
                 unanswered: unanswered.into_vec(),
             }
         })
@@ -285,6 +288,7 @@ impl Inspector {
             Page {
                 items: found.deadlocks,
                 next: None,
+                unnamed: 0,
                 unanswered: unanswered.into_vec(),
             }
         })
@@ -334,7 +338,7 @@ fn list(query: Query, rows: Rows) -> Question {
     })
 }
 
-/// A lock that has moved has lost its name, which a waiter for its key has told again.
+/// A lock that has moved may lack its name, which a waiter for its key has told again.
 fn named_by(waiter: &Lock, mut blocker: Lock) -> Lock {
     if blocker.key.name.is_none() && blocker.key.key == waiter.key.key {
         blocker.key.name.clone_from(&waiter.key.name);

@@ -11,6 +11,8 @@ use tenure::{AcquireError, Mode, TransactionError};
 use tenure_test_support::patience::eventually;
 use tenure_test_support::secured::Certificates;
 
+use crate::world::HASHED;
+
 const TTL: Duration = Duration::from_secs(600);
 const SECRET: &str = "a secret of this test alone";
 const ALICE: &str = "accounts/alice/balance";
@@ -47,6 +49,19 @@ impl Service {
             network,
             servers,
             listeners: vec![first, second],
+        }
+    }
+
+    /// One server has all slots.
+    fn with_slots() -> Self {
+        let network = Network::new(Security::secret(SECRET).unwrap()).patience(TTL);
+        let servers = [(); 2].map(|()| Node::new("bank", HASHED).unwrap());
+        servers[0].open(0..48, 1).unwrap();
+        let listener = network.listen(&servers[0], "127.0.0.1:0", [""; 0]).unwrap();
+        Self {
+            network,
+            servers,
+            listeners: vec![listener],
         }
     }
 
@@ -318,4 +333,13 @@ fn the_command_needs_the_secret_or_a_certificate() {
         service.command("hot --ca-file ca.pem --cert-file client.pem --key-file client.key");
     let output = command.current_dir(files.path()).output().unwrap();
     assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
+fn a_list_by_prefix_says_how_many_names_are_unknown() {
+    let service = Service::with_slots();
+    let _lease = service.servers[0].try_acquire(ALICE, 1, TTL).unwrap();
+    assert_eq!(service.json("locks accounts/")["unnamed"], 1);
+    assert!(errors(&service.run("locks accounts/")).contains("names are unknown: 1"));
+    assert_eq!(errors(&service.run("locks")), "");
 }

@@ -417,3 +417,37 @@ fn a_renewal_brings_back_the_name_that_a_move_or_failover_has_lost() {
         }
     }
 }
+
+#[test]
+fn a_list_by_prefix_counts_the_locks_whose_names_are_unknown() {
+    let world = World::new(HASHED);
+    let open = world.client("open");
+    let secret = world.client_with(|builder| builder.key_names(false));
+    let take = |client: &Node, key: &str, owner: u64| {
+        world.run(client.acquire(key, owner, TTL)).unwrap().detach();
+    };
+    for key in [
+        &account(1),
+        &account(2),
+        "another name that is long",
+        "short",
+    ] {
+        take(&open, key, 1);
+    }
+    let query = || Query::new().prefix("accounts/").limit(1);
+    let page = |query| world.run(world.inspect().locks(query));
+    assert_eq!(page(query()).unnamed, 0);
+
+    take(&secret, &account(3), 2);
+    let _waiter = world.start(secret.acquire(account(3), 3, TTL));
+    let server = world.server_of(&open.span_of(account(4)).unwrap());
+    take(&world.servers[server.unwrap()], &account(4), 4);
+    let first = page(query());
+    assert_eq!(first.unnamed, 3);
+    assert_eq!(page(query().after(first.next.unwrap())).unnamed, 0);
+    assert_eq!(page(query().owner(2)).unnamed, 1);
+    assert_eq!(page(Query::new()).unnamed, 0);
+    assert_eq!(world.run(world.inspect().waits(query())).unnamed, 1);
+    (0..12).for_each(|at| world.move_shard(at));
+    assert_eq!(page(query().owner(1)).unnamed, 3);
+}

@@ -49,6 +49,7 @@ pub(super) fn page<T>(
         page.is_complete(),
         spans(&page.unanswered)
     )?;
+    write!(out, r#""unnamed":{},"#, page.unnamed)?;
     write!(out, r#""next":{},"{name}":["#, text(page.next))?;
     for (index, item) in page.items.iter().enumerate() {
         writeln!(out, "{}", separator(index))?;

@@ -10,8 +10,8 @@
 
 use super::found::{Deadlock, HotKey, KeyName, Lock, Row};
 use super::messages::{
-    Body, Counts, Ending, Entry, Findings, Hint, Listing, Located, MOST_BLOCKERS, MOST_HINTS,
-    MOST_WAITS, Question, Reply, Request, RequestId, Rows, Slice, Task,
+    Body, Census, Counts, Ending, Entry, Findings, Hint, Listing, Located, MOST_BLOCKERS,
+    MOST_HINTS, MOST_WAITS, Question, Reply, Request, RequestId, Rows, Slice, Task,
 };
 use super::query::{LONGEST_NAME, MOST_ROWS, Query};
 use super::spans::Spans;
@@ -360,6 +360,8 @@ fn write_findings(out: &mut Writer, findings: &Findings) {
         out.key(*key);
         out.whole_string(name);
     });
+    let census = findings.census;
+    out.numbers([census.leases, census.told, census.untold, census.waiters]);
 }
 
 fn read_findings(reader: &mut Reader<'_>) -> Option<Findings> {
@@ -389,6 +391,12 @@ fn read_findings(reader: &mut Reader<'_>) -> Option<Findings> {
         names: reader.at_most(MOST_ROWS, |reader| {
             Some((reader.key()?, read_name(reader)?))
         })?,
+        census: Census {
+            leases: reader.number()?,
+            told: reader.number()?,
+            untold: reader.number()?,
+            waiters: reader.number()?,
+        },
     })
 }
 

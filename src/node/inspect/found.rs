@@ -159,6 +159,13 @@ pub struct Page<T> {
     /// The spans for which no node has answered in time, in their order. Any entry there may be
     /// missing. Adjacent shards come as one span.
     pub unanswered: Vec<Span>,
+    /// The number of locks that could not be compared with the [prefix](super::Query::prefix),
+    /// since their [names](crate::manual::inspection#names) are unknown. Any of them may be
+    /// missing.
+    ///
+    /// The first page has the number for the whole list, and later ones have 0. For a query by
+    /// holder, it counts all locks of that owner. It is an estimate while locks come, go or move.
+    pub unnamed: u64,
 }
 
 impl<T> Page<T> {

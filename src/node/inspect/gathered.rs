@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry as Slot;
 
 use super::found::{Deadlock, HotKey, Lock, Row};
-use super::messages::{Counts, Entry, Findings, Question};
+use super::messages::{Census, Counts, Entry, Findings, Question};
 use crate::types::Key;
 
 /// The most deadlocks of a list.
@@ -17,6 +17,7 @@ pub(super) struct Gathered {
     pub(super) entries: BTreeMap<Row, Entry>,
     /// Rows behind this one were left out.
     pub(super) last: Option<Row>,
+    pub(super) census: Census,
     /// The hottest first.
     pub(super) hot: Vec<HotKey>,
     /// The newest first.
@@ -63,6 +64,7 @@ impl Gathered {
     }
 
     fn add_entries(&mut self, findings: Findings, limit: usize) {
+        self.census.add(findings.census);
         self.last = self.last.into_iter().chain(findings.last).min();
         for entry in findings.entries {
             match self.entries.entry(entry.lock.row()) {

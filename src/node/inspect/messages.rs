@@ -132,6 +132,38 @@ pub(super) struct Findings {
     pub(super) hot: Vec<HotKey>,
     pub(super) deadlocks: Vec<Deadlock>,
     pub(super) names: Vec<(Key, Vec<u8>)>,
+    pub(super) census: Census,
+}
+
+/// Counts the locks whose names neither their keys nor the table have, for a list by prefix.
+///
+/// A scan finds a coordinator's lock in its record and again in the table, maybe in another slice.
+/// Only the record can have its name.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Census {
+    /// Those in the table.
+    pub(super) leases: u64,
+    /// Those in records that have their names.
+    pub(super) told: u64,
+    /// Those in the other records.
+    pub(super) untold: u64,
+    /// The waiters without names.
+    pub(super) waiters: u64,
+}
+
+impl Census {
+    pub(super) fn add(&mut self, other: Self) {
+        self.leases = self.leases.saturating_add(other.leases);
+        self.told = self.told.saturating_add(other.told);
+        self.untold = self.untold.saturating_add(other.untold);
+        self.waiters = self.waiters.saturating_add(other.waiters);
+    }
+
+    /// The locks without any name. Named ones that end during the scan can't hide the `untold`.
+    pub(super) fn unnamed(self) -> u64 {
+        let held = self.leases.saturating_sub(self.told).max(self.untold);
+        held.saturating_add(self.waiters)
+    }
 }
 
 /// How far a node has come with an end. A repeat of its request gets the same counts.

@@ -20,13 +20,15 @@ use std::time::Duration;
 use super::format::{size_of_entry, size_of_key};
 use super::found::{HotKey, KeyName, Lock, Row};
 use super::gathered::sort_by_heat;
-use super::messages::{ENTRY_BYTES, Entry, Findings, Listing, MOST_BLOCKERS, Rows, Slice, Task};
-use super::query::LONGEST_NAME;
+use super::messages::{
+    Census, ENTRY_BYTES, Entry, Findings, Listing, MOST_BLOCKERS, Rows, Slice, Task,
+};
+use super::query::{LONGEST_NAME, Query};
 use super::spans::Spans;
 use crate::engine::{Placement, Rival};
 use crate::node::Node;
 use crate::node::holders::{Holders, Recorded};
-use crate::queue::{Phase, TransactionCore, Waiter};
+use crate::queue::{LockName, Phase, TransactionCore, Waiter};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
 use crate::types::{FencingToken, HolderId, Key, Mode, OwnerId, Token};
@@ -117,16 +119,26 @@ pub(super) fn list(
         last: None,
         seen: 0,
     };
+    let mut counter = Counter::new(node, &task.spans, &listing.query);
     while slice.part <= queues && found.seen < SLICE {
         if slice.part < stripes {
+            let mut locks = vec![];
             node.holders
                 .each_lock(slice.part as usize, &mut |(key, token), owner, recorded| {
                     found.offer(held(key, token), owner, || Source::Record(recorded()));
+                    if counter.wants(key, owner) {
+                        locks.push(((key, token), recorded().name.is_some()));
+                    }
                 });
+            // Afterwards, since the visit must take no lock.
+            for (lock, has_name) in locks {
+                counter.count_record(lock, has_name);
+            }
         } else if slice.part < spaces {
             for lease in engine.scan().collect((slice.part - stripes) as usize, bits) {
                 let lease = lease.contents;
                 found.offer(held(lease.key, lease.token), lease.owner, || Source::Engine);
+                counter.count_lease((lease.key, lease.token), lease.owner);
             }
         } else if slice.part == spaces {
             engine.spaces().each_lock(&mut |(key, token), owner| {
@@ -135,6 +147,7 @@ pub(super) fn list(
         } else {
             for waiter in engine.waits().all() {
                 let owner = waiter.request.plain.owner;
+                counter.count_waiter(&waiter, owner);
                 found.offer(waiting(&waiter), owner, || Source::Queue(waiter));
             }
         }
@@ -142,7 +155,70 @@ pub(super) fn list(
         slice.part += 1;
     }
     let next = (slice.part <= queues).then_some(slice);
-    Some((describe_first(node, &task.spans, found), next))
+    let mut findings = describe_first(node, &task.spans, found);
+    findings.census = counter.census;
+    Some((findings, next))
+}
+
+/// Takes the [`Census`] of a slice.
+struct Counter<'c> {
+    /// It has no prefix.
+    describer: Describer<'c>,
+    query: &'c Query,
+    census: Census,
+}
+
+impl<'c> Counter<'c> {
+    fn new(node: &'c Node, spans: &'c Spans, query: &'c Query) -> Self {
+        Self {
+            describer: Describer {
+                node,
+                spans,
+                prefix: &[],
+            },
+            query,
+            census: Census::default(),
+        }
+    }
+
+    /// Whether such a lock may count. It takes no lock.
+    fn wants(&self, key: Key, owner: OwnerId) -> bool {
+        let query = self.query;
+        !query.prefix.is_empty() && query.after.is_none() && key.hides_name() && query.admits(owner)
+    }
+
+    fn is_unnamed(&self, key: &KeyName) -> bool {
+        key.name.is_none() && key.range.is_none() && !key.starts_with(&self.query.prefix)
+    }
+
+    /// Whether the lock is in force in the spans, and the table has no name for it.
+    fn is_unnamed_in_table(&self, lock: LockName) -> bool {
+        let engine = self.describer.node.engine();
+        let place = engine.spaces().placement_of_lock(lock);
+        let key = self.describer.key(lock.0, None, place);
+        key.is_some_and(|key| self.is_unnamed(&key)) && engine.scan().describe(lock).is_some()
+    }
+
+    fn count_record(&mut self, lock: LockName, has_name: bool) {
+        if self.is_unnamed_in_table(lock) {
+            self.census.told += u64::from(has_name);
+            self.census.untold += u64::from(!has_name);
+        }
+    }
+
+    fn count_lease(&mut self, lock: LockName, owner: OwnerId) {
+        if self.wants(lock.0, owner) && self.is_unnamed_in_table(lock) {
+            self.census.leases += 1;
+        }
+    }
+
+    fn count_waiter(&mut self, waiter: &Arc<Waiter>, owner: OwnerId) {
+        if self.wants(waiter.key(), owner)
+            && let Some(lock) = self.describer.waiter(waiter)
+        {
+            self.census.waiters += u64::from(self.is_unnamed(&lock.key));
+        }
+    }
 }
 
 /// Describes as many candidates as meet the conditions, and fit into the page and the reply.
