@@ -42,6 +42,9 @@ use crate::sync::{Arc, hint};
 use crate::table::Layout;
 use crate::types::Tick;
 
+/// A coordinator tells so many bytes of a name that no node needs for routing.
+pub(crate) const LONGEST_TOLD: usize = 160;
+
 /// The node of an engine.
 pub(crate) trait Host<L: Layout>: Forwarding<L> + Journaling<L> + Any + Send + Sync {
     fn coordination(&self) -> Option<&dyn Coordination>;

@@ -282,7 +282,9 @@ impl Inspector {
                 scope.spans = scope.spans.without(&unanswered);
                 let (named, _) = scope.survey(Question::Names(keys)).await;
                 for key in nameless {
-                    key.name = named.names.get(&key.key).cloned();
+                    if let Some(name) = named.names.get(&key.key) {
+                        key.set_name(&scope.node, name.clone());
+                    }
                 }
             }
             Page {
@@ -342,6 +344,7 @@ fn list(query: Query, rows: Rows) -> Question {
 fn named_by(waiter: &Lock, mut blocker: Lock) -> Lock {
     if blocker.key.name.is_none() && blocker.key.key == waiter.key.key {
         blocker.key.name.clone_from(&waiter.key.name);
+        blocker.key.is_cut |= waiter.key.is_cut;
     }
     blocker
 }

@@ -343,3 +343,12 @@ fn a_list_by_prefix_says_how_many_names_are_unknown() {
     assert!(errors(&service.run("locks accounts/")).contains("names are unknown: 1"));
     assert_eq!(errors(&service.run("locks")), "");
 }
+
+#[test]
+fn a_name_that_is_cut_off_is_marked() {
+    let service = Service::with_secret();
+    let name = "a".repeat(2000);
+    let _lease = service.servers[0].try_acquire(&name, 1, TTL).unwrap();
+    assert!(service.table("locks")[1][0].starts_with(&format!("{}...0x", &name[..1024])));
+    assert_eq!(service.json("locks")["locks"][0]["key_is_cut"], true);
+}

@@ -112,7 +112,8 @@ fn numbers_parts_and_hostile_names_print_as_one_line() {
         world.run(transfer.lock(name, Mode::Shared)).unwrap();
     }
     let escaped = r"\u{1b}[2J\xff and more than 15 bytes";
-    let expected = ["17", escaped, r"a\nb", "users/17", &long[..160]];
+    let cut = format!("{}...{}", &long[..160], client.key(&long));
+    let expected = ["17", escaped, r"a\nb", "users/17", &cut];
     assert_eq!(names(&world.all()), expected);
     assert_eq!(names(&world.list(Query::new().prefix(b"\x1b["))), [escaped]);
     assert_eq!(names(&world.list(Query::new().prefix("1"))), ["17"]);
@@ -278,7 +279,8 @@ fn a_large_node_is_read_in_slices_and_long_names_end_a_page_early() {
     assert!(world.messages.get() > 3, "one request has read all");
 
     let expected: Vec<_> = (0..800)
-        .map(|number| long(number)[..1024].to_owned())
+        .map(long)
+        .map(|name| format!("{}...{:#034x}", &name[..1024], server.key(&name).as_raw()))
         .collect();
     assert_eq!(
         names(&world.list(Query::new().owner(5000).limit(1000))),
@@ -450,4 +452,25 @@ fn a_list_by_prefix_counts_the_locks_whose_names_are_unknown() {
     assert_eq!(world.run(world.inspect().waits(query())).unnamed, 1);
     (0..12).for_each(|at| world.move_shard(at));
     assert_eq!(page(query().owner(1)).unnamed, 3);
+}
+
+#[test]
+fn a_name_that_is_cut_off_is_marked_and_matches_a_longer_prefix() {
+    let world = World::new(HASHED);
+    let client = world.client("worker");
+    // Byte 160 is the first half of a character.
+    let start = format!("x{}", "é".repeat(100));
+    let whole = "y".repeat(160);
+    for name in [&format!("{start}/1"), &format!("{start}/2"), &whole] {
+        world.run(client.acquire(name, 1, TTL)).unwrap().detach();
+    }
+    let locks = world.list(Query::new().prefix(&start));
+    assert_eq!(locks.len(), 2);
+    for lock in &locks {
+        assert!(lock.key.is_cut);
+        assert_eq!(lock.key.name.as_deref(), Some(&start.as_bytes()[..159]));
+    }
+    assert_ne!(locks[0].key.to_string(), locks[1].key.to_string());
+    assert_eq!(names(&world.list(Query::new().prefix(&whole))), [&*whole]);
+    assert_eq!(world.list(Query::new().prefix(whole + "y")), []);
 }

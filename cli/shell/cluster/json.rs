@@ -34,6 +34,9 @@ fn spans(spans: &[Span]) -> String {
 /// Begins an object with its key.
 fn begin(key: &KeyName, mut out: &mut dyn Write) -> io::Result<()> {
     write!(out, "{{")?;
+    if key.is_cut {
+        write!(out, r#""key_is_cut":true,"#)?;
+    }
     bytes_field("key", &words::name(key), &mut out)
 }
 

@@ -6,9 +6,13 @@ use std::time::Duration;
 use tenure::Mode;
 use tenure::node::inspect::{Ended, KeyName, Lock};
 
-/// The name of a key. One without a name comes as it prints.
+/// The name of a key. One without a name comes as it prints, and a cut is marked as it prints.
 pub(super) fn name(key: &KeyName) -> Cow<'_, [u8]> {
     match &key.name {
+        Some(name) if key.is_cut => {
+            let mark = format!("...{:#034x}", key.key.as_raw());
+            [name, mark.as_bytes()].concat().into()
+        }
         Some(name) => name.into(),
         None => key.to_string().into_bytes().into(),
     }

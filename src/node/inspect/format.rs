@@ -8,12 +8,12 @@
 //! - a request: 0, position, option of a task
 //! - or a reply: 1, its node, body
 
-use super::found::{Deadlock, HotKey, KeyName, Lock, Row};
+use super::found::{Deadlock, HotKey, KeyName, LONGEST_NAME, Lock, Row};
 use super::messages::{
     Body, Census, Counts, Ending, Entry, Findings, Hint, Listing, Located, MOST_BLOCKERS,
     MOST_HINTS, MOST_WAITS, Question, Reply, Request, RequestId, Rows, Slice, Task,
 };
-use super::query::{LONGEST_NAME, MOST_ROWS, Query};
+use super::query::{MOST_ROWS, Query};
 use super::spans::Spans;
 use crate::node::bytes::{Frame, Reader, Writer};
 use crate::node::label::label_of;
@@ -270,6 +270,7 @@ fn read_question(reader: &mut Reader<'_>) -> Option<Question> {
 fn write_key(out: &mut Writer, key: &KeyName) {
     out.key(key.key);
     out.option(key.name.as_deref(), Writer::whole_string);
+    out.put([key.is_cut.into()]);
     out.option(key.range.as_ref(), |out, range| {
         out.key(range.space);
         out.whole_string(&range.start);
@@ -284,6 +285,7 @@ fn read_key(reader: &mut Reader<'_>) -> Option<KeyName> {
     Some(KeyName {
         key: reader.key()?,
         name: reader.option(read_name)?,
+        is_cut: reader.is_set()?,
         range: reader.option(|reader| {
             Some(SpaceRange {
                 space: reader.key()?,
@@ -405,7 +407,7 @@ fn read_findings(reader: &mut Reader<'_>) -> Option<Findings> {
 pub(super) fn size_of_key(key: &KeyName) -> usize {
     let bounds =
         |range: &SpaceRange| 48 + range.start.len() + range.end.as_ref().map_or(0, Vec::len);
-    112 + key.name.as_ref().map_or(0, Vec::len) + key.range.as_ref().map_or(0, bounds)
+    113 + key.name.as_ref().map_or(0, Vec::len) + key.range.as_ref().map_or(0, bounds)
 }
 
 /// No less than the size of the entry in a message.

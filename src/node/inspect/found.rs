@@ -4,14 +4,20 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use crate::engine::seam::LONGEST_TOLD;
+use crate::node::Node;
 use crate::routing::Span;
 use crate::snapshot::SpaceRange;
 use crate::types::{FencingToken, HolderId, Key, Mode, OwnerId};
 
+/// A longer name is cut off.
+pub(super) const LONGEST_NAME: usize = 1024;
+
 /// A key or a range, with its name if a node knows that.
 ///
 /// Prints the name, or else the [`Key`]. Control characters and bytes that are not UTF-8 are
-/// escaped, so that no name can pass for a further line.
+/// escaped, so that no name can pass for a further line. A name that is cut off is followed by
+/// `...` and the key in hexadecimal, so that two keys never look the same.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeyName {
@@ -20,22 +26,37 @@ pub struct KeyName {
     /// The bytes of its name, which may be cut off: see [names](crate::manual::inspection#names).
     /// `None` for a number, a range, and a key of which only the hash is known.
     pub name: Option<Vec<u8>>,
+    /// Whether the name, or a bound of the range, is only the start of the real one.
+    pub is_cut: bool,
     /// The bounds, if it is a position or a range of a [`Space`](crate::Space).
     pub range: Option<SpaceRange>,
 }
 
 impl KeyName {
-    /// Whether the name starts with these bytes. A number or a range counts as it prints.
+    /// Gives it a name that a node knows, which may be the start of a longer one.
+    pub(super) fn set_name(&mut self, node: &Node, mut name: Vec<u8>) {
+        self.is_cut = matches!(name.len(), LONGEST_TOLD | LONGEST_NAME)
+            && node.key(name.as_slice()) != self.key;
+        if self.is_cut
+            && let Err(error) = str::from_utf8(&name)
+            && error.error_len().is_none()
+        {
+            // The cut is inside a character.
+            name.truncate(error.valid_up_to());
+        }
+        self.name = Some(name);
+    }
+
+    /// Whether the name starts with these bytes, as far as it is known. A number or a range counts
+    /// as it prints.
     pub(super) fn starts_with(&self, prefix: &[u8]) -> bool {
         match &self.name {
-            Some(name) => name.starts_with(prefix),
+            Some(name) => name.starts_with(prefix) || self.is_cut && prefix.starts_with(name),
             None => prefix.is_empty() || self.to_string().as_bytes().starts_with(prefix),
         }
     }
-}
 
-impl fmt::Display for KeyName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn write_known(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = match (&self.range, &self.name) {
             (Some(range), _) => return write!(f, "{range}"),
             (None, None) => return write!(f, "{}", self.key),
@@ -50,6 +71,16 @@ impl fmt::Display for KeyName {
                 }
             }
             write!(f, "{}", chunk.invalid().escape_ascii())?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for KeyName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write_known(f)?;
+        if self.is_cut {
+            write!(f, "...{:#034x}", self.key.as_raw())?;
         }
         Ok(())
     }

@@ -84,6 +84,7 @@ impl Gathered {
 /// A scan finds a coordinator's lock twice, and only its record knows the holder.
 fn complete(known: &mut Lock, other: Lock) {
     known.key.name = known.key.name.take().or(other.key.name);
+    known.key.is_cut |= other.key.is_cut;
     known.age = known.age.or(other.age);
     known.holder = known.holder.or(other.holder);
     known.client = known.client.take().or(other.client);

@@ -1,12 +1,10 @@
 //! The choice of the locks in a list.
 
-use super::found::{Cursor, Row};
+use super::found::{Cursor, LONGEST_NAME, Row};
 use crate::types::{HolderId, OwnerId};
 
 /// The most entries of a page.
 pub(super) const MOST_ROWS: usize = 1000;
-/// A longer name is cut off.
-pub(super) const LONGEST_NAME: usize = 1024;
 
 /// Which locks to list. By default, the first 100 of all. A lock has to meet all conditions.
 ///
@@ -44,7 +42,8 @@ impl Query {
     }
 
     /// Lists only the keys whose [names](crate::manual::inspection#names) start with these bytes,
-    /// of which the first 1,024 count. A number, a range or a hash counts as it prints.
+    /// of which the first 1,024 count. A number, a range or a hash counts as it prints. A name that
+    /// is [cut off](super::KeyName::is_cut) also matches each prefix that starts with it.
     pub fn prefix(mut self, prefix: impl AsRef<[u8]>) -> Self {
         self.prefix = prefix.as_ref().iter().copied().take(LONGEST_NAME).collect();
         self

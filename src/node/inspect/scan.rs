@@ -18,12 +18,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::format::{size_of_entry, size_of_key};
-use super::found::{HotKey, KeyName, Lock, Row};
+use super::found::{HotKey, KeyName, LONGEST_NAME, Lock, Row};
 use super::gathered::sort_by_heat;
 use super::messages::{
     Census, ENTRY_BYTES, Entry, Findings, Listing, MOST_BLOCKERS, Rows, Slice, Task,
 };
-use super::query::{LONGEST_NAME, Query};
+use super::query::Query;
 use super::spans::Spans;
 use crate::engine::{Placement, Rival};
 use crate::node::Node;
@@ -342,10 +342,13 @@ impl Describer<'_> {
         let mut named = KeyName {
             key,
             name: None,
+            is_cut: false,
             range: None,
         };
         let routes = self.node.engine().node().routes;
         if let Some(Placement { mut range, extent }) = place {
+            let is_long = |bound: &Vec<u8>| bound.len() > LONGEST_NAME;
+            named.is_cut = is_long(&range.start) || range.end.as_ref().is_some_and(is_long);
             range.start.truncate(LONGEST_NAME);
             range
                 .end
@@ -355,7 +358,9 @@ impl Describer<'_> {
             let is_here = self.spans.has(extent.start()) || self.spans.overlaps(&extent);
             return (is_here && named.starts_with(self.prefix)).then_some(named);
         }
-        named.name = name_of(self.node, key, told);
+        if let Some(name) = name_of(self.node, key, told) {
+            named.set_name(self.node, name);
+        }
         let is_here = || routes.at(key, None, |position| self.spans.has(position)) == Some(true);
         (named.starts_with(self.prefix) && is_here()).then_some(named)
     }

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::found::{Deadlock, KeyName};
+use super::found::{Deadlock, KeyName, LONGEST_NAME};
 use super::messages::{
     Body, ENTRY_BYTES, Findings, Hint, Located, MOST_HINTS, MOST_WAITS, Question, Reply, Request,
     SPAN_BYTES, Task,
 };
-use super::query::LONGEST_NAME;
 use super::spans::Spans;
 use super::{end, scan};
 use crate::node::Node;
@@ -135,6 +134,7 @@ fn deadlocks(node: &Node) -> Vec<Deadlock> {
     let named = |key: Key| KeyName {
         key,
         name: key.short_name(),
+        is_cut: false,
         range: None,
     };
     let mut deadlocks = vec![];

@@ -1,13 +1,10 @@
 //! The name of a key on its way from the caller to the table, which keeps it for routing or for
 //! introspection (`table/names`).
 
-use crate::engine::seam::ShardHandler;
+use crate::engine::seam::{LONGEST_TOLD, ShardHandler};
 use crate::routing::NotServed;
 use crate::table::{Given, Layout, Pin};
 use crate::types::{Key, ToKey};
-
-/// A coordinator tells so many bytes of a name that no node needs for routing.
-const LONGEST_TOLD: usize = 160;
 
 impl<L: Layout> ShardHandler<'_, L> {
     /// Whether the coordinator tells the name of that key to its node, for operators.
