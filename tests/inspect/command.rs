@@ -308,9 +308,9 @@ fn the_command_needs_the_secret_or_a_certificate() {
     );
     let wrong = run(service
         .command("hot")
-        .env("TENURE_NETWORK_SECRET", "another secret, of some length"));
+        .env("TENURE_NETWORK_SECRET", "wrong-password, of some length"));
     assert_eq!((wrong.status.code(), wrong.stdout.len()), (Some(1), 0));
-    assert!(!errors(&wrong).contains("another secret"));
+    assert!(!errors(&wrong).contains("wrong-password"));
     for (arguments, code, advice) in [
         ("hot --secret-file absent", 1, "--secret-file: can't read"),
         ("hot --ca-file secret", 1, "all of --ca-file"),
