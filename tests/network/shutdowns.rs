@@ -83,6 +83,8 @@ fn a_listener_that_shuts_down_answers_the_calls_that_it_has() {
             !client.peers()[0].is_connected
         });
         assert!(TcpStream::connect(address).is_err());
+        // A listener that did not wait would have closed by now.
+        std::thread::sleep(Duration::from_millis(100));
         eventually("the answer", || {
             commit_all();
             call.is_finished()
