@@ -33,6 +33,8 @@ pub(super) struct Handshake {
     admission: Arc<Admission>,
     number: u64,
     pub(super) displaced: CancellationToken,
+    /// It has ended another one.
+    pub(super) has_displaced: bool,
 }
 
 /// The number of files that the process may open.
@@ -65,13 +67,14 @@ impl Admission {
         let displaced = CancellationToken::new();
         handshakes.open.insert(number, (from, displaced.clone()));
         drop(handshakes);
-        if let Some(loser) = loser {
+        if let Some(loser) = &loser {
             loser.cancel();
         }
         Handshake {
             admission: Arc::clone(self),
             number,
             displaced,
+            has_displaced: loser.is_some(),
         }
     }
 

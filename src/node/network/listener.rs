@@ -261,13 +261,17 @@ impl Shared {
                 continue;
             };
             let handshake = self.service.admission.begin(from.ip());
+            let has_displaced = handshake.has_displaced;
             let shared = Arc::clone(self);
             tokio::spawn(async move {
                 let serving = shared.service.serve(socket, from, handshake);
                 shared.closed.run_until_cancelled(serving).await;
             });
-            // A flood gets one turn like any connection, and a displaced handshake frees its file.
-            tokio::task::yield_now().await;
+            // Lets the displaced one free its file. A busy node that yielded each time would take
+            // seconds to let all its clients in.
+            if has_displaced {
+                tokio::task::yield_now().await;
+            }
         }
     }
 
