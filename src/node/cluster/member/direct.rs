@@ -71,7 +71,7 @@ impl Direct {
         session: SessionId,
         map: &Map,
     ) -> Result<(), StoreError> {
-        if map.shards.len() > 0 {
+        if !map.shards.is_empty() {
             self.listener.open(Some(map.settings.founder));
         }
         let last = self.checked.lock().filter(|last| last.session == session);
