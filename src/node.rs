@@ -36,6 +36,7 @@
 //   journal       turns locks into deltas, deltas into images, and an image into an open shard
 //   log           `LogReplica`: a journal with a protocol that decides who leads
 //   cluster       nodes that share a map of shards in a store
+//   founders      tells two clusters with one name apart
 // Retries
 //   pacing        measured timeouts, backoff, jitter and budgets
 // Operations
@@ -53,6 +54,7 @@ mod ends;
 mod export;
 mod exported;
 mod forward;
+mod founders;
 pub(crate) mod handler;
 pub(crate) mod holders;
 pub mod inspect;

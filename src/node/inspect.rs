@@ -1,4 +1,4 @@
-//! The locks of a whole cluster, from any of its nodes: who holds what, who blocks whom, and a call
+//! The locks of a whole cluster, from any of its nodes: holders, waiters and blockers, and a call
 //! that ends a transaction or session everywhere.
 //!
 //! Start with [`Node::inspect`]. The manual has [a page for operators](crate::manual::inspection).

@@ -170,9 +170,10 @@ fn thirty_two_busy_clients_keep_their_renewed_leases_and_all_get_their_turn() {
     assert!(figures.per_pair(|call| call == Call::Append) < 5.0);
 }
 
-/// `CLIENTS`, `TTL` in seconds, and `SINGLY` choose other loads.
+/// The figures of docs/coordination.md. `CLIENTS`, `TTL` in seconds, and `SINGLY` choose other
+/// loads.
 #[test]
-#[ignore = "it measures the figures of docs/coordination.md"]
+#[ignore = "it takes over a minute: `.ci/long figures` runs it"]
 fn cost() {
     let clients = std::env::var("CLIENTS").unwrap_or("1 8 32".into());
     let ttl = std::env::var("TTL").map_or(TTL, |ttl| Duration::from_secs(ttl.parse().unwrap()));
@@ -183,6 +184,9 @@ fn cost() {
             ttl,
             reads_singly: std::env::var_os("SINGLY").is_some(),
         };
-        load.run().print(load);
+        let figures = load.run();
+        figures.print(load);
+        assert_eq!(figures.lost, 0);
+        assert!(!figures.pairs.contains(&0), "{:?}", figures.pairs);
     }
 }

@@ -1,4 +1,4 @@
-//! Messages that are damaged, or are for somebody else.
+//! Messages that are damaged, or are for another node.
 
 use std::sync::mpsc;
 

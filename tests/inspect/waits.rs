@@ -1,4 +1,4 @@
-//! Who blocks whom, the keys with the most waiters, and the last deadlocks.
+//! The blockers of waiters, the keys with the most waiters, and the last deadlocks.
 
 use std::future::poll_fn;
 use std::task::Poll;

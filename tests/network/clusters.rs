@@ -22,6 +22,7 @@ struct Writes {
     /// Entries of the log, and blobs.
     relayed: Arc<AtomicU64>,
     records: Arc<AtomicU64>,
+    refuses_blobs: Arc<AtomicBool>,
 }
 
 struct Counted(Memory, Writes);
@@ -56,6 +57,9 @@ impl Store for Counted {
 
     fn put_blob(&self, session: SessionId, number: u64, blob: &[u8]) -> Result<(), StoreError> {
         self.1.relayed.fetch_add(1, Ordering::SeqCst);
+        if self.1.refuses_blobs.load(Ordering::SeqCst) {
+            return Err(StoreError::unavailable("the test takes no blob"));
+        }
         self.0.put_blob(session, number, blob)
     }
 
@@ -250,6 +254,20 @@ fn members_that_cannot_reach_each_other_call_through_the_store() {
     let lease = caller.node().try_acquire(key_of(&hidden), 1, LONG).unwrap();
     assert_eq!(hidden.node().len(), 1);
     lease.release().unwrap();
+}
+
+#[test]
+fn a_member_does_not_join_before_its_address_is_published() {
+    let (store, writes) = (Memory::new(), Writes::default());
+    let first = join(member(store.connect()).listen(&plain()));
+    writes.refuses_blobs.store(true, Ordering::SeqCst);
+    let joining = member(Counted(store.connect(), writes.clone())).listen(&plain());
+    let joining = joining.join();
+    eventually("several tries", || writes.now()[0] >= 8);
+    done(first.served());
+    assert_eq!(first.routes().members().len(), 1);
+    writes.refuses_blobs.store(false, Ordering::SeqCst);
+    connect_to_all(&[first, done(joining)]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Who is let in.
+//! The peers that a listener lets in.
 
 use std::net::TcpListener;
 use std::time::Duration;

@@ -57,17 +57,17 @@ pub(super) fn waits(waits: &[Wait], mut out: &mut dyn Write) -> io::Result<()> {
         "KEY", "WAITER", "CLIENT", "WANTS", "WAITED", "BLOCKER", "CLIENT", "STATE", "MODE", "AGE",
     ];
     let row = |waiter: &Lock, blocker: Option<&Lock>| {
-        let who = |lock: &Lock| match lock.holder {
+        let holder_of = |lock: &Lock| match lock.holder {
             Some(id) => id.to_string(),
             None => format!("owner-{}", lock.owner.0),
         };
         [
             key(&waiter.key),
-            who(waiter),
+            holder_of(waiter),
             client(waiter),
             words::mode(waiter.mode),
             cell(waiter.age.map(time)),
-            cell(blocker.map(who)),
+            cell(blocker.map(holder_of)),
             cell(blocker.map(client)),
             cell(blocker.map(words::state)),
             cell(blocker.map(|lock| words::mode(lock.mode))),

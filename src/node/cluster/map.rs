@@ -50,6 +50,7 @@ use std::time::Duration;
 use self::record::{BlobRange, Phase, Record, bounds};
 use self::records::Records;
 use super::{ClusterError, SessionId};
+use crate::node::founders;
 use crate::types::Epoch;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -113,10 +114,9 @@ impl Settings {
         }
     }
 
-    /// Whether this is that cluster, or was recovered from it. Each recovery takes an epoch, and no
-    /// node has 2^24 of them.
+    /// Whether this is that cluster, or was recovered from it.
     pub(crate) fn descends_from(&self, earlier: &Self) -> bool {
-        self.founder.wrapping_sub(earlier.founder) < 1 << 24
+        founders::descends_from(self.founder, earlier.founder)
     }
 }
 

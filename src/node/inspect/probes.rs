@@ -2,7 +2,7 @@
 //!
 //! A courier takes a message to the node of one position, and a silent node does not say where its
 //! shards end. So a survey tries the start of each *gap*, a span for which it has no node yet. It
-//! also tries the positions at which other nodes have seen somebody. Without a map of all shards,
+//! also tries the positions at which other nodes have seen a shard. Without a map of all shards,
 //! it then guesses: positions that spread more and more finely over the gaps.
 
 use std::collections::BTreeSet;

@@ -129,7 +129,7 @@ impl fmt::Display for NetworkError {
             ),
             Self::Exposed { address } => write!(
                 f,
-                "anyone who reaches {address} could take and end locks: use `Security::secret` or \
+                "any program that reaches {address} could take and end locks: use `Security::secret` or \
                  `Security::tls`, or else `Security::open_to_anyone`"
             ),
             Self::Unreachable { address, cause } => write!(

@@ -4,18 +4,17 @@
 //! grants would give a key a second holder, and a lower token. So a node keeps the first lineage
 //! that it has met, for good. A member takes no connection until it knows its own.
 
+use crate::node::founders::descends_from;
+
 /// The founder of a `Cluster`, or `None` for a listener without a store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Lineage(pub(super) Option<u64>);
-
-/// Each recovery adds 1 to the founder and takes an epoch, and no node has so many epochs.
-const MOST_RECOVERIES: u64 = 1 << 24;
 
 impl Lineage {
     /// Whether `found` is this cluster, or was recovered from it. It then replaces this one.
     pub(super) fn follow(&mut self, found: Self) -> bool {
         let is_kin = match (self.0, found.0) {
-            (Some(known), Some(found)) => found.wrapping_sub(known) < MOST_RECOVERIES,
+            (Some(known), Some(found)) => descends_from(found, known),
             (known, found) => known == found,
         };
         if is_kin {

@@ -23,7 +23,7 @@ use tokio_rustls::rustls::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-/// Anyone who connects sees the public key, and can try secrets against it.
+/// Any peer that connects sees the public key, and can try secrets against it.
 const ROUNDS: NonZeroU32 = NonZeroU32::new(100_000).expect("it is not zero");
 /// The PKCS #8 document of an Ed25519 key, up to its 32 bytes (RFC 8410).
 const KEY_PREFIX: [u8; 16] = [

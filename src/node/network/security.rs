@@ -1,4 +1,4 @@
-//! Who may connect: the owners of a secret, those of a certificate, or anyone.
+//! Which peers may connect: those with a secret, those with a certificate, or all.
 
 use std::sync::Arc;
 use std::{fmt, io};
@@ -41,7 +41,7 @@ impl Security {
     /// TLS 1.3 between the owners of a secret, without certificates. It takes some 20 ms.
     ///
     /// Choose random bytes, as from `openssl rand -hex 32`, and another secret for each cluster.
-    /// Anyone who reaches a listener can try guesses offline. White space at its ends is ignored,
+    /// A stranger at the listener can try guesses offline. White space at its ends is ignored,
     /// such as the line break of a file.
     ///
     /// # Errors
@@ -98,8 +98,8 @@ impl Security {
         Self(Kind::Loopback)
     }
 
-    /// No check and no encryption, on any address. **Anyone who reaches a listener can take and end
-    /// all locks.** It is for a network that checks its peers itself, such as a service mesh.
+    /// No check and no encryption, on any address. **Any program that reaches a listener can take
+    /// and end all locks.** It is for a network that checks its peers itself, like a service mesh.
     #[must_use]
     pub fn open_to_anyone() -> Self {
         Self(Kind::Open)

@@ -1,7 +1,9 @@
 //! A member's listener, and the addresses of the other members' listeners.
 //!
-//! A member publishes its listener's address as a blob of its session, before it enters the map. So
-//! the map's format and each `Store` stay as they are, and a member without a listener ignores it.
+//! A member publishes its listener's address as a blob of its session, and joins only once that
+//! has worked. So the map's format and each `Store` stay as they are, and a member without a
+//! listener ignores it.
+//!
 //! A store may lose a blob. So once in a term a member reads its own again, and those that it has
 //! not found.
 //!

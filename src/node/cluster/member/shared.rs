@@ -193,15 +193,19 @@ impl Shared {
     /// Keeps the addresses of listeners up to date, if this member has one.
     #[cfg_attr(
         not(feature = "network"),
-        expect(unused_variables, clippy::unused_self)
+        expect(unused_variables, clippy::unused_self, clippy::unnecessary_wraps)
     )]
-    pub(crate) fn follow_addresses(&self, store: &dyn Store, session: SessionId, map: &Map) {
+    pub(crate) fn follow_addresses(
+        &self,
+        store: &dyn Store,
+        session: SessionId,
+        map: &Map,
+    ) -> Result<(), StoreError> {
         #[cfg(feature = "network")]
-        if let Some(direct) = &self.direct
-            && let Err(error) = direct.follow(store, session, map)
-        {
-            self.report(error);
+        if let Some(direct) = &self.direct {
+            direct.follow(store, session, map)?;
         }
+        Ok(())
     }
 
     /// Fails if the other members refuse this one's secret or certificate. Their clients could not

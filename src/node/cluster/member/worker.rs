@@ -334,9 +334,13 @@ impl Worker {
             return self.failed(StoreError::SessionEnded);
         }
         self.close_former_sessions();
-        (self.shared).follow_addresses(&*self.store, session, &self.log.map);
-        if self.joining.is_some() && !self.log.map.members.contains_key(&session) {
-            self.shared.check_security()?;
+        let is_new = self.joining.is_some() && !self.log.map.members.contains_key(&session);
+        match (self.shared).follow_addresses(&*self.store, session, &self.log.map) {
+            Ok(()) if is_new => self.shared.check_security()?,
+            Ok(()) => {}
+            // It would get shards that no client can reach.
+            Err(error) if is_new => return self.failed(error),
+            Err(error) => self.shared.report(error),
         }
         self.work(&changes.sessions)
     }
