@@ -56,7 +56,7 @@ mod wait_list;
 mod waiter;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::Weak;
+use std::sync::{LazyLock, Weak};
 use std::task::Waker;
 
 use crossbeam_utils::CachePadded;
@@ -407,6 +407,10 @@ impl KeyQueue {
         !self.line.is_empty() || !self.upgraders.is_empty() || !self.waiters.is_empty()
     }
 
+    pub(crate) fn waiter_count(&self) -> usize {
+        self.upgraders.len() + self.waiters.len() + self.line.len()
+    }
+
     #[inline]
     pub(crate) fn is_crowded(&self) -> bool {
         self.holders.len() >= CROWD
@@ -671,7 +675,8 @@ impl Stripe {
 /// The queues of all keys.
 #[derive(Debug)]
 pub(crate) struct Queues {
-    stripes: Box<[CachePadded<Mutex<Stripe>>; STRIPES]>,
+    /// Allocated for the first queue, so that a table without contention stays small.
+    stripes: LazyLock<Box<[CachePadded<Mutex<Stripe>>; STRIPES]>>,
     pub(crate) lanes: Arc<Lanes>,
     /// The number of the next waiter. One count for all keys, so numbers give the order of arrival
     /// across keys.
@@ -687,7 +692,7 @@ pub(crate) const FIRST_NUMBER: u64 = 1 << 63;
 impl Queues {
     pub(crate) fn new(max_per_key: usize, max: usize) -> Self {
         Self {
-            stripes: Box::new(std::array::from_fn(|_| CachePadded::default())),
+            stripes: LazyLock::new(|| Box::new(std::array::from_fn(|_| CachePadded::default()))),
             lanes: Lanes::new(),
             next_number: AtomicU64::new(FIRST_NUMBER),
             waiting: AtomicUsize::new(0),

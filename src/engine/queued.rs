@@ -248,6 +248,24 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
         });
     }
 
+    /// The numbers of the key's leases and of its waiters, in a timeless engine.
+    pub(crate) fn count(self, key: Key) -> (usize, usize) {
+        let engine = self.engine;
+        let hash = engine.table.hash(key);
+        engine.with(engine.time.now(), |thread| {
+            let (in_table, has_mark) = engine.table.all_live(thread, key, hash);
+            if !has_mark {
+                return (in_table.len(), 0);
+            }
+            // A lease moves from the table to the queue only under this lock.
+            let mut stripe = engine.queues.0.lock(hash);
+            let in_table = engine.table.all_live(thread, key, hash).0.len();
+            stripe.get_light(key).map_or((in_table, 0), |queue| {
+                (in_table + queue.holders.len(), queue.waiter_count())
+            })
+        })
+    }
+
     /// The number of waiters.
     pub(crate) fn waiting(self) -> usize {
         self.engine.queues.0.waiting()

@@ -27,6 +27,7 @@
 //! taken.
 
 use std::collections::HashMap;
+use std::sync::OnceLock;
 
 use crossbeam_utils::CachePadded;
 use foldhash::fast::RandomState;
@@ -62,7 +63,8 @@ impl Contention {
 /// The lanes of an engine.
 #[derive(Debug)]
 pub(crate) struct Lanes {
-    lanes: [CachePadded<Mutex<Lane>>; LANES],
+    /// Allocated when the first key opens one. A thread that misses that goes to the queue.
+    lanes: OnceLock<Box<[CachePadded<Mutex<Lane>>; LANES]>>,
     threads: AtomicUsize,
 }
 
@@ -117,7 +119,7 @@ pub(crate) struct Seat(pub(crate) u32);
 impl Lanes {
     pub(super) fn new() -> Arc<Self> {
         Arc::new(Self {
-            lanes: std::array::from_fn(|_| CachePadded::default()),
+            lanes: OnceLock::new(),
             threads: AtomicUsize::new(0),
         })
     }
@@ -127,9 +129,15 @@ impl Lanes {
         (self.threads.fetch_add(1, Ordering::Relaxed) % LANES) as u32
     }
 
+    /// `None` if no key has ever opened a lane.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn lock(&self, lane: u32) -> MutexGuard<'_, Lane> {
-        self.lanes[lane as usize % LANES].lock()
+    pub(crate) fn lock(&self, lane: u32) -> Option<MutexGuard<'_, Lane>> {
+        Some(self.lanes.get()?[lane as usize % LANES].lock())
+    }
+
+    fn lock_or_make(&self, lane: u32) -> MutexGuard<'_, Lane> {
+        let make = || Box::new(std::array::from_fn(|_| CachePadded::default()));
+        self.lanes.get_or_init(make)[lane as usize % LANES].lock()
     }
 
     /// Takes out the lease with that token, if it is in that seat and its deadline `is_live`.
@@ -141,9 +149,9 @@ impl Lanes {
         Seat(seat): Seat,
         is_live: impl Fn(Tick) -> bool,
     ) -> bool {
-        let mut lane = self.lock(seat - 1);
         let index = (seat - 1) >> LANE_BITS;
-        if let Some(open) = lane.0.get_mut(&key)
+        if let Some(mut lane) = self.lock(seat - 1)
+            && let Some(open) = lane.0.get_mut(&key)
             && let Some(lease) = open.seats.get_mut(index as usize)
             && lease.token == token
             && is_live(lease.deadline)
@@ -164,7 +172,7 @@ impl Lanes {
     /// The lease with that token, if it is in that seat.
     #[inline]
     pub(crate) fn lease(&self, key: Key, token: Token, Seat(seat): Seat) -> Option<Light> {
-        let lane = self.lock(seat - 1);
+        let lane = self.lock(seat - 1)?;
         let index = (seat - 1) >> LANE_BITS;
         let lease = lane.0.get(&key)?.seats.get(index as usize)?;
         (lease.token == token).then_some(*lease)
@@ -220,7 +228,7 @@ impl OpenLanes {
     /// Opens the key in one more lane.
     pub(crate) fn open(&mut self, key: Key, lane: u32, name: Option<Box<[u8]>>) {
         self.open |= 1 << lane;
-        self.all.lock(lane).0.entry(key).or_insert(OpenKey {
+        self.all.lock_or_make(lane).0.entry(key).or_insert(OpenKey {
             sharing: self.sharing,
             name,
             seats: vec![],
@@ -232,7 +240,7 @@ impl OpenLanes {
     pub(super) fn close(self, key: Key) -> Vec<Light> {
         let mut leases = vec![];
         for lane in (0..LANES as u32).filter(|lane| self.open >> lane & 1 == 1) {
-            let keys = &mut self.all.lock(lane).0;
+            let keys = &mut self.all.lock_or_make(lane).0;
             if let Some(open) = keys.remove(&key) {
                 for lease in open.seats {
                     if lease.token != Token::NONE {

@@ -32,7 +32,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     ) -> Option<Acquired> {
         let table = &self.engine.table;
         let deadline = thread.last.stamp.deadline;
-        let mut lane = self.engine.queues.0.lanes.lock(thread.lane);
+        let mut lane = self.engine.queues.0.lanes.lock(thread.lane)?;
         let open = lane.open_for(plain.key, mode, deadline)?;
         if !(self.engine.time).is_before(thread.last.now, open.sharing.until) {
             return None;
