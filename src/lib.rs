@@ -3,7 +3,8 @@
 //! # A lock for each key
 //!
 //! [`Locks`] is a reader-writer lock for each key. It works in tasks of any runtime and on plain
-//! threads, and keeps no entry for a key that is free.
+//! threads, and keeps no entry for a key that is free. A [`LockMap`] also has a value behind each
+//! lock.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")] async fn main() {
@@ -42,7 +43,7 @@
 //!
 //! | you need | use | read |
 //! |---|---|---|
-//! | a replacement for a map of `RwLock`s | [`Locks`] | [Plain locks] |
+//! | a replacement for a map of `RwLock`s | [`Locks`], [`LockMap`] | [Plain locks] |
 //! | shared leases, semaphores, automatic renewal | [`Acquire`] | [Lock modes and options] |
 //! | one heartbeat for many leases | [`Session`] | [Sessions] |
 //! | row and range locks, with deadlock detection | [`Transaction`] | [Transactions] |
@@ -78,7 +79,7 @@
 //!   too, unless they come from a [`reservation`] or from the epochs of shards.
 //! - By default a manager starts a thread that ends expired leases, and all managers share another
 //!   one for their clock. You can [do without both](crate::manual::guide#without-a-driver-thread).
-//!   `Locks` starts none.
+//!   `Locks` and `LockMap` start none.
 //! - A free key is granted and released without a mutex. Keys with waiters take one, and
 //!   [some workloads are slower](crate::manual::performance#where-tenure-is-slower) than on a hash
 //!   table behind mutexes.
@@ -134,7 +135,7 @@ pub use self::error::{
 };
 pub use self::events::{Event, EventKind, Missed};
 pub use self::fence::{Fence, Fenced, StaleToken};
-pub use self::locks::Locks;
+pub use self::locks::{LockMap, Locks};
 #[cfg(feature = "retry")]
 pub use self::manager::Retry;
 pub use self::manager::{

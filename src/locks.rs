@@ -1,8 +1,10 @@
-//! A plain reader-writer lock for each key: [`Locks`], with its futures and guards.
+//! A plain reader-writer lock for each key: [`Locks`], with its futures and guards. A
+//! [`LockMap`] also has a value for each key.
 //!
 //! [The manual](crate::manual::plain_locks) compares it with Tokio's `RwLock`.
 
 mod all;
+pub mod map;
 mod one;
 mod table;
 
@@ -12,6 +14,7 @@ use std::hash::Hash;
 use std::marker::PhantomData;
 
 pub use self::all::{LockAll, MultiGuard};
+pub use self::map::LockMap;
 pub use self::one::{Guard, Lock};
 pub use self::table::Access;
 use self::table::{Shared, TableRef};
@@ -34,7 +37,8 @@ use crate::types::HashSeed;
 /// compared: *two keys are the same lock if their `hash` methods write the same data*, in whatever
 /// pieces. A `hash` that skips a field makes keys that differ in that field share a lock. So do the
 /// paths `/a` and `a`, since the hash of a `Path` skips its root; see
-/// [the manual](crate::manual::plain_locks#keys-and-collisions).
+/// [the manual](crate::manual::plain_locks#keys-and-collisions). A [`LockMap`] compares its
+/// keys, and so keeps all of these apart.
 ///
 /// Up to 15 bytes of that data identify the lock exactly. More are reduced to 127 bits by `SipHash`
 /// with a secret, random seed, so a client that chooses keys can't make different data collide.

@@ -44,10 +44,7 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) fn new(seed: HashSeed) -> Self {
-        let table = Table {
-            engine: Builder::timeless(seed),
-            rounds: Arc::default(),
-        };
+        let table = Table::new(seed);
         let counted = std::array::from_fn(|_| Arc::new(CachePadded::new(table.clone())));
         Self { table, counted }
     }
@@ -55,7 +52,7 @@ impl Shared {
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        self.table.engine.forget_thread();
+        self.table.forget_thread();
     }
 }
 
@@ -158,6 +155,18 @@ impl RefUnwindSafe for Table {}
 impl UnwindSafe for Table {}
 
 impl Table {
+    pub(super) fn new(seed: HashSeed) -> Self {
+        Self {
+            engine: Builder::timeless(seed),
+            rounds: Arc::default(),
+        }
+    }
+
+    /// Frees the calling thread's state, which would keep memory of the table.
+    pub(super) fn forget_thread(&self) {
+        self.engine.forget_thread();
+    }
+
     pub(super) fn len(&self) -> usize {
         usize::try_from(self.engine.threads.totals().leases).unwrap_or(0)
     }
@@ -165,6 +174,11 @@ impl Table {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn key<K: ?Sized>(&self, key: &(impl Hash + ?Sized)) -> Key {
         Key::of_hash::<K>(key, &self.engine.seed)
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn hash<K: ?Sized>(&self, key: &(impl Hash + ?Sized)) -> u64 {
+        self.engine.table.hash(self.key::<K>(key))
     }
 
     #[inline]
@@ -205,7 +219,7 @@ impl Table {
 
     /// Locks a key that is not in use.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn lock_fast(&self, key: Key, access: Access) -> Option<Held> {
+    pub(super) fn lock_fast(&self, key: Key, access: Access) -> Option<Held> {
         let granted = self.engine.timeless(
             #[inline(always)]
             |table| table.stamped(self.ttl())?.grant(key, access.mode()),

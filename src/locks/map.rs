@@ -1,0 +1,445 @@
+//! A value behind the lock of each key: [`LockMap`], with its futures and guards.
+
+mod all;
+mod claim;
+mod entries;
+mod one;
+
+use std::borrow::Borrow;
+use std::convert::Infallible;
+use std::fmt;
+use std::hash::Hash;
+
+pub use self::all::{LockAll, MultiGuard};
+use self::claim::{Claim, Stripe, Wanted};
+use self::entries::Entries;
+pub use self::one::{Guard, Loaded, Lock, ReadGuard, ReadLock, WriteGuard, WriteLock};
+use super::table::{Access, Table};
+use crate::sync::{Arc, Mutex, OnceLock};
+use crate::types::HashSeed;
+
+const STRIPES: usize = 64;
+/// A stripe's own table uses the lowest and the highest bits of a hash.
+const STRIPE_SHIFT: u32 = 48;
+
+/// A borrowed form of `K` from which a [`LockMap`] can make a key of its own.
+///
+/// This is `K` itself if that is `Clone`, `str` for a `String` or an `Arc<str>`, `Path` for a
+/// `PathBuf`, and so on. For other keys, see [`LockMap::write_key`].
+pub trait KeyRef<K>: Hash + Eq {
+    /// Returns an equal key.
+    fn to_map_key(&self) -> K;
+}
+
+impl<K: Borrow<Q>, Q: Hash + Eq + ToOwned<Owned: Into<K>> + ?Sized> KeyRef<K> for Q {
+    #[inline]
+    fn to_map_key(&self) -> K {
+        self.to_owned().into()
+    }
+}
+
+/// A map with a reader-writer lock for each key, also for a key without a value.
+///
+/// A [guard](Guard) dereferences to its key's value as an `Option<V>`, and may be held across an
+/// `.await`. The locks are those of [`Locks`](super::Locks): fair, on any runtime, and without a
+/// thread. But keys are compared, so unequal keys never share a lock, whatever their `Hash`. A free
+/// key without a value takes no memory.
+///
+/// Clones share the keys and values. The map, its futures and its guards are `Send` and `Sync` if
+/// `K` and `V` are both. A write guard moves the value out and back, so put a large one in a `Box`.
+///
+/// The `eq` and `clone` of a key run under a mutex, and must not call the map. Other code of yours
+/// may, such as the `drop` of a key or a value. A panic in any of them leaves the map intact.
+///
+/// # Examples
+///
+/// ```
+/// use tenure::LockMap;
+///
+/// # #[tokio::main(flavor = "current_thread")] async fn main() {
+/// let visits = LockMap::<String, u64>::new();
+/// *visits.write("home").await.get_or_insert(0) += 1;
+/// assert_eq!(*visits.read("home").await, Some(1));
+/// assert_eq!(visits.write("home").await.take(), Some(1));
+/// assert!(visits.is_empty());
+/// # }
+/// ```
+pub struct LockMap<K, V> {
+    shared: Arc<Shared<K, V>>,
+}
+
+struct Shared<K, V> {
+    table: Table,
+    /// Each is made for its first key.
+    stripes: [OnceLock<Arc<Stripe<K, V>>>; STRIPES],
+}
+
+impl<K, V> Drop for Shared<K, V> {
+    fn drop(&mut self) {
+        self.table.forget_thread();
+    }
+}
+
+#[inline]
+fn stripe_of(hash: u64) -> usize {
+    (hash >> STRIPE_SHIFT) as usize % STRIPES
+}
+
+impl<K, V> LockMap<K, V> {
+    /// Creates an empty map.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::with_seed(HashSeed::random())
+    }
+
+    /// Creates an empty map with a fixed seed, for [simulations](super::Locks::with_seed).
+    #[must_use]
+    pub fn with_seed(seed: HashSeed) -> Self {
+        let shared = Arc::new(Shared {
+            table: Table::new(seed),
+            stripes: std::array::from_fn(|_| OnceLock::new()),
+        });
+        Self { shared }
+    }
+
+    /// Returns the number of keys that have a value. It waits for no lock: a writer's change counts
+    /// once its guard is dropped or downgraded.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        let values = |stripe: &Stripe<K, V>| stripe.entries.lock().values();
+        self.stripes().map(values).sum()
+    }
+
+    /// Returns `true` if no key has a value; see [`len`](Self::len).
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns the keys that [`len`](Self::len) counts, in no order. Lock one after the other to
+    /// visit or evict their values.
+    #[must_use]
+    pub fn keys(&self) -> Vec<K>
+    where
+        K: Clone,
+    {
+        let mut keys = Vec::new();
+        for stripe in self.stripes() {
+            keys.extend(stripe.entries.lock().keys().cloned());
+        }
+        keys
+    }
+
+    /// Removes the values, and returns them with their keys, in no order. It skips each key that
+    /// has a guard, a waiter or an owned future.
+    #[must_use = "the values are dropped otherwise"]
+    pub fn drain(&self) -> Vec<(K, V)> {
+        let mut entries = Vec::new();
+        for stripe in self.stripes() {
+            stripe.entries.lock().drain_into(&mut entries);
+        }
+        (entries.into_iter())
+            .filter_map(|entry| Some((entry.key, entry.value.into_own()?)))
+            .collect()
+    }
+
+    fn stripes(&self) -> impl Iterator<Item = &Stripe<K, V>> {
+        (self.shared.stripes.iter()).filter_map(|stripe| stripe.get().map(Arc::as_ref))
+    }
+
+    #[inline]
+    fn stripe(&self, hash: u64) -> &Arc<Stripe<K, V>> {
+        let index = stripe_of(hash);
+        self.shared.stripes[index].get_or_init(|| {
+            Arc::new(Stripe {
+                entries: Mutex::new(Entries::new(index)),
+                table: self.shared.table.clone(),
+            })
+        })
+    }
+}
+
+impl<K: Hash + Eq, V> LockMap<K, V> {
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn wanted<'k, Q: KeyRef<K> + ?Sized>(&self, key: &'k Q) -> Wanted<'_, 'k, K, V, Q> {
+        let hash = self.shared.table.hash::<K>(key);
+        Wanted {
+            stripe: self.stripe(hash),
+            hash,
+            key,
+            own: Q::to_map_key,
+        }
+    }
+
+    fn claim(&self, key: K, access: Access) -> Claim<'_, K, V> {
+        let hash = self.shared.table.hash::<K>(&key);
+        let stripe = self.stripe(hash);
+        let mut key = Some(key);
+        let id = stripe.entries.lock().pin(hash, &mut key);
+        let claim = id.map_or_else(Claim::none, |id| Claim::new(stripe, id, access));
+        // If this panics, the claim is dropped. As the value that is returned, it would leak.
+        drop(key);
+        claim
+    }
+
+    /// Returns `true` if `key` has a value. Like [`len`](Self::len), it waits for no lock.
+    #[must_use]
+    pub fn contains_key<Q: Hash + Eq + ?Sized>(&self, key: &Q) -> bool
+    where
+        K: Borrow<Q>,
+    {
+        self.find(key).is_some_and(|(_, has_value)| has_value)
+    }
+
+    fn find<Q: Hash + Eq + ?Sized>(&self, key: &Q) -> Option<(entries::Id, bool)>
+    where
+        K: Borrow<Q>,
+    {
+        let hash = self.shared.table.hash::<K>(key);
+        let stripe = self.shared.stripes[stripe_of(hash)].get()?;
+        stripe.entries.lock().find(hash, key)
+    }
+
+    /// Waits until `key` has no other holder, and locks it for writing.
+    ///
+    /// A task that holds the key already waits for ever, as with any `RwLock`.
+    ///
+    /// # Cancel safety
+    ///
+    /// The future may be dropped at any time; see [`Lock`].
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub fn write<'k, Q: KeyRef<K> + ?Sized>(&self, key: &'k Q) -> WriteLock<'_, 'k, K, V, Q>
+    where
+        K: Borrow<Q>,
+    {
+        Lock::new(self.wanted(key))
+    }
+
+    /// Waits until no writer holds `key` or has asked for it before, and locks it for reading.
+    ///
+    /// So a task that reads a key twice waits for ever if a writer comes in between.
+    ///
+    /// # Cancel safety
+    ///
+    /// The future may be dropped at any time; see [`Lock`].
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub fn read<'k, Q: KeyRef<K> + ?Sized>(&self, key: &'k Q) -> ReadLock<'_, 'k, K, V, Q>
+    where
+        K: Borrow<Q>,
+    {
+        Lock::new(self.wanted(key))
+    }
+
+    /// Like [`write`](Self::write), but takes the key itself, which need not be `Clone`. [`Lock`]
+    /// has the owned, blocking and `try` forms.
+    pub fn write_key(&self, key: K) -> WriteLock<'_, '_, K, V> {
+        Lock::of_claim(self.claim(key, Access::Write))
+    }
+
+    /// Like [`write_key`](Self::write_key), for reading.
+    pub fn read_key(&self, key: K) -> ReadLock<'_, '_, K, V> {
+        Lock::of_claim(self.claim(key, Access::Read))
+    }
+
+    /// Like [`write`](Self::write), but future and guard borrow nothing, and so can move into
+    /// another task.
+    pub fn write_owned<Q: KeyRef<K> + ?Sized>(&self, key: &Q) -> WriteLock<'static, 'static, K, V>
+    where
+        K: Borrow<Q>,
+    {
+        self.write(key).into_owned()
+    }
+
+    /// Like [`read`](Self::read), with an [owned](Self::write_owned) guard.
+    pub fn read_owned<Q: KeyRef<K> + ?Sized>(&self, key: &Q) -> ReadLock<'static, 'static, K, V>
+    where
+        K: Borrow<Q>,
+    {
+        self.read(key).into_owned()
+    }
+
+    /// Locks `key` for writing, unless that would have to wait.
+    #[inline]
+    #[must_use = "dropping the guard releases the lock"]
+    pub fn try_write<Q: KeyRef<K> + ?Sized>(&self, key: &Q) -> Option<WriteGuard<'_, K, V>>
+    where
+        K: Borrow<Q>,
+    {
+        self.write(key).try_now()
+    }
+
+    /// Locks `key` for reading, unless a writer holds it or waits for it.
+    #[inline]
+    #[must_use = "dropping the guard releases the lock"]
+    pub fn try_read<Q: KeyRef<K> + ?Sized>(&self, key: &Q) -> Option<ReadGuard<'_, K, V>>
+    where
+        K: Borrow<Q>,
+    {
+        self.read(key).try_now()
+    }
+
+    /// Like [`try_write`](Self::try_write), with an [owned](Self::write_owned) guard.
+    #[must_use = "dropping the guard releases the lock"]
+    pub fn try_write_owned<Q: KeyRef<K> + ?Sized>(
+        &self,
+        key: &Q,
+    ) -> Option<WriteGuard<'static, K, V>>
+    where
+        K: Borrow<Q>,
+    {
+        self.try_write(key).map(Guard::into_owned)
+    }
+
+    /// Like [`try_read`](Self::try_read), with an [owned](Self::write_owned) guard.
+    #[must_use = "dropping the guard releases the lock"]
+    pub fn try_read_owned<Q: KeyRef<K> + ?Sized>(&self, key: &Q) -> Option<ReadGuard<'static, K, V>>
+    where
+        K: Borrow<Q>,
+    {
+        self.try_read(key).map(Guard::into_owned)
+    }
+
+    /// Like [`write`](Self::write), but blocks the thread; see [`Lock::wait`].
+    #[inline]
+    pub fn blocking_write<Q: KeyRef<K> + ?Sized>(&self, key: &Q) -> WriteGuard<'_, K, V>
+    where
+        K: Borrow<Q>,
+    {
+        self.write(key).wait()
+    }
+
+    /// Like [`read`](Self::read), but blocks the thread; see [`Lock::wait`].
+    #[inline]
+    pub fn blocking_read<Q: KeyRef<K> + ?Sized>(&self, key: &Q) -> ReadGuard<'_, K, V>
+    where
+        K: Borrow<Q>,
+    {
+        self.read(key).wait()
+    }
+
+    /// Locks `key` for reading. If it has no value, first inserts that of `load`, under the write
+    /// lock. So other callers wait for the value, and don't load it again.
+    ///
+    /// A caller that has missed the value waits as a writer: for the guards of earlier callers too.
+    /// So don't keep the guard while you wait for another caller of the same key.
+    ///
+    /// # Cancel safety
+    ///
+    /// The future may be dropped at any time. If it was loading, the next caller loads instead.
+    pub async fn get_or_load<Q: KeyRef<K> + ?Sized, F: Future<Output = V>>(
+        &self,
+        key: &Q,
+        load: impl FnOnce() -> F,
+    ) -> Loaded<'_, K, V>
+    where
+        K: Borrow<Q>,
+    {
+        let load = || async { Ok::<_, Infallible>(load().await) };
+        let Ok(loaded) = self.get_or_try_load(key, load).await;
+        loaded
+    }
+
+    /// Like [`get_or_load`](Self::get_or_load), with a loader that may fail.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `load`. The key has no value then, and the next caller loads again.
+    pub async fn get_or_try_load<Q: KeyRef<K> + ?Sized, E, F: Future<Output = Result<V, E>>>(
+        &self,
+        key: &Q,
+        load: impl FnOnce() -> F,
+    ) -> Result<Loaded<'_, K, V>, E>
+    where
+        K: Borrow<Q>,
+    {
+        let reading = self.read(key).await;
+        if reading.is_some() {
+            return Ok(Loaded(reading));
+        }
+        drop(reading);
+        let mut writing = self.write(key).await;
+        if writing.is_none() {
+            *writing = Some(load().await?);
+        }
+        Ok(Loaded(writing.downgrade()))
+    }
+
+    /// Locks all `keys` for writing. A key may occur more than once.
+    ///
+    /// Such calls never deadlock with each other; see [`Locks::write_all`](super::Locks::write_all).
+    /// [`LockAll`] has the owned, blocking and `try` forms.
+    ///
+    /// # Cancel safety
+    ///
+    /// The future may be dropped at any time. That releases the keys that it has.
+    ///
+    /// ```
+    /// let files = tenure::LockMap::<String, Vec<u8>>::from_iter([("old".into(), vec![7])]);
+    /// let mut both = files.write_all(["old", "new"]).wait(); // or `.await`
+    /// *both.slot("new").unwrap() = both.slot("old").unwrap().take();
+    /// assert_eq!(both.get("new"), Some(&vec![7]));
+    /// ```
+    pub fn write_all<'k, Q: KeyRef<K> + ?Sized>(
+        &self,
+        keys: impl IntoIterator<Item = &'k Q>,
+    ) -> LockAll<'_, 'k, K, V, Q>
+    where
+        K: Borrow<Q>,
+    {
+        self.lock_all(keys.into_iter().map(|key| (key, Access::Write)))
+    }
+
+    /// Like [`write_all`](Self::write_all), for reading.
+    pub fn read_all<'k, Q: KeyRef<K> + ?Sized>(
+        &self,
+        keys: impl IntoIterator<Item = &'k Q>,
+    ) -> LockAll<'_, 'k, K, V, Q>
+    where
+        K: Borrow<Q>,
+    {
+        self.lock_all(keys.into_iter().map(|key| (key, Access::Read)))
+    }
+
+    /// Like [`write_all`](Self::write_all), with an access for each key. A key that occurs with
+    /// both is locked for writing.
+    pub fn lock_all<'k, Q: KeyRef<K> + ?Sized>(
+        &self,
+        keys: impl IntoIterator<Item = (&'k Q, Access)>,
+    ) -> LockAll<'_, 'k, K, V, Q>
+    where
+        K: Borrow<Q>,
+    {
+        LockAll::new((keys.into_iter()).map(|(key, access)| (self.wanted(key), access)))
+    }
+}
+
+impl<K, V> Clone for LockMap<K, V> {
+    fn clone(&self) -> Self {
+        let shared = Arc::clone(&self.shared);
+        Self { shared }
+    }
+}
+
+impl<K, V> Default for LockMap<K, V> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl<K: Hash + Eq, V> FromIterator<(K, V)> for LockMap<K, V> {
+    fn from_iter<I: IntoIterator<Item = (K, V)>>(pairs: I) -> Self {
+        let map = Self::new();
+        for (key, value) in pairs {
+            *map.write_key(key).wait() = Some(value);
+        }
+        map
+    }
+}
+
+impl<K, V> fmt::Debug for LockMap<K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LockMap")
+            .field("len", &self.len())
+            .finish_non_exhaustive()
+    }
+}
