@@ -59,7 +59,7 @@ pub(crate) mod transactions;
 
 use std::fmt;
 use std::ops::Deref;
-use std::sync::Weak;
+use std::sync::{LazyLock, Weak};
 
 use crossbeam_utils::CachePadded;
 
@@ -122,6 +122,9 @@ pub(crate) struct Engine<L: Layout = Wide> {
     max_raise: u64,
     /// The number of buckets when the maps were last checked for memory to free.
     trimmed: AtomicUsize,
+    /// In a timeless engine, rises when the life of a cell is about to wrap. It orders nothing:
+    /// millions of grants lie between two lives that it has to tell apart.
+    pub(crate) rounds: std::sync::atomic::AtomicU64,
 }
 
 // Not derived: that would link the `Debug` of every part into each program that prints a guard.
@@ -195,7 +198,11 @@ impl<L: Layout> Engine<L> {
     #[inline(never)]
     pub(crate) fn new(options: Options) -> Option<Arc<Self>> {
         let hasher = crate::types::BucketHasher::new(&options.table_seed);
-        let table = Table::new(options.buckets, hasher)?.with_origin(options.origin)?;
+        let table = if options.time.is_timeless() {
+            Table::small(hasher)?
+        } else {
+            Table::new(options.buckets, hasher)?.with_origin(options.origin)?
+        };
         let table = table
             .with_routes(options.routes)
             .with_names(options.introspection)
@@ -243,6 +250,7 @@ impl<L: Layout> Engine<L> {
             threads: Registry::default(),
             max_raise: options.max_raise,
             trimmed: AtomicUsize::new(0),
+            rounds: 0.into(),
         }))
     }
 
@@ -528,14 +536,16 @@ impl<L: Layout> StateOwner for Engine<L> {
     }
 }
 
-/// An array of default values, such as the stripes of a map.
-fn default_array<T: Default, const N: usize>() -> [T; N] {
+/// The stripes of a map, which are allocated at their first use. So a small table stays small.
+type Stripes<T, const N: usize> = LazyLock<Box<[T; N]>>;
+
+fn stripes<T: Default, const N: usize>() -> Stripes<T, N> {
     // The compiler unrolls the loop, and would copy the constructor for each element.
     #[inline(never)]
     fn element<T: Default>(_index: usize) -> T {
         T::default()
     }
-    std::array::from_fn(element)
+    LazyLock::new(|| Box::new(std::array::from_fn(element)))
 }
 
 /// The earlier of two times, where `None` means never.

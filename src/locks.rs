@@ -16,7 +16,7 @@ use std::marker::PhantomData;
 pub use self::all::{LockAll, MultiGuard};
 pub use self::map::LockMap;
 pub use self::one::{Guard, Lock};
-pub use self::table::Access;
+pub use self::table::{Access, Usage};
 use self::table::{Shared, TableRef};
 use crate::sync::Arc;
 use crate::types::HashSeed;
@@ -27,9 +27,8 @@ use crate::types::HashSeed;
 /// and a key that is not locked takes no memory. Waiters get a key in the order of their arrival,
 /// so a writer is not overtaken by later readers. The futures work on every async runtime.
 ///
-/// Clones share the locks. An empty table takes about 150 KiB, so keep one table with many keys,
-/// not one for each object. For locks that expire, see [`LockManager`](crate::LockManager), which
-/// has the same table and queues.
+/// Clones share the locks. An empty table takes less than 8 kB. For locks that expire, see
+/// [`LockManager`](crate::LockManager), which has the same table and queues.
 ///
 /// # Keys
 ///
@@ -96,6 +95,16 @@ impl<K: ?Sized> Locks<K> {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
+    }
+
+    /// Returns how many callers hold `key`, and how many wait for it. Other threads may have changed
+    /// that by the time it returns.
+    #[must_use]
+    pub fn usage<Q: Hash + ?Sized>(&self, key: &Q) -> Usage
+    where
+        K: Borrow<Q>,
+    {
+        self.shared.table.usage(self.shared.table.key::<K>(key))
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]

@@ -373,7 +373,7 @@ pub(crate) struct Table<L: Layout> {
     /// The last resize could not be started, for lack of memory.
     resize_failed: AtomicBool,
     /// Arrays don't shrink below this many buckets.
-    min_buckets: usize,
+    min_buckets: std::sync::atomic::AtomicUsize,
     /// Each grant gets exactly the token that it asks for (`restore.rs`).
     pub(crate) exact: bool,
     /// The leases that have expired since the last drain, if they are collected.
@@ -393,6 +393,16 @@ pub(crate) struct Table<L: Layout> {
 impl<L: Layout> Table<L> {
     /// `None` if the allocation fails.
     pub(crate) fn new(buckets: usize, hasher: BucketHasher) -> Option<Self> {
+        Self::with_slab(Slab::new()?, buckets, hasher)
+    }
+
+    /// A table of a few kilobytes, which is slower with many leases until it is
+    /// [widened](Self::widen).
+    pub(crate) fn small(hasher: BucketHasher) -> Option<Self> {
+        Self::with_slab(Slab::small()?, growth::NARROW, hasher)
+    }
+
+    fn with_slab(slab: Slab<L>, buckets: usize, hasher: BucketHasher) -> Option<Self> {
         let min_buckets = buckets.next_power_of_two();
         let first = Arc::new(Array::first::<L>(
             min_buckets,
@@ -400,7 +410,7 @@ impl<L: Layout> Table<L> {
             Allowed::UpTo(MAX_TOKEN),
         )?);
         Some(Self {
-            slab: Slab::new()?,
+            slab,
             current: SharedArc::new(Some(first)),
             hasher,
             free: AtomicU64::new(0),
@@ -408,7 +418,7 @@ impl<L: Layout> Table<L> {
             need_base: AtomicU64::new(0),
             token_limit: TokenLimit::all(),
             resize_failed: AtomicBool::new(false),
-            min_buckets,
+            min_buckets: min_buckets.into(),
             exact: false,
             expired: None,
             routes: ColdDrop::default(),

@@ -110,6 +110,8 @@ mod oracle;
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;
 
+use std::num::NonZero;
+
 use crossbeam_utils::CachePadded;
 
 pub(crate) use self::advances::Advances;
@@ -174,9 +176,10 @@ pub(crate) struct Wheel {
 }
 
 impl Wheel {
-    /// A wheel at tick `start`, in `shards` shards or a few more.
+    /// A wheel at tick `start`, in `shards` shards or a few more. A wheel without shards is for a
+    /// clock that stands still: it takes registrations, and never visits a cell.
     pub(crate) fn new(shards: usize, start: Tick) -> Self {
-        let shards = shards.max(1).next_power_of_two();
+        let shards = NonZero::new(shards).map_or(0, |shards| shards.get().next_power_of_two());
         Self {
             start,
             shards: (0..shards)
@@ -233,8 +236,12 @@ impl Wheel {
     fn register_at(&self, cells: &impl Cells, cell: u32, tick: u64) -> bool {
         // Partner: the fence in `Turn::revisit`, for callers that loaded the word without one.
         fence(Ordering::SeqCst);
-        let shard = self.shard(cell);
         let word = cells.wheel(cell);
+        let Some(shard) = self.shard(cell) else {
+            // So the cell is not registered again. It orders nothing.
+            word.store(Word::linked_at(0).0, Ordering::Relaxed);
+            return false;
+        };
         // Acquire, here and on failure: a linked word brings the position that it was linked under,
         // so that the difference between its tick and ours fits the word.
         let mut seen = Word(word.load(Ordering::Acquire));
@@ -404,7 +411,8 @@ impl Wheel {
         self.sleep_until.store(0, Ordering::Relaxed);
     }
 
-    fn shard(&self, cell: u32) -> &Shard {
-        &self.shards[(cell >> BLOCK_BITS) as usize & (self.shards.len() - 1)]
+    fn shard(&self, cell: u32) -> Option<&Shard> {
+        let index = (cell >> BLOCK_BITS) as usize & self.shards.len().wrapping_sub(1);
+        self.shards.get(index).map(|shard| &**shard)
     }
 }

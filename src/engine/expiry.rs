@@ -45,13 +45,15 @@ impl Timers {
     pub(super) fn new(time: &Timeline) -> Self {
         // The shards decide the order of expiries within a tick. Models and simulations must replay
         // on every machine, whatever its number of processors.
-        let shards = if MODELLED || time.is_simulated() || time.is_timeless() {
+        let shards = if time.is_timeless() {
+            0
+        } else if MODELLED || time.is_simulated() {
             1
         } else {
             std::thread::available_parallelism().map_or(1, usize::from)
         };
         Self {
-            wheel: Wheel::new(shards.next_power_of_two().min(16), time.start()),
+            wheel: Wheel::new(shards.min(16), time.start()),
             advances: CachePadded::default(),
             driver: OnceLock::new(),
             task: TaskSlot::default(),

@@ -36,12 +36,14 @@ type Shard = HashMap<u64, Arc<SessionCore>, RandomState>;
 /// A power of two. The release of a session's lease locks one of them.
 const SHARDS: usize = 16;
 
+type ById = HashMap<HolderId, Arc<SessionCore>, RandomState>;
+
 /// The sessions that have not been wound up yet.
 #[derive(Debug)]
 pub(crate) struct Sessions {
-    shards: [Mutex<Shard>; SHARDS],
+    shards: super::Stripes<Mutex<Shard>, SHARDS>,
     deferred: Deferred,
-    by_id: [Mutex<HashMap<HolderId, Arc<SessionCore>, RandomState>>; SHARDS],
+    by_id: super::Stripes<Mutex<ById>, SHARDS>,
     /// The owners and numbers of those of which a lease was exported.
     exported: Mutex<BTreeSet<(OwnerId, u64)>>,
     has_exported: AtomicBool,

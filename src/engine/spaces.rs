@@ -41,7 +41,7 @@ use super::observe::{Change, kind_of};
 use super::queued::QueuedKeys;
 use super::seam::RangeChange;
 use super::thread_state::{ThreadState, set_signals};
-use super::{Base, Engine, default_array, earlier};
+use super::{Base, Engine, Stripes, earlier, stripes};
 use crate::error::AcquireError;
 use crate::events::EventKind;
 use crate::queue::{LockName, RangeLock, RangeTable, Timer};
@@ -58,7 +58,7 @@ const STRIPES: usize = 16;
 /// The spaces that have a handle, a lock or a waiter. Others are dropped now and then.
 #[derive(Debug)]
 pub(super) struct Spaces {
-    stripes: [Mutex<Stripe>; STRIPES],
+    stripes: Stripes<Mutex<Stripe>, STRIPES>,
     regions: RegionIndex,
 }
 
@@ -93,7 +93,7 @@ impl Stripe {
 impl Spaces {
     pub(super) fn new() -> Self {
         Self {
-            stripes: default_array(),
+            stripes: stripes(),
             regions: RegionIndex::new(),
         }
     }
@@ -109,7 +109,7 @@ impl Spaces {
     #[inline(never)]
     fn all(&self) -> Vec<Arc<SpaceCore>> {
         let mut all = vec![];
-        for stripe in &self.stripes {
+        for stripe in self.stripes.iter() {
             let start = all.len();
             for space in stripe.lock().by_number.values() {
                 all.push(Arc::clone(space));
@@ -120,7 +120,7 @@ impl Spaces {
     }
 
     fn trim(&self) {
-        for stripe in &self.stripes {
+        for stripe in self.stripes.iter() {
             stripe.lock().drop_unused(&self.regions);
         }
     }

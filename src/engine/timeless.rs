@@ -29,6 +29,20 @@ impl<L: Layout> Engine<L> {
         result
     }
 
+    /// Called when two leases have met in a bucket, which slows both down.
+    #[inline]
+    pub(crate) fn make_room(&self) {
+        if self.table.is_narrow() {
+            self.widen();
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn widen(&self) {
+        self.with_cold(Timestamp::ZERO, |thread| self.table.widen(thread));
+    }
+
     /// Frees the calling thread's state, which would keep memory of the engine.
     pub(crate) fn forget_thread(&self) {
         thread_state::forget(self);

@@ -36,7 +36,7 @@ const STRIPE_BITS: u32 = if MODELLED { 1 } else { 6 };
 pub(crate) struct Transactions<L: Layout> {
     /// Set before the first transaction gets its id.
     hooks: HookSlot<dyn Hooks<L>>,
-    stripes: Box<[CachePadded<Mutex<Stripe>>]>,
+    stripes: super::Stripes<CachePadded<Mutex<Stripe>>, { 1 << STRIPE_BITS }>,
     /// Held from the check that a lock is of no other transaction until it is published. It comes
     /// before all other locks.
     pub(crate) resuming: Mutex<()>,
@@ -54,9 +54,7 @@ pub(crate) struct Stripe {
 impl<L: Layout> Transactions<L> {
     pub(crate) fn new() -> Self {
         Self {
-            stripes: (0..1 << STRIPE_BITS)
-                .map(|_| CachePadded::default())
-                .collect(),
+            stripes: super::stripes(),
             hooks: HookSlot::new(),
             resuming: Mutex::new(()),
             has_far_guards: AtomicBool::new(false),

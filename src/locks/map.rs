@@ -14,7 +14,7 @@ pub use self::all::{LockAll, MultiGuard};
 use self::claim::{Claim, Stripe, Wanted};
 use self::entries::Entries;
 pub use self::one::{Guard, Loaded, Lock, ReadGuard, ReadLock, WriteGuard, WriteLock};
-use super::table::{Access, Table};
+use super::table::{self, Access, TableRef, Usage};
 use crate::sync::{Arc, Mutex, OnceLock};
 use crate::types::HashSeed;
 
@@ -69,16 +69,12 @@ pub struct LockMap<K, V> {
 }
 
 struct Shared<K, V> {
-    table: Table,
-    /// Each is made for its first key.
-    stripes: [OnceLock<Arc<Stripe<K, V>>>; STRIPES],
+    locks: table::Shared,
+    /// Allocated for the first key, as each stripe is. So a small map stays small.
+    stripes: OnceLock<Box<Stripes<K, V>>>,
 }
 
-impl<K, V> Drop for Shared<K, V> {
-    fn drop(&mut self) {
-        self.table.forget_thread();
-    }
-}
+type Stripes<K, V> = [OnceLock<Arc<Stripe<K, V>>>; STRIPES];
 
 #[inline]
 fn stripe_of(hash: u64) -> usize {
@@ -96,8 +92,8 @@ impl<K, V> LockMap<K, V> {
     #[must_use]
     pub fn with_seed(seed: HashSeed) -> Self {
         let shared = Arc::new(Shared {
-            table: Table::new(seed),
-            stripes: std::array::from_fn(|_| OnceLock::new()),
+            locks: table::Shared::new(seed),
+            stripes: OnceLock::new(),
         });
         Self { shared }
     }
@@ -144,16 +140,29 @@ impl<K, V> LockMap<K, V> {
     }
 
     fn stripes(&self) -> impl Iterator<Item = &Stripe<K, V>> {
-        (self.shared.stripes.iter()).filter_map(|stripe| stripe.get().map(Arc::as_ref))
+        let stripes = self.shared.stripes.get().into_iter();
+        (stripes.flat_map(|stripes| stripes.iter()))
+            .filter_map(|stripe| stripe.get().map(Arc::as_ref))
     }
 
     #[inline]
     fn stripe(&self, hash: u64) -> &Arc<Stripe<K, V>> {
-        let index = stripe_of(hash);
-        self.shared.stripes[index].get_or_init(|| {
+        self.known_stripe(hash)
+            .unwrap_or_else(|| self.new_stripe(stripe_of(hash)))
+    }
+
+    #[inline]
+    fn known_stripe(&self, hash: u64) -> Option<&Arc<Stripe<K, V>>> {
+        self.shared.stripes.get()?[stripe_of(hash)].get()
+    }
+
+    #[cold]
+    fn new_stripe(&self, index: usize) -> &Arc<Stripe<K, V>> {
+        let empty = || Box::new(std::array::from_fn(|_| OnceLock::new()));
+        self.shared.stripes.get_or_init(empty)[index].get_or_init(|| {
             Arc::new(Stripe {
                 entries: Mutex::new(Entries::new(index)),
-                table: self.shared.table.clone(),
+                table: self.shared.locks.table.clone(),
             })
         })
     }
@@ -162,7 +171,7 @@ impl<K, V> LockMap<K, V> {
 impl<K: Hash + Eq, V> LockMap<K, V> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn wanted<'k, Q: KeyRef<K> + ?Sized>(&self, key: &'k Q) -> Wanted<'_, 'k, K, V, Q> {
-        let hash = self.shared.table.hash::<K>(key);
+        let hash = self.shared.locks.table.hash::<K>(key);
         Wanted {
             stripe: self.stripe(hash),
             hash,
@@ -172,7 +181,7 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
     }
 
     fn claim(&self, key: K, access: Access) -> Claim<'_, K, V> {
-        let hash = self.shared.table.hash::<K>(&key);
+        let hash = self.shared.locks.table.hash::<K>(&key);
         let stripe = self.stripe(hash);
         let mut key = Some(key);
         let id = stripe.entries.lock().pin(hash, &mut key);
@@ -191,13 +200,28 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
         self.find(key).is_some_and(|(_, has_value)| has_value)
     }
 
+    /// Returns how many callers hold `key`, and how many wait for it. Other threads may have changed
+    /// that by the time it returns.
+    #[must_use]
+    pub fn usage<Q: Hash + Eq + ?Sized>(&self, key: &Q) -> Usage
+    where
+        K: Borrow<Q>,
+    {
+        let Some((id, _)) = self.find(key) else {
+            return Usage::default();
+        };
+        let table = &self.shared.locks.table;
+        let mut usage = table.usage(id.lock());
+        usage.waiters += table.usage(id.loaders()).waiters;
+        usage
+    }
+
     fn find<Q: Hash + Eq + ?Sized>(&self, key: &Q) -> Option<(entries::Id, bool)>
     where
         K: Borrow<Q>,
     {
-        let hash = self.shared.table.hash::<K>(key);
-        let stripe = self.shared.stripes[stripe_of(hash)].get()?;
-        stripe.entries.lock().find(hash, key)
+        let hash = self.shared.locks.table.hash::<K>(key);
+        self.known_stripe(hash)?.entries.lock().find(hash, key)
     }
 
     /// Waits until `key` has no other holder, and locks it for writing.
@@ -320,9 +344,6 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
     /// Locks `key` for reading. If it has no value, first inserts that of `load`, under the write
     /// lock. So other callers wait for the value, and don't load it again.
     ///
-    /// A caller that has missed the value waits as a writer: for the guards of earlier callers too.
-    /// So don't keep the guard while you wait for another caller of the same key.
-    ///
     /// # Cancel safety
     ///
     /// The future may be dropped at any time. If it was loading, the next caller loads instead.
@@ -352,6 +373,16 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
     where
         K: Borrow<Q>,
     {
+        let reading = self.read(key).await;
+        if reading.is_some() {
+            return Ok(Loaded(reading));
+        }
+        // If all callers that miss the value queued as writers, the later ones would wait for the
+        // guard of the first. So they take turns, and each looks again.
+        let pin = self.wanted(key).pin(Access::Read);
+        drop(reading);
+        let locks = TableRef::Borrowed(&self.shared.locks);
+        let _turn = super::Lock::new(locks, pin.id.loaders(), Access::Write).await;
         let reading = self.read(key).await;
         if reading.is_some() {
             return Ok(Loaded(reading));

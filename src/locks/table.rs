@@ -8,7 +8,8 @@
 use std::future::poll_fn;
 use std::hash::Hash;
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -39,20 +40,27 @@ pub(super) struct Shared {
     pub(super) table: Table,
     /// A thread's owned guards share one of these. With one count for all, threads would contend
     /// although their keys differ.
-    counted: [Arc<CachePadded<Table>>; COUNTS],
+    counted: [OnceLock<Arc<CachePadded<Table>>>; COUNTS],
 }
 
 impl Shared {
     pub(super) fn new(seed: HashSeed) -> Self {
-        let table = Table::new(seed);
-        let counted = std::array::from_fn(|_| Arc::new(CachePadded::new(table.clone())));
+        let table = Table {
+            engine: Builder::timeless(seed),
+        };
+        let counted = [const { OnceLock::new() }; COUNTS];
         Self { table, counted }
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn counted(&self, index: usize) -> &Arc<CachePadded<Table>> {
+        self.counted[index].get_or_init(|| Arc::new(CachePadded::new(self.table.clone())))
     }
 }
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        self.table.forget_thread();
+        self.table.engine.forget_thread();
     }
 }
 
@@ -77,7 +85,7 @@ impl TableRef<'_> {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         thread_local!(static OWN: usize = NEXT.fetch_add(1, Ordering::Relaxed));
         TableRef::Owned(match self {
-            Self::Borrowed(shared) => Arc::clone(&shared.counted[OWN.with(|own| own % COUNTS)]),
+            Self::Borrowed(shared) => Arc::clone(shared.counted(OWN.with(|own| own % COUNTS))),
             Self::Owned(table) => table,
         })
     }
@@ -100,6 +108,17 @@ impl Access {
             Self::Write => Mode::Exclusive,
         }
     }
+}
+
+/// How many callers hold a key, and how many wait for it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Usage {
+    /// One writer, or any number of readers. A future counts as soon as the key is its own.
+    pub holders: usize,
+    /// The futures and threads in the key's queue. A future counts from its first poll, and a call
+    /// for several keys only for the key that it waits for now.
+    pub waiters: usize,
 }
 
 /// One of several keys.
@@ -145,9 +164,6 @@ impl Place {
 #[derive(Clone)]
 pub(super) struct Table {
     engine: Arc<Engine>,
-    /// Rises when the life of a cell is about to wrap. It orders nothing: millions of grants lie
-    /// between two lives that it has to tell apart.
-    rounds: Arc<CachePadded<AtomicU64>>,
 }
 
 // No user code runs in the middle of a change, and a lock is never poisoned.
@@ -155,16 +171,9 @@ impl RefUnwindSafe for Table {}
 impl UnwindSafe for Table {}
 
 impl Table {
-    pub(super) fn new(seed: HashSeed) -> Self {
-        Self {
-            engine: Builder::timeless(seed),
-            rounds: Arc::default(),
-        }
-    }
-
-    /// Frees the calling thread's state, which would keep memory of the table.
-    pub(super) fn forget_thread(&self) {
-        self.engine.forget_thread();
+    pub(super) fn usage(&self, key: Key) -> Usage {
+        let (holders, waiters) = self.engine.queues().count(key);
+        Usage { holders, waiters }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -183,7 +192,7 @@ impl Table {
 
     #[inline]
     fn ttl(&self) -> Duration {
-        Duration::from_secs(1 + self.rounds.load(Ordering::Relaxed) % TTLS)
+        Duration::from_secs(1 + self.engine.rounds.load(Ordering::Relaxed) % TTLS)
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
@@ -212,7 +221,7 @@ impl Table {
     fn held_in_table(&self, handle: Handle, token: Token) -> Held {
         if handle.ends_round::<Wide>() {
             unlikely();
-            self.rounds.fetch_add(1, Ordering::Relaxed);
+            self.engine.rounds.fetch_add(1, Ordering::Relaxed);
         }
         Held { handle, token }
     }
@@ -462,6 +471,7 @@ impl Table {
     #[inline(never)]
     fn unlock_slow(&self, key: Key, handle: Handle, token: Token) {
         // The bucket has changed, or the key's queue has taken the lock over.
+        self.engine.make_room();
         if handle.queued_code().is_none()
             && self.engine.release_in_place(handle, token, Timestamp::ZERO)
             || self.engine.queues().release_in_queue::<true>(key, token)

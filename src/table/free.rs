@@ -15,11 +15,8 @@ use super::Table;
 use super::cell::DEAD;
 use super::layout::Layout;
 use super::local::{BATCH, Local};
+use crate::sync::Ordering;
 use crate::sync::failpoint::failpoint;
-use crate::sync::{MODELLED, Ordering};
-
-/// Fresh cells taken from the slab at once.
-const FRESH: u32 = if MODELLED { 4 } else { 16 };
 
 impl<L: Layout> Table<L> {
     /// A free cell for this thread alone, from the stack or from the slab; `None` if none is
@@ -27,7 +24,7 @@ impl<L: Layout> Table<L> {
     #[cold]
     pub(crate) fn refill(&self, local: &mut Local) -> Option<u32> {
         let Some(first) = self.pop_batch() else {
-            let fresh = self.slab.take_fresh(FRESH);
+            let fresh = self.slab.take_fresh(self.slab.batch());
             self.cells_out.fetch_add(fresh.len(), Ordering::Relaxed);
             local.free.extend(fresh.rev());
             return local.free.pop();

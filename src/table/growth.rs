@@ -34,7 +34,7 @@ use super::layout::Layout;
 use super::local::Local;
 use super::{BucketWord, Table};
 use crate::sync::failpoint::failpoint;
-use crate::sync::{Arc, Ordering};
+use crate::sync::{Arc, MODELLED, Ordering};
 use crate::types::Token;
 
 /// Groups that one refill or spill helps to move. A group that moves with its neighbours costs a
@@ -45,6 +45,11 @@ const HELP: usize = 512;
 const SPARSE: usize = 1 << 19;
 /// Shrink when there are more than this many buckets for each cell handed out.
 const SHRINK_ABOVE: usize = 16;
+
+/// The buckets of a [small](Table::small) table.
+pub(super) const NARROW: usize = 64;
+/// Its fewest buckets once it has been [widened](Table::widen).
+const WIDE: usize = if MODELLED { 2 * NARROW } else { 1024 };
 
 /// The fewest buckets for that many cells: three for each in a small table, half as many in a large
 /// one.
@@ -111,7 +116,7 @@ impl<L: Layout> Table<L> {
         let buckets = newest.len();
         let wanted = if buckets_for(cells_out) > buckets {
             buckets * 2
-        } else if cells_out.saturating_mul(SHRINK_ABOVE) < buckets && buckets > self.min_buckets {
+        } else if cells_out.saturating_mul(SHRINK_ABOVE) < buckets && buckets > self.min_buckets() {
             buckets / 2
         } else {
             return;
@@ -125,6 +130,30 @@ impl<L: Layout> Table<L> {
         self.resize_failed.store(!started, Ordering::Relaxed);
         // The thread that turns the wheel continues the resize.
         local.resized = started;
+    }
+
+    /// Relaxed: it only decides which resize is started.
+    #[inline]
+    pub(super) fn min_buckets(&self) -> usize {
+        self.min_buckets.load(Ordering::Relaxed)
+    }
+
+    /// Whether a [small](Self::small) table has not been widened yet.
+    #[inline]
+    pub(crate) fn is_narrow(&self) -> bool {
+        self.min_buckets() == NARROW
+    }
+
+    /// Gives a small table so many buckets, for good, that the keys of a few threads seldom meet.
+    pub(crate) fn widen(&self, local: &mut Local) {
+        self.min_buckets.store(WIDE, Ordering::Relaxed);
+        loop {
+            let newest = self.newest();
+            self.help(local, &newest, newest.len());
+            if newest.len() >= WIDE || !self.resize(&newest, 2 * newest.len()) {
+                return local.see(newest);
+            }
+        }
     }
 
     /// Switches the thread to the newest array, and returns its number of buckets. A thread that
@@ -171,7 +200,7 @@ impl<L: Layout> Table<L> {
         newest.parent.is_some()
             || (!self.resize_failed.load(Ordering::Relaxed)
                 && cells_out.saturating_mul(SHRINK_ABOVE) < newest.len()
-                && newest.len() > self.min_buckets)
+                && newest.len() > self.min_buckets())
     }
 
     /// Starts a resize, unless one is under way (rule 11). False if that can't be done: no memory,

@@ -1,7 +1,7 @@
 //! The slab: cells at addresses that never change, in chunks that double.
 //!
-//! The first chunk holds the cells below `FIRST`. Beyond it, chunk `k` holds those whose index has
-//! `k` for its highest bit. The allocator returns large blocks as zero pages that the system makes
+//! The first chunk holds the lowest cells. Beyond it, chunk `k` holds those whose index has `k`
+//! for its highest bit. The allocator returns large blocks as zero pages that the system makes
 //! when they are written: so a chunk costs only its used pages. Cells start at cache lines because
 //! the chunk is cut there. Asking the allocator for that alignment would make it write the zeros.
 //! Only the first chunk does ask: it is small, and most programs need no other.
@@ -55,6 +55,13 @@ const MAX_CHUNKS: usize = 32;
 
 /// Cells in the first chunk, a power of two.
 const FIRST: usize = if MODELLED { 8 } else { 1 << 10 };
+/// The same in a small table.
+const FEW: usize = if MODELLED { 8 } else { 32 };
+
+/// Fresh cells that a thread takes at once.
+const FRESH: u32 = if MODELLED { 4 } else { 16 };
+/// The same from the first chunk of a small table, so that several threads get some of those.
+const FEW_FRESH: u32 = 4;
 
 /// One cell of the first chunk.
 #[derive(Debug)]
@@ -71,7 +78,7 @@ struct Chunk {
 /// All cells of a table.
 #[derive(Debug)]
 pub(crate) struct Slab<L: Layout> {
-    first: Box<[Line; FIRST]>,
+    first: Box<[Line]>,
     /// By [`chunk_of`]. The entries for the first chunk stay empty.
     chunks: ColdDrop<[OnceLock<Chunk>; MAX_CHUNKS]>,
     /// The next index that was never used. Index 0 is the null cell.
@@ -82,7 +89,7 @@ pub(crate) struct Slab<L: Layout> {
 impl Chunk {
     /// The chunk of that many cells, which is also the index of its first one.
     fn new(cells: usize) -> Option<Self> {
-        debug_assert!(cells.is_power_of_two() && cells >= FIRST, "chunks double");
+        debug_assert!(cells.is_power_of_two() && cells >= FEW, "chunks double");
         let words = zeroed_words((cells + 1) * CELL_WORDS)?;
         let misaligned = words.as_ptr().addr() % CACHE_LINE;
         let skew = (CACHE_LINE - misaligned) % CACHE_LINE / size_of::<u64>();
@@ -112,18 +119,27 @@ fn chunk_of(index: u32) -> usize {
     (f64::from(index).to_bits() >> (f64::MANTISSA_DIGITS - 1)) as usize % MAX_CHUNKS
 }
 
-fn first_chunk() -> Option<Box<[Line; FIRST]>> {
+fn first_chunk(cells: usize) -> Option<Box<[Line]>> {
     let mut lines = vec![];
-    lines.try_reserve_exact(FIRST).ok()?;
-    lines.resize_with(FIRST, || Line(array::from_fn(|_| AtomicU64::new(0))));
-    lines.into_boxed_slice().try_into().ok()
+    lines.try_reserve_exact(cells).ok()?;
+    lines.resize_with(cells, || Line(array::from_fn(|_| AtomicU64::new(0))));
+    Some(lines.into_boxed_slice())
 }
 
 impl<L: Layout> Slab<L> {
     /// `None` if the allocation fails.
     pub(crate) fn new() -> Option<Self> {
+        Self::beginning_with(FIRST)
+    }
+
+    pub(super) fn small() -> Option<Self> {
+        Self::beginning_with(FEW)
+    }
+
+    #[inline(never)]
+    fn beginning_with(cells: usize) -> Option<Self> {
         Some(Self {
-            first: first_chunk()?,
+            first: first_chunk(cells)?,
             chunks: ColdDrop::default(),
             fresh: AtomicU32::new(1),
             layout: std::marker::PhantomData,
@@ -145,6 +161,12 @@ impl<L: Layout> Slab<L> {
         // Programs with few leases never come here.
         unlikely();
         self.chunks[chunk_of(index)].get()?.cell(index)
+    }
+
+    /// The number of fresh cells that a thread takes next.
+    pub(super) fn batch(&self) -> u32 {
+        let is_scarce = self.first.len() == FEW && (self.used() as usize) < FEW;
+        if is_scarce { FEW_FRESH } else { FRESH }
     }
 
     /// Up to `count` cells that were never used, as a range. Empty if the table is full or memory
@@ -175,7 +197,7 @@ impl<L: Layout> Slab<L> {
         let last = index.ilog2();
         for level in [last.saturating_sub(1), last] {
             let slot = &self.chunks[chunk_of(1 << level)];
-            if 1 << level < FIRST || slot.get().is_some() {
+            if 1 << level < self.first.len() || slot.get().is_some() {
                 continue;
             }
             let Some(chunk) = Chunk::new(1 << level) else {
@@ -200,7 +222,7 @@ impl<L: Layout> Slab<L> {
         for (at, line) in (0..).zip(&*self.first).take(used).skip(1) {
             visit(at, Cell(&line.0));
         }
-        for first in (FIRST.ilog2()..L::CELL_BITS).map(|level| 1_u32 << level) {
+        for first in (self.first.len().ilog2()..L::CELL_BITS).map(|level| 1_u32 << level) {
             let Some(chunk) = self.chunks[chunk_of(first)].get() else {
                 continue;
             };

@@ -12,6 +12,7 @@ mod memory;
 mod overload;
 mod random;
 mod rings;
+mod small_tables;
 mod transfers;
 mod turns;
 mod victims;

@@ -10,7 +10,7 @@ use tenure_test_support::process::in_own_process;
 use tenure_test_support::simulator::load::{Millis, SECOND, Setting, World};
 
 #[global_allocator]
-static HEAP: Cap<System> = Cap::new(System, usize::MAX);
+pub(crate) static HEAP: Cap<System> = Cap::new(System, usize::MAX);
 
 const TTL: Duration = Duration::from_secs(10);
 const CALLERS: u64 = 300;

@@ -47,7 +47,7 @@ use crossbeam_utils::CachePadded;
 use super::{SessionHandler, Sessions};
 use crate::engine::grant::MAX_AT_LEAST;
 use crate::engine::thread_state::{self, ThreadState};
-use crate::engine::{Base, default_array, lease_times};
+use crate::engine::{Base, Stripes, lease_times, stripes};
 use crate::queue::{Acquired, Holder, LeaseOptions, LockName, PlainRequest, SessionCore, Timer};
 use crate::sync::{Arc, MODELLED, Mutex, MutexGuard};
 use crate::table::{Due, Handle, InSession, Layout, Table};
@@ -68,7 +68,7 @@ const NEVER: Tick = Tick::ENDLESS;
 
 /// All records.
 #[derive(Debug)]
-pub(super) struct Deferred(Box<[CachePadded<Mutex<List>>; LISTS]>);
+pub(super) struct Deferred(Stripes<CachePadded<Mutex<List>>, LISTS>);
 
 #[derive(Debug, Default)]
 struct List {
@@ -146,7 +146,7 @@ fn own_list() -> u64 {
 
 impl Deferred {
     pub(super) fn new() -> Self {
-        Self(Box::new(default_array()))
+        Self(stripes())
     }
 
     #[inline]
@@ -157,7 +157,7 @@ impl Deferred {
 
     /// Frees the memory of the lists that are not in use.
     pub(super) fn trim(&self) {
-        for list in &*self.0 {
+        for list in self.0.iter() {
             let mut list = list.lock();
             if list.free.len() == list.records.len() {
                 list.records = vec![];

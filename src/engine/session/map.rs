@@ -8,7 +8,7 @@ use foldhash::fast::{FixedState, RandomState};
 
 use super::deferred::{Deferred, LISTS, is_list};
 use super::{SHARDS, Sessions, Shard};
-use crate::engine::default_array;
+use crate::engine::stripes;
 use crate::engine::thread_state::set_signals;
 use crate::queue::SessionCore;
 use crate::sync::shrink::shrink;
@@ -18,9 +18,9 @@ use crate::types::{HolderId, Loss, OwnerId};
 impl Sessions {
     pub(in crate::engine) fn new() -> Self {
         Self {
-            shards: default_array(),
+            shards: stripes(),
             deferred: Deferred::new(),
-            by_id: default_array(),
+            by_id: stripes(),
             exported: Mutex::default(),
             has_exported: AtomicBool::new(false),
             next_id: AtomicU64::new(LISTS as u64),
@@ -118,7 +118,7 @@ impl Sessions {
     #[inline(never)]
     pub(in crate::engine) fn all(&self) -> Vec<Arc<SessionCore>> {
         let mut all = vec![];
-        for shard in &self.shards {
+        for shard in self.shards.iter() {
             for core in shard.lock().values() {
                 all.push(Arc::clone(core));
             }
@@ -130,7 +130,7 @@ impl Sessions {
     /// Ends all of them, with the manager. The caller wakes the returned wakers.
     pub(super) fn close(&self) -> Vec<Waker> {
         let mut all = vec![];
-        for shard in &self.shards {
+        for shard in self.shards.iter() {
             let taken = std::mem::take(&mut *shard.lock());
             all.extend(taken.into_values());
         }
@@ -149,7 +149,7 @@ impl Sessions {
     }
 
     pub(super) fn trim(&self) {
-        for shard in &self.shards {
+        for shard in self.shards.iter() {
             shrink(&mut shard.lock());
         }
     }

@@ -19,7 +19,7 @@
 use std::collections::BTreeMap;
 
 use super::{LockedSpace, STRIPES};
-use crate::engine::default_array;
+use crate::engine::{Stripes, stripes};
 use crate::error::AcquireError;
 use crate::queue::{IntervalIndex, RangeTable};
 use crate::routing::{Router, Routing, Span};
@@ -35,7 +35,7 @@ const ANY: Mode = Mode::Exclusive;
 
 /// The regions of all spaces, each with the number of its space.
 #[derive(Debug)]
-pub(super) struct RegionIndex(Box<[Mutex<IntervalIndex<u64>>]>);
+pub(super) struct RegionIndex(Stripes<Mutex<IntervalIndex<u64>>, STRIPES>);
 
 /// The regions of one space.
 #[derive(Debug, Default)]
@@ -48,14 +48,14 @@ pub(super) struct Regions {
 
 impl RegionIndex {
     pub(super) fn new() -> Self {
-        Self(Box::new(default_array::<_, STRIPES>()))
+        Self(stripes())
     }
 
     /// The numbers of the spaces with a region in the span, each once.
     pub(super) fn spaces_in(&self, span: &Span) -> Vec<u64> {
         let mut numbers = vec![];
         let positions = span.positions();
-        for stripe in &self.0 {
+        for stripe in self.0.iter() {
             stripe.lock().find(u64::MAX, &positions, |number| {
                 numbers.push(number);
                 None::<()>

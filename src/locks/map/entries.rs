@@ -33,6 +33,11 @@ impl Id {
     pub(super) fn lock(self) -> Key {
         Key::from_raw(self.number.into())
     }
+
+    /// The key of the lock by which callers take turns to load the entry's value.
+    pub(super) fn loaders(self) -> Key {
+        Key::from_raw(1 << u64::BITS | u128::from(self.number))
+    }
 }
 
 /// A key's value, in the form that its last holder has needed.

@@ -214,7 +214,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// Gives each gathering set a session.
     pub(in crate::engine::session) fn open_gathering_sets(self) {
         let sessions = &self.engine.sessions;
-        for list in &*sessions.deferred.0 {
+        for list in sessions.deferred.0.iter() {
             for record in &mut list.lock().records {
                 if let Kind::Set {
                     awaited: Some(_), ..
