@@ -1,4 +1,4 @@
-//! The calls of tasks that wait for each other, with leases and with plain locks.
+//! The calls of tasks that wait for each other, with leases, plain locks and the map.
 
 use std::hint::black_box;
 use std::pin::pin;
@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use tenure::locks::Access::{Read, Write};
-use tenure::{LockManager, Locks};
+use tenure::{LockManager, LockMap, Locks};
 use tokio::runtime;
 use tokio::task::{JoinSet, yield_now};
 
@@ -39,6 +39,11 @@ pub(super) const OPERATIONS: &[(&str, Operation)] = &[
     ("plain_downgrade", plain_downgrade),
     ("plain_read_all_4", plain_read_all),
     ("plain_lock_all_4", plain_lock_all),
+    ("map_write", map_write),
+    ("map_insert_remove", map_insert_remove),
+    ("map_get_or_load", map_get_or_load),
+    ("map_write_all_4", map_write_all),
+    ("map_hand_over", map_hand_over),
     ("tokio_time", tokio_time),
 ];
 
@@ -296,6 +301,66 @@ fn plain_lock_all(times: u64) -> Done {
             black_box(&locks.lock_all(accesses).await);
         }
     })
+}
+
+/// The keys below this have a value in a [`filled_map`].
+const VALUES: u64 = 64;
+
+fn filled_map() -> LockMap<u64, u64> {
+    let map = LockMap::with_seed(SEED);
+    for key in 0..VALUES {
+        *map.blocking_write(&key) = Some(0);
+    }
+    map
+}
+
+fn map_write(times: u64) -> Done {
+    let map = filled_map();
+    in_task(async move {
+        for turn in 0..times {
+            *map.write(&(turn % VALUES)).await.get_or_insert(0) += 1;
+        }
+    })
+}
+
+/// Two calls.
+fn map_insert_remove(times: u64) -> Done {
+    let map = filled_map();
+    in_task(async move {
+        for key in VALUES..VALUES + times {
+            *map.write(&key).await = Some(key);
+            assert_eq!(map.write(&key).await.take(), Some(key));
+        }
+    })
+}
+
+/// The key has its value.
+fn map_get_or_load(times: u64) -> Done {
+    let map = filled_map();
+    in_task(async move {
+        for turn in 0..times {
+            assert_eq!(*map.get_or_load(&(turn % VALUES), async || 1).await, 0);
+        }
+    })
+}
+
+fn map_write_all(times: u64) -> Done {
+    let map = filled_map();
+    in_task(async move {
+        for turn in 0..times {
+            let keys = free_keys(turn % (VALUES / 4 - 1));
+            for slot in map.write_all(&keys).await.slots() {
+                *slot.get_or_insert(0) += 1;
+            }
+        }
+    })
+}
+
+impl Answer for tenure::locks::map::WriteGuard<'_, u64, u64> {}
+
+fn map_hand_over(times: u64) -> Done {
+    let map = &filled_map();
+    measured(move || hand_overs(times, |_| map.write(black_box(&1))))
 }
 
 /// A free key of a manager on Tokio's clock. With a long tick, the machine's speed does not count.

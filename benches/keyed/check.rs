@@ -27,7 +27,7 @@ pub(crate) fn run<K: Key, L: KeyedLock<K>>(
         if holders.has_conflict.load(Ordering::Relaxed) {
             return Err("a writer shares its key with another holder");
         }
-        if !locks.is_empty() {
+        if !locks.is_tidy() {
             return Err("it keeps an entry for a free key");
         }
         Ok(())

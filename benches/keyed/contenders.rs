@@ -1,6 +1,7 @@
 //! The keyed locks, behind one trait. Each library has its default settings and hash function.
 
 mod latches;
+pub(crate) mod maps;
 mod rw_lock_map;
 
 use std::time::Duration;
@@ -36,8 +37,8 @@ pub(crate) trait KeyedLock<K: Key>: Default + Send + Sync + 'static {
         }
     }
 
-    /// Whether the table has no entry.
-    fn is_empty(&self) -> bool;
+    /// Whether the table has no entry, except for values.
+    fn is_tidy(&self) -> bool;
 }
 
 impl<K: Key> KeyedLock<K> for Locks<K> {
@@ -53,7 +54,7 @@ impl<K: Key> KeyedLock<K> for Locks<K> {
         self.write_all(keys)
     }
 
-    fn is_empty(&self) -> bool {
+    fn is_tidy(&self) -> bool {
         self.is_empty()
     }
 }
@@ -77,7 +78,7 @@ impl<K: Key> KeyedLock<K> for LockManager {
         self.acquire_all(keys, owner, TTL).await.expect("a grant")
     }
 
-    fn is_empty(&self) -> bool {
+    fn is_tidy(&self) -> bool {
         self.is_empty()
     }
 }
@@ -88,7 +89,7 @@ impl<K: Key> KeyedLock<K> for LockPool<K> {
         self.async_lock(key.clone())
     }
 
-    fn is_empty(&self) -> bool {
+    fn is_tidy(&self) -> bool {
         self.num_locked() == 0
     }
 }

@@ -1,4 +1,4 @@
-//! Compares the plain lock and leases with other keyed locks, in Tokio tasks.
+//! Compares the plain lock, leases and the map with other keyed locks, in Tokio tasks.
 //!
 //! docs/benchmarks.md says how to run it.
 
@@ -22,6 +22,7 @@ use tenure_harness::table::{Table, Target};
 use tenure_harness::turns::{Kind, Trial, take_turns};
 use tokio::runtime::Runtime;
 
+use contenders::maps::{DashMapOf, LockMapOf, LockableOf};
 use contenders::{KeyedLock, Latches, LockPool, RwLockMap};
 use script::Calls::{FourWrites, MostlyReads, Writes};
 use script::Contention::{Free, Hot, Zipf};
@@ -29,6 +30,7 @@ use script::{Calls, Contention, Key, Script};
 
 const ROUNDS: u64 = 51;
 
+const MAP_COLUMNS: [&str; 4] = ["DashMap, ns", "lockable, ns", "LockMap, ns", "ratio"];
 const COLUMNS: [&str; 6] = [
     "DashMap, ns",
     "lockable, ns",
@@ -40,31 +42,48 @@ const COLUMNS: [&str; 6] = [
 
 fn main() {
     let plan = &Plan::parse().of_bench();
-    for (workers, name) in [(0, "keyed, 1 thread"), (2, "keyed, 2 threads")] {
-        let mut bench = Bench {
-            plan,
-            runtime: Arc::new(tasks::runtime(workers)),
-            table: Table::new(plan, name, &COLUMNS),
-        };
-        bench.row::<u64>("no contention, u64", Free, Writes);
-        bench.row::<String>("no contention, String of 40 bytes", Free, Writes);
-        bench.row::<u64>("hot key, 8 tasks", Hot { tasks: 8 }, Writes);
-        bench.row::<u64>("hot key, 64 tasks", Hot { tasks: 64 }, Writes);
-        bench.row::<u64>(
-            "hot key, 8 tasks, 90 % readers",
-            Hot { tasks: 8 },
-            MostlyReads,
-        );
-        bench.row::<u64>("Zipf keys", Zipf, Writes);
-        bench.row::<u64>("four keys, no contention", Free, FourWrites);
-        bench.row::<u64>("four keys, Zipf", Zipf, FourWrites);
+    let tables = [
+        (Subject::Locks, "keyed", &COLUMNS[..]),
+        (Subject::StayingValues, "values that stay", &MAP_COLUMNS),
+        (Subject::GoingValues, "values that go", &MAP_COLUMNS),
+    ];
+    for (subject, name, columns) in tables {
+        for (workers, threads) in [(0, "1 thread"), (2, "2 threads")] {
+            let mut bench = Bench {
+                plan,
+                subject,
+                runtime: Arc::new(tasks::runtime(workers)),
+                table: Table::new(plan, &format!("{name}, {threads}"), columns),
+            };
+            bench.row::<u64>("no contention, u64", Free, Writes);
+            bench.row::<String>("no contention, String of 40 bytes", Free, Writes);
+            bench.row::<u64>("hot key, 8 tasks", Hot { tasks: 8 }, Writes);
+            bench.row::<u64>("hot key, 64 tasks", Hot { tasks: 64 }, Writes);
+            bench.row::<u64>(
+                "hot key, 8 tasks, 90 % readers",
+                Hot { tasks: 8 },
+                MostlyReads,
+            );
+            bench.row::<u64>("Zipf keys", Zipf, Writes);
+            bench.row::<u64>("four keys, no contention", Free, FourWrites);
+            bench.row::<u64>("four keys, Zipf", Zipf, FourWrites);
+        }
     }
     plan.finish();
+}
+
+/// The contenders of a table.
+#[derive(Clone, Copy)]
+enum Subject {
+    Locks,
+    StayingValues,
+    GoingValues,
 }
 
 /// A runtime, and the table of its figures.
 struct Bench<'p> {
     plan: &'p Plan,
+    subject: Subject,
     runtime: Arc<Runtime>,
     table: Table<'p>,
 }
@@ -82,6 +101,36 @@ impl Bench<'_> {
             Free => Arc::new(Script::new(Zipf, calls, threads)),
             Hot { .. } | Zipf => Arc::clone(script),
         };
+        let (figures, target) = match self.subject {
+            Subject::Locks if contention == Free => (self.locks(script, contended), 1.5),
+            Subject::Locks => (self.locks(script, contended), 1.0),
+            Subject::StayingValues => (self.maps::<K, true>(script, contended), 1.0),
+            Subject::GoingValues => (self.maps::<K, false>(script, contended), 1.0),
+        };
+        self.table.print(name, &figures, Target::AtLeast(target));
+    }
+
+    /// The figures of the maps. The ratio is against the faster of the other two.
+    fn maps<K: Key, const STAYS: bool>(
+        &self,
+        script: &Arc<Script<K>>,
+        contended: &Arc<Script<K>>,
+    ) -> Vec<f64> {
+        let trials = [
+            self.trial::<K, DashMapOf<K, STAYS>>("DashMap", Kind::Product, script, contended),
+            self.trial::<K, LockableOf<K, STAYS>>("lockable", Kind::Product, script, contended),
+            self.trial::<K, LockMapOf<K, STAYS>>("LockMap", Kind::Tenure, script, contended),
+        ];
+        let tracks = take_turns(trials, self.plan.rounds(ROUNDS));
+        let [dashmap, lockable, map] = &tracks[..] else {
+            unreachable!("each trial has a track");
+        };
+        let mut figures: Vec<_> = tracks.iter().map(|track| track.median(NS)).collect();
+        figures.push(dashmap.ratio(map, NS).min(lockable.ratio(map, NS)));
+        figures
+    }
+
+    fn locks<K: Key>(&self, script: &Arc<Script<K>>, contended: &Arc<Script<K>>) -> Vec<f64> {
         let trials = [
             self.trial::<K, RwLockMap<K>>("DashMap", Kind::Product, script, contended),
             self.trial::<K, LockPool<K>>("lockable", Kind::Product, script, contended),
@@ -95,8 +144,7 @@ impl Bench<'_> {
         };
         let mut figures: Vec<_> = tracks.iter().map(|track| track.median(NS)).collect();
         figures.push(dashmap.ratio(plain, NS));
-        let target = if contention == Free { 1.5 } else { 1.0 };
-        self.table.print(name, &figures, Target::AtLeast(target));
+        figures
     }
 
     /// Checks a contender with `contended`, and returns its trial at `script`.

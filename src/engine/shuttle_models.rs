@@ -39,6 +39,7 @@ mod journals;
 mod lanes;
 mod late;
 mod light;
+mod maps;
 mod modes;
 mod names;
 mod queries;

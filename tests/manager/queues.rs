@@ -14,6 +14,7 @@ mod driverless;
 mod late_polls;
 mod light_waiters;
 mod lock_delay;
+mod lock_map;
 mod lost;
 mod min_hold;
 mod order;

@@ -122,7 +122,7 @@ impl<K: Key> KeyedLock<K> for Latches {
         self.acquire(keys, owner)
     }
 
-    fn is_empty(&self) -> bool {
+    fn is_tidy(&self) -> bool {
         self.slots.iter().all(|slot| slot.lock().is_empty())
     }
 }

@@ -40,7 +40,7 @@ impl<K: Key> KeyedLock<K> for RwLockMap<K> {
         (guard, clean_up)
     }
 
-    fn is_empty(&self) -> bool {
+    fn is_tidy(&self) -> bool {
         self.0.is_empty()
     }
 }
