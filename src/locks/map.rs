@@ -3,6 +3,7 @@
 mod all;
 mod claim;
 mod entries;
+mod entry;
 mod one;
 
 use std::borrow::Borrow;
@@ -13,10 +14,11 @@ use std::hash::Hash;
 pub use self::all::{LockAll, MultiGuard};
 use self::claim::{Claim, Stripe, Wanted};
 use self::entries::Entries;
+use self::entry::Entry;
 pub use self::one::{Guard, Loaded, Lock, ReadGuard, ReadLock, WriteGuard, WriteLock};
 use super::table::{self, Access, TableRef, Usage};
 use crate::sync::{Arc, Mutex, OnceLock};
-use crate::types::HashSeed;
+use crate::types::{HashSeed, Key};
 
 const STRIPES: usize = 64;
 /// A stripe's own table uses the lowest and the highest bits of a hash.
@@ -41,8 +43,8 @@ impl<K: Borrow<Q>, Q: Hash + Eq + ToOwned<Owned: Into<K>> + ?Sized> KeyRef<K> fo
 /// A map with a reader-writer lock for each key, also for a key without a value.
 ///
 /// A [guard](Guard) dereferences to its key's value as an `Option<V>`, and may be held across an
-/// `.await`. The locks are those of [`Locks`](super::Locks): fair, on any runtime, and without a
-/// thread. But keys are compared, so unequal keys never share a lock, whatever their `Hash`. A free
+/// `.await`. Callers wait in the queues of [`Locks`](super::Locks): fairly, on any runtime, and
+/// without a thread. But keys are compared, so unequal keys never share a lock, whatever their `Hash`. A free
 /// key without a value takes no memory.
 ///
 /// Clones share the keys and values. The map, its futures and its guards are `Send` and `Sync` if
@@ -170,8 +172,17 @@ impl<K, V> LockMap<K, V> {
 
 impl<K: Hash + Eq, V> LockMap<K, V> {
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn wanted<'k, Q: KeyRef<K> + ?Sized>(&self, key: &'k Q) -> Wanted<'_, 'k, K, V, Q> {
-        let hash = self.shared.locks.table.hash::<K>(key);
+    fn identity(&self, key: &(impl Hash + ?Sized)) -> Key {
+        self.shared.locks.table.key::<K>(key)
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn wanted<'k, Q: KeyRef<K> + ?Sized>(
+        &self,
+        key: &'k Q,
+        identity: Key,
+    ) -> Wanted<'_, 'k, K, V, Q> {
+        let hash = self.shared.locks.table.hash(identity);
         Wanted {
             stripe: self.stripe(hash),
             hash,
@@ -181,10 +192,10 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
     }
 
     fn claim(&self, key: K, access: Access) -> Claim<'_, K, V> {
-        let hash = self.shared.locks.table.hash::<K>(&key);
+        let hash = self.shared.locks.table.hash(self.identity(&key));
         let stripe = self.stripe(hash);
         let mut key = Some(key);
-        let id = stripe.entries.lock().pin(hash, &mut key);
+        let id = stripe.entries.lock().pin_own(hash, &mut key);
         let claim = id.map_or_else(Claim::none, |id| Claim::new(stripe, id, access));
         // If this panics, the claim is dropped. As the value that is returned, it would leak.
         drop(key);
@@ -197,7 +208,7 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        self.find(key).is_some_and(|(_, has_value)| has_value)
+        self.look(key, |entry| entry.has_value).unwrap_or(false)
     }
 
     /// Returns how many callers hold `key`, and how many wait for it. Other threads may have changed
@@ -207,21 +218,29 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let Some((id, _)) = self.find(key) else {
+        let Some((id, (callers, lock))) = self.look(key, |entry| (entry.id, entry.callers()))
+        else {
             return Usage::default();
         };
-        let table = &self.shared.locks.table;
-        let mut usage = table.usage(id.lock());
-        usage.waiters += table.usage(id.loaders()).waiters;
-        usage
+        let waiters_for = |lock: entry::Number| self.shared.locks.table.usage(lock.key()).waiters;
+        // The entry does not know whose turn has come.
+        let waiters = lock.map_or(0, waiters_for).min(callers);
+        Usage {
+            holders: callers - waiters,
+            waiters: waiters + waiters_for(id.number),
+        }
     }
 
-    fn find<Q: Hash + Eq + ?Sized>(&self, key: &Q) -> Option<(entries::Id, bool)>
+    fn look<Q: Hash + Eq + ?Sized, R>(&self, key: &Q, f: fn(&Entry<K, V>) -> R) -> Option<R>
     where
         K: Borrow<Q>,
     {
-        let hash = self.shared.locks.table.hash::<K>(key);
-        self.known_stripe(hash)?.entries.lock().find(hash, key)
+        let hash = self.shared.locks.table.hash(self.identity(key));
+        self.known_stripe(hash)?
+            .entries
+            .lock()
+            .find(hash, key)
+            .map(f)
     }
 
     /// Waits until `key` has no other holder, and locks it for writing.
@@ -236,7 +255,7 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        Lock::new(self.wanted(key))
+        Lock::new(self.wanted(key, self.identity(key)))
     }
 
     /// Waits until no writer holds `key` or has asked for it before, and locks it for reading.
@@ -251,7 +270,7 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        Lock::new(self.wanted(key))
+        Lock::new(self.wanted(key, self.identity(key)))
     }
 
     /// Like [`write`](Self::write), but takes the key itself, which need not be `Clone`. [`Lock`]
@@ -379,10 +398,10 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
         }
         // If all callers that miss the value queued as writers, the later ones would wait for the
         // guard of the first. So they take turns, and each looks again.
-        let pin = self.wanted(key).pin(Access::Read);
+        let pin = self.wanted(key, self.identity(key)).pin(Access::Read);
         drop(reading);
         let locks = TableRef::Borrowed(&self.shared.locks);
-        let _turn = super::Lock::new(locks, pin.id.loaders(), Access::Write).await;
+        let _turn = super::Lock::new(locks, pin.id.number.key(), Access::Write).await;
         let reading = self.read(key).await;
         if reading.is_some() {
             return Ok(Loaded(reading));
@@ -440,7 +459,10 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        LockAll::new((keys.into_iter()).map(|(key, access)| (self.wanted(key), access)))
+        LockAll::new((keys.into_iter()).map(|(key, access)| {
+            let identity = self.identity(key);
+            (identity, self.wanted(key, identity), access)
+        }))
     }
 }
 

@@ -186,8 +186,8 @@ impl Table {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn hash<K: ?Sized>(&self, key: &(impl Hash + ?Sized)) -> u64 {
-        self.engine.table.hash(self.key::<K>(key))
+    pub(super) fn hash(&self, key: Key) -> u64 {
+        self.engine.table.hash(key)
     }
 
     #[inline]
@@ -228,7 +228,7 @@ impl Table {
 
     /// Locks a key that is not in use.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn lock_fast(&self, key: Key, access: Access) -> Option<Held> {
+    fn lock_fast(&self, key: Key, access: Access) -> Option<Held> {
         let granted = self.engine.timeless(
             #[inline(always)]
             |table| table.stamped(self.ttl())?.grant(key, access.mode()),
@@ -496,7 +496,7 @@ impl Table {
 /// The only error that a plain lock can meet is a table without a free cell. No release looks for
 /// such a caller, so it asks again after the other tasks have run.
 #[cold]
-fn retry_when_full(context: &Context<'_>) -> Poll<Held> {
+pub(super) fn retry_when_full<T>(context: &Context<'_>) -> Poll<T> {
     context.waker().wake_by_ref();
     Poll::Pending
 }

@@ -1,8 +1,8 @@
 //! The future and the guard of several keys.
 //!
-//! All callers lock their keys in the order of their hashes, and keys with one hash in that of
-//! their entries' numbers. Those stay while the entries are pinned. So no two callers can each hold
-//! a key that the other one waits for.
+//! All callers lock their keys in the order of their identities, as with `Locks`. Keys with one
+//! identity follow the numbers of their entries, which stay while those are pinned. So no two
+//! callers can each hold a key that the other one waits for.
 
 use std::borrow::Borrow;
 use std::cmp::Reverse;
@@ -16,14 +16,28 @@ use smallvec::SmallVec;
 
 use super::claim::{Claim, Hold, Wanted};
 use crate::locks::table::{Access, block, cooperate};
-use crate::types::FencingToken;
+use crate::types::{FencingToken, Key};
 
 /// So many keys need no allocation for their order.
 const FEW: usize = 4;
 
-/// A key, with its position among those that the call has named.
-struct Named<T> {
+#[derive(Clone, Copy)]
+struct Name {
+    /// What the key's `hash` writes, as a `Key`.
+    identity: Key,
+    /// Among the keys of the call.
     position: usize,
+}
+
+impl Name {
+    fn of<T>(self, key: T) -> Named<T> {
+        Named { name: self, key }
+    }
+}
+
+/// A key at some stage of its way.
+struct Named<T> {
+    name: Name,
     key: T,
 }
 
@@ -48,10 +62,12 @@ pub struct LockAll<'m, 'k, K, V, Q: ?Sized = K> {
 impl<K, V, Q: ?Sized> Unpin for LockAll<'_, '_, K, V, Q> {}
 
 impl<'m, 'k, K: Borrow<Q>, V, Q: Eq + ?Sized> LockAll<'m, 'k, K, V, Q> {
-    pub(super) fn new(keys: impl Iterator<Item = (Wanted<'m, 'k, K, V, Q>, Access)>) -> Self {
-        let named = |(position, key)| Named { position, key };
+    pub(super) fn new(keys: impl Iterator<Item = (Key, Wanted<'m, 'k, K, V, Q>, Access)>) -> Self {
+        let named = |(position, (identity, wanted, access))| {
+            Name { identity, position }.of((wanted, access))
+        };
         let mut wanted: Vec<_> = keys.enumerate().map(named).collect();
-        wanted.sort_unstable_by_key(|named| Reverse(named.key.0.hash));
+        wanted.sort_unstable_by_key(|named| Reverse(named.name.identity));
         let holds = Vec::with_capacity(wanted.len());
         Self {
             claims: Vec::new(),
@@ -64,10 +80,7 @@ impl<'m, 'k, K: Borrow<Q>, V, Q: Eq + ?Sized> LockAll<'m, 'k, K, V, Q> {
     /// keeps its locks and its place.
     pub fn into_owned(mut self) -> LockAll<'static, 'static, K, V> {
         self.pin_from(0);
-        let owned = |Named { position, key }: Named<Claim<'m, K, V>>| Named {
-            position,
-            key: key.into_owned(),
-        };
+        let owned = |claim: Named<Claim<'m, K, V>>| claim.name.of(claim.key.into_owned());
         LockAll {
             claims: self.claims.into_iter().map(owned).collect(),
             wanted: Vec::new(),
@@ -79,14 +92,7 @@ impl<'m, 'k, K: Borrow<Q>, V, Q: Eq + ?Sized> LockAll<'m, 'k, K, V, Q> {
     /// locked meanwhile.
     #[must_use = "dropping the guard releases the locks"]
     pub fn try_now(mut self) -> Option<MultiGuard<'m, K, V>> {
-        let polled = self.advance(|claim| {
-            if claim.is_queued() {
-                claim.poll(&Context::from_waker(Waker::noop()))
-            } else {
-                claim.try_lock().map_or(Poll::Pending, Poll::Ready)
-            }
-        });
-        match polled {
+        match self.poll_keys(None) {
             Poll::Ready(guard) => Some(guard),
             Poll::Pending => None,
         }
@@ -110,43 +116,35 @@ impl<'m, 'k, K: Borrow<Q>, V, Q: Eq + ?Sized> LockAll<'m, 'k, K, V, Q> {
 
     fn wait_for(&mut self, timeout: Duration) -> Option<MultiGuard<'m, K, V>> {
         // The waker of a thread takes an allocation.
-        match self.poll_keys(&Context::from_waker(Waker::noop())) {
+        match self.poll_keys(Some(&Context::from_waker(Waker::noop()))) {
             Poll::Ready(guard) => Some(guard),
-            Poll::Pending => block(timeout, |context| self.poll_keys(context)),
+            Poll::Pending => block(timeout, |context| self.poll_keys(Some(context))),
         }
     }
 
-    fn poll_keys(&mut self, context: &Context<'_>) -> Poll<MultiGuard<'m, K, V>> {
-        self.advance(|claim| claim.poll(context))
-    }
-
-    /// Locks one key after the other. `lock` is for those that are in use.
-    fn advance(
-        &mut self,
-        lock: impl Fn(&mut Claim<'m, K, V>) -> Poll<Hold<'m, K, V>>,
-    ) -> Poll<MultiGuard<'m, K, V>> {
+    /// Locks one key after the other; see [`Claim::poll`].
+    fn poll_keys(&mut self, context: Option<&Context<'_>>) -> Poll<MultiGuard<'m, K, V>> {
         while let Some(MultiGuard { holds }) = &mut self.locked {
             if let Some(next) = self.claims.last_mut() {
-                let position = next.position;
-                let key = ready!(lock(&mut next.key));
-                holds.push(Named { position, key });
+                let hold = ready!(next.key.poll(context));
+                holds.push(next.name.of(hold));
                 self.claims.pop();
                 continue;
             }
-            let [others @ .., next] = &self.wanted[..] else {
+            let [others @ .., Named { name, key }] = &self.wanted[..] else {
                 break;
             };
-            let (position, (wanted, access)) = (next.position, &next.key);
-            let same_hash = (others.iter().rev())
-                .take_while(|other| other.key.0.hash == wanted.hash)
+            let alike = (others.iter().rev())
+                .take_while(|other| other.name.identity == name.identity)
                 .count();
-            if same_hash > 0 {
-                self.pin_from(others.len() - same_hash);
+            if alike > 0 {
+                self.pin_from(others.len() - alike);
                 continue;
             }
-            match wanted.lock_fast(*access) {
-                Ok(key) => holds.push(Named { position, key }),
-                Err(key) => self.claims.push(Named { position, key }),
+            let (wanted, access) = key;
+            match wanted.arrive(*access, context.is_some()) {
+                Ok(hold) => holds.push(name.of(hold)),
+                Err(claim) => self.claims.push(name.of(claim)),
             }
             self.wanted.pop();
         }
@@ -157,12 +155,17 @@ impl<'m, 'k, K: Borrow<Q>, V, Q: Eq + ?Sized> LockAll<'m, 'k, K, V, Q> {
     /// position and its strongest access.
     fn pin_from(&mut self, first: usize) {
         let mut claims = Vec::new();
-        for Named { position, key } in &self.wanted[first..] {
-            let (position, key) = (*position, key.0.pin(key.1));
-            claims.push(Named { position, key });
+        for Named {
+            name,
+            key: (wanted, access),
+        } in &self.wanted[first..]
+        {
+            claims.push(name.of(wanted.pin(*access)));
         }
         self.wanted.truncate(first);
-        claims.sort_unstable_by_key(|named| (Reverse(named.key.id), named.position));
+        claims.sort_unstable_by_key(|Named { name, key }| {
+            (Reverse((name.identity, key.id.number)), name.position)
+        });
         claims.dedup_by(|repeat, kept| {
             let is_same = repeat.key.id == kept.key.id;
             if is_same {
@@ -179,7 +182,7 @@ impl<'m, K: Borrow<Q>, V, Q: Eq + ?Sized> Future for LockAll<'m, '_, K, V, Q> {
     type Output = MultiGuard<'m, K, V>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        cooperate(context, |context| self.poll_keys(context))
+        cooperate(context, |context| self.poll_keys(Some(context)))
     }
 }
 
@@ -197,7 +200,7 @@ impl<K, V, Q: ?Sized> fmt::Debug for LockAll<'_, '_, K, V, Q> {
 /// the logarithm of the number of keys.
 #[must_use = "dropping the guard releases the locks"]
 pub struct MultiGuard<'m, K, V> {
-    /// In the order of their ids.
+    /// In the order in which they were locked.
     holds: Vec<Named<Hold<'m, K, V>>>,
 }
 
@@ -235,9 +238,9 @@ impl<K, V> MultiGuard<'_, K, V> {
     /// which the call has named them. A key that was named twice comes once.
     pub fn slots(&mut self) -> impl ExactSizeIterator<Item = &mut Option<V>> {
         let mut slots = SmallVec::<[_; FEW]>::new();
-        for Named { position, key } in &mut self.holds {
+        for Named { name, key } in &mut self.holds {
             if let Some(slot) = key.value_mut() {
-                slots.push((*position, slot));
+                slots.push((name.position, slot));
             }
         }
         slots.sort_unstable_by_key(|(position, _)| *position);
@@ -255,10 +258,7 @@ impl<K, V> MultiGuard<'_, K, V> {
 
     /// Returns the same guard without the borrow of the map.
     pub fn into_owned(mut self) -> MultiGuard<'static, K, V> {
-        let owned = |Named { position, key }: Named<Hold<'_, K, V>>| Named {
-            position,
-            key: key.into_owned(),
-        };
+        let owned = |hold: Named<Hold<'_, K, V>>| hold.name.of(hold.key.into_owned());
         let holds = mem::take(&mut self.holds).into_iter().map(owned).collect();
         MultiGuard { holds }
     }
@@ -267,13 +267,17 @@ impl<K, V> MultiGuard<'_, K, V> {
     where
         K: Borrow<Q>,
     {
-        let hash = self.holds.first()?.key.stripe()?.table.hash::<K>(key);
-        let first = self.holds.partition_point(|hold| hold.key.id.hash < hash);
-        // If that key has another hash, its stripe may be another one. The guard lacks the key then.
+        let table = &self.holds.first()?.key.stripe()?.table;
+        let identity = table.key::<K>(key);
+        let first = (self.holds).partition_point(|hold| hold.name.identity < identity);
+        // If that key has another identity, the guard lacks the key, and any stripe will do.
         let stripe = self.holds.get(first)?.key.stripe()?;
-        let (id, _) = stripe.entries.lock().find(hash, key)?;
-        let found = self.holds.binary_search_by_key(&id, |hold| hold.key.id);
-        found.ok()
+        let id = stripe.entries.lock().find(table.hash(identity), key)?.id;
+        let order = |hold: &Named<Hold<'_, K, V>>| (hold.name.identity, hold.key.id.number);
+        (self
+            .holds
+            .binary_search_by_key(&(identity, id.number), order))
+        .ok()
     }
 }
 

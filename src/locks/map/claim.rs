@@ -1,35 +1,18 @@
-//! The way of one caller to a key's value, and back.
+//! The way of one caller to a key's value, and back: [`Wanted`], [`Claim`] and [`Hold`].
 //!
-//! A key in use has an *entry* in its stripe, with a number that no other entry ever has. That
-//! number is the key of a plain lock. So equal keys share a lock, and no others do. A caller *pins*
-//! the entry, gets the lock, borrows the value, returns it with the pin, and unlocks.
-//!
-//! | the caller | pin | lock | value |
-//! |---|---|---|---|
-//! | a [`Claim`] | yes | may wait for it | none |
-//! | the [`Hold`] of a writer | yes | alone | moved out of the entry |
-//! | the `Hold` of a reader | only if the key has no value | shared | a clone of the entry's `Arc` |
-//!
-//! 1. An entry stays while it has a pin or a value, and goes in the step that leaves it neither.
-//!    Only a writer removes a value, and [`drain`](super::LockMap::drain) if it has no reader. So
-//!    the entry of each claim and each hold stays.
-//! 2. A key that comes back has a new entry, and so another lock. The last caller may not have left
-//!    the old lock yet, but it has finished with the key.
-//! 3. A holder lets go of the value before it unlocks. So a writer finds the value in the entry,
-//!    and its `Arc` without a clone.
-//! 4. Tokens are counted by the stripe, since a key keeps its stripe when it gets another lock.
-//!
-//! The stripe's mutex orders all steps on an entry. Under it, a caller may try the table's fast
-//! path, which neither waits nor wakes. It joins and leaves a queue, unlocks, and drops keys and
-//! values without the mutex.
+//! `entry.rs` has the protocol. A caller takes each step of it under the stripe's mutex. Without the
+//! mutex, it waits for the plain lock, leaves its queue, unlocks it, and drops keys and values.
 
 use std::borrow::Borrow;
 use std::mem;
 use std::ops::Deref;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
-use super::entries::{Entered, Entries, Id, Loan, Value};
-use crate::locks::table::{Access, Held, Place, Table};
+use scopeguard::guard;
+
+use super::entries::Entries;
+use super::entry::{Arrival, Id, Loan, Number, Plain, Value};
+use crate::locks::table::{Access, Held, Place, Table, retry_when_full};
 use crate::sync::{Arc, Mutex};
 use crate::types::FencingToken;
 
@@ -38,6 +21,22 @@ use crate::types::FencingToken;
 pub(super) struct Stripe<K, V> {
     pub(super) entries: Mutex<Entries<K, V>>,
     pub(super) table: Table,
+}
+
+impl<K, V> Stripe<K, V> {
+    /// Makes a holder of a waiter that has got the plain lock.
+    #[inline]
+    fn admit(&self, id: Id, access: Access, held: Held) -> Loan<V> {
+        let mut entries = self.entries.lock();
+        let (entry, counters) = entries.get(id);
+        let (loan, spare) = entry.admit(access, held, counters);
+        drop(entries);
+        // This wakes no task, since the stand-in stays.
+        if let Some(spare) = spare {
+            unlock(&self.table, spare);
+        }
+        loan
+    }
 }
 
 /// The reference by which a future or a guard reaches its stripe.
@@ -77,41 +76,42 @@ pub(super) struct Wanted<'m, 'k, K, V, Q: ?Sized> {
 }
 
 impl<'m, K: Borrow<Q>, V, Q: Eq + ?Sized> Wanted<'m, '_, K, V, Q> {
-    /// Locks a key that is not in use, with one visit to its stripe. Otherwise, pins its entry.
+    /// Pins the key's entry, and [arrives](super::entry::Entry::arrive) there in the same step.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn lock_fast(&self, access: Access) -> Result<Hold<'m, K, V>, Claim<'m, K, V>> {
-        self.enter(
-            access,
-            #[inline(always)]
-            |id| self.stripe.table.lock_fast(id.lock(), access),
-        )
+    pub(super) fn arrive(
+        &self,
+        access: Access,
+        may_wait: bool,
+    ) -> Result<Hold<'m, K, V>, Claim<'m, K, V>> {
+        let mut entries = self.stripe.entries.lock();
+        let (entry, counters) = entries.pin(self.hash, self.key, self.own);
+        let id = entry.id;
+        let arrival = entry.arrive(access, may_wait, counters, &self.stripe.table);
+        drop(entries);
+        let lock = match arrival {
+            Arrival::Holds(loan) => {
+                let stripe = Some(StripeRef::Borrowed(self.stripe));
+                return Ok(Hold {
+                    stripe,
+                    id,
+                    access,
+                    loan,
+                });
+            }
+            Arrival::Waits(lock) => Some(lock),
+            Arrival::Refused => None,
+        };
+        let mut claim = Claim::new(self.stripe, id, access);
+        claim.lock = lock;
+        Err(claim)
     }
 
     pub(super) fn pin(&self, access: Access) -> Claim<'m, K, V> {
-        match self.enter(access, |_| None) {
-            Ok(_) => unreachable!("it has not asked for the lock"),
-            Err(claim) => claim,
-        }
-    }
-
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn enter(
-        &self,
-        access: Access,
-        lock: impl FnOnce(Id) -> Option<Held>,
-    ) -> Result<Hold<'m, K, V>, Claim<'m, K, V>> {
-        let (id, entered) =
-            (self.stripe.entries.lock()).enter(self.hash, self.key, self.own, access, lock);
-        match entered {
-            Entered::Locked(held, loan) => Ok(Hold {
-                stripe: Some(StripeRef::Borrowed(self.stripe)),
-                id,
-                access,
-                held,
-                loan,
-            }),
-            Entered::Pinned => Err(Claim::new(self.stripe, id, access)),
-        }
+        let id = (self.stripe.entries.lock())
+            .pin(self.hash, self.key, self.own)
+            .0
+            .id;
+        Claim::new(self.stripe, id, access)
     }
 }
 
@@ -121,6 +121,8 @@ pub(super) struct Claim<'m, K, V> {
     stripe: Option<StripeRef<'m, K, V>>,
     pub(super) id: Id,
     pub(super) access: Access,
+    /// The plain lock to get, once the entry counts the claim as a waiter.
+    lock: Option<Number>,
     place: Place,
 }
 
@@ -132,6 +134,7 @@ impl<'m, K, V> Claim<'m, K, V> {
             stripe: None,
             id: Id::default(),
             access: Access::Read,
+            lock: None,
             place: Place::default(),
         }
     }
@@ -143,12 +146,13 @@ impl<'m, K, V> Claim<'m, K, V> {
             stripe: Some(StripeRef::Borrowed(stripe)),
             id,
             access,
+            lock: None,
             place: Place::default(),
         }
     }
 
-    pub(super) fn is_queued(&self) -> bool {
-        self.place.is_queued()
+    pub(super) fn is_waiting(&self) -> bool {
+        self.lock.is_some()
     }
 
     pub(super) fn into_owned(mut self) -> Claim<'static, K, V> {
@@ -156,55 +160,70 @@ impl<'m, K, V> Claim<'m, K, V> {
             stripe: self.stripe.take().map(StripeRef::into_owned),
             id: self.id,
             access: self.access,
+            lock: self.lock,
             place: mem::take(&mut self.place),
         }
     }
 
-    /// Locks the key if that needs no wait. The claim is not queued.
-    pub(super) fn try_lock(&mut self) -> Option<Hold<'m, K, V>> {
-        let table = &self.stripe.as_ref()?.table;
-        let held = table.try_lock(self.id.lock(), self.access)?;
-        self.hold(held)
+    /// Locks the key. If that needs a wait, the task of `context` waits; without one, the caller
+    /// has to drop the claim.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn poll(&mut self, context: Option<&Context<'_>>) -> Poll<Hold<'m, K, V>> {
+        let (Some(stripe), Some(lock)) = (self.stripe.as_deref(), self.lock) else {
+            return self.arrive(context);
+        };
+        let (table, place) = (&stripe.table, &mut self.place);
+        let held = ready!(match context {
+            Some(context) if place.is_queued() => table.poll_queued(place, context),
+            Some(context) => table.join(lock.key(), self.access, place, context),
+            None if place.is_queued() => {
+                table.poll_queued(place, &Context::from_waker(Waker::noop()))
+            }
+            None => (table.try_lock(lock.key(), self.access)).map_or(Poll::Pending, Poll::Ready),
+        });
+        let loan = stripe.admit(self.id, self.access, held);
+        Poll::Ready(self.hold(loan))
     }
 
-    /// Locks the key, or waits for it.
-    #[inline]
-    pub(super) fn poll(&mut self, context: &Context<'_>) -> Poll<Hold<'m, K, V>> {
-        let Some(Stripe { table, .. }) = self.stripe.as_deref() else {
+    #[inline(never)]
+    fn arrive(&mut self, context: Option<&Context<'_>>) -> Poll<Hold<'m, K, V>> {
+        let Some(stripe) = self.stripe.as_deref() else {
             return Poll::Pending;
         };
-        let held = ready!(table.poll(self.id.lock(), self.access, &mut self.place, context));
-        self.hold(held).map_or(Poll::Pending, Poll::Ready)
+        let mut entries = stripe.entries.lock();
+        let (entry, counters) = entries.get(self.id);
+        let arrival = entry.arrive(self.access, context.is_some(), counters, &stripe.table);
+        drop(entries);
+        match arrival {
+            Arrival::Holds(loan) => Poll::Ready(self.hold(loan)),
+            Arrival::Waits(lock) => {
+                self.lock = Some(lock);
+                self.poll(context)
+            }
+            Arrival::Refused => context.map_or(Poll::Pending, retry_when_full),
+        }
     }
 
-    /// Like the first [`poll`](Self::poll), for a key that was in use a moment ago.
     #[inline]
-    pub(super) fn join(&mut self, context: &Context<'_>) -> Poll<Hold<'m, K, V>> {
-        let Some(Stripe { table, .. }) = self.stripe.as_deref() else {
-            return Poll::Pending;
-        };
-        let held = ready!(table.join(self.id.lock(), self.access, &mut self.place, context));
-        self.hold(held).map_or(Poll::Pending, Poll::Ready)
-    }
-
-    #[inline]
-    fn hold(&mut self, held: Held) -> Option<Hold<'m, K, V>> {
-        let stripe = self.stripe.take()?;
-        let loan = stripe.entries.lock().lend(self.id, self.access);
-        Some(Hold {
-            stripe: Some(stripe),
+    fn hold(&mut self, loan: Loan<V>) -> Hold<'m, K, V> {
+        self.lock = None;
+        Hold {
+            stripe: self.stripe.take(),
             id: self.id,
             access: self.access,
-            held,
             loan,
-        })
+        }
     }
 
     #[inline(never)]
     fn give_up(&mut self) {
         if let Some(stripe) = &self.stripe {
             // Both a waker and the drop of the key may panic. The other step is taken all the same.
-            let _idle = stripe.entries.lock().unpin(self.id, None);
+            let _idle = stripe.entries.lock().unpin(self.id, |(entry, _)| {
+                if self.is_waiting() {
+                    entry.cancel();
+                }
+            });
             stripe.table.leave(mem::take(&mut self.place));
         }
     }
@@ -225,7 +244,6 @@ pub(super) struct Hold<'m, K, V> {
     stripe: Option<StripeRef<'m, K, V>>,
     pub(super) id: Id,
     access: Access,
-    held: Held,
     loan: Loan<V>,
 }
 
@@ -259,11 +277,22 @@ impl<K, V> Hold<'_, K, V> {
     /// The caller is the writer.
     pub(super) fn downgrade(&mut self) {
         debug_assert_eq!(self.access, Access::Write);
-        if let Some(stripe) = &self.stripe {
-            let value = mem::take(&mut self.loan.value).into_own();
-            self.loan.value = stripe.entries.lock().downgrade(self.id, value);
-            self.access = Access::Read;
-            stripe.table.downgrade(self.id.lock(), &mut self.held);
+        let Some(stripe) = &self.stripe else { return };
+        let value = self.loan.value.take().into_own();
+        let mut entries = stripe.entries.lock();
+        let (entry, counters) = entries.get(self.id);
+        let downgraded = entry.downgrade(value, counters);
+        drop(entries);
+        self.access = Access::Read;
+        match downgraded {
+            Ok(value) => self.loan.value = value,
+            Err(Plain { lock, held }) => {
+                // It has to be a holder again even if a waker panics.
+                let mut held = guard(held, |held| {
+                    self.loan.value = stripe.admit(self.id, Access::Read, held).value;
+                });
+                stripe.table.downgrade(lock.key(), &mut held);
+            }
         }
     }
 
@@ -272,10 +301,9 @@ impl<K, V> Hold<'_, K, V> {
             stripe: self.stripe.take().map(StripeRef::into_owned),
             id: self.id,
             access: self.access,
-            held: self.held,
             loan: Loan {
                 token: self.loan.token,
-                value: mem::take(&mut self.loan.value),
+                value: self.loan.value.take(),
             },
         }
     }
@@ -287,17 +315,23 @@ impl<K, V> Drop for Hold<'_, K, V> {
         let Some(stripe) = self.stripe.as_deref() else {
             return;
         };
-        // The drop of a key may panic, so it comes last.
-        let _idle = match &mut self.loan.value {
-            Value::Own(value) => {
-                let written = (self.access == Access::Write).then_some(value);
-                stripe.entries.lock().unpin(self.id, written)
-            }
-            shared => {
-                drop(mem::take(shared));
+        let written = match &mut self.loan.value {
+            Value::Own(value) => (self.access == Access::Write).then_some(value),
+            shared @ Value::Shared(_) => {
+                drop(shared.take());
                 None
             }
         };
-        stripe.table.unlock(self.id.lock(), self.held);
+        // The drop of a key may panic, so it comes last.
+        let (stand_in, _idle) = (stripe.entries.lock())
+            .unpin(self.id, |(entry, counters)| entry.leave(written, counters));
+        if let Some(stand_in) = stand_in {
+            unlock(&stripe.table, stand_in);
+        }
     }
+}
+
+#[inline(never)]
+fn unlock(table: &Table, Plain { lock, held }: Plain) {
+    table.unlock(lock.key(), held);
 }

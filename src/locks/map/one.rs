@@ -68,15 +68,10 @@ impl<'m, K: Borrow<Q>, V, Q: Eq + ?Sized, const WRITES: bool> Lock<'m, '_, K, V,
     #[inline]
     #[must_use = "dropping the guard releases the lock"]
     pub fn try_now(mut self) -> Option<Guard<'m, K, V, WRITES>> {
-        let hold = match self.wanted.take() {
-            Some(wanted) => match wanted.lock_fast(Self::ACCESS) {
-                Ok(hold) => hold,
-                Err(mut claim) => claim.try_lock()?,
-            },
-            None if self.claim.is_queued() => return self.wait_timeout(Duration::ZERO),
-            None => self.claim.try_lock()?,
-        };
-        Some(Guard { hold })
+        match self.poll_key(None) {
+            Poll::Ready(hold) => Some(Guard { hold }),
+            Poll::Pending => None,
+        }
     }
 
     /// Blocks the thread until the key is locked; see [`Lock::wait`](crate::locks::Lock::wait).
@@ -98,25 +93,22 @@ impl<'m, K: Borrow<Q>, V, Q: Eq + ?Sized, const WRITES: bool> Lock<'m, '_, K, V,
     #[inline]
     fn wait_for(&mut self, timeout: Duration) -> Option<Guard<'m, K, V, WRITES>> {
         // The waker of a thread takes an allocation.
-        let hold = match self.poll_key(&Context::from_waker(Waker::noop())) {
+        let hold = match self.poll_key(Some(&Context::from_waker(Waker::noop()))) {
             Poll::Ready(hold) => hold,
-            Poll::Pending => block(timeout, |context| self.claim.poll(context))?,
+            Poll::Pending => block(timeout, |context| self.claim.poll(Some(context)))?,
         };
         Some(Guard { hold })
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn poll_key(&mut self, context: &Context<'_>) -> Poll<Hold<'m, K, V>> {
-        let Some(wanted) = self.wanted.take() else {
-            return self.claim.poll(context);
-        };
-        match wanted.lock_fast(Self::ACCESS) {
-            Ok(hold) => Poll::Ready(hold),
-            Err(claim) => {
-                self.claim = claim;
-                self.claim.join(context)
+    fn poll_key(&mut self, context: Option<&Context<'_>>) -> Poll<Hold<'m, K, V>> {
+        if let Some(wanted) = self.wanted.take() {
+            match wanted.arrive(Self::ACCESS, context.is_some()) {
+                Ok(hold) => return Poll::Ready(hold),
+                Err(claim) => self.claim = claim,
             }
         }
+        self.claim.poll(context)
     }
 }
 
@@ -130,7 +122,7 @@ impl<'m, K: Borrow<Q>, V, Q: Eq + ?Sized, const WRITES: bool> Future
         cooperate(
             context,
             #[inline(always)]
-            |context| self.poll_key(context),
+            |context| self.poll_key(Some(context)),
         )
         .map(|hold| Guard { hold })
     }
@@ -140,7 +132,7 @@ impl<K, V, Q: ?Sized, const WRITES: bool> fmt::Debug for Lock<'_, '_, K, V, Q, W
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Lock")
             .field("access", &Self::ACCESS)
-            .field("waiting", &self.claim.is_queued())
+            .field("waiting", &self.claim.is_waiting())
             .finish_non_exhaustive()
     }
 }
