@@ -257,7 +257,7 @@ fn the_cells_of_a_shard_are_on_all_lists_of_a_slot() {
     for shards in [1, 2, 4, 8, 16] {
         let wheel = Wheel::new(shards, Tick::ZERO);
         for shard in &wheel.shards {
-            let is_its = |cell: &u32| std::ptr::eq(wheel.shard(*cell), &raw const **shard);
+            let is_its = |cell: &u32| std::ptr::eq(wheel.shard(*cell).unwrap(), &raw const **shard);
             let mut counts = [0; LISTS_PER_SLOT];
             for cell in (0..4_096).filter(is_its) {
                 counts[shard.list_index(cell)] += 1;
