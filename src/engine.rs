@@ -80,7 +80,7 @@ pub(crate) use self::lease::{Interventions, KeyWatch, RaiseFailure, ReleaseFailu
 #[cfg(feature = "histograms")]
 pub(crate) use self::observe::metrics;
 use self::observe::{Observers, Scan};
-pub(crate) use self::queued::{Joined, Placed, Turn};
+pub(crate) use self::queued::{Joined, NewWaiter, is_counted_reader};
 use self::queued::{QueueHandler, QueuedKeys, RequestHandler};
 use self::registry::Registry;
 use self::seam::{Seam, Shards};
@@ -239,9 +239,9 @@ impl<L: Layout> Engine<L> {
             coordinates: options.coordinates,
             begins_slowly: options.coordinates || base.detector.goes_by_age(),
             origin: identity::origin(base.time.is_simulated()),
+            queues: QueuedKeys::new(&base, options.max_waiters_per_key, options.max_waiters),
             base,
             alarms: Alarms::default(),
-            queues: QueuedKeys::new(options.max_waiters_per_key, options.max_waiters),
             sessions: Sessions::new(),
             session_hooks: HookSlot::new(),
             transactions: Transactions::new(),

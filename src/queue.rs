@@ -2,8 +2,7 @@
 //!
 //! A key's *queue* holds the state of the key that the table cannot hold:
 //!
-//! - the acquisitions that wait for the key ([`Waiter`]), and behind them the light ones
-//!   ([`Line`]);
+//! - the acquisitions that wait for the key ([`Waiter`]);
 //! - leases in a session or with options, once the queue has taken them over from the table; those
 //!   with several entries; and those beyond the table's limit for one key ([`Holder`]);
 //! - plain leases that were handed to a waiter, or are among many sharers ([`Light`]), some of them
@@ -45,43 +44,40 @@ mod entries;
 mod holders;
 mod lanes;
 mod light;
+mod map;
 mod ranges;
 mod request;
 mod session_slots;
 mod session_state;
 mod signal;
-mod tickets;
 mod transaction;
 mod wait_list;
 mod waiter;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::{LazyLock, Weak};
 use std::task::Waker;
 
 use crossbeam_utils::CachePadded;
-use foldhash::fast::RandomState;
 
 pub(crate) use self::entries::{AutoRenewal, Entry};
 pub(crate) use self::holders::{
     GuardedEntries, Holder, Holders, Lead, LeaveOutcome, Numbered, Numbering, delayed,
 };
 pub(crate) use self::lanes::{Contention, Lanes, OpenLanes, Seat, Sharing};
-pub(crate) use self::light::Light;
+pub(crate) use self::light::{Light, Readers};
+use self::map::QueueMap;
 pub(crate) use self::ranges::{IntervalIndex, LockName, RangeAsk, RangeLock, RangeTable};
 pub(crate) use self::request::{Acquired, LeaseOptions, Order, PlainRequest, WaitPolicy};
 pub(crate) use self::session_state::SessionCore;
 pub(crate) use self::signal::Signal;
-use self::tickets::Line;
-pub(crate) use self::tickets::{LightRequest, Ticket, TicketState, Tickets};
 pub(crate) use self::transaction::{
     Age, HolderCache, Phase, Published, Rank, Standing, Steps, TransactionCore, Undone, Work,
 };
 pub(crate) use self::wait_list::RankQuery;
-use self::wait_list::{Class, WaitList};
+use self::wait_list::WaitList;
 pub(crate) use self::waiter::{Entered, Waiter};
 use crate::error::AcquireError;
-use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicU64, AtomicUsize, MODELLED, Mutex, MutexGuard, Ordering};
 use crate::table::{BY_TOKEN, Contents, InSession, Pin, table_can_hold};
 use crate::types::{Key, Loss, Mode, OwnerId, Tick, Token};
@@ -171,6 +167,17 @@ impl Request {
         self.work.as_ref().is_some_and(|work| work.is_in_space)
     }
 
+    /// Whether it asks for a new plain lease that is no permit, at the end of the queue. Such a
+    /// request may take the short paths.
+    #[inline]
+    pub(crate) fn is_plain(&self) -> bool {
+        self.fits_table()
+            && !matches!(self.mode, Mode::Permit { .. })
+            && !self.reentrant
+            && self.upgrade.is_none()
+            && (self.work.as_ref()).is_none_or(|work| work.position.is_none())
+    }
+
     /// Whether the table can hold such a lease as a plain one.
     #[inline]
     pub(crate) fn fits_table(&self) -> bool {
@@ -234,8 +241,9 @@ pub(crate) struct KeyQueue {
     /// Its only lease belongs to that set, and has that token (`engine/session/deferred/sets.rs`).
     pub(crate) set: Option<(InSession, Token)>,
     waiters: WaitList,
-    /// The light waiters. They come after all others.
-    pub(crate) line: Line,
+    /// The waiters from this number on may be of sets that have no session yet.
+    new_sets: Option<u64>,
+    pub(crate) readers: Readers,
     /// The holders that wait for a stronger mode, in order. They come before all other waiters.
     upgraders: WaitList,
     /// The lease of one of many upgraders has ended, so all of them are tried when the queue is
@@ -269,6 +277,18 @@ impl KeyQueue {
             && self.lanes.is_none()
     }
 
+    /// Prepares an empty queue for another key.
+    fn reset(&mut self) {
+        debug_assert!(self.is_empty() && self.timer.is_none() && self.set.is_none());
+        debug_assert!(self.readers.is_empty(), "their lease would be here");
+        self.wants = None;
+        self.slot_ticket = None;
+        self.retry = None;
+        self.last = None;
+        self.new_sets = None;
+        self.waiters.trim();
+    }
+
     /// Closes the key's lanes, if it has any, and takes over their leases.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn close_lanes(&mut self, key: Key) {
@@ -292,12 +312,23 @@ impl KeyQueue {
         self.waiters.first()
     }
 
-    /// All waiters that are not light, in order.
+    /// All waiters, in order.
     pub(crate) fn waiters(&self) -> impl Iterator<Item = &Arc<Waiter>> {
         self.upgraders.iter().chain(self.waiters.iter())
     }
 
-    /// Appends all waiters that are not light, in order.
+    /// The waiters that have joined since the first set without a session did.
+    pub(crate) fn take_new_sets(&mut self) -> Vec<Arc<Waiter>> {
+        let first = self.new_sets.take();
+        first.map_or(vec![], |first| self.waiters.copy_from(first))
+    }
+
+    /// Prepares the queries by class and by rank, which would scan a long list.
+    pub(crate) fn index_waiters(&mut self) {
+        self.waiters.index();
+    }
+
+    /// Appends all waiters, in order.
     pub(crate) fn copy_waiters(&self, all: &mut Vec<Arc<Waiter>>) {
         self.upgraders.copy_to(all);
         self.waiters.copy_to(all);
@@ -404,11 +435,11 @@ impl KeyQueue {
     /// Whether there is a waiter that comes before a new acquisition.
     #[inline]
     pub(crate) fn has_waiters(&self) -> bool {
-        !self.line.is_empty() || !self.upgraders.is_empty() || !self.waiters.is_empty()
+        !self.upgraders.is_empty() || !self.waiters.is_empty()
     }
 
     pub(crate) fn waiter_count(&self) -> usize {
-        self.upgraders.len() + self.waiters.len() + self.line.len()
+        self.upgraders.len() + self.waiters.len()
     }
 
     #[inline]
@@ -427,13 +458,10 @@ impl KeyQueue {
             && self.watches.is_empty()
     }
 
-    /// The mode of the first waiter, light or not, that is no upgrader.
+    /// The mode of the first waiter that is no upgrader.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn first_mode(&self, tickets: &Tickets) -> Option<Mode> {
-        match self.head() {
-            Some(head) => Some(head.request.mode),
-            None => Some(tickets.first(&self.line)?.request.mode),
-        }
+    pub(crate) fn first_mode(&self) -> Option<Mode> {
+        self.head().map(|head| head.request.mode)
     }
 
     /// Whether the queue has nothing to do at that tick but to grant its key in order.
@@ -451,7 +479,7 @@ impl KeyQueue {
     /// Whether a new request in that mode has to wait at that tick, even if the queue is served.
     #[inline]
     pub(crate) fn is_closed_to(&self, mode: Mode, tick: Tick) -> bool {
-        let first = self.head().map_or(mode, |head| head.request.mode);
+        let first = self.first_mode().unwrap_or(mode);
         !self.has_upgraders() && self.holders.lights().blocks(first, tick)
     }
 
@@ -611,13 +639,10 @@ impl KeyQueue {
 /// The queues that share a lock.
 #[derive(Debug, Default)]
 pub(crate) struct Stripe {
-    pub(crate) queues: HashMap<Key, Box<KeyQueue>, RandomState>,
-    pub(crate) tickets: Tickets,
+    pub(crate) queues: QueueMap,
     /// The first waiters of some of these queues may wait for the authority or for tokens.
     pub(crate) wants_authority: bool,
     closed: bool,
-    /// An emptied queue, for the next key that needs one. Its lists keep their memory.
-    spare: Option<Box<KeyQueue>>,
 }
 
 impl Stripe {
@@ -645,30 +670,19 @@ impl Stripe {
     /// The key's queue, for a caller that handles lanes too.
     #[inline]
     pub(crate) fn get_open(&mut self, key: Key) -> Option<&mut KeyQueue> {
-        self.queues.get_mut(&key).map(|queue| &mut **queue)
+        self.queues.get(key)
     }
 
     /// The key's queue with its light leases, or a new one.
     pub(crate) fn get_or_insert(&mut self, key: Key) -> &mut KeyQueue {
-        let spare = &mut self.spare;
-        let queue = self.queues.entry(key);
-        let queue = queue.or_insert_with(|| spare.take().unwrap_or_default());
+        let queue = self.queues.get_or_insert(key);
         queue.close_lanes(key);
         queue
     }
 
     /// Drops the queue of a key, which is empty.
     pub(crate) fn remove(&mut self, key: Key) {
-        let Some(mut queue) = self.queues.remove(&key) else {
-            return;
-        };
-        debug_assert!(queue.is_empty() && queue.timer.is_none() && queue.set.is_none());
-        queue.wants = None;
-        queue.slot_ticket = None;
-        queue.retry = None;
-        queue.last = None;
-        self.spare = Some(queue);
-        shrink(&mut self.queues);
+        self.queues.remove(key);
     }
 }
 
@@ -678,45 +692,49 @@ pub(crate) struct Queues {
     /// Allocated for the first queue, so that a table without contention stays small.
     stripes: LazyLock<Box<[CachePadded<Mutex<Stripe>>; STRIPES]>>,
     pub(crate) lanes: Arc<Lanes>,
+    /// Each wait writes them, so they share no cache line with the fields that others read.
+    counts: CachePadded<Counts>,
+    /// A timeless engine has none. It neither counts its waiters nor numbers them across keys, so
+    /// those of different stripes write to no common word.
+    limits: Option<WaitLimits>,
+}
+
+#[derive(Debug)]
+struct Counts {
     /// The number of the next waiter. One count for all keys, so numbers give the order of arrival
     /// across keys.
     next_number: AtomicU64,
     waiting: AtomicUsize,
-    max_per_key: usize,
-    max: usize,
+}
+
+/// The highest numbers of waiters.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WaitLimits {
+    pub(crate) per_key: usize,
+    pub(crate) in_all: usize,
 }
 
 /// The number of the first waiter. Lower ones are for waiters that have come with their shard.
 pub(crate) const FIRST_NUMBER: u64 = 1 << 63;
 
 impl Queues {
-    pub(crate) fn new(max_per_key: usize, max: usize) -> Self {
+    pub(crate) fn new(limits: Option<WaitLimits>) -> Self {
         Self {
             stripes: LazyLock::new(|| Box::new(std::array::from_fn(|_| CachePadded::default()))),
             lanes: Lanes::new(),
-            next_number: AtomicU64::new(FIRST_NUMBER),
-            waiting: AtomicUsize::new(0),
-            max_per_key,
-            max,
+            counts: CachePadded::new(Counts {
+                next_number: AtomicU64::new(FIRST_NUMBER),
+                waiting: AtomicUsize::new(0),
+            }),
+            limits,
         }
     }
 
     /// Locks the stripe of a key's queue.
     #[inline]
     pub(crate) fn lock(&self, hash: u64) -> MutexGuard<'_, Stripe> {
-        self.stripes[Self::stripe_of(hash) as usize].lock()
-    }
-
-    /// By the high bits of the hash: the low bits choose the key's bucket.
-    #[inline]
-    pub(crate) fn stripe_of(hash: u64) -> u32 {
-        (hash >> 58) as u32 % STRIPES as u32
-    }
-
-    /// Locks the stripe of a light waiter.
-    #[inline]
-    pub(crate) fn lock_for(&self, ticket: Ticket) -> MutexGuard<'_, Stripe> {
-        self.stripes[ticket.stripe as usize % STRIPES].lock()
+        // By the high bits of the hash: the low bits choose the key's bucket.
+        self.stripes[(hash >> 58) as usize % STRIPES].lock()
     }
 
     /// All stripes. Lock only one at a time.
@@ -726,13 +744,13 @@ impl Queues {
 
     /// The number of waiters.
     pub(crate) fn waiting(&self) -> usize {
-        self.waiting.load(Ordering::Relaxed)
+        self.counts.waiting.load(Ordering::Relaxed)
     }
 
     /// The next number in the order of arrival.
     #[inline]
     pub(crate) fn take_number(&self) -> u64 {
-        self.next_number.fetch_add(1, Ordering::Relaxed)
+        self.counts.next_number.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Counts a waiter, and gives it its number: a new one, or the one that its transaction had.
@@ -747,64 +765,61 @@ impl Queues {
         Ok(())
     }
 
-    /// Counts a light waiter of that queue, and returns its number. `None` if there are too many.
-    #[inline]
-    pub(crate) fn admit_light(&self, queue: &KeyQueue) -> Option<u64> {
-        self.count(queue.waiters.len() + queue.line.len()).ok()?;
-        Some(self.take_number())
-    }
-
     /// Fails with the limit that one more waiter would exceed.
     #[inline]
     fn count(&self, of_key: usize) -> Result<(), usize> {
-        if of_key >= self.max_per_key {
-            return Err(self.max_per_key);
+        let Some(WaitLimits { per_key, in_all }) = self.limits else {
+            return Ok(());
+        };
+        if of_key >= per_key {
+            return Err(per_key);
         }
-        let counted = self
-            .waiting
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |waiting| {
-                (waiting < self.max).then_some(waiting + 1)
-            });
-        counted.map(drop).map_err(|_| self.max)
-    }
-
-    /// Puts `waiter` in the place of the queue's first light waiter, with its number and its waker.
-    pub(crate) fn replace_light(
-        &self,
-        queue: &mut KeyQueue,
-        tickets: &mut Tickets,
-        waiter: Arc<Waiter>,
-    ) {
-        debug_assert!(!queue.line.is_empty(), "there is a light waiter");
-        let number = tickets.first(&queue.line).and_then(|light| light.number);
-        let number = number.unwrap_or_else(|| {
-            self.waiting.fetch_add(1, Ordering::Relaxed);
-            self.take_number()
-        });
-        waiter.number.store(number, Ordering::Relaxed);
-        let inflated = TicketState::Inflated(Arc::clone(&waiter));
-        waiter.set_first_waker(tickets.pop(&mut queue.line, inflated));
-        let class = Class::new(None, waiter.request.mode);
-        queue.waiters.insert(class, waiter);
-    }
-
-    /// Takes a light waiter out of its line, if it is still there. Returns whether it was the
-    /// first.
-    pub(crate) fn unlink(&self, stripe: &mut Stripe, ticket: Ticket) -> bool {
-        let waiter = stripe.tickets.get(ticket.slot);
-        if !matches!(waiter.state, TicketState::Waiting(_)) {
-            return false;
-        }
-        if waiter.number.is_some() {
-            self.uncount();
-        }
-        let queue = stripe.queues.get_mut(&waiter.request.plain.key);
-        queue.is_some_and(|queue| stripe.tickets.unlink(&mut queue.line, ticket.slot))
+        let counted =
+            self.counts
+                .waiting
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |waiting| {
+                    (waiting < in_all).then_some(waiting + 1)
+                });
+        counted.map(drop).map_err(|_| in_all)
     }
 
     #[inline]
     pub(crate) fn uncount(&self) {
-        self.waiting.fetch_sub(1, Ordering::Relaxed);
+        if self.limits.is_some() {
+            self.counts.waiting.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    /// The number of a new waiter at the end of that queue.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn last_number(&self, queue: &KeyQueue) -> u64 {
+        match self.limits {
+            Some(_) => self.take_number(),
+            None => queue.waiters.after_last(),
+        }
+    }
+
+    /// Adds the `new` waiter, whose request is [plain](Request::is_plain). False if there are too
+    /// many.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn push_plain(
+        &self,
+        queue: &mut KeyQueue,
+        new: impl FnOnce() -> Arc<Waiter>,
+    ) -> bool {
+        debug_assert!(queue.lanes.is_none(), "lanes would pass the waiter");
+        if self.count(queue.waiters.len()).is_err() {
+            return false;
+        }
+        let number = self.last_number(queue);
+        let waiter = new();
+        debug_assert!(waiter.request.is_plain());
+        waiter.number.store(number, Ordering::Relaxed);
+        if waiter.set.is_some() {
+            queue.new_sets.get_or_insert(number);
+        }
+        queue.waiters.push(waiter);
+        true
     }
 
     /// Adds a waiter, unless there are too many.
@@ -815,15 +830,16 @@ impl Queues {
         waiter: &Arc<Waiter>,
     ) -> Result<(), AcquireError> {
         debug_assert!(queue.lanes.is_none(), "lanes would pass the waiter");
-        debug_assert!(queue.line.is_empty(), "it would pass the light waiters");
         let request = &waiter.request;
-        self.admit(waiter, queue.waiters.len())?;
+        match self.limits {
+            Some(_) => self.admit(waiter, queue.waiters.len())?,
+            None => (waiter.number).store(self.last_number(queue), Ordering::Relaxed),
+        }
         if request.reentrant {
             let entry = (request.plain.owner, waiter.number());
             queue.reentrant.insert(entry);
         }
-        let class = Class::new(None, request.mode);
-        queue.waiters.insert(class, Arc::clone(waiter));
+        queue.waiters.insert(Arc::clone(waiter));
         Ok(())
     }
 
@@ -836,9 +852,12 @@ impl Queues {
     ) -> Result<(), AcquireError> {
         debug_assert!(queue.lanes.is_none(), "lanes would pass the waiter");
         self.admit(waiter, queue.waiters.len())?;
-        let held = queue.upgraded_by(&waiter.request).map(|holder| holder.mode);
-        let class = Class::new(held, waiter.request.mode);
-        queue.upgraders.insert(class, Arc::clone(waiter));
+        if let Some(held) = queue.upgraded_by(&waiter.request) {
+            let kind = held.mode.kind() as u32 + 1;
+            waiter.held_kind.store(kind, Ordering::Relaxed);
+        }
+        queue.upgraders.insert(Arc::clone(waiter));
+        queue.upgraders.index();
         Ok(())
     }
 
@@ -862,7 +881,7 @@ impl Queues {
     }
 
     /// Takes out the first waiter, which has its answer and is not reentrant.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn remove_head(&self, queue: &mut KeyQueue) {
         debug_assert!(queue.head().is_some(), "there is a first waiter");
         debug_assert!(!queue.has_reentrants(), "their index would go stale");
@@ -878,17 +897,11 @@ impl Queues {
         for stripe in self.stripes() {
             let stripe = &mut *stripe.lock();
             stripe.closed = true;
-            for (key, mut queue) in stripe.queues.drain().collect::<BTreeMap<_, _>>() {
+            for (key, mut queue) in stripe.queues.take_all() {
                 queue.close_lanes(key);
                 for waiter in queue.waiters() {
                     self.uncount();
                     waiter.answer_into(Err(AcquireError::Closed), &mut wakers);
-                }
-                while let Some(light) = stripe.tickets.first(&queue.line) {
-                    if light.number.is_some() {
-                        self.uncount();
-                    }
-                    wakers.push(stripe.tickets.pop(&mut queue.line, TicketState::Closed));
                 }
                 for holder in queue.holders.iter() {
                     for signal in holder.watches() {

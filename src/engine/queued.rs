@@ -19,9 +19,10 @@
 //! The files:
 //!
 //! - `enter.rs`, `leave.rs`: an acquisition is granted the key or joins the queue; a waiter leaves.
-//! - `light_waiters.rs`: a plain request joins the queue, is polled, or leaves.
+//! - `join.rs`: the short path by which a plain request joins the queue.
 //! - `short_paths.rs`: the release of a light lease, and the hand-over to plain requests.
 //! - `hot_key.rs`: the fast paths of a wait and of a hand-over, on a key whose queue stays.
+//! - `sets.rs`: the waiters and leases of `acquire_all` get their sessions.
 //! - `sharing.rs`: grants and releases in the lanes of a busy key, without the lock of its queue.
 //! - `admit.rs`: a queue grants its key, to a new acquisition or to its first waiter.
 //! - `hand_over.rs`: `serve`.
@@ -40,12 +41,13 @@ mod frozen;
 mod hand_over;
 mod holders;
 mod hot_key;
+mod join;
 mod leases;
 mod leave;
-mod light_waiters;
 mod observed;
 mod reassign;
 mod recorded;
+mod sets;
 mod sharing;
 mod short_paths;
 mod shortages;
@@ -56,14 +58,14 @@ mod watch;
 
 use std::task::Waker;
 
-pub(crate) use self::hot_key::Placed;
-pub(crate) use self::light_waiters::{Joined, Turn};
+pub(crate) use self::hot_key::is_counted_reader;
+pub(crate) use self::join::{Joined, NewWaiter};
 use super::observe::Change;
 use super::session::Sessions;
 use super::thread_state::ThreadState;
 use super::{Base, Engine};
 use crate::error::AcquireError;
-use crate::queue::{KeyQueue, Queues, Stripe, Tickets, Waiter};
+use crate::queue::{KeyQueue, Queues, Stripe, WaitLimits, Waiter};
 use crate::sync::MutexGuard;
 use crate::table::{Due, Layout, Marked};
 use crate::types::{Key, Timestamp};
@@ -73,8 +75,9 @@ use crate::types::{Key, Timestamp};
 pub(crate) struct QueuedKeys(Queues);
 
 impl QueuedKeys {
-    pub(super) fn new(max_waiters_per_key: usize, max_waiters: usize) -> Self {
-        Self(Queues::new(max_waiters_per_key, max_waiters))
+    pub(super) fn new(base: &Base<impl Layout>, per_key: usize, in_all: usize) -> Self {
+        let limits = WaitLimits { per_key, in_all };
+        Self(Queues::new((!base.time.is_timeless()).then_some(limits)))
     }
 
     /// The lane of a new thread.
@@ -101,7 +104,7 @@ impl QueuedKeys {
     /// Adds the keys with a queue that `is_selected` picks.
     pub(crate) fn keys(&self, is_selected: impl Fn(Key) -> bool, keys: &mut Vec<Key>) {
         for stripe in self.0.stripes() {
-            for &key in stripe.lock().queues.keys() {
+            for (key, _) in stripe.lock().queues.iter() {
                 if is_selected(key) {
                     keys.push(key);
                 }
@@ -151,8 +154,8 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
         Self { engine }
     }
 
-    /// Locks the key's queue within an operation, and [inflates](LockedKey::inflate) its light
-    /// waiters. `hash` is the table's hash of the key.
+    /// Locks the key's queue within an operation, and [opens](LockedKey::open_sets) its sets.
+    /// `hash` is the table's hash of the key.
     #[inline(never)]
     pub(super) fn lock<'a>(
         self,
@@ -164,11 +167,11 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
         'e: 'a,
     {
         let mut locked = self.lock_to_serve(thread, key, hash);
-        locked.inflate();
+        locked.open_sets();
         locked
     }
 
-    /// Locks the key's queue, and notes the key for its journal. Light waiters stay light, so the
+    /// Locks the key's queue, and notes the key for its journal. Its sets get no session, so the
     /// caller goes on with [`LockedKey::serve_any`].
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn lock_to_serve<'a>(
@@ -194,7 +197,7 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
         thread.named = self.engine.events().name_of(key).map(|name| (key, name));
     }
 
-    /// Locks the key's queue without a note for its journal. Light waiters stay light.
+    /// Locks the key's queue without a note for its journal. Its sets get no session.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn lock_unnoted<'a>(self, thread: &'a mut ThreadState, key: Key, hash: u64) -> LockedKey<'a, L>
     where
@@ -261,7 +264,8 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
             let mut stripe = engine.queues.0.lock(hash);
             let in_table = engine.table.all_live(thread, key, hash).0.len();
             stripe.get_light(key).map_or((in_table, 0), |queue| {
-                (in_table + queue.holders.len(), queue.waiter_count())
+                let holders = in_table + queue.holders.len() + queue.readers.further();
+                (holders, queue.waiter_count())
             })
         })
     }
@@ -289,7 +293,7 @@ pub(crate) struct LockedKey<'a, L: Layout> {
 impl<L: Layout> LockedKey<'_, L> {
     #[inline]
     fn has_queue(&self) -> bool {
-        self.stripe.queues.contains_key(&self.key)
+        self.stripe.queues.has(self.key)
     }
 
     /// The key's queue, with its light leases inflated.
@@ -318,19 +322,17 @@ impl<L: Layout> LockedKey<'_, L> {
         })
     }
 
-    /// The key's queue as it is, for a caller that handles lanes and light waiters too.
+    /// The key's queue as it is, for a caller that handles lanes too.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn queue_and_tickets(&mut self) -> Option<(LockedQueue<'_, L>, &mut Tickets)> {
-        let stripe = &mut *self.stripe;
-        let queued = LockedQueue {
-            queue: stripe.queues.get_mut(&self.key)?,
+    fn open_queue(&mut self) -> Option<LockedQueue<'_, L>> {
+        Some(LockedQueue {
+            queue: self.stripe.queues.get(self.key)?,
             base: self.base,
             queues: self.queues,
             thread: self.thread,
             key: self.key,
             hash: self.hash,
-        };
-        Some((queued, &mut stripe.tickets))
+        })
     }
 
     /// The key's queue, or a new one. The caller puts the mark, or drops the queue again with

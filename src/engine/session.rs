@@ -243,7 +243,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
             return;
         }
         if core.gathers() {
-            self.inflate_waiter(thread, &core);
+            self.enlist_waiter(thread, &core);
             let waiters = core.book.lock().waiters.clone();
             for waiter in waiters.iter().filter_map(Weak::upgrade) {
                 thread.wake_later(waiter.ask());
@@ -279,8 +279,8 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         self.engine.time.part(tick, core.ttl, 3).min(until)
     }
 
-    /// Brings the light waiter of an `acquire_all` into the book of its session.
-    fn inflate_waiter(self, thread: &mut ThreadState, core: &SessionCore) {
+    /// Brings the waiter of an `acquire_all` into the book of its session.
+    fn enlist_waiter(self, thread: &mut ThreadState, core: &SessionCore) {
         let awaited = core.book.lock().awaited;
         if let Some(key) = awaited {
             let hash = self.engine.table.hash(key);
@@ -292,7 +292,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
     /// over.
     fn wind_up(self, thread: &mut ThreadState, core: &Arc<SessionCore>) {
         if core.is_unfinished() {
-            self.inflate_waiter(thread, core);
+            self.enlist_waiter(thread, core);
         }
         let (mut held, mut waiters, mut watches) = {
             let mut book = core.book.lock();

@@ -10,20 +10,18 @@ use std::hash::Hash;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
 use crossbeam_utils::CachePadded;
 
 use crate::engine::block_on::block_on;
-use crate::engine::{Conflict, Engine, Joined, Placed, Turn};
+use crate::engine::{Conflict, Engine, Joined, NewWaiter, is_counted_reader};
 use crate::manager::Builder;
-use crate::queue::{
-    Acquired, Entered, LightRequest, PlainRequest, Request, Ticket, WaitPolicy, Waiter,
-};
+use crate::queue::{Acquired, Entered, PlainRequest, Request, WaitPolicy, Waiter};
 use crate::sync::Arc;
 use crate::sync::hint::unlikely;
-use crate::table::{Given, Handle, Name, Wide};
+use crate::table::{FIRST_ENTRY, Handle, Name, Wide};
 use crate::types::{HashSeed, Key, Mode, Tick, Timestamp, Token};
 
 /// The TTLs are below this many seconds, which is within the default limit.
@@ -147,17 +145,26 @@ impl Held {
     };
 }
 
-/// The place of a future in a queue. At most one of the two is set.
+/// The place of a future in a queue.
 #[derive(Default)]
-pub(super) struct Place {
-    ticket: Option<Ticket>,
-    waiter: Option<Arc<Waiter>>,
-}
+pub(super) struct Place(Option<Arc<Waiter>>);
 
 impl Place {
     #[inline]
     pub(super) fn is_queued(&self) -> bool {
-        self.ticket.is_some() || self.waiter.is_some()
+        self.0.is_some()
+    }
+
+    /// Makes the waiter for this place, and returns the queue's reference to it.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn fill(
+        &mut self,
+        (plain, mode): (&PlainRequest, Mode),
+        at: (u64, Timestamp),
+        waker: Option<Waker>,
+    ) -> Arc<Waiter> {
+        let waiter = Waiter::plain((plain, mode, WaitPolicy::default()), None, at, waker);
+        Arc::clone(self.0.get_or_insert(waiter))
     }
 }
 
@@ -196,16 +203,10 @@ impl Table {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn request(&self, key: Key, access: Access) -> LightRequest {
-        let plain = PlainRequest {
+    fn request(&self, key: Key) -> PlainRequest {
+        PlainRequest {
             ttl: self.ttl(),
             ..PlainRequest::timeless(key)
-        };
-        LightRequest {
-            plain,
-            mode: access.mode(),
-            waits: WaitPolicy::default(),
-            set: None,
         }
     }
 
@@ -255,16 +256,6 @@ impl Table {
         locked.unwrap_or(0)
     }
 
-    /// Asks the table, unless the key has a queue.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn ask_table(&self, request: &LightRequest) -> Result<Acquired, Conflict> {
-        let queues = self.engine.queues();
-        if queues.seems_queued(request.plain.key) {
-            return Err(Conflict::Queued);
-        }
-        queues.grant_plain(&request.plain, request.mode, Given::Pinned)
-    }
-
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn try_lock(&self, key: Key, access: Access) -> Option<Held> {
         self.lock_fast(key, access)
@@ -274,18 +265,18 @@ impl Table {
     #[inline(never)]
     fn try_slow(&self, key: Key, access: Access) -> Option<Held> {
         let queues = self.engine.queues();
-        let request = self.request(key, access);
-        let acquired = match self.ask_table(&request) {
+        let plain = self.request(key);
+        let mode = access.mode();
+        let acquired = match queues.ask_table(&plain, mode) {
             Ok(acquired) => acquired,
             Err(Conflict::Held) => return None,
-            Err(_) => match queues.join_light(&request, None, &mut None) {
+            Err(_) => match queues.join(&plain, mode, None) {
                 Some(Joined::Granted(acquired)) => acquired,
                 Some(Joined::Blocked) => return None,
-                None => self
-                    .engine
-                    .requests()
-                    .enter_now(&Request::in_mode(request.plain, request.mode))
-                    .ok()?,
+                None => {
+                    let request = Request::in_mode(plain, mode);
+                    self.engine.requests().enter_now(&request).ok()?
+                }
             },
         };
         Some(self.held(acquired))
@@ -318,19 +309,18 @@ impl Table {
         context: &Context<'_>,
     ) -> Poll<Held> {
         debug_assert!(!place.is_queued(), "a future has one place");
-        let request = self.request(key, access);
-        match self
-            .engine
-            .queues()
-            .join_fast::<true>(&request, context.waker())
-        {
-            Some(Placed::BesideReaders(Acquired { handle, token, .. })) => {
+        let asked = (&self.request(key), access.mode());
+        let joined = self.engine.queues().join_fast::<true>(
+            asked,
+            context.waker(),
+            #[inline(always)]
+            |at, waker| place.fill(asked, at, Some(waker)),
+        );
+        match joined {
+            Some(Joined::Granted(Acquired { handle, token, .. })) => {
                 Poll::Ready(Held { handle, token })
             }
-            Some(Placed::InLine(ticket)) => {
-                place.ticket = Some(ticket);
-                Poll::Pending
-            }
+            Some(Joined::Blocked) => Poll::Pending,
             None => self.join_any(key, access, place, context),
         }
     }
@@ -344,34 +334,32 @@ impl Table {
         context: &Context<'_>,
     ) -> Poll<Held> {
         let queues = self.engine.queues();
-        let request = self.request(key, access);
+        let plain = &self.request(key);
+        let mode = access.mode();
         // The second round is for a key that was released during the first.
         for _ in 0..2 {
-            if let Ok(acquired) = self.ask_table(&request) {
+            if let Ok(acquired) = queues.ask_table(plain, mode) {
                 return Poll::Ready(self.held(acquired));
             }
-            match queues.join_light(&request, Some(context.waker()), &mut place.ticket) {
+            let mut waker = Some(context.waker().clone());
+            let new: NewWaiter<'_> =
+                &mut |hash, now| place.fill((plain, mode), (hash, now), waker.take());
+            match queues.join(plain, mode, Some(new)) {
                 Some(Joined::Granted(acquired)) => return Poll::Ready(self.held(acquired)),
                 Some(Joined::Blocked) => return Poll::Pending,
                 None => {}
             }
         }
-        self.join_slow(&request, place, context)
+        self.join_slow(&Request::in_mode(*plain, mode), place, context)
     }
 
     #[cold]
     #[inline(never)]
-    fn join_slow(
-        &self,
-        light: &LightRequest,
-        place: &mut Place,
-        context: &Context<'_>,
-    ) -> Poll<Held> {
-        let request = Request::in_mode(light.plain, light.mode);
-        match self.engine.requests().enter(&request, true) {
+    fn join_slow(&self, request: &Request, place: &mut Place, context: &Context<'_>) -> Poll<Held> {
+        match self.engine.requests().enter(request, true) {
             Ok(Entered::Granted(acquired)) => Poll::Ready(self.held(acquired)),
             Ok(Entered::Waiting(waiter)) => {
-                place.waiter = Some(waiter);
+                place.0 = Some(waiter);
                 self.poll_slow(place, context)
             }
             Err(_) => retry_when_full(context),
@@ -380,14 +368,12 @@ impl Table {
 
     #[inline(never)]
     pub(super) fn poll_queued(&self, place: &mut Place, context: &Context<'_>) -> Poll<Held> {
-        debug_assert!(
-            place.ticket.is_some() != place.waiter.is_some(),
-            "a future waits in one form"
-        );
-        if let Some(ticket) = place.ticket
-            && let Some(Acquired { handle, token, .. }) = self.engine.queues().take_granted(ticket)
+        if let Some(waiter) = &place.0
+            && let Some(Acquired { handle, token, .. }) = waiter.take_if(|_| true)
+            && let Some(waiter) = place.0.take()
         {
-            place.ticket = None;
+            waiter.recycle();
+            // A queue holds the lock of a waiter, so it is in no cell.
             return Poll::Ready(Held { handle, token });
         }
         self.poll_slow(place, context)
@@ -396,24 +382,11 @@ impl Table {
     #[cold]
     #[inline(never)]
     fn poll_slow(&self, place: &mut Place, context: &Context<'_>) -> Poll<Held> {
-        if let Some(ticket) = place.ticket {
-            match self.engine.queues().poll_ticket(ticket, context.waker()) {
-                Turn::Pending => return Poll::Pending,
-                Turn::Granted(Acquired { handle, token, .. }) => {
-                    place.ticket = None;
-                    return Poll::Ready(Held { handle, token });
-                }
-                Turn::Inflated(waiter) => {
-                    place.ticket = None;
-                    place.waiter = Some(waiter);
-                }
-            }
-        }
-        let Some(waiter) = &place.waiter else {
+        let Some(waiter) = &place.0 else {
             return Poll::Pending;
         };
         let answer = ready!(waiter.poll(context));
-        place.waiter = None;
+        place.0 = None;
         match answer {
             Ok(acquired) => Poll::Ready(self.held(acquired)),
             Err(_) => retry_when_full(context),
@@ -422,28 +395,43 @@ impl Table {
 
     /// Gives up that place. A lock that was granted meanwhile passes on.
     #[inline(never)]
-    pub(super) fn leave(&self, place: Place) {
-        if let Some(ticket) = place.ticket {
-            self.engine.queues().return_ticket(ticket);
-        }
-        if let Some(waiter) = place.waiter {
-            self.engine.queues().leave(&waiter);
+    pub(super) fn leave(&self, Place(waiter): Place) {
+        let Some(waiter) = waiter else {
+            return;
+        };
+        self.engine.queues().leave_queue(&waiter, None);
+        if let Some(acquired) = waiter.take_if(|_| true) {
+            self.unlock(waiter.key(), self.held(acquired));
         }
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn unlock(&self, key: Key, Held { handle, token }: Held) {
-        let is_released = if handle.queued_code().is_some() {
-            self.engine.queues().release_in_queue::<true>(key, token)
-        } else {
-            let released = self.engine.timeless(
-                #[inline(always)]
-                |mut table| table.release(handle, token).then_some(()),
-            );
-            released.is_some()
-        };
-        if !is_released {
+        if handle.queued_code().is_some() {
+            return self.unlock_queued(key, handle, token);
+        }
+        let released = self.engine.timeless(
+            #[inline(always)]
+            |mut table| table.release(handle, token).then_some(()),
+        );
+        if released.is_none() {
             self.unlock_slow(key, handle, token);
+        }
+    }
+
+    #[inline(never)]
+    fn unlock_queued(&self, key: Key, handle: Handle, token: Token) {
+        if is_counted_reader(handle) {
+            self.unlock_reader(key);
+        } else if !self.engine.queues().release_locking::<true>(key, token) {
+            self.unlock_slow(key, handle, token);
+        }
+    }
+
+    #[inline(never)]
+    fn unlock_reader(&self, key: Key) {
+        if let Some(lease) = self.engine.queues().leave_readers(key) {
+            self.unlock_queued(key, Handle::queued(Mode::Shared.code(), FIRST_ENTRY), lease);
         }
     }
 
@@ -474,7 +462,7 @@ impl Table {
         self.engine.make_room();
         if handle.queued_code().is_none()
             && self.engine.release_in_place(handle, token, Timestamp::ZERO)
-            || self.engine.queues().release_in_queue::<true>(key, token)
+            || self.engine.queues().release_in_queue(key, token)
         {
             return;
         }
@@ -483,6 +471,10 @@ impl Table {
     }
 
     pub(super) fn downgrade(&self, key: Key, held: &mut Held) {
+        // A counted reader has no lease of its own.
+        if is_counted_reader(held.handle) {
+            return;
+        }
         let name = Name {
             entry: held.handle.entry(),
             ..self.engine.name(key, held.token)

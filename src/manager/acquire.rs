@@ -12,10 +12,7 @@
 //! | state | a poll finds | next state |
 //! |---|---|---|
 //! | `New` | the key free, or an error | `Done` |
-//! | `New` | the key held | `Light` if the request is plain, or else `Waiting` |
-//! | `Light` | no answer | `Light` |
-//! | `Light` | a lease that is surely in force | `Done` |
-//! | `Light` | anything else | `Waiting`, within the same poll |
+//! | `New` | the key held | `Waiting` |
 //! | `Waiting` | no answer | `Waiting` |
 //! | `Waiting` | a lease in force, or an error | `Done` |
 //! | `Waiting` | a lease that is over | `New`, within the same poll |
@@ -37,11 +34,10 @@ use super::engine_ref::EngineRef;
 use super::remote::Wait;
 use super::{Lease, LockManager};
 use crate::engine::block_on::block_on;
-use crate::engine::{Conflict, Denied, Engine, Joined, Located, Placed, Turn};
+use crate::engine::{Denied, Engine, Joined, Located, NewWaiter};
 use crate::error::AcquireError;
 use crate::queue::{
-    Acquired, Entered, LeaseOptions, LightRequest, PlainRequest, Request, SessionCore, Ticket,
-    WaitPolicy, Waiter,
+    Acquired, Entered, LeaseOptions, PlainRequest, Request, SessionCore, WaitPolicy, Waiter,
 };
 use crate::snapshot::Holder;
 use crate::sync::Arc;
@@ -281,15 +277,13 @@ type Answer = Result<Acquired, AcquireError>;
 pub(super) enum State {
     New,
     Done,
-    /// A light waiter (`queue/tickets.rs`). It has no ticket only while it joins.
-    Light(Option<Ticket>),
     Waiting(Arc<Waiter>),
 }
 
 impl State {
     #[inline]
     fn waits(&self) -> bool {
-        matches!(self, Self::Light(_) | Self::Waiting(_))
+        matches!(self, Self::Waiting(_))
     }
 }
 
@@ -451,22 +445,10 @@ impl<'m> Acquire<'m> {
             }
             extras.pin_name(engine, self.plain.key);
         }
-        let is_plain = !self.reentrant && self.extras.is_none() && table_can_hold(mode);
-        match (&*self.session, &self.options) {
-            (Some(session), None) => {
-                if let Some(acquired) = engine.sessions().grant(session, &self.plain, mode) {
-                    return Ok(Entered::Granted(acquired));
-                }
-            }
-            (None, None) if may_wait && is_plain => {
-                return engine
-                    .requests()
-                    .enter_plain(&self.plain, mode, || Request {
-                        waits: self.waits,
-                        ..Request::in_mode(self.plain, mode)
-                    });
-            }
-            _ => {}
+        if let (Some(session), None) = (&*self.session, &self.options)
+            && let Some(acquired) = engine.sessions().grant(session, &self.plain, mode)
+        {
+            return Ok(Entered::Granted(acquired));
         }
         let mut plain;
         let request = if let Some(Extras::Request(request)) = self.extras.as_deref_mut() {
@@ -838,10 +820,8 @@ impl<'m> Acquire<'m> {
             return None;
         }
         let engine = self.engine.get();
-        match &*self.state {
-            State::Light(Some(ticket)) if engine.queues().is_answered(*ticket) => return None,
-            State::Waiting(waiter) if waiter.is_answered() => return None,
-            _ => {}
+        if matches!(&*self.state, State::Waiting(waiter) if waiter.is_answered()) {
+            return None;
         }
         if self.is_coordinated()
             && let Some(found) = self.holder_elsewhere()
@@ -868,7 +848,7 @@ impl<'m> Acquire<'m> {
         if let State::New = *self.state
             && !self.is_coordinated()
             && !self.engine.is_closed()
-            && let Poll::Ready(answer) = self.begin_any(Waker::noop())
+            && let Poll::Ready(answer) = self.begin_slow()
         {
             return answer;
         }
@@ -878,26 +858,53 @@ impl<'m> Acquire<'m> {
         answer.unwrap_or(Err(AcquireError::TimedOut))
     }
 
-    /// Grants the lease or joins the queue. A light waiter has `waker` from the start.
+    /// Whether the request is plain, has not begun, and searches for no deadlock.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn begin(&mut self, waker: &Waker) -> Poll<Answer> {
-        debug_assert!(matches!(*self.state, State::New), "it has not begun");
-        if self.engine.is_closed() {
-            *self.state = State::Done;
-            return Poll::Ready(Err(AcquireError::Closed));
+    fn is_plain(&self) -> bool {
+        self.is_bare()
+            && !self.reentrant
+            && self.options.is_none()
+            && !matches!(self.mode, Mode::Permit { .. })
+            && !self.engine.get().detector.is_on()
+    }
+
+    /// Joins the queue of a hot key. The request is plain.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn join_fast(&mut self, waker: &Waker) -> bool {
+        let joined = self.engine.get().queues().join_fast::<false>(
+            (&self.plain, self.mode),
+            waker,
+            #[inline(always)]
+            |at, waker| {
+                let request = (&self.plain, self.mode, self.waits);
+                let waiter = Waiter::plain(request, None, at, Some(waker));
+                self.state = ManuallyDrop::new(State::Waiting(Arc::clone(&waiter)));
+                waiter
+            },
+        );
+        joined.is_some()
+    }
+
+    /// Grants a plain request, or joins any queue. `None` if the case is not simple.
+    #[inline(never)]
+    fn join(&mut self, waker: &Waker) -> Option<Joined> {
+        let queues = self.engine.get().queues();
+        let request = (&self.plain, self.mode, self.waits);
+        let joined = if let Ok(acquired) = queues.ask_table(&self.plain, self.mode) {
+            Joined::Granted(acquired)
+        } else {
+            let mut waker = Some(waker.clone());
+            let new: NewWaiter<'_> = &mut |hash, now| {
+                let waiter = Waiter::plain(request, None, (hash, now), waker.take());
+                self.state = ManuallyDrop::new(State::Waiting(Arc::clone(&waiter)));
+                waiter
+            };
+            queues.join(&self.plain, self.mode, Some(new))?
+        };
+        if let Joined::Granted(_) = joined {
+            self.step(State::Done);
         }
-        if self.extras.is_none()
-            && let Some(request) = self.light_request()
-            && let Some(Placed::InLine(ticket)) = self
-                .engine
-                .get()
-                .queues()
-                .join_fast::<false>(&request, waker)
-        {
-            self.step(State::Light(Some(ticket)));
-            return Poll::Pending;
-        }
-        self.begin_any(waker)
+        Some(joined)
     }
 
     /// Leaves a state that has nothing to drop.
@@ -908,62 +915,6 @@ impl<'m> Acquire<'m> {
             "the waiter would leak"
         );
         self.state = ManuallyDrop::new(next);
-    }
-
-    #[inline(never)]
-    fn begin_any(&mut self, waker: &Waker) -> Poll<Answer> {
-        match self.begin_light(waker) {
-            Some(Joined::Blocked) => Poll::Pending,
-            Some(Joined::Granted(acquired)) => {
-                self.step(State::Done);
-                Poll::Ready(Ok(acquired))
-            }
-            None => self.begin_slow(),
-        }
-    }
-
-    /// `None` if the request is not plain, apart from its `extras`.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn light_request(&self) -> Option<LightRequest> {
-        let is_plain = !self.reentrant
-            && self.session.is_none()
-            && self.options.is_none()
-            && !matches!(self.mode, Mode::Permit { .. });
-        (is_plain && self.engine.get().queues().has_light_waiters()).then_some(LightRequest {
-            plain: self.plain,
-            mode: self.mode,
-            waits: self.waits,
-            set: None,
-        })
-    }
-
-    /// `None` if the request is not plain, or its case is not simple.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn begin_light(&mut self, waker: &Waker) -> Option<Joined> {
-        let request = self.light_request()?;
-        let engine = self.engine.get();
-        let queues = engine.queues();
-        let given = match self.extras.as_deref() {
-            None => Given::Pinned,
-            Some(Extras::Name(name)) => name.given(),
-            Some(_) => return None,
-        };
-        // A lane may grant the other modes although the key has a queue.
-        if self.mode != Mode::Exclusive || !queues.seems_queued(self.plain.key) {
-            match queues.grant_plain(&self.plain, self.mode, given) {
-                Ok(acquired) => return Some(Joined::Granted(acquired)),
-                Err(Conflict::Other) if engine.observers.is_on() => return None,
-                Err(_) => {}
-            }
-        }
-        if let Some(extras) = self.extras.as_deref_mut() {
-            extras.pin_name(engine, self.plain.key);
-        }
-        *self.state = State::Light(None);
-        let State::Light(ticket) = &mut *self.state else {
-            return None;
-        };
-        queues.join_light(&request, Some(waker), ticket)
     }
 
     #[inline(never)]
@@ -989,11 +940,10 @@ impl<'m> Acquire<'m> {
 
     #[inline(never)]
     fn leave(&mut self) {
-        let queues = self.engine.get().queues();
-        match std::mem::replace(&mut *self.state, State::Done) {
-            State::Light(Some(ticket)) => queues.return_ticket(ticket),
-            State::Waiting(waiter) if !self.engine.is_closed() => queues.leave(&waiter),
-            _ => {}
+        if let State::Waiting(waiter) = std::mem::replace(&mut *self.state, State::Done)
+            && !self.engine.is_closed()
+        {
+            self.engine.get().queues().leave(&waiter);
         }
     }
 
@@ -1002,7 +952,7 @@ impl<'m> Acquire<'m> {
         Lease::with_engine(self.engine.clone(), key, owner, acquired)
     }
 
-    /// [`poll_light`](Self::poll_light) with the address of the cell. This result has a tag of its
+    /// [`poll_fast`](Self::poll_fast) with the address of the cell. This result has a tag of its
     /// own, so the caller copies an error as a whole. With the tag inside the error, it would write
     /// the guard in pieces on the fast path too.
     #[inline(never)]
@@ -1011,7 +961,7 @@ impl<'m> Acquire<'m> {
         engine: &'m Engine,
         context: &Context<'_>,
     ) -> Poll<Result<Located<'m>, AcquireError>> {
-        self.poll_light(context)
+        self.poll_fast(context)
             .map_ok(|acquired| engine.locate(acquired))
     }
 
@@ -1029,36 +979,43 @@ impl<'m> Acquire<'m> {
 
     #[inline(never)]
     fn poll_any(&mut self, context: &Context<'_>) -> Poll<Answer> {
-        self.poll_light(context)
+        self.poll_fast(context)
     }
 
-    /// The first poll, and those of a light waiter. Falls back on `poll_slow`.
+    /// The first poll, and the one that finds a light lease. Falls back on `poll_slow`.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn poll_light(&mut self, context: &Context<'_>) -> Poll<Answer> {
-        match *self.state {
+    fn poll_fast(&mut self, context: &Context<'_>) -> Poll<Answer> {
+        match &*self.state {
             State::New if self.is_coordinated() => return self.poll_coordinated(context),
+            State::New if self.engine.is_closed() => {
+                self.step(State::Done);
+                return Poll::Ready(Err(AcquireError::Closed));
+            }
             State::New => {
-                let polled = self.begin(context.waker());
-                if !matches!(*self.state, State::Waiting(_)) {
-                    return polled;
-                }
-            }
-            State::Light(Some(ticket)) => {
-                match self
-                    .engine
-                    .get()
-                    .queues()
-                    .poll_ticket(ticket, context.waker())
-                {
-                    Turn::Pending => return Poll::Pending,
-                    Turn::Granted(acquired) => {
-                        self.step(State::Done);
-                        return Poll::Ready(Ok(acquired));
+                if self.is_plain() {
+                    if self.join_fast(context.waker()) {
+                        return Poll::Pending;
                     }
-                    Turn::Inflated(waiter) => *self.state = State::Waiting(waiter),
+                    match self.join(context.waker()) {
+                        Some(Joined::Blocked) => return Poll::Pending,
+                        Some(Joined::Granted(acquired)) => return Poll::Ready(Ok(acquired)),
+                        None => {}
+                    }
+                }
+                if let answer @ Poll::Ready(_) = self.begin_slow() {
+                    return answer;
                 }
             }
-            _ => {}
+            State::Waiting(waiter) => {
+                if let Some(acquired) = self.engine.get().queues().take_in_force(waiter) {
+                    if let State::Waiting(waiter) = std::mem::replace(&mut *self.state, State::Done)
+                    {
+                        waiter.recycle();
+                    }
+                    return Poll::Ready(Ok(acquired));
+                }
+            }
+            State::Done => {}
         }
         self.poll_slow(context)
     }

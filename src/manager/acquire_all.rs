@@ -43,12 +43,12 @@ use super::coordinated::{self, Pending};
 use super::engine_ref::EngineRef;
 use super::multi_lease::{Backing, DeferredSet, SPARE};
 use super::{Acquire, LockManager, MultiLease, Session};
-use crate::engine::Turn;
+use crate::engine::NewWaiter;
 use crate::engine::block_on::block_on;
 use crate::engine::seam::coordination::RemoteGuard;
 use crate::engine::ticks::BadTtl;
 use crate::error::AcquireError;
-use crate::queue::{LightRequest, PlainRequest, Request, Ticket, WaitPolicy, Waiter};
+use crate::queue::{PlainRequest, Request, WaitPolicy, Waiter};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::sync::spare::SpareList;
@@ -175,18 +175,20 @@ struct CoordinatedGrant {
     tokens: Vec<FencingToken>,
 }
 
-/// A record has some keys, and the acquisition waits for the next as a light waiter.
+/// A record has some keys, and the acquisition waits for the next.
 struct Gathering<'m> {
     set: DeferredSet<'m>,
     /// The number of those keys.
     held: usize,
-    ticket: Option<Ticket>,
+    waiter: Option<Arc<Waiter>>,
 }
 
 impl Drop for Gathering<'_> {
     fn drop(&mut self) {
-        if let Some(ticket) = self.ticket {
-            self.set.engine.get().queues().return_ticket(ticket);
+        if let Some(waiter) = &self.waiter
+            && !self.set.engine.is_closed()
+        {
+            self.set.engine.get().queues().leave(waiter);
         }
     }
 }
@@ -257,9 +259,9 @@ impl<'m> AcquireAll<'m> {
     pub fn holder(&self) -> Option<Holder> {
         match &self.state {
             State::Underway(underway) => underway.next.holder(),
-            State::Gathering(Gathering { held, ticket, .. }) => {
+            State::Gathering(Gathering { held, waiter, .. }) => {
                 let engine = self.engine.get();
-                if self.engine.is_closed() || engine.queues().is_answered((*ticket)?) {
+                if self.engine.is_closed() || waiter.as_ref()?.is_answered() {
                     return None;
                 }
                 let now = engine.time.now();
@@ -311,7 +313,7 @@ impl<'m> AcquireAll<'m> {
             Some((set, held)) => State::Gathering(Gathering {
                 set: self.deferred(set),
                 held,
-                ticket: None,
+                waiter: None,
             }),
             None => State::NeedsSession,
         };
@@ -347,36 +349,41 @@ impl<'m> AcquireAll<'m> {
             return Poll::Ready(None);
         };
         let set = gathering.set.record.expect("it leaves with this state");
-        let waiter = loop {
+        loop {
             let before = gathering.held;
             let (key, token) = &mut self.keys[before];
-            if let Some(ticket) = gathering.ticket {
-                match engine.queues().poll_ticket(ticket, context.waker()) {
-                    Turn::Pending if engine.sessions().keep_set(set) => return Poll::Pending,
-                    Turn::Pending => {
-                        self.state = State::NeedsSession;
-                        return Poll::Ready(None);
-                    }
-                    Turn::Granted(acquired) => *token = FencingToken::granted(acquired.token),
-                    Turn::Inflated(waiter) => break Some(waiter),
+            if let Some(waiter) = &gathering.waiter {
+                // The answer is read first: a waiter that has one enters no session any more.
+                let is_pending = waiter.poll_answered(context).is_pending();
+                if waiter.record().is_none() {
+                    break;
                 }
-                gathering.ticket = None;
+                if is_pending {
+                    if engine.sessions().keep_set(set) {
+                        return Poll::Pending;
+                    }
+                    self.state = State::NeedsSession;
+                    return Poll::Ready(None);
+                }
+                let Some(acquired) = waiter.take_if(|_| true) else {
+                    break;
+                };
+                *token = FencingToken::granted(acquired.token);
+                if let Some(waiter) = gathering.waiter.take() {
+                    waiter.recycle();
+                }
                 gathering.held += 1;
             } else {
-                let request = LightRequest {
-                    plain: PlainRequest { key: *key, ..plain },
-                    mode: Mode::Exclusive,
-                    waits: WaitPolicy::ForNoSlot,
-                    set: Some(set),
+                let plain = &PlainRequest { key: *key, ..plain };
+                let request = (plain, Mode::Exclusive, WaitPolicy::ForNoSlot);
+                let mut waker = Some(context.waker().clone());
+                let new: NewWaiter<'_> = &mut |hash, now| {
+                    let waiter = Waiter::plain(request, Some(set), (hash, now), waker.take());
+                    Arc::clone(gathering.waiter.insert(waiter))
                 };
-                let ticket = &mut gathering.ticket;
-                if engine
-                    .queues()
-                    .join_light(&request, Some(context.waker()), ticket)
-                    .is_some()
-                {
+                if (engine.queues().join(plain, Mode::Exclusive, Some(new))).is_some() {
                     if gathering.held > 0 {
-                        engine.waits().begin_light(set);
+                        engine.waits().begin_set(set);
                     }
                     return Poll::Pending;
                 }
@@ -390,10 +397,10 @@ impl<'m> AcquireAll<'m> {
                     return Poll::Ready(Some(set));
                 }
                 Some(more) if gathering.held + more > before => gathering.held += more,
-                _ => break None,
+                _ => break,
             }
-        };
-        gathering.ticket = None;
+        }
+        let waiter = gathering.waiter.take();
         gathering.set.record = None;
         let held = gathering.held;
         self.go_on_in_session(set, held, waiter);

@@ -53,6 +53,46 @@ impl Light {
     }
 }
 
+/// The readers of a plain lock that are only counted. Each has a token of its own, but the queue
+/// holds one lease for all, which the last of them releases.
+///
+/// A lease can't be counted like that: it has an owner and a deadline, and its token may end it.
+#[derive(Debug, Default)]
+pub(crate) struct Readers {
+    count: usize,
+    /// The token of that lease.
+    lease: Token,
+}
+
+impl Readers {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// The number of readers, less the one that their lease stands for.
+    pub(crate) fn further(&self) -> usize {
+        self.count.saturating_sub(1)
+    }
+
+    /// Counts a reader. True if it is the first: then the caller holds the lease with its token.
+    #[inline]
+    pub(crate) fn enter(&mut self, token: Token) -> bool {
+        if self.is_empty() {
+            self.lease = token;
+        }
+        self.count += 1;
+        self.count == 1
+    }
+
+    /// Uncounts a reader. For the last one, returns the token of the lease to release.
+    #[inline]
+    pub(crate) fn leave(&mut self) -> Option<Token> {
+        self.count -= 1;
+        self.is_empty().then_some(self.lease)
+    }
+}
+
 /// The light leases of a key.
 #[derive(Debug)]
 pub(crate) struct Lights {

@@ -3,26 +3,31 @@
 //! Each waiter has a *class*: the kind of the mode that it wants, and for an upgrade also of the
 //! mode that it has. The same leases block all waiters of a class. So the first of a class stands
 //! for the others, and a long list is never scanned.
+//!
+//! Most waiters only join at the end and leave at the head, however many there are. So a waiter
+//! enters the index only when a long list is searched, or changed in its middle.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map, vec_deque};
 use std::ops::{Bound, RangeBounds};
 
 use super::{Rank, Waiter};
-use crate::sync::Arc;
-use crate::types::{Mode, Token};
+use crate::sync::shrink::SMALL;
+use crate::sync::{Arc, Ordering};
+use crate::types::Token;
 
-/// A list with more waiters than this has an index.
+/// So many waiters are scanned or moved at most.
 const FEW: usize = 16;
 
 /// See the head of this file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Class(u8);
+struct Class(u8);
 
 impl Class {
-    pub(super) fn new(held: Option<Mode>, wanted: Mode) -> Self {
-        let held = held.map_or(0, |held| held.kind() + 1);
-        debug_assert!(held < 8 && wanted.kind() < 8, "a class is one of 64 bits");
-        Self((held << 3 | wanted.kind()) as u8)
+    fn of(waiter: &Waiter) -> Self {
+        let held = u64::from(waiter.held_kind.load(Ordering::Relaxed));
+        let wanted = waiter.request.mode.kind();
+        debug_assert!(held < 8 && wanted < 8, "a class is one of 64 bits");
+        Self((held << 3 | wanted) as u8)
     }
 }
 
@@ -36,18 +41,11 @@ pub(crate) struct RankQuery {
     pub(crate) most: usize,
 }
 
-#[derive(Debug)]
-struct ListItem {
-    number: u64,
-    class: Class,
-    waiter: Arc<Waiter>,
-}
-
-/// A hand-over removes the first waiter. That must not take longer in a long queue
+/// The index. A hand-over removes the first waiter. That must not take longer in a long queue
 /// (`.ci/hand-over`).
 #[derive(Debug, Default)]
-struct Many {
-    by_number: BTreeMap<u64, ListItem>,
+struct Indexed {
+    by_number: BTreeMap<u64, Arc<Waiter>>,
     by_class: BTreeSet<(Class, u64)>,
     /// The tokens of the leases that are to be upgraded, and the numbers of their waiters.
     upgrades: BTreeSet<(Token, u64)>,
@@ -55,26 +53,32 @@ struct Many {
     by_rank: BTreeSet<(Rank, u64)>,
 }
 
-impl Many {
+impl Indexed {
     #[inline(never)]
-    fn insert(&mut self, new: ListItem) {
-        self.by_class.insert((new.class, new.number));
-        if let Some(token) = new.waiter.request.upgrade {
-            self.upgrades.insert((token, new.number));
+    fn insert(&mut self, new: Arc<Waiter>) {
+        let number = new.number();
+        self.by_class.insert((Class::of(&new), number));
+        if let Some(token) = new.request.upgrade {
+            self.upgrades.insert((token, number));
         }
-        if let Some(rank) = new.waiter.request.rank() {
-            self.by_rank.insert((rank, new.number));
+        if let Some(rank) = new.request.rank() {
+            self.by_rank.insert((rank, number));
         }
-        self.by_number.insert(new.number, new);
+        self.by_number.insert(number, new);
+    }
+
+    #[inline(never)]
+    fn first(&self) -> Option<&Arc<Waiter>> {
+        Some(self.by_number.first_key_value()?.1)
     }
 
     fn remove(&mut self, number: u64) -> Option<()> {
         let old = self.by_number.remove(&number)?;
-        self.by_class.remove(&(old.class, number));
-        if let Some(token) = old.waiter.request.upgrade {
+        self.by_class.remove(&(Class::of(&old), number));
+        if let Some(token) = old.request.upgrade {
             self.upgrades.remove(&(token, number));
         }
-        if let Some(rank) = old.waiter.request.rank() {
+        if let Some(rank) = old.request.rank() {
             self.by_rank.remove(&(rank, number));
         }
         Some(())
@@ -83,61 +87,65 @@ impl Many {
 
 /// The waiters of a list, in order.
 pub(super) struct Iter<'l> {
-    few: vec_deque::Iter<'l, ListItem>,
-    many: Option<btree_map::Iter<'l, u64, ListItem>>,
+    indexed: Option<btree_map::Iter<'l, u64, Arc<Waiter>>>,
+    tail: vec_deque::Iter<'l, Arc<Waiter>>,
 }
 
 impl<'l> Iterator for Iter<'l> {
     type Item = &'l Arc<Waiter>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let item = match &mut self.many {
-            Some(many) => many.next()?.1,
-            None => self.few.next()?,
-        };
-        Some(&item.waiter)
+        match self.indexed.as_mut().and_then(Iterator::next) {
+            Some((_, waiter)) => Some(waiter),
+            None => self.tail.next(),
+        }
     }
 }
 
-/// The waiters are all in `few`, or all in `many`.
 #[derive(Debug, Default)]
 pub(super) struct WaitList {
-    few: VecDeque<ListItem>,
-    many: Option<Box<Many>>,
+    /// Never empty.
+    indexed: Option<Box<Indexed>>,
+    /// These come after all indexed ones.
+    tail: VecDeque<Arc<Waiter>>,
+    /// No waiter has a higher number.
+    highest: u64,
 }
 
 impl WaitList {
     #[inline]
     pub(super) fn len(&self) -> usize {
-        self.few.len() + self.many.as_ref().map_or(0, |many| many.by_number.len())
+        let indexed = self.indexed.as_ref();
+        self.tail.len() + indexed.map_or(0, |indexed| indexed.by_number.len())
     }
 
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
-        self.few.is_empty() && self.many.is_none()
+        self.tail.is_empty() && self.indexed.is_none()
     }
 
     pub(super) fn is_long(&self) -> bool {
-        self.many.is_some()
+        self.indexed.is_some()
     }
 
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn first(&self) -> Option<&Arc<Waiter>> {
-        let first = match &self.many {
-            Some(many) => many.by_number.first_key_value().map(|(_, item)| item),
-            None => self.few.front(),
-        };
-        first.map(|item| &item.waiter)
+        match &self.indexed {
+            Some(indexed) => indexed.first(),
+            None => self.tail.front(),
+        }
+    }
+
+    /// A number above those of all waiters.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn after_last(&self) -> u64 {
+        self.highest + 1
     }
 
     pub(super) fn iter(&self) -> Iter<'_> {
-        debug_assert!(
-            self.few.is_empty() || self.many.is_none(),
-            "all waiters are in one place"
-        );
         Iter {
-            few: self.few.iter(),
-            many: self.many.as_ref().map(|many| many.by_number.iter()),
+            indexed: (self.indexed.as_ref()).map(|indexed| indexed.by_number.iter()),
+            tail: self.tail.iter(),
         }
     }
 
@@ -149,37 +157,87 @@ impl WaitList {
         }
     }
 
-    /// The last waiter with a lower number.
-    pub(super) fn last_before(&self, number: u64) -> Option<&Arc<Waiter>> {
-        let item = match &self.many {
-            Some(many) => many.by_number.range(..number).next_back()?.1,
-            None => self.few.iter().rfind(|item| item.number < number)?,
-        };
-        Some(&item.waiter)
+    /// The waiters from that number on, in order.
+    pub(super) fn copy_from(&self, number: u64) -> Vec<Arc<Waiter>> {
+        let mut found = vec![];
+        if let Some(indexed) = &self.indexed {
+            for (_, waiter) in indexed.by_number.range(number..) {
+                found.push(Arc::clone(waiter));
+            }
+        }
+        for waiter in self.tail.range(self.place_in_tail(number)..) {
+            found.push(Arc::clone(waiter));
+        }
+        found
     }
 
-    /// The first waiter of each class, in no order.
+    /// The count of the waiters in the tail that have a lower number.
+    #[inline(never)]
+    fn place_in_tail(&self, number: u64) -> usize {
+        self.tail.partition_point(|waiter| waiter.number() < number)
+    }
+
+    /// The last waiter with a lower number.
+    pub(super) fn last_before(&self, number: u64) -> Option<&Arc<Waiter>> {
+        if let Some(at) = self.place_in_tail(number).checked_sub(1) {
+            return self.tail.get(at);
+        }
+        let by_number = &self.indexed.as_ref()?.by_number;
+        Some(by_number.range(..number).next_back()?.1)
+    }
+
+    /// Indexes all waiters, unless the list is short.
+    #[inline]
+    pub(super) fn index(&mut self) {
+        if self.tail.len() > FEW || self.indexed.is_some() {
+            self.index_all();
+        }
+    }
+
+    #[inline(never)]
+    fn index_all(&mut self) -> &mut Indexed {
+        let indexed = self.indexed.get_or_insert_default();
+        for waiter in std::mem::take(&mut self.tail) {
+            indexed.insert(waiter);
+        }
+        indexed
+    }
+
+    /// Gives the memory of a long list back. It is empty.
+    #[inline]
+    pub(super) fn trim(&mut self) {
+        if self.tail.capacity() > SMALL {
+            self.tail = VecDeque::new();
+        }
+    }
+
+    /// The first waiter of each class, in no order. The caller has called [`index`](Self::index).
     #[inline(never)]
     pub(super) fn firsts(&self) -> Vec<&Arc<Waiter>> {
         let mut firsts = vec![];
         let mut seen_classes = 0_u64;
-        for item in &self.few {
-            let bit = 1 << item.class.0;
+        debug_assert!(self.is_indexed(), "a long list is not scanned");
+        for waiter in &self.tail {
+            let bit = 1 << Class::of(waiter).0;
             if seen_classes & bit == 0 {
-                firsts.push(&item.waiter);
+                firsts.push(waiter);
             }
             seen_classes |= bit;
         }
-        if let Some(many) = &self.many {
-            let mut next = many.by_class.first();
+        if let Some(indexed) = &self.indexed {
+            let mut next = indexed.by_class.first();
             while let Some(&(class, number)) = next {
-                if let Some(item) = many.by_number.get(&number) {
-                    firsts.push(&item.waiter);
+                if let Some(waiter) = indexed.by_number.get(&number) {
+                    firsts.push(waiter);
                 }
-                next = many.by_class.range((class, u64::MAX)..).next();
+                next = indexed.by_class.range((class, u64::MAX)..).next();
             }
         }
         firsts
+    }
+
+    fn is_indexed(&self) -> bool {
+        self.tail.len() <= if self.is_long() { 0 } else { FEW }
     }
 
     /// Appends the waiters of the query that `is_selected` picks, until `found` has enough.
@@ -195,97 +253,88 @@ impl WaitList {
             !matches!(start, Bound::Included(_)) && !matches!(end, Bound::Included(_)),
             "the search in the index excludes its bounds"
         );
-        for item in &self.few {
+        debug_assert!(self.is_indexed(), "a long list is not scanned");
+        for waiter in &self.tail {
             if found.len() < most
-                && let Some(rank) = item.waiter.request.rank()
+                && let Some(rank) = waiter.request.rank()
                 && (start, end).contains(&rank)
-                && is_selected(&item.waiter)
+                && is_selected(waiter)
             {
-                found.push(Arc::clone(&item.waiter));
+                found.push(Arc::clone(waiter));
             }
         }
-        let Some(many) = &self.many else {
+        let Some(indexed) = &self.indexed else {
             return;
         };
         let start = start.map(|rank| (rank, u64::MAX));
         let end = end.map(|rank| (rank, 0));
-        for (_, number) in many.by_rank.range((start, end)) {
+        for (_, number) in indexed.by_rank.range((start, end)) {
             if found.len() >= most {
                 break;
             }
-            if let Some(item) = many.by_number.get(number)
-                && is_selected(&item.waiter)
+            if let Some(waiter) = indexed.by_number.get(number)
+                && is_selected(waiter)
             {
-                found.push(Arc::clone(&item.waiter));
+                found.push(Arc::clone(waiter));
             }
         }
     }
 
     /// Whether the list is long, and one of its waiters upgrades the lease with that token.
     pub(super) fn hides_upgrade_of(&self, token: Token) -> bool {
-        let Some(many) = &self.many else {
+        let Some(indexed) = &self.indexed else {
             return false;
         };
-        let next = many.upgrades.range((token, 0)..).next();
+        let next = indexed.upgrades.range((token, 0)..).next();
         next.is_some_and(|&(upgraded, _)| upgraded == token)
     }
 
     pub(super) fn get(&self, number: u64) -> Option<&Arc<Waiter>> {
-        let found = match &self.many {
-            Some(many) => many.by_number.get(&number),
-            None => self.few.iter().find(|item| item.number == number),
-        };
-        found.map(|item| &item.waiter)
+        match self.tail.get(self.place_in_tail(number)) {
+            Some(waiter) if waiter.number() == number => Some(waiter),
+            _ => self.indexed.as_ref()?.by_number.get(&number),
+        }
+    }
+
+    /// Adds a waiter whose number is the highest.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn push(&mut self, waiter: Arc<Waiter>) {
+        debug_assert!(waiter.number() > self.highest);
+        self.highest = waiter.number();
+        self.tail.push_back(waiter);
     }
 
     /// Adds a waiter in the order of its number, which is unique.
-    #[inline]
-    pub(super) fn insert(&mut self, class: Class, waiter: Arc<Waiter>) {
+    #[inline(never)]
+    pub(super) fn insert(&mut self, waiter: Arc<Waiter>) {
         let number = waiter.number();
-        let new = ListItem {
-            number,
-            class,
-            waiter,
-        };
-        let is_last = self.few.back().is_none_or(|last| last.number < number);
-        if is_last && self.many.is_none() && self.few.len() < FEW {
-            self.few.push_back(new);
+        if number > self.highest {
+            self.push(waiter);
+        } else if self.indexed.is_none() && self.tail.len() < FEW {
+            self.tail.insert(self.place_in_tail(number), waiter);
         } else {
-            self.insert_slow(new);
+            self.index_all().insert(waiter);
+        }
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn remove_first(&mut self) {
+        if self.indexed.is_none() {
+            self.tail.pop_front();
+        } else {
+            self.remove_first_slow();
         }
     }
 
     #[inline(never)]
-    fn insert_slow(&mut self, new: ListItem) {
-        let number = new.number;
-        if self.many.is_none() && self.few.len() < FEW {
-            let earlier = self.few.iter().rposition(|item| item.number < number);
-            self.few.insert(earlier.map_or(0, |at| at + 1), new);
-            return;
-        }
-        let many = self.many.get_or_insert_default();
-        while let Some(item) = self.few.pop_front() {
-            many.insert(item);
-        }
-        many.insert(new);
-    }
-
-    #[inline]
-    pub(super) fn remove_first(&mut self) {
-        if self.few.pop_front().is_none()
-            && let Some(first) = self.first().cloned()
-        {
+    fn remove_first_slow(&mut self) {
+        if let Some(first) = self.first().cloned() {
             self.remove(&first);
         }
     }
 
     /// False if it was not there.
     pub(super) fn remove(&mut self, waiter: &Arc<Waiter>) -> bool {
-        let mut few = self.few.iter();
-        if let Some(at) = few.position(|item| Arc::ptr_eq(&item.waiter, waiter)) {
-            self.few.remove(at);
-            return true;
-        }
         let number = waiter.number();
         if !self
             .get(number)
@@ -293,9 +342,21 @@ impl WaitList {
         {
             return false;
         }
-        match &mut self.many {
-            Some(many) if many.by_number.len() > 1 => _ = many.remove(number),
-            _ => self.many = None,
+        let at = self.place_in_tail(number);
+        if self
+            .tail
+            .get(at)
+            .is_some_and(|found| found.number() == number)
+        {
+            if at.min(self.tail.len() - at) <= FEW {
+                self.tail.remove(at);
+                return true;
+            }
+            self.index_all();
+        }
+        match &mut self.indexed {
+            Some(indexed) if indexed.by_number.len() > 1 => _ = indexed.remove(number),
+            _ => self.indexed = None,
         }
         true
     }

@@ -1,11 +1,42 @@
-//! A waiter: one acquisition in a key's queue, and its answer.
+//! A waiter: one acquisition in a key's queue or in a space, and its answer.
+//!
+//! The queue and the caller each have a reference to it.
+//!
+//! | answer | in the queue | next | by |
+//! |---|---|---|---|
+//! | `Waiting` | yes | `Given` | the thread that frees the key, or refuses the waiter |
+//! | | | `Waiting`, out of the queue | the caller, which gives up |
+//! | `Given` | no | `Taken` | the caller |
+//!
+//! A waiter leaves `Waiting` or the queue only under the lock of the queue. The answer has a mutex
+//! of its own, so that the caller needs no other.
+//!
+//! - *A poll* against *a grant*. If the poll has that mutex first, the grant takes its waker. If
+//!   the grant has it first, the poll finds the lease.
+//! - *A caller gives up* against *a grant*. If the caller locks the queue first, the grant goes to
+//!   the next waiter. If the grant does, the caller finds the lease, and releases it.
+//! - *A reuse* against *a late reference*. A thread keeps some plain waiters, so that a wait
+//!   allocates nothing. The thread of the grant, or a search, may still have a reference to one.
+//!   `Arc::get_mut` fails then, and otherwise acquires what those threads have released.
 
+use std::cell::{Cell, RefCell};
+use std::sync::OnceLock;
 use std::task::{Context, Poll, Waker};
 
-use super::{Acquired, Request};
+use super::{Acquired, PlainRequest, Request, SessionCore, WaitPolicy};
 use crate::error::AcquireError;
-use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering, wake};
-use crate::types::{Key, Timestamp};
+use crate::sync::{Arc, AtomicBool, AtomicU32, AtomicU64, MODELLED, Mutex, Ordering, wake};
+use crate::table::InSession;
+use crate::types::{Key, Mode, Timestamp};
+
+/// A thread keeps this many waiters besides the last one: readers are granted a key together.
+const EARLIER_SPARES: usize = 15;
+
+thread_local! {
+    /// Each spare has the request of [`Waiter::plain`], no session and no waker.
+    static LAST_SPARE: Cell<Option<Arc<Waiter>>> = const { Cell::new(None) };
+    static SPARES: RefCell<Vec<Arc<Waiter>>> = const { RefCell::new(Vec::new()) };
+}
 
 /// The result of an acquisition that may wait.
 #[derive(Debug)]
@@ -32,6 +63,16 @@ pub(crate) struct Waiter {
     pub(crate) since: Timestamp,
     /// Its number in the queue. Written under the queue's lock.
     pub(super) number: AtomicU64,
+    /// The kind of the mode that an upgrader had when it joined, plus one. Written like `number`.
+    pub(super) held_kind: AtomicU32,
+    /// See [`Request::is_plain`].
+    pub(crate) is_plain: bool,
+    /// It is made by [`plain`](Self::plain).
+    is_reusable: bool,
+    /// The record of the `acquire_all` that waits.
+    pub(crate) set: Option<InSession>,
+    /// The session of that set. Written under the queue's lock, while the waiter is there.
+    session_of_set: OnceLock<Arc<SessionCore>>,
     answer: Mutex<Answer>,
     /// Set under the lock of the answer, when it is given. A reader that finds it unset needs no
     /// lock. It publishes nothing: a reader that finds it set takes the lock before it reads the
@@ -43,13 +84,87 @@ impl Waiter {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn new(request: Request, hash: u64, since: Timestamp) -> Arc<Self> {
         Arc::new(Self {
+            is_plain: request.is_plain(),
             request,
             hash,
             since,
             number: AtomicU64::new(0),
+            held_kind: AtomicU32::new(0),
+            is_reusable: false,
+            set: None,
+            session_of_set: OnceLock::new(),
             answer: Mutex::new(Answer::Waiting(None)),
             is_answered: AtomicBool::new(false),
         })
+    }
+
+    /// The waiter of a plain request outside of a transaction, perhaps for a `set`. It has its
+    /// waker from the start.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn plain(
+        (plain, mode, waits): (&PlainRequest, Mode, WaitPolicy),
+        set: Option<InSession>,
+        (hash, since): (u64, Timestamp),
+        waker: Option<Waker>,
+    ) -> Arc<Self> {
+        let last = LAST_SPARE.try_with(Cell::take).ok().flatten();
+        let mut waiter = last.unwrap_or_else(Self::earlier_spare);
+        let own = loop {
+            match Arc::get_mut(&mut waiter) {
+                Some(own) => break own,
+                None => waiter = Self::earlier_spare(),
+            }
+        };
+        own.request.plain = *plain;
+        own.request.mode = mode;
+        own.request.waits = waits;
+        own.set = set;
+        own.hash = hash;
+        own.since = since;
+        own.is_answered = AtomicBool::new(false);
+        let old = std::mem::replace(own.answer.get_mut(), Answer::Waiting(waker));
+        debug_assert!(matches!(old, Answer::Taken | Answer::Waiting(None)));
+        // It has nothing to drop.
+        std::mem::forget(old);
+        waiter
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn earlier_spare() -> Arc<Self> {
+        if let Ok(Some(spare)) = SPARES.try_with(|spares| spares.borrow_mut().pop()) {
+            return spare;
+        }
+        let request = Request::plain(PlainRequest::timeless(Key::from_raw(0)));
+        let mut waiter = Self::new(request, 0, Timestamp::ZERO);
+        if let Some(own) = Arc::get_mut(&mut waiter) {
+            own.is_reusable = true;
+        }
+        waiter
+    }
+
+    /// Drops the caller's reference to a waiter whose answer it has taken.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn recycle(self: Arc<Self>) {
+        // In a model, it would outlive its execution.
+        if !MODELLED
+            && self.is_reusable
+            && self.session_of_set.get().is_none()
+            && let Ok(Some(earlier)) = LAST_SPARE.try_with(|last| last.replace(Some(self)))
+        {
+            earlier.keep();
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn keep(self: Arc<Self>) {
+        let _ = SPARES.try_with(|spares| {
+            let mut spares = spares.borrow_mut();
+            if spares.len() < EARLIER_SPARES {
+                spares.push(self);
+            }
+        });
     }
 
     /// A waiter with a copy of the request. Unlike [`new`](Self::new), this is not inlined.
@@ -69,9 +184,46 @@ impl Waiter {
         self.number.load(Ordering::Relaxed)
     }
 
-    /// Gives a new waiter the waker that it had as a light one.
-    pub(super) fn set_first_waker(&self, waker: Waker) {
-        *self.answer.lock() = Answer::Waiting(Some(waker));
+    /// The session that it waits in.
+    #[inline]
+    pub(crate) fn session(&self) -> Option<&Arc<SessionCore>> {
+        (self.request.session.as_ref()).or_else(|| self.session_of_set.get())
+    }
+
+    /// Its request, with that session.
+    #[inline(never)]
+    pub(crate) fn request_in_session(&self) -> Request {
+        Request {
+            session: self.session().cloned(),
+            ..self.request.clone()
+        }
+    }
+
+    /// The record of its set, unless it waits in the session of that set. A lease that is granted
+    /// to it belongs to this record.
+    #[inline]
+    pub(crate) fn record(&self) -> Option<InSession> {
+        self.set.filter(|_| self.session_of_set.get().is_none())
+    }
+
+    /// From now on it waits in the session of its set.
+    pub(crate) fn enter_session(&self, session: Arc<SessionCore>) {
+        debug_assert!(self.record().is_some() && !self.is_answered());
+        self.session_of_set.get_or_init(|| session);
+    }
+
+    /// Takes the answer, if it is a lease that `is_selected` picks.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn take_if(&self, is_selected: impl FnOnce(&Acquired) -> bool) -> Option<Acquired> {
+        let mut answer = self.answer.lock();
+        match *answer {
+            Answer::Given(Ok(acquired)) if is_selected(&acquired) => {
+                // It has nothing to drop.
+                std::mem::forget(std::mem::replace(&mut *answer, Answer::Taken));
+                Some(acquired)
+            }
+            _ => None,
+        }
     }
 
     /// Takes the answer. If there is none yet, the context's task is woken when it comes.
@@ -157,7 +309,7 @@ impl Waiter {
     }
 
     /// Sets the answer. The caller wakes the returned waker, when it holds no lock.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn answer(&self, result: Result<Acquired, AcquireError>) -> Option<Waker> {
         let mut answer = self.answer.lock();
         let before = std::mem::replace(&mut *answer, Answer::Given(result));

@@ -3,7 +3,7 @@
 //! Sets take their keys in one order, so they form no cycle among themselves. A transaction has an
 //! order of its own. Both keep their locks alive while they wait, so no TTL would end their cycle.
 //! Therefore a search follows the key of a set to its waiter, and a set searches when it begins to
-//! wait. On a manager without transactions it does not, and stays a light waiter.
+//! wait. On a manager without transactions it does not, and needs no session.
 //!
 //! # Races
 //!
@@ -24,7 +24,7 @@ impl<L: Layout> WaitHandler<'_, L> {
     /// The session of a waiter's set, if it could be in a cycle with a transaction.
     #[inline]
     pub(super) fn set_of(self, waiter: &Waiter) -> Option<&SessionCore> {
-        let session = waiter.request.session.as_deref()?;
+        let session = &**waiter.session()?;
         (session.gathers() && self.engine.transactions.is_used()).then_some(session)
     }
 
@@ -47,17 +47,17 @@ impl<L: Layout> WaitHandler<'_, L> {
         }
     }
 
-    /// Called when a set that has a key has joined a queue as a light waiter.
+    /// Called when a set that has a key has joined a queue without a session.
     #[inline]
-    pub(crate) fn begin_light(self, set: InSession) {
+    pub(crate) fn begin_set(self, set: InSession) {
         if self.engine.transactions.is_used() {
-            self.begin_light_slow(set);
+            self.begin_set_slow(set);
         }
     }
 
     #[cold]
     #[inline(never)]
-    fn begin_light_slow(self, set: InSession) {
+    fn begin_set_slow(self, set: InSession) {
         let _postponed = postpone();
         let session = self.engine.sessions().session_of_set(set);
         if let Some(waiter) = self.waiter_of_set(&session) {
@@ -80,7 +80,7 @@ impl<L: Layout> WaitHandler<'_, L> {
         }
         let awaited = session.book.lock().awaited;
         if let Some(key) = awaited {
-            self.engine.queues().inflate_waiters(key);
+            self.engine.queues().open_sets_of(key);
         }
         // A set waits for one key at a time.
         let newest = session.book.lock().waiters.last().and_then(Weak::upgrade);

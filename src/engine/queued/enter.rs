@@ -37,7 +37,7 @@ impl<L: Layout> RequestHandler<'_, L> {
     pub(crate) fn enter(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
         if request.fits_table() && may_wait && !request.reentrant && !self.engine.observers.is_on()
         {
-            return self.enter_plain(&request.plain, request.mode, || request.clone());
+            return self.enter_plain(request);
         }
         match self.grant_without_queue(request) {
             Some(acquired) => Ok(Entered::Granted(acquired)),
@@ -268,7 +268,7 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Adds a waiter to the queue. False if the key is free after all. If the caller `wants`
     /// something other than the end of a lease, it waits although the key is free.
-    pub(super) fn join(&mut self, waiter: &Arc<Waiter>, wants: bool) -> Result<bool, Denied> {
+    fn join(&mut self, waiter: &Arc<Waiter>, wants: bool) -> Result<bool, Denied> {
         let base = self.base;
         let key = self.key;
         let hash = self.hash;

@@ -39,7 +39,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             }
             let mut locked = self.lock_unnoted(thread, key, table.hash(key));
             let mut tokens = vec![];
-            locked.inflate();
+            locked.open_sets();
             locked.scan(&mut |part, now| {
                 if let Scanned::Lease(lease) = part {
                     tokens.push(lease.token);
@@ -64,7 +64,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             let mut wakes = vec![];
             let stripe = stripe.lock();
             let mut watched = vec![];
-            for (&key, queue) in &stripe.queues {
+            for (key, queue) in stripe.queues.iter() {
                 let signals = queue.signals();
                 if !signals.is_empty() {
                     watched.push((key, signals));

@@ -101,7 +101,6 @@ impl<L: Layout> LockedKey<'_, L> {
 impl<L: Layout> LockedQueue<'_, L> {
     /// Returns the resource that the first waiter now lacks, if any. The caller calls `tidy`.
     fn serve_waiters(&mut self) -> Option<Shortage> {
-        debug_assert!(self.queue.line.is_empty(), "light waiters are inflated");
         debug_assert!(self.queue.set.is_none(), "a set's lease is inflated");
         debug_assert!(self.queue.lanes.is_none(), "lanes are closed");
         self.queue.wants = None;
@@ -141,7 +140,14 @@ impl<L: Layout> LockedQueue<'_, L> {
                 continue;
             }
             let head = Arc::clone(self.queue.head()?);
-            let request = &head.request;
+            debug_assert!(head.record().is_none(), "each set has its session");
+            let of_set;
+            let request = if head.request.session.is_none() && head.session().is_some() {
+                of_set = head.request_in_session();
+                &of_set
+            } else {
+                &head.request
+            };
             let owner = request.plain.owner;
             let session = request.session.as_ref();
             let answer = if session.is_some_and(|session| session.is_over(self.thread.tick)) {

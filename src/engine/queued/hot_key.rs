@@ -1,45 +1,43 @@
-//! The fast paths of a hot key: one whose queue stays, because a light lease passes from one light
+//! The fast paths of a hot key: one whose queue stays, because a light lease passes from one plain
 //! waiter to the next.
 //!
 //! They hold the lock of the queue, and leave no deferred work. If one returns `None`, nothing has
-//! happened, and `light_waiters.rs` or `short_paths.rs` decides.
+//! happened, and `join.rs` or `short_paths.rs` decides.
 //!
 //! An exclusive lease of a queue is the only lease of its key, and the mark keeps it so. Hence its
 //! successor needs no walk of the bucket, only a token, and takes its place in the queue.
 //!
 //! A caller that knows its engine to be `TIMELESS` gets them without the checks of time and gates.
-//! Such an engine has no lanes, so its readers come and go here too.
+//! Such an engine has no lanes, so its readers come and go here too, as a count
+//! ([`Readers`](crate::queue::Readers)).
 
 use std::task::Waker;
 use std::time::Duration;
 
-use super::QueueHandler;
+use super::{Joined, QueueHandler};
 use crate::engine::grant::MAX_AT_LEAST;
 use crate::engine::thread_state::ThreadState;
-use crate::queue::{
-    Acquired, KeyQueue, Light, LightRequest, PlainRequest, Queues, Ticket, TicketState, Tickets,
-};
+use crate::queue::{Acquired, KeyQueue, Light, PlainRequest, Waiter};
+use crate::sync::Arc;
 use crate::table::{Checks, FIRST_ENTRY, Handle, Layout, Table, UNKNOWN_TIME};
 use crate::types::{Key, Mode, Tick, Timestamp, Token};
 
-/// The answer of [`QueueHandler::join_fast`].
-pub(crate) enum Placed {
-    InLine(Ticket),
-    /// Only in a timeless engine.
-    BesideReaders(Acquired),
+/// A key has passed to its first waiter, which may have a waker.
+pub(super) struct HandedOver {
+    pub(super) waker: Option<Waker>,
 }
 
 impl<L: Layout> QueueHandler<'_, L> {
-    /// Adds a light waiter behind a light lease.
+    /// Adds a plain waiter behind a light lease. `new` makes it with the waker, as a
+    /// [`NewWaiter`](super::NewWaiter) does. Only a timeless engine grants here.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn join_fast<const TIMELESS: bool>(
         self,
-        request: &LightRequest,
+        (plain, mode): (&PlainRequest, Mode),
         waker: &Waker,
-    ) -> Option<Placed> {
-        debug_assert!(self.has_light_waiters());
+        new: impl FnOnce((u64, Timestamp), Waker) -> Arc<Waiter>,
+    ) -> Option<Joined> {
         let engine = self.engine;
-        let plain = &request.plain;
         let now = self.now::<TIMELESS>();
         let hash = engine.table.hash(plain.key);
         // A key without a queue must not take the lock.
@@ -51,19 +49,19 @@ impl<L: Layout> QueueHandler<'_, L> {
             },
         )?;
         // Cloning and dropping a waker runs user code, so it is declared before the guard.
-        let waker = waker.clone();
+        let mut waker = Some(waker.clone());
         let stripe = &mut *engine.queues.0.lock(hash);
-        let queue = stripe.queues.get_mut(&plain.key)?;
+        let queue = stripe.queues.get(plain.key)?;
         let lights = queue.holders.lights();
         let held = lights.oldest()?;
         let is_blocked = held.is_exclusive()
-            || match queue.first_mode(&stripe.tickets) {
+            || match queue.first_mode() {
                 Some(first) => first == Mode::Exclusive && !queue.has_upgraders(),
-                None if TIMELESS && request.mode == Mode::Shared => {
+                None if TIMELESS && mode == Mode::Shared => {
                     let reader = engine.with_fast(|thread| {
                         add_reader(&engine.table, thread, queue, plain.key, hash)
                     });
-                    return reader.map(Placed::BesideReaders);
+                    return reader.map(Joined::Granted);
                 }
                 None => TIMELESS,
             };
@@ -72,39 +70,74 @@ impl<L: Layout> QueueHandler<'_, L> {
         if !is_blocked || !is_in_force {
             return None;
         }
-        let number = if TIMELESS {
-            None
-        } else {
-            Some(engine.queues.0.admit_light(queue)?)
-        };
-        Some(Placed::InLine(Ticket {
-            stripe: Queues::stripe_of(hash),
-            slot: (stripe.tickets).push(&mut queue.line, request, now, number, waker),
-        }))
+        let has_joined = engine.queues.0.push_plain(
+            queue,
+            #[inline(always)]
+            || new((hash, now), waker.take().expect("it is used once")),
+        );
+        has_joined.then_some(Joined::Blocked)
     }
 
-    /// Releases the exclusive light lease with that token, grants a new one to the first waiter,
-    /// and returns its waker. The clock was read under the lock.
+    /// Takes the lease of a plain waiter, if it is light, and surely in force.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn take_in_force(self, waiter: &Waiter) -> Option<Acquired> {
+        if !waiter.is_plain {
+            return None;
+        }
+        let time = &self.engine.time;
+        let now = time.now();
+        let mut stripe = self.engine.queues.0.lock(waiter.hash);
+        let lights = stripe.queues.get(waiter.key())?.holders.lights();
+        waiter.take_if(
+            #[inline(always)]
+            |acquired| {
+                time.is_before(now, acquired.deadline)
+                    && time.vouches_for_all(now)
+                    && lights.get(acquired.token).is_some()
+            },
+        )
+    }
+
+    /// Ends a [counted](counted_reader) reader. The last one has yet to release the lease with the
+    /// returned token.
+    #[inline(never)]
+    pub(crate) fn leave_readers(self, key: Key) -> Option<Token> {
+        let engine = self.engine;
+        let mut stripe = engine.queues.0.lock(engine.table.hash(key));
+        let last = stripe.queues.get(key)?.readers.leave();
+        drop(stripe);
+        let count_end = |thread: &mut ThreadState| thread.counters.add_end();
+        if last.is_none() && engine.with_fast(|thread| Some(count_end(thread))).is_none() {
+            engine.with(Timestamp::ZERO, count_end);
+        }
+        last
+    }
+
+    /// Releases the exclusive light lease with that token, and grants a new one to the first
+    /// waiter. The clock was read under the lock.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn hand_over_fast<const TIMELESS: bool>(
         self,
         thread: &mut ThreadState,
         queue: &mut KeyQueue,
-        tickets: &mut Tickets,
         hash: u64,
         token: Token,
         now: Timestamp,
-    ) -> Option<Waker> {
+    ) -> Option<HandedOver> {
         let engine = self.engine;
-        let next = tickets.first(&queue.line)?;
+        let next = queue.head()?;
         let held = queue.holders.lights().oldest()?;
         let is_simple = held.token == token
             && held.is_exclusive()
-            && queue.head().is_none()
-            && next.request.mode == Mode::Exclusive;
+            && next.request.mode == Mode::Exclusive
+            && Arc::strong_count(next) > 1;
         let is_plain = TIMELESS
             || engine.time.is_before(now, held.deadline)
-                && next.request.set.is_none()
+                && next.is_plain
+                && next.set.is_none()
+                && !queue.has_upgraders()
+                && !queue.has_reentrants()
+                && !engine.counts_leases()
                 && !engine.table.labels_all();
         if !is_simple || !is_plain {
             return None;
@@ -126,21 +159,22 @@ impl<L: Layout> QueueHandler<'_, L> {
         let ask = plain.ask(hash, deadline, Mode::Exclusive);
         let token = engine.table.issue_unopposed(thread, &ask, checks)?;
         let lease = Light::of(&ask.contents(token), UNKNOWN_TIME);
+        let since = next.since;
+        // The caller may take it at once, but needs this lock to do anything with it.
+        let waker = next.answer(Ok(Acquired {
+            handle: Handle::queued(Mode::Exclusive.code(), FIRST_ENTRY),
+            token,
+            deadline,
+        }));
         queue.holders.replace_exclusive(lease);
-        debug_assert_eq!(next.number.is_none(), TIMELESS);
+        engine.queues.0.remove_head(queue);
         if !TIMELESS {
             queue.set = None;
             thread.counters.add_end();
             thread.counters.add_grant();
-            engine.queues.0.uncount();
-            engine.metrics.waited(thread, now.nanos_since(next.since));
+            engine.metrics.waited(thread, now.nanos_since(since));
         }
-        let acquired = Acquired {
-            handle: Handle::queued(Mode::Exclusive.code(), FIRST_ENTRY),
-            token,
-            deadline,
-        };
-        Some(tickets.pop(&mut queue.line, TicketState::Granted(acquired)))
+        Some(HandedOver { waker })
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
@@ -184,6 +218,17 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 }
 
+/// The handle of a reader that is only counted. A timeless engine has no other use for a seat.
+#[inline]
+pub(super) fn counted_reader() -> Handle {
+    Handle::queued(Mode::Shared.code(), FIRST_ENTRY).with_seat(1)
+}
+
+#[inline]
+pub(crate) fn is_counted_reader(handle: Handle) -> bool {
+    handle.location == counted_reader().location
+}
+
 /// In a timeless engine: grants one more reader a key that has light readers.
 #[cfg_attr(not(debug_assertions), inline(always))]
 pub(super) fn add_reader<L: Layout>(
@@ -200,23 +245,14 @@ pub(super) fn add_reader<L: Layout>(
         .filter(|other| !other.is_exclusive())?;
     let ask = PlainRequest::timeless(key).ask(hash, other.deadline, Mode::Shared);
     let token = table.issue_unopposed(thread, &ask, Checks::Ungated)?;
-    queue
-        .holders
-        .insert_light(Light::of(&ask.contents(token), UNKNOWN_TIME));
+    if queue.readers.enter(token) {
+        let lease = Light::of(&ask.contents(token), UNKNOWN_TIME);
+        queue.holders.insert_light(lease);
+    }
     thread.counters.add_grant();
     Some(Acquired {
-        handle: Handle::queued(Mode::Shared.code(), FIRST_ENTRY),
+        handle: counted_reader(),
         token,
         deadline: ask.deadline,
     })
-}
-
-/// In a timeless engine: releases a light reader that is not the last. That lets no waiter go on.
-#[cfg_attr(not(debug_assertions), inline(always))]
-pub(super) fn remove_reader(thread: &ThreadState, queue: &mut KeyQueue, token: Token) -> bool {
-    let is_released = queue.holders.lights().len() > 1 && queue.holders.remove_light(token);
-    if is_released {
-        thread.counters.add_end();
-    }
-    is_released
 }

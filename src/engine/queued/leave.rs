@@ -10,13 +10,16 @@ use crate::table::{Layout, Name};
 use crate::types::Key;
 
 impl<L: Layout> QueueHandler<'_, L> {
-    /// Gives up waiting. A lease that has been granted meanwhile passes on to the next waiter.
+    /// Gives up waiting. A lease that has been granted meanwhile passes on to the next waiter; that
+    /// of a set's record does so with the set.
     pub(crate) fn leave(self, waiter: &Arc<Waiter>) {
         let key = waiter.key();
         failpoint!("cancel/leaving");
         self.leave_queue(waiter, None);
         // The answer is taken last: no caller has seen this lease.
-        if let Some(acquired) = waiter.untaken() {
+        if let Some(acquired) = waiter.untaken()
+            && waiter.record().is_none()
+        {
             failpoint!("cancel/returning");
             let name = Name {
                 entry: acquired.handle.entry(),
@@ -31,7 +34,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// Releases a lease that was granted to a caller that has given up.
     #[inline(never)]
-    pub(super) fn release_untaken(self, key: Key, acquired: &Acquired) {
+    fn release_untaken(self, key: Key, acquired: &Acquired) {
         let handle = (acquired.handle, None);
         self.engine
             .release_dropped(handle, acquired.deadline, key, acquired.token);
@@ -40,7 +43,11 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// Takes a waiter out of the queue, and answers it with that error, if there is one. It may
     /// have been granted the lease meanwhile: then its answer stays, and the result is false.
     pub(crate) fn leave_queue(self, waiter: &Arc<Waiter>, error: Option<AcquireError>) -> bool {
-        self.with_key(waiter.key(), waiter.hash, |locked| {
+        self.engine.with(self.engine.time.now(), |thread| {
+            let mut locked = self.lock_to_serve(thread, waiter.key(), waiter.hash);
+            if !waiter.is_plain {
+                locked.open_sets();
+            }
             locked.remove_waiter(waiter, error)
         })
     }
@@ -68,7 +75,7 @@ impl<L: Layout> LockedKey<'_, L> {
                 queued.admit_reentrants(waiter.request.plain.owner, now);
             }
             // The next waiter may be admitted where this one was not.
-            locked.serve();
+            locked.serve_any();
         });
         true
     }

@@ -1,11 +1,9 @@
-//! The short paths of a key that has a queue: a plain request joins its waiters, and a light lease
-//! (`queue/light.rs`) passes on to the next waiter.
+//! The short paths by which a light lease (`queue/light.rs`) ends, and a key passes on to the next
+//! waiter.
 //!
 //! They hold the lock of the queue, like all others. They skip `serve` where that would change
 //! nothing that matters:
 //!
-//! - A request waits, and a live lease blocks the first waiter, or the request itself if there is
-//!   none.
 //! - A sharer is released, other leases stay, and there is no waiter that they would admit.
 //! - A lease ends or a waiter leaves, the next waiters want plain leases, and the queue has nothing
 //!   else to do.
@@ -13,17 +11,13 @@
 //! An engine that is observed takes none of them. One with a limit on leases grants only by
 //! `admit`.
 
-use super::hot_key::{add_reader, remove_reader};
-use super::light_waiters::Joined;
-use super::{LockedKey, LockedQueue, QueueHandler, RequestHandler};
+use super::hot_key::{HandedOver, add_reader, counted_reader};
+use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::engine::after_op;
-use crate::engine::grant::{Conflict, Denied};
+use crate::engine::grant::Conflict;
 use crate::engine::session::Sessions;
 use crate::engine::thread_state::{self, ThreadState};
-use crate::queue::{
-    Acquired, Entered, Light, LightRequest, PlainRequest, Request, Seat, Stripe, TicketState,
-    Tickets, Waiter,
-};
+use crate::queue::{Acquired, Light, PlainRequest, Request, Seat, Stripe};
 use crate::sync::failpoint::failpoint;
 use crate::sync::{Arc, MutexGuard, wake};
 use crate::table::{Ask, FIRST_ENTRY, Given, Handle, InSession, Layout, Refused};
@@ -38,56 +32,9 @@ enum NoGrant {
     NotSimple,
 }
 
-impl<L: Layout> RequestHandler<'_, L> {
-    /// [`enter`](Self::enter) for a plain lease and a caller that may wait. The whole `request` is
-    /// built only if it is needed.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn enter_plain(
-        self,
-        plain: &PlainRequest,
-        mode: Mode,
-        request: impl Fn() -> Request,
-    ) -> Result<Entered, Denied> {
-        let conflict = match self.queues().grant_plain(plain, mode, Given::Pinned) {
-            Ok(acquired) => return Ok(Entered::Granted(acquired)),
-            Err(Conflict::Other) => return self.enter_slow(&request(), true),
-            Err(conflict) => conflict,
-        };
-        self.join_plain(plain, mode, conflict, request)
-    }
-
-    /// Adds a plain request to the waiters, after [`QueueHandler::grant_plain`] has found that
-    /// conflict.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn join_plain(
-        self,
-        plain: &PlainRequest,
-        mode: Mode,
-        conflict: Conflict,
-        request: impl Fn() -> Request,
-    ) -> Result<Entered, Denied> {
-        let joined = self.queues().with_key_fast(plain.key, |locked, now| {
-            locked.inflate();
-            if !locked.blocks(plain, mode, conflict) {
-                return None;
-            }
-            let waiter = Waiter::new(request(), locked.hash, now);
-            match locked.join(&waiter, false) {
-                Ok(true) => Some(Ok(waiter)),
-                Ok(false) => None,
-                Err(denied) => Some(Err(denied)),
-            }
-        });
-        match joined {
-            Some(waiter) => self.engine.waits().begin(waiter?),
-            None => self.enter_slow(&request(), true),
-        }
-    }
-}
-
 impl<L: Layout> QueueHandler<'_, L> {
     /// Like [`with_key`](Self::with_key), if the engine has fast paths. `f` also gets a reading of
-    /// the clock, which was taken under the lock. Nothing is [inflated](LockedKey::inflate).
+    /// the clock, which was taken under the lock. No set gets a session.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn with_key_fast<R>(
         self,
@@ -210,7 +157,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             return self.release_seated(handle, lease, now);
         }
         let (key, token) = lease;
-        self.release_in_queue::<false>(key, token)
+        self.release_in_queue(key, token)
     }
 
     #[inline(never)]
@@ -225,13 +172,19 @@ impl<L: Layout> QueueHandler<'_, L> {
             }
         }
         let (key, token) = lease;
-        self.release_in_queue::<false>(key, token)
+        self.release_in_queue(key, token)
     }
 
     /// Releases a light lease under the lock of its queue, and passes the key on. If this returns
     /// false, nothing has happened.
     #[inline(never)]
-    pub(crate) fn release_in_queue<const TIMELESS: bool>(self, key: Key, token: Token) -> bool {
+    pub(crate) fn release_in_queue(self, key: Key, token: Token) -> bool {
+        self.release_locking::<false>(key, token)
+    }
+
+    /// The same, inlined.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn release_locking<const TIMELESS: bool>(self, key: Key, token: Token) -> bool {
         let engine = self.engine;
         let Some(mut state) = thread_state::take_or_switch(engine.observers.fast_id()) else {
             return false;
@@ -239,26 +192,21 @@ impl<L: Layout> QueueHandler<'_, L> {
         let hash = engine.table.hash(key);
         let mut stripe = engine.queues.0.lock(hash);
         let now = self.now::<TIMELESS>();
-        let Stripe {
-            queues, tickets, ..
-        } = &mut *stripe;
-        let mut next = None;
-        if let Some(queue) = queues.get_mut(&key) {
-            if TIMELESS && remove_reader(&state, queue, token) {
-                thread_state::put_back(state);
-                return true;
-            }
-            next = self.hand_over_fast::<TIMELESS>(&mut state, queue, tickets, hash, token, now);
-        }
-        let Some(waker) = next else {
+        let next = stripe.queues.get(key).and_then(
+            #[inline(always)]
+            |queue| self.hand_over_fast::<TIMELESS>(&mut state, queue, hash, token, now),
+        );
+        let Some(HandedOver { waker }) = next else {
             return self.release_locked(state, stripe, key, hash, token, now);
         };
         drop(stripe);
         if TIMELESS || state.reports.is_empty() && engine.time.is_coarse() {
             thread_state::put_back(state);
-            wake::wake_one(waker);
+            if let Some(waker) = waker {
+                wake::wake_one(waker);
+            }
         } else {
-            state.wakes.push(waker);
+            state.wakes.extend(waker);
             after_op::put(state);
         }
         true
@@ -289,7 +237,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// Releases the light lease of a set whose record is free.
     pub(in crate::engine) fn release_set_lease(self, (key, token): (Key, Token)) {
-        if !self.release_in_queue::<false>(key, token) {
+        if !self.release_in_queue(key, token) {
             // Taking the lock ends the lease.
             self.serve_key(key);
         }
@@ -310,16 +258,6 @@ impl<L: Layout> QueueHandler<'_, L> {
 }
 
 impl<L: Layout> LockedKey<'_, L> {
-    /// Whether a new request has to wait, even if the queue is served.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn blocks(&mut self, plain: &PlainRequest, mode: Mode, conflict: Conflict) -> bool {
-        let Some(mut queued) = self.light_queue() else {
-            return conflict == Conflict::Held && !self.stripe.is_closed();
-        };
-        let first = queued.queue.head().map_or(mode, |head| head.request.mode);
-        queued.is_closed_to(plain, first)
-    }
-
     /// [`QueueHandler::release_light`] within another operation.
     pub(super) fn release_light(&mut self, token: Token) -> bool {
         let now = self.refresh_now();
@@ -327,13 +265,13 @@ impl<L: Layout> LockedKey<'_, L> {
             return false;
         }
         self.changing(|locked| {
-            let Some((mut queued, tickets)) = locked.queue_and_tickets() else {
+            let Some(mut queued) = locked.open_queue() else {
                 return false;
             };
             if !queued.remove_light(token) {
                 return false;
             }
-            if !queued.is_settled(tickets) && !locked.serve_fast(now) {
+            if !queued.is_settled() && !locked.serve_fast(now) {
                 locked.thread.vacated += 1;
                 locked.serve_slow();
             }
@@ -350,16 +288,16 @@ impl<L: Layout> LockedKey<'_, L> {
         self.changing(
             #[inline(always)]
             |locked| {
-                let Some((mut queued, tickets)) = locked.queue_and_tickets() else {
+                let Some(mut queued) = locked.open_queue() else {
                     return false;
                 };
                 if !queued.remove_light(token) {
                     return false;
                 }
-                if queued.is_settled(tickets) {
+                if queued.is_settled() {
                     return true;
                 }
-                if queued.pass_on(tickets, sessions, now) == Err(NoGrant::NotSimple) {
+                if queued.pass_on(sessions, now) == Err(NoGrant::NotSimple) {
                     locked.thread.vacated += 1;
                     locked.serve_slow();
                 } else if queued.queue.is_empty() {
@@ -371,7 +309,7 @@ impl<L: Layout> LockedKey<'_, L> {
         )
     }
 
-    /// [`serve`](Self::serve) for a queue that may have light waiters.
+    /// [`serve`](Self::serve) for a queue whose sets may have no session.
     #[inline]
     pub(super) fn serve_any(&mut self) {
         let is_plain =
@@ -392,10 +330,10 @@ impl<L: Layout> LockedKey<'_, L> {
     #[inline(never)]
     fn serve_fast(&mut self, now: Timestamp) -> bool {
         let sessions = self.sessions;
-        let Some((mut queued, tickets)) = self.queue_and_tickets() else {
+        let Some(mut queued) = self.open_queue() else {
             return false;
         };
-        if queued.pass_on(tickets, sessions, now) == Err(NoGrant::NotSimple) {
+        if queued.pass_on(sessions, now) == Err(NoGrant::NotSimple) {
             return false;
         }
         if queued.queue.is_empty() {
@@ -407,7 +345,7 @@ impl<L: Layout> LockedKey<'_, L> {
 
     #[cold]
     fn serve_slow(&mut self) {
-        self.inflate();
+        self.open_sets();
         self.serve();
     }
 }
@@ -432,7 +370,7 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Whether the queue stays after a release, and no waiter can go on.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn is_settled(&self, tickets: &Tickets) -> bool {
+    fn is_settled(&self) -> bool {
         let queue = &*self.queue;
         if queue.lanes.is_some() {
             return true;
@@ -445,7 +383,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         }
         !queue.has_upgraders()
             && !queue.holders.lights().is_empty()
-            && queue.first_mode(tickets) == Some(Mode::Exclusive)
+            && queue.first_mode() == Some(Mode::Exclusive)
     }
 
     /// Whether a live lease blocks the mode of the `first` waiter, so that a new request has to
@@ -484,16 +422,18 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Grants a new request beside the queue's leases, if that is simple. There is no waiter.
     #[inline(never)]
-    pub(super) fn share_light(&mut self, request: &LightRequest, now: Timestamp) -> Option<Joined> {
-        debug_assert!(
-            self.queue.head().is_none() && self.queue.line.is_empty(),
-            "it would pass a waiter"
-        );
-        if !self.queue.is_simple(self.thread.tick) || self.queue.holders.is_empty() {
+    pub(super) fn share_light(
+        &mut self,
+        plain: &PlainRequest,
+        mode: Mode,
+        now: Timestamp,
+    ) -> Option<Acquired> {
+        debug_assert!(self.queue.head().is_none(), "it would pass a waiter");
+        let is_simple = self.queue.is_simple(self.thread.tick) && !self.base.counts_leases();
+        if !is_simple || self.queue.holders.is_empty() {
             return None;
         }
-        let acquired = self.grant_light_outlined(&request.plain, request.mode, now);
-        acquired.ok().map(Joined::Granted)
+        self.grant_light(plain, mode, now).ok()
     }
 
     /// Grants a light lease, if the key's leases admit it. The queue is simple.
@@ -531,22 +471,14 @@ impl<L: Layout> LockedQueue<'_, L> {
             Some(token) => token,
             None => self.issue_slow(plain, mode)?,
         };
-        let acquired = self.hold_light(&ask, token);
+        let mut acquired = self.hold_light(&ask, token);
         if !base.time.is_timeless() {
             self.set_timer_by(deadline);
+        } else if mode == Mode::Shared && self.queue.readers.is_empty() {
+            self.queue.readers.enter(token);
+            acquired.handle = counted_reader();
         }
         Ok(acquired)
-    }
-
-    /// One copy of [`grant_light`](Self::grant_light) for its rare callers.
-    #[inline(never)]
-    fn grant_light_outlined(
-        &mut self,
-        plain: &PlainRequest,
-        mode: Mode,
-        now: Timestamp,
-    ) -> Result<Acquired, NoGrant> {
-        self.grant_light(plain, mode, now)
     }
 
     #[cold]
@@ -585,36 +517,34 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Grants the key to the next waiters, as far as that is simple.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn pass_on(
-        &mut self,
-        tickets: &mut Tickets,
-        sessions: &Sessions,
-        now: Timestamp,
-    ) -> Result<(), NoGrant> {
+    fn pass_on(&mut self, sessions: &Sessions, now: Timestamp) -> Result<(), NoGrant> {
         if self.base.counts_leases() || !self.queue.is_simple(self.thread.tick) {
             return Err(NoGrant::NotSimple);
         }
-        while self.queue.head().is_some() {
-            if self.pass_to_head(now)? == Mode::Exclusive {
-                return Ok(());
+        while let Some(head) = self.queue.head() {
+            let is_abandoned = Arc::strong_count(head) == 1;
+            if is_abandoned || !head.is_plain {
+                return Err(NoGrant::NotSimple);
             }
-        }
-        while let Some(first) = tickets.first(&self.queue.line) {
-            let request = &first.request;
-            let acquired = match request.set {
-                None => self.grant_light(&request.plain, request.mode, now)?,
-                Some(set) => self.grant_to_set(&request.plain, sessions, set, now)?,
+            let Request { plain, mode, .. } = head.request;
+            let acquired = match head.set {
+                None => self.grant_light(&plain, mode, now)?,
+                Some(set) => self.grant_to_set(&plain, sessions, set, now)?,
             };
-            let is_last = request.mode == Mode::Exclusive;
-            if first.number.is_some() {
-                self.queues.0.uncount();
-                let waited = now.nanos_since(first.since);
+            failpoint!("handover/granted");
+            let head = self.queue.head().ok_or(NoGrant::NotSimple)?;
+            let since = head.since;
+            if let Some(waker) = head.answer(Ok(acquired)) {
+                self.thread.wakes.push(waker);
+            }
+            failpoint!("handover/settled");
+            self.queues.0.remove_head(self.queue);
+            failpoint!("handover/popped");
+            if !self.base.time.is_timeless() {
+                let waited = now.nanos_since(since);
                 self.base.metrics.waited(self.thread, waited);
             }
-            let waker = tickets.pop(&mut self.queue.line, TicketState::Granted(acquired));
-            self.thread.wakes.push(waker);
-            failpoint!("handover/popped");
-            if is_last {
+            if mode == Mode::Exclusive {
                 break;
             }
         }
@@ -635,25 +565,5 @@ impl<L: Layout> LockedQueue<'_, L> {
         let acquired = granted.unwrap_or(Err(NoGrant::NotSimple))?;
         self.queue.set = Some((set, acquired.token));
         Ok(acquired)
-    }
-
-    /// Grants the key to the first waiter, which is not light, and returns its mode.
-    #[inline(never)]
-    fn pass_to_head(&mut self, now: Timestamp) -> Result<Mode, NoGrant> {
-        let head = self.queue.head().ok_or(NoGrant::NotSimple)?;
-        let Request { plain, mode, .. } = head.request;
-        let is_abandoned = Arc::strong_count(head) == 1;
-        if is_abandoned || !head.request.fits_table() || matches!(mode, Mode::Permit { .. }) {
-            return Err(NoGrant::NotSimple);
-        }
-        let acquired = self.grant_light_outlined(&plain, mode, now)?;
-        failpoint!("handover/granted");
-        let head = self.queue.head().ok_or(NoGrant::NotSimple)?;
-        let waited = now.nanos_since(head.since);
-        head.answer_into(Ok(acquired), &mut self.thread.wakes);
-        failpoint!("handover/settled");
-        self.queues.0.remove_head(self.queue);
-        self.base.metrics.waited(self.thread, waited);
-        Ok(mode)
     }
 }

@@ -104,7 +104,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             let mut stripe = stripe.lock();
             if stripe.wants_authority {
                 let before = turns.len();
-                for (&key, queue) in &stripe.queues {
+                for (key, queue) in stripe.queues.iter() {
                     if queue.wants.is_some_and(Shortage::is_for_keeper) {
                         // Upgrades come first.
                         let turn = match queue.head() {

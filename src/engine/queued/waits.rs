@@ -64,15 +64,15 @@ impl<L: Layout> QueueHandler<'_, L> {
             if queued.queue.holders.lights().len() > FEW_LIGHTS {
                 queued.queue.holders.inflate();
             }
+            queued.queue.index_waiters();
             f(&mut queued);
         });
     }
 
-    /// Reads the key's queue, if it has one. Nothing is inflated, so `read` finds only the waiters
-    /// that are not light.
-    fn read_queue<R>(self, key: Key, read: impl FnOnce(&KeyQueue) -> R) -> Option<R> {
+    /// Reads the key's queue, if it has one.
+    fn read_queue<R>(self, key: Key, read: impl FnOnce(&mut KeyQueue) -> R) -> Option<R> {
         let mut stripe = self.engine.queues.0.lock(self.engine.table.hash(key));
-        stripe.get_open(key).map(|queue| read(queue))
+        stripe.get_open(key).map(read)
     }
 
     /// The blockers of the waiter, but not many more than `most`. `None` if it has left its queue.
@@ -92,9 +92,8 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// Whether the key has another waiter than this one.
     pub(in crate::engine) fn is_awaited(self, key: Key, own: Option<&Arc<Waiter>>) -> bool {
         let is_other = |other| own.is_none_or(|own| Arc::as_ptr(own) != other);
-        let has_other = self.read_queue(key, |queue| {
-            !queue.line.is_empty() || queue.waiters().map(Arc::as_ptr).any(is_other)
-        });
+        let has_other =
+            self.read_queue(key, |queue| queue.waiters().map(Arc::as_ptr).any(is_other));
         has_other == Some(true)
     }
 
@@ -103,8 +102,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         self.read_queue(key, |queue| queue.holders.get(token)?.session.clone())?
     }
 
-    /// Makes the light waiters of a key visible to a search. The caller has postponed wakers.
-    pub(in crate::engine) fn inflate_waiters(self, key: Key) {
+    /// Gives the sets that wait for a key their sessions. The caller has postponed wakers.
+    pub(in crate::engine) fn open_sets_of(self, key: Key) {
         self.with_queue(key, &mut |_| {});
     }
 
@@ -126,6 +125,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     ) -> Vec<Arc<Waiter>> {
         let query = forbidden_behind(rule, rank);
         let behind = self.read_queue(waiter.key(), |queue| {
+            queue.index_waiters();
             queue.ranked(query, &|other| is_ahead(waiter, other))
         });
         behind.unwrap_or_default()
@@ -140,7 +140,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         rank: Rank,
     ) -> Vec<Arc<Waiter>> {
         let mut blocked = vec![];
-        if self.read_queue(key, KeyQueue::has_waiters) == Some(true) {
+        if self.read_queue(key, |queue| queue.has_waiters()) == Some(true) {
             self.with_queue(key, &mut |queued| {
                 blocked = queued.blocked_by(token, forbidden_behind(rule, rank));
             });
@@ -154,16 +154,10 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 
     pub(in crate::engine) fn all_waiters(self, all: &mut Vec<Arc<Waiter>>) {
-        let mut keys = vec![];
         for stripe in self.engine.queues.0.stripes() {
-            for (&key, queue) in &stripe.lock().queues {
-                if queue.has_waiters() {
-                    keys.push(key);
-                }
+            for (_, queue) in stripe.lock().queues.iter() {
+                queue.copy_waiters(all);
             }
-        }
-        for key in keys {
-            self.with_queue(key, &mut |queued| queued.queue.copy_waiters(all));
         }
     }
 

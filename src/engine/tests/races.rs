@@ -226,7 +226,9 @@ fn a_full_table_ends_in_time_each_lease_that_it_grants() {
     }
     assert_eq!(engine.threads.totals().leases, 0);
     let queues = engine.queues.stripes();
-    let left: usize = queues.map(|stripe| stripe.lock().queues.len()).sum();
+    let left: usize = queues
+        .map(|stripe| stripe.lock().queues.iter().count())
+        .sum();
     assert_eq!(left, 0, "queues that are never served");
 }
 
@@ -284,7 +286,10 @@ fn entries_of_a_lease_are_counted_to_the_end_and_no_further() {
         .enter_now(&request)
         .expect("it is its own");
     for stripe in engine.queues.stripes() {
-        for queue in stripe.lock().queues.values_mut() {
+        let mut stripe = stripe.lock();
+        let keys: Vec<_> = stripe.queues.iter().map(|(key, _)| key).collect();
+        for key in keys {
+            let queue = stripe.get_open(key).expect("it is there");
             let first = queue.holders.iter().next();
             let token = first.expect("it holds the lease").token;
             let holder = queue.holders.remove(token).expect("it is there");

@@ -1,7 +1,7 @@
 //! Sets: the records of `acquire_all`.
 //!
 //! A set takes its keys in their order. If one is in use, the set *gathers*: it keeps the earlier
-//! ones, and its future waits for that key as a light waiter (`queue/tickets.rs`). A gathering set
+//! ones, and its future waits for that key without a session (`queued/sets.rs`). A gathering set
 //! is due after a third of its TTL. Then it gets a session, which wakes the future.
 //!
 //! Each lease of a set without a session is in one of two places:
@@ -78,7 +78,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// A journal has to leave out the keys of an unfinished set, which takes a session.
     fn may_gather(self, now: Timestamp) -> bool {
         let engine = self.engine;
-        engine.queues().has_light_waiters()
+        engine.queues().lets_sets_wait()
             && !engine.is_closed()
             && !engine.table.has_journals()
             && engine.time.grants_all(now)
