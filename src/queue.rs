@@ -690,13 +690,30 @@ impl Stripe {
 #[derive(Debug)]
 pub(crate) struct Queues {
     /// Allocated for the first queue, so that a table without contention stays small.
-    stripes: LazyLock<Box<[CachePadded<Mutex<Stripe>>; STRIPES]>>,
+    written: LazyLock<Box<Written>>,
     pub(crate) lanes: Arc<Lanes>,
-    /// Each wait writes them, so they share no cache line with the fields that others read.
-    counts: CachePadded<Counts>,
     /// A timeless engine has none. It neither counts its waiters nor numbers them across keys, so
     /// those of different stripes write to no common word.
     limits: Option<WaitLimits>,
+}
+
+/// The parts that waits write. They share no cache line with each other, or with the engine.
+#[derive(Debug)]
+struct Written {
+    stripes: [CachePadded<Mutex<Stripe>>; STRIPES],
+    counts: CachePadded<Counts>,
+}
+
+impl Written {
+    fn new() -> Box<Self> {
+        Box::new(Self {
+            stripes: std::array::from_fn(|_| CachePadded::default()),
+            counts: CachePadded::new(Counts {
+                next_number: AtomicU64::new(FIRST_NUMBER),
+                waiting: AtomicUsize::new(0),
+            }),
+        })
+    }
 }
 
 #[derive(Debug)]
@@ -720,12 +737,8 @@ pub(crate) const FIRST_NUMBER: u64 = 1 << 63;
 impl Queues {
     pub(crate) fn new(limits: Option<WaitLimits>) -> Self {
         Self {
-            stripes: LazyLock::new(|| Box::new(std::array::from_fn(|_| CachePadded::default()))),
+            written: LazyLock::new(Written::new),
             lanes: Lanes::new(),
-            counts: CachePadded::new(Counts {
-                next_number: AtomicU64::new(FIRST_NUMBER),
-                waiting: AtomicUsize::new(0),
-            }),
             limits,
         }
     }
@@ -734,23 +747,26 @@ impl Queues {
     #[inline]
     pub(crate) fn lock(&self, hash: u64) -> MutexGuard<'_, Stripe> {
         // By the high bits of the hash: the low bits choose the key's bucket.
-        self.stripes[(hash >> 58) as usize % STRIPES].lock()
+        self.written.stripes[(hash >> 58) as usize % STRIPES].lock()
     }
 
     /// All stripes. Lock only one at a time.
     pub(crate) fn stripes(&self) -> impl Iterator<Item = &Mutex<Stripe>> {
-        self.stripes.iter().map(|stripe| &**stripe)
+        self.written.stripes.iter().map(|stripe| &**stripe)
     }
 
     /// The number of waiters.
     pub(crate) fn waiting(&self) -> usize {
-        self.counts.waiting.load(Ordering::Relaxed)
+        self.written.counts.waiting.load(Ordering::Relaxed)
     }
 
     /// The next number in the order of arrival.
     #[inline]
     pub(crate) fn take_number(&self) -> u64 {
-        self.counts.next_number.fetch_add(1, Ordering::Relaxed)
+        self.written
+            .counts
+            .next_number
+            .fetch_add(1, Ordering::Relaxed)
     }
 
     /// Counts a waiter, and gives it its number: a new one, or the one that its transaction had.
@@ -774,19 +790,18 @@ impl Queues {
         if of_key >= per_key {
             return Err(per_key);
         }
-        let counted =
-            self.counts
-                .waiting
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |waiting| {
-                    (waiting < in_all).then_some(waiting + 1)
-                });
+        let counted = self.written.counts.waiting.fetch_update(
+            Ordering::Relaxed,
+            Ordering::Relaxed,
+            |waiting| (waiting < in_all).then_some(waiting + 1),
+        );
         counted.map(drop).map_err(|_| in_all)
     }
 
     #[inline]
     pub(crate) fn uncount(&self) {
         if self.limits.is_some() {
-            self.counts.waiting.fetch_sub(1, Ordering::Relaxed);
+            self.written.counts.waiting.fetch_sub(1, Ordering::Relaxed);
         }
     }
 

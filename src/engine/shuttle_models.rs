@@ -47,9 +47,9 @@ mod ranges;
 mod records;
 mod resizes;
 mod terms;
-mod tickets;
 mod together;
 mod transactions;
+mod waiters;
 
 use std::future::Future;
 use std::io::Write;

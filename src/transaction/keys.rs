@@ -4,7 +4,7 @@ use std::fmt;
 use std::future::Future;
 use std::marker::PhantomData;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use super::Transaction;
@@ -185,10 +185,11 @@ impl Future for TransactionLock<'_, '_> {
     /// Polls the lock. Does not panic: after it has resolved, it stays pending.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        match self.0.answer_fast() {
-            Some(answer) => Poll::Ready(answer),
-            None => self.0.poll_slow(context),
-        }
+        let answer = match self.0.answer_fast() {
+            Some(answer) => answer,
+            None => ready!(self.0.poll_slow(context)),
+        };
+        Poll::Ready(answer.map_err(|error| *error))
     }
 }
 

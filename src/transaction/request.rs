@@ -39,6 +39,9 @@ use crate::types::{FencingToken, Interval, Key, Mode, Tick, ToKey, Token};
 
 pub(super) type Answer = Result<FencingToken, AcquireError>;
 
+/// An answer that fits into registers. A caller would copy a large one in pieces, also a grant.
+pub(super) type BoxedAnswer = Result<FencingToken, Box<AcquireError>>;
+
 /// A transaction buffers a name of up to so many bytes.
 const LONGEST_BUFFERED: usize = 1024;
 
@@ -175,7 +178,7 @@ impl State {
     /// lock on it, or has lost that lock, which the check detects. Only the locks of spaces are in
     /// no bucket.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn lock_fast(&mut self, engine: &Engine, key: Key, mode: Mode) -> Option<Answer> {
+    fn lock_fast(&mut self, engine: &Engine, key: Key, mode: Mode) -> Option<BoxedAnswer> {
         if !self.is_plain() || key.space_of_lock().is_some() || !table_can_hold(mode) {
             return None;
         }
@@ -188,7 +191,7 @@ impl State {
 
     /// Takes an intention lock on a busy key, if the key's queue has an open lane.
     #[inline(never)]
-    fn lock_in_lane(&mut self, engine: &Engine, key: Key, mode: Mode) -> Option<Answer> {
+    fn lock_in_lane(&mut self, engine: &Engine, key: Key, mode: Mode) -> Option<BoxedAnswer> {
         if !mode.is_intention() || self.locks.has(key) {
             return None;
         }
@@ -198,7 +201,7 @@ impl State {
 
     /// Takes an exclusive lock on a free key, whose name is in [`State::name`].
     #[inline(never)]
-    fn lock_buffered(&mut self, engine: &Engine, key: Key) -> Option<Answer> {
+    fn lock_buffered(&mut self, engine: &Engine, key: Key) -> Option<BoxedAnswer> {
         if !self.is_plain() || key.space_of_lock().is_some() {
             return None;
         }
@@ -214,13 +217,13 @@ impl State {
         key: Key,
         mode: Mode,
         acquired: &Acquired,
-    ) -> Option<Answer> {
+    ) -> Option<BoxedAnswer> {
         debug_assert!(self.is_plain(), "the lock needs nothing but the check");
         let lock = Lock::new(key, mode, acquired);
         if !self.push_and_check(engine, lock, acquired.deadline) {
             unlikely();
             if let Err(error) = self.settle_short(engine)? {
-                return Some(Err(error.into()));
+                return Some(Err(error));
             }
         }
         Some(Ok(FencingToken::granted(lock.token)))
@@ -229,7 +232,7 @@ impl State {
     /// Completes a grant on a short path. If a lock is on another node, it undoes the grant and
     /// returns `None`, for the path that can wait for other nodes.
     #[inline(never)]
-    fn settle_short(&mut self, engine: &Engine) -> Option<Result<(), TransactionError>> {
+    fn settle_short(&mut self, engine: &Engine) -> Option<Result<(), Box<AcquireError>>> {
         let index = self.locks.with_holes().len() - 1;
         let added = self.add_slow(engine);
         if added.is_ok() && self.has_remote() {
@@ -237,7 +240,7 @@ impl State {
             let _ = self.release_from(engine, index);
             return None;
         }
-        Some(added)
+        Some(added.map_err(|error| Box::new(error.into())))
     }
 
     /// Locks any key that can be granted at once as a plain lease.
@@ -271,7 +274,7 @@ impl State {
         {
             return Some(Ok(FencingToken::granted(acquired.token)));
         }
-        let settled = self.settle_short(engine)?.map_err(Into::into);
+        let settled = self.settle_short(engine)?.map_err(|error| *error);
         Some(settled.map(|()| FencingToken::granted(acquired.token)))
     }
 
@@ -305,7 +308,7 @@ impl<'t> LockRequest<'t> {
 
     /// The answer, if the lock needs nothing but an empty bucket.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn answer_fast(&mut self) -> Option<Answer> {
+    pub(super) fn answer_fast(&mut self) -> Option<BoxedAnswer> {
         let answer = match (&*self.step, &*self.target, self.mode) {
             (Step::New, None, mode) => self.state.lock_fast(self.engine, self.key, mode)?,
             (Step::New, Some(Target::Buffered), Mode::Exclusive) => {
@@ -327,7 +330,7 @@ impl<'t> LockRequest<'t> {
         let key = this.key;
         let mode = this.mode;
         if let Some(answer) = this.answer_fast() {
-            return answer;
+            return answer.map_err(|error| *error);
         }
         slow(&mut LockRequest {
             target: ManuallyDrop::new(this.target.take()),
@@ -406,11 +409,12 @@ impl<'t> LockRequest<'t> {
     }
 
     #[inline(never)]
-    pub(super) fn poll_slow(&mut self, context: &Context<'_>) -> Poll<Answer> {
-        match self.answer_plain() {
-            Some(answer) => Poll::Ready(answer),
-            None => self.poll(context),
-        }
+    pub(super) fn poll_slow(&mut self, context: &Context<'_>) -> Poll<BoxedAnswer> {
+        let answer = match self.answer_plain() {
+            Some(answer) => answer,
+            None => std::task::ready!(self.poll(context)),
+        };
+        Poll::Ready(answer.map_err(Box::new))
     }
 
     #[inline(never)]

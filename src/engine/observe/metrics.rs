@@ -1,5 +1,9 @@
 //! Counts and times besides those of leases, taken where they add no cost to a fast path.
 
+use std::sync::LazyLock;
+
+use crossbeam_utils::CachePadded;
+
 use crate::engine::report::{NodeReport, Report};
 use crate::engine::thread_state::ThreadState;
 use crate::error::Cycle;
@@ -13,7 +17,8 @@ pub(super) const HAS_REPORTERS: bool = cfg!(any(feature = "metrics", feature = "
 /// The engine's own counts.
 #[derive(Debug, Default)]
 pub(crate) struct Metrics {
-    waited: AtomicU64,
+    /// Each wait writes it, so it shares no cache line with the engine.
+    waited: LazyLock<Box<CachePadded<AtomicU64>>>,
     gave_up: AtomicU64,
     deadlocks: AtomicU64,
     #[cfg(any(feature = "metrics", feature = "tracing"))]
