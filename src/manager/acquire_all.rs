@@ -6,7 +6,7 @@
 //! been granted: one deadline for all.
 //!
 //! That session is made only when something needs it. Until then a record has the keys, and the
-//! future waits as a light waiter (`engine/session/deferred/sets.rs`).
+//! future waits without a session (`engine/session/deferred/sets.rs`).
 //!
 //! # While some keys are missing
 //!

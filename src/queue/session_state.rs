@@ -51,7 +51,7 @@ pub(crate) struct Book {
     pub(crate) waiters: Vec<Weak<Waiter>>,
     /// The signals that are set when the session ends.
     pub(crate) watches: Vec<Weak<Signal>>,
-    /// The key for which it may have a light waiter, which `waiters` lacks.
+    /// The key for which it may have a waiter that `waiters` lacks.
     pub(crate) awaited: Option<Key>,
     /// Its leases are those of a finished `acquire_all`, whose holder needs all of them.
     sealed: bool,

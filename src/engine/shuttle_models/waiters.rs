@@ -1,5 +1,7 @@
-//! Light waiters (`queue/tickets.rs`): of leases, of sets (`session/deferred/sets.rs`), and of
-//! plain locks.
+//! Plain waiters (`queue/waiter.rs`): of leases, of sets (`session/deferred/sets.rs`), and of plain
+//! locks.
+
+use std::pin::Pin;
 
 use shuttle::future::block_on;
 
@@ -7,12 +9,11 @@ use super::*;
 use crate::{HashSeed, Locks};
 
 /// On a hot key, a hand-over races with a waiter that leaves, one that arrives, and a query that
-/// inflates them all.
+/// inflates the lease.
 ///
-/// Has found: a waiter that leaves keeps its grant; an inflation drops the waker; a poll keeps the
-/// old waker; a hand-over passes an inflated waiter.
+/// Has found: a waiter that leaves keeps its grant; a poll keeps the old waker.
 #[test]
-fn shuttle_a_ticket_keeps_its_turn() {
+fn shuttle_a_waiter_keeps_its_turn() {
     check_with_holder(LONG, |world, held| {
         let [mut first, second, leaver, next] = world.queue(LONG);
         drop(held);
@@ -47,7 +48,7 @@ fn shuttle_a_ticket_keeps_its_turn() {
 /// Has found: a thread that finds no record leaves the lease; the record does not note that a queue
 /// has its lease.
 #[test]
-fn shuttle_a_ticket_of_a_set_gets_all_keys() {
+fn shuttle_a_waiter_of_a_set_gets_all_keys() {
     check(|| {
         let world = World::new();
         let visit = |world: &World, keys: [u64; 2]| {
@@ -77,7 +78,7 @@ fn shuttle_a_ticket_of_a_set_gets_all_keys() {
 ///
 /// Has found: a writer that leaves does not let the readers behind it go on.
 #[test]
-fn shuttle_a_ticket_of_a_plain_lock_is_never_lost() {
+fn shuttle_a_waiter_of_a_plain_lock_is_never_lost() {
     check(|| {
         let locks = Locks::<u64>::with_seed(HashSeed::new(3));
         let reading = locks.blocking_read(&KEY);
@@ -111,7 +112,7 @@ fn shuttle_a_ticket_of_a_plain_lock_is_never_lost() {
 ///
 /// Has found: the last reader leaves without serving the queue.
 #[test]
-fn shuttle_a_ticket_follows_readers_that_move_to_the_queue() {
+fn shuttle_a_waiter_follows_readers_that_move_to_the_queue() {
     check(|| {
         let locks = Locks::<u64>::with_seed(HashSeed::new(3));
         let mut crowd: Vec<_> = (0..16).map(|_| locks.read_owned(&KEY).wait()).collect();
@@ -125,5 +126,42 @@ fn shuttle_a_ticket_follows_readers_that_move_to_the_queue() {
             drop(reader);
         }
         assert!(poll(&mut writer).is_some() && locks.is_empty());
+    });
+}
+
+/// The counted readers of a plain lock leave, while one joins them, one gives up as it is granted
+/// the key, and a writer waits.
+///
+/// Has found: the first reader releases the lease of all; a reader that gives up stays counted.
+#[test]
+fn shuttle_a_writer_follows_the_last_counted_reader() {
+    check(|| {
+        let locks = Locks::<u64>::with_seed(HashSeed::new(3));
+        let writing = locks.blocking_write(&KEY);
+        let mut waiting = [(); 3].map(|()| Box::pin(locks.read_owned(&KEY)));
+        assert!(waiting.iter_mut().all(|reader| poll(reader).is_none()));
+        let [first, second, leaver] = waiting;
+        let readers = Arc::new(Plain::new(0));
+        let visit = |reader: Pin<Box<crate::locks::Lock<'static>>>| {
+            let readers = Arc::clone(&readers);
+            thread::spawn(move || {
+                let reading = block_on(reader);
+                readers.fetch_add(1, PlainOrdering::SeqCst);
+                thread::yield_now();
+                readers.fetch_sub(1, PlainOrdering::SeqCst);
+                reading.token()
+            })
+        };
+        let [first, second, late] = [first, second, Box::pin(locks.read_owned(&KEY))].map(visit);
+        let leaver = thread::spawn(|| drop(leaver));
+        drop(writing);
+        let writing = locks.blocking_write(&KEY);
+        assert_eq!(readers.load(PlainOrdering::SeqCst), 0, "I1");
+        let token = writing.token();
+        drop(writing);
+        let [first, second, late] = [first, second, late].map(join);
+        assert!(first < second && second < late && second < token, "I2");
+        join(leaver);
+        assert!(locks.is_empty() && locks.try_write(&KEY).is_some());
     });
 }
