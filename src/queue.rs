@@ -55,7 +55,7 @@ mod wait_list;
 mod waiter;
 
 use std::collections::BTreeSet;
-use std::sync::{LazyLock, Weak};
+use std::sync::{LazyLock, OnceLock, Weak};
 use std::task::Waker;
 
 use crossbeam_utils::CachePadded;
@@ -87,6 +87,9 @@ const STRIPES: usize = if MODELLED { 4 } else { 64 };
 /// While a queue holds this many leases, its key is *crowded*, and the queue holds further sharers
 /// too. With fewer, they go to the table again.
 const CROWD: usize = 8;
+
+/// The session that a set has got while it waits.
+type SessionOfSet = OnceLock<Arc<SessionCore>>;
 
 /// Everything that an acquisition asks for.
 #[derive(Clone, Debug)]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use foldhash::fast::RandomState;
 
 use super::session_slots::Slots;
-use super::{Signal, Waiter, add_weak};
+use super::{Request, Signal, Waiter, add_weak};
 use crate::routing::Span;
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
 use crate::types::{Key, Loss, OwnerId, Tick, Token};
@@ -207,6 +207,29 @@ const FLAGS: u32 = 3;
 #[inline]
 fn deadline_in(word: u64) -> Tick {
     Tick(word >> FLAGS)
+}
+
+impl Waiter {
+    /// The session that it waits in.
+    #[inline]
+    pub(crate) fn session(&self) -> Option<&Arc<SessionCore>> {
+        (self.request.session.as_ref()).or_else(|| self.session_of_set.get())
+    }
+
+    /// Its request, with that session.
+    #[inline(never)]
+    pub(crate) fn request_in_session(&self) -> Request {
+        Request {
+            session: self.session().cloned(),
+            ..self.request.clone()
+        }
+    }
+
+    /// From now on it waits in the session of its set.
+    pub(crate) fn enter_session(&self, session: Arc<SessionCore>) {
+        debug_assert!(self.record().is_some() && !self.is_answered());
+        self.session_of_set.get_or_init(|| session);
+    }
 }
 
 impl SessionCore {

@@ -361,3 +361,6 @@ impl WaitList {
         true
     }
 }
+
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+mod tests;

@@ -20,10 +20,9 @@
 //!   `Arc::get_mut` fails then, and otherwise acquires what those threads have released.
 
 use std::cell::{Cell, RefCell};
-use std::sync::OnceLock;
 use std::task::{Context, Poll, Waker};
 
-use super::{Acquired, PlainRequest, Request, SessionCore, WaitPolicy};
+use super::{Acquired, PlainRequest, Request, SessionOfSet, WaitPolicy};
 use crate::error::AcquireError;
 use crate::sync::{Arc, AtomicBool, AtomicU32, AtomicU64, MODELLED, Mutex, Ordering, wake};
 use crate::table::InSession;
@@ -72,7 +71,7 @@ pub(crate) struct Waiter {
     /// The record of the `acquire_all` that waits.
     pub(crate) set: Option<InSession>,
     /// The session of that set. Written under the queue's lock, while the waiter is there.
-    session_of_set: OnceLock<Arc<SessionCore>>,
+    pub(super) session_of_set: SessionOfSet,
     answer: Mutex<Answer>,
     /// Set under the lock of the answer, when it is given. A reader that finds it unset needs no
     /// lock. It publishes nothing: a reader that finds it set takes the lock before it reads the
@@ -92,7 +91,7 @@ impl Waiter {
             held_kind: AtomicU32::new(0),
             is_reusable: false,
             set: None,
-            session_of_set: OnceLock::new(),
+            session_of_set: SessionOfSet::new(),
             answer: Mutex::new(Answer::Waiting(None)),
             is_answered: AtomicBool::new(false),
         })
@@ -184,32 +183,11 @@ impl Waiter {
         self.number.load(Ordering::Relaxed)
     }
 
-    /// The session that it waits in.
-    #[inline]
-    pub(crate) fn session(&self) -> Option<&Arc<SessionCore>> {
-        (self.request.session.as_ref()).or_else(|| self.session_of_set.get())
-    }
-
-    /// Its request, with that session.
-    #[inline(never)]
-    pub(crate) fn request_in_session(&self) -> Request {
-        Request {
-            session: self.session().cloned(),
-            ..self.request.clone()
-        }
-    }
-
     /// The record of its set, unless it waits in the session of that set. A lease that is granted
     /// to it belongs to this record.
     #[inline]
     pub(crate) fn record(&self) -> Option<InSession> {
         self.set.filter(|_| self.session_of_set.get().is_none())
-    }
-
-    /// From now on it waits in the session of its set.
-    pub(crate) fn enter_session(&self, session: Arc<SessionCore>) {
-        debug_assert!(self.record().is_some() && !self.is_answered());
-        self.session_of_set.get_or_init(|| session);
     }
 
     /// Takes the answer, if it is a lease that `is_selected` picks.
@@ -345,3 +323,6 @@ impl Drop for Waiter {
         }
     }
 }
+
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+mod tests;

@@ -12,7 +12,7 @@ mod deadlocks;
 mod deferred;
 mod driverless;
 mod late_polls;
-mod light_waiters;
+
 mod lock_delay;
 mod lock_map;
 mod lost;
@@ -21,6 +21,7 @@ mod order;
 mod own_leases;
 mod permits;
 mod plain_locks;
+mod plain_waiters;
 mod reentrant;
 mod session_leases;
 mod sessions;

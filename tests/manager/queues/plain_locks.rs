@@ -313,6 +313,32 @@ fn a_writer_follows_thousands_of_readers() {
     assert!(writer.poll().is_some() && locks.is_empty());
 }
 
+/// I1, I2. The readers behind a writer are only counted.
+#[test]
+fn counted_readers_have_their_own_tokens_and_leave_in_any_order() {
+    for first_to_leave in 0..4 {
+        let locks = Locks::<u64>::new();
+        let writing = locks.blocking_write(&1);
+        let mut waiting = [(); 3].map(|()| Task::pending(locks.read(&1)));
+        let leaver = Task::pending(locks.read(&1));
+        let mut tokens = vec![writing.token()];
+        drop((writing, leaver));
+        let mut readers: Vec<_> = waiting.iter_mut().filter_map(Task::poll).collect();
+        readers.push(locks.blocking_read(&1).downgrade());
+        tokens.extend(readers.iter().map(Guard::token));
+        let mut writer = Task::pending(locks.write(&1));
+        readers.rotate_left(first_to_leave);
+        for (left, reader) in readers.into_iter().enumerate() {
+            assert_eq!((locks.usage(&1).holders, locks.len()), (4 - left, 4 - left));
+            assert!(writer.poll().is_none());
+            drop(reader);
+        }
+        tokens.extend(writer.poll().map(|writing| writing.token()));
+        assert!(tokens.len() == 6 && tokens.is_sorted_by(|a, b| a < b));
+        assert!(locks.is_empty());
+    }
+}
+
 #[test]
 fn a_seed_decides_all_tokens() {
     let tokens = |seed| {

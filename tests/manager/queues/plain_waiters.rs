@@ -1,5 +1,5 @@
-//! Plain requests and `acquire_all` wait in a cheaper form than others, which callers must not
-//! notice. A manager with a limit on leases never uses that form.
+//! Plain requests and `acquire_all` are handed their keys on short paths, which callers must not
+//! notice. A manager with a limit on leases never takes those.
 
 use std::pin::Pin;
 
@@ -84,12 +84,12 @@ fn history(builder: Builder, seed: u64) -> Vec<String> {
 }
 
 #[test]
-fn callers_are_told_the_same_in_both_forms() {
+fn callers_are_told_the_same_on_both_paths() {
     for seed in 0..sample(200) {
-        let light = history(LockManager::builder(), seed);
+        let short = history(LockManager::builder(), seed);
         let full = history(LockManager::builder().max_keys(10_000), seed);
-        for (light, full) in light.iter().zip(&full) {
-            assert_eq!(light, full, "seed {seed}");
+        for (short, full) in short.iter().zip(&full) {
+            assert_eq!(short, full, "seed {seed}");
         }
     }
 }
