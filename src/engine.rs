@@ -463,7 +463,6 @@ impl<L: Layout> Engine<L> {
     /// Locks each map by itself, for the time that it takes to move its content.
     #[cold]
     fn trim(&self) {
-        self.sessions.trim_deferred();
         if let Some(sessions) = self.session_hooks.get() {
             sessions.trim(self);
         }

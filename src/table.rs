@@ -109,6 +109,7 @@ mod cell;
 mod chain;
 mod changes;
 mod copy;
+mod deferred;
 mod expire;
 mod fetch;
 mod free;
@@ -144,6 +145,7 @@ pub(crate) use self::ask::{Ask, Checks, Given};
 use self::bucket::{BucketWord, Head};
 use self::cell::State;
 pub(crate) use self::cell::{Cell, Contents, Stamp, table_can_hold};
+pub(crate) use self::deferred::{Deferral, FirstRenewal};
 pub(crate) use self::fetch::{CHUNK, Turned};
 pub(crate) use self::grant::{ChainGrant, FEW, Granted, MOST_SHARERS, Refused};
 pub(crate) use self::growth::buckets_for;
@@ -160,7 +162,7 @@ pub(crate) use self::raise::RaiseFailure;
 pub(crate) use self::release::Ended;
 pub(crate) use self::renew::{RenewalFailure, Wanted};
 pub(crate) use self::restore::Origin;
-pub(crate) use self::session::{InSession, SessionLease};
+pub(crate) use self::session::{InSession, Place, SessionLease};
 use self::slab::Slab;
 pub(crate) use self::timer::Visit;
 use self::token_limit::TokenLimit;
@@ -184,6 +186,7 @@ const WALK_CHECK: usize = 32;
 /// | in the table | hash | head | the cell's state |
 /// | a permit in the table | number of permits, hash | head | the cell's state |
 /// | a session's, in the table | kind of mode, hash | head | the same, tagged `GUARDED_SESSION` |
+/// | a deferred one that rule G may release | kind of mode, hash | head | the cell's state |
 /// | held by the key's queue | seat if any, code of mode | 0 | `u64::MAX` - entry number |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Handle {
@@ -385,6 +388,7 @@ pub(crate) struct Table<L: Layout> {
     /// The engine has a limit on its leases (`loan.rs`).
     needs_slots: bool,
     names: ColdDrop<Option<Box<names::Names<L>>>>,
+    deferrals: deferred::Deferrals<L>,
     copied_keys: sweep::CopiedKeys,
     changes: changes::Changes,
     shard_index: ColdDrop<Option<Box<shard_index::ShardIndex>>>,
@@ -425,6 +429,7 @@ impl<L: Layout> Table<L> {
             counts_leases: false,
             needs_slots: false,
             names: ColdDrop::default(),
+            deferrals: deferred::Deferrals::new(),
             copied_keys: sweep::CopiedKeys::new(),
             changes: changes::Changes::default(),
             shard_index: ColdDrop::default(),
@@ -495,6 +500,7 @@ impl<L: Layout> Table<L> {
         let words = newest.len() + parent + self.slab.used() as usize * cell::CELL_WORDS;
         words * size_of::<u64>()
             + self.names_memory()
+            + self.deferrals.bytes_per_cell() * self.cells()
             + self.shard_index.as_ref().map_or(0, |index| index.memory())
     }
 }

@@ -332,7 +332,7 @@ impl<L: Layout> Engine<L> {
     /// Takes the thread's state with a stamp for a valid request. `None` if there is no short path
     /// for it.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn take_for(&self, plain: &PlainRequest, id: u64) -> Option<Box<ThreadState>> {
+    pub(super) fn take_for(&self, plain: &PlainRequest, id: u64) -> Option<Box<ThreadState>> {
         if plain.at_least > MAX_AT_LEAST {
             return None;
         }

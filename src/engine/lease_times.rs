@@ -58,25 +58,19 @@ pub(super) fn entry_of(
     entry
 }
 
-/// A tick that is not after the first renewal or the end of a lease, which is granted at the clock
-/// reading `now`. `None` if its options may give it another deadline than that one.
-#[inline]
+/// A tick that is not after the first automatic renewal of a lease, which is granted at the clock
+/// reading `now`. `None` if the lease is so short that its entry gets another deadline.
 pub(super) fn first_due(
     time: &Timeline,
     now: Timestamp,
     ttl: Duration,
-    options: &LeaseOptions,
     deadline: Tick,
 ) -> Option<Tick> {
-    let Some(max_hold) = options.max_hold else {
-        return Some(deadline);
-    };
     let tick = time.tick_of(now);
     let left = deadline.ticks_since(tick);
     // A quarter, since it takes no division.
     let part = time.ticks_in(nanos(ttl) / 4).min(left / 4).max(1);
-    (left >= MIN_RENEWED_TICKS && nanos(max_hold) >= time.nanos_until(deadline, now))
-        .then_some(tick + part)
+    (left >= MIN_RENEWED_TICKS).then_some(tick + part)
 }
 
 /// The deadline that is reported to other callers. It differs from the lease's own in two cases. If

@@ -5,6 +5,7 @@ mod by_id;
 mod deferred;
 mod leases;
 mod map;
+mod options;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Weak;
@@ -55,7 +56,11 @@ struct Hooks;
 
 impl<L: Layout> PartHooks<L> for Hooks {
     fn timer_fired(&self, engine: &Engine<L>, thread: &mut ThreadState, id: u64) {
-        engine.sessions().session_timer_fired(thread, id);
+        if deferred::is_list(id) {
+            engine.sessions().list_timer_fired(thread, id);
+        } else {
+            engine.sessions().session_timer_fired(thread, id);
+        }
     }
 
     fn trim(&self, engine: &Engine<L>) {
@@ -225,11 +230,9 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
             .min(last)
     }
 
-    /// Called when the timer of a session, or of a list of deferred leases, has fired.
+    /// Called when the timer of a session, or of a list of sets, has fired.
     pub(super) fn timer_fired(self, thread: &mut ThreadState, id: u64) {
-        if deferred::is_list(id) {
-            self.list_timer_fired(thread, id);
-        } else if let Some(sessions) = self.engine.session_hooks.get() {
+        if let Some(sessions) = self.engine.session_hooks.get() {
             sessions.timer_fired(self.engine, thread, id);
         }
     }
@@ -315,7 +318,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
             (&mut *thread, &mut held, &mut waiters, &mut watches),
             |(thread, held, waiters, watches)| {
                 let mut book = core.book.lock();
-                book.return_leases(held.drain(..));
+                book.return_leases(held.drain(..), |key| self.engine.table.hash(key));
                 book.waiters.append(waiters);
                 book.watches.append(watches);
                 thread.due.push(Due::Session(core.id));
@@ -334,8 +337,9 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
             }
             waiters.pop();
         }
-        while let Some(&((key, token), hash)) = held.last() {
-            if !self.end_in_table(thread, core, key, token, hash) {
+        while let Some(&((key, token), place)) = held.last() {
+            if !self.end_in_table(thread, core, (key, token), place) {
+                let hash = self.engine.table.hash(key);
                 queues.lock(thread, key, hash).end_session_lease(token);
                 after_op::between_keys(self.engine, thread);
             }

@@ -389,9 +389,10 @@ impl<'m> Acquire<'m> {
         self.extras.is_none() && self.session.is_none() && matches!(*self.state, State::New)
     }
 
-    /// Grants the lease if its key is not in use.
+    /// Grants the lease if its key is not in use. A future has its options in memory, so a grant
+    /// with them is a call if it `IS_POLLED`.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn grant_fast<'e>(&self, engine: &'e Engine) -> Option<Located<'e>> {
+    fn grant_fast<'e, const IS_POLLED: bool>(&self, engine: &'e Engine) -> Option<Located<'e>> {
         let plain = self.plain;
         let mode = self.mode;
         if !self.is_bare() || !table_can_hold(mode) {
@@ -400,9 +401,32 @@ impl<'m> Acquire<'m> {
         let Some(options) = self.options else {
             return engine.grant_if_idle(plain, mode);
         };
-        // Copies: the originals stay in registers.
         let sessions = engine.sessions();
-        Some(engine.locate(sessions.grant_with_options(&{ plain }, mode, &{ options })?))
+        // Copies: the originals stay in registers.
+        let acquired = if IS_POLLED {
+            sessions.poll_with_options(&{ plain }, mode, &{ options })
+        } else if let Some(located) = sessions.grant_with_options_fast(plain, mode, options) {
+            return Some(located);
+        } else {
+            sessions.grant_with_options(&{ plain }, mode, &{ options })
+        };
+        Some(engine.locate(acquired?))
+    }
+
+    /// Grants a key that is not in use to the session, if there is one. Then this acquisition has
+    /// nothing left to drop.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn grant_in_session<'e>(&mut self, engine: &'e Engine) -> Option<Located<'e>> {
+        let session = self.session.take()?;
+        if self.is_bare()
+            && self.options.is_none()
+            // A copy: the original stays in registers.
+            && let Some(acquired) = engine.sessions().grant(&session, &{ self.plain }, self.mode)
+        {
+            return Some(engine.locate(acquired));
+        }
+        *self.session = Some(session);
+        None
     }
 
     /// Answers by [`grant_fast`](Self::grant_fast), or else by `slow`.
@@ -417,7 +441,12 @@ impl<'m> Acquire<'m> {
             return Ok(Lease::with_engine(engine, key, owner, &slow(self)?));
         };
         let mut this = ManuallyDrop::new(self);
-        let located = match this.grant_fast(engine) {
+        let granted = if this.session.is_some() {
+            this.grant_in_session(engine)
+        } else {
+            this.grant_fast::<false>(engine)
+        };
+        let located = match granted {
             Some(located) => located,
             None => engine.locate(slow(this.take(EngineRef::Borrowed(engine, None)))?),
         };
@@ -969,7 +998,7 @@ impl<'m> Acquire<'m> {
     #[inline]
     fn poll_owned(&mut self, context: &Context<'_>) -> Poll<Answer> {
         if !self.engine.is_closed()
-            && let Some((acquired, _)) = self.grant_fast(self.engine.get())
+            && let Some((acquired, _)) = self.grant_fast::<true>(self.engine.get())
         {
             self.step(State::Done);
             return Poll::Ready(Ok(acquired));
@@ -1118,7 +1147,7 @@ impl<'m> Future for Acquire<'m> {
             let engine = self.engine.clone();
             return Poll::Ready(Ok(Lease::with_engine(engine, key, owner, &acquired)));
         };
-        let located = if let Some(located) = self.grant_fast(engine) {
+        let located = if let Some(located) = self.grant_fast::<true>(engine) {
             self.step(State::Done);
             located
         } else {

@@ -212,7 +212,15 @@ impl<'m> AcquireAll<'m> {
     /// See [`LockManager::acquire_all`](crate::LockManager::acquire_all).
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn wait(mut self) -> Result<MultiLease<'m>, AcquireError> {
-        self.block(None)
+        let Some(set) = self.grant_fast() else {
+            return self.block_slow(None);
+        };
+        let guard = self.guard_of(set);
+        if matches!(self.engine, EngineRef::Borrowed(..)) && self.names.capacity() == 0 {
+            // It has nothing left to drop.
+            std::mem::forget(self);
+        }
+        Ok(guard)
     }
 
     /// Blocks the thread until all keys are granted, for `timeout` of real time in total.

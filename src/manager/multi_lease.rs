@@ -267,9 +267,23 @@ impl MultiLease<'_> {
     /// Those of [`Session::close`]. [`SessionError::Over`] also if only one lease was lost before.
     #[inline]
     pub fn release(mut self) -> Result<(), SessionError> {
-        if self.release_fast() {
-            return Ok(());
+        if !self.release_fast() {
+            return self.release_blocking();
         }
+        if let Backing::Deferred(DeferredSet {
+            engine: EngineRef::Borrowed(..),
+            ..
+        }) = self.backing
+        {
+            // It has nothing else to drop.
+            SPARE.keep(std::mem::take(&mut self.held));
+            std::mem::forget(self);
+        }
+        Ok(())
+    }
+
+    #[inline(never)]
+    fn release_blocking(self) -> Result<(), SessionError> {
         blocking(self.release_slow(Wait::Block))
     }
 

@@ -3,6 +3,7 @@
 //! Each has a slot in a list, and its cell in the table names that slot. So adding one and taking
 //! it out takes no search.
 
+use crate::table::Place;
 use crate::types::{Key, Token};
 
 /// A list with more capacity than this is dropped when it is empty.
@@ -22,8 +23,8 @@ struct SessionEntry {
     key: Key,
     /// 0 if the slot is free.
     token: Token,
-    /// The hash of the key. In a free slot, the index of the next free one.
-    hash: u64,
+    /// In a free slot, the index of the next free one.
+    place: Place,
 }
 
 /// The slots of a session's leases.
@@ -65,12 +66,12 @@ impl Slots {
 
     /// Adds a lease in the [`next`](Self::next) slot.
     #[inline]
-    pub(crate) fn add(&mut self, key: Key, token: Token, hash: u64) {
-        let slot = SessionEntry { key, token, hash };
+    pub(crate) fn add(&mut self, key: Key, token: Token, place: Place) {
+        let slot = SessionEntry { key, token, place };
         match self.all.get_mut(self.first_free as usize) {
             Some(free) => {
                 debug_assert_eq!(free.token, Token::NONE, "the slot is free");
-                self.first_free = free.hash as u32;
+                self.first_free = free.place.0 as u32;
                 *free = slot;
             }
             None => self.all.push(slot),
@@ -102,7 +103,7 @@ impl Slots {
             return false;
         };
         slot.token = Token::NONE;
-        slot.hash = u64::from(self.first_free);
+        slot.place = Place(u64::from(self.first_free));
         self.first_free = at;
         self.taken -= 1;
         if self.taken == 0 && self.all.len() > SMALL {
@@ -111,10 +112,10 @@ impl Slots {
         true
     }
 
-    /// All leases, by key and token, with the hashes of the keys.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = ((Key, Token), u64)> {
+    /// All leases, by key and token, with their places.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = ((Key, Token), Place)> {
         let taken = self.all.iter().filter(|slot| slot.token != Token::NONE);
-        taken.map(|slot| ((slot.key, Token(slot.token.0 & !UNGUARDED)), slot.hash))
+        taken.map(|slot| ((slot.key, Token(slot.token.0 & !UNGUARDED)), slot.place))
     }
 }
 

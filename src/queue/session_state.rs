@@ -10,6 +10,7 @@ use super::session_slots::Slots;
 use super::{Request, Signal, Waiter, add_weak};
 use crate::routing::Span;
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
+use crate::table::Place;
 use crate::types::{Key, Loss, OwnerId, Tick, Token};
 
 /// The engine's part of a session.
@@ -75,6 +76,9 @@ pub(crate) struct Book {
     /// of it (`node/journal/notes.rs`).
     pub(crate) spans: BTreeSet<Span>,
 }
+
+/// A lease by key and token, with its place in the table.
+type Listed = ((Key, Token), Place);
 
 impl Book {
     /// Adds a lease. False if the session is over.
@@ -160,21 +164,31 @@ impl Book {
         self.held.len() + self.in_table.len()
     }
 
-    /// Takes out all leases, by key and token, with the hashes of the keys.
-    pub(crate) fn take_leases(&mut self) -> Vec<((Key, Token), u64)> {
-        let held = std::mem::take(&mut self.held);
-        let in_table = std::mem::take(&mut self.in_table);
-        let mut all = Vec::with_capacity(held.len() + in_table.len());
-        all.extend(held);
-        // Their waiters wake in an order that is the same in each run.
-        all.sort_unstable();
-        in_table.iter().for_each(|lease| all.push(lease));
+    /// Takes out all leases.
+    pub(crate) fn take_leases(&mut self) -> Vec<Listed> {
+        let mut all = Vec::with_capacity(self.leases());
+        if !self.held.is_empty() {
+            for lease in std::mem::take(&mut self.held).into_keys() {
+                all.push((lease, Place::NONE));
+            }
+            // Their waiters wake in an order that is the same in each run.
+            all.sort_unstable_by_key(|listed| listed.0);
+        }
+        for listed in std::mem::take(&mut self.in_table).iter() {
+            all.push(listed);
+        }
         all
     }
 
     /// Puts leases back that were taken out.
-    pub(crate) fn return_leases(&mut self, leases: impl Iterator<Item = ((Key, Token), u64)>) {
-        self.held.extend(leases);
+    pub(crate) fn return_leases(
+        &mut self,
+        leases: impl Iterator<Item = Listed>,
+        hash_of: impl Fn(Key) -> u64,
+    ) {
+        for (lease, _) in leases {
+            self.held.insert(lease, hash_of(lease.0));
+        }
     }
 
     /// Whether there is nothing to do when the session ends.
@@ -272,6 +286,7 @@ impl SessionCore {
     }
 
     /// The deadline in ticks; 0 if the session is over.
+    #[inline]
     pub(crate) fn until(&self) -> Tick {
         let word = self.word.load(Ordering::Acquire);
         if word & OVER == 0 {

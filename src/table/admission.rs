@@ -51,7 +51,7 @@ impl<L: Layout> Table<L> {
         let token = match (checks, &*self.routes) {
             (Checks::Gate(gate), _) => self.token_by_gate(local, ask, gate, counter, true)?,
             (Checks::Ungated, _) | (_, None) => counter,
-            (Checks::Inlined | Checks::Unnoted, Some(routes)) => {
+            (Checks::Inlined | Checks::Unnoted | Checks::Deferred, Some(routes)) => {
                 let notes = matches!(checks, Checks::Inlined);
                 self.token_by_gate(local, ask, routes.fast_gate(ask.key), counter, notes)?
             }

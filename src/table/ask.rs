@@ -66,6 +66,8 @@ pub(crate) enum Checks<'r> {
     /// The table may have gates, and that of a journal refuses the grant: for a lease whose end
     /// might not be noted (`changes.rs`).
     Unnoted,
+    /// Like `Unnoted`, for a cell that hides its token (`deferred.rs`).
+    Deferred,
     /// Like `Inlined`, with a call or a lock if necessary. Only such a grant labels its cell
     /// (rule P).
     All(Given<'r>),

@@ -129,6 +129,9 @@ impl<L: Layout> Table<L> {
                     let stamp = Stamp::new::<L>(state.deadline(source.era())).in_session();
                     cell.fill(key, source.owner(), &stamp, *chain);
                     cell.start::<L>(source.token(), || stamp);
+                    if cell.is_deferred() {
+                        self.copy_deferral(local, at, copy);
+                    }
                 }
                 // Rule M.
                 let head = Head::over(*chain, copy, hash);
@@ -175,7 +178,8 @@ impl<L: Layout> Table<L> {
             let mut end = local.moved.len();
             while at != 0 {
                 let cell = self.cell(at);
-                if cell.state::<L>().is_lease() {
+                let state = cell.state::<L>();
+                if state.is_lease() || state.is_in_session() && cell.is_deferred() {
                     let index = local.moved[..end].iter().rposition(|copy| copy.cell == at);
                     end = index.expect("each copy of a lease is listed");
                     local.moved.remove(end);
@@ -269,7 +273,7 @@ impl<L: Layout> Table<L> {
 }
 
 #[cold]
-fn out_of_memory() -> ! {
+pub(super) fn out_of_memory() -> ! {
     std::alloc::handle_alloc_error(std::alloc::Layout::new::<[u64; cell::CELL_WORDS]>())
 }
 
@@ -280,8 +284,8 @@ pub(super) struct Copying<'l> {
 }
 
 /// Cells filled in private for one bucket or two. The copies of leases are at the end of
-/// `Local::moved` too. Marks and leases in sessions have no deadline, so they are not registered in
-/// the wheel.
+/// `Local::moved` too. So are those of deferred leases. Marks and leases in sessions have no
+/// deadline, so they are not registered in the wheel.
 #[derive(Debug)]
 pub(super) struct Copies {
     chains: [Head; 2],

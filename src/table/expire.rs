@@ -91,7 +91,13 @@ impl<L: Layout> Table<L> {
                 return self.visit_timer(local, at).unwrap_or(Visit::Nothing);
             }
             if !state.is_lease() {
-                return Visit::Nothing;
+                if !state.is_in_session() {
+                    return Visit::Nothing;
+                }
+                match self.visit_in_session(local, CellAt { at, cell }, state) {
+                    Some(visit) => return visit,
+                    None => continue,
+                }
             }
             let contents = cell.contents(state);
             // The contents are those of one life only if the state is unchanged.

@@ -284,7 +284,7 @@ impl<L: Layout> Table<L> {
             return ChainGrant::Neither;
         };
         cell.fill(ask.key, ask.owner, &stamp(local), keep);
-        let state = cell.start::<L>(token, || stamp(local));
+        let state = cell.start::<L>(checks.stored(token), || stamp(local));
         let head = Head::over(keep, new, ask.hash);
         failpoint!("grant/filled");
         // Publishes: the lease, its token and its hint. Decides between two grants: if another

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::array::Array;
 use super::cell::{Contents, Stamp};
+use super::deferred::FirstRenewal;
 use super::loan::{Loan, MOST};
 use super::pins::Pin;
 use crate::routing::LastIndex;
@@ -204,14 +205,23 @@ pub(crate) struct LastStamp {
     pub(crate) stamp: Stamp,
     /// The deadline, as the wheel compares it with the word of a cell.
     pub(crate) wheel_bound: u64,
+    pub(crate) renewal: FirstRenewal,
 }
 
 const NANOS_BITS: u32 = 30;
 
 /// A TTL in one word. Two TTLs have the same word only beyond 544 years, which no manager accepts.
 #[inline]
-fn packed(ttl: Duration) -> u64 {
+pub(super) fn packed(ttl: Duration) -> u64 {
     ttl.as_secs().min(u64::MAX >> NANOS_BITS) << NANOS_BITS | u64::from(ttl.subsec_nanos())
+}
+
+/// The opposite of [`packed`]. What was cut off is endless.
+pub(super) fn unpacked(word: u64) -> Duration {
+    if word >= u64::MAX << NANOS_BITS {
+        return Duration::MAX;
+    }
+    Duration::new(word >> NANOS_BITS, word as u32 & ((1 << NANOS_BITS) - 1))
 }
 
 impl Default for LastStamp {
@@ -222,6 +232,7 @@ impl Default for LastStamp {
             ttl: u64::MAX,
             stamp: Stamp::default(),
             wheel_bound: 0,
+            renewal: FirstRenewal::UNKNOWN,
         }
     }
 }
@@ -234,6 +245,7 @@ impl LastStamp {
             ttl: packed(ttl),
             stamp,
             wheel_bound,
+            renewal: FirstRenewal::UNKNOWN,
         }
     }
 

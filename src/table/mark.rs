@@ -68,7 +68,7 @@ pub(crate) enum Marked {
 pub(super) struct Mark<L: Layout> {
     pub(super) at: u32,
     pub(super) state: State<L>,
-    word: BucketWord<L>,
+    pub(super) word: BucketWord<L>,
 }
 
 impl<L: Layout> Table<L> {

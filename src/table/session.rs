@@ -4,9 +4,15 @@
 //! treats its cell as it treats the mark of a queue (rule 8): it refuses all grants of the key, and
 //! sends every caller to the key's queue. That queue is created lazily: the first thread that takes
 //! its lock creates it, moves the lease there, and turns the cell into the queue's mark. Most
-//! leases end before that, by two compare-and-swaps and without that lock.
+//! leases end before that, and without that lock.
 //!
-//! One compare-and-swap on the state of the cell decides what becomes of it:
+//! While the bucket has the word of the grant, the lease may end by rule G, which changes no state
+//! before its compare-and-swap on that word. So a queue first takes the hint off the word under
+//! which it has found the lease. Both are sequentially consistent changes of the same word. If the
+//! end comes first, the queue fails, and finds no lease. If the queue does, rule G fails for good,
+//! as it does after any other change of the bucket.
+//!
+//! From then on, one compare-and-swap on the state of the cell decides what becomes of it:
 //!
 //! | from `SESSION` to | by |
 //! |---|---|
@@ -16,12 +22,15 @@
 //!
 //! A session's lease is granted like one that may be shared
 //! ([`grant_beside`](Table::grant_beside)), but only if the key has no other. It is not registered
-//! in the wheel: the session has a timer.
+//! in the wheel: the session has a timer. A deferred lease is (`deferred.rs`).
 
 use super::ask::Ask;
+use super::bucket::NORMAL;
 use super::cell::{
-    CellAt, DEAD, GUARDED_SESSION, KILLED_RELEASED, MARK, PERMITS_SHIFT, SESSION, Stamp, State,
+    Cell, CellAt, DEAD, GUARDED_SESSION, KILLED_RELEASED, MARK, PERMITS_SHIFT, SESSION, Stamp,
+    State,
 };
+use super::deferred::Deferral;
 use super::grant::Granted;
 use super::layout::Layout;
 use super::local::Local;
@@ -32,6 +41,7 @@ use crate::types::{Key, Mode, ModeBits, OwnerId, Tick, Token};
 /// `[number of the session : 40 | index in its list : 21 | kind of the mode : 3]`.
 const KIND_BITS: u32 = 3;
 const SLOT_BITS: u32 = 21;
+const KIND: u64 = (1 << KIND_BITS) - 1;
 
 /// The session that a lease belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,16 +53,34 @@ pub(crate) struct InSession {
 }
 
 impl InSession {
+    /// Stands for the session of a deferred lease, which has none.
+    pub(crate) const DEFERRED: Self = Self {
+        session: u64::MAX >> (SLOT_BITS + KIND_BITS),
+        slot: 0,
+    };
+
     /// `None` if the numbers are too high for a cell.
     #[inline]
     pub(crate) fn new(session: u64, slot: u32) -> Option<Self> {
-        let fits = session < 1 << (u64::BITS - SLOT_BITS - KIND_BITS) && slot < 1 << SLOT_BITS;
+        let fits = session < Self::DEFERRED.session && slot < 1 << SLOT_BITS;
         fits.then_some(Self { session, slot })
     }
 
     #[inline]
     fn word(self, mode: Mode) -> u64 {
         (self.session << SLOT_BITS | u64::from(self.slot)) << KIND_BITS | mode.kind()
+    }
+
+    /// The request for the cell of such a lease.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn ask(self, ask: &Ask) -> Ask {
+        Ask {
+            owner: OwnerId(self.word(ask.mode)),
+            // Whatever its own mode is: only the queue knows which leases a session's lease is
+            // compatible with.
+            mode: Mode::Exclusive,
+            ..*ask
+        }
     }
 
     #[inline]
@@ -64,11 +92,30 @@ impl InSession {
     }
 }
 
+impl Cell<'_> {
+    /// Of the cell of a session's lease: whether that is a deferred lease.
+    #[inline]
+    pub(super) fn is_deferred(self) -> bool {
+        InSession::of_word(self.owner().0).session == InSession::DEFERRED.session
+    }
+}
+
+/// Where a session's lease was granted: the location of its first handle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Place(pub(crate) u64);
+
+impl Place {
+    /// In no cell that is known.
+    pub(crate) const NONE: Self = Self(0);
+}
+
 /// A session's lease, found in its bucket.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SessionLease<L: Layout> {
     at: u32,
     state: State<L>,
+    /// The word of the bucket, while the cell was linked.
+    word: BucketWord<L>,
     pub(crate) token: Token,
     pub(crate) holder: InSession,
     pub(crate) mode: Mode,
@@ -78,7 +125,8 @@ pub(crate) struct SessionLease<L: Layout> {
 
 impl Handle {
     /// This handle, for a lease in that mode that lasts as long as a session.
-    fn in_session<L: Layout>(self, mode: Mode) -> Self {
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn in_session<L: Layout>(self, mode: Mode) -> Self {
         let location = self.location & ((1 << PERMITS_SHIFT) - 1) | mode.kind() << PERMITS_SHIFT;
         let state = self.state::<L>().with_tag(GUARDED_SESSION).0;
         Self { location, state }
@@ -88,7 +136,14 @@ impl Handle {
     /// the other, so this is a hint too.)
     #[inline]
     pub(crate) fn is_in_session(self) -> bool {
-        self.state & GUARDED_SESSION == GUARDED_SESSION && self.cell() != 0
+        // No other tag has all bits of `SESSION`, except `GUARDED_SESSION`.
+        self.state & SESSION == SESSION && self.cell() != 0
+    }
+
+    /// Of a handle in a session.
+    #[inline]
+    pub(crate) fn place(self) -> Place {
+        Place(self.location)
     }
 
     pub(super) fn session_mode(self) -> Mode {
@@ -109,14 +164,7 @@ impl<L: Layout> Table<L> {
         stamp: &Stamp,
     ) -> Option<Granted> {
         let stamp = stamp.in_session();
-
-        let alone = Ask {
-            owner: OwnerId(holder.word(ask.mode)),
-            // Whatever its own mode is: only the queue knows which leases a session's lease is
-            // compatible with.
-            mode: Mode::Exclusive,
-            ..*ask
-        };
+        let alone = holder.ask(ask);
         let unlabelled = if self.labels_all() {
             None
         } else {
@@ -134,7 +182,12 @@ impl<L: Layout> Table<L> {
 
     #[cold]
     #[inline(never)]
-    fn grant_in_chain(&self, local: &mut Local, ask: Ask, stamp: Stamp) -> Option<Granted> {
+    pub(super) fn grant_in_chain(
+        &self,
+        local: &mut Local,
+        ask: Ask,
+        stamp: Stamp,
+    ) -> Option<Granted> {
         // A journal would miss its end. With fast gates, the others take the fast path too.
         let checks = match (self.has_journals(), self.labels_all()) {
             (false, _) => Checks::All(Given::Pinned),
@@ -150,8 +203,26 @@ impl<L: Layout> Table<L> {
     pub(crate) fn session_of(&self, handle: Handle, key: Key, token: Token) -> Option<InSession> {
         let cell = self.cell(handle.cell());
         let state = handle.state::<L>().with_tag(SESSION);
-        let named = cell.state::<L>() == state && cell.token() == token && cell.key() == key;
+        let named =
+            cell.state::<L>() == state && cell.session_token() == token && cell.key() == key;
         named.then(|| InSession::of_word(cell.owner().0))
+    }
+
+    /// Ends a lease by rule G. False if the case is not that simple; then nothing has happened.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn end_in_place(&self, local: &mut Local, place: Place, token: Token) -> bool {
+        // If the shard of a key counts its leases, it has to count the end.
+        if place == Place::NONE || self.counts_leases {
+            return false;
+        }
+        let handle = Handle {
+            location: place.0,
+            state: 0,
+        };
+        let cell = self.cell(handle.cell());
+        // If the CAS succeeds, this is a state of that lease.
+        let state = cell.state::<L>();
+        Self::release_by_grant_word(local, handle.with_state(state), token, cell)
     }
 
     /// Ends a lease that [`session_of`](Self::session_of) has found by its handle. False if it is
@@ -162,8 +233,14 @@ impl<L: Layout> Table<L> {
         local: &mut Local,
         handle: Handle,
         key: Key,
-        hash: u64,
+        token: Token,
     ) -> bool {
+        self.end_in_place(local, handle.place(), token) || self.kill_by_handle(local, handle, key)
+    }
+
+    #[inline(never)]
+    fn kill_by_handle(&self, local: &mut Local, handle: Handle, key: Key) -> bool {
+        let hash = self.hash(key);
         // Rule 4: the lease has to be linked in this bucket, and the thread may have an old array.
         // If the lease moves after this, its state changes.
         let mut word = local.array.bucket(hash).load_in_order::<L>();
@@ -187,6 +264,13 @@ impl<L: Layout> Table<L> {
         }
     }
 
+    /// The deadline in the cell of that lease. It is valid only if the lease is still there
+    /// afterwards.
+    #[inline]
+    pub(crate) fn deadline_in(&self, handle: Handle) -> Tick {
+        handle.state::<L>().deadline(self.cell(handle.cell()).era())
+    }
+
     /// Whether that lease is still where the handle points.
     pub(crate) fn is_in_place(&self, handle: Handle) -> bool {
         let state = handle.state::<L>().with_tag(SESSION);
@@ -205,7 +289,7 @@ impl<L: Layout> Table<L> {
             let at = found.at;
             let state = found.state;
             let cell = self.cell(at);
-            let token = cell.token();
+            let token = cell.session_token();
             let owner = cell.owner().0;
             let era = cell.era();
             // The values are of one life only if the state is unchanged.
@@ -213,13 +297,20 @@ impl<L: Layout> Table<L> {
                 return Some(SessionLease {
                     at,
                     state,
+                    word: found.word,
                     token,
                     holder: InSession::of_word(owner),
-                    mode: ModeBits::new(owner & ((1 << KIND_BITS) - 1), 0).get(),
+                    mode: ModeBits::new(owner & KIND, 0).get(),
                     deadline: state.deadline(era),
                 });
             }
         }
+    }
+
+    /// The deferral of a deferred lease. `None` if that is no longer as it was found.
+    pub(crate) fn deferral_of(&self, lease: &SessionLease<L>) -> Option<Deferral> {
+        let deferral = self.deferral(lease.at);
+        deferral.filter(|_| self.cell(lease.at).state::<L>() == lease.state)
     }
 
     /// Ends that lease. False if it is no longer as it was found.
@@ -300,6 +391,28 @@ impl<L: Layout> Table<L> {
 
     /// Turns that lease into the mark of the key's queue, which holds the lease from now on. False
     /// if the lease is no longer as it was found. The caller holds the lock of the queue.
+    pub(crate) fn take_session_lease(
+        &self,
+        local: &Local,
+        lease: &SessionLease<L>,
+        hash: u64,
+    ) -> bool {
+        let word = lease.word;
+        let may_be_of_grant = word.cell() == lease.at && word.head().has_hint();
+        // Publishes: the word of the grant is gone. Decides against an end by rule G; see the head
+        // of this file.
+        if may_be_of_grant
+            && !local
+                .array
+                .bucket(hash)
+                .change(word, word.with_flag(NORMAL))
+        {
+            return false;
+        }
+        self.mark_session_lease(lease)
+    }
+
+    /// [Takes](Self::take_session_lease) a lease that no thread ends by rule G from now on.
     pub(crate) fn mark_session_lease(&self, lease: &SessionLease<L>) -> bool {
         // Publishes: the key has a queue. If the end of the lease (`end_at`) or a freeze comes
         // first, this fails, and the caller retries. If this comes first, that end fails, and finds

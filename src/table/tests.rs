@@ -1,6 +1,7 @@
 //! The table with narrow words, where every wrap is near; one thread, the clock set by hand.
 
 mod cells;
+mod deferred;
 mod hints;
 mod locals;
 mod resizes;

@@ -74,14 +74,6 @@ impl<L: Layout> LockedKey<'_, L> {
         true
     }
 
-    /// Serves a key whose deferred lease is due. False if its queue can't go on by itself, because
-    /// it has no timer.
-    pub(in crate::engine) fn take_due(&mut self) -> bool {
-        self.serve();
-        let queue = self.stripe.get(self.key);
-        queue.is_none_or(|queue| queue.timer.is_some() || queue.next_due().is_none())
-    }
-
     #[inline(never)]
     fn take_over_session_lease_slow(&mut self) {
         let base = self.base;
@@ -96,9 +88,8 @@ impl<L: Layout> LockedKey<'_, L> {
             };
             // The queue comes first: a mark without a queue would stay for ever.
             self.stripe.get_or_insert(key).holders.insert(holder);
-            if base.table.mark_session_lease(&lease) {
+            if base.table.take_session_lease(self.thread, &lease, hash) {
                 let mut queued = self.queue_or_new();
-                let name = (key, lease.token);
                 match backing {
                     Backing::Session(session, slot) => {
                         if session
@@ -109,9 +100,11 @@ impl<L: Layout> LockedKey<'_, L> {
                             queued.queue.holders.unguard(lease.token, FIRST_ENTRY);
                         }
                     }
-                    // Without a cell for a timer, the record stays, and its timer serves the queue.
-                    Backing::Record if queued.need_timer().is_err() => {}
-                    Backing::Record => self.sessions.forget_options(lease.holder, name),
+                    Backing::Deferral => {
+                        base.table.stock_for_timer(queued.thread);
+                        // This fails only without memory. Each operation on the key tries again.
+                        let _ = queued.need_timer();
+                    }
                 }
                 return;
             }

@@ -1,20 +1,15 @@
-//! Deferred leases: the table holds them at first, and their queue or session is made only when
-//! something needs it.
+//! The records of sets: the table holds the leases of an `acquire_all` at first, and their session
+//! is made only when something needs it.
 //!
-//! Most leases with an automatic renewal or a lock-delay are released before that matters, and so
-//! are most results of `acquire_all`. Each key then gets the cell of a session's lease
+//! Most sets are released before that. Each key gets the cell of a session's lease
 //! (`table/session.rs`), which sends every other caller to the key's queue. The cell names a
-//! [`Record`] in place of a session. The record has the data from which the queue or session is
-//! made.
+//! [`Record`] in place of a session. The record has the data from which the session is made.
 //!
 //! A record changes its kind like this:
 //!
-//! - `Unfinished` becomes `WithOptions` or `Set` when all its keys are granted. If a key is in use,
-//!   it becomes a `Set` that waits for it (`deferred/sets.rs`), or its cells end and it is `Free`.
-//! - An unread `WithOptions`, or a `Set` without a session, is `Free` when its guard releases it in
-//!   time. Its cells end.
-//! - `WithOptions` passes its lease to the key's queue when a thread locks that queue, or when the
-//!   record is due. It is `Free` once the queue has a timer.
+//! - `Unfinished` becomes a `Set` when all its keys are granted. If a key is in use, it becomes a
+//!   `Set` that waits for it (`deferred/sets.rs`), or its cells end and it is `Free`.
+//! - A `Set` without a session is `Free` when its guard releases it in time. Its cells end.
 //! - A `Set` gets a session when a thread locks the queue of one of its keys, when the guard needs
 //!   the session, or when the record is due. It is `Free` once its guard has ended the session.
 //!   Plain waiters and their hand-overs lock the queue without that.
@@ -44,20 +39,20 @@ use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
 
-use super::{SessionHandler, Sessions};
+use super::SessionHandler;
 use crate::engine::grant::MAX_AT_LEAST;
 use crate::engine::thread_state::{self, ThreadState};
-use crate::engine::{Base, Stripes, lease_times, stripes};
-use crate::queue::{Acquired, Holder, LeaseOptions, LockName, PlainRequest, SessionCore, Timer};
+use crate::engine::{Stripes, stripes};
+use crate::queue::{LockName, PlainRequest, SessionCore, Timer};
 use crate::sync::{Arc, MODELLED, Mutex, MutexGuard};
-use crate::table::{Due, Handle, InSession, Layout, Table};
+use crate::table::{Due, InSession, Layout, Place};
 use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, Token};
 
 /// The number of lists. They take the lowest numbers of sessions.
 pub(super) const LISTS: usize = if MODELLED { 1 } else { 16 };
 
-/// A list has this many records at most, since its timer scans all of them. Further leases begin in
-/// their queues.
+/// A list has this many records at most, since its timer scans all of them. Further sets begin with
+/// a session.
 const MOST_RECORDS: usize = 1_024;
 
 /// A free record keeps capacity for this many keys.
@@ -81,7 +76,7 @@ struct List {
 #[derive(Debug)]
 struct Record {
     kind: Kind,
-    /// The tick at which its queue or its session has something to do.
+    /// The tick at which its session has something to do.
     due: Tick,
     owner: OwnerId,
     /// Sorted by key.
@@ -93,18 +88,6 @@ enum Kind {
     Free,
     /// Another thread sees this only if a panic has interrupted the grant.
     Unfinished,
-    WithOptions {
-        ttl: Duration,
-        deadline: Tick,
-        options: LeaseOptions,
-        mode: Mode,
-        /// In nanoseconds of the manager's clock.
-        granted: Timestamp,
-        /// The thread was already panicking when it made the request.
-        unwinding: bool,
-        /// A thread has read the record, and may turn its cell into a mark at any moment.
-        is_read: bool,
-    },
     /// The keys of an `acquire_all`.
     Set {
         ttl: Duration,
@@ -120,14 +103,8 @@ struct RecordedLease {
     key: Key,
     /// 0 before the grant.
     token: Token,
-    handle: Handle,
-}
-
-/// The data of a record, for a queue that takes over one of its leases.
-pub(super) enum Recorded {
-    WithOptions(Box<Holder>),
-    /// With the lease's slot in the book of the session.
-    InSet(Arc<SessionCore>, u32),
+    /// [`Place::NONE`] if the key's queue holds the lease.
+    place: Place,
 }
 
 /// Whether that number of a session is that of a list.
@@ -220,8 +197,7 @@ impl Record {
     #[inline]
     fn deadline(&self) -> Option<Tick> {
         match &self.kind {
-            Kind::WithOptions { deadline, .. }
-            | Kind::Set {
+            Kind::Set {
                 deadline,
                 session: None,
                 ..
@@ -232,51 +208,6 @@ impl Record {
 }
 
 impl<'e, L: Layout> SessionHandler<'e, L> {
-    /// Grants a lease with those options, if the key has no other lease and no queue. `None` if the
-    /// case is not that simple.
-    #[inline(never)]
-    pub(crate) fn grant_with_options(
-        self,
-        plain: &PlainRequest,
-        mode: Mode,
-        options: &LeaseOptions,
-    ) -> Option<Acquired> {
-        // A minimum hold needs the queue even after a release.
-        let is_plain = options.max_hold.is_none() && options.lock_delay.is_zero();
-        if is_plain || !options.min_hold.is_zero() || matches!(mode, Mode::Permit { .. }) {
-            return None;
-        }
-        let time = &self.engine.time;
-        self.with_stamp(plain, |thread, now| {
-            let deadline = thread.last.stamp.deadline;
-            let due = lease_times::first_due(time, now, plain.ttl, options, deadline)?;
-            self.engine.sessions.note_use();
-            let (mut list, name) = self.open_record(thread, own_list(), plain.owner, due)?;
-            let record = &mut list.records[name.slot as usize];
-            let mut lease = [(plain.key, FencingToken::MIN)];
-            if self.grant_recorded(thread, record, name, plain, mode, &mut lease) == 0 {
-                self.take_back(thread, &mut list, name.slot);
-                return None;
-            }
-            record.kind = Kind::WithOptions {
-                ttl: plain.ttl,
-                deadline,
-                options: *options,
-                mode,
-                granted: now,
-                unwinding: std::thread::panicking(),
-                is_read: false,
-            };
-            debug_assert_eq!(record.leases.len(), 1, "only a set has several leases");
-            let RecordedLease { handle, token, .. } = record.leases[0];
-            Some(Acquired {
-                handle,
-                token,
-                deadline,
-            })
-        })
-    }
-
     /// Runs a short grant with the thread's stamp for the request, and the reading of the clock.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn with_stamp<R>(
@@ -306,8 +237,8 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         self.engine.take_fast()
     }
 
-    /// Locks the list of that number, and adds an unfinished record. The caller has
-    /// [noted the use](Sessions::note_use) of sessions.
+    /// Locks the list of that number, and adds an unfinished record. The caller has installed the
+    /// hooks of sessions.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn open_record(
         self,
@@ -342,7 +273,6 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         record: &mut Record,
         name: InSession,
         plain: &PlainRequest,
-        mode: Mode,
         keys: &mut [(Key, FencingToken)],
     ) -> usize {
         let table = &self.engine.table;
@@ -350,23 +280,20 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         for (held, &mut (key, ref mut token)) in keys.iter_mut().enumerate() {
             // Before the grant: if a panic interrupts that, the timer finds its cell.
             let at = record.leases.len();
-            let handle = Handle {
-                location: 0,
-                state: 0,
-            };
             record.leases.push(RecordedLease {
                 key,
                 token: Token::NONE,
-                handle,
+                place: Place::NONE,
             });
             let lease = &mut record.leases[at];
-            let ask = PlainRequest { key, ..*plain }.ask(table.hash(key), stamp.deadline, mode);
+            let plain = PlainRequest { key, ..*plain };
+            let ask = plain.ask(table.hash(key), stamp.deadline, Mode::Exclusive);
             let Some(granted) = table.grant_in_session(thread, &ask, name, &stamp) else {
                 record.leases.pop();
                 return held;
             };
             lease.token = granted.token;
-            lease.handle = granted.handle;
+            lease.place = granted.handle.place();
             *token = FencingToken::granted(granted.token);
         }
         keys.len()
@@ -383,14 +310,10 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
     /// Ends a lease that no queue can take over. So the word of its grant is enough (rule G).
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn end_unread(self, thread: &mut ThreadState, lease: &RecordedLease) {
-        let cell = self.engine.table.cell(lease.handle.cell());
-        let state = cell.state::<L>().0;
-        let handle = Handle {
-            state,
-            ..lease.handle
-        };
-        if self.engine.counts_leases()
-            || !Table::<L>::release_by_grant_word(thread, handle, lease.token, cell)
+        if !self
+            .engine
+            .table
+            .end_in_place(thread, lease.place, lease.token)
         {
             self.take_out(thread, lease.key, lease.token);
         }
@@ -415,93 +338,37 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         Some(())
     }
 
-    /// Releases a lease with options that is live, and that no queue has read. False if it is not
-    /// such a lease.
-    #[inline]
-    pub(super) fn release_with_options(
-        self,
-        thread: &mut ThreadState,
-        name: InSession,
-        lease: LockName,
-        now: Timestamp,
-    ) -> bool {
-        let mut list = self.engine.sessions.deferred.lock(name.session);
-        let Some(Record {
-            kind:
-                Kind::WithOptions {
-                    deadline,
-                    options,
-                    is_read: false,
-                    ..
-                },
-            leases,
-            ..
-        }) = list.records.get(name.slot as usize)
-        else {
-            return false;
-        };
-        // A panic may begin the lock-delay.
-        let releases = (leases[0].key, leases[0].token) == lease
-            && self.engine.time.is_before(now, *deadline)
-            && (options.lock_delay.is_zero() || !std::thread::panicking());
-        if releases {
-            self.end_unread(thread, &leases[0]);
-            list.free_slot(name.slot);
-        }
-        releases
-    }
-
-    /// The deadline of a lease with options. It counts only if the lease is still in its cell
-    /// afterwards.
-    pub(super) fn deadline_with_options(self, name: InSession, lease: LockName) -> Option<Tick> {
-        let mut list = self.engine.sessions.deferred.lock(name.session);
-        list.find(name.slot, lease)?.0.deadline()
-    }
-
     /// Called when the timer of a list has fired.
     #[inline(never)]
     pub(super) fn list_timer_fired(self, thread: &mut ThreadState, number: u64) {
         let engine = self.engine;
-        let mut keys = vec![];
-        let mut sets = vec![];
         let mut list = engine.sessions.deferred.lock(number);
-        for (slot, record) in (0..).zip(&mut list.records) {
+        for slot in 0..list.records.len() {
+            let record = &mut list.records[slot];
             if record.due > thread.tick {
                 continue;
             }
             match engine.sessions.session_of(engine, record) {
                 Some(session) if session.is_over(thread.tick) => {
                     record.due = NEVER;
-                    sets.push(Due::Session(session.id));
+                    thread.due.push(Due::Session(session.id));
                 }
                 Some(session) if session.gathers() => {
                     record.due = self.next_poll(&session, thread.tick);
-                    sets.push(Due::Session(session.id));
+                    thread.due.push(Due::Session(session.id));
                 }
                 Some(session) => record.due = session.deadline(),
-                None => keys.push((slot, record.leases.clone())),
+                // A panic has left it unfinished. A queue ends a cell that has no record.
+                None => {
+                    for &RecordedLease { key, .. } in &record.leases {
+                        let hash = engine.table.hash(key);
+                        thread.due.push(Due::KeyQueue { key, hash });
+                    }
+                    list.free_slot(slot as u32);
+                }
             }
         }
-        drop(list);
-        thread.due.append(&mut sets);
-        for (slot, leases) in keys {
-            let are_timed = leases.iter().all(|lease| {
-                let hash = engine.table.hash(lease.key);
-                engine.queues().lock(thread, lease.key, hash).take_due()
-            });
-            if are_timed {
-                engine.sessions.forget_options(
-                    InSession {
-                        session: number,
-                        slot,
-                    },
-                    (leases[0].key, leases[0].token),
-                );
-            }
-        }
-        let mut list = engine.sessions.deferred.lock(number);
         match list.records.iter().map(|record| record.due).min() {
-            // A queue that has got no timer is served at each tick.
             Some(due) if due != NEVER => {
                 let due = due.max(thread.tick + 1);
                 self.set_list_timer(thread, &mut list, number, due);
@@ -511,50 +378,6 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
                     engine.table.stop_timer(thread, timer.cell);
                 }
             }
-        }
-    }
-}
-
-impl Sessions {
-    /// `None` if the lease has ended, or was never given to a caller.
-    pub(super) fn recorded<L: Layout>(
-        &self,
-        base: &Base<L>,
-        name: InSession,
-        lease: LockName,
-    ) -> Option<Recorded> {
-        let mut list = self.deferred.lock(name.session);
-        let (record, at) = list.find(name.slot, lease)?;
-        if let Kind::WithOptions {
-            ttl,
-            deadline,
-            options,
-            mode,
-            granted,
-            unwinding,
-            ref mut is_read,
-        } = record.kind
-        {
-            *is_read = true;
-            let time = &base.time;
-            let mut entry =
-                lease_times::entry_of(time, time.tick_of(granted), ttl, &options, deadline);
-            entry.mode = mode;
-            entry.unwinding = unwinding;
-            let holder = Holder::new(record.leases[at].token, record.owner, Some(granted), entry);
-            return Some(Recorded::WithOptions(Box::new(holder)));
-        }
-        Some(Recorded::InSet(self.session_of(base, record)?, at as u32))
-    }
-
-    /// Frees the record of a lease that a queue with a timer has taken over, or that has ended.
-    #[inline(never)]
-    pub(in crate::engine) fn forget_options(&self, name: InSession, lease: LockName) {
-        let mut list = self.deferred.lock(name.session);
-        if let Some((record, _)) = list.find(name.slot, lease)
-            && !matches!(record.kind, Kind::Set { .. })
-        {
-            list.free_slot(name.slot);
         }
     }
 }

@@ -9,7 +9,8 @@
 //! Other sessions' leases begin in the queue: those with options, permits, and those of an
 //! unfinished `acquire_all`. So do all leases of a manager that is observed.
 //!
-//! A deferred lease has the same kind of cell, and a record in place of a session (`deferred.rs`).
+//! A deferred lease has the same kind of cell (`options.rs`). So has a lease of a set, with a record
+//! in place of a session (`deferred.rs`).
 //!
 //! # A grant against the end of its session
 //!
@@ -36,8 +37,8 @@
 
 use scopeguard::{ScopeGuard, guard};
 
-use super::deferred::{Recorded, is_list};
-use super::{SessionHandler, Sessions};
+use super::deferred::is_list;
+use super::{SessionHandler, Sessions, options};
 use crate::engine::Base;
 use crate::engine::thread_state::ThreadState;
 use crate::engine::ticks::nanos;
@@ -45,15 +46,15 @@ use crate::queue::{
     Acquired, Entry, Holder, KeyQueue, LeaseOptions, PlainRequest, Request, SessionCore,
 };
 use crate::sync::Arc;
-use crate::table::{Contents, Handle, InSession, Layout, Name, SessionLease};
+use crate::table::{Contents, Handle, InSession, Layout, Name, Place, SessionLease};
 use crate::types::{Key, Mode, Tick, Timestamp, Token};
 
-/// The session or the record that backs a lease while the table holds it.
+/// What backs a lease while the table holds it.
 pub(in crate::engine) enum Backing {
     /// A session, in that slot of its book.
     Session(Arc<SessionCore>, u32),
-    /// The record of a lease with options.
-    Record,
+    /// The options beside its cell.
+    Deferral,
 }
 
 impl<L: Layout> SessionHandler<'_, L> {
@@ -128,7 +129,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         });
         let deadline = self.live_until(session)?;
         ScopeGuard::into_inner(unconfirmed);
-        book.in_table.add(key, token, hash);
+        book.in_table.add(key, token, granted.handle.place());
 
         Some(Acquired {
             handle: granted.handle,
@@ -171,7 +172,7 @@ impl<L: Layout> SessionHandler<'_, L> {
 
     /// Releases a session's lease that is still in the table. False if the lease is not there, or
     /// is over.
-    #[cfg_attr(not(debug_assertions), inline(always))]
+    #[inline(never)]
     pub(in crate::engine) fn release(
         self,
         handle: Handle,
@@ -185,22 +186,25 @@ impl<L: Layout> SessionHandler<'_, L> {
         let Some(mut state) = self.engine.take_fast() else {
             return false;
         };
-        if is_list(holder.session) {
-            let ended = self.release_with_options(&mut state, holder, (key, token), now);
-            self.engine.finish(state, now);
-            return ended;
-        }
-        self.remember(&mut state, holder.session);
-        let ThreadState { session, local, .. } = &mut *state;
-        let ended = session.as_ref().is_some_and(|session| {
-            let hash = self.engine.table.hash(key);
-            let live = self.engine.time.is_before(now, session.until_if_whole());
-            let ended = live && self.engine.table.end_by_handle(local, handle, key, hash);
-            if ended {
+        let time = &self.engine.time;
+        let table = &self.engine.table;
+        let mut ended = false;
+        if holder == InSession::DEFERRED {
+            // A panic may begin its lock-delay, which is up to its queue.
+            ended = time.is_before(now, table.deadline_in(handle))
+                && !std::thread::panicking()
+                && table.end_by_handle(&mut state, handle, key, token);
+        } else {
+            self.remember(&mut state, holder.session);
+            let ThreadState { session, local, .. } = &mut *state;
+            if let Some(session) = session
+                && time.is_before(now, session.until_if_whole())
+                && table.end_by_handle(local, handle, key, token)
+            {
                 session.book.lock().in_table.remove(holder.slot, token);
+                ended = true;
             }
-            ended
-        });
+        }
         self.engine.finish(state, now);
         ended
     }
@@ -235,8 +239,8 @@ impl<L: Layout> SessionHandler<'_, L> {
     #[cold]
     pub(in crate::engine) fn deadline_of(self, handle: Handle, name: &Name) -> Option<Tick> {
         let holder = self.engine.table.session_of(handle, name.key, name.token)?;
-        let until = if is_list(holder.session) {
-            self.deadline_with_options(holder, (name.key, name.token))?
+        let until = if holder == InSession::DEFERRED {
+            self.engine.table.deadline_in(handle)
         } else {
             self.engine.sessions.get(holder.session)?.until()
         };
@@ -250,13 +254,16 @@ impl<L: Layout> SessionHandler<'_, L> {
         self,
         thread: &mut ThreadState,
         session: &Arc<SessionCore>,
-        key: Key,
-        token: Token,
-        hash: u64,
+        (key, token): (Key, Token),
+        place: Place,
     ) -> bool {
         if thread.observed {
             return false;
         }
+        if session.was_closed() && self.engine.table.end_in_place(thread, place, token) {
+            return true;
+        }
+        let hash = self.engine.table.hash(key);
         while let Some(lease) = self.engine.table.session_lease(thread, key, hash)
             && lease.token == token
         {
@@ -287,19 +294,21 @@ impl<L: Layout> SessionHandler<'_, L> {
 }
 
 impl Sessions {
-    /// A session's lease as the key's queue would hold it. The table still has it.
+    /// A session's lease as the key's queue would hold it. The table still has it. `None` if
+    /// it has ended, or is a deferred lease that is no longer as it was found.
     pub(in crate::engine) fn holder_of<L: Layout>(
         &self,
         base: &Base<L>,
         key: Key,
         lease: &SessionLease<L>,
     ) -> Option<(Backing, Holder)> {
+        if lease.holder == InSession::DEFERRED {
+            let holder = options::holder_of(&base.time, lease, &base.table.deferral_of(lease)?);
+            return Some((Backing::Deferral, holder));
+        }
         let InSession { session, slot } = lease.holder;
         let (session, slot) = if is_list(session) {
-            match self.recorded(base, lease.holder, (key, lease.token))? {
-                Recorded::WithOptions(holder) => return Some((Backing::Record, *holder)),
-                Recorded::InSet(session, slot) => (session, slot),
-            }
+            self.set_of_lease(base, lease.holder, (key, lease.token))?
         } else {
             let session = self.get(session)?;
             // Waits until the grant is confirmed or taken back.
@@ -331,19 +340,6 @@ impl Sessions {
         holder
     }
 
-    /// The session of a set's lease, and the lease's slot there. `None` if the set is released.
-    pub(in crate::engine) fn set_of_lease<L: Layout>(
-        &self,
-        base: &Base<L>,
-        set: InSession,
-        lease: (Key, Token),
-    ) -> Option<(Arc<SessionCore>, u32)> {
-        match self.recorded(base, set, lease)? {
-            Recorded::InSet(session, slot) => Some((session, slot)),
-            Recorded::WithOptions(_) => None,
-        }
-    }
-
     /// A queue that holds the session's lease on the key, for a caller that only reads. The caller
     /// holds the lock of the key's queue, and there is none.
     pub(in crate::engine) fn as_queue<L: Layout>(
@@ -353,10 +349,17 @@ impl Sessions {
         key: Key,
         hash: u64,
     ) -> Option<KeyQueue> {
-        let lease = base.table.session_lease(thread, key, hash)?;
+        let holder = loop {
+            let lease = base.table.session_lease(thread, key, hash)?;
+            match self.holder_of(base, key, &lease) {
+                Some((_, holder)) => break holder,
+                // It may live on as a copy.
+                None if lease.holder == InSession::DEFERRED => {}
+                None => return None,
+            }
+        };
         let mut queue = KeyQueue::default();
-        queue.holders.insert(self.holder_of(base, key, &lease)?.1);
-
+        queue.holders.insert(holder);
         Some(queue)
     }
 }

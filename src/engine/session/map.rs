@@ -144,11 +144,8 @@ impl Sessions {
         wakes
     }
 
-    pub(in crate::engine) fn trim_deferred(&self) {
-        self.deferred.trim();
-    }
-
     pub(super) fn trim(&self) {
+        self.deferred.trim();
         for shard in self.shards.iter() {
             shrink(&mut shard.lock());
         }

@@ -112,6 +112,25 @@ fn a_lease_that_is_renewed_after_the_wheels_visit_still_expires() {
     }
 }
 
+/// I5: its queue needs a cell for a timer, long after the grant.
+#[test]
+fn a_deferred_lease_is_renewed_in_a_table_that_has_become_full() {
+    let (clock, engine) = narrow(None);
+    let mut renewed = request(0, 1, 12);
+    renewed.options.max_hold = Some(400 * MS);
+    let granted = engine.requests().enter_now(&renewed).expect("free");
+    assert!(granted.handle.is_in_session(), "it is deferred");
+    fill(&engine, 1);
+    let leases = engine.threads.totals().leases;
+    for _ in 0..30 {
+        clock.advance(MS);
+        engine.expiry().advance();
+    }
+    let name = engine.name(Key::from_raw(0), granted.token);
+    assert!(engine.leases().validate(&name, engine.time.now()).is_ok());
+    assert_eq!(engine.threads.totals().leases, leases);
+}
+
 /// I9: a key that is under a lock-delay takes two cells and a queue, so it counts within the limit
 /// on leases. Otherwise the memory would grow with the number of keys that were ever used.
 #[test]

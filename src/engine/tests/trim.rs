@@ -104,6 +104,8 @@ fn maps_shrink_after_many_leases_have_ended() {
         .collect();
     let delayed = |key| locks.acquire(key, key, TTL).lock_delay(TTL).try_now();
     let mut shared: Vec<_> = (0..MANY).map(|key| delayed(key).unwrap()).collect();
+    // Each of them gets its queue by a query.
+    assert!((0..MANY).all(|key| locks.holder(key).is_some()));
     let plain: Vec<_> = (MANY..2 * MANY)
         .map(|key| locks.try_acquire(key, key, TTL).unwrap())
         .collect();

@@ -28,7 +28,7 @@ impl Worker {
         if *path == Path::Fast && table.session_of(lease.handle, key, lease.token).is_some() {
             let again = table.session_of(lease.handle, key, lease.token);
             assert_eq!(again, Some(HOLDER));
-            if table.end_by_handle(local, lease.handle, key, hash) {
+            if table.end_by_handle(local, lease.handle, key, lease.token) {
                 return true;
             }
         }
@@ -47,7 +47,7 @@ impl Worker {
         let (key, hash) = self.hashed(raw);
         let Self { table, local, .. } = self;
         while let Some(found) = table.session_lease(local, key, hash) {
-            if table.mark_session_lease(&found) {
+            if table.take_session_lease(local, &found, hash) {
                 // The queue counts it when it ends.
                 local.counters.add_end();
                 return true;
@@ -60,7 +60,8 @@ impl Worker {
 /// A lease ends in the table, or goes to its queue: never both, and never neither. Alone in its
 /// bucket, and behind another one.
 ///
-/// Fails if either of the two changes the state by a plain store.
+/// Fails if either of the two changes the state by a plain store, or if the queue leaves the word of
+/// the grant in the bucket.
 #[test]
 fn a_lease_in_a_session_ends_or_goes_to_its_queue() {
     for neighbours in [0, 1] {

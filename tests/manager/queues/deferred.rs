@@ -7,7 +7,7 @@ use tenure_test_support::task::Task;
 
 use crate::queues::queue;
 
-/// I5, I8. There are more of them than one thread defers.
+/// I5, I8. The table grows meanwhile, and so moves most of them.
 #[test]
 fn leases_that_nothing_touches_are_renewed_up_to_their_limit() {
     let (locks, clock) = manual();
@@ -17,6 +17,49 @@ fn leases_that_nothing_touches_are_renewed_up_to_their_limit() {
     pass(&locks, &clock, 100);
     assert_eq!(locks.len(), leases.len());
     pass(&locks, &clock, 1);
+    assert_idle(&locks);
+}
+
+/// I5, I8. They have had their cell, and the memory beside it, one after the other.
+#[test]
+fn a_lease_has_nothing_of_the_options_of_earlier_ones() {
+    let (locks, clock) = manual();
+    for _ in 0..3 {
+        let earlier = locks.acquire("k", 7, HOUR).lock_delay(HOUR);
+        drop(earlier.auto_renew(2 * HOUR).wait().expect("free"));
+    }
+    let lease = locks.acquire("k", 1, ms(12)).auto_renew(ms(30)).wait();
+    pass(&locks, &clock, 30);
+    assert_eq!(locks.holder("k").map(|held| held.owner), Some(1.into()));
+    pass(&locks, &clock, 1);
+    assert!(lease.expect("free").release().is_err());
+    assert_idle(&locks);
+}
+
+/// I8. Only the queue knows the limit, so no renewal may take the path of a plain lease.
+#[test]
+fn a_renewal_by_the_guard_of_an_untouched_lease_keeps_to_its_limit() {
+    let (locks, clock) = manual();
+    let renewed = || locks.acquire("k", 1, ms(12)).auto_renew(ms(30)).wait();
+    // A thread's first grant takes a slower path.
+    drop(renewed());
+    let lease = renewed().expect("free");
+    let deadline = lease.renew(HOUR).expect("live");
+    assert_eq!(deadline.as_nanos(), 31_000_000);
+    pass(&locks, &clock, 31);
+    assert_idle(&locks);
+}
+
+/// I9. Buckets are shared, so the leases are at any depth of their chains.
+#[test]
+fn untouched_leases_are_released_on_another_thread() {
+    let (locks, clock) = manual();
+    let renewed = |key: u64| locks.acquire(key, 1, ms(12)).auto_renew(HOUR).wait();
+    let leases: Result<Vec<Lease<'_>>, _> = (0..300).map(renewed).collect();
+    let release = || (leases.expect("free").into_iter()).all(|lease| lease.release().is_ok());
+    assert!(std::thread::scope(|scope| scope.spawn(release).join()).expect("no panic"));
+    assert_idle(&locks);
+    pass(&locks, &clock, 12);
     assert_idle(&locks);
 }
 

@@ -31,7 +31,7 @@ use crate::engine::session::{MIN_POLL_TICKS, SessionHandler, Sessions};
 use crate::engine::thread_state::{self, ThreadState};
 use crate::queue::{Acquired, PlainRequest, SessionCore};
 use crate::sync::Arc;
-use crate::table::{Contents, FIRST_ENTRY, Handle, InSession, Layout, SessionLease};
+use crate::table::{Contents, InSession, Layout, Place, SessionLease};
 use crate::types::{FencingToken, Key, Mode, Tick, Timestamp, Token};
 
 /// A set has this many keys at most, since its list is locked while they are granted.
@@ -57,7 +57,7 @@ impl<L: Layout> SessionHandler<'_, L> {
             self.install_hooks();
             let (mut list, set) = self.open_record(thread, own_list(), plain.owner, deadline)?;
             let record = &mut list.records[set.slot as usize];
-            let held = self.grant_recorded(thread, record, set, plain, Mode::Exclusive, keys);
+            let held = self.grant_recorded(thread, record, set, plain, keys);
             record.kind = Kind::Set {
                 ttl: plain.ttl,
                 deadline,
@@ -98,7 +98,7 @@ impl<L: Layout> SessionHandler<'_, L> {
             if !self.engine.time.is_before(now, record.deadline()?) || !self.may_gather(now) {
                 return None;
             }
-            let held = self.grant_recorded(thread, record, set, plain, Mode::Exclusive, rest);
+            let held = self.grant_recorded(thread, record, set, plain, rest);
             self.restart_set(thread, &mut list, set, rest.get(held).map(|next| next.0));
             Some(held)
         })
@@ -177,7 +177,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         if releases {
             // The last key first: a waiter for an earlier one then finds the later ones free.
             for lease in record.leases.iter().rev() {
-                if lease.handle.queued_code().is_some() {
+                if lease.place == Place::NONE {
                     queued.push((lease.key, lease.token));
                 } else {
                     self.end_unread(&mut state, lease);
@@ -246,8 +246,11 @@ impl Sessions {
                 ..
             } if *deadline > tick => Some(grant().inspect(|acquired| {
                 *deadline = acquired.deadline.max(*deadline);
-                let Acquired { token, handle, .. } = *acquired;
-                leases.push(RecordedLease { key, token, handle });
+                leases.push(RecordedLease {
+                    key,
+                    token: acquired.token,
+                    place: Place::NONE,
+                });
             })),
             _ => None,
         }
@@ -268,10 +271,10 @@ impl Sessions {
         let mut list = self.deferred.lock(lease.holder.session);
         let (record, at) = list.find(lease.holder.slot, (key, lease.token))?;
         let deadline = record.deadline().filter(|&deadline| deadline > tick)?;
-        if !matches!(record.kind, Kind::Set { .. }) || !base.table.mark_session_lease(lease) {
+        if !base.table.mark_session_lease(lease) {
             return None;
         }
-        record.leases[at].handle = Handle::queued(Mode::Exclusive.code(), FIRST_ENTRY);
+        record.leases[at].place = Place::NONE;
         Some(Contents {
             key,
             token: lease.token,
@@ -279,6 +282,19 @@ impl Sessions {
             deadline,
             mode: Mode::Exclusive.into(),
         })
+    }
+
+    /// The session of a set's lease, and the lease's slot there. `None` if the set is released, or
+    /// was never given to a caller.
+    pub(in crate::engine) fn set_of_lease<L: Layout>(
+        &self,
+        base: &Base<L>,
+        set: InSession,
+        lease: (Key, Token),
+    ) -> Option<(Arc<SessionCore>, u32)> {
+        let mut list = self.deferred.lock(set.session);
+        let (record, at) = list.find(set.slot, lease)?;
+        Some((self.session_of(base, record)?, at as u32))
     }
 
     /// The session of a set whose future or guard is still there.
@@ -319,7 +335,7 @@ impl Sessions {
         let book = core.book.get_mut();
         for &RecordedLease { key, token, .. } in &record.leases {
             let slot = book.in_table.next();
-            book.in_table.add(key, token, base.table.hash(key));
+            book.in_table.add(key, token, Place::NONE);
             book.in_table.unguard(slot, (key, token));
         }
         book.awaited = *awaited;
