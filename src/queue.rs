@@ -28,7 +28,7 @@
 //! 1. the lock under which a deadlock is confirmed (`engine/deadlock`);
 //! 2. a space (`engine/spaces`);
 //! 3. a stripe;
-//! 4. a list of deferred leases (`engine/session/deferred.rs`);
+//! 4. a list of sets (`engine/session/deferred.rs`);
 //! 5. one of these:
 //!    - the published part of a transaction ([`TransactionCore`]);
 //!    - a session's [`Book`](session_state::Book), and then the answer of a waiter or a signal;

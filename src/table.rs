@@ -145,7 +145,7 @@ pub(crate) use self::ask::{Ask, Checks, Given};
 use self::bucket::{BucketWord, Head};
 use self::cell::State;
 pub(crate) use self::cell::{Cell, Contents, Stamp, table_can_hold};
-pub(crate) use self::deferred::{Deferral, FirstRenewal};
+pub(crate) use self::deferred::Deferral;
 pub(crate) use self::fetch::{CHUNK, Turned};
 pub(crate) use self::grant::{ChainGrant, FEW, Granted, MOST_SHARERS, Refused};
 pub(crate) use self::growth::buckets_for;
@@ -153,7 +153,9 @@ pub(crate) use self::growth::buckets_for;
 pub(crate) use self::layout::Narrow;
 pub(crate) use self::layout::{Layout, Wide};
 pub(crate) use self::loan::LENT_AT_ONCE;
-pub(crate) use self::local::{Counters, Due, LastStamp, LeaseEnd, Local, Moved, UNKNOWN_TIME};
+pub(crate) use self::local::{
+    Counters, Due, FirstRenewal, LastStamp, LeaseEnd, Local, Moved, UNKNOWN_TIME,
+};
 pub(crate) use self::lookup::{Collected, Found};
 pub(crate) use self::mark::Marked;
 pub(crate) use self::names::REPORTS_ENDS;

@@ -65,6 +65,7 @@ pub(crate) const SESSION: u64 = MARK | 3 << KIND_SHIFT;
 pub(crate) const FROZEN_SESSION: u64 = MARK | 4 << KIND_SHIFT;
 /// Replaces `SESSION` in the guard of a session's lease; no cell has it. So the operations that
 /// compare the guard's state with the cell's never mistake such a lease for one with a deadline.
+/// (A deferred lease may hide its token instead: `deferred.rs`.)
 pub(crate) const GUARDED_SESSION: u64 = MARK | 7 << KIND_SHIFT;
 
 const TAG_BITS: u32 = 5;

@@ -129,8 +129,8 @@ impl<L: Layout> Table<L> {
                     let stamp = Stamp::new::<L>(state.deadline(source.era())).in_session();
                     cell.fill(key, source.owner(), &stamp, *chain);
                     cell.start::<L>(source.token(), || stamp);
-                    if cell.is_deferred() {
-                        self.copy_deferral(local, at, copy);
+                    if cell.is_deferred() && !self.copy_deferral(local, at, copy) {
+                        out_of_memory();
                     }
                 }
                 // Rule M.
@@ -273,7 +273,7 @@ impl<L: Layout> Table<L> {
 }
 
 #[cold]
-pub(super) fn out_of_memory() -> ! {
+fn out_of_memory() -> ! {
     std::alloc::handle_alloc_error(std::alloc::Layout::new::<[u64; cell::CELL_WORDS]>())
 }
 

@@ -1,10 +1,11 @@
 //! Deferred leases: those with an automatic renewal or a lock-delay, until they need their queue.
 //!
 //! Most of them are released before their options matter. So such a lease begins as the cell of a
-//! session's lease (`session.rs`), which sends every other caller to the key's queue. The cell names
-//! no session. The data from which the queue is made, the [`Deferral`], is beside the cell: at its
-//! index in a slab of its own. It is written while the cell is private, is copied with the cell, and
-//! is read like the cell's own words (`cell.rs`). So no release pays for it, and nothing is locked.
+//! session's lease (`session.rs`), which sends every other caller to the key's queue. The cell
+//! names no session. The data from which the queue is made, the [`Deferral`], is beside the cell:
+//! at its index in a slab of its own. It is written while the cell is private, is copied with the
+//! cell, and is read like the cell's own words (`cell.rs`). So no release pays for it, and nothing
+//! is locked.
 //!
 //! The lease is *due* no later than at its first renewal or its end. The wheel visits the cell by
 //! then, and has the key's queue take the lease over.
@@ -16,8 +17,8 @@
 //! The states and their races are those of a session's lease. One race is new:
 //!
 //! - *A grant or a copy* against *the wheel*, as for a plain lease ("Orderings" in `table.rs`). If
-//!   the wheel's visit comes before the cell is linked, the thread that links it registers it again.
-//!   Otherwise the queue finds the lease by its key, in this cell or in a copy.
+//!   the wheel's visit comes before the cell is linked, the thread that links it registers it
+//!   again. Otherwise the queue finds the lease by its key, in this cell or in a copy.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -26,11 +27,11 @@ use super::ask::{Ask, Checks};
 use super::cell::{CELL_WORDS, Cell, CellAt, SESSION, State};
 use super::grant::{ChainGrant, Granted};
 use super::layout::Layout;
-use super::local::{Due, LastStamp, Local, Moved, packed, unpacked};
-use super::session::InSession;
+use super::local::{Due, Local, Moved, packed, unpacked};
+use super::session::{InSession, SessionLease};
 use super::slab::Slab;
 use super::timer::Visit;
-use super::{Head, MAX_TOKEN, Table, copy};
+use super::{Head, MAX_TOKEN, Table};
 use crate::sync::cold_drop::ColdDrop;
 use crate::sync::hint::unlikely;
 use crate::sync::{AtomicU64, Ordering};
@@ -55,51 +56,6 @@ impl Cell<'_> {
     #[inline]
     pub(super) fn session_token(self) -> Token {
         Token(self.token().0 & !HIDDEN)
-    }
-}
-
-/// When the leases of a stamp are due, if the manager renews them.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct FirstRenewal {
-    /// The time up to the stamp's deadline, [`packed`].
-    length: u64,
-    due: Tick,
-    /// That tick, as the wheel compares it with the word of a cell.
-    wheel_bound: u64,
-}
-
-impl FirstRenewal {
-    /// It allows nothing.
-    pub(super) const UNKNOWN: Self = Self {
-        length: u64::MAX,
-        due: Tick::ZERO,
-        wheel_bound: 0,
-    };
-
-    pub(crate) fn new(length: Duration, due: Tick, wheel_bound: u64) -> Self {
-        Self {
-            length: packed(length),
-            due,
-            wheel_bound,
-        }
-    }
-
-    /// Whether a lease with that limit lasts up to the stamp's deadline.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn allows(&self, max_hold: Duration) -> bool {
-        packed(max_hold) >= self.length
-    }
-}
-
-impl LastStamp {
-    /// The tick at which a deferred lease with this stamp is due, and its bound for the wheel.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn due(&self, is_renewed: bool) -> (Tick, u64) {
-        if is_renewed {
-            (self.renewal.due, self.renewal.wheel_bound)
-        } else {
-            (self.stamp.deadline, self.wheel_bound)
-        }
     }
 }
 
@@ -175,9 +131,9 @@ impl<L: Layout> Deferrals<L> {
 }
 
 impl<L: Layout> Table<L> {
-    /// Grants a deferred lease with the thread's stamp, if the word of its bucket rules out the key.
-    /// The deadline of `ask` is the tick at which it is due, for which the caller registers its
-    /// cell.
+    /// Grants a deferred lease with the thread's stamp, if the word of its bucket rules out the
+    /// key. The deadline of `ask` is the tick at which it is due, for which the caller registers
+    /// its cell.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_deferred_fast(
         &self,
@@ -215,7 +171,8 @@ impl<L: Layout> Table<L> {
         answer
     }
 
-    /// The same by a short walk, if the key has no other lease and no mark. May leave deferred work.
+    /// The same by a short walk, if the key has no other lease and no mark. May leave deferred
+    /// work.
     #[inline]
     pub(crate) fn grant_deferred(
         &self,
@@ -275,23 +232,30 @@ impl<L: Layout> Table<L> {
 
     /// The deferral beside a cell. It is valid only if the cell's state is unchanged afterwards.
     #[inline(never)]
-    pub(super) fn deferral(&self, cell: u32) -> Option<Deferral> {
+    fn deferral(&self, cell: u32) -> Option<Deferral> {
         self.deferrals.line(cell).map(Deferral::load)
     }
 
-    /// Gives the private copy of a deferred lease its deferral, and lists it for the wheel.
+    /// The deferral of a deferred lease. `None` if that is no longer as it was found.
+    pub(crate) fn deferral_of(&self, lease: &SessionLease<L>) -> Option<Deferral> {
+        let deferral = self.deferral(lease.at);
+        deferral.filter(|_| self.cell(lease.at).state::<L>() == lease.state)
+    }
+
+    /// Gives the private copy of a deferred lease its deferral, and lists it for the wheel. False
+    /// if there is no memory for it.
     #[inline(never)]
-    pub(super) fn copy_deferral(&self, local: &mut Local, from: u32, to: u32) {
+    pub(super) fn copy_deferral(&self, local: &mut Local, from: u32, to: u32) -> bool {
         // A cell that has been recycled may have none. Its copy is never published.
         let deferral = self.deferral(from);
-        if let Some(deferral) = &deferral {
-            let line = self.deferrals.line_or_new(to);
-            deferral.store(line.unwrap_or_else(|| copy::out_of_memory()));
-        }
         local.moved.push(Moved {
             cell: to,
             deadline: deferral.map_or(Tick::ZERO, |deferral| deferral.due),
         });
+        deferral.is_none_or(|deferral| {
+            let line = self.deferrals.line_or_new(to);
+            line.map(|line| deferral.store(line)).is_some()
+        })
     }
 
     /// The wheel's visit to the cell of a session's lease. `None` if its state has changed.

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use super::array::Array;
 use super::cell::{Contents, Stamp};
-use super::deferred::FirstRenewal;
 use super::loan::{Loan, MOST};
 use super::pins::Pin;
 use crate::routing::LastIndex;
@@ -208,6 +207,39 @@ pub(crate) struct LastStamp {
     pub(crate) renewal: FirstRenewal,
 }
 
+/// When the leases of a stamp are due, if the manager renews them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FirstRenewal {
+    /// The time up to the stamp's deadline, [`packed`].
+    length: u64,
+    due: Tick,
+    /// That tick, as the wheel compares it with the word of a cell.
+    wheel_bound: u64,
+}
+
+impl FirstRenewal {
+    /// It allows nothing.
+    const UNKNOWN: Self = Self {
+        length: u64::MAX,
+        due: Tick::ZERO,
+        wheel_bound: 0,
+    };
+
+    pub(crate) fn new(length: Duration, due: Tick, wheel_bound: u64) -> Self {
+        Self {
+            length: packed(length),
+            due,
+            wheel_bound,
+        }
+    }
+
+    /// Whether a lease with that limit lasts up to the stamp's deadline.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn allows(&self, max_hold: Duration) -> bool {
+        packed(max_hold) >= self.length
+    }
+}
+
 const NANOS_BITS: u32 = 30;
 
 /// A TTL in one word. Two TTLs have the same word only beyond 544 years, which no manager accepts.
@@ -252,6 +284,16 @@ impl LastStamp {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn is_of(&self, now: Timestamp, ttl: Duration) -> bool {
         self.now == now && self.ttl == packed(ttl)
+    }
+
+    /// The tick at which a deferred lease with this stamp is due, and its bound for the wheel.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn due(&self, is_renewed: bool) -> (Tick, u64) {
+        if is_renewed {
+            (self.renewal.due, self.renewal.wheel_bound)
+        } else {
+            (self.stamp.deadline, self.wheel_bound)
+        }
     }
 
     #[inline]

@@ -22,7 +22,8 @@
 //!
 //! A session's lease is granted like one that may be shared
 //! ([`grant_beside`](Table::grant_beside)), but only if the key has no other. It is not registered
-//! in the wheel: the session has a timer. A deferred lease is (`deferred.rs`).
+//! in the wheel: the session has a timer. `deferred.rs` has the cells of this kind without a
+//! session.
 
 use super::ask::Ask;
 use super::bucket::NORMAL;
@@ -30,7 +31,6 @@ use super::cell::{
     Cell, CellAt, DEAD, GUARDED_SESSION, KILLED_RELEASED, MARK, PERMITS_SHIFT, SESSION, Stamp,
     State,
 };
-use super::deferred::Deferral;
 use super::grant::Granted;
 use super::layout::Layout;
 use super::local::Local;
@@ -112,8 +112,8 @@ impl Place {
 /// A session's lease, found in its bucket.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SessionLease<L: Layout> {
-    at: u32,
-    state: State<L>,
+    pub(super) at: u32,
+    pub(super) state: State<L>,
     /// The word of the bucket, while the cell was linked.
     word: BucketWord<L>,
     pub(crate) token: Token,
@@ -305,12 +305,6 @@ impl<L: Layout> Table<L> {
                 });
             }
         }
-    }
-
-    /// The deferral of a deferred lease. `None` if that is no longer as it was found.
-    pub(crate) fn deferral_of(&self, lease: &SessionLease<L>) -> Option<Deferral> {
-        let deferral = self.deferral(lease.at);
-        deferral.filter(|_| self.cell(lease.at).state::<L>() == lease.state)
     }
 
     /// Ends that lease. False if it is no longer as it was found.

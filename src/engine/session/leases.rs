@@ -9,8 +9,8 @@
 //! Other sessions' leases begin in the queue: those with options, permits, and those of an
 //! unfinished `acquire_all`. So do all leases of a manager that is observed.
 //!
-//! A deferred lease has the same kind of cell (`options.rs`). So has a lease of a set, with a record
-//! in place of a session (`deferred.rs`).
+//! A deferred lease has the same kind of cell (`options.rs`). So has a lease of a set, with a
+//! record in place of a session (`deferred.rs`).
 //!
 //! # A grant against the end of its session
 //!

@@ -1,19 +1,30 @@
-//! Deferred leases (`engine/session/deferred.rs`), against the threads that need their queue or
-//! their session.
+//! Deferred leases (`table/deferred.rs`) and sets (`engine/session/deferred.rs`), against the
+//! threads that need their queue or their session.
 
 use super::*;
 use crate::error::SessionError;
 
 /// The guard and the queue that takes the lease over agree on which of them ends it.
 ///
-/// Has found: a queue does not note that it has read the record.
+/// Has found: a queue leaves the word of the grant in the bucket.
 #[test]
 fn shuttle_a_lease_with_options_ends_once() {
     check(|| {
         let world = World::new();
+        let renewed = |key| {
+            world
+                .locks
+                .acquire(key, 1, LONG)
+                .auto_renew(LONG * 2)
+                .wait()
+        };
+        if toss() {
+            // A thread's first grant takes a slower path.
+            drop(renewed(OTHER));
+        }
         let waiter = world.spawn(|world| world.wait(2));
         let reader = toss().then(|| world.spawn(|world| world.locks.holder(KEY)));
-        let lease = world.locks.acquire(KEY, 1, LONG).auto_renew(LONG).wait();
+        let lease = renewed(KEY);
         world.visits.visit(lease.expect("it is granted or waits"));
         join(waiter);
         reader.map(join);
@@ -69,11 +80,11 @@ fn shuttle_a_set_that_is_taken_back_leaves_nothing() {
     });
 }
 
-/// A lease that is granted while the timer of its list fires is renewed in time.
+/// A lease that is granted while the wheel visits its cell is renewed in time.
 ///
-/// Has found: the timer is stopped without a second check of the records.
+/// Has found: a visit forgets a lease that is not due yet.
 #[test]
-fn shuttle_a_new_record_and_the_timer_see_each_other() {
+fn shuttle_a_deferred_lease_and_the_wheel_see_each_other() {
     const TTL: Duration = Duration::from_millis(9);
     check(|| {
         let world = World::new();
@@ -90,6 +101,25 @@ fn shuttle_a_new_record_and_the_timer_see_each_other() {
         }
         world.visits.visit(lease);
         assert!(first.is_none_or(|first| first.release().is_ok()));
+        world.settle();
+    });
+}
+
+/// A set that is granted while the timer of its list fires expires in time.
+#[test]
+fn shuttle_a_new_record_and_the_timer_see_each_other() {
+    check(|| {
+        let world = World::new();
+        let set = |key| world.locks.acquire_all([key], 1, 3 * TICK).wait();
+        drop(set(OTHER).expect("free"));
+        world.clock.advance(3 * TICK);
+        let turner = world.spawn(|world| world.locks.advance());
+        let left = set(KEY).expect("free");
+        join(turner);
+        world.clock.advance(3 * TICK);
+        world.locks.advance();
+        assert!(world.locks.is_empty(), "I8");
+        drop(left);
         world.settle();
     });
 }
