@@ -248,7 +248,7 @@ fn shuttle_a_transferred_lease_lives() {
 /// Two sets and the manager's first transaction may close a cycle together
 /// (`engine/deadlock/sets.rs`).
 ///
-/// Has found: a set that waits without a session does not search.
+/// Has found: a set that waits without a session does not search; its session lacks its waiter.
 #[test]
 fn shuttle_a_cycle_of_sets_and_a_transaction_is_broken() {
     check(|| {
