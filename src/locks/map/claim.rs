@@ -17,7 +17,9 @@ use crate::sync::{Arc, Mutex};
 use crate::types::FencingToken;
 
 /// The keys of a map with the same few bits of their hashes.
-#[repr(align(64))]
+///
+/// The mutex with its counters fills one cache line.
+#[repr(C, align(64))]
 pub(super) struct Stripe<K, V> {
     pub(super) entries: Mutex<Entries<K, V>>,
     pub(super) table: Table,
