@@ -38,7 +38,7 @@ fn shuttle_a_cancelled_waiter_leaves_the_value_and_no_entry() {
         let mut first = map.write_key(Arc::clone(&key)).wait();
         *first = Some(7);
         let first = first.downgrade();
-        let mut leaver = map.write_owned(&key);
+        let mut leaver = Box::pin(map.write_owned(&key));
         assert!(poll(&mut leaver).is_none());
         let leaver = thread::spawn(|| drop(leaver));
         let last = map.write_owned(&key);
