@@ -7,7 +7,6 @@ mod entry;
 mod one;
 
 use std::borrow::Borrow;
-use std::convert::Infallible;
 use std::fmt;
 use std::hash::Hash;
 
@@ -78,6 +77,19 @@ struct Shared<K, V> {
 
 type Stripes<K, V> = [OnceLock<Arc<Stripe<K, V>>>; STRIPES];
 
+/// A key without a value, and the turn to load that.
+struct Vacancy<'m, K, V> {
+    writing: WriteGuard<'m, K, V>,
+    _turn: super::Guard<'m>,
+}
+
+impl<'m, K, V> Vacancy<'m, K, V> {
+    fn fill(mut self, value: V) -> Loaded<'m, K, V> {
+        *self.writing = Some(value);
+        Loaded(self.writing.downgrade())
+    }
+}
+
 #[inline]
 fn stripe_of(hash: u64) -> usize {
     (hash >> STRIPE_SHIFT) as usize % STRIPES
@@ -108,7 +120,7 @@ impl<K, V> LockMap<K, V> {
         self.stripes().map(values).sum()
     }
 
-    /// Returns `true` if no key has a value; see [`len`](Self::len).
+    /// Returns `true` if no key has a value, even if some are [in use](Self::keys_in_use).
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -121,15 +133,47 @@ impl<K, V> LockMap<K, V> {
     where
         K: Clone,
     {
+        self.keys_of(|entry| entry.has_value)
+    }
+
+    /// Returns the keys that have a guard or a waiter, with a value or without, in no order. An
+    /// owned future, or one that has taken its key, counts from its creation.
+    #[must_use]
+    pub fn keys_in_use(&self) -> Vec<K>
+    where
+        K: Clone,
+    {
+        self.keys_of(|entry| entry.pins > 0)
+    }
+
+    fn keys_of(&self, is_selected: fn(&Entry<K, V>) -> bool) -> Vec<K>
+    where
+        K: Clone,
+    {
         let mut keys = Vec::new();
         for stripe in self.stripes() {
-            keys.extend(stripe.entries.lock().keys().cloned());
+            let entries = stripe.entries.lock();
+            let selected = entries.iter().filter(|entry| is_selected(entry));
+            keys.extend(selected.map(|entry| entry.key.clone()));
         }
         keys
     }
 
-    /// Removes the values, and returns them with their keys, in no order. It skips each key that
-    /// has a guard, a waiter or an owned future.
+    /// Removes the values, and returns them with their keys, in no order. It skips the
+    /// [keys in use](Self::keys_in_use). To get all values at a shutdown, start no new calls, and
+    /// wait for those keys first:
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() {
+    /// # let map = tenure::LockMap::<u64, &str>::new();
+    /// let mut guard = map.write_owned(&7).await;
+    /// tokio::spawn(async move { *guard = Some("late") });
+    /// for key in map.keys_in_use() {
+    ///     drop(map.write(&key).await);
+    /// }
+    /// assert_eq!(map.drain(), [(7, "late")]);
+    /// # }
+    /// ```
     #[must_use = "the values are dropped otherwise"]
     pub fn drain(&self) -> Vec<(K, V)> {
         let mut entries = Vec::new();
@@ -374,9 +418,10 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let load = || async { Ok::<_, Infallible>(load().await) };
-        let Ok(loaded) = self.get_or_try_load(key, load).await;
-        loaded
+        match self.read_or_reserve(key).await {
+            Ok(loaded) => loaded,
+            Err(vacancy) => vacancy.fill(load().await),
+        }
     }
 
     /// Like [`get_or_load`](Self::get_or_load), with a loader that may fail.
@@ -392,6 +437,19 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
     where
         K: Borrow<Q>,
     {
+        match self.read_or_reserve(key).await {
+            Ok(loaded) => Ok(loaded),
+            Err(vacancy) => Ok(vacancy.fill(load().await?)),
+        }
+    }
+
+    async fn read_or_reserve<Q: KeyRef<K> + ?Sized>(
+        &self,
+        key: &Q,
+    ) -> Result<Loaded<'_, K, V>, Vacancy<'_, K, V>>
+    where
+        K: Borrow<Q>,
+    {
         let reading = self.read(key).await;
         if reading.is_some() {
             return Ok(Loaded(reading));
@@ -401,17 +459,20 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
         let pin = self.wanted(key, self.identity(key)).pin(Access::Read);
         drop(reading);
         let locks = TableRef::Borrowed(&self.shared.locks);
-        let _turn = super::Lock::new(locks, pin.id.number.key(), Access::Write).await;
+        let turn = super::Lock::new(locks, pin.id.number.key(), Access::Write).await;
         let reading = self.read(key).await;
         if reading.is_some() {
             return Ok(Loaded(reading));
         }
         drop(reading);
-        let mut writing = self.write(key).await;
-        if writing.is_none() {
-            *writing = Some(load().await?);
+        let writing = self.write(key).await;
+        if writing.is_some() {
+            return Ok(Loaded(writing.downgrade()));
         }
-        Ok(Loaded(writing.downgrade()))
+        Err(Vacancy {
+            writing,
+            _turn: turn,
+        })
     }
 
     /// Locks all `keys` for writing. A key may occur more than once.

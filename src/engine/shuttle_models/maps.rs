@@ -1,4 +1,4 @@
-//! The entries of a [`LockMap`] (`locks/map/claim.rs`).
+//! The entries of a [`LockMap`] (`locks/map/entry.rs`).
 
 use super::*;
 use crate::{HashSeed, LockMap};
@@ -30,20 +30,19 @@ fn shuttle_an_idle_entry_goes_while_its_key_is_locked_again() {
 
 /// A waiter is dropped while the key passes to it. The writer behind it finds the value.
 ///
-/// Has found: a reader unlocks before it lets go of the value.
+/// Has found: the queue goes with its last waiter, although the holder has a stand-in.
 #[test]
 fn shuttle_a_cancelled_waiter_leaves_the_value_and_no_entry() {
     check(|| {
         let (map, key) = (LockMap::with_seed(HashSeed::new(3)), Arc::new(KEY));
         let mut first = map.write_key(Arc::clone(&key)).wait();
         *first = Some(7);
-        let first = first.downgrade();
         let mut leaver = Box::pin(map.write_owned(&key));
         assert!(poll(&mut leaver).is_none());
         let leaver = thread::spawn(|| drop(leaver));
         let last = map.write_owned(&key);
         let last = thread::spawn(|| assert_eq!(last.wait().take(), Some(7)));
-        drop(first);
+        drop(first.downgrade());
         join(leaver);
         join(last);
         assert_eq!(Arc::strong_count(&key), 1, "I9");

@@ -142,9 +142,10 @@ impl<'m, 'k, K: Borrow<Q>, V, Q: Eq + ?Sized> LockAll<'m, 'k, K, V, Q> {
                 continue;
             }
             let (wanted, access) = key;
-            match wanted.arrive(*access, context.is_some()) {
-                Ok(hold) => holds.push(name.of(hold)),
-                Err(claim) => self.claims.push(name.of(claim)),
+            let mut claim = Claim::none();
+            match wanted.arrive(*access, context.is_some(), &mut claim) {
+                Some(hold) => holds.push(name.of(hold)),
+                None => self.claims.push(name.of(claim)),
             }
             self.wanted.pop();
         }

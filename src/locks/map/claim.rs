@@ -27,7 +27,7 @@ pub(super) struct Stripe<K, V> {
 
 impl<K, V> Stripe<K, V> {
     /// Makes a holder of a waiter that has got the plain lock.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn admit(&self, id: Id, access: Access, held: Held) -> Loan<V> {
         let mut entries = self.entries.lock();
         let (entry, counters) = entries.get(id);
@@ -79,21 +79,24 @@ pub(super) struct Wanted<'m, 'k, K, V, Q: ?Sized> {
 
 impl<'m, K: Borrow<Q>, V, Q: Eq + ?Sized> Wanted<'m, '_, K, V, Q> {
     /// Pins the key's entry, and [arrives](super::entry::Entry::arrive) there in the same step.
+    /// Without a hold, the empty `claim` gets the pin.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn arrive(
         &self,
         access: Access,
         may_wait: bool,
-    ) -> Result<Hold<'m, K, V>, Claim<'m, K, V>> {
+        claim: &mut Claim<'m, K, V>,
+    ) -> Option<Hold<'m, K, V>> {
+        debug_assert!(claim.stripe.is_none(), "a claim has one pin");
         let mut entries = self.stripe.entries.lock();
         let (entry, counters) = entries.pin(self.hash, self.key, self.own);
         let id = entry.id;
         let arrival = entry.arrive(access, may_wait, counters, &self.stripe.table);
         drop(entries);
-        let lock = match arrival {
+        let stripe = Some(StripeRef::Borrowed(self.stripe));
+        claim.lock = match arrival {
             Arrival::Holds(loan) => {
-                let stripe = Some(StripeRef::Borrowed(self.stripe));
-                return Ok(Hold {
+                return Some(Hold {
                     stripe,
                     id,
                     access,
@@ -103,9 +106,11 @@ impl<'m, K: Borrow<Q>, V, Q: Eq + ?Sized> Wanted<'m, '_, K, V, Q> {
             Arrival::Waits(lock) => Some(lock),
             Arrival::Refused => None,
         };
-        let mut claim = Claim::new(self.stripe, id, access);
-        claim.lock = lock;
-        Err(claim)
+        // It has nothing to drop.
+        mem::forget(mem::replace(&mut claim.stripe, stripe));
+        claim.id = id;
+        claim.access = access;
+        None
     }
 
     pub(super) fn pin(&self, access: Access) -> Claim<'m, K, V> {
@@ -232,7 +237,7 @@ impl<'m, K, V> Claim<'m, K, V> {
 }
 
 impl<K, V> Drop for Claim<'_, K, V> {
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn drop(&mut self) {
         if self.stripe.is_some() {
             self.give_up();
@@ -252,6 +257,14 @@ pub(super) struct Hold<'m, K, V> {
 impl<K, V> Hold<'_, K, V> {
     pub(super) fn token(&self) -> FencingToken {
         self.loan.token
+    }
+
+    pub(super) fn key(&self) -> K
+    where
+        K: Clone,
+    {
+        let stripe = self.stripe().expect("a guard has its key");
+        stripe.entries.lock().get(self.id).0.key.clone()
     }
 
     pub(super) fn stripe(&self) -> Option<&Stripe<K, V>> {
@@ -333,7 +346,7 @@ impl<K, V> Drop for Hold<'_, K, V> {
     }
 }
 
-#[inline(never)]
+#[inline]
 fn unlock(table: &Table, Plain { lock, held }: Plain) {
     table.unlock(lock.key(), held);
 }

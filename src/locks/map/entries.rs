@@ -55,10 +55,8 @@ impl<K, V> Entries<K, V> {
         self.table.find(hash, has_key(hash, key))
     }
 
-    /// The keys that have a value.
-    pub(super) fn keys(&self) -> impl Iterator<Item = &K> {
-        let entries = self.table.iter().filter(|entry| entry.has_value);
-        entries.map(|entry| &entry.key)
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Entry<K, V>> {
+        self.table.iter()
     }
 
     /// Pins the entry of `key`. If there is none, makes one with the key that `own` returns.

@@ -102,11 +102,10 @@ impl<'m, K: Borrow<Q>, V, Q: Eq + ?Sized, const WRITES: bool> Lock<'m, '_, K, V,
 
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn poll_key(&mut self, context: Option<&Context<'_>>) -> Poll<Hold<'m, K, V>> {
-        if let Some(wanted) = self.wanted.take() {
-            match wanted.arrive(Self::ACCESS, context.is_some()) {
-                Ok(hold) => return Poll::Ready(hold),
-                Err(claim) => self.claim = claim,
-            }
+        if let Some(wanted) = self.wanted.take()
+            && let Some(hold) = wanted.arrive(Self::ACCESS, context.is_some(), &mut self.claim)
+        {
+            return Poll::Ready(hold);
         }
         self.claim.poll(context)
     }
@@ -144,7 +143,7 @@ impl<K, V, Q: ?Sized, const WRITES: bool> fmt::Debug for Lock<'_, '_, K, V, Q, W
 /// |---|---|
 /// | read | `guard.as_ref()` |
 /// | change | `guard.as_mut()`, `guard.get_or_insert_with(…)` |
-/// | insert | `*guard = Some(value)`, `guard.replace(value)` |
+/// | insert | `*guard = Some(value)`; `guard.replace(value)` returns the old value |
 /// | remove | `guard.take()` |
 ///
 /// A guard of `'static` is *owned*: it may outlive its map. A panic releases the key like any drop.
@@ -160,6 +159,15 @@ impl<K, V, const WRITES: bool> Guard<'_, K, V, WRITES> {
     #[must_use]
     pub fn token(&self) -> FencingToken {
         self.hold.token()
+    }
+
+    /// Returns a clone of the key.
+    #[must_use]
+    pub fn key(&self) -> K
+    where
+        K: Clone,
+    {
+        self.hold.key()
     }
 
     /// Returns the same guard without the borrow of the map.

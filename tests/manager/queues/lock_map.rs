@@ -352,7 +352,11 @@ fn drain_takes_the_values_that_are_not_in_use() {
     let mut keys = map.keys();
     keys.sort_unstable();
     assert_eq!((keys, map.len()), (vec![0, 1, 2], 3));
-    drop(in_use);
+    let inserting = map.blocking_write(&9);
+    let mut keys = map.keys_in_use();
+    keys.sort_unstable();
+    assert_eq!((keys, inserting.key()), (vec![0, 1, 2, 9], 9));
+    drop((in_use, inserting));
     assert!(map.drain().len() == 3 && map.is_empty());
 }
 
