@@ -272,7 +272,7 @@ impl Routes {
     /// Whether the key can be routed only by its name.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn needs_name(&self, key: Key) -> bool {
-        self.has_ranges() && key != Key::UNROUTED && key.exact_bytes(&mut [0; 16]).is_none()
+        self.has_ranges() && key.exact_bytes(&mut [0; 16]).is_none() && key != Key::UNROUTED
     }
 
     /// A number that is the same only as long as no gate has changed.

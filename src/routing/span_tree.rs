@@ -1,6 +1,8 @@
 //! A search tree that finds the span of a position, mostly without comparing bytes. It never
 //! changes, and making one takes time for each span.
 
+use std::cmp::Ordering;
+
 use super::Span;
 
 const WORD: usize = size_of::<u64>();
@@ -10,14 +12,24 @@ const WORD: usize = size_of::<u64>();
 pub(super) struct SpanTree<T> {
     /// The first words, as far as all bounds have the same.
     common: Box<[u64]>,
-    /// The next word of each bound, which decides most comparisons: a complete search tree, in
-    /// which the children of `n` are `2n` and `2n + 1` (Eytzinger's layout). It begins at 1, and is
-    /// filled up with the highest word.
-    tree: Box<[u64]>,
-    /// The words of the tree in their order, and then the highest. Each has the value below its
-    /// bound.
+    /// The next word of each bound, which decides most comparisons, and then the highest word. Each
+    /// has the value below its bound.
     leaves: Box<[(u64, T)]>,
+    root: Root,
     bounds: Box<[Box<[u8]>]>,
+}
+
+/// Narrows a search down to a few leaves, by the upper bits of a word. Each step of a binary search
+/// that it spares is a load that waits for the one before.
+#[derive(Debug)]
+struct Root {
+    lowest: u64,
+    /// From the lowest word on, each 2^`shift` words are one *branch*.
+    shift: u32,
+    /// For each branch, the first of `width` leaves that include all of its own.
+    firsts: Box<[usize]>,
+    /// The same for all branches, so that the number of steps is predictable.
+    width: usize,
 }
 
 /// The eight bytes of that number, filled up with zeros. If the words of two positions differ first
@@ -59,19 +71,38 @@ fn words_of(bounds: &[Box<[u8]>], number: usize) -> Vec<u64> {
     words
 }
 
-/// Sorted words in the layout of [`SpanTree::tree`].
-#[inline(never)]
-fn tree_of(words: &[u64]) -> Box<[u64]> {
-    let size = words.len().next_power_of_two();
-    let mut tree = vec![u64::MAX; size];
-    for (number, node) in tree.iter_mut().enumerate().skip(1) {
-        let depth = number.ilog2();
-        let rank = (2 * (number - (1 << depth)) + 1) * (size >> (depth + 1));
-        if let Some(&word) = words.get(rank - 1) {
-            *node = word;
+impl Root {
+    /// The words are sorted. There are at most four branches for each.
+    #[inline(never)]
+    fn new(words: &[u64]) -> Self {
+        let lowest = words.first().copied().unwrap_or(0);
+        let range = words.last().map_or(0, |highest| highest - lowest);
+        let shift =
+            (u64::BITS - range.leading_zeros()).saturating_sub((words.len() | 1).ilog2() + 2);
+        let mut firsts = vec![0; (range >> shift) as usize + 1];
+        for word in words {
+            firsts[((word - lowest) >> shift) as usize] += 1;
+        }
+        let width = firsts.iter().copied().fold(0, usize::max);
+        let mut passed = 0;
+        for first in &mut firsts {
+            passed += std::mem::replace(first, passed.min(words.len() - width));
+        }
+        Self {
+            lowest,
+            shift,
+            firsts: firsts.into(),
+            width,
         }
     }
-    tree.into()
+
+    /// The first of `width` leaves. Those before them are below the word, and the later ones above.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn first_near(&self, word: u64) -> Option<usize> {
+        let last = self.firsts.len().checked_sub(1)?;
+        let branch = word.saturating_sub(self.lowest) >> self.shift;
+        Some(self.firsts[branch.min(last as u64) as usize])
+    }
 }
 
 impl<T: Copy> SpanTree<T> {
@@ -98,7 +129,7 @@ impl<T: Copy> SpanTree<T> {
         let words = words_of(&bounds, common.len());
         Self {
             common,
-            tree: tree_of(&words),
+            root: Root::new(&words[..bounds.len()]),
             leaves: words.iter().copied().zip(values).collect(),
             bounds: bounds.into(),
         }
@@ -124,28 +155,29 @@ impl<T: Copy> SpanTree<T> {
     /// The value at positions with that word after the common ones, unless a bound has that word.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn get_fast(&self, word: u64) -> Option<T> {
-        let mut node = 1;
-        while let Some(&bound) = self.tree.get(node) {
-            node = 2 * node + usize::from(bound < word);
-        }
-        let &(above, value) = self.leaves.get(node - self.tree.len())?;
-        (above != word).then_some(value)
+        let leaves = self.leaves.get(self.root.first_near(word)?..)?;
+        let near = leaves.get(..self.root.width)?;
+        let passed = near.binary_search_by_key(&word, |leaf| leaf.0).err()?;
+        Some(leaves.get(passed)?.1)
     }
 
     /// For a position that is short, or has the word of a bound, or lacks the common ones.
     #[inline(never)]
     fn get_slow(&self, position: &[u8]) -> T {
-        let mut first = 0;
-        let mut end = self.bounds.len();
-        let mut common = self.common.iter().enumerate();
-        if common.all(|(at, &common)| word(position, at) == common) {
-            let word = word(position, self.common.len());
-            if let Some(value) = self.get_fast(word) {
-                return value;
+        let count = self.bounds.len();
+        for (number, common) in self.common.iter().enumerate() {
+            match word(position, number).cmp(common) {
+                Ordering::Less => return self.leaves[0].1,
+                Ordering::Greater => return self.leaves[count].1,
+                Ordering::Equal => {}
             }
-            first = self.leaves[..end].partition_point(|leaf| leaf.0 < word);
-            end = self.leaves[..end].partition_point(|leaf| leaf.0 <= word);
         }
+        let word = word(position, self.common.len());
+        if let Some(value) = self.get_fast(word) {
+            return value;
+        }
+        let first = self.leaves[..count].partition_point(|leaf| leaf.0 < word);
+        let end = self.leaves[..count].partition_point(|leaf| leaf.0 <= word);
         let passed = self.bounds[first..end].partition_point(|bound| **bound <= *position);
         self.leaves[first + passed].1
     }

@@ -39,4 +39,22 @@ proptest! {
             prop_assert_eq!(index.gates.get(&position), gate);
         }
     }
+
+    #[test]
+    fn a_position_is_found_among_bounds_that_are_spread_or_crowded(
+        words in prop::collection::btree_set(
+            (any::<u64>(), prop_oneof![Just(0), 0..64_u32]).prop_map(|(word, by)| word >> by),
+            1..80,
+        ),
+    ) {
+        let words: Vec<_> = words.into_iter().collect();
+        let span = |pair: &[u64]| Span::keys(pair[0].to_be_bytes(), pair[1].to_be_bytes());
+        let spans: Vec<_> = words.windows(2).map(span).collect();
+        let tree = SpanTree::new(spans.iter().zip((0..).map(Some)), None);
+        let beside = words.iter().flat_map(|&word| [word.wrapping_sub(1), word, word.wrapping_add(1)]);
+        for position in beside.chain([0, u64::MAX]).map(u64::to_be_bytes) {
+            let expected = spans.iter().position(|span| span.has(&position));
+            prop_assert_eq!(tree.get(&position), expected);
+        }
+    }
 }
