@@ -40,10 +40,7 @@ use crate::types::Token;
 /// Groups that one refill or spill helps to move. A group that moves with its neighbours costs a
 /// fraction of one that an operation has to move by itself, so a resize should be over soon.
 const HELP: usize = 512;
-/// An array of up to this many buckets (4 MiB) is kept sparse: short chains are worth more than its
-/// memory.
-const SPARSE: usize = 1 << 19;
-/// Shrink when there are more than this many buckets for each cell handed out.
+/// A table shrinks only if it has more than this many buckets for each cell handed out.
 const SHRINK_ABOVE: usize = 16;
 
 /// The buckets of a [small](Table::small) table.
@@ -51,11 +48,24 @@ pub(super) const NARROW: usize = 64;
 /// Its fewest buckets once it has been [widened](Table::widen).
 const WIDE: usize = if MODELLED { 2 * NARROW } else { 1024 };
 
-/// The fewest buckets for that many cells: three for each in a small table, half as many in a large
-/// one.
+/// The fewest buckets for that many cells.
+///
+/// Two leases in one bucket cost as much as five pairs. So a sparse array is worth its memory while
+/// it fits a cache: it has 8 buckets for each cell up to 1 MiB, 3 up to 4 MiB, and 1.5 beyond.
 pub(crate) fn buckets_for(cells: usize) -> usize {
-    let sparse = cells.saturating_mul(3);
-    sparse.min(SPARSE).max(sparse / 2)
+    let thrice = cells.saturating_mul(3);
+    match cells {
+        // Small tables stay small.
+        ..=64 => thrice,
+        65..=512 => 1 << 11,
+        513..=0x4000 => 8 * cells,
+        _ => thrice.clamp(1 << 17, 1 << 19).max(thrice / 2),
+    }
+}
+
+/// Whether the array should shrink. It then has room for half as many cells again.
+fn is_oversized(buckets: usize, cells: usize) -> bool {
+    cells.saturating_mul(SHRINK_ABOVE) < buckets && buckets_for(cells + cells / 2) <= buckets / 2
 }
 
 fn groups(child: &Array, parent: &Array) -> usize {
@@ -116,7 +126,7 @@ impl<L: Layout> Table<L> {
         let buckets = newest.len();
         let wanted = if buckets_for(cells_out) > buckets {
             buckets * 2
-        } else if cells_out.saturating_mul(SHRINK_ABOVE) < buckets && buckets > self.min_buckets() {
+        } else if is_oversized(buckets, cells_out) && buckets > self.min_buckets() {
             buckets / 2
         } else {
             return;
@@ -199,7 +209,7 @@ impl<L: Layout> Table<L> {
         // Not if the last one failed: the driver would try for ever.
         newest.parent.is_some()
             || (!self.resize_failed.load(Ordering::Relaxed)
-                && cells_out.saturating_mul(SHRINK_ABOVE) < newest.len()
+                && is_oversized(newest.len(), cells_out)
                 && newest.len() > self.min_buckets())
     }
 

@@ -89,7 +89,8 @@ fn check_all(locks: &LockManager, clock: &ManualClock, keys: &[Key]) {
         assert!(locks.try_acquire(key, 2, SECOND).is_err());
         assert!(locks.validate(key, token).is_ok() && locks.renew(key, token, SECOND).is_ok());
         let other = tokens[(at + 1) % keys.len()];
-        assert!(keys.len() == 1 || locks.release(key, other).is_err(), "I6");
+        // Keys in different buckets may have equal tokens.
+        assert!(other == token || locks.release(key, other).is_err(), "I6");
         let mut next = waiting(locks.acquire(key, 3, SECOND), Waker::noop());
         locks.release(key, token).expect("it is live");
         let Poll::Ready(Ok(lease)) = poll(&mut next) else {

@@ -509,11 +509,11 @@ fn a_driver_that_panics_goes_on() {
     die_at_each(&DRIVER_POINTS, Options::Plain, true);
 }
 
-/// A table of 2,048 buckets grows at 683 cells. Here that is when it takes the last free ones.
+/// A table of 2,048 buckets grows at 513 cells. Here that is when it takes the last free ones.
 #[test]
 fn the_copies_of_a_resize_do_not_count_as_lost_cells() {
     let _scenario = FailScenario::setup();
-    for count in 673..=688 {
+    for count in 513..=528 {
         let workload = Workload::new(Options::Plain, None);
         let locks = &workload.locks;
         let mut leases = vec![];

@@ -18,9 +18,22 @@ fn sized(buckets: usize, cells_out: usize) -> Bench {
 }
 
 #[test]
-fn a_large_array_has_half_as_many_buckets_for_each_cell() {
-    let buckets = [1_000, 170_000, 340_000, 1_000_000].map(buckets_for);
-    assert_eq!(buckets, [3_000, 510_000, 1 << 19, 1_500_000]);
+fn a_larger_array_has_fewer_buckets_for_each_cell() {
+    let buckets = [64, 65, 300, 1_000, 20_000].map(buckets_for);
+    assert_eq!(buckets, [192, 2_048, 2_048, 8_000, 1 << 17]);
+    let buckets = [170_000, 340_000, 1_000_000].map(buckets_for);
+    assert_eq!(buckets, [510_000, 1 << 19, 1_500_000]);
+}
+
+#[test]
+fn an_array_that_has_just_grown_does_not_shrink_for_a_few_ends() {
+    for (buckets, cells_out) in [(1_024, 65), (8_192, 1_025), (1 << 17, 43_691)] {
+        let mut bench = sized(buckets, cells_out);
+        bench.table.keep_sized(&mut bench.local);
+        assert_eq!(bench.table.size(), (2 * buckets, true));
+        assert!(!sized(2 * buckets, cells_out * 3 / 4).table.wants_resize());
+        assert!(sized(2 * buckets, cells_out / 8).table.wants_resize());
+    }
 }
 
 #[test]

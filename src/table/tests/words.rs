@@ -36,6 +36,8 @@ fn the_words_of_a_bucket<L: Layout>() {
             assert!(head.has_hint() && head.suggests(hash) && !head.suggests(!hash));
             assert!(!head.rules_out(hash));
             assert_eq!(head.rules_out(!hash), behind == Head::EMPTY);
+            assert_eq!(head.lacks(!hash), behind == Head::EMPTY);
+            assert!(!head.lacks(hash) && Head::EMPTY.lacks(hash) && !Head::EMPTY.rules_out(hash));
             assert_eq!(head.without_clear().has_hint(), behind == Head::EMPTY);
             for flag in [UNINIT, REBUILD, FROZEN, DONE] {
                 let head = word.with_flag(flag).head();
@@ -172,19 +174,19 @@ fn a_grant_says_what_the_wheel_knows_of_its_cell() {
 
 #[test]
 fn a_table_takes_its_arrays_and_the_cells_that_were_ever_used() {
-    let mut bench = Bench::new(512);
+    let mut bench = Bench::new(2_048);
     assert_eq!(bench.table.cells(), 0);
     let held: Vec<_> = (0..100).map(|key| bench.grant(key, 10)).collect();
     let cells = bench.table.cells();
     assert!((100..=116).contains(&cells), "{cells} cells for 100 leases");
     // The null cell takes as much as any other.
     let bytes = |buckets: usize| buckets * 8 + (cells + 1) * 8 * CELL_WORDS;
-    assert_eq!(bench.table.memory(), bytes(512));
-    assert!(bench.table.resize(&bench.table.newest(), 1_024));
-    assert_eq!(bench.table.memory(), bytes(512 + 1_024), "both arrays");
+    assert_eq!(bench.table.memory(), bytes(2_048));
+    assert!(bench.table.resize(&bench.table.newest(), 4_096));
+    assert_eq!(bench.table.memory(), bytes(2_048 + 4_096), "both arrays");
     while bench.table.help_resize(&mut bench.local, 64) {}
     let moved = bench.table.cells();
-    assert_eq!(bench.table.memory(), bytes(1_024) + (moved - cells) * 64);
+    assert_eq!(bench.table.memory(), bytes(4_096) + (moved - cells) * 64);
     bench.release_all(held);
     assert_eq!(bench.table.cells(), moved, "cells stay");
 }
