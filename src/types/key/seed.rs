@@ -120,14 +120,9 @@ impl HashSeed {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn hash_long(&self, bytes: &[u8]) -> u128 {
         match self.hash {
-            KeyHash::SipHash => self.sip_long(bytes),
+            KeyHash::SipHash => sip::hash_any(bytes, &self.secret).into(),
             KeyHash::Xxh3 => self.xxh3(bytes),
         }
-    }
-
-    #[inline(never)]
-    fn sip_long(&self, bytes: &[u8]) -> u128 {
-        self.sip(bytes).into()
     }
 
     #[inline(never)]

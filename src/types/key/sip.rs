@@ -15,20 +15,24 @@ impl From<Hash128> for u128 {
     }
 }
 
-/// The hash of `bytes` under `secret`.
-///
+/// The hash of `bytes` under `secret`. A length that is known at compile time chooses the code.
+#[cfg_attr(not(debug_assertions), inline(always))]
+pub(super) fn hash(secret: u128, bytes: &[u8]) -> Hash128 {
+    of_identities(secret, bytes).unwrap_or_else(|| hash_any(bytes, &secret))
+}
+
 /// An identity has 16 bytes, and a pair of them 32. These are passed in registers, to functions
 /// without a loop.
 #[cfg_attr(not(debug_assertions), inline(always))]
-pub(super) fn hash(secret: u128, bytes: &[u8]) -> Hash128 {
+fn of_identities(secret: u128, bytes: &[u8]) -> Option<Hash128> {
     match bytes.as_chunks() {
-        (&[only], []) => hash_16(secret, u128::from_le_bytes(only)),
-        (&[first, second], []) => hash_32(
+        (&[only], []) => Some(hash_16(secret, u128::from_le_bytes(only))),
+        (&[first, second], []) => Some(hash_32(
             secret,
             u128::from_le_bytes(first),
             u128::from_le_bytes(second),
-        ),
-        _ => hash_any(secret, bytes),
+        )),
+        _ => None,
     }
 }
 
@@ -45,8 +49,12 @@ fn hash_32(secret: u128, first: u128, second: u128) -> Hash128 {
         .finish(32, 0)
 }
 
+/// Like [`hash`], by one call.
 #[inline(never)]
-fn hash_any(secret: u128, bytes: &[u8]) -> Hash128 {
+pub(super) fn hash_any(bytes: &[u8], secret: &u128) -> Hash128 {
+    if let Some(hash) = of_identities(*secret, bytes) {
+        return hash;
+    }
     let (words, rest) = bytes.as_chunks();
     let rest = match bytes.last_chunk() {
         // One load that overlaps the last word. Two shifts, because all 64 bits may have to go.
@@ -57,7 +65,7 @@ fn hash_any(secret: u128, bytes: &[u8]) -> Hash128 {
     };
     words
         .iter()
-        .fold(State::new(secret), |state, &word| {
+        .fold(State::new(*secret), |state, &word| {
             state.absorb(u64::from_le_bytes(word))
         })
         .finish(bytes.len(), rest)
