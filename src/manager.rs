@@ -453,7 +453,8 @@ impl LockManager {
         if let Some(deadline) = engine.renew_by_key_fast(&name, &wanted) {
             return Ok(engine.time.start_of(deadline));
         }
-        self.renew_slow(&{ name }, wanted.ticks().1, now)
+        // Hashed again, so that the fast path need not keep the hash in a register.
+        self.renew_slow(&engine.name(name.key, name.token), wanted.ticks().1, now)
     }
 
     /// Renews a lease that the fast path can't renew.

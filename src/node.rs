@@ -92,14 +92,14 @@ pub use self::log::{Change, LogBuilder, LogError, LogReplica, NextProposal, Prop
 use self::moves::ShardCounts;
 pub use self::served::Served;
 pub use self::shard::Shard;
-use crate::error::{AcquireError, BuildError};
+use crate::error::{AcquireError, BuildError, RenewError};
 pub use crate::manager::{Durable, Flush};
 use crate::manager::{Lease, LockManager};
 use crate::queue::PlainRequest;
 pub use crate::routing::{NotServed, Routing, ShardError, ShardState, Span};
 use crate::routing::{Record, SlotGate};
 use crate::snapshot::Holder;
-use crate::types::{Epoch, Key, OwnerId, ToKey, Token};
+use crate::types::{Epoch, FencingToken, Key, OwnerId, Timestamp, ToKey, Token};
 
 /// A lock manager whose keys belong to shards. It grants only the keys of the shards that are open
 /// on it. With [one option](NodeBuilder::coordinating), its guards lock the keys of all nodes.
@@ -387,14 +387,14 @@ impl Node {
         ttl: Duration,
     ) -> Result<Lease<'_>, AcquireError> {
         let raw = self.key(&key);
-        let gate = self.handler().routes.routes.fast_gate(raw);
-        self.acquire_through(gate, raw, key, owner.into(), ttl)
+        self.acquire_through(None, raw, key, owner.into(), ttl)
     }
 
+    /// The caller may know the key's gate.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn acquire_through(
         &self,
-        gate: SlotGate<'_>,
+        gate: Option<SlotGate<'_>>,
         key: Key,
         named: impl ToKey,
         owner: OwnerId,
@@ -410,8 +410,27 @@ impl Node {
             let located = self.locks.acquire_named(&plain, &{ named })?;
             return Ok(Lease::new(self.locks.engine(), key, owner, &located));
         }
+        let gate = match gate {
+            Some(gate) => gate,
+            None => self.handler().routes.routes.fast_gate(key),
+        };
         self.locks
             .acquire_now(key, named, owner, ttl, Token::NONE, Some(gate))
+    }
+
+    /// Renews a lease by its token, like [`LockManager::renew`], in the shard of `key`.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method, and [`NotServed`](RenewError::NotServed).
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub fn renew(
+        &self,
+        key: impl ToKey,
+        token: FencingToken,
+        ttl: Duration,
+    ) -> Result<Timestamp, RenewError> {
+        self.renew_through(None, self.key(&key), key, token, ttl)
     }
 
     /// Returns the live lease of `key`, like [`LockManager::holder`].

@@ -113,9 +113,9 @@ pub(crate) struct Timeline {
     /// The clock may go on while the machine is suspended.
     counts_suspend: bool,
     is_timeless: bool,
-    /// The limits of TTLs, in nanoseconds.
+    /// The shortest TTL, and by how much the longest exceeds it.
     min_nanos: Nanos,
-    max_nanos: Nanos,
+    range_nanos: Nanos,
 }
 
 impl Timeline {
@@ -146,7 +146,7 @@ impl Timeline {
             term: Term::endless(Timestamp::ZERO),
             counts_suspend: false,
             min_nanos: Nanos(min_ttl.as_nanos() as u64),
-            max_nanos: Nanos(max_ttl.as_nanos() as u64),
+            range_nanos: nanos(max_ttl.saturating_sub(min_ttl)),
         };
         time.start = time.current_tick();
         // To the end of that tick.
@@ -302,7 +302,7 @@ impl Timeline {
             return Err(self.bad_ttl(ttl));
         }
         let nanos = ttl.as_secs() * 1_000_000_000 + u64::from(ttl.subsec_nanos());
-        if nanos.wrapping_sub(self.min_nanos.0) > (self.max_nanos - self.min_nanos).0 {
+        if nanos.wrapping_sub(self.min_nanos.0) > self.range_nanos.0 {
             return Err(self.bad_ttl(ttl));
         }
         Ok(Nanos(nanos).saturating_add(self.slack))
@@ -353,11 +353,16 @@ impl Timeline {
     /// shards.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn plain_renewal(&self, now: Timestamp, ttl: Duration) -> Option<Renewal<'_>> {
-        let end = now.checked_plus(self.length(ttl).ok()?)?;
-        (end <= self.unconfined_end()).then_some(Renewal {
+        // First, so that a confined engine does not convert the TTL twice.
+        let left = self
+            .unconfined_end()
+            .as_nanos()
+            .checked_sub(now.as_nanos())?;
+        let length = self.length(ttl).ok()?;
+        (length.0 <= left).then(|| Renewal {
             time: self,
             now,
-            end,
+            end: Timestamp::from_nanos(now.as_nanos() + length.0),
         })
     }
 

@@ -12,7 +12,7 @@ use super::remote::{Wait, blocking};
 use crate::engine::seam::coordination::KeyOp;
 use crate::engine::ticks::{BadTtl, Renewal};
 use crate::error::{ReleaseError, RenewError, ValidateError};
-use crate::routing::NotServed;
+use crate::routing::{NotServed, SlotGate};
 use crate::snapshot::Holder;
 use crate::table::Name;
 use crate::types::{FencingToken, Key, Tick, Timestamp, ToKey};
@@ -20,18 +20,32 @@ use crate::types::{FencingToken, Key, Tick, Timestamp, ToKey};
 impl LockManager {
     /// Renews a lease on a node or under a term. Also for a TTL that is out of range.
     #[inline(never)]
-    pub(crate) fn renew_confined(
+    pub(super) fn renew_confined(
         &self,
         key: Key,
         named: &impl ToKey,
         token: FencingToken,
         ttl: Duration,
     ) -> Result<Timestamp, RenewError> {
+        self.renew_through(None, key, named, token, ttl)
+    }
+
+    /// The same, inlined for the calls of a node. The caller may know the key's gate.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn renew_through(
+        &self,
+        gate: Option<SlotGate<'_>>,
+        key: Key,
+        named: impl ToKey,
+        token: FencingToken,
+        ttl: Duration,
+    ) -> Result<Timestamp, RenewError> {
         let engine = &*self.engine;
         let name = engine.name(key, token.to_token());
-        match engine.renew_on_node_fast(&name, named.key_bytes(), ttl) {
+        match engine.renew_on_node_fast(&name, gate, named.key_bytes(), ttl) {
             Some(until) => Ok(engine.time.start_of(until)),
-            None => self.renew_confined_slow(named, name, ttl),
+            // A copy: the original stays in registers.
+            None => self.renew_confined_slow(key, &{ named }, token, ttl),
         }
     }
 
@@ -39,13 +53,14 @@ impl LockManager {
     #[inline(never)]
     fn renew_confined_slow(
         &self,
+        key: Key,
         named: &impl ToKey,
-        name: Name,
+        token: FencingToken,
         ttl: Duration,
     ) -> Result<Timestamp, RenewError> {
         let engine = &*self.engine;
         let shards = self.engine.shards();
-        let token = FencingToken::granted(name.token);
+        let name = engine.name(key, token.to_token());
         let now = engine.time.now();
         let wanted = engine
             .time
@@ -59,7 +74,7 @@ impl LockManager {
         let space = self.in_space(name.key, token);
         let deadline = self
             .deadline_within_term(&name, now, ttl)
-            .map_err(|bad| self.ttl_error(named, ttl, bad))?;
+            .map_err(|bad| self.ttl_error(key, named, ttl, bad))?;
         let deadline = match space {
             Some(space) => space.renew(deadline)?,
             // A frozen lease is prolonged, too, although the call fails. So heartbeats keep it
@@ -116,9 +131,14 @@ impl LockManager {
     }
 
     /// The error for a TTL that was refused. `NotServed` takes precedence over a lapsed term.
-    pub(super) fn ttl_error(&self, named: &impl ToKey, ttl: Duration, bad: BadTtl) -> RenewError {
+    pub(super) fn ttl_error(
+        &self,
+        key: Key,
+        named: &impl ToKey,
+        ttl: Duration,
+        bad: BadTtl,
+    ) -> RenewError {
         let shards = self.engine.shards();
-        let key = self.key(named);
         let _pin = shards.pin(key, named);
         match shards.refusal(key) {
             Some(refusal) if bad == BadTtl::NoAuthority && key.space_of_lock().is_none() => {

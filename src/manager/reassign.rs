@@ -56,7 +56,7 @@ impl LockManager {
         }
         let term = engine.authority().term_end(name.key, name.token);
         let deadline = engine.terms().deadline_within(term, engine.time.now(), ttl);
-        let deadline = deadline.map_err(|bad| self.ttl_error(&key, ttl, bad))?;
+        let deadline = deadline.map_err(|bad| self.ttl_error(name.key, &key, ttl, bad))?;
         let deadline = match self.in_space(name.key, token) {
             Some(lock) => lock.set_deadline(deadline),
             None => self.in_shard(name.key, &key, || {

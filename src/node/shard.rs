@@ -239,7 +239,8 @@ impl<'n> Shard<'n> {
         ttl: Duration,
     ) -> Result<Lease<'n>, AcquireError> {
         let (raw, gate) = self.route(&key);
-        self.node.acquire_through(gate, raw, key, owner.into(), ttl)
+        self.node
+            .acquire_through(Some(gate), raw, key, owner.into(), ttl)
     }
 
     /// Waits for a lease, in any mode and with any option, like
@@ -281,15 +282,15 @@ impl<'n> Shard<'n> {
     /// # Errors
     ///
     /// Those of that method, and `NotServed`.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn renew(
         &self,
         key: impl ToKey,
         token: FencingToken,
         ttl: Duration,
     ) -> Result<Timestamp, RenewError> {
-        let raw = self.route(&key).0;
-        (self.node).renew_confined(raw, &self.inside(key), token, ttl)
+        let (raw, gate) = self.route(&key);
+        (self.node).renew_through(Some(gate), raw, key, token, ttl)
     }
 
     /// Releases a lease by its token, like [`LockManager::release`](crate::LockManager::release).

@@ -16,6 +16,11 @@ use crate::routing::{Gate, Router, Routes, SlotGate};
 use crate::sync::hint::unlikely;
 use crate::types::{Key, Token};
 
+/// A grant that has lost its CAS pauses this often before its next attempt: for about a
+/// microsecond, whatever other threads do. Otherwise threads that want one key take the cache line
+/// of its bucket from each other at each step. A refusal makes no CAS, and so never pauses.
+const BACKOFF: u32 = 64;
+
 impl<L: Layout> Table<L> {
     /// Limits the number of leases: a fast grant needs a slot from its thread's loan. No thread has
     /// seen the table yet.
@@ -29,7 +34,9 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn is_served(&self, local: &Local, key: Key, checks: Checks<'_>) -> bool {
         let gate = match (checks, &*self.routes) {
+            (Checks::Gate(gate), _) if gate.load().is_open() => return true,
             (Checks::Ungated, _) | (_, None) => return true,
+            (Checks::Gate(_), Some(routes)) => self.gate_slow(routes, local, key, false),
             (_, Some(routes)) if routes.has_fast_gates => routes.fast_gate(key).load(),
             (Checks::All(given), Some(routes)) => self.gate_by_name(routes, local, key, given),
             (_, Some(routes)) => self.gate_slow(routes, local, key, false),
@@ -213,12 +220,16 @@ impl<L: Layout> Table<L> {
         found.unwrap_or_else(|| Gate::without_name(key))
     }
 
-    /// Undoes a fast grant whose CAS has failed. The thread keeps its slot until `settle`.
+    /// Undoes a fast grant whose CAS has failed, and [backs off](BACKOFF). The thread keeps its
+    /// slot until `settle`.
     #[cold]
     #[inline(never)]
     pub(super) fn withdraw(&self, local: &Local) {
         self.reset_next(local);
         self.uncount(|| self.cell(local.free.top()).key());
+        for _ in 0..BACKOFF {
+            std::hint::spin_loop();
+        }
     }
 
     /// Counts the end of a lease of that key, if the shards' leases are counted.

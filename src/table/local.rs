@@ -103,7 +103,7 @@ impl FreeCells {
     /// The element for one more cell, unless the stack is full.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn vacancy(&mut self) -> Option<Vacancy<'_>> {
-        let slot = self.cells[1..=KEPT].get_mut(usize::from(self.top))?;
+        let slot = self.cells[1..][..KEPT].get_mut(usize::from(self.top))?;
         Some(Vacancy {
             slot,
             top: &mut self.top,

@@ -111,12 +111,13 @@ impl Chunk {
 
 /// The index of a cell's chunk: one for each highest bit that an index may have.
 ///
-/// The exponent of a float gives that bit. `ilog2` is `bsr` on x86-64, which waits for the old
-/// value of its result's register. If that came from the bucket, the next operation can't begin its
-/// cache miss during this one's, and grants in a large table take twice as long.
+/// Not by `ilog2`. On x86-64 that is a `bsr` that waits for the old value of its result's register.
+/// If that came from the bucket, the next operation can't begin its cache miss during this one's,
+/// and grants in a large table take twice as long. For `leading_zeros`, which accepts 0, the
+/// compiler sets that register first.
 #[cfg_attr(not(debug_assertions), inline(always))]
 fn chunk_of(index: u32) -> usize {
-    (f64::from(index).to_bits() >> (f64::MANTISSA_DIGITS - 1)) as usize % MAX_CHUNKS
+    (index.leading_zeros() ^ (u32::BITS - 1)) as usize % MAX_CHUNKS
 }
 
 fn first_chunk(cells: usize) -> Option<Box<[Line]>> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::ReleaseFailure;
 use crate::engine::Engine;
 use crate::engine::thread_state::{self, ThreadState};
+use crate::routing::SlotGate;
 use crate::sync::hint::unlikely;
 use crate::table::{Cell, Contents, FEW, Given, Handle, Layout, Name, Table, Wanted};
 use crate::types::{Key, Tick, Timestamp, Token};
@@ -52,12 +53,13 @@ impl<L: Layout> Engine<L> {
     }
 
     /// Renews by token on a node, if the key's shard is open throughout, and has neither a journal
-    /// nor a term of its own. `bytes` are those of the key's name. Returns the tick until which the
-    /// lease is safe.
+    /// nor a term of its own. The caller may know the key's fast gate. `bytes` are those of its
+    /// name. Returns the tick until which the lease is safe.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn renew_on_node_fast(
         &self,
         name: &Name,
+        gate: Option<SlotGate<'_>>,
         bytes: Option<&[u8]>,
         ttl: Duration,
     ) -> Option<Tick> {
@@ -74,7 +76,10 @@ impl<L: Layout> Engine<L> {
             #[inline(always)]
             |thread| {
                 let gate = if routes.has_fast_gates {
-                    routes.fast_gate(name.key).load()
+                    match gate {
+                        Some(gate) => gate.load(),
+                        None => routes.fast_gate(name.key).load(),
+                    }
                 } else {
                     let given = bytes.map_or(Given::Pinned, Given::Bytes);
                     self.table.gate_by_name(routes, thread, name.key, given)
