@@ -185,6 +185,11 @@ impl<K, V> LockMap<K, V> {
             .collect()
     }
 
+    #[cfg(all(test, tenure_shuttle))]
+    pub(crate) fn plain_locks(&self) -> usize {
+        self.shared.locks.table.len()
+    }
+
     fn stripes(&self) -> impl Iterator<Item = &Stripe<K, V>> {
         let stripes = self.shared.stripes.get().into_iter();
         (stripes.flat_map(|stripes| stripes.iter()))

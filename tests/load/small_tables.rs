@@ -2,6 +2,7 @@
 
 use tenure::{LockMap, Locks};
 use tenure_test_support::process::in_own_process;
+use tenure_test_support::task::Task;
 
 use crate::memory::HEAP;
 
@@ -54,5 +55,11 @@ fn a_map_gives_back_the_memory_of_its_values() {
             assert_eq!(map.blocking_write(&key).take(), Some(key));
         }
         assert_within(before, 64_000);
+        // Each stripe of the queues keeps a spare one.
+        for key in 0..10_000 {
+            let _held = map.blocking_write(&key);
+            drop(Task::pending(map.read(&key)));
+        }
+        assert_within(before, 160_000);
     });
 }

@@ -45,6 +45,6 @@ fn shuttle_a_cancelled_waiter_leaves_the_value_and_no_entry() {
         drop(first.downgrade());
         join(leaver);
         join(last);
-        assert_eq!(Arc::strong_count(&key), 1, "I9");
+        assert_eq!((Arc::strong_count(&key), map.plain_locks()), (1, 0), "I9");
     });
 }
