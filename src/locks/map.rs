@@ -161,15 +161,18 @@ impl<K, V> LockMap<K, V> {
 
     /// Removes the values, and returns them with their keys, in no order. It skips the
     /// [keys in use](Self::keys_in_use). To get all values at a shutdown, start no new calls, and
-    /// wait for those keys first:
+    /// wait until there are none. One round is not enough: a future may join its queue later.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() {
     /// # let map = tenure::LockMap::<u64, &str>::new();
     /// let mut guard = map.write_owned(&7).await;
     /// tokio::spawn(async move { *guard = Some("late") });
-    /// for key in map.keys_in_use() {
-    ///     drop(map.write(&key).await);
+    /// while let keys @ [_, ..] = &map.keys_in_use()[..] {
+    ///     for key in keys {
+    ///         drop(map.write(key).await);
+    ///     }
+    ///     tokio::task::yield_now().await;
     /// }
     /// assert_eq!(map.drain(), [(7, "late")]);
     /// # }
