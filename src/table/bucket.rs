@@ -37,7 +37,6 @@
 //! A word never repeats within its array (no ABA problem). The version rises at each grant, mark,
 //! rebuild and copy. In between, the first cell only moves down one chain, or loses its hint.
 
-use std::hint::select_unpredictable;
 use std::marker::PhantomData;
 
 use super::layout::Layout;
@@ -78,7 +77,7 @@ impl Head {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn over(behind: Self, cell: u32, hash: u64) -> Self {
         debug_assert!(cell != 0 && cell <= CELL);
-        let hint = select_unpredictable(behind == Self::EMPTY, ALONE, CLEAR);
+        let hint = std::hint::select_unpredictable(behind == Self::EMPTY, ALONE, CLEAR);
         Self((hash as u32 & FINGERPRINT) + hint + cell)
     }
 
@@ -118,28 +117,21 @@ impl Head {
     /// Whether the chain is one cell, and certainly not of the key with that hash.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn rules_out(self, hash: u64) -> bool {
-        self.least_difference() <= self.difference(hash)
+        // With the flag on top, and the fingerprint at the bottom: the flags are equal, and the
+        // fingerprints differ.
+        let differences = (self.0 ^ (hash as u32 & FINGERPRINT | ALONE)) & (FINGERPRINT | FLAG);
+        let bits = FINGERPRINT.count_ones();
+        differences.rotate_left(bits).wrapping_sub(1) < (1 << bits) - 1
     }
 
     /// Whether the chain is empty, or [rules out](Self::rules_out) the key with that hash.
     /// Branch-free.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn lacks(self, hash: u64) -> bool {
-        let least = select_unpredictable(self == Self::EMPTY, 0, self.least_difference());
-        least <= self.difference(hash)
-    }
-
-    /// The bits in which the fingerprint differs from that of the hash, as a small number.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn difference(self, hash: u64) -> u32 {
-        (self.0 ^ hash as u32) >> FINGERPRINT.trailing_zeros()
-    }
-
-    /// The least [`difference`](Self::difference) that rules out a key: 1 if the cell is `ALONE`,
-    /// and otherwise more than any.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn least_difference(self) -> u32 {
-        self.0 & FLAG ^ (ALONE | 1)
+        // An empty chain counts as one cell with the opposite fingerprint. If the compiler saw the
+        // answer for it, it would make a branch.
+        let opposite = Self(!(hash as u32) & FINGERPRINT | ALONE);
+        std::hint::select_unpredictable(self == Self::EMPTY, opposite, self).rules_out(hash)
     }
 }
 
