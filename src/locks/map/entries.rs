@@ -11,12 +11,16 @@ use hashbrown::hash_table::OccupiedEntry;
 use super::entry::{Counters, Entry, Id};
 
 /// A table of more buckets shrinks when it is nearly empty.
-const KEPT_BUCKETS: usize = 4;
+const KEPT_BUCKETS: usize = 16;
 /// It shrinks when it is filled to less than this part.
 const FILLED: usize = 8;
 
+/// Side by side in the table, the entries of different threads would share cache lines: calls on two
+/// threads then take a third longer.
+type Boxed<K, V> = Box<Entry<K, V>>;
+
 pub(super) struct Entries<K, V> {
-    table: HashTable<Entry<K, V>>,
+    table: HashTable<Boxed<K, V>>,
     counters: Counters,
 }
 
@@ -24,12 +28,12 @@ pub(super) struct Entries<K, V> {
 pub(super) type Found<'e, K, V> = (&'e mut Entry<K, V>, &'e mut Counters);
 
 #[inline]
-fn has_key<K: Borrow<Q>, V, Q: Eq + ?Sized>(hash: u64, key: &Q) -> impl Fn(&Entry<K, V>) -> bool {
+fn has_key<K: Borrow<Q>, V, Q: Eq + ?Sized>(hash: u64, key: &Q) -> impl Fn(&Boxed<K, V>) -> bool {
     move |entry| entry.id.hash == hash && entry.key.borrow() == key
 }
 
 #[cfg_attr(not(debug_assertions), inline(always))]
-fn pinned<K, V>(table: &mut HashTable<Entry<K, V>>, id: Id) -> OccupiedEntry<'_, Entry<K, V>> {
+fn pinned<K, V>(table: &mut HashTable<Boxed<K, V>>, id: Id) -> OccupiedEntry<'_, Boxed<K, V>> {
     match table.find_entry(id.hash, |entry| entry.id.number == id.number) {
         Ok(entry) => entry,
         Err(_) => unreachable!("an entry with a pin stays (rule 1)"),
@@ -52,11 +56,11 @@ impl<K, V> Entries<K, V> {
     where
         K: Borrow<Q>,
     {
-        self.table.find(hash, has_key(hash, key))
+        self.table.find(hash, has_key(hash, key)).map(Box::as_ref)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Entry<K, V>> {
-        self.table.iter()
+        self.table.iter().map(Box::as_ref)
     }
 
     /// Pins the entry of `key`. If there is none, makes one with the key that `own` returns.
@@ -117,7 +121,7 @@ impl<K, V> Entries<K, V> {
     }
 
     /// Moves out the entries without a pin. All of them have a value.
-    pub(super) fn drain_into(&mut self, drained: &mut Vec<Entry<K, V>>) {
+    pub(super) fn drain_into(&mut self, drained: &mut Vec<Boxed<K, V>>) {
         let before = drained.len();
         drained.extend(self.table.extract_if(|entry| entry.pins == 0));
         self.counters.values -= drained.len() - before;
@@ -135,13 +139,13 @@ impl<K, V> Entries<K, V> {
 
 #[inline]
 fn insert<'t, K, V>(
-    table: &'t mut HashTable<Entry<K, V>>,
+    table: &'t mut HashTable<Boxed<K, V>>,
     counters: &mut Counters,
     hash: u64,
     key: K,
-) -> &'t mut Entry<K, V> {
+) -> &'t mut Boxed<K, V> {
     let number = counters.next_number();
-    let entry = Entry::new(Id { hash, number }, key);
+    let entry = Box::new(Entry::new(Id { hash, number }, key));
     let inserted = table.insert_unique(hash, entry, |entry| entry.id.hash);
     inserted.into_mut()
 }
