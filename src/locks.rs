@@ -97,8 +97,8 @@ impl<K: ?Sized> Locks<K> {
         self.len() == 0
     }
 
-    /// Returns how many callers hold `key`, and how many wait for it. Other threads may have changed
-    /// that by the time it returns.
+    /// Returns how many callers hold `key`, and how many wait for it. Other threads may have
+    /// changed that by the time it returns.
     #[must_use]
     pub fn usage<Q: Hash + ?Sized>(&self, key: &Q) -> Usage
     where

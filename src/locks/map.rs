@@ -43,8 +43,8 @@ impl<K: Borrow<Q>, Q: Hash + Eq + ToOwned<Owned: Into<K>> + ?Sized> KeyRef<K> fo
 ///
 /// A [guard](Guard) dereferences to its key's value as an `Option<V>`, and may be held across an
 /// `.await`. Callers wait in the queues of [`Locks`](super::Locks): fairly, on any runtime, and
-/// without a thread. But keys are compared, so unequal keys never share a lock, whatever their `Hash`. A free
-/// key without a value takes no memory.
+/// without a thread. But keys are compared, so unequal keys never share a lock, whatever their
+/// `Hash`. A free key without a value takes no memory.
 ///
 /// Clones share the keys and values. The map, its futures and its guards are `Send` and `Sync` if
 /// `K` and `V` are both. A write guard moves the value out and back, so put a large one in a `Box`.
@@ -263,8 +263,8 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
         self.look(key, |entry| entry.has_value).unwrap_or(false)
     }
 
-    /// Returns how many callers hold `key`, and how many wait for it. Other threads may have changed
-    /// that by the time it returns.
+    /// Returns how many callers hold `key`, and how many wait for it. Other threads may have
+    /// changed that by the time it returns.
     #[must_use]
     pub fn usage<Q: Hash + Eq + ?Sized>(&self, key: &Q) -> Usage
     where
@@ -485,8 +485,9 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
 
     /// Locks all `keys` for writing. A key may occur more than once.
     ///
-    /// Such calls never deadlock with each other; see [`Locks::write_all`](super::Locks::write_all).
-    /// [`LockAll`] has the owned, blocking and `try` forms.
+    /// Such calls never deadlock with each other; see
+    /// [`Locks::write_all`](super::Locks::write_all). [`LockAll`] has the owned, blocking and `try`
+    /// forms.
     ///
     /// # Cancel safety
     ///

@@ -1,7 +1,7 @@
 //! The way of one caller to a key's value, and back: [`Wanted`], [`Claim`] and [`Hold`].
 //!
-//! `entry.rs` has the protocol. A caller takes each step of it under the stripe's mutex. Without the
-//! mutex, it waits for the plain lock, leaves its queue, unlocks it, and drops keys and values.
+//! `entry.rs` has the protocol. A caller takes each step of it under the stripe's mutex. Without
+//! the mutex, it waits for the plain lock, leaves its queue, unlocks it, and drops keys and values.
 
 use std::borrow::Borrow;
 use std::mem;

@@ -15,8 +15,8 @@ const KEPT_BUCKETS: usize = 16;
 /// It shrinks when it is filled to less than this part.
 const FILLED: usize = 8;
 
-/// Side by side in the table, the entries of different threads would share cache lines: calls on two
-/// threads then take a third longer.
+/// Side by side in the table, the entries of different threads would share cache lines: calls on
+/// two threads then take a third longer.
 type Boxed<K, V> = Box<Entry<K, V>>;
 
 pub(super) struct Entries<K, V> {

@@ -257,8 +257,8 @@ impl<K, V> Entry<K, V> {
         Some(Plain { lock, held })
     }
 
-    /// Makes a reader of the writer. If it has a stand-in, it becomes a waiter instead, which has to
-    /// downgrade that lock and come back with it.
+    /// Makes a reader of the writer. If it has a stand-in, it becomes a waiter instead, which has
+    /// to downgrade that lock and come back with it.
     pub(super) fn downgrade(
         &mut self,
         value: Option<V>,

@@ -69,13 +69,13 @@ fn a_key_behaves_like_tokios_rwlock_of_an_option() {
                     answers = (
                         map.try_write(key).map(Writes),
                         lock.try_write().ok().map(Writes),
-                    )
+                    );
                 }
                 5 => {
                     answers = (
                         map.try_read(key).map(Reads),
                         lock.try_read().ok().map(Reads),
-                    )
+                    );
                 }
                 6..13 if !waiters.is_empty() => {
                     let index = random.usize(..waiters.len());
