@@ -40,6 +40,7 @@
 //! A thread holds at most one lock of each kind. On a node, the locks of a call by id come before
 //! all of these (`node/holders.rs`).
 
+mod answer;
 mod entries;
 mod holders;
 mod lanes;
@@ -65,7 +66,7 @@ pub(crate) use self::holders::{
     GuardedEntries, Holder, Holders, Lead, LeaveOutcome, Numbered, Numbering, delayed,
 };
 pub(crate) use self::lanes::{Contention, Lanes, OpenLanes, Seat, Sharing};
-pub(crate) use self::light::{Light, Readers};
+pub(crate) use self::light::{Light, Readers, Reserved};
 use self::map::QueueMap;
 pub(crate) use self::ranges::{IntervalIndex, LockName, RangeAsk, RangeLock, RangeTable};
 pub(crate) use self::request::{Acquired, LeaseOptions, Order, PlainRequest, WaitPolicy};
@@ -247,6 +248,7 @@ pub(crate) struct KeyQueue {
     /// The waiters from this number on may be of sets that have no session yet.
     new_sets: Option<u64>,
     pub(crate) readers: Readers,
+    pub(crate) reserved: Reserved,
     /// The holders that wait for a stronger mode, in order. They come before all other waiters.
     upgraders: WaitList,
     /// The lease of one of many upgraders has ended, so all of them are tried when the queue is
@@ -289,6 +291,7 @@ impl KeyQueue {
         self.retry = None;
         self.last = None;
         self.new_sets = None;
+        self.reserved.discard();
         self.waiters.trim();
     }
 

@@ -363,7 +363,7 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
             let waiters = table.waiters().map(|(waiter, _)| (waiter.number(), waiter));
             for (_, waiter) in waiters.collect::<BTreeMap<_, _>>() {
                 self.engine.queues.uncount_waiter();
-                if let Some(waker) = waiter.answer(Err(AcquireError::Closed)) {
+                if let Some(waker) = waiter.answer.give(Err(AcquireError::Closed)) {
                     wakes.push(waker);
                 }
             }

@@ -369,7 +369,7 @@ impl Table {
     #[inline(never)]
     pub(super) fn poll_queued(&self, place: &mut Place, context: &Context<'_>) -> Poll<Held> {
         if let Some(waiter) = &place.0
-            && let Some(Acquired { handle, token, .. }) = waiter.take_if(|_| true)
+            && let Some(Acquired { handle, token, .. }) = waiter.answer.take_if(|_| true)
             && let Some(waiter) = place.0.take()
         {
             waiter.recycle();
@@ -400,7 +400,7 @@ impl Table {
             return;
         };
         self.engine.queues().leave_queue(&waiter, None);
-        if let Some(acquired) = waiter.take_if(|_| true) {
+        if let Some(acquired) = waiter.answer.take_if(|_| true) {
             self.unlock(waiter.key(), self.held(acquired));
         }
     }

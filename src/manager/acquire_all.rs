@@ -373,7 +373,7 @@ impl<'m> AcquireAll<'m> {
                     self.state = State::NeedsSession;
                     return Poll::Ready(None);
                 }
-                let Some(acquired) = waiter.take_if(|_| true) else {
+                let Some(acquired) = waiter.answer.take_if(|_| true) else {
                     break;
                 };
                 *token = FencingToken::granted(acquired.token);

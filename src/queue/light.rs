@@ -7,7 +7,9 @@
 //! of the queue.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
+use crate::sync::MODELLED;
 use crate::table::Contents;
 use crate::types::{Key, Mode, ModeBits, OwnerId, Tick, Timestamp, Token};
 
@@ -90,6 +92,33 @@ impl Readers {
     pub(crate) fn leave(&mut self) -> Option<Token> {
         self.count -= 1;
         self.is_empty().then_some(self.lease)
+    }
+}
+
+/// Tokens that the queue of a plain lock has taken from its bucket in advance, so that most of its
+/// grants leave the bucket alone.
+///
+/// A token that the table issues later is higher. So the queue discards these before any such grant.
+#[derive(Debug, Default)]
+pub(crate) struct Reserved(Range<u64>);
+
+impl Reserved {
+    /// The number of tokens that are taken at once.
+    pub(crate) const AT_ONCE: u64 = if MODELLED { 3 } else { 32 };
+
+    /// The next token. If none is left, `reserve` returns the last of the next ones.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn next(&mut self, reserve: impl FnOnce() -> Option<Token>) -> Option<Token> {
+        if self.0.is_empty() {
+            let end = reserve()?.0 + 1;
+            self.0 = end - Self::AT_ONCE..end;
+        }
+        self.0.next().map(Token)
+    }
+
+    #[inline]
+    pub(crate) fn discard(&mut self) {
+        self.0.end = 0;
     }
 }
 

@@ -1,18 +1,8 @@
 //! A waiter: one acquisition in a key's queue or in a space, and its answer.
 //!
-//! The queue and the caller each have a reference to it.
+//! The queue and the caller each have a reference to it. It gets its answer (`answer.rs`), and leaves
+//! its queue, only under the lock of that queue.
 //!
-//! | answer | in the queue | next | by |
-//! |---|---|---|---|
-//! | `Waiting` | yes | `Given` | the thread that frees the key, or refuses the waiter |
-//! | | | `Waiting`, out of the queue | the caller, which gives up |
-//! | `Given` | no | `Taken` | the caller |
-//!
-//! A waiter leaves `Waiting` or the queue only under the lock of the queue. The answer has a mutex
-//! of its own, so that the caller needs no other.
-//!
-//! - *A poll* against *a grant*. If the poll has that mutex first, the grant takes its waker. If
-//!   the grant has it first, the poll finds the lease.
 //! - *A caller gives up* against *a grant*. If the caller locks the queue first, the grant goes to
 //!   the next waiter. If the grant does, the caller finds the lease, and releases it.
 //! - *A reuse* against *a late reference*. A thread keeps some plain waiters, so that a wait
@@ -22,9 +12,10 @@
 use std::cell::{Cell, RefCell};
 use std::task::{Context, Poll, Waker};
 
+use super::answer::Answer;
 use super::{Acquired, PlainRequest, Request, SessionOfSet, WaitPolicy};
 use crate::error::AcquireError;
-use crate::sync::{Arc, AtomicBool, AtomicU32, AtomicU64, MODELLED, Mutex, Ordering, wake};
+use crate::sync::{Arc, AtomicU32, AtomicU64, MODELLED, Ordering};
 use crate::table::InSession;
 use crate::types::{Key, Mode, Timestamp};
 
@@ -42,15 +33,6 @@ thread_local! {
 pub(crate) enum Entered {
     Granted(Acquired),
     Waiting(Arc<Waiter>),
-}
-
-/// The answer to a waiting acquisition.
-#[derive(Debug)]
-enum Answer {
-    Waiting(Option<Waker>),
-    Given(Result<Acquired, AcquireError>),
-    /// The caller has taken the answer.
-    Taken,
 }
 
 /// One acquisition that waits.
@@ -72,11 +54,7 @@ pub(crate) struct Waiter {
     pub(crate) set: Option<InSession>,
     /// The session of that set. Written under the queue's lock, while the waiter is there.
     pub(super) session_of_set: SessionOfSet,
-    answer: Mutex<Answer>,
-    /// Set under the lock of the answer, when it is given. A reader that finds it unset needs no
-    /// lock. It publishes nothing: a reader that finds it set takes the lock before it reads the
-    /// answer.
-    is_answered: AtomicBool,
+    pub(crate) answer: Answer,
 }
 
 impl Waiter {
@@ -92,8 +70,7 @@ impl Waiter {
             is_reusable: false,
             set: None,
             session_of_set: SessionOfSet::new(),
-            answer: Mutex::new(Answer::Waiting(None)),
-            is_answered: AtomicBool::new(false),
+            answer: Answer::new(),
         })
     }
 
@@ -120,11 +97,7 @@ impl Waiter {
         own.set = set;
         own.hash = hash;
         own.since = since;
-        own.is_answered = AtomicBool::new(false);
-        let old = std::mem::replace(own.answer.get_mut(), Answer::Waiting(waker));
-        debug_assert!(matches!(old, Answer::Taken | Answer::Waiting(None)));
-        // It has nothing to drop.
-        std::mem::forget(old);
+        own.answer.reset(waker);
         waiter
     }
 
@@ -190,20 +163,6 @@ impl Waiter {
         self.set.filter(|_| self.session_of_set.get().is_none())
     }
 
-    /// Takes the answer, if it is a lease that `is_selected` picks.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn take_if(&self, is_selected: impl FnOnce(&Acquired) -> bool) -> Option<Acquired> {
-        let mut answer = self.answer.lock();
-        match *answer {
-            Answer::Given(Ok(acquired)) if is_selected(&acquired) => {
-                // It has nothing to drop.
-                std::mem::forget(std::mem::replace(&mut *answer, Answer::Taken));
-                Some(acquired)
-            }
-            _ => None,
-        }
-    }
-
     /// Takes the answer. If there is none yet, the context's task is woken when it comes.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<Result<Acquired, AcquireError>> {
@@ -215,88 +174,35 @@ impl Waiter {
     /// task is woken when it comes.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn poll_answered(&self, context: &Context<'_>) -> Poll<()> {
-        if !self.is_answered.load(Ordering::Relaxed) {
-            // Cloning and dropping a waker runs user code, which must not happen under the lock.
-            let waker = context.waker().clone();
-            let mut answer = self.answer.lock();
-            let unused = match &mut *answer {
-                Answer::Waiting(before) => {
-                    let before = before.replace(waker);
-                    drop(answer);
-                    drop(before);
-                    return Poll::Pending;
-                }
-                Answer::Given(_) | Answer::Taken => waker,
-            };
-            drop(answer);
-            // Dropped before the answer is taken: if the drop panicked later, the answer would be
-            // lost.
-            drop(unused);
-        }
-        Poll::Ready(())
+        self.answer.poll(context)
     }
 
     /// The lease that was granted, if the caller has not taken it yet.
     #[inline]
     pub(crate) fn untaken(&self) -> Option<Acquired> {
-        if !self.is_answered.load(Ordering::Relaxed) {
-            return None;
-        }
-        match &*self.answer.lock() {
-            Answer::Given(Ok(acquired)) => Some(*acquired),
-            _ => None,
-        }
+        self.answer.untaken()
     }
 
     /// Whether there is an answer, taken or not.
     pub(crate) fn is_answered(&self) -> bool {
-        !matches!(*self.answer.lock(), Answer::Waiting(_))
+        self.answer.is_given()
     }
 
     /// Takes the waker, to be woken although there is no answer. A new poll shows that the task is
     /// still there.
     pub(crate) fn ask(&self) -> Option<Waker> {
-        match &mut *self.answer.lock() {
-            Answer::Waiting(waker) => waker.take(),
-            Answer::Given(_) | Answer::Taken => None,
-        }
+        self.answer.take_waker()
     }
 
     /// Takes the answer, if there is one that was not taken before.
     #[inline]
     pub(crate) fn take(&self) -> Option<Result<Acquired, AcquireError>> {
-        let mut answer = self.answer.lock();
-        if matches!(*answer, Answer::Waiting(_)) {
-            return None;
-        }
-        match std::mem::replace(&mut *answer, Answer::Taken) {
-            Answer::Given(result) => Some(result),
-            Answer::Waiting(_) | Answer::Taken => None,
-        }
+        self.answer.take()
     }
 
     /// Takes the answer if it is an error.
     pub(crate) fn take_error(&self) -> Option<AcquireError> {
-        let mut answer = self.answer.lock();
-        let Answer::Given(Err(error)) = &*answer else {
-            return None;
-        };
-        let error = error.clone();
-        *answer = Answer::Taken;
-        Some(error)
-    }
-
-    /// Sets the answer. The caller wakes the returned waker, when it holds no lock.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn answer(&self, result: Result<Acquired, AcquireError>) -> Option<Waker> {
-        let mut answer = self.answer.lock();
-        let before = std::mem::replace(&mut *answer, Answer::Given(result));
-        self.is_answered.store(true, Ordering::Relaxed);
-        drop(answer);
-        match before {
-            Answer::Waiting(waker) => waker,
-            Answer::Given(_) | Answer::Taken => None,
-        }
+        self.answer.take_error()
     }
 
     /// Sets the answer, and adds the waker to `wakes`.
@@ -306,20 +212,8 @@ impl Waiter {
         result: Result<Acquired, AcquireError>,
         wakes: &mut Vec<Waker>,
     ) {
-        if let Some(waker) = self.answer(result) {
+        if let Some(waker) = self.answer.give(result) {
             wakes.push(waker);
-        }
-    }
-}
-
-/// A search for a cycle may have the last reference to a waiter. Its waker is user code, and the
-/// search has postponed such code.
-impl Drop for Waiter {
-    fn drop(&mut self) {
-        if let Answer::Waiting(waker) = self.answer.get_mut()
-            && let Some(waker) = waker.take()
-        {
-            wake::drop_unless_postponed(waker);
         }
     }
 }

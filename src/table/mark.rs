@@ -313,14 +313,15 @@ impl<L: Layout> Table<L> {
         bucket.change(word, raised).then_some(token)
     }
 
-    /// A token for a lease of the key's queue or of a lane, which knows that no lease conflicts.
-    /// `None` if the case is not that simple. The table has no limit on leases.
+    /// The last of `count` tokens for the key's queue or a lane, which knows that no lease
+    /// conflicts. `None` if the case is not that simple. The table has no limit on leases.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn issue_unopposed(
         &self,
         local: &Local,
         ask: &Ask,
         checks: Checks<'_>,
+        count: u64,
     ) -> Option<Token> {
         let array = &*local.array;
         let bucket = array.bucket(ask.hash);
@@ -329,7 +330,7 @@ impl<L: Layout> Table<L> {
             if !word.is_normal() {
                 return None;
             }
-            let version = word.version() + 1;
+            let version = word.version() + count;
             // Rule N: after the load of the bucket.
             let token = self.admit(local, ask, checks, version, array.base + version)?;
             // Publishes the token, as in `issue`. It races with the other lanes, and with a sweep

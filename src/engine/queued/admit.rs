@@ -129,6 +129,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             permits_out: self.queue.holders.permits(),
             ..plain.ask(self.hash, deadline, request.mode)
         };
+        self.queue.reserved.discard();
         let reuses_slot = base.capacity.is_limited() && self.find_slot(&ask, arrival, now)?;
         if in_table {
             match base.grant_and_schedule(self.thread, &ask) {

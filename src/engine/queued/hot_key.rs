@@ -17,7 +17,7 @@ use std::time::Duration;
 use super::{Joined, QueueHandler};
 use crate::engine::grant::MAX_AT_LEAST;
 use crate::engine::thread_state::ThreadState;
-use crate::queue::{Acquired, KeyQueue, Light, PlainRequest, Waiter};
+use crate::queue::{Acquired, KeyQueue, Light, PlainRequest, Reserved, Waiter};
 use crate::sync::Arc;
 use crate::table::{Checks, FIRST_ENTRY, Handle, Layout, Table, UNKNOWN_TIME};
 use crate::types::{Key, Mode, Tick, Timestamp, Token};
@@ -88,7 +88,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         let now = time.now();
         let mut stripe = self.engine.queues.0.lock(waiter.hash);
         let lights = stripe.queues.get(waiter.key())?.holders.lights();
-        waiter.take_if(
+        waiter.answer.take_if(
             #[inline(always)]
             |acquired| {
                 time.is_before(now, acquired.deadline)
@@ -150,22 +150,21 @@ impl<L: Layout> QueueHandler<'_, L> {
         if !TIMELESS && queue.timer?.set_to > deadline {
             return None;
         }
-        // The gate refuses if the shard is frozen or has a journal.
-        let checks = if TIMELESS {
-            Checks::Ungated
-        } else {
-            Checks::Unnoted
-        };
         let ask = plain.ask(hash, deadline, Mode::Exclusive);
-        let token = engine.table.issue_unopposed(thread, &ask, checks)?;
-        let lease = Light::of(&ask.contents(token), UNKNOWN_TIME);
         let since = next.since;
+        let token = if TIMELESS {
+            reserved_token(&engine.table, thread, queue, ask.key, hash)?
+        } else {
+            // The gate refuses if the shard is frozen or has a journal.
+            (engine.table).issue_unopposed(thread, &ask, Checks::Unnoted, 1)?
+        };
+        let lease = Light::of(&ask.contents(token), UNKNOWN_TIME);
         // The caller may take it at once, but needs this lock to do anything with it.
-        let waker = next.answer(Ok(Acquired {
+        let waker = queue.head()?.answer.grant(Acquired {
             handle: Handle::queued(Mode::Exclusive.code(), FIRST_ENTRY),
             token,
             deadline,
-        }));
+        });
         queue.holders.replace_exclusive(lease);
         engine.queues.0.remove_head(queue);
         if !TIMELESS {
@@ -229,6 +228,24 @@ pub(crate) fn is_counted_reader(handle: Handle) -> bool {
     handle.location == counted_reader().location
 }
 
+/// In a timeless engine: the next token of a key, for a grant that no lease conflicts with.
+#[cfg_attr(not(debug_assertions), inline(always))]
+fn reserved_token<L: Layout>(
+    table: &Table<L>,
+    thread: &ThreadState,
+    queue: &mut KeyQueue,
+    key: Key,
+    hash: u64,
+) -> Option<Token> {
+    queue.reserved.next(
+        #[inline(always)]
+        || {
+            let ask = PlainRequest::timeless(key).ask(hash, Tick::ZERO, Mode::Exclusive);
+            table.issue_unopposed(thread, &ask, Checks::Ungated, Reserved::AT_ONCE)
+        },
+    )
+}
+
 /// In a timeless engine: grants one more reader a key that has light readers.
 #[cfg_attr(not(debug_assertions), inline(always))]
 pub(super) fn add_reader<L: Layout>(
@@ -244,7 +261,7 @@ pub(super) fn add_reader<L: Layout>(
         .oldest()
         .filter(|other| !other.is_exclusive())?;
     let ask = PlainRequest::timeless(key).ask(hash, other.deadline, Mode::Shared);
-    let token = table.issue_unopposed(thread, &ask, Checks::Ungated)?;
+    let token = reserved_token(table, thread, queue, key, hash)?;
     if queue.readers.enter(token) {
         let lease = Light::of(&ask.contents(token), UNKNOWN_TIME);
         queue.holders.insert_light(lease);

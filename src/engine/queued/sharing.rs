@@ -44,7 +44,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             return None;
         }
         let ask = plain.ask(hash, deadline, mode);
-        let token = table.issue_unopposed(thread, &ask, checks)?;
+        let token = table.issue_unopposed(thread, &ask, checks, 1)?;
         let lease = Light::of(&ask.contents(token), table.time_of_grant(thread));
         let Seat(seat) = open.hold(thread.lane, lease);
         drop(lane);

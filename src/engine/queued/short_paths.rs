@@ -467,6 +467,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             admitted: true,
             ..plain.ask(self.hash, deadline, mode)
         };
+        self.queue.reserved.discard();
         let token = match base.table.issue_fast(self.thread, &ask) {
             Some(token) => token,
             None => self.issue_slow(plain, mode)?,
@@ -534,7 +535,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             failpoint!("handover/granted");
             let head = self.queue.head().ok_or(NoGrant::NotSimple)?;
             let since = head.since;
-            if let Some(waker) = head.answer(Ok(acquired)) {
+            if let Some(waker) = head.answer.grant(acquired) {
                 self.thread.wakes.push(waker);
             }
             failpoint!("handover/settled");

@@ -132,7 +132,8 @@ fn shuttle_a_waiter_follows_readers_that_move_to_the_queue() {
 /// The counted readers of a plain lock leave, while one joins them, one gives up as it is granted
 /// the key, and a writer waits.
 ///
-/// Has found: the first reader releases the lease of all; a reader that gives up stays counted.
+/// Has found: the first reader releases the lease of all; a reader that gives up stays counted; a
+/// reserved token follows a higher one.
 #[test]
 fn shuttle_a_writer_follows_the_last_counted_reader() {
     check(|| {
@@ -158,7 +159,10 @@ fn shuttle_a_writer_follows_the_last_counted_reader() {
         let writing = locks.blocking_write(&KEY);
         assert_eq!(readers.load(PlainOrdering::SeqCst), 0, "I1");
         let token = writing.token();
+        let mut next = Box::pin(locks.write(&KEY));
+        assert!(poll(&mut next).is_none(), "I1");
         drop(writing);
+        assert!(token < block_on(next).token(), "I2");
         let [first, second, late] = [first, second, late].map(join);
         assert!(first < second && second < late && second < token, "I2");
         join(leaver);

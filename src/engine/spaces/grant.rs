@@ -90,7 +90,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
                 locked.base.metrics.gave_up(locked.thread);
             }
             if let Some(error) = error {
-                locked.thread.wake_later(waiter.answer(Err(error)));
+                locked.thread.wake_later(waiter.answer.give(Err(error)));
             }
             locked.remove_waiter(waiter, false);
             true
@@ -264,7 +264,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     #[inline(never)]
     pub(super) fn answer(&mut self, waiter: &Arc<Waiter>, answer: Result<Acquired, AcquireError>) {
         let was_granted = answer.is_ok();
-        self.thread.wake_later(waiter.answer(answer));
+        self.thread.wake_later(waiter.answer.give(answer));
         self.remove_waiter(waiter, was_granted);
         let time = self.now.nanos_since(waiter.since);
         self.base.metrics.waited(self.thread, time);

@@ -7,7 +7,7 @@ fn plain(key: u128) -> Arc<Waiter> {
 }
 
 fn finish(waiter: Arc<Waiter>) {
-    waiter.answer(Err(AcquireError::Closed));
+    waiter.answer.give(Err(AcquireError::Closed));
     assert!(waiter.take().is_some());
     waiter.recycle();
 }
