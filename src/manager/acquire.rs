@@ -353,7 +353,7 @@ impl<'m> Acquire<'m> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn in_session(mut self, session: &Arc<SessionCore>, lock_delay: Duration) -> Self {
         debug_assert!(self.session.is_none(), "a lease has one session");
-        *self.session = Some(Arc::clone(session));
+        self.session = ManuallyDrop::new(Some(Arc::clone(session)));
         if !lock_delay.is_zero() {
             self.options().lock_delay = lock_delay;
         }
@@ -398,17 +398,17 @@ impl<'m> Acquire<'m> {
         if !self.is_bare() || !table_can_hold(mode) {
             return None;
         }
-        let Some(options) = self.options else {
+        let Some(options) = &self.options else {
             return engine.grant_if_idle(plain, mode);
         };
         let sessions = engine.sessions();
-        // Copies: the originals stay in registers.
         let acquired = if IS_POLLED {
-            sessions.poll_with_options(&{ plain }, mode, &{ options })
-        } else if let Some(located) = sessions.grant_with_options_fast(plain, mode, options) {
+            sessions.poll_with_options(&self.plain, mode, options)
+        } else if let Some(located) = sessions.grant_with_options_fast(plain, mode, *options) {
             return Some(located);
         } else {
-            sessions.grant_with_options(&{ plain }, mode, &{ options })
+            // Copies: the originals stay in registers.
+            sessions.grant_with_options(&{ plain }, mode, &{ *options })
         };
         Some(engine.locate(acquired?))
     }
@@ -425,7 +425,7 @@ impl<'m> Acquire<'m> {
         {
             return Some(engine.locate(acquired));
         }
-        *self.session = Some(session);
+        self.session = ManuallyDrop::new(Some(session));
         None
     }
 

@@ -84,7 +84,7 @@ impl DeferredSet<'_> {
 impl Drop for DeferredSet<'_> {
     #[inline]
     fn drop(&mut self) {
-        if self.record.is_some() {
+        if self.record.is_some() && (std::thread::panicking() || !self.release_fast()) {
             self.end();
         }
     }

@@ -38,6 +38,7 @@ use std::sync::atomic;
 use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
+use scopeguard::{ScopeGuard, guard};
 
 use super::SessionHandler;
 use crate::engine::grant::MAX_AT_LEAST;
@@ -83,7 +84,9 @@ struct Record {
     leases: Vec<RecordedLease>,
 }
 
+/// It has a tag of its own: one in the spare values of a field takes longer to test.
 #[derive(Debug)]
+#[repr(u8)]
 enum Kind {
     Free,
     /// Another thread sees this only if a panic has interrupted the grant.
@@ -101,7 +104,7 @@ enum Kind {
 #[derive(Clone, Copy, Debug)]
 struct RecordedLease {
     key: Key,
-    /// 0 before the grant.
+    /// 0 if a panic has interrupted the grant.
     token: Token,
     /// [`Place::NONE`] if the key's queue holds the lease.
     place: Place,
@@ -278,22 +281,26 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         let table = &self.engine.table;
         let stamp = thread.last.stamp;
         for (held, &mut (key, ref mut token)) in keys.iter_mut().enumerate() {
-            // Before the grant: if a panic interrupts that, the timer finds its cell.
-            let at = record.leases.len();
-            record.leases.push(RecordedLease {
-                key,
-                token: Token::NONE,
-                place: Place::NONE,
+            // If a panic interrupts the grant, the timer finds its cell by this.
+            let interrupted = guard(&mut record.leases, move |leases| {
+                leases.push(RecordedLease {
+                    key,
+                    token: Token::NONE,
+                    place: Place::NONE,
+                });
             });
-            let lease = &mut record.leases[at];
             let plain = PlainRequest { key, ..*plain };
             let ask = plain.ask(table.hash(key), stamp.deadline, Mode::Exclusive);
-            let Some(granted) = table.grant_in_session(thread, &ask, name, &stamp) else {
-                record.leases.pop();
+            let granted = table.grant_in_session(thread, &ask, name, &stamp);
+            let leases = ScopeGuard::into_inner(interrupted);
+            let Some(granted) = granted else {
                 return held;
             };
-            lease.token = granted.token;
-            lease.place = granted.handle.place();
+            leases.push(RecordedLease {
+                key,
+                token: granted.token,
+                place: granted.handle.place(),
+            });
             *token = FencingToken::granted(granted.token);
         }
         keys.len()
