@@ -143,12 +143,14 @@ impl<L: Layout> Table<L> {
         }
         // Once the lease is counted, only the CAS may fail. If its shard is full, the thread keeps
         // the slot until `settle`.
-        if local.free.peek().is_none() || self.needs_slots && !local.take_slot() {
+        let is_first_attempt = matches!(checks, Checks::Ungated | Checks::Gate(_));
+        let has_slot = !self.needs_slots || !is_first_attempt && local.has_slot();
+        if local.free.peek().is_none() || !has_slot && !local.take_slot() {
             return false;
         }
         match (checks, &*self.routes) {
             (Checks::Ungated, _) | (_, None) => true,
-            _ if !self.counts_leases => true,
+            _ if self.needs_slots && !self.counts_leases => true,
             // Without a pin, the end of the lease would not find its shard.
             (Checks::All(given), Some(routes))
                 if given == Given::Pinned || !routes.needs_name(key) =>

@@ -489,20 +489,21 @@ impl Local {
         }
     }
 
+    /// Whether an attempt that has failed has left a slot.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn has_slot(&self) -> bool {
+        self.accounted.get() > self.counters.leases()
+    }
+
     /// Takes a slot from the loan, for a lease that is about to be granted.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn take_slot(&self) -> bool {
-        let accounted = self.accounted.get();
-        // An attempt that has failed may have left one.
-        if accounted > self.counters.leases() {
-            return true;
-        }
         let taken = self
             .counters
             .loan
             .change(|word| (word > 1).then(|| word - 1));
         if taken {
-            self.accounted.set(accounted + 1);
+            self.accounted.set(self.accounted.get() + 1);
         }
         taken
     }
