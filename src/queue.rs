@@ -56,7 +56,7 @@ mod wait_list;
 mod waiter;
 
 use std::collections::BTreeSet;
-use std::sync::{LazyLock, OnceLock, Weak};
+use std::sync::{OnceLock, Weak};
 use std::task::Waker;
 
 use crossbeam_utils::CachePadded;
@@ -313,7 +313,7 @@ impl KeyQueue {
         }
     }
 
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn head(&self) -> Option<&Arc<Waiter>> {
         self.waiters.first()
     }
@@ -696,7 +696,7 @@ impl Stripe {
 #[derive(Debug)]
 pub(crate) struct Queues {
     /// Allocated for the first queue, so that a table without contention stays small.
-    written: LazyLock<Box<Written>>,
+    written: OnceLock<Box<Written>>,
     pub(crate) lanes: Arc<Lanes>,
     /// A timeless engine has none. It neither counts its waiters nor numbers them across keys, so
     /// those of different stripes write to no common word.
@@ -743,33 +743,47 @@ pub(crate) const FIRST_NUMBER: u64 = 1 << 63;
 impl Queues {
     pub(crate) fn new(limits: Option<WaitLimits>) -> Self {
         Self {
-            written: LazyLock::new(Written::new),
+            written: OnceLock::new(),
             lanes: Lanes::new(),
             limits,
         }
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn written(&self) -> &Written {
+        match self.written.get() {
+            Some(written) => written,
+            None => self.first_written(),
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn first_written(&self) -> &Written {
+        self.written.get_or_init(Written::new)
     }
 
     /// Locks the stripe of a key's queue.
     #[inline]
     pub(crate) fn lock(&self, hash: u64) -> MutexGuard<'_, Stripe> {
         // By the high bits of the hash: the low bits choose the key's bucket.
-        self.written.stripes[(hash >> 58) as usize % STRIPES].lock()
+        self.written().stripes[(hash >> 58) as usize % STRIPES].lock()
     }
 
     /// All stripes. Lock only one at a time.
     pub(crate) fn stripes(&self) -> impl Iterator<Item = &Mutex<Stripe>> {
-        self.written.stripes.iter().map(|stripe| &**stripe)
+        self.written().stripes.iter().map(|stripe| &**stripe)
     }
 
     /// The number of waiters.
     pub(crate) fn waiting(&self) -> usize {
-        self.written.counts.waiting.load(Ordering::Relaxed)
+        self.written().counts.waiting.load(Ordering::Relaxed)
     }
 
     /// The next number in the order of arrival.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn take_number(&self) -> u64 {
-        self.written
+        self.written()
             .counts
             .next_number
             .fetch_add(1, Ordering::Relaxed)
@@ -788,7 +802,7 @@ impl Queues {
     }
 
     /// Fails with the limit that one more waiter would exceed.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn count(&self, of_key: usize) -> Result<(), usize> {
         let Some(WaitLimits { per_key, in_all }) = self.limits else {
             return Ok(());
@@ -796,7 +810,7 @@ impl Queues {
         if of_key >= per_key {
             return Err(per_key);
         }
-        let counted = self.written.counts.waiting.fetch_update(
+        let counted = self.written().counts.waiting.fetch_update(
             Ordering::Relaxed,
             Ordering::Relaxed,
             |waiting| (waiting < in_all).then_some(waiting + 1),
@@ -804,10 +818,13 @@ impl Queues {
         counted.map(drop).map_err(|_| in_all)
     }
 
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn uncount(&self) {
         if self.limits.is_some() {
-            self.written.counts.waiting.fetch_sub(1, Ordering::Relaxed);
+            self.written()
+                .counts
+                .waiting
+                .fetch_sub(1, Ordering::Relaxed);
         }
     }
 

@@ -173,7 +173,7 @@ impl Lights {
     }
 
     /// Whether the oldest of them blocks that mode, and is live at that tick.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn blocks(&self, mode: Mode, tick: Tick) -> bool {
         self.due > tick
             && self

@@ -30,6 +30,7 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
+    #[inline]
     pub(crate) fn waited(&self, thread: &mut ThreadState, nanos: Nanos) {
         self.waited.fetch_add(1, Ordering::Relaxed);
         #[cfg(feature = "histograms")]

@@ -528,13 +528,13 @@ impl<L: Layout> LockedQueue<'_, L> {
                 return Err(NoGrant::NotSimple);
             }
             let Request { plain, mode, .. } = head.request;
+            let since = head.since;
             let acquired = match head.set {
                 None => self.grant_light(&plain, mode, now)?,
                 Some(set) => self.grant_to_set(&plain, sessions, set, now)?,
             };
             failpoint!("handover/granted");
             let head = self.queue.head().ok_or(NoGrant::NotSimple)?;
-            let since = head.since;
             if let Some(waker) = head.answer.grant(acquired) {
                 self.thread.wakes.push(waker);
             }
