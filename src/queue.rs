@@ -75,8 +75,7 @@ pub(crate) use self::signal::Signal;
 pub(crate) use self::transaction::{
     Age, HolderCache, Phase, Published, Rank, Standing, Steps, TransactionCore, Undone, Work,
 };
-pub(crate) use self::wait_list::RankQuery;
-use self::wait_list::WaitList;
+pub(crate) use self::wait_list::{RankQuery, WaitList};
 pub(crate) use self::waiter::{Entered, Waiter};
 use crate::error::AcquireError;
 use crate::sync::{Arc, AtomicU64, AtomicUsize, MODELLED, Mutex, MutexGuard, Ordering};

@@ -42,15 +42,16 @@ impl<K: Borrow<Q>, Q: Hash + Eq + ToOwned<Owned: Into<K>> + ?Sized> KeyRef<K> fo
 /// A map with a reader-writer lock for each key, also for a key without a value.
 ///
 /// A [guard](Guard) dereferences to its key's value as an `Option<V>`, and may be held across an
-/// `.await`. Callers wait in the queues of [`Locks`](super::Locks): fairly, on any runtime, and
+/// `.await`. Callers wait as they do for [`Locks`](super::Locks): fairly, on any runtime, and
 /// without a thread. But keys are compared, so unequal keys never share a lock, whatever their
 /// `Hash`. A free key without a value takes no memory.
 ///
 /// Clones share the keys and values. The map, its futures and its guards are `Send` and `Sync` if
 /// `K` and `V` are both. A write guard moves the value out and back, so put a large one in a `Box`.
 ///
-/// The `eq` and `clone` of a key run under a mutex, and must not call the map. Other code of yours
-/// may, such as the `drop` of a key or a value. A panic in any of them leaves the map intact.
+/// The `eq` and `clone` of a key, and the `clone` of a waker, run under a mutex, and must not call
+/// the map. Other code of yours may, such as the `drop` of a key or a value. A panic in any of them
+/// leaves the map intact.
 ///
 /// # Examples
 ///
@@ -70,6 +71,7 @@ pub struct LockMap<K, V> {
 }
 
 struct Shared<K, V> {
+    /// It hashes the keys, and has the turns of loaders.
     locks: table::Shared,
     /// Allocated for the first key, as each stripe is. So a small map stays small.
     stripes: OnceLock<Box<Stripes<K, V>>>,
@@ -188,11 +190,6 @@ impl<K, V> LockMap<K, V> {
             .collect()
     }
 
-    #[cfg(all(test, tenure_shuttle))]
-    pub(crate) fn plain_locks(&self) -> usize {
-        self.shared.locks.table.len()
-    }
-
     fn stripes(&self) -> impl Iterator<Item = &Stripe<K, V>> {
         let stripes = self.shared.stripes.get().into_iter();
         (stripes.flat_map(|stripes| stripes.iter()))
@@ -270,16 +267,14 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let Some((id, (callers, lock))) = self.look(key, |entry| (entry.id, entry.callers()))
+        let Some((id, (holders, waiters))) = self.look(key, |entry| (entry.id, entry.callers()))
         else {
             return Usage::default();
         };
-        let waiters_for = |lock: entry::Number| self.shared.locks.table.usage(lock.key()).waiters;
-        // The entry does not know whose turn has come.
-        let waiters = lock.map_or(0, waiters_for).min(callers);
+        let to_load = self.shared.locks.table.usage(id.number.key()).waiters;
         Usage {
-            holders: callers - waiters,
-            waiters: waiters + waiters_for(id.number),
+            holders,
+            waiters: waiters + to_load,
         }
     }
 

@@ -100,7 +100,7 @@ pub enum Access {
 
 impl Access {
     #[inline]
-    fn mode(self) -> Mode {
+    pub(super) fn mode(self) -> Mode {
         match self {
             Self::Read => Mode::Shared,
             Self::Write => Mode::Exclusive,
@@ -488,7 +488,7 @@ impl Table {
 /// The only error that a plain lock can meet is a table without a free cell. No release looks for
 /// such a caller, so it asks again after the other tasks have run.
 #[cold]
-pub(super) fn retry_when_full<T>(context: &Context<'_>) -> Poll<T> {
+fn retry_when_full(context: &Context<'_>) -> Poll<Held> {
     context.waker().wake_by_ref();
     Poll::Pending
 }

@@ -103,7 +103,7 @@ impl<'l> Iterator for Iter<'l> {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct WaitList {
+pub(crate) struct WaitList {
     /// Never empty.
     indexed: Option<Box<Indexed>>,
     /// These come after all indexed ones.
@@ -114,13 +114,13 @@ pub(super) struct WaitList {
 
 impl WaitList {
     #[inline]
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         let indexed = self.indexed.as_ref();
         self.tail.len() + indexed.map_or(0, |indexed| indexed.by_number.len())
     }
 
     #[inline]
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.tail.is_empty() && self.indexed.is_none()
     }
 
@@ -129,7 +129,7 @@ impl WaitList {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn first(&self) -> Option<&Arc<Waiter>> {
+    pub(crate) fn first(&self) -> Option<&Arc<Waiter>> {
         match &self.indexed {
             Some(indexed) => indexed.first(),
             None => self.tail.front(),
@@ -205,7 +205,7 @@ impl WaitList {
 
     /// Gives the memory of a long list back. It is empty.
     #[inline]
-    pub(super) fn trim(&mut self) {
+    pub(crate) fn trim(&mut self) {
         if self.tail.capacity() > SMALL {
             self.tail = VecDeque::new();
         }
@@ -304,6 +304,13 @@ impl WaitList {
         self.tail.push_back(waiter);
     }
 
+    /// Adds a waiter at the end of a list that numbers its waiters by itself.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn append(&mut self, waiter: Arc<Waiter>) {
+        waiter.number.store(self.after_last(), Ordering::Relaxed);
+        self.push(waiter);
+    }
+
     /// Adds a waiter in the order of its number, which is unique.
     #[inline(never)]
     pub(super) fn insert(&mut self, waiter: Arc<Waiter>) {
@@ -318,7 +325,7 @@ impl WaitList {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn remove_first(&mut self) {
+    pub(crate) fn remove_first(&mut self) {
         if self.indexed.is_none() {
             self.tail.pop_front();
         } else {
@@ -334,7 +341,7 @@ impl WaitList {
     }
 
     /// False if it was not there.
-    pub(super) fn remove(&mut self, waiter: &Arc<Waiter>) -> bool {
+    pub(crate) fn remove(&mut self, waiter: &Arc<Waiter>) -> bool {
         let number = waiter.number();
         if !self
             .get(number)

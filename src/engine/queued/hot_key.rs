@@ -106,9 +106,14 @@ impl<L: Layout> QueueHandler<'_, L> {
         let mut stripe = engine.queues.0.lock(engine.table.hash(key));
         let last = stripe.queues.get(key)?.readers.leave();
         drop(stripe);
-        let count_end = |thread: &mut ThreadState| thread.counters.add_end();
-        if last.is_none() && engine.with_fast(|thread| Some(count_end(thread))).is_none() {
-            engine.with(Timestamp::ZERO, count_end);
+        if last.is_none() {
+            let count_end = |thread: &mut ThreadState| {
+                thread.counters.add_end();
+                Some(())
+            };
+            engine
+                .with_fast(count_end)
+                .or_else(|| engine.with(Timestamp::ZERO, count_end));
         }
         last
     }

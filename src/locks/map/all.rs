@@ -143,11 +143,13 @@ impl<'m, 'k, K: Borrow<Q>, V, Q: Eq + ?Sized> LockAll<'m, 'k, K, V, Q> {
             }
             let (wanted, access) = key;
             let mut claim = Claim::none();
-            match wanted.arrive(*access, context.is_some(), &mut claim) {
-                Some(hold) => holds.push(name.of(hold)),
-                None => self.claims.push(name.of(claim)),
-            }
+            let (name, hold) = (*name, wanted.arrive(*access, context, &mut claim));
             self.wanted.pop();
+            let Some(hold) = hold else {
+                self.claims.push(name.of(claim));
+                return Poll::Pending;
+            };
+            holds.push(name.of(hold));
         }
         self.locked.take().map_or(Poll::Pending, Poll::Ready)
     }

@@ -1,18 +1,17 @@
 //! The way of one caller to a key's value, and back: [`Wanted`], [`Claim`] and [`Hold`].
 //!
 //! `entry.rs` has the protocol. A caller takes each step of it under the stripe's mutex. Without
-//! the mutex, it waits for the plain lock, leaves its queue, unlocks it, and drops keys and values.
+//! the mutex, it polls its waiter, wakes others, and drops keys and values.
 
 use std::borrow::Borrow;
 use std::mem;
 use std::ops::Deref;
-use std::task::{Context, Poll, Waker, ready};
-
-use scopeguard::guard;
+use std::task::{Context, Poll, ready};
 
 use super::entries::Entries;
-use super::entry::{Arrival, Id, Loan, Number, Plain, Value};
-use crate::locks::table::{Access, Held, Place, Table, retry_when_full};
+use super::entry::{Id, Loan, Value, Wakes};
+use crate::locks::table::{Access, Table};
+use crate::queue::Waiter;
 use crate::sync::{Arc, Mutex};
 use crate::types::FencingToken;
 
@@ -22,23 +21,8 @@ use crate::types::FencingToken;
 #[repr(C, align(64))]
 pub(super) struct Stripe<K, V> {
     pub(super) entries: Mutex<Entries<K, V>>,
+    /// It hashes the keys.
     pub(super) table: Table,
-}
-
-impl<K, V> Stripe<K, V> {
-    /// Makes a holder of a waiter that has got the plain lock.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn admit(&self, id: Id, access: Access, held: Held) -> Loan<V> {
-        let mut entries = self.entries.lock();
-        let (entry, counters) = entries.get(id);
-        let (loan, spare) = entry.admit(access, held, counters);
-        drop(entries);
-        // This wakes no task, since the stand-in stays.
-        if let Some(spare) = spare {
-            unlock(&self.table, spare);
-        }
-        loan
-    }
 }
 
 /// The reference by which a future or a guard reaches its stripe.
@@ -78,38 +62,33 @@ pub(super) struct Wanted<'m, 'k, K, V, Q: ?Sized> {
 }
 
 impl<'m, K: Borrow<Q>, V, Q: Eq + ?Sized> Wanted<'m, '_, K, V, Q> {
-    /// Pins the key's entry, and [arrives](super::entry::Entry::arrive) there in the same step.
-    /// Without a hold, the empty `claim` gets the pin.
+    /// Pins the key's entry, and holds the key in the same step if it can. If not, the empty
+    /// `claim` gets the pin, and the task of `context` waits.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn arrive(
         &self,
         access: Access,
-        may_wait: bool,
+        context: Option<&Context<'_>>,
         claim: &mut Claim<'m, K, V>,
     ) -> Option<Hold<'m, K, V>> {
         debug_assert!(claim.stripe.is_none(), "a claim has one pin");
         let mut entries = self.stripe.entries.lock();
         let (entry, counters) = entries.pin(self.hash, self.key, self.own);
         let id = entry.id;
-        let arrival = entry.arrive(access, may_wait, counters, &self.stripe.table);
-        drop(entries);
         let stripe = Some(StripeRef::Borrowed(self.stripe));
-        claim.lock = match arrival {
-            Arrival::Holds(loan) => {
-                return Some(Hold {
-                    stripe,
-                    id,
-                    access,
-                    loan,
-                });
-            }
-            Arrival::Waits(lock) => Some(lock),
-            Arrival::Refused => None,
-        };
-        // It has nothing to drop.
+        if let Some(loan) = entry.try_hold(access, counters) {
+            return Some(Hold {
+                stripe,
+                id,
+                access,
+                loan,
+            });
+        }
+        // It has nothing to drop. It has the pin before the clone of the waker can panic.
         mem::forget(mem::replace(&mut claim.stripe, stripe));
         claim.id = id;
         claim.access = access;
+        claim.waiter = Some(entry.wait(access, context?.waker().clone(), counters));
         None
     }
 
@@ -122,15 +101,13 @@ impl<'m, K: Borrow<Q>, V, Q: Eq + ?Sized> Wanted<'m, '_, K, V, Q> {
     }
 }
 
-/// A pin on an entry, and perhaps a place in the queue of its lock. Dropping it gives up both.
+/// A pin on an entry, and perhaps a place among its waiters. Dropping it gives up both.
 pub(super) struct Claim<'m, K, V> {
     /// `None` if it has no pin.
     stripe: Option<StripeRef<'m, K, V>>,
     pub(super) id: Id,
     pub(super) access: Access,
-    /// The plain lock to get, once the entry counts the claim as a waiter.
-    lock: Option<Number>,
-    place: Place,
+    waiter: Option<Arc<Waiter>>,
 }
 
 impl<'m, K, V> Claim<'m, K, V> {
@@ -141,8 +118,7 @@ impl<'m, K, V> Claim<'m, K, V> {
             stripe: None,
             id: Id::default(),
             access: Access::Read,
-            lock: None,
-            place: Place::default(),
+            waiter: None,
         }
     }
 
@@ -153,13 +129,12 @@ impl<'m, K, V> Claim<'m, K, V> {
             stripe: Some(StripeRef::Borrowed(stripe)),
             id,
             access,
-            lock: None,
-            place: Place::default(),
+            waiter: None,
         }
     }
 
     pub(super) fn is_waiting(&self) -> bool {
-        self.lock.is_some()
+        self.waiter.is_some()
     }
 
     pub(super) fn into_owned(mut self) -> Claim<'static, K, V> {
@@ -167,8 +142,7 @@ impl<'m, K, V> Claim<'m, K, V> {
             stripe: self.stripe.take().map(StripeRef::into_owned),
             id: self.id,
             access: self.access,
-            lock: self.lock,
-            place: mem::take(&mut self.place),
+            waiter: self.waiter.take(),
         }
     }
 
@@ -176,19 +150,22 @@ impl<'m, K, V> Claim<'m, K, V> {
     /// has to drop the claim.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn poll(&mut self, context: Option<&Context<'_>>) -> Poll<Hold<'m, K, V>> {
-        let (Some(stripe), Some(lock)) = (self.stripe.as_deref(), self.lock) else {
+        let (Some(stripe), Some(waiter)) = (self.stripe.as_deref(), &self.waiter) else {
             return self.arrive(context);
         };
-        let (table, place) = (&stripe.table, &mut self.place);
-        let held = ready!(match context {
-            Some(context) if place.is_queued() => table.poll_queued(place, context),
-            Some(context) => table.join(lock.key(), self.access, place, context),
-            None if place.is_queued() => {
-                table.poll_queued(place, &Context::from_waker(Waker::noop()))
-            }
-            None => (table.try_lock(lock.key(), self.access)).map_or(Poll::Pending, Poll::Ready),
-        });
-        let loan = stripe.admit(self.id, self.access, held);
+        if let Some(context) = context {
+            ready!(waiter.poll_answered(context));
+        }
+        if waiter.answer.take_if(|_| true).is_none() {
+            return Poll::Pending;
+        }
+        let mut entries = stripe.entries.lock();
+        let (entry, counters) = entries.get(self.id);
+        let loan = entry.lend(counters);
+        drop(entries);
+        if let Some(waiter) = self.waiter.take() {
+            waiter.recycle();
+        }
         Poll::Ready(self.hold(loan))
     }
 
@@ -199,21 +176,17 @@ impl<'m, K, V> Claim<'m, K, V> {
         };
         let mut entries = stripe.entries.lock();
         let (entry, counters) = entries.get(self.id);
-        let arrival = entry.arrive(self.access, context.is_some(), counters, &stripe.table);
-        drop(entries);
-        match arrival {
-            Arrival::Holds(loan) => Poll::Ready(self.hold(loan)),
-            Arrival::Waits(lock) => {
-                self.lock = Some(lock);
-                self.poll(context)
-            }
-            Arrival::Refused => context.map_or(Poll::Pending, retry_when_full),
+        if let Some(loan) = entry.try_hold(self.access, counters) {
+            drop(entries);
+            return Poll::Ready(self.hold(loan));
         }
+        self.waiter =
+            context.map(|context| entry.wait(self.access, context.waker().clone(), counters));
+        Poll::Pending
     }
 
     #[inline]
     fn hold(&mut self, loan: Loan<V>) -> Hold<'m, K, V> {
-        self.lock = None;
         Hold {
             stripe: self.stripe.take(),
             id: self.id,
@@ -225,13 +198,12 @@ impl<'m, K, V> Claim<'m, K, V> {
     #[inline(never)]
     fn give_up(&mut self) {
         if let Some(stripe) = &self.stripe {
-            // Both a waker and the drop of the key may panic. The other step is taken all the same.
-            let _idle = stripe.entries.lock().unpin(self.id, |(entry, _)| {
-                if self.is_waiting() {
-                    entry.cancel();
+            let mut wakes = Wakes::default();
+            let _idle = stripe.entries.lock().unpin(self.id, |(entry, counters)| {
+                if let Some(waiter) = &self.waiter {
+                    entry.cancel(waiter, counters, &mut wakes);
                 }
             });
-            stripe.table.leave(mem::take(&mut self.place));
         }
     }
 }
@@ -294,21 +266,11 @@ impl<K, V> Hold<'_, K, V> {
         debug_assert_eq!(self.access, Access::Write);
         let Some(stripe) = &self.stripe else { return };
         let value = self.loan.value.take().into_own();
+        let mut wakes = Wakes::default();
         let mut entries = stripe.entries.lock();
         let (entry, counters) = entries.get(self.id);
-        let downgraded = entry.downgrade(value, counters);
-        drop(entries);
+        self.loan.value = entry.downgrade(value, counters, &mut wakes);
         self.access = Access::Read;
-        match downgraded {
-            Ok(value) => self.loan.value = value,
-            Err(Plain { lock, held }) => {
-                // It has to be a holder again even if a waker panics.
-                let mut held = guard(held, |held| {
-                    self.loan.value = stripe.admit(self.id, Access::Read, held).value;
-                });
-                stripe.table.downgrade(lock.key(), &mut held);
-            }
-        }
     }
 
     pub(super) fn into_owned(mut self) -> Hold<'static, K, V> {
@@ -337,16 +299,10 @@ impl<K, V> Drop for Hold<'_, K, V> {
                 None
             }
         };
-        // The drop of a key may panic, so it comes last.
-        let (stand_in, _idle) = (stripe.entries.lock())
-            .unpin(self.id, |(entry, counters)| entry.leave(written, counters));
-        if let Some(stand_in) = stand_in {
-            unlock(&stripe.table, stand_in);
-        }
+        // The key of an idle entry is dropped without the mutex.
+        let mut wakes = Wakes::default();
+        let _idle = stripe.entries.lock().unpin(self.id, |(entry, counters)| {
+            entry.leave(written, counters, &mut wakes);
+        });
     }
-}
-
-#[inline]
-fn unlock(table: &Table, Plain { lock, held }: Plain) {
-    table.unlock(lock.key(), held);
 }

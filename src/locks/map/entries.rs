@@ -101,23 +101,19 @@ impl<K, V> Entries<K, V> {
         (pinned(&mut self.table, id).into_mut(), &mut self.counters)
     }
 
-    /// Takes back a pin, after the caller's `last` step. Also returns the key if the entry goes.
+    /// Takes back a pin, after the caller's `last` step. Returns the key if the entry goes.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn unpin<R>(
-        &mut self,
-        id: Id,
-        last: impl FnOnce(Found<'_, K, V>) -> R,
-    ) -> (R, Option<K>) {
+    pub(super) fn unpin(&mut self, id: Id, last: impl FnOnce(Found<'_, K, V>)) -> Option<K> {
         let mut found = pinned(&mut self.table, id);
         let entry = found.get_mut();
-        let result = last((entry, &mut self.counters));
+        last((entry, &mut self.counters));
         entry.pins -= 1;
         if entry.pins > 0 || entry.has_value {
-            return (result, None);
+            return None;
         }
         let (idle, _) = found.remove();
         self.shrink();
-        (result, Some(idle.key))
+        Some(idle.key)
     }
 
     /// Moves out the entries without a pin. All of them have a value.

@@ -1,39 +1,41 @@
 //! The state of one key of a map. Its stripe's mutex orders all steps.
 //!
-//! The entry counts its holders. Callers that have to wait do so for a plain lock, which the entry
-//! gets for the first of them. The holders have that lock together: the *stand-in*.
+//! The entry counts its holders. Its waiters, and their list, are those of any other lock
+//! (`queue/waiter.rs`).
 //!
-//! | holders | waiters | stand-in | a new caller |
-//! |---|---|---|---|
-//! | none | none | none | holds the key at once |
-//! | some | none | perhaps | joins readers as a reader; else makes sure of a stand-in, and waits |
-//! | some | some | yes, in the holders' mode | waits |
-//! | none | some | none: the lock is on its way to a waiter | waits |
+//! | holders | waiters | a new caller |
+//! |---|---|---|
+//! | none | none | holds the key at once |
+//! | some | none | joins readers as a reader; else waits |
+//! | some | some, the first of which they exclude | waits |
 //!
-//! A waiter counts as such until it comes back with the plain lock. That becomes the stand-in,
-//! unless other readers have one. The last holder to leave unlocks it.
+//! The thread that changes the holders, or takes out a waiter, serves the list. A waiter counts as
+//! a holder from then on, and fetches its loan when it is polled.
 //!
 //! 1. Each holder, waiter and future that has looked up the key has a *pin*. The entry stays while
 //!    it has a pin or a value.
-//! 2. Each plain lock has a number that no other ever has. So unequal keys share none, and a new
-//!    stand-in is free, even if a caller has not left the last lock yet.
+//! 2. A waiter that gives up is either still in the list, or a holder. It finds out under the
+//!    mutex.
 //! 3. A writer moves the value out, and a reader clones its `Arc`. Both let go of it before they
 //!    leave. So a writer finds the value in the entry, and its `Arc` without a clone.
-//! 4. The stripe counts the tokens, so they rise although entries and plain locks come and go.
+//! 4. The stripe counts the tokens, so they rise although entries come and go.
 
 use std::mem;
+use std::task::Waker;
 
 use super::STRIPES;
-use crate::locks::table::{Access, Held, Table};
-use crate::sync::Arc;
-use crate::types::{FencingToken, Key, Token};
+use crate::locks::table::Access;
+use crate::queue::{Acquired, PlainRequest, WaitList, WaitPolicy, Waiter};
+use crate::sync::{Arc, wake};
+use crate::table::{FIRST_ENTRY, Handle};
+use crate::types::{FencingToken, Key, Mode, Tick, Timestamp, Token};
 
-/// Of an entry or a plain lock. No two in a map have the same.
+/// Of an entry. No two in a map have the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Number(u64);
 
 impl Number {
-    /// The key of a plain lock. By that of an entry's own number, callers take turns to load.
+    /// The key of the plain lock by which callers take turns to load the entry's value.
     #[inline]
     pub(super) fn key(self) -> Key {
         Key::from_raw(self.0.into())
@@ -54,6 +56,8 @@ pub(super) struct Counters {
     /// The last [`Number`]. Its remainder is the index of the stripe.
     number: u64,
     token: Token,
+    /// An emptied list, for the next key that needs one.
+    spare: Option<Box<WaitList>>,
 }
 
 impl Counters {
@@ -62,6 +66,7 @@ impl Counters {
             values: 0,
             number: stripe as u64,
             token: Token::NONE,
+            spare: None,
         }
     }
 
@@ -117,28 +122,39 @@ pub(super) struct Loan<V> {
     pub(super) value: Value<V>,
 }
 
-/// A plain lock that is held.
-#[derive(Clone, Copy)]
-#[must_use]
-pub(super) struct Plain {
-    pub(super) lock: Number,
-    pub(super) held: Held,
+/// The wakers of waiters that have got their key. Dropping it wakes them, so it has to outlive the
+/// guard of the mutex.
+#[derive(Default)]
+pub(super) struct Wakes {
+    first: Option<Waker>,
+    others: Vec<Waker>,
 }
 
-/// The answer to a new caller.
-pub(super) enum Arrival<V> {
-    Holds(Loan<V>),
-    /// It counts as a waiter, and has to get that plain lock.
-    Waits(Number),
-    /// It would have to wait and may not, or the table of plain locks is full.
-    Refused,
+impl Wakes {
+    #[inline]
+    fn add(&mut self, waker: Waker) {
+        match self.first {
+            None => self.first = Some(waker),
+            Some(_) => self.others.push(waker),
+        }
+    }
+
+    #[inline(never)]
+    fn wake(&mut self, first: Waker) {
+        wake::wake_one(first);
+        if !self.others.is_empty() {
+            wake::wake_all(mem::take(&mut self.others));
+        }
+    }
 }
 
-/// Only while the key has a waiter or a stand-in.
-struct Queue {
-    lock: Number,
-    waiters: usize,
-    stand_in: Option<Held>,
+impl Drop for Wakes {
+    #[inline]
+    fn drop(&mut self) {
+        if let Some(first) = self.first.take() {
+            self.wake(first);
+        }
+    }
 }
 
 pub(super) struct Entry<K, V> {
@@ -152,7 +168,8 @@ pub(super) struct Entry<K, V> {
     holders: usize,
     /// Of the holders.
     access: Access,
-    queue: Option<Box<Queue>>,
+    /// Never empty.
+    waiters: Option<Box<WaitList>>,
 }
 
 impl<K, V> Entry<K, V> {
@@ -166,50 +183,36 @@ impl<K, V> Entry<K, V> {
             pins: 0,
             holders: 0,
             access: Access::Read,
-            queue: None,
+            waiters: None,
         }
     }
 
-    /// The number of holders and waiters together, and the plain lock.
-    pub(super) fn callers(&self) -> (usize, Option<Number>) {
-        let queue = self.queue.as_ref();
-        let waiters = queue.map_or(0, |queue| queue.waiters);
-        (self.holders + waiters, queue.map(|queue| queue.lock))
+    /// The numbers of its holders and of its waiters.
+    pub(super) fn callers(&self) -> (usize, usize) {
+        let waiters = self.waiters.as_ref().map_or(0, |list| list.len());
+        (self.holders, waiters)
     }
 
-    /// The first step of a caller with a pin.
+    #[inline]
+    fn admits(&self, access: Access) -> bool {
+        self.holders == 0 || access.max(self.access) == Access::Read
+    }
+
+    /// Makes a holder of a caller with a pin, unless it would have to wait.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn arrive(
-        &mut self,
-        access: Access,
-        may_wait: bool,
-        counters: &mut Counters,
-        table: &Table,
-    ) -> Arrival<V> {
-        let is_compatible = self.holders == 0 || access.max(self.access) == Access::Read;
-        if is_compatible && self.queue.as_ref().is_none_or(|queue| queue.waiters == 0) {
-            return Arrival::Holds(self.lend(access, counters));
+    pub(super) fn try_hold(&mut self, access: Access, counters: &mut Counters) -> Option<Loan<V>> {
+        if !self.admits(access) || self.waiters.is_some() {
+            return None;
         }
-        // The waiters may all be readers whose turn has come. Only the plain lock knows that.
-        let may_succeed = may_wait || is_compatible && access == Access::Read;
-        if may_succeed && self.queue.is_none() {
-            self.queue = Queue::behind(self.access, counters.next_number(), table);
-        }
-        match &mut self.queue {
-            Some(queue) if may_succeed => {
-                queue.waiters += 1;
-                Arrival::Waits(queue.lock)
-            }
-            _ => Arrival::Refused,
-        }
-    }
-
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn lend(&mut self, access: Access, counters: &mut Counters) -> Loan<V> {
-        debug_assert!(self.holders == 0 || access.max(self.access) == Access::Read);
         self.holders += 1;
         self.access = access;
-        let value = match access {
+        Some(self.lend(counters))
+    }
+
+    /// The loan of a new holder.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn lend(&mut self, counters: &mut Counters) -> Loan<V> {
+        let value = match self.access {
             Access::Write => Value::Own(self.value.take().into_own()),
             Access::Read => self.value.share(),
         };
@@ -217,63 +220,97 @@ impl<K, V> Entry<K, V> {
         Loan { token, value }
     }
 
-    /// Makes a holder of a waiter that has got the plain lock. Returns that if it is not needed.
-    #[inline]
-    pub(super) fn admit(
+    /// Makes a waiter of a caller that can't [hold](Self::try_hold) the key.
+    #[inline(never)]
+    pub(super) fn wait(
         &mut self,
         access: Access,
-        held: Held,
+        waker: Waker,
         counters: &mut Counters,
-    ) -> (Loan<V>, Option<Plain>) {
-        let queue = self.queue.as_mut().expect("a waiter keeps the queue");
-        queue.waiters -= 1;
-        let lock = queue.lock;
-        let spare = queue.stand_in.replace(held);
-        let loan = self.lend(access, counters);
-        (loan, spare.map(|held| Plain { lock, held }))
+    ) -> Arc<Waiter> {
+        let plain = PlainRequest::timeless(self.id.number.key());
+        let request = (&plain, access.mode(), WaitPolicy::default());
+        let waiter = Waiter::plain(request, None, (self.id.hash, Timestamp::ZERO), Some(waker));
+        let spare = || counters.spare.take().unwrap_or_default();
+        let list = self.waiters.get_or_insert_with(spare);
+        list.append(Arc::clone(&waiter));
+        waiter
     }
 
-    /// Forgets a waiter that gives up.
-    pub(super) fn cancel(&mut self) {
-        let queue = self.queue.as_mut().expect("a waiter keeps the queue");
-        queue.waiters -= 1;
-        self.queue.take_if(|queue| queue.is_unused());
+    /// Grants the key to the first waiters that the holders admit.
+    #[inline(never)]
+    fn serve(&mut self, counters: &mut Counters, wakes: &mut Wakes) {
+        let Some(mut list) = self.waiters.take() else {
+            return;
+        };
+        while let Some(first) = list.first() {
+            let mode = first.request.mode;
+            let access = match mode {
+                Mode::Shared => Access::Read,
+                _ => Access::Write,
+            };
+            if !self.admits(access) {
+                self.waiters = Some(list);
+                return;
+            }
+            self.holders += 1;
+            self.access = access;
+            // Its token comes with its loan.
+            let acquired = Acquired {
+                handle: Handle::queued(mode.code(), FIRST_ENTRY),
+                token: Token::NONE,
+                deadline: Tick::ENDLESS,
+            };
+            if let Some(waker) = first.answer.grant(acquired) {
+                wakes.add(waker);
+            }
+            list.remove_first();
+        }
+        list.trim();
+        counters.spare = Some(list);
     }
 
-    /// Forgets a holder, and takes the value of a writer. Returns the stand-in to the last holder.
+    /// Forgets a waiter that gives up (rule 2).
+    pub(super) fn cancel(
+        &mut self,
+        waiter: &Arc<Waiter>,
+        counters: &mut Counters,
+        wakes: &mut Wakes,
+    ) {
+        if !(self.waiters.as_mut()).is_some_and(|list| list.remove(waiter)) {
+            self.holders -= 1;
+        }
+        self.serve(counters, wakes);
+    }
+
+    /// Forgets a holder, and takes the value of a writer.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn leave(
         &mut self,
         written: Option<&mut Option<V>>,
         counters: &mut Counters,
-    ) -> Option<Plain> {
+        wakes: &mut Wakes,
+    ) {
         if let Some(value) = written {
             self.store(value.take(), counters);
         }
         self.holders -= 1;
-        let queue = self.queue.as_mut().filter(|_| self.holders == 0)?;
-        let (lock, held) = (queue.lock, queue.stand_in.take()?);
-        self.queue.take_if(|queue| queue.is_unused());
-        Some(Plain { lock, held })
+        if self.holders == 0 && self.waiters.is_some() {
+            self.serve(counters, wakes);
+        }
     }
 
-    /// Makes a reader of the writer. If it has a stand-in, it becomes a waiter instead, which has
-    /// to downgrade that lock and come back with it.
+    /// Makes a reader of the writer, and returns the value to it.
     pub(super) fn downgrade(
         &mut self,
         value: Option<V>,
         counters: &mut Counters,
-    ) -> Result<Value<V>, Plain> {
+        wakes: &mut Wakes,
+    ) -> Value<V> {
         self.store(value, counters);
         self.access = Access::Read;
-        let Some(queue) = &mut self.queue else {
-            return Ok(self.value.share());
-        };
-        let held = queue.stand_in.take().expect("holders of a queue have one");
-        let lock = queue.lock;
-        queue.waiters += 1;
-        self.holders = 0;
-        Err(Plain { lock, held })
+        self.serve(counters, wakes);
+        self.value.share()
     }
 
     #[inline]
@@ -283,23 +320,5 @@ impl<K, V> Entry<K, V> {
         self.has_value = value.is_some();
         // The writer has left nothing to drop.
         mem::forget(mem::replace(&mut self.value, Value::Own(value)));
-    }
-}
-
-impl Queue {
-    /// A queue with a stand-in for holders of that access. A free lock neither waits nor wakes.
-    #[inline(never)]
-    fn behind(access: Access, lock: Number, table: &Table) -> Option<Box<Self>> {
-        let stand_in = Some(table.try_lock(lock.key(), access)?);
-        Some(Box::new(Self {
-            lock,
-            waiters: 0,
-            stand_in,
-        }))
-    }
-
-    #[inline]
-    fn is_unused(&self) -> bool {
-        self.waiters == 0 && self.stand_in.is_none()
     }
 }

@@ -102,12 +102,11 @@ impl<'m, K: Borrow<Q>, V, Q: Eq + ?Sized, const WRITES: bool> Lock<'m, '_, K, V,
 
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn poll_key(&mut self, context: Option<&Context<'_>>) -> Poll<Hold<'m, K, V>> {
-        if let Some(wanted) = self.wanted.take()
-            && let Some(hold) = wanted.arrive(Self::ACCESS, context.is_some(), &mut self.claim)
-        {
-            return Poll::Ready(hold);
-        }
-        self.claim.poll(context)
+        let Some(wanted) = self.wanted.take() else {
+            return self.claim.poll(context);
+        };
+        let hold = wanted.arrive(Self::ACCESS, context, &mut self.claim);
+        hold.map_or(Poll::Pending, Poll::Ready)
     }
 }
 

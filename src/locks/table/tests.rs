@@ -48,7 +48,7 @@ fn the_last_lives_of_a_cell_change_the_deadline_of_later_locks() {
 
 #[test]
 fn a_thread_that_finds_the_table_full_still_times_out() {
-    assert!(block(Duration::from_millis(1), retry_when_full::<()>).is_none());
+    assert!(block(Duration::from_millis(1), retry_when_full).is_none());
 }
 
 #[test]

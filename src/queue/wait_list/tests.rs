@@ -72,7 +72,9 @@ fn a_long_list_needs_an_index_only_when_its_middle_changes() {
         .map(|number| waiter(number, Mode::Shared))
         .collect();
     let mut list = WaitList::default();
-    all.iter().for_each(|waiter| list.push(Arc::clone(waiter)));
+    for waiter in &all {
+        list.push(Arc::clone(waiter));
+    }
     list.remove_first();
     assert!(list.remove(&all[3]) && list.remove(&all[995]) && !list.is_long());
     assert!(list.remove(&all[500]) && list.is_long());

@@ -319,11 +319,11 @@ fn counted_readers_have_their_own_tokens_and_leave_in_any_order() {
     for first_to_leave in 0..4 {
         let locks = Locks::<u64>::new();
         let writing = locks.blocking_write(&1);
-        let mut waiting = [(); 3].map(|()| Task::pending(locks.read(&1)));
+        let mut behind = [(); 3].map(|()| Task::pending(locks.read(&1)));
         let leaver = Task::pending(locks.read(&1));
         let mut tokens = vec![writing.token()];
         drop((writing, leaver));
-        let mut readers: Vec<_> = waiting.iter_mut().filter_map(Task::poll).collect();
+        let mut readers: Vec<_> = behind.iter_mut().filter_map(Task::poll).collect();
         readers.push(locks.blocking_read(&1).downgrade());
         tokens.extend(readers.iter().map(Guard::token));
         let mut writer = Task::pending(locks.write(&1));
