@@ -88,9 +88,13 @@ fn check_all(locks: &LockManager, clock: &ManualClock, keys: &[Key]) {
         let (key, token) = (keys[at], tokens[at]);
         assert!(locks.try_acquire(key, 2, SECOND).is_err());
         assert!(locks.validate(key, token).is_ok() && locks.renew(key, token, SECOND).is_ok());
-        let other = tokens[(at + 1) % keys.len()];
         // Keys in different buckets may have equal tokens.
-        assert!(other == token || locks.release(key, other).is_err(), "I6");
+        let mut others = tokens[at..].iter().chain(&tokens[..at]);
+        let other = others.find(|&&other| other != token);
+        assert!(
+            other.is_none_or(|&other| locks.release(key, other).is_err()),
+            "I6"
+        );
         let mut next = waiting(locks.acquire(key, 3, SECOND), Waker::noop());
         locks.release(key, token).expect("it is live");
         let Poll::Ready(Ok(lease)) = poll(&mut next) else {
