@@ -63,9 +63,11 @@ pub(crate) fn buckets_for(cells: usize) -> usize {
     }
 }
 
-/// Whether the array should shrink. It then has room for half as many cells again.
+/// Whether the array should shrink: five times as many cells would not need it. A load that
+/// rises and falls by less than that causes no resize.
 fn is_oversized(buckets: usize, cells: usize) -> bool {
-    cells.saturating_mul(SHRINK_ABOVE) < buckets && buckets_for(cells + cells / 2) <= buckets / 2
+    let sparsest = cells.saturating_mul(SHRINK_ABOVE);
+    sparsest < buckets && buckets_for(sparsest / 3) < buckets
 }
 
 fn groups(child: &Array, parent: &Array) -> usize {
