@@ -34,14 +34,22 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn is_served(&self, local: &Local, key: Key, checks: Checks<'_>) -> bool {
         let gate = match (checks, &*self.routes) {
-            (Checks::Gate(gate), _) if gate.load().is_open() => return true,
+            (Checks::Gate(gate), _) => {
+                return gate.load().is_open() || self.is_served_slow(local, key);
+            }
             (Checks::Ungated, _) | (_, None) => return true,
-            (Checks::Gate(_), Some(routes)) => self.gate_slow(routes, local, key, false),
             (_, Some(routes)) if routes.has_fast_gates => routes.fast_gate(key).load(),
             (Checks::All(given), Some(routes)) => self.gate_by_name(routes, local, key, given),
             (_, Some(routes)) => self.gate_slow(routes, local, key, false),
         };
         gate.is_open()
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn is_served_slow(&self, local: &Local, key: Key) -> bool {
+        let routes = self.routes.as_ref();
+        routes.is_none_or(|routes| self.gate_slow(routes, local, key, false).is_open())
     }
 
     /// The token for a grant that raises its bucket to that version and counter, if it may be

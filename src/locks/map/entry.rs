@@ -20,7 +20,7 @@
 //!    leave. So a writer finds the value in the entry, and its `Arc` without a clone.
 //! 4. The stripe counts the tokens, so they rise although entries come and go.
 
-use std::mem;
+use std::mem::{self, ManuallyDrop};
 use std::task::Waker;
 
 use super::STRIPES;
@@ -125,25 +125,27 @@ pub(super) struct Loan<V> {
 /// The wakers of waiters that have got their key. Dropping it wakes them, so it has to outlive the
 /// guard of the mutex.
 #[derive(Default)]
-pub(super) struct Wakes {
-    first: Option<Waker>,
-    others: Vec<Waker>,
-}
+pub(super) struct Wakes(
+    /// The first, and all others. Most releases have none, and so make no call to drop it.
+    ManuallyDrop<Option<(Waker, Vec<Waker>)>>,
+);
 
 impl Wakes {
     #[inline]
     fn add(&mut self, waker: Waker) {
-        match self.first {
-            None => self.first = Some(waker),
-            Some(_) => self.others.push(waker),
+        match &mut *self.0 {
+            None => *self.0 = Some((waker, vec![])),
+            Some((_, others)) => others.push(waker),
         }
     }
 
     #[inline(never)]
-    fn wake(&mut self, first: Waker) {
-        wake::wake_one(first);
-        if !self.others.is_empty() {
-            wake::wake_all(mem::take(&mut self.others));
+    fn wake(&mut self) {
+        if let Some((first, others)) = self.0.take() {
+            wake::wake_one(first);
+            if !others.is_empty() {
+                wake::wake_all(others);
+            }
         }
     }
 }
@@ -151,8 +153,8 @@ impl Wakes {
 impl Drop for Wakes {
     #[inline]
     fn drop(&mut self) {
-        if let Some(first) = self.first.take() {
-            self.wake(first);
+        if self.0.is_some() {
+            self.wake();
         }
     }
 }
