@@ -283,15 +283,17 @@ impl<L: Layout> Table<L> {
         let Some(cell) = self.slab.get(new) else {
             return ChainGrant::Neither;
         };
+        // Before the cell is filled in: fewer values then need a register.
+        let head = Head::over(keep, new, ask.hash);
+        let granted = BucketWord::new(version, head);
         cell.fill(ask.key, ask.owner, &stamp(local), keep);
         let state = cell.start::<L>(checks.stored(token), || stamp(local));
-        let head = Head::over(keep, new, ask.hash);
         failpoint!("grant/filled");
         // Publishes: the lease, its token and its hint. Decides between two grants: if another
         // grant, a mark, an end or a freeze comes first, the word differs and this fails, and the
         // caller takes a slower path. If this comes first, theirs fails, and they find this lease.
         // Partner: the wheel, by the fence in `Granted::new`.
-        if !bucket.change(word, BucketWord::new(version, head)) {
+        if !bucket.change(word, granted) {
             self.withdraw(local);
             return ChainGrant::Neither;
         }
