@@ -98,7 +98,7 @@ impl Readers {
 /// Tokens that the queue of a plain lock has taken from its bucket in advance, so that most of its
 /// grants leave the bucket alone.
 ///
-/// A token that the table issues later is higher. So the queue discards these before any such grant.
+/// A token that the table issues later is higher. So the queue discards these before such a grant.
 #[derive(Debug, Default)]
 pub(crate) struct Reserved(Range<u64>);
 

@@ -1,7 +1,7 @@
 //! A waiter: one acquisition in a key's queue or in a space, and its answer.
 //!
-//! The queue and the caller each have a reference to it. It gets its answer (`answer.rs`), and leaves
-//! its queue, only under the lock of that queue.
+//! The queue and the caller each have a reference to it. It gets its answer (`answer.rs`), and
+//! leaves its queue, only under the lock of that queue.
 //!
 //! - *A caller gives up* against *a grant*. If the caller locks the queue first, the grant goes to
 //!   the next waiter. If the grant does, the caller finds the lease, and releases it.

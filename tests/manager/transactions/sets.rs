@@ -6,7 +6,8 @@ use tenure::{Builder, Prevention};
 
 use super::*;
 
-/// With sets that wait in a session and without, and with detection that is too shallow for the cycles.
+/// With sets that wait in a session and without, and with detection that is too shallow for the
+/// cycles.
 fn builders() -> [Builder; 4] {
     [
         LockManager::builder(),
