@@ -177,10 +177,11 @@ struct CoordinatedGrant {
 
 /// A record has some keys, and the acquisition waits for the next.
 struct Gathering<'m> {
+    /// Dropped before the record that it names.
+    waiter: Option<Arc<Waiter>>,
     set: DeferredSet<'m>,
     /// The number of those keys.
     held: usize,
-    waiter: Option<Arc<Waiter>>,
 }
 
 impl Drop for Gathering<'_> {

@@ -543,6 +543,23 @@ fn the_waiter_of_a_thread_that_died_in_a_queue_is_skipped() {
     }
 }
 
+/// Its record is free by then, so it can't get a session.
+#[test]
+fn the_waiter_of_a_set_that_died_in_a_queue_is_skipped() {
+    let _scenario = FailScenario::setup();
+    let builder = LockManager::builder().clock(ManualClock::new());
+    let locks = builder.build().unwrap();
+    let held = locks.try_acquire(2, 1, HOUR).unwrap();
+    dies_at("cancel/leaving", || {
+        drop(locks.acquire_all([3], 2, HOUR).wait());
+        drop(locks.acquire_all([1, 2], 2, HOUR).wait_timeout(MS));
+    });
+    let mut next = Task::pending(locks.acquire(2, 3, HOUR).min_hold(MS));
+    drop(held);
+    assert!(next.poll().is_some());
+    assert_eq!(locks.waiting(), 0);
+}
+
 /// The holder panics in its release. The key is handed over although no other thread touches it and
 /// no time passes.
 #[test]

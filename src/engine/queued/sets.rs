@@ -2,6 +2,7 @@
 //! short paths know the record of a set. For all other code, each set first gets its session.
 
 use super::{LockedKey, QueueHandler};
+use crate::sync::Arc;
 use crate::table::Layout;
 
 impl<L: Layout> QueueHandler<'_, L> {
@@ -29,7 +30,10 @@ impl<L: Layout> LockedKey<'_, L> {
             return;
         };
         for waiter in queued.queue.take_new_sets() {
-            if let Some(set) = waiter.record() {
+            // If a panic has kept its caller from taking it out, its record is gone. The queue and
+            // this list then have the only references.
+            let is_abandoned = Arc::strong_count(&waiter) == 2;
+            if !is_abandoned && let Some(set) = waiter.record() {
                 let session = sessions.session_of_set(queued.base, set);
                 // If the session is over, the waiter is refused when its turn comes.
                 session.book.lock().add_waiter(&waiter);
