@@ -109,6 +109,7 @@ mod cell;
 mod chain;
 mod changes;
 mod copy;
+mod damper;
 mod deferred;
 mod expire;
 mod fetch;
@@ -377,6 +378,7 @@ pub(crate) struct Table<L: Layout> {
     token_limit: TokenLimit,
     /// The last resize could not be started, for lack of memory.
     resize_failed: AtomicBool,
+    damper: damper::Damper,
     /// Arrays don't shrink below this many buckets.
     min_buckets: std::sync::atomic::AtomicUsize,
     /// Each grant gets exactly the token that it asks for (`restore.rs`).
@@ -424,6 +426,7 @@ impl<L: Layout> Table<L> {
             need_base: AtomicU64::new(0),
             token_limit: TokenLimit::all(),
             resize_failed: AtomicBool::new(false),
+            damper: damper::Damper::default(),
             min_buckets: min_buckets.into(),
             exact: false,
             expired: None,

@@ -35,7 +35,7 @@ use super::local::Local;
 use super::{BucketWord, Table};
 use crate::sync::failpoint::failpoint;
 use crate::sync::{Arc, MODELLED, Ordering};
-use crate::types::Token;
+use crate::types::{Tick, Token};
 
 /// Groups that one refill or spill helps to move. A group that moves with its neighbours costs a
 /// fraction of one that an operation has to move by itself, so a resize should be over soon.
@@ -63,11 +63,9 @@ pub(crate) fn buckets_for(cells: usize) -> usize {
     }
 }
 
-/// Whether the array should shrink: five times as many cells would not need it. A load that
-/// rises and falls by less than that causes no resize.
+/// Whether the array should shrink. It then has room for half as many cells again.
 fn is_oversized(buckets: usize, cells: usize) -> bool {
-    let sparsest = cells.saturating_mul(SHRINK_ABOVE);
-    sparsest < buckets && buckets_for(sparsest / 3) < buckets
+    cells.saturating_mul(SHRINK_ABOVE) < buckets && buckets_for(cells + cells / 2) <= buckets / 2
 }
 
 fn groups(child: &Array, parent: &Array) -> usize {
@@ -126,9 +124,15 @@ impl<L: Layout> Table<L> {
         }
         let cells_out = self.cells_out.load(Ordering::Relaxed);
         let buckets = newest.len();
+        self.damper.pass(local.tick);
         let wanted = if buckets_for(cells_out) > buckets {
+            self.damper.note_growth(local.tick);
             buckets * 2
-        } else if is_oversized(buckets, cells_out) && buckets > self.min_buckets() {
+        } else if is_oversized(buckets, cells_out)
+            && buckets > self.min_buckets()
+            && self.damper.kept_until(buckets).is_none()
+        {
+            self.damper.note_shrinking(local.tick);
             buckets / 2
         } else {
             return;
@@ -204,15 +208,25 @@ impl<L: Layout> Table<L> {
         resizing
     }
 
-    /// Whether a resize is under way, or the table should shrink.
-    pub(crate) fn wants_resize(&self) -> bool {
+    /// The tick at which [`keep_sized`](Self::keep_sized) next has something to do: at once if a
+    /// resize is under way, or the table should shrink.
+    pub(crate) fn resize_due(&self) -> Option<Tick> {
         let newest = self.newest();
+        if newest.parent.is_some() {
+            return Some(Tick::ZERO);
+        }
         let cells_out = self.cells_out.load(Ordering::Relaxed);
         // Not if the last one failed: the driver would try for ever.
-        newest.parent.is_some()
-            || (!self.resize_failed.load(Ordering::Relaxed)
-                && is_oversized(newest.len(), cells_out)
-                && newest.len() > self.min_buckets())
+        let should_shrink = !self.resize_failed.load(Ordering::Relaxed)
+            && is_oversized(newest.len(), cells_out)
+            && newest.len() > self.min_buckets();
+        let kept_until = self.damper.kept_until(newest.len());
+        kept_until.or(should_shrink.then_some(Tick::ZERO))
+    }
+
+    /// Whether that is at once.
+    pub(crate) fn wants_resize(&self) -> bool {
+        self.resize_due() == Some(Tick::ZERO)
     }
 
     /// Starts a resize, unless one is under way (rule 11). False if that can't be done: no memory,

@@ -156,8 +156,11 @@ impl Bench {
     }
 
     fn finish_resize(&mut self) {
-        while self.table.wants_resize() {
+        while let Some(due) = self.table.resize_due() {
+            let now = self.local.tick;
+            self.local.tick = now.max(due);
             self.table.keep_sized(&mut self.local);
+            self.local.tick = now;
         }
     }
 }

@@ -46,3 +46,26 @@ fn a_thread_that_ends_lets_the_table_shrink() {
     });
     eventually("a small table", || locks.stats().buckets == small);
 }
+
+/// I9. Otherwise each batch would pay for all resizes.
+#[test]
+fn a_table_keeps_its_buckets_between_batches_for_a_while() {
+    let clock = tenure::ManualClock::new();
+    let locks = LockManager::builder().clock(clock.clone()).build().unwrap();
+    let settled = || {
+        for _ in 0..100 {
+            locks.advance();
+        }
+        locks.stats().buckets
+    };
+    let batch = || {
+        let grant = |key| locks.try_acquire(key, 1, HOUR).expect("free");
+        drop((0..3_000_u64).map(grant).collect::<Vec<_>>());
+        settled()
+    };
+    let small = batch();
+    let kept = batch();
+    assert!(small < kept && batch() == kept, "{small}, {kept}");
+    clock.advance(std::time::Duration::from_secs(2));
+    assert_eq!(settled(), small);
+}

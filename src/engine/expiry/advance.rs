@@ -45,7 +45,7 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
             let _under_way = guard(&self.engine.timers.advances, |advances| advances.end());
             let before = thread.counters.expired.load(Ordering::Relaxed);
             self.turn(thread);
-            if self.engine.table.wants_resize() {
+            if (self.engine.table.resize_due()).is_some_and(|due| due <= thread.tick) {
                 self.engine.table.keep_sized(thread);
                 self.engine.table.help_resize(thread, GROUPS_A_STEP);
             }
@@ -99,10 +99,11 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
 
     /// The tick at which [`advance`](Self::advance) next has something to do.
     pub(crate) fn next_due(self) -> Option<Tick> {
-        if self.engine.table.wants_resize() {
-            return Some(Tick::ZERO);
+        let resize = self.engine.table.resize_due();
+        if resize == Some(Tick::ZERO) {
+            return resize;
         }
-        let trim = self.trim_due();
+        let trim = earlier(resize, self.trim_due());
         let turn = self.engine.timers.wheel.next_due();
         earlier(turn, trim)
     }

@@ -26,13 +26,13 @@ fn a_larger_array_has_fewer_buckets_for_each_cell() {
 }
 
 #[test]
-fn an_array_that_has_just_grown_does_not_shrink_for_half_of_its_load() {
-    for (buckets, cells_out) in [(4_096, 513), (8_192, 1_025), (1 << 17, 43_691)] {
+fn an_array_that_has_just_grown_does_not_shrink_for_a_few_ends() {
+    for (buckets, cells_out) in [(1_024, 65), (8_192, 1_025), (1 << 17, 43_691)] {
         let mut bench = sized(buckets, cells_out);
         bench.table.keep_sized(&mut bench.local);
         assert_eq!(bench.table.size(), (2 * buckets, true));
-        assert!(!sized(2 * buckets, cells_out / 2).table.wants_resize());
-        assert!(sized(2 * buckets, cells_out / 16).table.wants_resize());
+        assert!(!sized(2 * buckets, cells_out * 3 / 4).table.wants_resize());
+        assert!(sized(2 * buckets, cells_out / 8).table.wants_resize());
     }
 }
 
