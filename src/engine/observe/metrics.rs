@@ -1,9 +1,5 @@
 //! Counts and times besides those of leases, taken where they add no cost to a fast path.
 
-use std::sync::LazyLock;
-
-use crossbeam_utils::CachePadded;
-
 use crate::engine::report::{NodeReport, Report};
 use crate::engine::thread_state::ThreadState;
 use crate::error::Cycle;
@@ -17,8 +13,7 @@ pub(super) const HAS_REPORTERS: bool = cfg!(any(feature = "metrics", feature = "
 /// The engine's own counts.
 #[derive(Debug, Default)]
 pub(crate) struct Metrics {
-    /// Each wait writes it, so it shares no cache line with the engine.
-    waited: LazyLock<Box<CachePadded<AtomicU64>>>,
+    waited: AtomicU64,
     gave_up: AtomicU64,
     deadlocks: AtomicU64,
     #[cfg(any(feature = "metrics", feature = "tracing"))]
