@@ -97,12 +97,14 @@ use crate::table::{Layout, Local, Origin, Table, Wide};
 use crate::types::{HashSeed, Timestamp};
 
 /// Everything behind a manager.
+#[repr(C)]
 pub(crate) struct Engine<L: Layout = Wide> {
+    /// It comes first, and the table first in it. So a fast path has one register for all three.
+    base: Base<L>,
     /// No other engine of this process has it.
     pub(crate) id: u64,
     _identity: identity::Identity,
     me: Weak<Engine<L>>,
-    base: Base<L>,
     alarms: Alarms<L>,
     pub(crate) queues: QueuedKeys,
     pub(crate) sessions: Sessions,

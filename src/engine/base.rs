@@ -33,10 +33,11 @@ use crate::types::{HashSeed, Key, Tick, Timestamp, Token};
 const NAME_GRACE: Duration = Duration::from_secs(60);
 
 /// The table, and the parts that record or limit its changes.
+#[repr(C)]
 pub(crate) struct Base<L: Layout> {
+    pub(crate) table: Table<L>,
     pub(crate) seed: HashSeed,
     pub(crate) time: Timeline,
-    pub(crate) table: Table<L>,
     pub(crate) timers: Timers,
     pub(crate) observers: Observers,
     pub(crate) capacity: Capacity,
@@ -44,10 +45,10 @@ pub(crate) struct Base<L: Layout> {
     pub(super) seam: Seam<L>,
     pub(crate) detector: Detector,
     pub(crate) interventions: Interventions,
-    /// Written by every waiter, and so apart from what the fast paths read.
-    pub(crate) metrics: CachePadded<Metrics>,
     pub(crate) authority: Authority,
     pub(super) closed: AtomicBool,
+    /// Written by every waiter, and so apart from what the fast paths read.
+    pub(crate) metrics: CachePadded<Metrics>,
 }
 
 impl<L: Layout> Base<L> {
