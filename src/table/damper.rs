@@ -1,7 +1,8 @@
 //! Keeps a table from shrinking and growing again for each batch of leases.
 //!
-//! A table that grows soon after it has shrunk keeps its buckets for a while. Its words are only
-//! hints, and order nothing.
+//! A table that grows soon after it has shrunk keeps its buckets for a while. That ends early if
+//! several turns of the wheel in a row find the table oversized, since a clock may stand still. The
+//! words here are only hints, and order nothing.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -9,6 +10,9 @@ use crate::types::Tick;
 
 /// That while, and the time that counts as soon.
 const TICKS: u64 = 1_000;
+
+/// The number of those turns.
+const TURNS: u64 = 8;
 
 /// Larger arrays always shrink: their memory counts.
 const MOST_BUCKETS: usize = 1 << 17;
@@ -19,6 +23,7 @@ pub(super) struct Damper {
     /// A growth before this tick follows a shrinking closely.
     rebounds_until: AtomicU64,
     kept_until: AtomicU64,
+    idle_turns: AtomicU64,
 }
 
 impl Damper {
@@ -29,6 +34,19 @@ impl Damper {
     pub(super) fn note_growth(&self, now: Tick) {
         if now.0 < self.rebounds_until.load(Ordering::Relaxed) {
             self.kept_until.store(now.0 + TICKS, Ordering::Relaxed);
+        }
+    }
+
+    /// The table needs its buckets.
+    pub(super) fn note_use(&self) {
+        if self.idle_turns.load(Ordering::Relaxed) != 0 {
+            self.idle_turns.store(0, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn note_idle_turn(&self) {
+        if self.idle_turns.fetch_add(1, Ordering::Relaxed) + 1 >= TURNS {
+            self.kept_until.store(0, Ordering::Relaxed);
         }
     }
 

@@ -125,10 +125,14 @@ impl<L: Layout> Table<L> {
         let cells_out = self.cells_out.load(Ordering::Relaxed);
         let buckets = newest.len();
         self.damper.pass(local.tick);
+        let is_oversized = is_oversized(buckets, cells_out);
+        if !is_oversized {
+            self.damper.note_use();
+        }
         let wanted = if buckets_for(cells_out) > buckets {
             self.damper.note_growth(local.tick);
             buckets * 2
-        } else if is_oversized(buckets, cells_out)
+        } else if is_oversized
             && buckets > self.min_buckets()
             && self.damper.kept_until(buckets).is_none()
         {
@@ -224,7 +228,22 @@ impl<L: Layout> Table<L> {
         kept_until.or(should_shrink.then_some(Tick::ZERO))
     }
 
-    /// Whether that is at once.
+    /// The share of a turn of the wheel in the table's size.
+    pub(crate) fn tend_size(&self, local: &mut Local, groups: usize) {
+        let Some(due) = self.resize_due() else {
+            return;
+        };
+        if due <= local.tick {
+            self.keep_sized(local);
+            self.help_resize(local, groups);
+            // The cells that it has freed would count as used, and keep the table from shrinking.
+            while self.spill(local) {}
+        } else if is_oversized(self.newest().len(), self.cells_out.load(Ordering::Relaxed)) {
+            self.damper.note_idle_turn();
+        }
+    }
+
+    /// Whether [`resize_due`](Self::resize_due) says at once.
     pub(crate) fn wants_resize(&self) -> bool {
         self.resize_due() == Some(Tick::ZERO)
     }

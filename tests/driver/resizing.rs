@@ -52,20 +52,22 @@ fn a_thread_that_ends_lets_the_table_shrink() {
 fn a_table_keeps_its_buckets_between_batches_for_a_while() {
     let clock = tenure::ManualClock::new();
     let locks = LockManager::builder().clock(clock.clone()).build().unwrap();
-    let settled = || {
-        for _ in 0..100 {
+    let after_turns = |turns| {
+        for _ in 0..turns {
             locks.advance();
         }
         locks.stats().buckets
     };
-    let batch = || {
+    let batch = |turns| {
         let grant = |key| locks.try_acquire(key, 1, HOUR).expect("free");
         drop((0..3_000_u64).map(grant).collect::<Vec<_>>());
-        settled()
+        after_turns(turns)
     };
-    let small = batch();
-    let kept = batch();
-    assert!(small < kept && batch() == kept, "{small}, {kept}");
+    let small = batch(100);
+    let kept = batch(5);
+    assert!(kept > 4 * small && batch(5) == kept, "{small}, {kept}");
+    assert!(after_turns(100) <= small, "on a clock that stands still");
+    assert_eq!(batch(0), kept);
     clock.advance(std::time::Duration::from_secs(2));
-    assert_eq!(settled(), small);
+    assert!(after_turns(5) < kept);
 }

@@ -45,10 +45,7 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
             let _under_way = guard(&self.engine.timers.advances, |advances| advances.end());
             let before = thread.counters.expired.load(Ordering::Relaxed);
             self.turn(thread);
-            if (self.engine.table.resize_due()).is_some_and(|due| due <= thread.tick) {
-                self.engine.table.keep_sized(thread);
-                self.engine.table.help_resize(thread, GROUPS_A_STEP);
-            }
+            self.engine.table.tend_size(thread, GROUPS_A_STEP);
             // The deferred work may have registered leases that are due already.
             while thread.has_deferred_work() {
                 after_op::do_deferred_work(self.engine, thread);
