@@ -234,13 +234,20 @@ impl<L: Layout> Table<L> {
             return;
         };
         if due <= local.tick {
+            let is_growing = self.is_growing();
             self.keep_sized(local);
             self.help_resize(local, groups);
             // The cells that it has freed would count as used, and keep the table from shrinking.
-            while self.spill(local) {}
+            // In a table that grows, the thread is about to need them.
+            while !is_growing && self.spill(local) {}
         } else if is_oversized(self.newest().len(), self.cells_out.load(Ordering::Relaxed)) {
             self.damper.note_idle_turn();
         }
+    }
+
+    fn is_growing(&self) -> bool {
+        let newest = self.newest();
+        (newest.parent.load()).is_some_and(|parent| parent.len() < newest.len())
     }
 
     /// Whether [`resize_due`](Self::resize_due) says at once.
