@@ -51,15 +51,16 @@ const WIDE: usize = if MODELLED { 2 * NARROW } else { 1024 };
 /// The fewest buckets for that many cells.
 ///
 /// Two leases in one bucket cost as much as five pairs. So a sparse array is worth its memory while
-/// it fits a cache: it has 8 buckets for each cell up to 1 MiB, 3 up to 4 MiB, and 1.5 beyond.
+/// it leaves most of a core's cache to the program: it has 8 buckets for each cell up to 256 KiB,
+/// 3 up to 4 MiB, and 1.5 beyond.
 pub(crate) fn buckets_for(cells: usize) -> usize {
     let thrice = cells.saturating_mul(3);
     match cells {
         // Small tables stay small.
         ..=64 => thrice,
         65..=512 => 1 << 11,
-        513..=0x4000 => 8 * cells,
-        _ => thrice.clamp(1 << 17, 1 << 19).max(thrice / 2),
+        513..=0x1000 => 8 * cells,
+        _ => thrice.clamp(1 << 15, 1 << 19).max(thrice / 2),
     }
 }
 

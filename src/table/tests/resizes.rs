@@ -19,8 +19,8 @@ fn sized(buckets: usize, cells_out: usize) -> Bench {
 
 #[test]
 fn a_larger_array_has_fewer_buckets_for_each_cell() {
-    let buckets = [64, 65, 300, 1_000, 20_000].map(buckets_for);
-    assert_eq!(buckets, [192, 2_048, 2_048, 8_000, 1 << 17]);
+    let buckets = [64, 65, 300, 1_000, 10_000, 20_000].map(buckets_for);
+    assert_eq!(buckets, [192, 2_048, 2_048, 8_000, 1 << 15, 60_000]);
     let buckets = [170_000, 340_000, 1_000_000].map(buckets_for);
     assert_eq!(buckets, [510_000, 1 << 19, 1_500_000]);
 }
