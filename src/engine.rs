@@ -3,8 +3,8 @@
 //! [`Engine`] has the fast paths, and wires its parts together. Each part keeps its state in
 //! private fields. An operation that needs several parts is a method of the part's *handler*. So
 //! the field `engine.queues` is the state, and `engine.queues()` gives the handler.
-//! `docs/architecture.md` lists the parts. Those that many programs never use are linked only by
-//! their first use (`hooks.rs`).
+//! `docs/contributors/architecture.md` lists the parts. Those that many programs never use are
+//! linked only by their first use (`hooks.rs`).
 //!
 //! There are two kinds of handlers:
 //!

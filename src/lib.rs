@@ -63,8 +63,8 @@
 //! [Recipes]: crate::manual::recipes
 //! [Tests and simulations]: crate::manual::testing
 //! [Shards]: crate::manual::shards
-//! [Replication]: crate::manual::replication
-//! [Coordination by a store]: crate::manual::coordination
+//! [Replication]: crate::manual::own_log
+//! [Coordination by a store]: crate::manual::cluster
 //! [Lock server]: crate::manual::server
 //!
 //! # Cargo features
@@ -100,6 +100,8 @@ mod events;
 mod fence;
 pub mod locks;
 mod manager;
+#[cfg(doc)]
+pub mod manual;
 #[cfg(not(tenure_without_node))]
 pub mod node;
 mod queue;
@@ -180,80 +182,6 @@ pub mod failpoints {
 pub mod internals {
     pub use crate::wheel::internals::Timers;
 }
-
-/// A page of the documentation as a module. The links come first, since the first definition of a
-/// name counts.
-#[cfg(doc)]
-macro_rules! page {
-    ($name:ident, $file:literal) => {
-        #[doc = include_str!("../docs/links.md")]
-        #[doc = include_str!($file)]
-        pub mod $name {}
-    };
-}
-
-/// The manual: one page for each topic, with examples.
-///
-/// Begin with the [guide](crate::manual::guide). For a distributed system, continue with
-/// [shards](crate::manual::shards) and [replication](crate::manual::replication). The page of the
-/// [lock server](crate::manual::server) leads to the other pages about it.
-#[cfg(doc)]
-pub mod manual {
-    page!(architecture, "../docs/architecture.md");
-    // Its example needs the crate of the benchmarks.
-    #[cfg(not(doctest))]
-    page!(benchmarks, "../docs/benchmarks.md");
-    page!(changelog, "../CHANGELOG.md");
-    page!(checkpoints, "../docs/checkpoints.md");
-    page!(command_line, "../docs/command-line.md");
-    page!(contributing, "../docs/contributing.md");
-    page!(coordination, "../docs/coordination.md");
-    page!(fencing, "../docs/fencing.md");
-    page!(forwarding, "../docs/forwarding.md");
-    // Its examples need the feature.
-    #[cfg(any(feature = "network", not(doctest)))]
-    page!(network, "../docs/network.md");
-    page!(monitoring, "../docs/monitoring.md");
-    page!(inspection, "../docs/operations.md");
-    page!(overload, "../docs/overload.md");
-    page!(guarantees, "../docs/guarantees.md");
-    page!(guide, "../docs/guide.md");
-    page!(performance, "../docs/performance.md");
-    page!(plain_locks, "../docs/plain-locks.md");
-    page!(recipes, "../docs/recipes.md");
-    page!(replicas, "../docs/replicas.md");
-    page!(replication, "../docs/replication.md");
-    page!(reservations, "../docs/reservations.md");
-    page!(security, "../SECURITY.md");
-    page!(shards, "../docs/shards.md");
-    page!(stores, "../docs/stores.md");
-    page!(stress, "../docs/stress.md");
-    // Its example needs the feature.
-    #[cfg(any(feature = "tokio", not(doctest)))]
-    page!(testing, "../docs/testing.md");
-    page!(trade_offs, "../docs/trade-offs.md");
-    page!(transactions, "../docs/transactions.md");
-    page!(verification, "../docs/verification.md");
-
-    page!(clients, "../docs/server/clients.md");
-    page!(clusters, "../docs/server/clusters.md");
-    page!(configuration, "../docs/server/configuration.md");
-    page!(groups, "../docs/server/groups.md");
-    page!(kubernetes, "../docs/server/kubernetes.md");
-    page!(migration, "../docs/server/migration.md");
-    page!(operations, "../docs/server/operations.md");
-    page!(redis, "../docs/server/redis.md");
-    // Its example needs the feature.
-    #[cfg(any(feature = "serve", not(doctest)))]
-    page!(server, "../docs/server/README.md");
-    page!(server_performance, "../docs/server/performance.md");
-    page!(shell, "../docs/server/shell.md");
-}
-
-/// Keeps the path by which a release named [`manual::verification`].
-#[cfg(doc)]
-#[doc(hidden)]
-pub mod evidence {}
 
 // Runs the example of the README as a test.
 #[cfg(doctest)]

@@ -81,8 +81,8 @@
 //! - **P. Names** (`names.rs`): each cell of a named key has a label with the name, which is
 //!   written and read like the cell.
 //!
-//! `docs/architecture.md` defines all of them in full. The protocol is model-checked:
-//! `tests/model`.
+//! `docs/contributors/architecture.md` defines all of them in full. The protocol is model-checked:
+//! `tests/spin`.
 //!
 //! # Orderings
 //!

@@ -1,4 +1,4 @@
-//! Contention and a stall on real server processes. docs/performance.md has the method.
+//! Contention and a stall on real server processes. docs/users/performance.md has the method.
 
 use std::path::PathBuf;
 use std::time::Duration;

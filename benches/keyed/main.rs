@@ -1,6 +1,6 @@
 //! Compares the plain lock, leases and the map with other keyed locks, in Tokio tasks.
 //!
-//! docs/benchmarks.md says how to run it.
+//! docs/contributors/benchmarks.md says how to run it.
 
 // Counts become ratios here; none of them comes near 2^52.
 #![allow(clippy::cast_precision_loss, clippy::cast_sign_loss)]

@@ -1,7 +1,7 @@
 //! Three members with a journal and a client, each a process, beside a lock in their store itself.
 //! It starts the etcd and the `PostgreSQL` that it finds first in `PATH`.
 //!
-//! docs/network.md says how to run it.
+//! docs/users/network.md says how to run it.
 
 // Counts become ratios here; none of them comes near 2^52.
 #![allow(clippy::cast_precision_loss)]

@@ -2,7 +2,7 @@
 //! cost by size and TPC-C; the time of a pair by the number of shards, the move of a shard, locks
 //! that last through terms and moves, and a cluster on etcd.
 //!
-//! docs/benchmarks.md says how to run it.
+//! docs/contributors/benchmarks.md says how to run it.
 
 // Counts become ratios here; none of them comes near 2^52.
 #![allow(clippy::cast_precision_loss)]

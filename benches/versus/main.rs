@@ -1,6 +1,6 @@
 //! Compares `tenure` with its alternatives and with the lower bounds of the hardware.
 //!
-//! docs/benchmarks.md says how to run it.
+//! docs/contributors/benchmarks.md says how to run it.
 
 // Counts become ratios here; none of them comes near 2^52.
 #![allow(clippy::cast_precision_loss, clippy::cast_sign_loss)]

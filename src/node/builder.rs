@@ -207,7 +207,7 @@ impl NodeBuilder {
     ///
     /// Each call that needs a shard then waits for its answer, so a task uses the forms that end in
     /// `_async`. Keys of this node take the same path without the network, and are not lock-free.
-    /// The manual has [the behaviour and the costs](crate::manual::forwarding).
+    /// The manual has [the behaviour and the costs](crate::manual::remote_locks).
     ///
     /// ```
     /// use std::time::Duration;

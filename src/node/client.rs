@@ -43,7 +43,7 @@
 //!
 //! 1. *A step is noted before it is sent, and is never used again once it is given up.* So an end
 //!    reaches each shard that may grant it. That shard releases the lock, or remembers the end and
-//!    refuses the late request. `tests/model/clusters/coordinator.pml` checks this.
+//!    refuses the late request. `tests/spin/clusters/coordinator.pml` checks this.
 //! 2. *Each call names its tokens and steps, or has their digest.* A failover may lose a grant
 //!    that was not durable, and a late request may then be granted anew. Only the token shows that.
 //! 3. *A deadline counts from before its request was first sent.* So no delay makes it too late.

@@ -271,7 +271,7 @@ impl Node {
     /// wait for a network. Go on receiving meanwhile: a later message may be the one that frees the
     /// lock.
     ///
-    /// The manual has [an example](crate::manual::forwarding).
+    /// The manual has [an example](crate::manual::remote_locks).
     ///
     /// # Errors
     ///

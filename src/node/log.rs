@@ -37,7 +37,7 @@
 //!    it.
 //! 5. A span and its locks leave the state in one step. Only a move brings that span back.
 //!
-//! `tests/model/clusters/claim.pml` checks these.
+//! `tests/spin/clusters/claim.pml` checks these.
 
 mod builder;
 mod candidate;
@@ -87,7 +87,7 @@ use super::{Node, ShardError, Span};
 ///
 /// On any log that delivers its entries in one order, no mistake about who leads gives a
 /// [durable](Node::durable) lock a second holder. The manual has
-/// [a complete example, and your duties](crate::manual::replication).
+/// [a complete example, and your duties](crate::manual::own_log).
 ///
 /// Cheap to clone. Dropping the last clone and the last [`NextProposal`] closes the shards that it
 /// leads.
@@ -160,7 +160,7 @@ impl LogReplica {
     /// If a later claim displaces it, it stands by, and takes over again when that leader is
     /// silent. So for a log without elections, call this once on each node. A log at rest then gets
     /// a small entry from each of them, once in the [patience](LogBuilder::patience). Logs whose
-    /// leaders have the same name [share these](crate::manual::replication#idle-logs).
+    /// leaders have the same name [share these](crate::manual::own_log#idle-logs).
     pub fn elected(&self, name: u64) {
         self.0.elect(name);
     }
@@ -348,7 +348,7 @@ impl LogReplica {
     /// Returns the name that the last leader has passed to [`elected`](Self::elected).
     ///
     /// A replica that stands by takes this for a caller, and checks that the leader of an
-    /// [idle log](crate::manual::replication#idle-logs) lives.
+    /// [idle log](crate::manual::own_log#idle-logs) lives.
     #[must_use]
     pub fn leader(&self) -> Option<u64> {
         let setup = &self.0.setup;
@@ -379,7 +379,7 @@ impl LogReplica {
     }
 
     /// Says why the replica can't do its work. Call it from a health check, or when callers get
-    /// `NotServed` or `Stalled` for long. A [slow log](crate::manual::replication#slow-logs) is in
+    /// `NotServed` or `Stalled` for long. A [slow log](crate::manual::own_log#slow-logs) is in
     /// order here: [`check_within`](Self::check_within) reports that too.
     ///
     /// # Errors

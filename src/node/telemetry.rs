@@ -1,4 +1,5 @@
-//! A node's reports to the `metrics` and `tracing` facades. `docs/monitoring.md` lists them.
+//! A node's reports to the `metrics` and `tracing` facades. `docs/operators/monitoring.md` lists
+//! them.
 //!
 //! | file | job |
 //! |---|---|

@@ -29,7 +29,7 @@
 //!
 //! It depends on three things. A lease is named by the token that the node has granted, since an
 //! answer that was lost may belong to another lease of the same client. Only answers from which T
-//! was chosen count. And a node never forgets its counter. `tests/model/clusters/quorum.pml` checks
+//! was chosen count. And a node never forgets its counter. `tests/spin/clusters/quorum.pml` checks
 //! all this, and fails without any one of them.
 //!
 //! # A node that has lost its counter

@@ -17,8 +17,8 @@
 //!    `reservation.rs` exports it with a feature of its own.
 //!
 //! The tests below have the shortest backend, a counter. [`conformance`](super::conformance) has
-//! the tests that every backend has to pass; `tests/servers/postgres.rs` runs them on a real
-//! server.
+//! the tests that every backend has to pass; `tests/etcd_and_postgres/postgres.rs` runs them on a
+//! real server.
 //!
 //! [`Reservation`]: super::Reservation
 

@@ -20,7 +20,7 @@
 //! 6. The nodes store each other's progress (`history.rs`). Once a peer shows that a node was
 //!    restored from an old copy, that node does not vote until it has caught up (`rejoin.rs`).
 //!
-//! None of this depends on a clock. `tests/model/clusters/leader.pml` fails if one of the first
+//! None of this depends on a clock. `tests/spin/clusters/leader.pml` fails if one of the first
 //! four is left out.
 
 mod call;

@@ -168,8 +168,8 @@ fn quoted(text: &str) -> String {
 ///
 /// It keeps all that can be read. The next server grants no lock for `longest_ttl`, which must be
 /// the longest TTL that clients use. If the tokens are lost, `tokens_above` must be above every
-/// token that was granted. [The manual](crate::manual::operations#repair) says which clients to
-/// stop first.
+/// token that was granted. [The manual](crate::manual::server_operations#repair) says which clients
+/// to stop first.
 ///
 /// Blocks while it reads and writes the files. An interrupted repair can be run again. The
 /// directory of a group's node becomes that of a single server.

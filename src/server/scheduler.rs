@@ -18,7 +18,7 @@
 //! A run begins and ends under the mutex of the shards, so each sees the rest of the one before.
 //! The queue's mutex is taken under that one. A client stores its waker under the queue's mutex,
 //! and each change of the queue wakes the client whose turn is next
-//! (`tests/model/clusters/scheduler.pml`).
+//! (`tests/spin/clusters/scheduler.pml`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;

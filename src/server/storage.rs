@@ -43,7 +43,7 @@ impl Storage {
         Self(Choice::Directory(path.into()))
     }
 
-    /// The server is a node of a [replicated group](crate::manual::groups), with that
+    /// The server is a node of a [replicated group](crate::manual::server_groups), with that
     /// [directory](Self::directory). Locks are served while a majority of the nodes runs.
     #[must_use]
     pub fn group(directory: impl Into<PathBuf>, options: GroupOptions) -> Self {
@@ -57,8 +57,8 @@ impl Storage {
         Self(Choice::Memory)
     }
 
-    /// The server is a node of a [cluster](crate::manual::clusters), whose store has the locks.
-    /// Needs the feature `cluster`.
+    /// The server is a node of a [cluster](crate::manual::server_clusters), whose store has the
+    /// locks. Needs the feature `cluster`.
     #[cfg(feature = "cluster")]
     #[must_use]
     pub fn cluster(options: ClusterOptions) -> Self {

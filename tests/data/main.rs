@@ -3,7 +3,7 @@
 //! The files are in `format-1` (commit 80aec5f), `e1a60a7`, `475c954`, `8bd0bbba` and `d0c58f8f`,
 //! each beside the program that wrote them with that release. They are never rewritten: the files
 //! of users don't change either. A later version may store other bytes, so no test compares them.
-//! `tests/serve` opens the files of the lock server.
+//! `tests/lock_server` opens the files of the lock server.
 
 mod checkpoint;
 mod checkpoint_formats;

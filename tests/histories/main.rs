@@ -107,16 +107,16 @@
 //! # When it fails
 //!
 //! It prints the least of the history that still has no explanation (`Unit` in `check.rs` says why
-//! what is left out can't have been one), as a timeline with a lane for each process. `teeth.rs`
-//! has bad and good histories made by hand, and tests the minimiser.
+//! what is left out can't have been one), as a timeline with a lane for each process.
+//! `deliberate_faults.rs` has bad and good histories made by hand, and tests the minimiser.
 
 mod check;
+mod deliberate_faults;
 mod history;
 mod process;
 mod ranges;
 mod run;
 mod spec;
-mod teeth;
 mod workloads;
 
 /// How many times as many histories as by default.

@@ -1,4 +1,4 @@
-//! The metrics and events of nodes, and their health checks: `docs/monitoring.md`.
+//! The metrics and events of nodes, and their health checks: `docs/operators/monitoring.md`.
 
 mod calls;
 mod logs;

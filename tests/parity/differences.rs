@@ -1,7 +1,7 @@
 //! The only differences that a cluster may have. This list only shrinks.
 //!
-//! `docs/forwarding.md` explains them, with two more that no program here meets: the calls about
-//! one node, and the tokens of different shards.
+//! `docs/users/remote-locks.md` explains them, with two more that no program here meets: the calls
+//! about one node, and the tokens of different shards.
 
 use std::collections::BTreeSet;
 

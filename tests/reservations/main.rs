@@ -1,5 +1,5 @@
 //! Managers with a reservation, under a manual clock: blocks of tokens, and an authority with a
-//! term; and the reservation in a file. (Those on servers are in `tests/servers`.)
+//! term; and the reservation in a file. (Those on servers are in `tests/etcd_and_postgres`.)
 
 mod authority;
 mod blocks;

@@ -1,5 +1,5 @@
 //! The benchmark harness of `tenure`: implement [`Contender`] for a lock table, and pass it to
-//! [`run`]. `docs/benchmarks.md` has a complete program.
+//! [`run`]. `docs/contributors/benchmarks.md` has a complete program.
 //!
 //! The modules are the parts that the repository's own benchmarks are made of. A contender needs
 //! none of them.

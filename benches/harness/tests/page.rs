@@ -1,4 +1,4 @@
-//! The programs of docs/benchmarks.md, as a user runs them.
+//! The programs of docs/contributors/benchmarks.md, as a user runs them.
 
 use std::process::{Command, Output};
 
@@ -13,7 +13,7 @@ fn run(arguments: &[&str]) -> Output {
 
 #[test]
 fn the_page_has_the_code_that_is_compiled() {
-    let blocks = include_str!("../../../docs/benchmarks.md")
+    let blocks = include_str!("../../../docs/contributors/benchmarks.md")
         .split("```rust,ignore\n")
         .skip(1);
     let blocks: Vec<_> = blocks.filter_map(|rest| rest.split("```").next()).collect();

@@ -28,7 +28,7 @@
 //! 4. *No move and no failover hides a cycle.* A waiter that joins another queue begins anew. Each
 //!    waiter repeats its announcement, and searches again if a node did not have it.
 //!
-//! `tests/model/clusters/deadlock.pml` checks these.
+//! `tests/spin/clusters/deadlock.pml` checks these.
 //!
 //! While cycles are frequent, a holder announces its wait along with the request, and reads the
 //! *busy* nodes in the same round trip. It takes the other steps all the same.

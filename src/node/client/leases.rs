@@ -251,7 +251,7 @@ impl Holder {
     ///
     /// A reply may name a stronger one, which an upgrade that was given up or an entry on another
     /// node has caused. That may go unnoticed at any time, so no guard counts on it (I1).
-    /// `tests/model/clusters/modes.pml` checks that.
+    /// `tests/spin/clusters/modes.pml` checks that.
     pub(super) fn mode(&self) -> Option<Mode> {
         let state = self.state.lock();
         let own = state.locks.last()?;

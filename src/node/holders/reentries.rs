@@ -16,7 +16,7 @@
 //! | is released | its entry ends, and the release by token begins again |
 //! | lets its entry lapse | nothing: the detached entry lasts until its deadline |
 //!
-//! All of that runs under the lock of the book. `tests/model/clusters/reentries.pml` checks it.
+//! All of that runs under the lock of the book. `tests/spin/clusters/reentries.pml` checks it.
 
 use super::Holders;
 use super::book::{Book, Shard};

@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The part of a [`LogReplica`](crate::node::LogReplica) that turns locks into deltas, for an
 /// embedder that runs the log's protocol by itself.
 ///
-/// **Use a `LogReplica` instead**, as [the manual](crate::manual::replication) teaches. It keeps
+/// **Use a `LogReplica` instead**, as [the manual](crate::manual::own_log) teaches. It keeps
 /// all of the [duties](#duties) below, and carries on with the logs of a `Journal`.
 ///
 /// Each replica of a log has one journal, for any number of shards. The leader grants as any node

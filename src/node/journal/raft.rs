@@ -3,7 +3,7 @@
 /// The epochs of a Raft group's shards: its Raft term, plus a count of splits and merges.
 ///
 /// Only a [`Journal`](super::Journal) needs these. A [`LogReplica`](crate::node::LogReplica) makes
-/// its own: see [the manual](crate::manual::replication).
+/// its own: see [the manual](crate::manual::own_log).
 ///
 /// The Raft term alone is not enough, since a split needs a higher epoch within a term. Keep this
 /// value in the group's replicated state, and change it only when an entry is applied. A leader

@@ -65,7 +65,7 @@ impl LogBuilder {
     /// | 3 | a [hand-over](LogReplica::hand_over) is taken back |
     /// | 10 | waits fail, and a leader without a commit closes its shards |
     ///
-    /// The replica measures its commits. On a [slow log](crate::manual::replication#slow-logs), it
+    /// The replica measures its commits. On a [slow log](crate::manual::own_log#slow-logs), it
     /// waits longer before it repeats, takes over or gives up.
     pub fn patience(mut self, patience: Duration) -> Self {
         self.patience = patience.clamp(Duration::from_millis(1), Duration::from_secs(86_400));

@@ -2,7 +2,7 @@
 //!
 //! A flush is listed, and gets its waker, under the lock of the list. The end of the flush wakes
 //! that waker, which *then* takes the flush off the list. So a job that finds its flush listed will
-//! be resumed, and any other finds the result. `tests/model/clusters/flushes.pml` checks this.
+//! be resumed, and any other finds the result. `tests/spin/clusters/flushes.pml` checks this.
 //!
 //! The lock comes after the stripe of a job, and before that of a flush.
 

@@ -22,7 +22,7 @@
 //! with `Unavailable`.
 //!
 //! Only a renewal that succeeds makes members of the nodes that have answered it. Renewals raise no
-//! counter, since a majority has the token forever. `tests/model/clusters/quorum_renewal.pml`
+//! counter, since a majority has the token forever. `tests/spin/clusters/quorum_renewal.pml`
 //! checks both conditions.
 
 use std::time::{Duration, Instant};

@@ -17,7 +17,7 @@
 //!    its first batch, which fails if another node has swapped the head since step 3.
 //!
 //! When it can't renew the lease, it stops serving, writes the locks that the log lacks, and seals
-//! the head. `tests/model/clusters/hand_over.pml` fails if one of these steps is left out.
+//! the head. `tests/spin/clusters/hand_over.pml` fails if one of these steps is left out.
 
 use std::io;
 use std::sync::Arc;

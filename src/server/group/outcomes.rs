@@ -15,7 +15,7 @@
 //!    and is sent again.
 //!
 //! A snapshot skips receipts, so the outcomes that were open then stay unknown.
-//! `tests/model/clusters/forwarding.pml` fails if a rule is left out.
+//! `tests/spin/clusters/forwarding.pml` fails if a rule is left out.
 
 use std::collections::HashMap;
 use std::ops::Range;

@@ -14,7 +14,7 @@
 //! orders the two, and the second reports the fate. A connection then sends the replies that it has
 //! held back, or forwards their commands (`net/output.rs`).
 //!
-//! `tests/model/clusters/proposal.pml` fails if a rule is left out.
+//! `tests/spin/clusters/proposal.pml` fails if a rule is left out.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -12,7 +12,7 @@
 //!   term, for a log as long as the floor's.
 //! - The rejoin ends when its own log and vote have reached the floor.
 //!
-//! `tests/model/clusters/restore.pml` fails if one of these conditions is left out.
+//! `tests/spin/clusters/restore.pml` fails if one of these conditions is left out.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -12,7 +12,7 @@
 //!
 //! A leader stops serving when it has heard no majority for the contact timeout. Rule 4 assumes
 //! that the others can't elect a leader, grant locks, and start from copies within that time.
-//! `tests/model/clusters/skip.pml` fails if one of these rules is weakened.
+//! `tests/spin/clusters/skip.pml` fails if one of these rules is weakened.
 
 use std::io;
 use std::time::{Duration, SystemTime};

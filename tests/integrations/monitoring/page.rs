@@ -1,4 +1,4 @@
-//! `docs/monitoring.md` has the names that the code has.
+//! `docs/operators/monitoring.md` has the names that the code has.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use tenure::node::{Node, Routing};
 
 use super::observer::Observer;
 
-const PAGE: &str = include_str!("../../../docs/monitoring.md");
+const PAGE: &str = include_str!("../../../docs/operators/monitoring.md");
 
 /// The text from one heading to another.
 fn section(from: &str, to: &str) -> &'static str {

@@ -20,7 +20,7 @@ use crate::types::{FencingToken, HolderId, Mode, ToKey};
 /// [`Node::transaction_by_id`](crate::Node::transaction_by_id).
 ///
 /// A [coordinating](crate::node::NodeBuilder::coordinating) node makes these calls for its guards,
-/// and has all the duties below. Prefer that: see [the manual](crate::manual::forwarding).
+/// and has all the duties below. Prefer that: see [the manual](crate::manual::remote_locks).
 ///
 /// It is only a name: the node keeps the transaction, and dropping this value changes nothing. So
 /// make one for each request of the coordinator. The transaction moves with its locks: their age,

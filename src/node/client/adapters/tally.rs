@@ -27,7 +27,7 @@
 //! The shield is noted for the journal, *then* the verdict on the grant waits for its commit. It
 //! ends with the first entry.
 //!
-//! `tests/model/clusters/entries.pml` checks the counts.
+//! `tests/spin/clusters/entries.pml` checks the counts.
 
 use std::ops::Range;
 

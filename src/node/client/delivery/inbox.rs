@@ -1,7 +1,7 @@
 //! Takes replies to their calls, and wakes those.
 //!
 //! A call empties its inbox and leaves its waker in one step. So a reply or a nudge either is found
-//! by the call, or finds the waker (`inbox.pml` and `window.pml` in `tests/model/clusters`).
+//! by the call, or finds the waker (`inbox.pml` and `window.pml` in `tests/spin/clusters`).
 
 use std::mem;
 use std::task::Waker;

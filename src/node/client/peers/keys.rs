@@ -16,7 +16,7 @@
 //!
 //! Invariant: [`KeyLines::admit`] runs before each `enter` and after each `leave`, under the same
 //! lock. So no request waits beside a free place. The lock and the nudge are those of `line.rs`,
-//! which `tests/model/clusters/window.pml` checks.
+//! which `tests/spin/clusters/window.pml` checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -8,7 +8,7 @@
 //! | has a slot | its timeout passes, also if its call is not polled | it leaves |
 //!
 //! Invariant: after each change, [`Line::admit`] runs under the same lock. So no request waits
-//! beside a free slot. `tests/model/clusters/window.pml` checks that its call is woken.
+//! beside a free slot. `tests/spin/clusters/window.pml` checks that its call is woken.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -246,7 +246,7 @@ pub fn simulate<C: Case>(percent: u64, events: &[&str], cases: impl Fn(u64) -> V
                         *counts.entry(event).or_default() += 1;
                     }
                 }
-                // For a patch of `tests/teeth`, the first failure is enough.
+                // For a patch of `tests/deliberate_faults`, the first failure is enough.
                 Err(failure) if std::env::var_os("TENURE_BROKEN").is_some() => {
                     panic!("seed {seed} fails on {}: {failure}", case.describe());
                 }

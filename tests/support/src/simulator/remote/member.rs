@@ -1,5 +1,5 @@
 //! A node's replica of one group: all the code that an embedder writes between its log and its
-//! locks, by `docs/replication.md`.
+//! locks, by `docs/users/own-log.md`.
 
 use tenure::node::{Change, LogReplica};
 

@@ -1,5 +1,0 @@
-module tenure/tests/cluster
-
-go 1.24
-
-require github.com/anishathalye/porcupine v1.3.1
