@@ -13,7 +13,7 @@ from pathlib import Path
 
 TIMEOUT = 60
 END = "end of the command: "
-# These errors mean that a command has not run, and the manual says to repeat it.
+# These errors mean that a command has not run, and the manual says to retry it.
 TRANSIENT = re.compile(r"\(error\) (CLUSTERDOWN|TRYAGAIN)")
 
 

@@ -52,7 +52,7 @@ class Group(Demo):
     recipes = "redisson replicated spring shedlock go-redis ioredis redis-py any-node as-cluster run".split()
     # Lettuce without the recipe's options stays at a node that hangs, and may fail a renewal at a kill.
     defaults = ["spring-defaults", "shedlock-defaults"]
-    # It repeats no release after an error, which only a graceful shutdown spares it.
+    # It retries no release after an error, which only a graceful shutdown spares it.
     graceful = ["node-redis"]
     programs = HOLDERS.values()
 

@@ -1,4 +1,4 @@
-"""Counts what Redisson's repeats do under Sentinel, when its master loses the lead, is restarted, or is killed.
+"""Counts what Redisson's retries do under Sentinel, when its master loses the lead, is restarted, or is killed.
 
 Usage: python3 repeats.py WORK [ROUNDS [FAULT...]]     20 rounds of each fault by default
 """

@@ -122,7 +122,7 @@ TESTS = [
 
 
 def main():
-    # The recipes must not reach a server that is somebody else's.
+    # The recipes must not reach a server that this test has not started.
     for port in [SERVER, REDIS, *NODES, *ETCD]:
         try:
             socket.create_server(("127.0.0.1", port)).close()
