@@ -6,74 +6,67 @@
 // The modules, by subject. `seam` is the only way from the engine to any of them.
 //
 // The node
-//   builder       its options
-//   label         its name for operators
-//   shard         the handle for the keys of one span
-//   terms         its authority lease, and those of its shards
-//   served        the wait until a key is served
-//   seam          the state that it adds to an engine, and the engine's calls into that
-//   handler       `NodeHandler`, whose methods change shards
+//   builder             its options
+//   label               its name for operators
+//   shard               the handle for the keys of one span
+//   terms               its authority lease, and those of its shards
+//   readiness           the wait until a key is served
+//   seam                the state that it adds to an engine, and the engine's calls into that
+//   handler             `NodeHandler`, whose methods change shards
 // Moves
-//   moves         open, split, merge, freeze, export, import and close
-//   exported      the content of an export
-//   export        the public `Export`, and its bytes
-// Calls of guards whose locks have left
-//   forward       the public methods that send and receive them
-//   outbox        sends, repeats and answers them, and carries out those of other nodes
-//   call          a call and its verdict
-//   message       their bytes
+//   moves               open, split, merge, freeze, export, import and close
+//   export_content      the content of an export
+//   export              the public `Export`, and its bytes
 // Holders on other machines
-//   client        the coordinator: takes the locks of a guard on whichever nodes serve them
-//   wire          its requests and their replies
-//   server        serves those requests
-//   holders       the records, one for each holder and shard, and their evaluator
-//   adapters      transactions and sessions by id
-//   ends          the holders that have ended
-//   network       carries all these messages over TCP
+//   client              the coordinator: takes the locks of a guard on whichever nodes serve them
+//   wire                the messages between nodes, and their bytes
+//   server              serves a coordinator's requests
+//   holder_records      the records, one for each holder and shard, and their evaluator
+//   ended_transactions  what stays of a transaction after its end
+//   released_locks      the locks that a transaction has given up
+//   adapters            the calls of earlier releases: calls by id, and forwarded guards
+//   transport           the public methods that send and receive messages
+//   network             a transport over TCP
 // Operators
-//   inspect       lists and ends the locks of all nodes
+//   inspect             lists and ends the locks of all nodes
+//   telemetry           reports to the `metrics` and `tracing` facades
 // Replication
-//   journal       turns locks into deltas, deltas into images, and an image into an open shard
-//   log           `LogReplica`: a journal with a protocol that decides who leads
-//   cluster       nodes that share a map of shards in a store
-//   founders      tells two clusters with one name apart
+//   journal             turns locks into deltas, deltas into images, and an image into a shard
+//   log                 `LogReplica`: a journal with a protocol that decides which replica leads
+//   cluster             nodes that share a map of shards in a store
+//   cluster_id          tells two clusters with one name apart
 // Retries
-//   pacing        measured timeouts, backoff, jitter and budgets
-// Operations
-//   telemetry     reports to the `metrics` and `tracing` facades
+//   pacing              measured timeouts, backoff, jitter and budgets
 // Formats
-//   bytes         the frames, numbers and strings of exports, messages, deltas and entries
+//   bytes               the frames, numbers and strings of exports, messages, deltas and entries
 
-mod adapters;
+pub(crate) mod adapters;
 mod builder;
 mod bytes;
-mod call;
 mod client;
 pub mod cluster;
-mod ends;
+mod cluster_id;
+mod ended_transactions;
 mod export;
-mod exported;
-mod forward;
-mod founders;
+mod export_content;
 pub(crate) mod handler;
-pub(crate) mod holders;
+pub(crate) mod holder_records;
 pub mod inspect;
 pub(crate) mod journal;
 mod label;
 mod log;
-mod message;
 mod moves;
 #[cfg(feature = "network")]
 pub mod network;
-pub(crate) mod outbox;
 mod pacing;
-mod released;
+mod readiness;
+mod released_locks;
 pub(crate) mod seam;
-mod served;
 mod server;
 mod shard;
 mod telemetry;
 mod terms;
+mod transport;
 mod wire;
 
 use std::fmt;
@@ -85,13 +78,13 @@ use std::time::Duration;
 pub(crate) use self::adapters::by_id::{confirmation, lock, part};
 pub use self::builder::NodeBuilder;
 pub use self::export::Export;
-pub use self::forward::Forwarded;
 use self::handler::NodeHandler;
 pub use self::journal::{Journal, JournalShard, NextDelta, RaftEpochs};
 pub use self::log::{Change, LogBuilder, LogError, LogReplica, NextProposal, Proposal};
 use self::moves::ShardCounts;
-pub use self::served::Served;
+pub use self::readiness::Served;
 pub use self::shard::Shard;
+pub use self::transport::Forwarded;
 use crate::error::{AcquireError, BuildError, RenewError};
 pub use crate::manager::{Durable, Flush};
 use crate::manager::{Lease, LockManager};
@@ -149,10 +142,10 @@ use crate::types::{Epoch, FencingToken, Key, OwnerId, Timestamp, ToKey, Token};
 #[derive(Clone)]
 pub struct Node {
     locks: LockManager,
-    holders: Arc<holders::Holders>,
+    holders: Arc<holder_records::Holders>,
     server: Arc<server::Server>,
     logs: Arc<log::Directory>,
-    repeats: Arc<log::SharedThrottle>,
+    retry_throttle: Arc<log::SharedThrottle>,
     old_logs: journal::OldLogs,
     routing: Routing,
     name: Arc<str>,

@@ -38,7 +38,7 @@
 //!    - a lane.
 //!
 //! A thread holds at most one lock of each kind. On a node, the locks of a call by id come before
-//! all of these (`node/holders.rs`).
+//! all of these (`node/holder_records.rs`).
 
 mod answer;
 mod entries;

@@ -12,8 +12,8 @@
 //! |---|---|---|
 //! | the list | `LockList`, `transaction/list.rs` | the guard |
 //! | published | `Published`, `queue/transaction.rs` | other threads |
-//! | a record | `Record`, `node/holders/record.rs` | calls by id |
-//! | an export | `SavedTransaction`, `node/exported.rs` | the next node of a shard |
+//! | a record | `Record`, `node/holder_records/record.rs` | calls by id |
+//! | an export | `SavedTransaction`, `node/export_content.rs` | the next node of a shard |
 //! | an image | `Record`, `node/journal/image.rs` | the next leader of a shard |
 //!
 //! - **The list** is private, so a lock on a free key takes no mutex. It has the order of the

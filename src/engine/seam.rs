@@ -14,8 +14,8 @@
 //! | this file | A term has lapsed or is back. The engine closes. | `None` |
 //!
 //! The gates are data that the node writes, since each grant reads one. The others are traits,
-//! which no fast path calls. `node/seam.rs`, `node/holders/seam.rs` and `node/client/seam.rs`
-//! implement them.
+//! which no fast path calls. `node/seam.rs`, `node/holder_records/seam.rs` and
+//! `node/client/seam.rs` implement them.
 
 mod answers;
 mod commit;

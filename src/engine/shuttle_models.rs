@@ -68,7 +68,7 @@ use super::thread_state::ThreadState;
 use super::ticks::Timeline;
 use super::{Engine, Options};
 use crate::error::AcquireError;
-use crate::node::holders::Holders;
+use crate::node::holder_records::Holders;
 use crate::routing::{Routes, Routing, Span};
 use crate::sync::Arc;
 use crate::types::{Key, Nanos};

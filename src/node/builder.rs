@@ -337,7 +337,7 @@ impl NodeBuilder {
             holders,
             locks,
             logs,
-            repeats: std::sync::Arc::default(),
+            retry_throttle: std::sync::Arc::default(),
             old_logs: super::journal::OldLogs::default(),
             routing: self.routing,
             name: self.cluster.into(),

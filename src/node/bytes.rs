@@ -243,7 +243,7 @@ impl Writer {
         self.number(difference << 1 ^ (difference >> 63).wrapping_neg());
     }
 
-    /// Writes a number of a compact frame with a needless last byte. That is a mark which
+    /// Writes a number of a compact frame with a needless last byte. That is a flag which
     /// [`Reader::number`] passes over.
     pub(super) fn padded_number(&mut self, number: u64) {
         debug_assert!(self.is_compact && number >> 63 == 0);

@@ -1,8 +1,8 @@
 //! The coordinator: it takes the locks of a guard on whichever nodes serve them.
 //!
 //! Each transaction, lease and set of leases is a *holder*, of which the shards keep a record
-//! (`node/holders.rs`). That gives each request an identity, its id and *step*, so any message may
-//! be repeated. A key of this node is locked in the same way, without the network.
+//! (`node/holder_records.rs`). That gives each request an identity, its id and *step*, so any
+//! message may be retried. A key of this node is locked in the same way, without the network.
 //!
 //! | file | job |
 //! |---|---|
@@ -17,7 +17,7 @@
 //! | `leases.rs`, `lease_state.rs`, `sessions.rs` | the guards of leases; their state; sessions |
 //! | `keys.rs` | calls by key and by token |
 //! | `adapters.rs` | leases on nodes of release 0.3.0 |
-//! | `delivery.rs` | a request for each node, repeated until it is answered |
+//! | `delivery.rs` | a request for each node, retried until it is answered |
 //! | `heartbeats.rs` | a renewal whose answer may come after its caller has left |
 //! | `peers.rs` | flow control: which copies may go to a slow or silent node |
 //! | `packing.rs`, `routes.rs` | which items travel together, and in which form |
@@ -109,8 +109,8 @@ use crate::routing::Span;
 use crate::sync::{Arc, AtomicBool, Mutex};
 use crate::types::{Timestamp, Victim};
 
-/// How long a call waits for a shard of this node, if the node has no courier.
-const LOCAL_PATIENCE: Duration = Duration::from_secs(10);
+/// How long a call waits for a shard of this node, if the node has no transport.
+const LOCAL_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The node of a coordinator.
 pub(crate) trait Host: Send + Sync {
@@ -125,7 +125,8 @@ pub(crate) trait Host: Send + Sync {
     /// Carries out a request on this node. The reply goes to [`Coordinator::receive`].
     fn serve(&self, request: &Request<'_>);
 
-    /// Hands a request to the courier, for the node that serves the place. False without a courier.
+    /// Hands a request to the transport, for the node that serves the place. False without a
+    /// transport.
     fn send(&self, place: Place, leader: Option<u64>, request: &Request<'_>) -> bool;
 
     /// Ends a session of this node uncleanly, as if it had expired.
@@ -148,7 +149,7 @@ pub(crate) struct Coordinator {
     stamps: Arc<Stamps>,
     busy: Mutex<BusyNodes>,
     /// In nanoseconds.
-    patience: AtomicU64,
+    call_timeout: AtomicU64,
     count: AtomicU64,
     /// Set before the tasks and timers are dropped. A new one is listed, *then* reads this.
     is_closed: AtomicBool,
@@ -159,7 +160,7 @@ pub(crate) struct Coordinator {
     inboxes: Mutex<Inboxes>,
     routes: Mutex<Routes>,
     peers: Mutex<Peers>,
-    /// The number of clean-ups that have outlasted the patience.
+    /// The number of clean-ups that have outlasted the call timeout.
     overdue: AtomicU64,
     leases: Mutex<Leases>,
     sessions: Mutex<Sessions>,
@@ -185,7 +186,7 @@ impl Coordinator {
             victim,
             stamps,
             busy: Mutex::default(),
-            patience: AtomicU64::new(nanos(LOCAL_PATIENCE).0),
+            call_timeout: AtomicU64::new(nanos(LOCAL_CALL_TIMEOUT).0),
             count: AtomicU64::new(1),
             tasks: Mutex::default(),
             timers: Mutex::default(),
@@ -217,14 +218,14 @@ impl Coordinator {
     }
 
     /// How long a caller waits for an answer.
-    pub(crate) fn patience(&self) -> Duration {
-        Duration::from_nanos(self.patience.load(Ordering::Relaxed))
+    pub(crate) fn call_timeout(&self) -> Duration {
+        Duration::from_nanos(self.call_timeout.load(Ordering::Relaxed))
     }
 
-    /// Takes that of the node's courier, if it has one.
-    pub(crate) fn set_patience(&self, patience: Option<Duration>) {
-        let patience = nanos(patience.unwrap_or(LOCAL_PATIENCE));
-        self.patience.store(patience.0, Ordering::Relaxed);
+    /// Takes that of the node's transport, if it has one.
+    pub(crate) fn set_call_timeout(&self, call_timeout: Option<Duration>) {
+        let call_timeout = nanos(call_timeout.unwrap_or(LOCAL_CALL_TIMEOUT));
+        self.call_timeout.store(call_timeout.0, Ordering::Relaxed);
     }
 
     /// Drops all background work, and fails the calls that wait. The node was dropped.

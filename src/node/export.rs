@@ -40,9 +40,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::bytes::{Frame, MODES, Reader, Writer, index_of};
-use super::call::Receipt;
-use super::ends::Ends;
-use super::exported::{Epochs, Exported, SavedHolders, SavedSession, SavedTransaction};
+use super::ended_transactions::Ends;
+use super::export_content::{Epochs, Exported, SavedHolders, SavedSession, SavedTransaction};
+use super::wire::forwarded::Receipt;
 use super::{ShardError, Span};
 use crate::checkpoint::{Bounds, Content, Renewal, Saved, SavedDelay, SavedOptions, SavedRange};
 use crate::queue::{Numbered, Numbering, Phase};

@@ -4,9 +4,9 @@
 //! Start with [`Node::inspect`]. The manual has [a page for operators](crate::manual::inspection).
 
 // The asking node
-//   survey        puts one question to all nodes
+//   broadcast     puts one question to all nodes
 //   probes        where it looks for them
-//   gathered      puts their findings together
+//   merged        puts their findings together
 // The nodes that serve
 //   serve         replies to a request
 //   scan          finds the locks of a page
@@ -18,10 +18,11 @@
 //   spans         sets of positions
 //   state         what a node keeps between messages
 
+mod broadcast;
 mod end;
 mod format;
 mod found;
-mod gathered;
+mod merged;
 mod messages;
 mod probes;
 mod query;
@@ -29,7 +30,6 @@ mod scan;
 mod serve;
 mod spans;
 mod state;
-mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -38,6 +38,7 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use self::broadcast::Scope;
 use self::format::Message;
 pub(super) use self::format::is_message;
 use self::found::Row;
@@ -49,14 +50,14 @@ use self::query::MOST_ROWS;
 pub use self::query::Query;
 use self::spans::Spans;
 pub(super) use self::state::Inspections;
-use self::survey::Scope;
-use super::{Node, Routing, ShardError, Span, message};
+use super::wire::frame;
+use super::{Node, Routing, ShardError, Span};
 use crate::engine::Engine;
 use crate::engine::block_on::block_on;
 use crate::sync::Arc;
 use crate::types::HolderId;
 
-/// The timeout on a node without a courier.
+/// The timeout on a node without a transport.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Node {
@@ -65,11 +66,11 @@ impl Node {
     /// It needs no option, and no shard on this node. Its messages take the way of
     /// [`forward_with`](Self::forward_with). Without that, only this node's shards answer.
     pub fn inspect(&self) -> Inspector {
-        let patience = self.engine().node_state().outbox.patience();
+        let call_timeout = self.engine().node_state().outbox.call_timeout();
         Inspector(Scope {
             node: self.clone(),
             spans: Spans::of([self.routing.whole()]),
-            timeout: patience.unwrap_or(LOCAL_TIMEOUT),
+            timeout: call_timeout.unwrap_or(LOCAL_TIMEOUT),
             shards: vec![],
             is_overdue: Arc::default(),
         })
@@ -108,7 +109,7 @@ pub(super) fn receive(
 ) -> Result<Option<Vec<u8>>, ShardError> {
     match format::read(fingerprint, routing, bytes)? {
         Message::Request(request) => {
-            let reply = serve::reply(node.ok_or(message::UNKNOWN)?, &request);
+            let reply = serve::reply(node.ok_or(frame::UNKNOWN)?, &request);
             Ok(Some(format::write_reply(fingerprint, &reply)))
         }
         Message::Reply(reply) => {
@@ -146,7 +147,7 @@ pub(super) fn receive(
 pub struct Inspector(Scope);
 
 impl Inspector {
-    /// Sets how long a call waits for the shards, on the node's clock. Default: the patience of
+    /// Sets how long a call waits for the shards, on the node's clock. Default: the call timeout of
     /// [`Node::forward_with`], or else 10 s.
     ///
     /// All nodes are asked at once, so silent ones cost one timeout together.
@@ -214,7 +215,7 @@ impl Inspector {
     /// For each page, each node reads all of its locks, some 30,000 in a request.
     pub fn locks(&self, query: Query) -> Inquiry<Page<Lock>> {
         self.inquire(|scope| async move {
-            let (found, unanswered) = scope.survey(list(query, Rows::All)).await;
+            let (found, unanswered) = scope.broadcast(list(query, Rows::All)).await;
             Page {
                 items: found
                     .entries
@@ -233,7 +234,7 @@ impl Inspector {
     /// It costs about as much as a page of [`locks`](Self::locks), and less if nothing waits.
     pub fn waits(&self, query: Query) -> Inquiry<Page<Wait>> {
         self.inquire(|mut scope| async move {
-            let (found, mut unanswered) = scope.survey(list(query, Rows::Waiters)).await;
+            let (found, mut unanswered) = scope.broadcast(list(query, Rows::Waiters)).await;
             let blockers = found.entries.values().flat_map(|entry| &entry.blockers);
             let blockers = blockers.copied().collect();
             let locks = describe(&mut scope, blockers, &mut unanswered).await;
@@ -257,7 +258,9 @@ impl Inspector {
     /// as 1 at least and 1,000 at most. There is no next page.
     pub fn hot_keys(&self, limit: usize) -> Inquiry<Page<HotKey>> {
         self.inquire(|scope| async move {
-            let (found, unanswered) = scope.survey(Question::Hot(limit.clamp(1, MOST_ROWS))).await;
+            let (found, unanswered) = scope
+                .broadcast(Question::Hot(limit.clamp(1, MOST_ROWS)))
+                .await;
             Page {
                 items: found.hot,
                 next: None,
@@ -273,14 +276,14 @@ impl Inspector {
     /// for as long as it serves one of the shards that are asked for.
     pub fn deadlocks(&self) -> Inquiry<Page<Deadlock>> {
         self.inquire(|mut scope| async move {
-            let (mut found, unanswered) = scope.survey(Question::Deadlocks).await;
+            let (mut found, unanswered) = scope.broadcast(Question::Deadlocks).await;
             let waits = found.deadlocks.iter_mut().flat_map(|own| &mut own.waits);
             let nameless = waits.map(|(_, key)| key).filter(|key| key.key.hides_name());
             let nameless: Vec<_> = nameless.collect();
             if !nameless.is_empty() {
                 let keys = nameless.iter().map(|key| key.key).take(MOST_ROWS).collect();
                 scope.spans = scope.spans.without(&unanswered);
-                let (named, _) = scope.survey(Question::Names(keys)).await;
+                let (named, _) = scope.broadcast(Question::Names(keys)).await;
                 for key in nameless {
                     if let Some(name) = named.names.get(&key.key) {
                         key.set_name(&scope.node, name.clone());
@@ -302,7 +305,7 @@ impl Inspector {
     /// Its locks are freed as by [`revoke`](crate::LockManager::revoke), and its waits fail. Each
     /// shard then refuses its requests for five minutes at least. A shard with a journal confirms
     /// only when that is durable. The holder learns of it at its next call, or at once if it waits
-    /// for a lock or for `lost`. It is safe to repeat the call, or to make it for an unknown id.
+    /// for a lock or for `lost`. It is safe to retry the call, or to make it for an unknown id.
     ///
     /// **A prepared transaction is ended too**, and may be writing at that moment. Only the fencing
     /// tokens protect your resource from it: the next holder of each key gets a higher one. Its
@@ -317,7 +320,7 @@ impl Inspector {
     /// If it is dropped, some shards may have ended the holder, and others not.
     pub fn end(&self, id: HolderId) -> Inquiry<Ended> {
         self.inquire(|scope| async move {
-            let (found, unconfirmed) = scope.survey(Question::End(id)).await;
+            let (found, unconfirmed) = scope.broadcast(Question::End(id)).await;
             let mut ended = Ended {
                 unconfirmed: unconfirmed.into_vec(),
                 ..Ended::default()
@@ -361,7 +364,7 @@ async fn describe(
         let some: Vec<_> = rows.iter().copied().take(MOST_ROWS).collect();
         let bounds = (some[0], some[some.len() - 1]);
         let question = list(Query::new().limit(MOST_ROWS), Rows::Only(some));
-        let (found, silent) = scope.survey(question).await;
+        let (found, silent) = scope.broadcast(question).await;
         *unanswered = unanswered.with(&silent);
         let last = found.last.unwrap_or(bounds.1).clamp(bounds.0, bounds.1);
         rows.retain(|row| *row > last);

@@ -42,15 +42,15 @@
 //!    exclude each other. An operation adds a lease only if the image has none against it, or
 //!    if it replaces them all.
 //! 5. A replica counts the leader's times from its own apply, which comes after the cut. So no lock
-//!    ends earlier there. `time_marks.rs` limits how much later it ends.
+//!    ends earlier there. `time_updates.rs` limits how much later it ends.
 //! 6. A lead takes its notes and its uncommitted changes with it when it ends. So do the records
 //!    of its shards.
 //!
 //! # Locks
 //!
 //! In their order: the node's lock for changes of shards; a journal's state; the calls of
-//! holders; the locks of records (`node/holders.rs`); a queue or a space; the notes of all threads;
-//! the map of shards; a journal's inbox. No waker runs under any of them.
+//! holders; the locks of records (`node/holder_records.rs`); a queue or a space; the notes of all
+//! threads; the map of shards; a journal's inbox. No waker runs under any of them.
 
 mod api;
 mod backlog;
@@ -69,7 +69,7 @@ mod records;
 mod row;
 mod sequence;
 mod takeover;
-mod time_marks;
+mod time_updates;
 mod waits;
 
 use std::collections::{BTreeSet, HashMap};
@@ -92,8 +92,8 @@ pub(crate) use self::records::{Likely, NotedEnd, ShardCut};
 pub(crate) use self::row::{FullRow, Row};
 pub(crate) use self::sequence::Edges;
 use self::sequence::Sequence;
-pub(super) use self::time_marks::LEAST_PAUSE;
-use self::time_marks::TimeMarks;
+pub(super) use self::time_updates::LEAST_PAUSE;
+use self::time_updates::TimeUpdates;
 use super::handler::NodeHandler;
 use super::telemetry::{BacklogProbe, IfOn};
 use crate::engine::Engine;
@@ -151,7 +151,7 @@ struct State {
     round: Option<Round>,
     /// This many shards are being imported. They are led already, and their keys would look free.
     takeovers: usize,
-    time_marks: TimeMarks,
+    time_updates: TimeUpdates,
 }
 
 /// A shard that the journal leads.

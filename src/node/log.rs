@@ -6,22 +6,22 @@
 //! | `entry.rs`, `format.rs` | the entries, and their bytes |
 //! | `state.rs`, `transit.rs` | the replicated state besides the locks |
 //! | `replica.rs`, `setup.rs`, `shared.rs` | one replica: its role, options, lock and alarms |
-//! | `candidate.rs`, `lead.rs`, `proposal.rs` | what it proposes, and when it repeats that |
+//! | `candidate.rs`, `lead.rs`, `proposal.rs` | what it proposes, and when it retries that |
 //! | `meter.rs` | how long its proposals take to commit |
 //! | `serving.rs`, `requests.rs`, `shipments.rs` | the leader's shards, and their changes |
-//! | `directory.rs`, `signs.rs` | the logs of one node; the probes that their standbys share |
+//! | `directory.rs`, `liveness.rs` | the logs of one node; the probes that their standbys share |
 //!
 //! # Roles
 //!
 //! The log decides who leads. The embedder's word only makes a replica propose a *claim*. A
-//! leader's entries are *steps*: the journal's deltas, and the changes of shards.
+//! leader's entries are *commands*: the journal's deltas, and the changes of shards.
 //!
 //! | role | event | becomes |
 //! |---|---|---|
 //! | follower | `elected` | a candidate, with a new nonce |
 //! | candidate | applies a claim with its nonce, which has an effect | the leader: shards open |
 //! | leader | applies another claim with an effect, or a snapshot | a candidate that stands by |
-//! | leader | its step does not commit in time | a candidate |
+//! | leader | its command does not commit in time | a candidate |
 //! | any | `deposed` | a follower |
 //!
 //! A leader that becomes anything else closes its shards, and never uses its nonce again.
@@ -31,11 +31,12 @@
 //! 1. A replica applies each index in turn. So all have the same state at each index.
 //! 2. A claim raises the epoch of each shard, and one replica at most takes it for its own. That
 //!    one has applied all earlier entries, since it applies the claim after them.
-//! 3. A step names the claim or step before it, and has no effect after any other. So the next
-//!    claim voids all steps of the former leader that are under way, whatever that one believes.
-//! 4. A lock is durable only by a step with an effect (`node/journal.rs`). So the next leader has
-//!    it.
-//! 5. A span and its locks leave the state in one step. Only a move brings that span back.
+//! 3. A command names the claim or command before it, and has no effect after any other. So the
+//!    next claim voids all commands of the former leader that are under way, whatever that one
+//!    believes.
+//! 4. A lock is durable only by a command with an effect (`node/journal.rs`). So the next leader
+//!    has it.
+//! 5. A span and its locks leave the state by one command. Only a move brings that span back.
 //!
 //! `tests/spin/clusters/claim.pml` checks these.
 
@@ -47,6 +48,7 @@ mod entry;
 mod error;
 mod format;
 mod lead;
+mod liveness;
 mod meter;
 mod next;
 mod proposal;
@@ -56,7 +58,6 @@ mod serving;
 mod setup;
 mod shared;
 mod shipments;
-mod signs;
 mod state;
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;
@@ -82,7 +83,7 @@ use super::{Node, ShardError, Span};
 ///
 /// It has four calls: [`elected`](Self::elected), [`next_proposal`](Self::next_proposal),
 /// [`apply`](Self::apply), and [`snapshot`](Self::snapshot) or [`install`](Self::install). It opens
-/// and closes the log's shards on the node, makes their epochs, and repeats lost proposals. It has
+/// and closes the log's shards on the node, makes their epochs, and retries lost proposals. It has
 /// no thread, and does no I/O.
 ///
 /// On any log that delivers its entries in one order, no mistake about who leads gives a
@@ -159,8 +160,8 @@ impl LogReplica {
     ///
     /// If a later claim displaces it, it stands by, and takes over again when that leader is
     /// silent. So for a log without elections, call this once on each node. A log at rest then gets
-    /// a small entry from each of them, once in the [patience](LogBuilder::patience). Logs whose
-    /// leaders have the same name [share these](crate::manual::own_log#idle-logs).
+    /// a small entry from each of them, once in the [base timeout](LogBuilder::patience). Logs
+    /// whose leaders have the same name [share these](crate::manual::own_log#idle-logs).
     pub fn elected(&self, name: u64) {
         self.0.elect(name);
     }
@@ -280,7 +281,7 @@ impl LogReplica {
 /// # Changing shards
 ///
 /// Call these on the leader, which makes one change after the other. A crash leaves each either
-/// made or not made, and no shard frozen. So after an error, repeat the call on the leader: one
+/// made or not made, and no shard frozen. So after an error, retry the call on the leader: one
 /// that was made already succeeds.
 ///
 /// They fail with [`NotLeader`](LogError::NotLeader), with the errors of [`check`](Self::check),

@@ -18,8 +18,8 @@
 //! | `scan.rs` | finds the keys of some shards in the table |
 //!
 //! A freeze closes the gate, and sweeps the table. After that no grant succeeds, and it knows the
-//! keys of the shard (`table/sweep.rs`). An export marks the shard, and reads those keys. After the
-//! mark no other change of a lease counts here (`engine/lease/holder.rs`).
+//! keys of the shard (`table/sweep.rs`). An export marks the shard as exported, and reads those
+//! keys. From then on, no other change of a lease counts here (`engine/lease/holder.rs`).
 //!
 //! One thread at a time changes shards, under a lock that comes before all others. No operation on
 //! a lease takes it. Wakers run after it is free again (I10).
@@ -46,10 +46,10 @@ use std::time::Duration;
 
 use self::publishers::Publishers;
 pub(crate) use self::scan::ShardCounts;
-use super::ends::Ends;
-use super::exported::{Epochs, Exported, SavedHolders};
+use super::ended_transactions::Ends;
+use super::export_content::{Epochs, Exported, SavedHolders};
 use super::handler::NodeHandler;
-use super::holders::{Arrival, Departure, Leaving};
+use super::holder_records::{Arrival, Departure, Leaving};
 use super::journal::Log;
 use crate::engine::checkpoint::{Saver, import_keys, import_ranges};
 use crate::engine::observe::Scanned;
@@ -216,11 +216,11 @@ impl NodeHandler<'_> {
                 source,
                 next: epoch,
             };
-            Ok(self.mark_and_read(span, epochs, frozen, Departure::Planned))
+            Ok(self.seal_and_read(span, epochs, frozen, Departure::Planned))
         })
     }
 
-    fn mark_and_read(
+    fn seal_and_read(
         self,
         span: &Span,
         epochs: Epochs,
@@ -232,10 +232,10 @@ impl NodeHandler<'_> {
             epochs.source < epochs.next,
             "an export is for a higher epoch"
         );
-        // Not in `mark`: this locks the journal's state, which comes before the holders' `ranges`.
+        // Not in `seal`: this locks the journal's state, which comes before the holders' `ranges`.
         let journal = self.routes.map().find(span.start()).and_then(Log::of);
         frozen.lasting = journal.map_or(vec![], |log| self.journals().keep_names(&log, span));
-        let mark = || {
+        let seal = || {
             let shards = &self.engine.shards;
             shards.has_exported.store(true, Ordering::SeqCst);
             self.routes.change(span, |map| {
@@ -246,7 +246,7 @@ impl NodeHandler<'_> {
             });
         };
         let holders = &self.engine.node_state().holders;
-        let leaving = holders.export_book(self.engine, span, departure, &mark);
+        let leaving = holders.export_book(self.engine, span, departure, &seal);
         self.routes.await_calls();
         self.read(span, epochs, frozen, leaving)
     }
@@ -344,7 +344,7 @@ impl NodeHandler<'_> {
         spans: &[Span],
     ) -> Result<(), ShardError> {
         let spans = self.sorted(spans, &[ShardState::Open, ShardState::Frozen])?;
-        // Until its leases are gone, a shard stays frozen. So this can be repeated if the sweep
+        // Until its leases are gone, a shard stays frozen. So this can be retried if the sweep
         // fails.
         let mut unswept = vec![];
         for span in &spans {
@@ -378,7 +378,7 @@ impl NodeHandler<'_> {
                 source,
                 next: source + 1,
             };
-            self.mark_and_read(span, epochs, frozen, Departure::Deposed);
+            self.seal_and_read(span, epochs, frozen, Departure::Deposed);
         }
         let refusal = self.shut(span, ShardState::Closed);
         if let Some(log) = &journal {

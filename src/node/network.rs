@@ -30,7 +30,7 @@
 //!
 //! [`ClusterBuilder::listen`]: super::cluster::ClusterBuilder::listen
 
-// A node repeats each call until it is answered, and any node may get any call. So this module may
+// A node retries each call until it is answered, and any node may get any call. So this module may
 // drop or misroute a message, and no lock's safety depends on it.
 //
 // client       a node that only calls
@@ -113,8 +113,8 @@ impl Network {
     ///
     /// Default: two terms on a member of a cluster, and 10 s on another listener. A client takes
     /// that of the first node that it reaches, so that its calls outlast a failover.
-    pub fn patience(mut self, patience: Duration) -> Self {
-        self.0.patience = Some(patience);
+    pub fn patience(mut self, timeout: Duration) -> Self {
+        self.0.call_timeout = Some(timeout);
         self
     }
 
@@ -161,7 +161,7 @@ impl Network {
     ) -> Result<Listener, NetworkError> {
         let peers = address::check_all(peers)?;
         let bound = self.bind_socket(address.as_ref())?;
-        let listener = self.serve(node, bound, options::PATIENCE)?;
+        let listener = self.serve(node, bound, options::CALL_TIMEOUT)?;
         listener.open(None);
         listener.announce(peers);
         listener.carry_calls();
@@ -216,9 +216,9 @@ impl Network {
         &self,
         node: &Node,
         bound: Bound,
-        default_patience: Duration,
+        default_call_timeout: Duration,
     ) -> Result<Listener, NetworkError> {
-        let patience = self.0.patience.unwrap_or(default_patience);
-        Listener::start(&self.0, node, bound, patience)
+        let call_timeout = self.0.call_timeout.unwrap_or(default_call_timeout);
+        Listener::start(&self.0, node, bound, call_timeout)
     }
 }

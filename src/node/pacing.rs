@@ -1,4 +1,4 @@
-//! When to repeat something that has had no answer, which may be lost or only slow.
+//! When to retry something that has had no answer, which may be lost or only slow.
 //!
 //! Nothing here reads a clock or a random source, so simulations replay exactly.
 

@@ -1,20 +1,20 @@
 //! A node's side of the seam to the core (`engine/seam.rs`).
 //!
 //! The engine owns the [`NodeState`], since guards and alarms have only the engine. The records and
-//! the coordinator have their sides in `holders/seam.rs` and `client/seam.rs`.
+//! the coordinator have their sides in `holder_records/seam.rs` and `client/seam.rs`.
 
 use std::any::Any;
 use std::sync::OnceLock;
 use std::task::Waker;
 use std::time::Duration;
 
+use super::adapters::forwarding::Outbox;
 use super::client::Coordinator;
-use super::holders::Holders;
+use super::holder_records::Holders;
 use super::inspect::Inspections;
 use super::journal::note_range;
 use super::moves::Moves;
-use super::outbox::Outbox;
-use super::served::awaiting::Awaiting;
+use super::readiness::awaiting::Awaiting;
 use super::telemetry::Telemetry;
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Coordination;
@@ -107,7 +107,7 @@ impl Host<Wide> for NodeState {
 
 impl Forwarding<Wide> for NodeState {
     fn patience(&self) -> Option<Duration> {
-        self.outbox.patience()
+        self.outbox.call_timeout()
     }
 
     fn ask(

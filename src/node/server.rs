@@ -4,7 +4,7 @@
 //! | file | job |
 //! |---|---|
 //! | this file | the node as the host of its coordinator |
-//! | `jobs.rs`, `limit.rs` | requests whose replies have to wait, and their repeats; their limit |
+//! | `jobs.rs`, `limit.rs` | requests whose replies have to wait, and their retries; their limit |
 //! | `serve.rs` | takes a request to the evaluator of each shard |
 //! | `grants.rs` | requests for locks |
 //! | `leases.rs`, `sessions.rs` | calls for a key or a lease; those for a session |
@@ -13,7 +13,7 @@
 //! | `draft.rs`, `flushes.rs` | verdicts that wait for their journals; the jobs of each flush |
 //! | `routes.rs` | what a reply says about the places of shards |
 //! | `waiting.rs`, `waits.rs` | requests that wait; their turns, and where holders wait |
-//! | `gatherings.rs` | the order of waiters that come back after a move |
+//! | `rejoin_windows.rs` | the order of waiters that come back after a move |
 //! | `placeholders.rs` | the places of ranges that wait across shards |
 //! | `proofs.rs` | the flushes that show waiters that this node still leads |
 //! | `names.rs` | the labels of clients, and the names of keys in deadlocks |
@@ -21,7 +21,6 @@
 
 mod draft;
 mod flushes;
-mod gatherings;
 mod grants;
 mod graph;
 mod jobs;
@@ -31,6 +30,7 @@ mod names;
 mod placeholders;
 mod probes;
 mod proofs;
+mod rejoin_windows;
 mod routes;
 mod serve;
 mod sessions;
@@ -42,18 +42,18 @@ mod watches;
 use std::sync::Weak;
 use std::time::Duration;
 
-use self::gatherings::Gatherings;
 use self::jobs::Jobs;
 use self::names::Names;
 use self::placeholders::Placeholders;
 use self::probes::Probes;
 use self::proofs::Proofs;
+use self::rejoin_windows::RejoinWindows;
 use self::waits::Waits;
 use super::Routing;
+use super::adapters::forwarding::Packet;
 use super::client::{Coordinator, Host, Stamps};
-use super::holders::Holders;
+use super::holder_records::Holders;
 use super::log::Directory;
-use super::outbox::Parcel;
 use super::wire::{Reply, Request, RequestId, format};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Place;
@@ -76,7 +76,7 @@ pub(super) struct Server {
     probes: Mutex<Probes>,
     waits: Mutex<Waits>,
     placeholders: Placeholders,
-    gatherings: Gatherings,
+    rejoin_windows: RejoinWindows,
     proofs: Proofs,
     stamps: Arc<Stamps>,
 }
@@ -108,7 +108,7 @@ impl Server {
             probes: Mutex::default(),
             waits: Mutex::default(),
             placeholders: Placeholders::default(),
-            gatherings: Gatherings::default(),
+            rejoin_windows: RejoinWindows::default(),
             proofs: Proofs::default(),
             stamps: Arc::clone(&stamps),
         });
@@ -197,17 +197,17 @@ impl Host for Arc<Server> {
     }
 
     fn send(&self, place: Place, leader: Option<u64>, request: &Request<'_>) -> bool {
-        let Some(courier) = self
+        let Some(transport) = self
             .engine
             .upgrade()
-            .and_then(|engine| engine.outbox().courier())
+            .and_then(|engine| engine.outbox().transport())
         else {
             return false;
         };
         let label = self.label.as_deref();
         let bytes = format::write_request(self.fingerprint, self.routing, request, label);
-        let parcel = Parcel::Request(place, leader, bytes);
-        run_unless_postponed(move || catch_panic(|| (courier.send)(parcel)));
+        let packet = Packet::Request(place, leader, bytes);
+        run_unless_postponed(move || catch_panic(|| (transport.send)(packet)));
         true
     }
 

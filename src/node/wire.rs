@@ -9,6 +9,8 @@
 
 pub(super) mod format;
 pub(super) mod format_1;
+pub(super) mod forwarded;
+pub(super) mod frame;
 pub(super) mod leases;
 pub(super) mod parts;
 pub(super) mod waits;
@@ -181,7 +183,7 @@ pub(crate) enum TokenOp {
     Validate,
     /// For the TTL of the item.
     Renew,
-    /// A repeat must not end a further entry (I1). A shard keeps a receipt, which moves with an
+    /// A retry must not end a further entry (I1). A shard keeps a receipt, which moves with an
     /// export, but is not in a journal. So a shard with a journal first replies with its epoch, and
     /// carries out only a release that names that epoch.
     Release(Option<Epoch>),
@@ -219,7 +221,7 @@ impl Op {
         )
     }
 
-    /// The part of a target that its requests need. A check repeats a name that was told for
+    /// The part of a target that its requests need. A check carries a name again that was told for
     /// operators, since a move or a failover loses that.
     pub(crate) fn detail_of<'t>(&self, target: &'t Target) -> &'t Detail {
         match self {
@@ -265,7 +267,7 @@ impl Op {
     }
 }
 
-/// Names a request. A repeat has the same name and the same content.
+/// Names a request. A retry has the same name and the same content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct RequestId {
     pub(crate) origin: u64,
@@ -282,7 +284,7 @@ pub(crate) struct Request<'r> {
     /// The sender is not sure who leads the log of its first lock.
     pub(crate) asks_leader: bool,
     /// It is not the first copy. Format 1 does not say.
-    pub(crate) is_repeat: bool,
+    pub(crate) is_retry: bool,
     /// In a request that was read in format 2: the label of its sender, unless that is the default.
     pub(crate) label: Option<&'r str>,
     pub(crate) op: &'r Op,
@@ -322,7 +324,7 @@ pub(crate) struct Reply {
     pub(crate) node: Option<u64>,
     pub(crate) routes: Option<Box<Routes>>,
     /// It answers a copy that was not the first, so its time is no round trip.
-    pub(crate) is_for_repeat: bool,
+    pub(crate) is_for_retry: bool,
     /// For about so long, the node has kept that copy. The rest of the round trip was on the way.
     pub(crate) held_millis: u32,
     /// Set while the request waits.
@@ -362,7 +364,7 @@ impl Reply {
             format,
             node: None,
             routes: None,
-            is_for_repeat: false,
+            is_for_retry: false,
             held_millis: 0,
             queued: None,
             verdicts: Verdicts::new(),

@@ -78,7 +78,7 @@ pub(crate) struct Published {
     pub(crate) phase: Phase,
     /// Its id in the cluster, together with its owner. A restart changes it.
     pub(crate) number: u64,
-    /// It has no guard on this node, and its locks are in records (`node/holders.rs`).
+    /// It has no guard on this node, and its locks are in records (`node/holder_records.rs`).
     pub(crate) is_by_id: bool,
     /// One of its records has come with the lock of a guard.
     pub(crate) has_guard_elsewhere: bool,

@@ -9,8 +9,8 @@
 //! - A release by the word of its grant (rule G) notes nothing.
 //! - Any other change notes its key in the thread's list afterwards, under a mutex that only the
 //!   collector shares. The collector keeps the note.
-//! - A call by id notes its key in the records of its shard instead (`node/holders/cut.rs`). That
-//!   covers its own lease, and no expiry or hand-over that the call causes.
+//! - A call by id notes its key in the records of its shard instead (`node/holder_records/cut.rs`).
+//!   That covers its own lease, and no expiry or hand-over that the call causes.
 //!
 //! So a lease that begins and ends between two cuts costs a few stores and one load of its bucket.
 //!

@@ -206,7 +206,7 @@ impl Program<'_> {
             }
             Step::Replicate => world.replicate(),
             Step::LoseCalls => self.remember(Fact::AfterLostCalls),
-            Step::RepeatCalls => world.repeat_calls_from(0),
+            Step::RetryCalls => world.retry_calls_from(0),
             Step::Look => self.look(),
         }
     }

@@ -74,7 +74,7 @@ pub(super) enum Step {
     /// The network loses the calls that the next step forwards.
     LoseCalls,
     /// All forwarded calls arrive again.
-    RepeatCalls,
+    RetryCalls,
     /// Reads the holders of the keys.
     Look,
 }
@@ -181,7 +181,7 @@ impl Dice {
             8 => Step::Seconds(self.pick(&[7, 7, 21, 42])),
             9 | 10 => Step::Replicate,
             11 => Step::LoseCalls,
-            12 => Step::RepeatCalls,
+            12 => Step::RetryCalls,
             _ => Step::Look,
         }
     }

@@ -197,7 +197,7 @@ impl World {
         }
     }
 
-    pub(super) fn repeat_calls_from(&self, first: usize) {
+    pub(super) fn retry_calls_from(&self, first: usize) {
         for call in &self.sent.borrow()[first..] {
             self.carry(call);
         }
@@ -213,7 +213,7 @@ impl World {
             self.deliver();
             if replicates && !self.journals.is_empty() {
                 self.replicate();
-                self.repeat_calls_from(first);
+                self.retry_calls_from(first);
             }
             if let Poll::Ready(answer) = answer {
                 return Some(answer);

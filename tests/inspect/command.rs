@@ -164,9 +164,9 @@ fn an_operator_finds_and_ends_the_transaction_that_blocks_another() {
     );
     assert!(blocked.join().unwrap().unwrap() > old[0]);
     assert_eq!(stuck.commit(), Err(TransactionError::Aborted { by: None }));
-    let repeated = service.json(&format!("end {id}"));
+    let retried = service.json(&format!("end {id}"));
     assert_eq!(
-        (&repeated["locks"], &repeated["complete"]),
+        (&retried["locks"], &retried["complete"]),
         (&json!(0), &json!(true))
     );
 }

@@ -36,8 +36,8 @@ fn all_locks_are_freed_and_the_coordinator_is_told() {
         assert!(next.token() > old[0]);
         assert_eq!(names(&world.all()), [keys[0].clone(), keys[3].clone()]);
 
-        let repeated = world.run(world.inspect().end(id));
-        assert_eq!((repeated.locks, repeated.is_complete()), (0, true));
+        let retried = world.run(world.inspect().end(id));
+        assert_eq!((retried.locks, retried.is_complete()), (0, true));
         match seed % 3 {
             0 => assert_eq!(world.run(stuck.keep_alive_async()), Err(ABORTED)),
             1 => assert_eq!(world.run(stuck.prepare_async()), Err(ABORTED)),

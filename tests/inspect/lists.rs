@@ -326,7 +326,7 @@ fn a_lease_that_is_over_or_transferred_does_not_name_its_old_holder() {
 }
 
 #[test]
-fn a_node_without_a_courier_lists_its_own_shards_at_once() {
+fn a_node_without_a_transport_lists_its_own_shards_at_once() {
     let node = Node::builder("bank", HASHED)
         .label("alone")
         .build()

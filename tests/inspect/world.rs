@@ -36,7 +36,7 @@ pub(crate) struct World {
     pub(crate) silent: Cell<Option<usize>>,
     /// No log commits anything.
     pub(crate) is_stalled: Cell<bool>,
-    /// Unless it is 0, the seed by which messages are lost, repeated, delayed and misrouted.
+    /// Unless it is 0, the seed by which messages are lost, duplicated, delayed and misrouted.
     pub(crate) faults: Cell<u64>,
     /// The servers answer at once, by `receive`.
     pub(crate) polls: Cell<bool>,

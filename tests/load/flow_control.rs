@@ -54,7 +54,7 @@ fn longest(answers: &[Answer]) -> Millis {
 }
 
 #[test]
-fn bursts_are_neither_refused_nor_repeated() {
+fn bursts_are_neither_refused_nor_retried() {
     let setting = Setting {
         message_time: 1,
         queue: 1 << 20,
@@ -222,7 +222,7 @@ fn bears_jitter(clients: usize) {
 }
 
 #[test]
-fn slow_commits_neither_hold_calls_back_nor_repeat_them() {
+fn slow_commits_neither_hold_calls_back_nor_retry_them() {
     Setting::new(1, 1).run(async |world| {
         stream(world, 100, 0..100).await;
         world.cluster().setting.commit_time = 400;
@@ -236,7 +236,7 @@ fn slow_commits_neither_hold_calls_back_nor_repeat_them() {
 }
 
 #[test]
-fn a_dead_node_gets_few_repeats_and_slows_no_other() {
+fn a_dead_node_gets_few_retries_and_slows_no_other() {
     let setting = Setting {
         has_directory: true,
         ..slow(2, 1)

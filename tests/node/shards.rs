@@ -16,7 +16,7 @@ mod losses;
 mod names;
 mod net;
 mod pieces;
-mod repeats;
+mod retries;
 mod routing;
 mod spaces;
 mod terms;

@@ -1,4 +1,4 @@
-//! The leases that a journal gets from their records, one by one (`node/holders/cut.rs`).
+//! The leases that a journal gets from their records, one by one (`node/holder_records/cut.rs`).
 //!
 //! A record notes only the change of its own lease. So a call for it still notes the key in the
 //! table if it may serve the queue.

@@ -1,4 +1,5 @@
-//! Calls of a holder whose lock has left with its shard. The node carries them (`node/outbox.rs`).
+//! Calls of a holder whose lock has left with its shard. The node carries them
+//! (`node/adapters/forwarding.rs`).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The records of holders by id, which a node keeps (`node/holders.rs`).
+//! The records of holders by id, which a node keeps (`node/holder_records.rs`).
 
 use std::sync::Arc;
 

@@ -1,9 +1,9 @@
-//! Forwarded calls and calls by id, against moves and against each other (`node/outbox`,
-//! `node/holders.rs`).
+//! Forwarded calls and calls by id, against moves and against each other
+//! (`node/adapters/forwarding`, `node/holder_records.rs`).
 
 use super::*;
 use crate::TransactionError::{Aborted, Moved};
-use crate::node::outbox::{Courier, Parcel};
+use crate::node::adapters::forwarding::{Packet, Transport};
 use crate::types::Epoch;
 
 impl World {
@@ -29,8 +29,8 @@ impl World {
     /// Takes each call to all of these nodes at once.
     fn forward_to(self: &Arc<Self>, others: [&Arc<Self>; 2]) {
         let (sender, others) = (Arc::downgrade(self), others.map(Arc::clone));
-        let send = Box::new(move |parcel| {
-            let Parcel::Call(call) = parcel else {
+        let send = Box::new(move |packet| {
+            let Packet::Call(call) = packet else {
                 return;
             };
             for (other, sender) in others.iter().zip(std::iter::from_fn(|| sender.upgrade())) {
@@ -40,8 +40,11 @@ impl World {
             }
         });
         let patience = Duration::ZERO;
-        let courier = Courier { patience, send };
-        self.engine.outbox().set_courier(Some(courier));
+        let transport = Transport {
+            call_timeout: patience,
+            send,
+        };
+        self.engine.outbox().set_transport(Some(transport));
     }
 
     /// Sends the calls again that have had no verdict.

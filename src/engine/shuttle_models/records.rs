@@ -1,4 +1,4 @@
-//! Calls by id against exports, splits, cuts and takeovers (`node/holders.rs`).
+//! Calls by id against exports, splits, cuts and takeovers (`node/holder_records.rs`).
 
 use std::slice::from_ref;
 

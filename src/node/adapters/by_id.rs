@@ -50,8 +50,8 @@ impl Node {
     /// heartbeat `within` that shard says `Over`, until the session asks there again or the shard
     /// merges.
     ///
-    /// A session's requests have no steps: the repeat of one that was granted is refused by that
-    /// lease, or waits for it. If requests may be repeated, use a transaction.
+    /// A session's requests have no steps: the retry of one that was granted is refused by that
+    /// lease, or waits for it. If requests may be retried, use a transaction.
     ///
     /// The sessions of a [coordinating](crate::node::NodeBuilder::coordinating) node need none of
     /// this.

@@ -1,7 +1,7 @@
 //! The search for a cycle of waits across nodes. Each node finds the cycles within itself at once.
 //!
 //! The coordinator of each waiter searches for the cycles through it. No node keeps a graph, so no
-//! failover loses one, and a node that serves needs no courier. Each step is one round trip:
+//! failover loses one, and a node that serves needs no transport. Each step is one round trip:
 //!
 //! | step | asks | goes on if |
 //! |---|---|---|
@@ -26,7 +26,7 @@
 //! 3. *A cycle has one victim.* The choice depends only on what its waits had when they began. So
 //!    all members that find it choose the same wait.
 //! 4. *No move and no failover hides a cycle.* A waiter that joins another queue begins anew. Each
-//!    waiter repeats its announcement, and searches again if a node did not have it.
+//!    waiter sends its announcement again, and searches again if a node did not have it.
 //!
 //! `tests/spin/clusters/deadlock.pml` checks these.
 //!
@@ -141,7 +141,7 @@ pub(super) struct Detection<'w> {
     /// The first search leaves out a silent node, which may have no part in the cycle.
     is_hasty: bool,
     /// For one step.
-    patience: Duration,
+    call_timeout: Duration,
     /// A step has had no answer, so a cycle may have been missed.
     is_incomplete: bool,
     /// The number of nodes that are watched for a wound.
@@ -170,7 +170,7 @@ impl<'w> Detection<'w> {
             placeholders,
             news,
             is_hasty: true,
-            patience: PAUSE,
+            call_timeout: PAUSE,
             is_incomplete: false,
             watched: 0,
         }
@@ -227,7 +227,7 @@ impl<'w> Detection<'w> {
         has_others
             && self
                 .holder
-                .ask_all(self.patience, Op::Confirm(None))
+                .ask_all(self.call_timeout, Op::Confirm(None))
                 .await
                 .is_ok()
     }
@@ -280,8 +280,12 @@ impl<'w> Detection<'w> {
         let needs_all = !is_announcement && !matches!(question, Question::Follow { .. });
         // A lock that the holder has given up must not lead to this wait.
         let earlier = self.holder.earlier().filter(|_| is_announcement);
-        let mut call =
-            coordinator.call(coordinator.search(question), earlier, items, self.patience);
+        let mut call = coordinator.call(
+            coordinator.search(question),
+            earlier,
+            items,
+            self.call_timeout,
+        );
         let outcomes = if self.is_hasty && !needs_all {
             coordinator.without_stragglers(&mut call).await
         } else {
@@ -291,7 +295,10 @@ impl<'w> Detection<'w> {
             coordinator.busy.lock().clear();
             self.is_incomplete = true;
             if !self.is_hasty {
-                self.patience = self.patience.saturating_mul(2).min(coordinator.patience());
+                self.call_timeout = self
+                    .call_timeout
+                    .saturating_mul(2)
+                    .min(coordinator.call_timeout());
             }
         }
         let now = coordinator.now();

@@ -13,15 +13,15 @@
 //!
 //! | a request gets | then |
 //! |---|---|
-//! | no reply | it is repeated if `peers.rs` agrees, to the node of another of its items |
+//! | no reply | it is retried if `peers.rs` agrees, to the node of another of its items |
 //! | an acknowledgement | it waits in a queue; the next copy goes at once, to get the grant |
-//! | a reply without verdicts | it is under way there; the repeat fetches its verdicts |
+//! | a reply without verdicts | it is under way there; the retry fetches its verdicts |
 //! | `Done` | the item has its result, or the rest of its range goes on |
-//! | only `Elsewhere` | it is repeated: at once if the reply names another leader |
+//! | only `Elsewhere` | it is retried: at once if the reply names another leader |
 //! | `Elsewhere`, `Later` | the item goes into a new request; after a pause, if none was done |
 //! | these for a summary | its items go into new requests, each by its name |
 //! | a reply in format 1 to an envelope | its items go into new requests in that format |
-//! | that from a node without its shards | it is repeated a few times, if it would lose by that |
+//! | that from a node without its shards | it is retried a few times, if it would lose by that |
 //!
 //! A request that waits for a lock is never replaced, so that it keeps its place in the queue.
 //! Neither is one that has reached a wrong node: an earlier copy may be under way on the right one.
@@ -43,7 +43,7 @@ pub(super) use self::inbox::Inboxes;
 use self::inbox::Replies;
 pub(crate) use self::outcomes::{Outcome, UNKNOWN_TO_OLD_NODE};
 use super::packing::{Batch, Form};
-use super::peers::{RequestName, Stray};
+use super::peers::{RequestName, Unawaited};
 use super::timers::Timer;
 use super::{Coordinator, NEVER};
 use crate::engine::ticks::nanos;
@@ -105,7 +105,7 @@ struct Open {
     doubts: u32,
     /// How often it was turned away since it was last under way.
     bounces: u32,
-    /// The node that its last copy was meant for, and the leader that the courier was told.
+    /// The node that its last copy was meant for, and the leader that the transport was told.
     peer: Option<u64>,
     leader: Option<u64>,
     admission: Admission,
@@ -115,11 +115,11 @@ struct Open {
     is_timed: bool,
     /// Its last copy has followed a redirection without a pause.
     has_followed: bool,
-    /// Its node keeps a copy until the grant, so the repeats only keep it in the queue.
+    /// Its node keeps a copy until the grant, so the retries only keep it in the queue.
     is_told: bool,
 }
 
-/// Resolves to the outcome of each item. Dropping it ends the repeats.
+/// Resolves to the outcome of each item. Dropping it ends the retries.
 pub(super) struct Call<'c> {
     coordinator: &'c Coordinator,
     number: u64,
@@ -136,7 +136,7 @@ pub(super) struct Call<'c> {
     /// The number of its last request.
     requests: u64,
     outcomes: Vec<Outcome>,
-    patience: Nanos,
+    call_timeout: Nanos,
     gives_up: Timestamp,
     /// Set if it may be new work.
     newcomer: Option<&'c dyn Newcomer>,
@@ -153,14 +153,14 @@ pub(super) struct Call<'c> {
 }
 
 impl Coordinator {
-    /// Begins a call. An outcome is `Unanswered` after `patience`, which for a wait counts from the
-    /// last reply, and for a range from its last piece.
+    /// Begins a call. An outcome is `Unanswered` after `call_timeout`, which for a wait counts from
+    /// the last reply, and for a range from its last piece.
     pub(super) fn call<'c>(
         &'c self,
         op: Op,
         earlier: Option<Arc<Earlier>>,
         items: &'c [Item],
-        patience: Duration,
+        call_timeout: Duration,
     ) -> Call<'c> {
         debug_assert!(!op.waits() || items.len() == 1, "a wait is for one lock");
         let number = self.next_number();
@@ -191,8 +191,8 @@ impl Coordinator {
             replies: vec![],
             requests: 0,
             outcomes: items.iter().map(blank).collect(),
-            patience: nanos(patience),
-            gives_up: now.saturating_add(patience),
+            call_timeout: nanos(call_timeout),
+            gives_up: now.saturating_add(call_timeout),
             newcomer: None,
             refusal: NEVER,
             key_place: None,
@@ -219,11 +219,11 @@ impl Future for Call<'_> {
 impl<'c> Call<'c> {
     /// Marks a request that may be new work. That may be held back or refused. If it ends
     /// before anything was sent, the holder forgets its steps, which then need no rollback.
-    pub(super) fn mark_as_new_work(&mut self, holder: &'c dyn Newcomer) {
+    pub(super) fn flag_as_new_work(&mut self, holder: &'c dyn Newcomer) {
         self.newcomer = Some(holder);
     }
 
-    /// Ends the repeats, and waits for late replies until that time.
+    /// Ends the retries, and waits for late replies until that time.
     pub(super) fn listen_until(&mut self, end: Timestamp) {
         self.is_listening = true;
         self.gives_up = end;
@@ -238,8 +238,8 @@ impl<'c> Call<'c> {
         self.advance(Some(limit), context)
     }
 
-    /// Polls the call. `None` at the end of its patience, which leaves its requests open.
-    pub(super) fn poll_within_patience(
+    /// Polls the call. `None` at the end of its call timeout, which leaves its requests open.
+    pub(super) fn poll_within_timeout(
         &mut self,
         context: &Context<'_>,
     ) -> Poll<Option<Vec<Outcome>>> {
@@ -370,14 +370,14 @@ impl<'c> Call<'c> {
         let name = self.name(open);
         let is_on_its_way = open.stage == Stage::Unanswered && !open.is_acknowledged;
         if is_on_its_way {
-            let stray = Stray {
+            let message = Unawaited {
                 node: open.peer,
                 sent: open.sent,
                 last_sent: open.last_sent,
                 is_wasted: self.newcomer.is_some(),
                 parts: vec![],
             };
-            coordinator.expect_stray(name, stray);
+            coordinator.expect_unawaited(name, message);
         }
         if open.admission == Admission::Waiting
             || open.admission == Admission::InSlot && !is_on_its_way

@@ -2,7 +2,7 @@
 //!
 //! The caller of a heartbeat waits for a third of the TTL at most, to leave time for the next one.
 //! But a later answer still prolongs the locks, and on a slow node it is the only kind. So the call
-//! goes on listening. It sends no further repeat: the next heartbeat takes that place.
+//! goes on listening. It sends no further retry: the next heartbeat takes that place.
 
 use std::future::poll_fn;
 use std::time::Duration;
@@ -41,8 +41,8 @@ impl Drop for Caller {
 }
 
 impl Coordinator {
-    /// Awaits a call of that operation. If its patience passes, `overdue` gets the outcomes so far.
-    /// The result of a renewal then has the late ones too.
+    /// Awaits a call of that operation. If its call timeout passes, `overdue` gets the outcomes so
+    /// far. The result of a renewal then has the late ones too.
     pub(super) async fn await_heartbeat(
         &self,
         call: &mut Call<'_>,
@@ -50,13 +50,13 @@ impl Coordinator {
         overdue: impl FnOnce(&[Outcome]),
     ) -> Vec<Outcome> {
         if let Some(ttl) = op.renewal() {
-            if let Some(outcomes) = poll_fn(|context| call.poll_within_patience(context)).await {
+            if let Some(outcomes) = poll_fn(|context| call.poll_within_timeout(context)).await {
                 return outcomes;
             }
             self.telemetry.undelivered(&AcquireError::Unanswered);
             overdue(&call.outcomes_so_far());
             let rest = ttl
-                .saturating_sub(self.patience_for(op))
+                .saturating_sub(self.timeout_for(op))
                 .min(LONGEST_LISTENING);
             call.listen_until(self.now().saturating_add(rest));
         }

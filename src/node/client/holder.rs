@@ -27,9 +27,9 @@ use crate::sync::wake::wake_all;
 use crate::sync::{Arc, Mutex, MutexGuard};
 use crate::types::{FencingToken, HolderId, Interval, Key, Loss, OwnerId, Timestamp, Token};
 
-/// An end or a rollback is repeated for so long at most.
+/// An end or a rollback is retried for so long at most.
 const LONGEST_ENDING: Duration = Duration::from_secs(300);
-/// So many of them go on beyond the patience. The locks of further ones are left to expire.
+/// So many of them go on beyond the call timeout. The locks of further ones are left to expire.
 const MOST_OVERDUE: u64 = 1 << 16;
 
 #[derive(Debug)]
@@ -272,7 +272,7 @@ impl Coordinator {
     ) -> Ending {
         debug_assert!(!op.waits(), "an end waits in no queue");
         let coordinator = Arc::clone(self);
-        let patience = self.patience();
+        let call_timeout = self.call_timeout();
         let limit = self.persistence(ttl);
         self.spawn_clean_up(Err(TransactionError::Closed), move || async move {
             let start = coordinator.now();
@@ -280,7 +280,7 @@ impl Coordinator {
             let is_release = matches!(op, Op::Commit);
             let is_detach = matches!(op, Op::Lease(LeaseOp::Detach));
             let mut call = coordinator.call(op, earlier, &items, limit);
-            let overdue = start.saturating_add(patience);
+            let overdue = start.saturating_add(call_timeout);
             let mut outcomes = if let Some(outcomes) =
                 poll_fn(|context| call.poll_until(overdue, context)).await
             {
@@ -304,7 +304,7 @@ impl Coordinator {
                 }
             }
             match worst(&items, &outcomes) {
-                // A shard remembers an end for the TTL. A later repeat finds its locks gone.
+                // A shard remembers an end for the TTL. A later retry finds its locks gone.
                 Err(TransactionError::Lost { .. })
                     if start.saturating_add(items[0].ttl) <= coordinator.now() =>
                 {
@@ -330,22 +330,22 @@ impl Coordinator {
         })
     }
 
-    /// For how long an end is repeated, for locks with that TTL.
+    /// For how long an end is retried, for locks with that TTL.
     pub(super) fn persistence(&self, ttl: Duration) -> Duration {
         let time = ttl.saturating_mul(2).min(LONGEST_ENDING);
-        time.saturating_add(self.patience())
+        time.saturating_add(self.call_timeout())
     }
 
     /// Waits for that as long as a caller does.
     pub(crate) async fn await_ending(&self, ending: Ending) -> Result<(), TransactionError> {
-        let ended = self.within(self.patience(), ending).await;
+        let ended = self.within(self.call_timeout(), ending).await;
         ended.unwrap_or(Err(TransactionError::Unanswered))
     }
 
     /// How long the caller of that operation waits. A heartbeat has to leave time for the next one.
-    pub(super) fn patience_for(&self, op: &Op) -> Duration {
+    pub(super) fn timeout_for(&self, op: &Op) -> Duration {
         let third = op.renewal().map_or(Duration::MAX, |ttl| ttl / 3);
-        self.patience().min(third)
+        self.call_timeout().min(third)
     }
 }
 
@@ -505,9 +505,9 @@ impl Holder {
         &self,
         ttl: Option<Duration>,
     ) -> Result<Confirmed, TransactionError> {
-        let patience = self.coordinator.patience_for(&Op::Confirm(ttl));
+        let call_timeout = self.coordinator.timeout_for(&Op::Confirm(ttl));
         let op = Op::Confirm(ttl.map(|ttl| self.within_limit(ttl)));
-        self.ask_all(patience, op).await
+        self.ask_all(call_timeout, op).await
     }
 
     /// The part of a TTL from now that is within a lease's `max_hold`.
@@ -524,10 +524,10 @@ impl Holder {
         let holder = Arc::clone(self);
         let (answer, mut caller) = Caller::new();
         self.coordinator.start(Box::pin(async move {
-            let patience = holder.coordinator.patience_for(&Op::Confirm(ttl));
+            let call_timeout = holder.coordinator.timeout_for(&Op::Confirm(ttl));
             let op = Op::Confirm(ttl.map(|ttl| holder.within_limit(ttl)));
             let confirmed = holder
-                .ask_until_safe(patience, &op, Some(&mut caller))
+                .ask_until_safe(call_timeout, &op, Some(&mut caller))
                 .await;
             caller.tell(confirmed);
         }));
@@ -544,7 +544,7 @@ impl Holder {
         self.check()?;
         // Also if an error follows: some shards may be prepared.
         self.state.lock().is_prepared = true;
-        self.ask_until_safe(self.coordinator.patience(), &Op::Prepare, None)
+        self.ask_until_safe(self.coordinator.call_timeout(), &Op::Prepare, None)
             .await
             .map(drop)
     }
@@ -553,23 +553,23 @@ impl Holder {
     ///
     /// The future is boxed, so that its many callers share its code and stay small.
     #[inline(never)]
-    pub(super) fn ask_all(&self, patience: Duration, op: Op) -> Calling<'_, Confirmed> {
+    pub(super) fn ask_all(&self, call_timeout: Duration, op: Op) -> Calling<'_, Confirmed> {
         debug_assert!(
             matches!(op, Op::Confirm(_) | Op::Prepare),
             "the call keeps the locks"
         );
-        Box::pin(async move { self.ask_until_safe(patience, &op, None).await })
+        Box::pin(async move { self.ask_until_safe(call_timeout, &op, None).await })
     }
 
-    /// A `caller` is told when the patience has passed, and the call then listens on.
+    /// A `caller` is told when the call timeout has passed, and the call then listens on.
     async fn ask_until_safe(
         &self,
-        patience: Duration,
+        call_timeout: Duration,
         op: &Op,
         mut caller: Option<&mut Caller>,
     ) -> Result<Confirmed, TransactionError> {
         let coordinator = &self.coordinator;
-        let end = coordinator.now().saturating_add(patience);
+        let end = coordinator.now().saturating_add(call_timeout);
         loop {
             let items = self.begin_call(op)?;
             let start = coordinator.now();
@@ -791,7 +791,7 @@ impl Holder {
                 Op::Confirm(None),
                 self.earlier(),
                 &items,
-                coordinator.patience(),
+                coordinator.call_timeout(),
             )
             .await;
         worst(&items, &outcomes).inspect_err(|&error| {

@@ -1,5 +1,5 @@
 //! The calls by key and by token. Each has an id of its own, under which its shard keeps the
-//! receipt (`holders/leases.rs`).
+//! receipt (`holder_records/leases.rs`).
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::sync::Arc;
 use crate::table::{BY_TOKEN, FIRST_ENTRY};
 use crate::types::{FencingToken, Key, Loss, Mode, OwnerId, Timestamp, Token};
 
-/// A shard keeps a receipt for twice the patience, and for so long at least.
+/// A shard keeps a receipt for twice the call timeout, and for so long at least.
 const SHORTEST_MEMORY: Duration = Duration::from_secs(10);
 
 impl Coordinator {
@@ -25,7 +25,7 @@ impl Coordinator {
     pub(super) fn item_of(&self, target: Target, token: Token, entry: u64) -> Item {
         Item {
             id: self.new_id(OwnerId::default()),
-            ttl: self.patience().saturating_mul(2).max(SHORTEST_MEMORY),
+            ttl: self.call_timeout().saturating_mul(2).max(SHORTEST_MEMORY),
             target,
             step: entry,
             mode: Mode::Exclusive,
@@ -60,7 +60,9 @@ impl Coordinator {
         };
         let mut results = Vec::with_capacity(items.len());
         if let Some(wire) = together {
-            let mut outcomes = self.call(wire.clone(), None, &items, self.patience()).await;
+            let mut outcomes = self
+                .call(wire.clone(), None, &items, self.call_timeout())
+                .await;
             self.ask_old_nodes(&wire, &items, &mut outcomes).await;
             let answered = items.iter().zip(&outcomes);
             results.extend(answered.map(|(item, outcome)| self.reply(item, outcome)));
@@ -253,7 +255,7 @@ impl Coordinator {
             guard.state.lock().early_loss = loss;
         }
         let check = Box::pin(self.confirm_each(guards, None, || ()));
-        let checked = self.within(self.patience() / 4, check).await;
+        let checked = self.within(self.call_timeout() / 4, check).await;
         for guard in guards {
             guard.state.lock().early_loss = Loss::Revoked;
         }

@@ -3,7 +3,7 @@
 //!
 //! The holder's record on the shard is the identity of its request. Calls for a plain lease go to
 //! that record, which costs a journal least. A guard *names its entry* instead once its lease is in
-//! a session, has further entries, or changes its mode (`holders/leases.rs`).
+//! a session, has further entries, or changes its mode (`holder_records/leases.rs`).
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -470,7 +470,7 @@ impl Guard {
         } else {
             NEVER
         };
-        let mut call = coordinator.call(op.clone(), None, &items, coordinator.patience());
+        let mut call = coordinator.call(op.clone(), None, &items, coordinator.call_timeout());
         let mut watch = Watch::new(holder, false, NEVER);
         let outcomes = poll_fn(|context| match call.poll_until(end, context) {
             Poll::Pending => watch.poll(context).map(|error| Err(error.into())),

@@ -163,7 +163,7 @@ impl Holder {
             .inspect_err(|error| self.coordinator.telemetry.not_granted(error))?;
         }
         if self.needs_refresh(start, first, keys.len()) {
-            self.ask_all(self.coordinator.patience(), Op::Confirm(Some(self.ttl)))
+            self.ask_all(self.coordinator.call_timeout(), Op::Confirm(Some(self.ttl)))
                 .await?;
         }
         let mut state = self.state.lock();
@@ -247,9 +247,9 @@ impl<'h> Locking<'h> {
         let earlier = state.earlier.clone();
         drop(state);
         let coordinator = &holder.coordinator;
-        let mut call = coordinator.call(op, earlier, items, coordinator.patience());
+        let mut call = coordinator.call(op, earlier, items, coordinator.call_timeout());
         if !has_place {
-            call.mark_as_new_work(holder);
+            call.flag_as_new_work(holder);
         }
         call
     }

@@ -8,7 +8,7 @@
 //! | `window.rs`, `line.rs` | how much new work may be on its way; the requests that wait |
 //! | `keys.rs` | how many waits for one key may be at the node |
 //! | `bundles.rs` | renewals and clean-ups that share a message |
-//! | `strays.rs` | replies that no call awaits |
+//! | `unawaited.rs` | replies that no call awaits |
 //!
 //! # Invariants
 //!
@@ -21,7 +21,7 @@ mod bundles;
 mod keys;
 mod line;
 mod peer;
-mod strays;
+mod unawaited;
 mod window;
 
 use std::collections::hash_map::Entry;
@@ -29,8 +29,8 @@ use std::collections::hash_map::Entry;
 use self::bundles::Parts;
 pub(super) use self::bundles::{Part, Shared};
 pub(super) use self::peer::{Class, Clearance, LONGEST_TIMEOUT, Outgoing, Peer, SHORTEST_TIMEOUT};
-pub(super) use self::strays::Stray;
-use self::strays::Strays;
+pub(super) use self::unawaited::Unawaited;
+use self::unawaited::UnawaitedMessages;
 pub(super) use self::window::Sample;
 use super::Coordinator;
 use crate::node::wire::RequestId;
@@ -59,7 +59,7 @@ pub(super) struct Peers {
     /// With their origins, in the order of their first use, which is the same in each run.
     all: Vec<(Option<u64>, Peer)>,
     indexes: foldhash::HashMap<Option<u64>, usize>,
-    strays: Strays,
+    unawaited: UnawaitedMessages,
     alarm: Option<Timestamp>,
 }
 

@@ -48,7 +48,7 @@ impl Holder {
                 Op::Probe(waits.clone()),
                 None,
                 &items,
-                coordinator.patience().min(LONGEST_PROBE),
+                coordinator.call_timeout().min(LONGEST_PROBE),
             );
             pause = (pause * 5 / 4).min(LONGEST_PAUSE);
             let Some(Ok(Found::Waits(ahead))) = probe.await.pop().map(|outcome| outcome.result)

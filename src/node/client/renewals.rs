@@ -166,8 +166,8 @@ impl Coordinator {
     /// Checks the locks of many holders in one call, and renews them if there is a TTL. A holder
     /// that has lost one notes that, and leaves its session.
     ///
-    /// Returns whether all answers are durable. It calls `overdue` when the patience has passed,
-    /// and then listens on for late answers.
+    /// Returns whether all answers are durable. It calls `overdue` when the call timeout has
+    /// passed, and then listens on for late answers.
     pub(super) async fn confirm_each(
         &self,
         holders: &[Arc<Holder>],
@@ -195,7 +195,7 @@ impl Coordinator {
             }
             answered
         };
-        let mut call = self.call(op.clone(), None, &items, self.patience_for(&op));
+        let mut call = self.call(op.clone(), None, &items, self.timeout_for(&op));
         let early = |outcomes: &[Outcome]| {
             // The answers so far count for their holders.
             let _ = conclude(outcomes);

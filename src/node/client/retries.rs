@@ -11,7 +11,7 @@
 //!
 //! Giving it up rolls back all steps from its first one on. So that happens under the lock of
 //! [`Parking`], which each such call takes before it makes a step. This lock comes before all
-//! others, and wakers and the courier are postponed while it is held.
+//! others, and wakers and the transport are postponed while it is held.
 
 use std::mem;
 use std::pin::Pin;

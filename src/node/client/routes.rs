@@ -1,5 +1,6 @@
 //! What replies have said about other nodes. It only decides which items travel together, in
-//! which format and how soon: the courier finds the node, and a wrong entry costs one more request.
+//! which format and how soon: the transport finds the node, and a wrong entry costs one more
+//! request.
 
 use crate::node::wire::{Format, Reply, Verdict};
 use crate::routing::{Span, SpanMap};

@@ -20,7 +20,7 @@ use crate::types::{FencingToken, HolderId, Interval, Key, Mode, OwnerId, Timesta
 
 impl Coordination for Arc<Coordinator> {
     fn patience(&self) -> Duration {
-        Coordinator::patience(self)
+        Coordinator::call_timeout(self)
     }
 
     fn has_driven_logs(&self) -> bool {

@@ -166,7 +166,7 @@ impl Holder {
             }
         }
         let op = Op::Confirm(Some(ttl.max(coordinator.tick)));
-        self.ask_all(coordinator.patience(), op).await.map(drop)
+        self.ask_all(coordinator.call_timeout(), op).await.map(drop)
     }
 }
 
@@ -335,7 +335,8 @@ impl Coordinator {
         answer
     }
 
-    /// Returns whether all answers are durable. The caller is told when the patience has passed.
+    /// Returns whether all answers are durable. The caller is told when the call timeout has
+    /// passed.
     async fn confirm_round(
         &self,
         round: Round,
@@ -348,7 +349,7 @@ impl Coordinator {
             mut by_name,
         } = round;
         let op = Op::Lease(LeaseOp::KeepSession(ttl));
-        let mut call = self.call(op.clone(), None, &items, self.patience_for(&op));
+        let mut call = self.call(op.clone(), None, &items, self.timeout_for(&op));
         let overdue = |_: &[Outcome]| caller.tell(Err(TransactionError::Unanswered));
         let outcomes = self.await_heartbeat(&mut call, &op, overdue).await;
         drop(call);
@@ -469,7 +470,7 @@ impl Coordinator {
         let ending = self.spawn_clean_up(Err(TransactionError::Closed), end);
         let this = Arc::clone(self);
         self.spawn(Err(TransactionError::Closed), move || async move {
-            let ended = this.within(this.patience(), ending).await;
+            let ended = this.within(this.call_timeout(), ending).await;
             ended.unwrap_or(Err(TransactionError::Unanswered))
         })
     }

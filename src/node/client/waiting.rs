@@ -104,7 +104,7 @@ impl Holder {
         let items = [lock];
         loop {
             let start = coordinator.now();
-            let watch = coordinator.call(Op::Watch, None, &items, coordinator.patience());
+            let watch = coordinator.call(Op::Watch, None, &items, coordinator.call_timeout());
             let mut pause = SHORTEST_PAUSE;
             if watch.await[0].result.is_err() {
                 // The holder notes the result, which ends its wait.

@@ -12,7 +12,7 @@ use super::map::record::{are_in_order, bounds};
 use super::member::direct::Direct;
 use super::member::shared::Shared;
 #[cfg(feature = "network")]
-use super::member::shared::default_patience;
+use super::member::shared::default_call_timeout;
 use super::member::term;
 use super::member::worker::{Joining, Worker};
 use super::pending::channel;
@@ -316,7 +316,7 @@ impl ClusterBuilder {
         let recovery = Recovery {
             store: self.store,
             settings: Settings {
-                founder: term::draw_session(false).get(),
+                cluster_id: term::draw_session(false).get(),
                 fingerprint: node.fingerprint(),
                 term: self.term,
                 has_journal: self.has_journal,
@@ -378,7 +378,7 @@ impl ClusterBuilder {
         let (node, spans) = build(node, self.shards, self.first_epoch)?;
         #[cfg(feature = "network")]
         let listener = bound
-            .map(|(network, bound)| network.serve(&node, bound, default_patience(self.term)))
+            .map(|(network, bound)| network.serve(&node, bound, default_call_timeout(self.term)))
             .transpose()?;
         // A new epoch has about half of its range left, or more.
         let shared = Arc::new(Shared {

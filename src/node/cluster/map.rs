@@ -32,7 +32,7 @@
 //! 5. Only with a journal (`member/journaled.rs`).
 //!
 //! While the owner lives, other members change only shards that are `Served` or `Offered`. So its
-//! node is at most one step behind the map, and the map alone says what that step is.
+//! node is at most one transition behind the map, and the map alone says what that transition is.
 //!
 //! The store lists a dead member for up to a term, and leases that are handed to it are lost. So a
 //! shard is frozen only after its target has answered the offer.
@@ -50,7 +50,7 @@ use std::time::Duration;
 use self::record::{BlobRange, Phase, Record, bounds};
 use self::records::Records;
 use super::{ClusterError, SessionId};
-use crate::node::founders;
+use crate::node::cluster_id;
 use crate::types::Epoch;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -75,7 +75,7 @@ pub(crate) struct Link {
 pub(crate) struct Settings {
     /// The first member's session. It distinguishes this cluster from one that was created anew
     /// under the same name. Each recovery adds 1.
-    pub(crate) founder: u64,
+    pub(crate) cluster_id: u64,
     pub(crate) fingerprint: u128,
     pub(crate) term: Duration,
     pub(crate) has_journal: bool,
@@ -109,14 +109,14 @@ impl Settings {
 
     pub(crate) fn recovered(self) -> Self {
         Self {
-            founder: self.founder.wrapping_add(1),
+            cluster_id: self.cluster_id.wrapping_add(1),
             ..self
         }
     }
 
     /// Whether this is that cluster, or was recovered from it.
     pub(crate) fn descends_from(&self, earlier: &Self) -> bool {
-        founders::descends_from(self.founder, earlier.founder)
+        cluster_id::descends_from(self.cluster_id, earlier.cluster_id)
     }
 }
 

@@ -6,7 +6,7 @@
 //! | `term.rs` | the thread that keeps the session alive |
 //! | `writer.rs` | the thread that stores the journal's deltas |
 //! | `shared.rs` | the state that these threads and the member's handles share |
-//! | `session.rs` | the worker's state for one session in the store |
+//! | `registration.rs` | the worker's state for one session in the store |
 //! | `local_shards.rs` | opens, freezes, exports and closes the node's shards as the map says |
 //! | `journaled.rs` | carries a shard's locks from one stream into the next |
 //! | `pacing.rs` | chooses the shards that are frozen together |
@@ -28,8 +28,8 @@
 //! 3. Each new owner reads the change, and calls `LocalShards::follow`.
 //! 4. With a journal, the shard is `Recovering`. `Journaled::adopt` replays the dead member's
 //!    stream, and has the writer store the shard's locks in the new owner's. Then
-//!    `LocalShards::next_step` proposes `Opening`. Without a journal, the shard begins there.
-//! 5. `LocalShards::open` makes the node serve the shard, and `next_step` proposes `Served`.
+//!    `LocalShards::next_transition` proposes `Opening`. Without a journal, the shard begins there.
+//! 5. `LocalShards::open` makes the node serve the shard, and `next_transition` proposes `Served`.
 
 mod blobs;
 #[cfg(feature = "network")]
@@ -41,9 +41,9 @@ pub(super) mod lookup;
 mod outbox;
 mod pacing;
 mod pending_hooks;
+mod registration;
 mod relay;
 pub(super) mod request;
-mod session;
 pub(super) mod shared;
 pub(super) mod term;
 mod tokens;

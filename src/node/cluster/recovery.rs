@@ -1,22 +1,23 @@
 //! The steps from a store that has lost data to a cluster that serves again.
 //!
-//! 1. *Marking*: append a mark (`map/log.rs`). Running members stop at it, and others can't join.
+//! 1. *Stopping*: append a barrier (`map/log.rs`). Running members stop at it, and others can't
+//!    join.
 //! 2. *Draining*: read until the store lists no session. A member whose session the store has lost
 //!    has had no keep-alive since that loss, so every term is over a term after this read.
 //! 3. *Waiting*, for that term and the longest TTL. No holder relies on a lock after that.
 //! 4. *Founding*: append a snapshot without members, in which each shard is vacant at the new
-//!    epoch. It removes the marks. No stream is named, so the members remove them all.
+//!    epoch. It removes the barriers. No stream is named, so the members remove them all.
 //!
 //! The locks in the backup are dropped: any of them may have been released and granted again since.
 //!
-//! Each step begins with a read. If the own mark is missing then, members may have served
+//! Each step begins with a read. If the own barrier is missing then, members may have served
 //! meanwhile. So the steps begin again, unless the log already has the new cluster.
 
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::map::log::{Log, Mark};
+use super::map::log::{Barrier, Log};
 use super::map::record::{NO_OWNER, Phase, Record};
 use super::map::{Map, Settings};
 use super::pending::Reply;
@@ -28,7 +29,7 @@ const POLL: Duration = Duration::from_millis(50);
 
 pub(super) struct Recovery {
     pub(super) store: Arc<dyn Store>,
-    /// The founder is this call's own number. The cluster gets it if the store is empty.
+    /// The cluster id is this call's own number. The cluster gets it if the store is empty.
     pub(super) settings: Settings,
     /// For a store that is empty.
     pub(super) spans: Vec<Span>,
@@ -43,8 +44,8 @@ pub(super) struct Recovery {
 
 #[derive(Default)]
 struct Progress {
-    /// The founder of the new cluster, once the store was read.
-    founder: Option<u64>,
+    /// The id of the new cluster, once the store was read.
+    cluster_id: Option<u64>,
     /// When step 2 ended.
     drained: Option<Instant>,
 }
@@ -55,7 +56,7 @@ impl Recovery {
         let mut progress = Progress::default();
         let mut failing_since = None;
         while !reply.is_abandoned() {
-            match self.step(&mut progress) {
+            match self.advance(&mut progress) {
                 Ok(true) => return reply.send(Ok(())),
                 Ok(false) => failing_since = None,
                 Err(ClusterError::Store(error)) if !matches!(*error, StoreError::Refused(_)) => {
@@ -71,31 +72,31 @@ impl Recovery {
     }
 
     /// Returns whether the log has the new cluster.
-    fn step(&self, progress: &mut Progress) -> Result<bool, ClusterError> {
+    fn advance(&self, progress: &mut Progress) -> Result<bool, ClusterError> {
         if (progress.drained).is_some_and(|drained| drained.elapsed() < self.wait) {
             return Ok(false);
         }
         let changes = self.store.read(0)?;
         let found = Log::of_lost(&changes)?;
-        let marks: Vec<_> = Mark::all_in(&changes).collect();
-        if marks.is_empty() && progress.founder == Some(found.map.settings.founder) {
+        let barriers: Vec<_> = Barrier::all_in(&changes).collect();
+        if barriers.is_empty() && progress.cluster_id == Some(found.map.settings.cluster_id) {
             return Ok(true);
         }
         let mut highest_epoch = found.map.highest_epoch().max(self.first_epoch);
-        for mark in &marks {
-            highest_epoch = highest_epoch.max(mark.highest_epoch);
+        for barrier in &barriers {
+            highest_epoch = highest_epoch.max(barrier.highest_epoch);
         }
-        // Before the mark, so that a wrong option stops no member.
+        // Before the barrier, so that a wrong option stops no member.
         let next = self.next_map(&found, highest_epoch)?;
-        progress.founder = Some(next.settings.founder);
-        let author = self.settings.founder;
-        if marks.iter().all(|mark| mark.author != author) {
+        progress.cluster_id = Some(next.settings.cluster_id);
+        let author = self.settings.cluster_id;
+        if barriers.iter().all(|barrier| barrier.author != author) {
             progress.drained = None;
-            let mark = Mark {
+            let barrier = Barrier {
                 highest_epoch,
                 author,
             };
-            mark.append(&*self.store, changes.last)?;
+            barrier.append(&*self.store, changes.last)?;
         } else if progress.drained.is_none() {
             progress.drained = changes.sessions.is_empty().then(Instant::now);
         } else {

@@ -183,10 +183,10 @@ pub trait Store: Send + Sync + 'static {
     /// - **Numbers** are 1, 2, 3, and so on, below 2^63. A member sends a record only after the one
     ///   before it has succeeded, and through the same store. It never uses a number for two
     ///   different contents.
-    /// - **A repeat** is no error. It succeeds only when the record is durable.
+    /// - **A retry** is no error. It succeeds only when the record is durable.
     /// - **Records below `keep_from`** are removed in the same step or later, and never before this
     ///   record is durable. `keep_from` is at most `number`, so the last record always stays. If a
-    ///   late repeat brings back a removed record, the next record has to remove it again.
+    ///   late retry brings back a removed record, the next record has to remove it again.
     ///
     /// # Errors
     ///

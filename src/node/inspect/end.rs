@@ -13,7 +13,7 @@ use super::state::{End, Group};
 use crate::engine::Engine;
 use crate::engine::seam::Op;
 use crate::node::Node;
-use crate::node::holders::Shard;
+use crate::node::holder_records::Shard;
 use crate::queue::{Phase, SessionCore};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;

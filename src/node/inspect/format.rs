@@ -4,7 +4,8 @@
 //! 0.3.0 refuses that magic, and sends no reply. Each part has its fields in the order of the
 //! method that writes it. A choice is a byte that counts its alternatives from 0.
 //!
-//! - fingerprint of the cluster `u128`; the asking node, its survey, and the number of the request
+//! - fingerprint of the cluster `u128`; the asking node, its broadcast, and the number of the
+//!   request
 //! - a request: 0, position, option of a task
 //! - or a reply: 1, its node, body
 
@@ -17,7 +18,7 @@ use super::query::{MOST_ROWS, Query};
 use super::spans::Spans;
 use crate::node::bytes::{Frame, Reader, Writer};
 use crate::node::label::label_of;
-use crate::node::message::read_frame;
+use crate::node::wire::frame::read_frame;
 use crate::routing::{Routing, ShardError};
 use crate::snapshot::SpaceRange;
 use crate::types::{FencingToken, OwnerId};
@@ -42,7 +43,7 @@ pub(in crate::node) fn is_message(bytes: &[u8]) -> bool {
 fn begin(fingerprint: u128, id: RequestId, is_reply: bool) -> Writer {
     let mut out = Writer::new(FRAME, FRAME.known, 256);
     out.put(fingerprint.to_le_bytes());
-    out.numbers([id.origin, id.survey, id.number, is_reply.into()]);
+    out.numbers([id.origin, id.broadcast, id.number, is_reply.into()]);
     out
 }
 
@@ -96,7 +97,7 @@ pub(super) fn read(
     read_frame(FRAME, fingerprint, bytes, |reader| {
         let id = RequestId {
             origin: reader.number()?,
-            survey: reader.number()?,
+            broadcast: reader.number()?,
             number: reader.number()?,
         };
         Some(if reader.is_set()? {

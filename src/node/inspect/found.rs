@@ -208,7 +208,7 @@ impl<T> Page<T> {
 }
 
 /// The result of [`end`](super::Inspector::end). It counts only what this call has found, so a
-/// repeat counts nothing.
+/// retry counts nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Ended {
@@ -219,7 +219,7 @@ pub struct Ended {
     /// Whether the transaction was prepared on one of the nodes that have answered.
     pub was_prepared: bool,
     /// The spans that have not confirmed the end in time, in their order. Locks there may still be
-    /// held: repeat the call.
+    /// held: retry the call.
     pub unconfirmed: Vec<Span>,
 }
 

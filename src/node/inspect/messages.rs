@@ -20,11 +20,11 @@ pub(super) const MOST_BLOCKERS: usize = 16;
 /// The most waits of a deadlock.
 pub(super) const MOST_WAITS: usize = 64;
 
-/// Names a request. A repeat has the same name.
+/// Names a request. A retry has the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RequestId {
     pub(super) origin: u64,
-    pub(super) survey: u64,
+    pub(super) broadcast: u64,
     pub(super) number: u64,
 }
 
@@ -166,7 +166,7 @@ impl Census {
     }
 }
 
-/// How far a node has come with an end. A repeat of its request gets the same counts.
+/// How far a node has come with an end. A retry of its request gets the same counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Ending {
     pub(super) counts: Counts,

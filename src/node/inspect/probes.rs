@@ -1,9 +1,9 @@
-//! The positions at which a survey looks for further nodes.
+//! The positions at which a broadcast looks for further nodes.
 //!
-//! A courier takes a message to the node of one position, and a silent node does not say where its
-//! shards end. So a survey tries the start of each *gap*, a span for which it has no node yet. It
-//! also tries the positions at which other nodes have seen a shard. Without a map of all shards,
-//! it then guesses: positions that spread more and more finely over the gaps.
+//! A transport takes a message to the node of one position, and a silent node does not say where
+//! its shards end. So a broadcast tries the start of each *gap*, a span for which it has no node
+//! yet. It also tries the positions at which other nodes have seen a shard. Without a map of all
+//! shards, it then guesses: positions that spread more and more finely over the gaps.
 
 use std::collections::BTreeSet;
 
@@ -13,9 +13,9 @@ use crate::routing::Span;
 
 /// After an answer, so many gaps are tried at once.
 const FIRST_GAPS: usize = 4;
-/// The most guesses of a round. Rounds with more would crowd a slow courier.
+/// The most guesses of a round. Rounds with more would crowd a slow transport.
 const MOST_GUESSES: usize = 128;
-/// The most hints that a survey keeps.
+/// The most hints that a broadcast keeps.
 const MOST_KEPT: usize = 1 << 14;
 
 /// See the head of this file.

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use super::format::{size_of_entry, size_of_key};
 use super::found::{HotKey, KeyName, LONGEST_NAME, Lock, Row};
-use super::gathered::sort_by_heat;
+use super::merged::sort_by_heat;
 use super::messages::{
     Census, ENTRY_BYTES, Entry, Findings, Listing, MOST_BLOCKERS, Rows, Slice, Task,
 };
@@ -27,7 +27,7 @@ use super::query::Query;
 use super::spans::Spans;
 use crate::engine::{Placement, Rival};
 use crate::node::Node;
-use crate::node::holders::{Holders, Recorded};
+use crate::node::holder_records::{Holders, Recorded};
 use crate::queue::{LockName, Phase, TransactionCore, Waiter};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;

@@ -10,7 +10,7 @@ use super::messages::{
 use super::spans::Spans;
 use super::{end, scan};
 use crate::node::Node;
-use crate::node::holders::Shard;
+use crate::node::holder_records::Shard;
 use crate::routing::{ShardState, Span};
 use crate::sync::Arc;
 use crate::types::Key;

@@ -6,14 +6,14 @@ use std::task::{Context, Poll, Waker};
 use super::messages::{Counts, Reply, RequestId};
 use super::spans::Spans;
 use crate::engine::seam::Commit;
-use crate::node::holders::Shard;
+use crate::node::holder_records::Shard;
 use crate::routing::Span;
 use crate::sync::wake::wake_all;
 use crate::sync::{Arc, Mutex};
 
-/// Further replies are dropped until the survey has taken these. Their requests are repeated.
+/// Further replies are dropped until the broadcast has taken these. Their requests are retried.
 const MOST_REPLIES: usize = 1024;
-/// A repeat of an earlier end is carried out anew.
+/// A retry of an earlier end is carried out anew.
 const MOST_ENDS: usize = 64;
 
 /// Lists all shards of the cluster, each with a number that is equal for those of one node.
@@ -22,7 +22,7 @@ pub(in crate::node) type Atlas = Arc<dyn Fn() -> Vec<(Span, u64)> + Send + Sync>
 /// See the head of this file. No lock is taken inside these.
 #[derive(Default)]
 pub(in crate::node) struct Inspections {
-    /// By the numbers of their surveys.
+    /// By the numbers of their broadcasts.
     inboxes: Mutex<BTreeMap<u64, Inbox>>,
     ends: Mutex<VecDeque<(RequestId, Arc<End>)>>,
     pub(super) atlas: Mutex<Option<Atlas>>,
@@ -50,19 +50,19 @@ pub(super) struct Group {
 }
 
 impl Inspections {
-    pub(super) fn open_inbox(&self, survey: u64) {
-        self.inboxes.lock().insert(survey, Inbox::default());
+    pub(super) fn open_inbox(&self, broadcast: u64) {
+        self.inboxes.lock().insert(broadcast, Inbox::default());
     }
 
-    pub(super) fn close_inbox(&self, survey: u64) {
-        let inbox = self.inboxes.lock().remove(&survey);
+    pub(super) fn close_inbox(&self, broadcast: u64) {
+        let inbox = self.inboxes.lock().remove(&broadcast);
         drop(inbox);
     }
 
-    /// Passes a reply to its survey, unless that is over.
+    /// Passes a reply to its broadcast, unless that is over.
     pub(super) fn deliver(&self, reply: Reply) {
         let mut waker = None;
-        if let Some(inbox) = self.inboxes.lock().get_mut(&reply.id.survey)
+        if let Some(inbox) = self.inboxes.lock().get_mut(&reply.id.broadcast)
             && inbox.replies.len() < MOST_REPLIES
         {
             inbox.replies.push(reply);
@@ -71,12 +71,12 @@ impl Inspections {
         wake_all(waker.into_iter().collect());
     }
 
-    /// Ready while the survey has replies.
-    pub(super) fn poll_replies(&self, survey: u64, context: &Context<'_>) -> Poll<()> {
+    /// Ready while the broadcast has replies.
+    pub(super) fn poll_replies(&self, broadcast: u64, context: &Context<'_>) -> Poll<()> {
         // Wakers are cloned and dropped outside of the lock.
         let mut waker = Some(context.waker().clone());
         let mut inboxes = self.inboxes.lock();
-        match inboxes.get_mut(&survey) {
+        match inboxes.get_mut(&broadcast) {
             Some(inbox) if inbox.replies.is_empty() => {
                 std::mem::swap(&mut inbox.waker, &mut waker);
                 Poll::Pending
@@ -85,9 +85,9 @@ impl Inspections {
         }
     }
 
-    pub(super) fn take_replies(&self, survey: u64) -> Vec<Reply> {
+    pub(super) fn take_replies(&self, broadcast: u64) -> Vec<Reply> {
         let mut inboxes = self.inboxes.lock();
-        let inbox = inboxes.get_mut(&survey);
+        let inbox = inboxes.get_mut(&broadcast);
         inbox.map_or(vec![], |inbox| std::mem::take(&mut inbox.replies))
     }
 

@@ -168,7 +168,7 @@ impl Journal {
     /// Applies a delta that has committed, or the [snapshot of a span](Self::snapshot_of).
     ///
     /// Call it on every replica, in the order of the log. On the leader this makes locks durable,
-    /// and lets it cut again. A repeated delta changes nothing, and neither does one of a leader
+    /// and lets it cut again. A duplicate delta changes nothing, and neither does one of a leader
     /// that has been replaced. If a delta of another leader changes a shard that this journal
     /// leads, the shard is closed.
     ///
@@ -278,7 +278,7 @@ impl Journal {
     ///
     /// Returns `None` if nothing has, and while the last delta has not been applied. So changes
     /// gather while the log is busy. Propose each delta until it has committed, again if need be,
-    /// or else [`resign`](Self::resign). The journal repeats nothing itself. Repeat after a
+    /// or else [`resign`](Self::resign). The journal retries nothing itself. Retry after a
     /// failure, or with pauses that grow: a fixed timeout floods a log that is only slow.
     ///
     /// The time counts as a change of a shard with locks, once a second at most. So a replay gives
@@ -449,7 +449,7 @@ impl Node {
     ///
     /// A lock of a [transaction by id](Self::transaction_by_id) is also found by its tokens from
     /// before upgrades. A further step for that lock has the same token. So on a new leader, the
-    /// answer is for the lock and not for that step: repeat its request there first.
+    /// answer is for the lock and not for that step: retry its request there first.
     pub fn durable(&self, key: impl ToKey, token: FencingToken) -> Durable {
         let engine = self.locks.engine();
         let raw = self.key(&key);

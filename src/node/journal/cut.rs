@@ -54,7 +54,7 @@ fn size_of_bounds(range: &SavedRange) -> usize {
 }
 
 /// The shards whose records a round reads.
-struct Marked<'l> {
+struct Selected<'l> {
     led: &'l SpanMap<Led>,
     /// A bit for the rank of each.
     ranks: Vec<u64>,
@@ -62,7 +62,7 @@ struct Marked<'l> {
     others: Vec<Span>,
 }
 
-impl Marked<'_> {
+impl Selected<'_> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn add(&mut self, span: &Span) {
         let Some(rank) = self.led.rank_of(span) else {
@@ -165,7 +165,7 @@ impl JournalHandler<'_> {
             operations,
             ..
         } = output;
-        self.mark_time(log, state, &mut sections);
+        self.add_time_updates(log, state, &mut sections);
         // A round that is left needs its commit, even of an empty delta.
         if sections.is_empty() && state.round.is_none() {
             return None;
@@ -252,22 +252,22 @@ impl JournalHandler<'_> {
             records: std::mem::take(&mut inbox.records),
             sessions: std::mem::take(&mut inbox.sessions).into_values().collect(),
         };
-        let mut marked = Marked {
+        let mut selected = Selected {
             led,
             ranks: vec![],
             others: vec![],
         };
         if !inbox.deferred.is_empty() {
             for wait in &inbox.waits {
-                wait.spans().for_each(|span| marked.add(span));
+                wait.spans().for_each(|span| selected.add(span));
             }
         }
         drop(inbox);
         round.keys.sort_unstable_by_key(|(key, _)| Reverse(*key));
         for span in round.records.drain(..) {
-            marked.add(&span);
+            selected.add(&span);
         }
-        marked.list_in(&mut round.records);
+        selected.list_in(&mut round.records);
         round
     }
 

@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 use self::operation::Operations;
 use super::row::{Patch, Row};
 use crate::checkpoint::{Bounds, SavedRange};
-use crate::node::ends::End;
+use crate::node::ended_transactions::End;
 use crate::queue::{LockName, Phase, Steps};
 use crate::routing::{Routing, Span};
 use crate::types::{Epoch, HolderId, Key, Nanos, Timestamp, Token};
@@ -243,7 +243,7 @@ pub(crate) struct HolderChange {
     pub(crate) unlisted: Vec<LockName>,
     /// A listed lock that the image lacks is lost.
     pub(crate) listed: SmallVec<[(LockName, Listing); 1]>,
-    /// See [`SavedTransaction::released`](crate::node::exported::SavedTransaction).
+    /// See [`SavedTransaction::released`](crate::node::export_content::SavedTransaction).
     pub(crate) released: Vec<(u64, Vec<Bounds>)>,
     /// A heartbeat: all its locks last until then, or longer.
     pub(crate) prolonged: Option<Timestamp>,
@@ -347,7 +347,7 @@ impl Header {
         matches!(self, Self::Transaction { undone, .. } if !undone.is_empty())
     }
 
-    /// Replaces it by a later one. No rollback is ever taken back, so a change need not repeat it.
+    /// Replaces it by a later one. No rollback is ever taken back, so a change can leave it out.
     #[inline]
     pub(super) fn update(&mut self, later: Self) {
         if let (

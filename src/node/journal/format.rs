@@ -60,8 +60,8 @@ use super::{
 use crate::checkpoint::SavedRange;
 use crate::node::ShardError;
 use crate::node::bytes::{Frame, Reader, Writer};
-use crate::node::ends::{End, Ending};
-use crate::node::released::{Released, Rest};
+use crate::node::ended_transactions::{End, Ending};
+use crate::node::released_locks::{Released, Rest};
 use crate::queue::LockName;
 use crate::types::{FencingToken, Key, Mode, Timestamp, Token};
 

@@ -3,7 +3,7 @@
 //! | a section that starts from | the journal has | result |
 //! |---|---|---|
 //! | the previous version | that version | applied |
-//! | | that section, or something later | ignored: it is a repeat, or its leader was deposed |
+//! | | that section, or something later | ignored: it is a duplicate, or its leader was deposed |
 //! | | something earlier, or nothing | a gap |
 //! | bases | exactly those | they become the image of the new epoch |
 //! | | something later | ignored: its leader has taken over too early |
@@ -173,7 +173,7 @@ impl Log {
         self.state.lock().format.old_logs = old_logs.clone();
     }
 
-    /// For the journal of a `LogReplica`, whose steps form a chain. Each release that has those
+    /// For the journal of a `LogReplica`, whose commands form a chain. Each release that has those
     /// reads format 2.
     pub(crate) fn set_chained(&self, least_format: u32) {
         let mut state = self.state.lock();
@@ -658,7 +658,7 @@ impl JournalHandler<'_> {
             if let Some(round) = &mut state.round {
                 round.needs_commit = false;
             }
-            state.time_marks.note_commit(now);
+            state.time_updates.note_commit(now);
             self.note_commit(log);
             self.end_round_if_done(log, &mut state);
         }

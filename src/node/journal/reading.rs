@@ -36,7 +36,7 @@ pub(super) struct Reading {
 pub(super) struct Touched {
     /// Set if a note or a lease has named it.
     pub(super) core: Option<Core>,
-    /// In any order, and with repeats.
+    /// In any order, and with duplicates.
     pub(super) keys: Vec<Key>,
     /// The leases that a queue holds for a session.
     pub(super) leases: BTreeSet<LockName>,

@@ -1,4 +1,4 @@
-//! The part of a cut that the records of a shard see (`node/holders/cut.rs`).
+//! The part of a cut that the records of a shard see (`node/holder_records/cut.rs`).
 
 mod operations;
 
@@ -12,7 +12,7 @@ use super::reading::{Reading, SIZE};
 use super::row::Row;
 use super::{JournalHandler, Pins};
 use crate::checkpoint::Bounds;
-use crate::node::ends::End;
+use crate::node::ended_transactions::End;
 use crate::queue::LockName;
 use crate::routing::Span;
 use crate::table::Handle;
@@ -204,7 +204,7 @@ impl ShardCut<'_> {
         locks.map(|(&lock, listing)| (lock, &listing.earlier[..]))
     }
 
-    /// The number of a lock's first steps that the change need not repeat.
+    /// The number of a lock's first steps that the change can leave out.
     pub(crate) fn known_steps(&self, id: HolderId, lock: LockName, steps: &[(u64, Mode)]) -> usize {
         if !self.has_ends {
             return 0;
@@ -226,7 +226,7 @@ impl ShardCut<'_> {
         }
     }
 
-    /// Takes out the rollbacks that the change need not repeat.
+    /// Takes out the rollbacks that the change can leave out.
     pub(crate) fn new_rollbacks(&self, id: HolderId, mut all: Vec<Range<u64>>) -> Vec<Range<u64>> {
         if self.has_ends
             && let Some(record) = self.record(id)

@@ -15,7 +15,7 @@ use crate::checkpoint::{Content, Saved, SavedDelay, SavedOptions, SavedRange};
 use crate::clock::limits::LONGEST_TTL;
 use crate::engine::seam::RangeChange;
 use crate::engine::ticks::nanos;
-use crate::node::exported::{
+use crate::node::export_content::{
     EXPIRED, Epochs, Exported, SavedHolders, SavedSession, SavedTransaction,
 };
 use crate::queue::{LockName, Steps};
@@ -114,7 +114,7 @@ impl JournalHandler<'_> {
             self.node.check_epoch(epoch, part.version.epoch)?;
         }
         let now = engine.time.now();
-        state.time_marks.led_since = now;
+        state.time_updates.led_since = now;
         state.images.change_in(span, |image| {
             image.file_recent();
             if let Some(time) = image.paused_at {

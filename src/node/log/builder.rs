@@ -20,7 +20,7 @@ pub struct LogBuilder {
     node: Node,
     id: u64,
     spans: Vec<Span>,
-    patience: Duration,
+    base_timeout: Duration,
     after_index: u64,
     above_epoch: Option<Epoch>,
     delta_format: Option<u32>,
@@ -33,7 +33,7 @@ impl LogBuilder {
             node: node.clone(),
             id,
             spans: vec![],
-            patience: Duration::from_secs(1),
+            base_timeout: Duration::from_secs(1),
             after_index: 0,
             above_epoch: None,
             delta_format: None,
@@ -57,18 +57,18 @@ impl LogBuilder {
     /// Sets the time within which your log commits an entry, even on a bad day. Default: 1 s. It
     /// counts as 1 ms at least and a day at most, on the node's clock. No value is unsafe.
     ///
-    /// | after so many times the patience | |
+    /// | after so many times the base timeout | |
     /// |---|---|
-    /// | a quarter, and then up to 4 | a proposal is repeated, within a budget of the node |
+    /// | a quarter, and then up to 4 | a proposal is retried, within a budget of the node |
     /// | 1 or more | an idle log with locks gets an entry with the time |
     /// | 2 | an [elected](LogReplica::elected) replica takes over from a silent leader |
     /// | 3 | a [hand-over](LogReplica::hand_over) is taken back |
     /// | 10 | waits fail, and a leader without a commit closes its shards |
     ///
     /// The replica measures its commits. On a [slow log](crate::manual::own_log#slow-logs), it
-    /// waits longer before it repeats, takes over or gives up.
-    pub fn patience(mut self, patience: Duration) -> Self {
-        self.patience = patience.clamp(Duration::from_millis(1), Duration::from_secs(86_400));
+    /// waits longer before it retries, takes over or gives up.
+    pub fn patience(mut self, timeout: Duration) -> Self {
+        self.base_timeout = timeout.clamp(Duration::from_millis(1), Duration::from_secs(86_400));
         self
     }
 
@@ -143,9 +143,9 @@ impl LogBuilder {
         if let Some(format) = self.delta_format {
             journal.set_format(format)?;
         }
-        journal.set_timeout(self.patience * TIMEOUT);
+        journal.set_timeout(self.base_timeout * TIMEOUT);
         journal.log().let_flushes_commit();
-        journal.log().share_time_marks(self.patience);
+        journal.log().share_time_updates(self.base_timeout);
         self.node.logs.add(self.id, &self.spans)?;
         let setup = Setup {
             node: self.node,
@@ -154,7 +154,7 @@ impl LogBuilder {
             spans: self.spans,
             after_index: self.after_index,
             above_epoch: self.above_epoch,
-            patience: self.patience,
+            base_timeout: self.base_timeout,
             token_reserve: self.token_reserve,
         };
         let mut replica = Replica::default();

@@ -7,8 +7,8 @@
 //!
 //! | a standby is | event | becomes |
 //! |---|---|---|
-//! | any | a claim, or a step with a change | quiet: it probes after the time for a commit |
-//! | any | a step that only answers a probe | resting: it probes as `signs.rs` says |
+//! | any | a claim, or a command with a change | quiet: it probes after the time for a commit |
+//! | any | a command that only answers a probe | resting: it probes as `liveness.rs` says |
 //! | quiet, resting | a probe of any replica | probed: it claims after the time for a commit |
 
 use std::hash::{BuildHasher, RandomState};
@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::entry::{Action, Body, Claim};
 use super::error::LogError;
-use super::proposal::{Proposal, Repeated, Timer};
+use super::proposal::{PendingProposal, Proposal, Timer};
 use super::setup::Setup;
 use super::state::State;
 use crate::node::telemetry::{Role, Standing};
@@ -26,27 +26,27 @@ use crate::types::{Epoch, Timestamp};
 
 /// The wait for the answer to a probe doubles so many times at most.
 const MOST_DOUBLINGS: u64 = 6;
-/// Whatever other logs show, an idle log is probed after so many times the patience, or up to twice
-/// as many.
+/// Whatever other logs show, an idle log is probed after so many times the base timeout, or up to
+/// twice as many.
 const REST: u32 = 60;
 
 pub(super) struct Candidate {
     pub(super) name: u64,
     pub(super) nonce: u64,
     stage: Stage,
-    pending: Option<Repeated>,
+    pending: Option<PendingProposal>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Elected,
-    /// Its own lead has ended, since a step did not commit. It knows of no later lead.
+    /// Its own lead has ended, since a command did not commit. It knows of no later lead.
     TimedOut,
-    /// It has applied no claim or step since then.
+    /// It has applied no claim or command since then.
     Quiet(Timestamp),
-    /// The same, and the last step has shown that the leader lives and is idle.
+    /// The same, and the last command has shown that the leader lives and is idle.
     Resting(Timestamp),
-    /// It has applied a probe then, and no claim or step since.
+    /// It has applied a probe then, and no claim or command since.
     Probed(Timestamp),
 }
 
@@ -79,7 +79,7 @@ impl Candidate {
             Stage::TimedOut => Role::TimedOut,
             _ => Role::Standby,
         };
-        let proposed_at = self.pending.as_ref().and_then(Repeated::proposed_at);
+        let proposed_at = self.pending.as_ref().and_then(PendingProposal::proposed_at);
         Standing { role, proposed_at }
     }
 
@@ -90,7 +90,7 @@ impl Candidate {
         )
     }
 
-    /// When it applied the last claim or step, if it stands by and the log is not idle.
+    /// When it applied the last claim or command, if it stands by and the log is not idle.
     pub(super) fn quiet_since(&self) -> Option<Timestamp> {
         match self.stage {
             Stage::Quiet(since) => Some(since),
@@ -106,7 +106,7 @@ impl Candidate {
         }
     }
 
-    pub(super) fn note_step(&mut self, action: &Action<'_>, now: Timestamp) {
+    pub(super) fn note_command(&mut self, action: &Action<'_>, now: Timestamp) {
         if self.stands_by() {
             self.pending = None;
             self.stage = match action {
@@ -131,9 +131,11 @@ impl Candidate {
     ) -> Option<Proposal> {
         if self.pending.is_none() {
             let body = self.next_entry(setup, state, timer)?;
-            self.pending = Some(Repeated::new(setup.proposal(body), timer));
+            self.pending = Some(PendingProposal::new(setup.proposal(body), timer));
         }
-        self.pending.as_mut()?.take(&setup.node.repeats, timer)
+        self.pending
+            .as_mut()?
+            .take(&setup.node.retry_throttle, timer)
     }
 
     fn next_entry(&self, setup: &Setup, state: &State, timer: &mut Timer) -> Option<Body<'static>> {
@@ -148,9 +150,10 @@ impl Candidate {
                 return is_due.then_some(Body::Probe(state.tip));
             }
             Stage::Probed(since) if !state.has_yielded => {
-                // A takeover of many locks may take longer than the patience, on each replica.
-                let patience = timer.commit_time() * (1 << state.silent_leads.min(MOST_DOUBLINGS));
-                if !timer.has_passed(since, patience) {
+                // A takeover of many locks may take longer than the base timeout, on each replica.
+                let base_timeout =
+                    timer.commit_time() * (1 << state.silent_leads.min(MOST_DOUBLINGS));
+                if !timer.has_passed(since, base_timeout) {
                     return None;
                 }
             }
@@ -172,7 +175,7 @@ impl Candidate {
     fn ends_rest(&self, setup: &Setup, state: &State, since: Timestamp, timer: &mut Timer) -> bool {
         // Logs and standbys differ in this, so that their probes don't all come at once.
         let spread = xxh3_64_with_seed(&self.name.to_le_bytes(), setup.id) % u64::from(REST);
-        let rest = timer.patience * (REST + spread as u32);
+        let rest = timer.base_timeout * (REST + spread as u32);
         let logs = &setup.node.logs;
         timer.has_passed(since, rest.max(timer.commit_time()))
             || (state.leader).is_none_or(|leader| logs.wants_probe(leader, since, timer))
@@ -180,7 +183,10 @@ impl Candidate {
 
     pub(super) fn check(&self, setup: &Setup, state: &State) -> Result<(), LogError> {
         new_shards(setup, state)?;
-        let is_overdue = self.pending.as_ref().is_some_and(Repeated::has_timed_out);
+        let is_overdue = self
+            .pending
+            .as_ref()
+            .is_some_and(PendingProposal::has_timed_out);
         if self.stage == Stage::TimedOut || is_overdue {
             return Err(LogError::NotCommitted);
         }

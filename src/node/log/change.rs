@@ -18,7 +18,7 @@ use crate::sync::wake::wake_all;
 /// [`LogReplica`](crate::node::LogReplica).
 ///
 /// It needs commits, so do not block the thread that proposes or applies. It fails if the change
-/// makes no progress for about ten times the replica's patience.
+/// makes no progress for about ten times the replica's base timeout.
 ///
 /// # Cancel safety
 ///

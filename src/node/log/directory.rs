@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use super::error::LogError;
+use super::liveness::Liveness;
 use super::proposal::Timer;
-use super::signs::Signs;
 use super::state::State;
 use crate::routing::{Span, SpanMap};
 use crate::sync::Mutex;
@@ -24,7 +24,7 @@ struct Logs {
     /// The spans that the replicas were built with, and the ids of their logs.
     given: SpanMap<u64>,
     owners: SpanMap<Owner>,
-    signs: Signs,
+    liveness: Liveness,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -57,7 +57,7 @@ impl Directory {
         let mut logs = self.0.lock();
         let removed = logs.leaders.remove(&log);
         debug_assert!(removed.is_some(), "a replica is removed once");
-        logs.signs.forget(log);
+        logs.liveness.forget(log);
         for span in given {
             logs.given.remove(span);
         }
@@ -125,29 +125,31 @@ impl Directory {
         let mut logs = self.0.lock();
         let log = logs.owners.find(position)?.1.log;
         let leader = *logs.leaders.get(&log)?;
-        logs.signs.note_caller(log);
+        logs.liveness.note_caller(log);
         leader
     }
 
     /// Notes a call that has come to this node, which does not serve its position.
-    pub(in crate::node) fn note_stray_call(&self, position: &[u8]) {
+    pub(in crate::node) fn note_misrouted_call(&self, position: &[u8]) {
         self.leader_at(position);
     }
 
     /// Notes a caller that looks for the leader of that log.
     pub(super) fn note_caller(&self, log: u64) {
-        self.0.lock().signs.note_caller(log);
+        self.0.lock().liveness.note_caller(log);
     }
 
-    /// Notes a step that a standby has applied.
-    pub(super) fn note_step(&self, log: u64, leader: u64, now: Timestamp) {
-        let Logs { signs, leaders, .. } = &mut *self.0.lock();
-        signs.note_step(log, leader, now, leaders);
+    /// Notes a command that a standby has applied.
+    pub(super) fn note_command(&self, log: u64, leader: u64, now: Timestamp) {
+        let Logs {
+            liveness, leaders, ..
+        } = &mut *self.0.lock();
+        liveness.note_command(log, leader, now, leaders);
     }
 
-    /// Whether the standby of an idle log has to probe it now. Its last step came at `since`.
+    /// Whether the standby of an idle log has to probe it now. Its last command came at `since`.
     pub(super) fn wants_probe(&self, leader: u64, since: Timestamp, timer: &mut Timer) -> bool {
-        self.0.lock().signs.wants_probe(leader, since, timer)
+        self.0.lock().liveness.wants_probe(leader, since, timer)
     }
 }
 

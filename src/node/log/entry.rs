@@ -13,14 +13,14 @@ pub(super) struct Entry<'b> {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Body<'b> {
     Claim(Claim),
-    /// Asks the leader for a step, to show that it still works.
+    /// Asks the leader for a command, to show that it still works.
     Probe(Tip),
-    Step(Step<'b>),
+    Command(Command<'b>),
     /// From the leader of another log.
     Message(Peer, Message<'b>),
 }
 
-/// The end of the chain of the claims and steps that have had an effect.
+/// The end of the chain of the claims and commands that have had an effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tip {
     pub(super) count: u64,
@@ -34,7 +34,7 @@ pub(super) struct Claim {
     /// What the replica had applied.
     pub(super) tip: Tip,
     pub(super) leads: u64,
-    /// It also displaces a leader that has made steps since.
+    /// It also displaces a leader that has committed commands since.
     pub(super) is_urgent: bool,
     /// Random, so that a restarted replica does not take an earlier claim for its own.
     pub(super) nonce: u64,
@@ -58,7 +58,7 @@ impl Claim {
 
 /// An entry of the leader. It has an effect only right after its `tip`.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Step<'b> {
+pub(super) struct Command<'b> {
     pub(super) tip: Tip,
     /// A reading of the leader's clock.
     pub(super) time: Timestamp,
@@ -105,7 +105,7 @@ pub(super) enum Message<'b> {
 /// One leader's attempt to send one shard. Later ones compare greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Attempt {
-    /// The count of the step by which the shard has left.
+    /// The count of the command by which the shard has left.
     pub(super) departure: u64,
     pub(super) lead: u64,
 }

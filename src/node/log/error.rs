@@ -69,9 +69,9 @@ pub enum LogError {
         /// The name of the last replica that has claimed the log, if there is one.
         leader: Option<u64>,
     },
-    /// No caller has asked this replica for its proposals, for ten times its patience.
+    /// No caller has asked this replica for its proposals, for ten times its base timeout.
     NotProposed,
-    /// A proposal has not come back, for ten times the patience.
+    /// A proposal has not come back, for ten times the base timeout.
     NotCommitted,
     /// A proposal for another log was put into this one.
     #[non_exhaustive]
@@ -79,7 +79,7 @@ pub enum LogError {
         /// The id of the log that it was for.
         log: u64,
     },
-    /// The target of a move has not answered, for ten times the patience.
+    /// The target of a move has not answered, for ten times the base timeout.
     #[non_exhaustive]
     Unanswered {
         /// The id of that log.

@@ -10,7 +10,7 @@
 //! |---|---|
 //! | 0, claim | tip, leads, flag of urgency, nonce, name, list of spans, epoch |
 //! | 1, probe | tip |
-//! | 2, step | tip, time, action |
+//! | 2, command | tip, time, action |
 //! | 3, message | the peer that sends it, and the message |
 //! | 4, snapshot | the fields of [`State`] in their order, and the journal's snapshot |
 //!
@@ -20,7 +20,9 @@
 
 use std::collections::BTreeMap;
 
-use super::entry::{Action, Attempt, Body, Claim, Entry, Message, Peer, Piece, Receipt, Step, Tip};
+use super::entry::{
+    Action, Attempt, Body, Claim, Command, Entry, Message, Peer, Piece, Receipt, Tip,
+};
 use super::error::LogError;
 use super::state::{Left, State};
 use super::transit::{Arrival, Departure};
@@ -35,7 +37,7 @@ const FRAME: Frame = Frame {
     compact_from: FIRST_LOG_FORMAT,
 };
 const SNAPSHOT: u8 = 4;
-/// Enough for the fields of a step, and the frame.
+/// Enough for the fields of a command, and the frame.
 const OVERHEAD: usize = 112;
 
 pub(super) struct Snapshot<'b> {
@@ -66,7 +68,7 @@ fn begin(node: &Node, log: u64, length: usize) -> Writer {
 
 pub(super) fn write_entry(node: &Node, entry: &Entry<'_>) -> Vec<u8> {
     let length = match &entry.body {
-        Body::Step(Step {
+        Body::Command(Command {
             action: Action::Delta(bytes),
             ..
         }) => bytes.len(),
@@ -88,11 +90,11 @@ pub(super) fn write_entry(node: &Node, entry: &Entry<'_>) -> Vec<u8> {
             out.put([1]);
             write_tip(&mut out, *tip);
         }
-        Body::Step(step) => {
+        Body::Command(command) => {
             out.put([2]);
-            write_tip(&mut out, step.tip);
-            out.timestamp(step.time);
-            write_action(&mut out, &step.action);
+            write_tip(&mut out, command.tip);
+            out.timestamp(command.time);
+            write_action(&mut out, &command.action);
         }
         Body::Message(from, message) => {
             out.put([3]);
@@ -348,7 +350,7 @@ impl<'b> Parser<'b> {
                 above: self.epoch()?,
             }),
             1 => Body::Probe(self.tip()?),
-            2 => Body::Step(Step {
+            2 => Body::Command(Command {
                 tip: self.tip()?,
                 time: Timestamp::from_nanos(self.number()?),
                 action: self.action()?,

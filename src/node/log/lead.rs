@@ -1,9 +1,9 @@
-//! A replica that has applied its own claim, and no later one. It proposes one step at a time.
+//! A replica that has applied its own claim, and no later one. It proposes one command at a time.
 
 use std::collections::VecDeque;
 
-use super::entry::{Action, Body, Step};
-use super::proposal::{Proposal, Repeated, Timer};
+use super::entry::{Action, Body, Command};
+use super::proposal::{PendingProposal, Proposal, Timer};
 use super::requests::Requests;
 use super::serving::Serving;
 use super::setup::Setup;
@@ -16,10 +16,10 @@ const MOST_ANSWERS: usize = 1024;
 pub(super) struct Lead {
     pub(super) name: u64,
     pub(super) serving: Serving,
-    /// A probe has come since its last step.
+    /// A probe has come since its last command.
     pub(super) is_probed: bool,
-    step: Option<Repeated>,
-    /// Its last step was a delta. Deltas and requests take turns.
+    command: Option<PendingProposal>,
+    /// Its last command was a delta. Deltas and requests take turns.
     has_cut: bool,
     answers: VecDeque<Proposal>,
 }
@@ -35,7 +35,7 @@ impl Lead {
             name,
             serving: Serving::new(setup, state),
             is_probed: false,
-            step: None,
+            command: None,
             has_cut: false,
             answers: VecDeque::new(),
         }
@@ -44,17 +44,19 @@ impl Lead {
     pub(super) fn standing(&self) -> Standing {
         Standing {
             role: Role::Leader,
-            proposed_at: self.step.as_ref().and_then(Repeated::proposed_at),
+            proposed_at: self.command.as_ref().and_then(PendingProposal::proposed_at),
         }
     }
 
     pub(super) fn has_timed_out(&self) -> bool {
-        self.step.as_ref().is_some_and(Repeated::has_timed_out)
+        self.command
+            .as_ref()
+            .is_some_and(PendingProposal::has_timed_out)
     }
 
-    /// Called when its step has had its effect on the state.
-    pub(super) fn note_step(&mut self, setup: &Setup, state: &State, action: &Action<'_>) {
-        self.step = None;
+    /// Called when its command has had its effect on the state.
+    pub(super) fn note_command(&mut self, setup: &Setup, state: &State, action: &Action<'_>) {
+        self.command = None;
         self.is_probed = false;
         self.has_cut = matches!(action, Action::Delta(_));
         self.serving.follow(setup, state, action);
@@ -75,7 +77,7 @@ impl Lead {
         timer: &mut Timer,
     ) -> Option<Proposal> {
         self.serving.retry(setup, state, timer);
-        // First, since a busy log has a step for each call.
+        // First, since a busy log has a command for each call.
         if let Some(message) = self
             .answers
             .pop_front()
@@ -83,44 +85,44 @@ impl Lead {
         {
             return Some(message);
         }
-        if self.step.is_none() {
-            let step = self.next_step(setup, state, requests, timer);
+        if self.command.is_none() {
+            let command = self.next_command(setup, state, requests, timer);
             // A freeze or a cut may have taken long.
             timer.now = setup.node.now();
-            self.step = step.map(|step| Repeated::new(step, timer));
+            self.command = command.map(|command| PendingProposal::new(command, timer));
         }
-        match &mut self.step {
-            Some(step) => step.take(&setup.node.repeats, timer),
+        match &mut self.command {
+            Some(command) => command.take(&setup.node.retry_throttle, timer),
             None => requests.message(setup, state, timer),
         }
     }
 
-    fn next_step(
+    fn next_command(
         &mut self,
         setup: &Setup,
         state: &State,
         requests: &mut Requests,
         timer: &mut Timer,
     ) -> Option<Proposal> {
-        debug_assert!(self.step.is_none(), "one step at a time is proposed");
+        debug_assert!(self.command.is_none(), "one step at a time is proposed");
         if !self.has_cut
             && let Some(delta) = next_delta(setup, state)
         {
             return Some(delta);
         }
         if let Some(action) = self.next_change(setup, state, requests, timer) {
-            return Some(step_of(setup, state, action));
+            return Some(propose(setup, state, action));
         }
         if let Some(delta) = next_delta(setup, state) {
             return Some(delta);
         }
         // A cut that finds nothing may end the flushes of frozen shards.
         if requests.has_frozen_shards()
-            && let Some(action) = requests.step(setup, state, timer)
+            && let Some(action) = requests.command(setup, state, timer)
         {
-            return Some(step_of(setup, state, action));
+            return Some(propose(setup, state, action));
         }
-        self.is_probed.then(|| step_of(setup, state, Action::Stay))
+        self.is_probed.then(|| propose(setup, state, Action::Stay))
     }
 
     fn next_change(
@@ -136,24 +138,24 @@ impl Lead {
                 return raise;
             }
         }
-        requests.step(setup, state, timer)
+        requests.command(setup, state, timer)
     }
 }
 
-/// The proposal of a step that follows the last one in the state.
+/// The proposal of a command that follows the last one in the state.
 #[inline]
-fn step_of(setup: &Setup, state: &State, action: Action<'_>) -> Proposal {
+fn propose(setup: &Setup, state: &State, action: Action<'_>) -> Proposal {
     let time = setup.node.now();
-    setup.proposal(Body::Step(Step {
+    setup.proposal(Body::Command(Command {
         tip: state.tip,
         time,
         action,
     }))
 }
 
-/// The step with the journal's next delta, if anything has changed.
+/// The command with the journal's next delta, if anything has changed.
 #[inline]
 fn next_delta(setup: &Setup, state: &State) -> Option<Proposal> {
     let delta = setup.journal.cut()?;
-    Some(step_of(setup, state, Action::Delta(&delta)))
+    Some(propose(setup, state, Action::Delta(&delta)))
 }

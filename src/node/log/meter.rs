@@ -1,6 +1,6 @@
 //! Measures how long a replica's proposals take to commit.
 //!
-//! All copies of a proposal have the same bytes. So the commit of a repeated one gives no sample:
+//! All copies of a proposal have the same bytes. So the commit of a retried one gives no sample:
 //! its first copy may have been lost. A second commit shows that the log was only slow, and then
 //! the time of the first one counts.
 
@@ -44,7 +44,7 @@ impl Meter {
         self.latency.timeout()
     }
 
-    /// Notes the time between two steps of another replica, in which the second has committed. A
+    /// Notes the time between two commands of another replica, in which the second has committed. A
     /// standby of a busy log proposes nothing, and learns only so that the log is fast again.
     pub(super) fn note_gap(&mut self, setup: &Setup, gap: Duration) {
         self.adjust(setup, |latency| latency.note_upper_bound(gap));
@@ -65,7 +65,7 @@ impl Meter {
     }
 
     /// Whether the last proposal was a further copy.
-    pub(super) fn has_repeated(&self) -> bool {
+    pub(super) fn has_retried(&self) -> bool {
         (self.proposed.front()).is_some_and(|last| last.copies.count > 1)
     }
 
@@ -77,7 +77,7 @@ impl Meter {
         };
         let own = &mut self.proposed[at];
         let now = setup.node.now();
-        let throttle = &setup.node.repeats;
+        let throttle = &setup.node.retry_throttle;
         let sample = match std::mem::replace(&mut own.stage, Stage::Measured) {
             Stage::UnderWay => {
                 throttle.lock().note_answer(own.copies, now);
@@ -98,15 +98,15 @@ impl Meter {
             }
             Stage::Measured => return throttle.lock().note_duplicate(now),
         };
-        self.adjust(setup, |latency| latency.note(sample, setup.patience));
+        self.adjust(setup, |latency| latency.note(sample, setup.base_timeout));
     }
 
     /// Changes the estimate, and with it the timeout of the journal's waits.
     fn adjust(&mut self, setup: &Setup, change: impl FnOnce(&mut Latency)) {
         let before = self.timeout();
         change(&mut self.latency);
-        if before.max(self.timeout()) > setup.patience {
-            (setup.journal).set_timeout(time_limit(setup.patience, self.timeout()));
+        if before.max(self.timeout()) > setup.base_timeout {
+            (setup.journal).set_timeout(time_limit(setup.base_timeout, self.timeout()));
         }
     }
 }

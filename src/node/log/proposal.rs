@@ -1,4 +1,4 @@
-//! A proposal, and the times at which it is repeated.
+//! A proposal, and the times at which it is retried.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,22 +7,22 @@ use crate::node::pacing::{Copies, Throttle, backoff, jitter};
 use crate::sync::Mutex;
 use crate::types::Timestamp;
 
-/// A wait fails after so many times the patience.
+/// A wait fails after so many times the base timeout.
 pub(super) const TIMEOUT: u32 = 10;
 /// On a slow log, it fails after so many times the measured timeout.
 const SLOW_TIMEOUT: u32 = 4;
 /// A proposal is reviewed so often at least, so that a pause of the process is no timeout.
 const LEAST_REVIEWS: u32 = 6;
-/// In a long outage, the pauses grow to so many times the patience.
+/// In a long outage, the pauses grow to so many times the base timeout.
 const LONGEST_PAUSE: u32 = 4;
 
-/// Limits the repeats of all logs of a node, which may share a disk. No other lock is taken under
+/// Limits the retries of all logs of a node, which may share a disk. No other lock is taken under
 /// this one.
 pub(in crate::node) type SharedThrottle = Mutex<Throttle<8>>;
 
 /// The time without a commit after which waits fail, and a leader closes its shards.
-pub(super) fn time_limit(patience: Duration, timeout: Duration) -> Duration {
-    (patience * TIMEOUT).max(timeout * SLOW_TIMEOUT)
+pub(super) fn time_limit(base_timeout: Duration, timeout: Duration) -> Duration {
+    (base_timeout * TIMEOUT).max(timeout * SLOW_TIMEOUT)
 }
 
 /// An entry that a [`LogReplica`](crate::node::LogReplica) wants to have in a log.
@@ -72,7 +72,7 @@ impl fmt::Debug for Proposal {
 /// The time of one call, and the first later time at which the replica has work.
 pub(super) struct Timer {
     pub(super) now: Timestamp,
-    pub(super) patience: Duration,
+    pub(super) base_timeout: Duration,
     /// The measured time after which a commit is overdue.
     pub(super) timeout: Duration,
     /// The id of the replica's log.
@@ -83,7 +83,7 @@ pub(super) struct Timer {
 impl Timer {
     /// The time to allow for a commit of another replica.
     pub(super) fn commit_time(&self) -> Duration {
-        self.patience.max(self.timeout)
+        self.base_timeout.max(self.timeout)
     }
 
     /// Whether that much time has passed. If not, the replica is asked again when it has.
@@ -101,16 +101,16 @@ impl Timer {
 }
 
 /// A proposal that is handed out until its owner drops it.
-pub(super) struct Repeated {
+pub(super) struct PendingProposal {
     proposal: Proposal,
     copies: Copies,
-    /// It is reviewed four times in a patience, whether or not that yields a copy.
+    /// It is reviewed four times in a base timeout, whether or not that yields a copy.
     reviewed: Timestamp,
     reviews: u32,
     has_timed_out: bool,
 }
 
-impl Repeated {
+impl PendingProposal {
     pub(super) fn new(proposal: Proposal, timer: &Timer) -> Self {
         Self {
             proposal,
@@ -128,7 +128,7 @@ impl Repeated {
         timer: &mut Timer,
     ) -> Option<Proposal> {
         if self.copies.count > 0 {
-            if timer.has_passed(self.reviewed, timer.patience / 4) {
+            if timer.has_passed(self.reviewed, timer.base_timeout / 4) {
                 self.review(timer);
             }
             if self.reviews == 0 || !self.is_due(throttle, timer) {
@@ -154,8 +154,8 @@ impl Repeated {
         self.reviews = self.reviews.saturating_add(1);
         let age = timer.now.saturating_duration_since(self.copies.first);
         self.has_timed_out =
-            self.reviews >= LEAST_REVIEWS && age >= time_limit(timer.patience, timer.timeout);
-        timer.wake_at(timer.now.saturating_add(timer.patience / 4));
+            self.reviews >= LEAST_REVIEWS && age >= time_limit(timer.base_timeout, timer.timeout);
+        timer.wake_at(timer.now.saturating_add(timer.base_timeout / 4));
     }
 
     #[cold]
@@ -166,10 +166,10 @@ impl Repeated {
         let timeout = timer.timeout * commits;
         // So a pause prolongs an outage by a quarter at most.
         let longest = (last.saturating_duration_since(first) / 4)
-            .clamp(timer.patience, timer.patience * LONGEST_PAUSE)
+            .clamp(timer.base_timeout, timer.base_timeout * LONGEST_PAUSE)
             .max(timeout * 2);
-        let pause = backoff(timeout.max(timer.patience / 4), count - 1, longest);
+        let pause = backoff(timeout.max(timer.base_timeout / 4), count - 1, longest);
         timer.has_passed(last, jitter(pause, timer.log, count))
-            && (throttle.lock()).admits(self.copies, timer.now, timeout, timer.patience)
+            && (throttle.lock()).admits(self.copies, timer.now, timeout, timer.base_timeout)
     }
 }

@@ -16,7 +16,7 @@ use super::setup::Setup;
 use super::state::State;
 use crate::node::telemetry::{self, Standing};
 
-/// The replica is inspected once in so many times its patience, while it is elected.
+/// The replica is inspected once in so many times its base timeout, while it is elected.
 pub(super) const INSPECTION: u32 = 2;
 /// So many inspections make a timeout.
 const INSPECTIONS: u32 = TIMEOUT / INSPECTION;
@@ -27,7 +27,7 @@ pub(super) struct Replica {
     pub(super) meter: Meter,
     role: Role,
     requests: Requests,
-    /// The checksums of the last entries, to compare them with their repeats.
+    /// The checksums of the last entries, to compare them with their duplicates.
     recent: VecDeque<u64>,
     /// The error of the next entry.
     refused: Option<LogError>,
@@ -35,7 +35,7 @@ pub(super) struct Replica {
     diverged: Option<u64>,
     /// A log whose proposal has come here, and that has not been heard since.
     misrouted: Option<u64>,
-    /// This node's clock when it applied the last step, less the leader's when it made that.
+    /// This node's clock when it applied the last command, less the leader's when it made that.
     clock_offset: Option<i128>,
     /// The number of inspections since it was last asked for a proposal.
     unasked: u32,

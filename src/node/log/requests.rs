@@ -1,7 +1,7 @@
 //! The splits, merges, hand-overs and moves that a leader was asked for. It makes one at a time.
 //!
-//! None of this is replicated. Each request takes effect by one step, so the next leader finds it
-//! either made or not begun, and opens the shards that this one had frozen. (A move first splits
+//! None of this is replicated. Each request takes effect by one command, so the next leader finds
+//! it either made or not begun, and opens the shards that this one had frozen. (A move first splits
 //! its span off, and such a split stays.)
 
 use std::collections::VecDeque;
@@ -10,7 +10,7 @@ use std::hash::{BuildHasher, RandomState};
 use super::change::Reply;
 use super::entry::{Action, Message, Peer};
 use super::error::LogError;
-use super::proposal::{Proposal, Repeated, Timer};
+use super::proposal::{PendingProposal, Proposal, Timer};
 use super::setup::Setup;
 use super::shipments::Shipments;
 use super::state::State;
@@ -18,7 +18,7 @@ use crate::manager::Flush;
 use crate::routing::{ShardError, Span};
 use crate::types::{Epoch, Timestamp};
 
-/// A hand-over is taken back after so many times the patience without a claim.
+/// A hand-over is taken back after so many times the base timeout without a claim.
 const HAND_OVER: u32 = 3;
 
 pub(super) enum Request {
@@ -47,23 +47,23 @@ enum Stage {
     New,
     Offered {
         nonce: u64,
-        offer: Repeated,
+        offer: PendingProposal,
     },
     Accepted(Peer),
-    /// The shards in the span are frozen. The step follows when their changes have committed.
+    /// The shards in the span are frozen. The command follows when their changes have committed.
     Flushing {
         span: Span,
         flushes: Vec<Flush>,
         then: Action<'static>,
     },
     Yielded(Timestamp),
-    /// Its last step is under way.
+    /// Its last command is under way.
     Ending,
 }
 
 /// The result of a look at the first request.
 enum Next {
-    Step(Action<'static>),
+    Command(Action<'static>),
     /// It has reached another stage, or has left the queue.
     Again,
     Wait,
@@ -111,7 +111,7 @@ impl Requests {
         timer: &mut Timer,
     ) -> Option<Proposal> {
         if let Stage::Offered { offer, .. } = &mut self.stage
-            && let Some(offer) = offer.take(&setup.node.repeats, timer)
+            && let Some(offer) = offer.take(&setup.node.retry_throttle, timer)
         {
             return Some(offer);
         }
@@ -127,8 +127,8 @@ impl Requests {
         }
     }
 
-    /// Called when the leader's step has had its effect.
-    pub(super) fn note_step(&mut self, action: &Action<'_>, now: Timestamp) {
+    /// Called when the leader's command has had its effect.
+    pub(super) fn note_command(&mut self, action: &Action<'_>, now: Timestamp) {
         let (Stage::Ending, Some((_, reply))) = (&self.stage, self.queue.front()) else {
             return;
         };
@@ -175,8 +175,8 @@ impl Requests {
         }
     }
 
-    /// The next step, which the caller proposes. No other one is under way.
-    pub(super) fn step(
+    /// The next command, which the caller proposes. No other one is under way.
+    pub(super) fn command(
         &mut self,
         setup: &Setup,
         state: &State,
@@ -184,7 +184,7 @@ impl Requests {
     ) -> Option<Action<'static>> {
         while !self.queue.is_empty() {
             match self.advance(setup, state, timer) {
-                Ok(Next::Step(action)) => return Some(action),
+                Ok(Next::Command(action)) => return Some(action),
                 Ok(Next::Again) => {}
                 Ok(Next::Wait) => break,
                 Err(error) => {
@@ -224,7 +224,7 @@ impl Requests {
         }
     }
 
-    /// A request that the state fulfils already succeeds. So a caller can repeat it on the next
+    /// A request that the state fulfils already succeeds. So a caller can retry it on the next
     /// leader.
     fn begin(&mut self, setup: &Setup, state: &State, timer: &Timer) -> Result<Next, LogError> {
         let (action, reverse, whole) = match &self.queue[0].0 {
@@ -256,7 +256,7 @@ impl Requests {
         }
         check_epochs(setup, state, &whole)?;
         self.stage = Stage::Ending;
-        Ok(Next::Step(action))
+        Ok(Next::Command(action))
     }
 
     fn offer(
@@ -284,7 +284,7 @@ impl Requests {
         shard_around(state, span)?;
         // The answer to an earlier offer may be that of a log that was deleted since.
         let nonce = RandomState::new().hash_one(to);
-        let offer = Repeated::new(setup.message(state, to, Message::Offer { nonce }), timer);
+        let offer = PendingProposal::new(setup.message(state, to, Message::Offer { nonce }), timer);
         self.stage = Stage::Offered { nonce, offer };
         Ok(Next::Wait)
     }
@@ -313,7 +313,7 @@ impl Requests {
             .or_else(|| shard.split_at(span.end()))
         {
             check_epochs(setup, state, shard)?;
-            return Ok(Next::Step(Action::Split(left, right)));
+            return Ok(Next::Command(Action::Split(left, right)));
         }
         self.freeze(setup, state, span.clone(), Action::Leave { span, to })
     }
@@ -353,7 +353,7 @@ impl Requests {
                 then,
             } if flushes.iter().all(|flush| flush.now().is_some()) => {
                 if flushes.iter().all(|flush| flush.now() == Some(Ok(()))) {
-                    Next::Step(then)
+                    Next::Command(then)
                 } else {
                     self.thaw(span, Err(LogError::NotCommitted))
                 }
@@ -369,7 +369,7 @@ impl Requests {
     fn thaw(&mut self, span: Span, result: Result<(), LogError>) -> Next {
         self.queue[0].1.send(result);
         self.stage = Stage::Ending;
-        Next::Step(Action::Raise {
+        Next::Command(Action::Raise {
             span,
             above: Epoch::NONE,
         })

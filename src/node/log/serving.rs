@@ -62,7 +62,9 @@ impl Serving {
     }
 
     pub(super) fn retry(&mut self, setup: &Setup, state: &State, timer: &mut Timer) {
-        while !self.closed.is_empty() && timer.has_passed(self.last_attempt, setup.patience / 16) {
+        while !self.closed.is_empty()
+            && timer.has_passed(self.last_attempt, setup.base_timeout / 16)
+        {
             self.last_attempt = timer.now;
             self.stale.clear();
             for span in std::mem::take(&mut self.closed) {
@@ -71,7 +73,7 @@ impl Serving {
         }
     }
 
-    /// The step that gives shards the higher epoch that they need, if any does.
+    /// The command that gives shards the higher epoch that they need, if any does.
     pub(super) fn raise(
         &mut self,
         setup: &Setup,
@@ -81,7 +83,7 @@ impl Serving {
         if let Some((span, above)) = self.stale.pop() {
             return Some(Action::Raise { span, above });
         }
-        if !timer.has_passed(self.last_count_of_tokens, setup.patience * TIMEOUT) {
+        if !timer.has_passed(self.last_count_of_tokens, setup.base_timeout * TIMEOUT) {
             return None;
         }
         self.last_count_of_tokens = timer.now;
@@ -101,7 +103,7 @@ impl Serving {
         })
     }
 
-    /// Carries out a step that the state has just taken.
+    /// Carries out a command that the state has just taken.
     pub(super) fn follow(&mut self, setup: &Setup, state: &State, action: &Action<'_>) {
         let node = setup.node.handler();
         match action {

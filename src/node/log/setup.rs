@@ -20,7 +20,7 @@ pub(super) struct Setup {
     /// No proposal has this index, or a lower one.
     pub(super) after_index: u64,
     pub(super) above_epoch: Option<Epoch>,
-    pub(super) patience: Duration,
+    pub(super) base_timeout: Duration,
     /// A shard with fewer tokens left gets a higher epoch.
     pub(super) token_reserve: u64,
 }

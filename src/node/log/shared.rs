@@ -86,7 +86,7 @@ impl Shared {
         let mut locked = self.locked.lock();
         let mut timer = Timer {
             now: self.setup.node.now(),
-            patience: self.setup.patience,
+            base_timeout: self.setup.base_timeout,
             timeout: locked.replica.meter.timeout(),
             log: self.setup.id,
             next: None,
@@ -94,7 +94,7 @@ impl Shared {
         let proposal = locked.replica.proposal(&self.setup, &mut timer);
         if let Some(own) = proposal.as_ref().filter(|own| own.log == self.setup.id) {
             locked.replica.meter.note_proposal(own, timer.now);
-            (locked.probe).proposed(|| locked.replica.meter.has_repeated());
+            (locked.probe).proposed(|| locked.replica.meter.has_retried());
         }
         locked.observe(&self.setup);
         let set = locked.wakes_at.filter(|&set| set > timer.now);
@@ -110,7 +110,7 @@ impl Shared {
             .setup
             .node
             .now()
-            .saturating_add(self.setup.patience * INSPECTION);
+            .saturating_add(self.setup.base_timeout * INSPECTION);
         self.alarm(due, |shared| {
             if let Some(mut locked) = shared.locked.try_lock() {
                 debug_assert!(locked.is_inspected, "one alarm at a time inspects");

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::change::Reply;
 use super::entry::{Message, Peer};
 use super::error::LogError;
-use super::proposal::{Proposal, Repeated, Timer};
+use super::proposal::{PendingProposal, Proposal, Timer};
 use super::setup::Setup;
 use super::state::State;
 
@@ -17,7 +17,7 @@ pub(super) struct Shipments(BTreeMap<Peer, Shipment>);
 struct Shipment {
     /// The target has confirmed the bytes before it.
     offset: u64,
-    piece: Option<Repeated>,
+    piece: Option<PendingProposal>,
     callers: Vec<Reply>,
 }
 
@@ -32,14 +32,14 @@ impl Shipments {
             let shipment = self.0.entry(to).or_default();
             let piece = shipment.piece.get_or_insert_with(|| {
                 let piece = departure.piece(to, state.leads, shipment.offset);
-                Repeated::new(setup.message(state, to.id, Message::Piece(piece)), timer)
+                PendingProposal::new(setup.message(state, to.id, Message::Piece(piece)), timer)
             });
             if piece.has_timed_out() {
                 for caller in shipment.callers.drain(..) {
                     caller.send(Err(unanswered(to)));
                 }
             }
-            piece.take(&setup.node.repeats, timer)
+            piece.take(&setup.node.retry_throttle, timer)
         })
     }
 
@@ -71,7 +71,7 @@ impl Shipments {
 
     pub(super) fn has_timed_out(&self, to: Peer) -> bool {
         let piece = self.0.get(&to).and_then(|shipment| shipment.piece.as_ref());
-        piece.is_some_and(Repeated::has_timed_out)
+        piece.is_some_and(PendingProposal::has_timed_out)
     }
 
     pub(super) fn check(&self) -> Result<(), LogError> {

@@ -20,7 +20,7 @@ pub(super) struct State {
     pub(super) identity: u64,
     /// The name in the last one.
     pub(super) leader: Option<u64>,
-    /// The number of claims since the last step.
+    /// The number of claims since the last command.
     pub(super) silent_leads: u64,
     pub(super) has_yielded: bool,
     /// With their epochs.
@@ -66,7 +66,7 @@ impl State {
             self.identity = claim.nonce;
         }
         self.leads = self.leads.saturating_add(1);
-        // A log without shards has no steps, and no takeover that could be slow.
+        // A log without shards has no commands, and no takeover that could be slow.
         let has_shards = self.shards.iter().next().is_some();
         let earlier = if has_shards { self.silent_leads } else { 0 };
         self.silent_leads = earlier.saturating_add(1);

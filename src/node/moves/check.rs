@@ -1,7 +1,7 @@
 //! The checks of an export before its import. Its bytes may come from anywhere.
 
 use crate::checkpoint::{Saved, SavedRange};
-use crate::node::exported::{Epochs, Exported};
+use crate::node::export_content::{Epochs, Exported};
 use crate::node::handler::NodeHandler;
 use crate::queue::LockName;
 use crate::routing::ShardError;

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use crate::node::exported::SavedHolders;
+use crate::node::export_content::SavedHolders;
 use crate::node::handler::NodeHandler;
-use crate::node::holders::Arrival;
+use crate::node::holder_records::Arrival;
 use crate::node::journal::Log;
 use crate::routing::{Gate, Record, ShardError, ShardMap, ShardState, Span};
 use crate::types::{Epoch, Tick};

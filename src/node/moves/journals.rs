@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::node::exported::Exported;
+use crate::node::export_content::Exported;
 use crate::node::handler::NodeHandler;
 use crate::node::journal::{JournalHandler, Log};
 use crate::routing::{Record, ShardError, ShardState, Span};

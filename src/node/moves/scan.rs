@@ -10,7 +10,7 @@ use crate::types::Key;
 
 /// The number of buckets for one operation. The deferred work of a resize is done between two
 /// operations.
-const STEP: usize = 4096;
+const SLICE: usize = 4096;
 
 /// The leases and waiters of a shard.
 #[derive(Clone, Copy, Debug, Default)]
@@ -87,7 +87,7 @@ impl NodeHandler<'_> {
         if !stops {
             return Ok(keys);
         }
-        for keys in keys.chunks(STEP) {
+        for keys in keys.chunks(SLICE) {
             let swept = engine.with_cold(engine.time.now(), |thread| {
                 let mut keys = keys.iter();
                 keys.try_for_each(|&key| engine.table.sweep_key(thread, key))
@@ -117,8 +117,8 @@ impl NodeHandler<'_> {
     fn sweep_all(self) -> Result<(), ShardError> {
         let engine = self.engine;
         let bits = engine.scan().class_bits();
-        for first in (0..1 << bits).step_by(STEP) {
-            let classes = first..(first + STEP).min(1 << bits);
+        for first in (0..1 << bits).step_by(SLICE) {
+            let classes = first..(first + SLICE).min(1 << bits);
             let swept = engine.with_cold(engine.time.now(), |thread| {
                 engine.table.sweep(thread, classes, bits)
             });

@@ -7,7 +7,7 @@ use crate::checkpoint::{Content, Saved};
 use crate::engine::seam::{Member, Op};
 use crate::engine::session::SessionHandler;
 use crate::engine::ticks::nanos;
-use crate::node::exported::{EXPIRED, SavedSession};
+use crate::node::export_content::{EXPIRED, SavedSession};
 use crate::queue::{LockName, SessionCore};
 use crate::routing::Span;
 use crate::sync::Arc;

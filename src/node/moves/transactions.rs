@@ -7,7 +7,7 @@ use foldhash::fast::RandomState;
 
 use super::publishers::Publishers;
 use crate::checkpoint::Content;
-use crate::node::exported::{Exported, SavedTransaction};
+use crate::node::export_content::{Exported, SavedTransaction};
 use crate::queue::{LockName, Phase, Published, Steps, TransactionCore};
 use crate::transaction::handler::TransactionHandler;
 use crate::types::{HolderId, OwnerId, Timestamp};

@@ -20,7 +20,7 @@ use crate::node::{Node, NodeBuilder};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
-/// How long a new client waits for the other nodes. Without them, its first calls are repeated.
+/// How long a new client waits for the other nodes. Without them, its first calls are retried.
 const SETTLING: Duration = Duration::from_millis(250);
 
 /// A coordinating [`Node`] without shards, and its connections. It dereferences to that node.
@@ -32,7 +32,7 @@ pub struct Client {
     node: Node,
     dialer: Arc<Dialer>,
     threads: Arc<Threads>,
-    patience: Duration,
+    call_timeout: Duration,
 }
 
 fn build(node: NodeBuilder) -> Result<Node, NetworkError> {
@@ -74,7 +74,7 @@ impl Client {
             None => build(link.welcome.builder())?,
         };
         let link = dialer::check(node.fingerprint(), &address, link)?;
-        let patience = options.patience.unwrap_or(link.welcome.patience);
+        let call_timeout = options.call_timeout.unwrap_or(link.welcome.call_timeout);
         let dialer = Dialer::new(&options.security, &threads, &node);
         dialer.start_with(address, link);
         dialer.give(addresses.clone());
@@ -86,12 +86,12 @@ impl Client {
         if let Some(error) = errors.find(|error| matches!(error, NetworkError::OtherStore { .. })) {
             return Err(error);
         }
-        dialer.carry_calls(&node, &threads, patience);
+        dialer.carry_calls(&node, &threads, call_timeout);
         Ok(Self {
             node,
             dialer,
             threads,
-            patience,
+            call_timeout,
         })
     }
 
@@ -115,11 +115,11 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`NetworkError::Undelivered`] if a release has no answer within the patience.
+    /// [`NetworkError::Undelivered`] if a release has no answer within the call timeout.
     pub fn close(&self) -> Pending<()> {
         let client = self.clone();
         self.threads.run(async move {
-            let delivered = dialer::deliver_clean_ups(&client.node, client.patience).await;
+            let delivered = dialer::deliver_clean_ups(&client.node, client.call_timeout).await;
             client.node.stop_forwarding();
             client.dialer.stop();
             delivered

@@ -33,9 +33,9 @@ pub(super) struct Reader(FramedRead<ReadHalf<Box<dyn Stream>>, LengthDelimitedCo
 
 pub(super) struct Writer(FramedWrite<WriteHalf<Box<dyn Stream>>, LengthDelimitedCodec>);
 
-/// Fails with `TimedOut` if the peer holds the step up.
-pub(super) async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    timeout(SILENCE, step)
+/// Fails with `TimedOut` if the peer holds the operation up.
+pub(super) async fn in_time<T>(operation: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    timeout(SILENCE, operation)
         .await
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }

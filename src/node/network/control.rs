@@ -7,9 +7,9 @@
 //!
 //! - 0, hello: the label of the dialer's node as a string
 //! - 1, refusal: 0 for another protocol, or 1 if the listener is full
-//! - 2, welcome: origin, patience, name as a string, routing (0 hashed, 1 by the caller, 2 ranges),
-//!   slots, epoch bits, key hash (0 `SipHash`, 1 XXH3), seed `u128`, fingerprint `u128`, option
-//!   of founder
+//! - 2, welcome: origin, call timeout, name as a string, routing (0 hashed, 1 by the caller, 2
+//!   ranges), slots, epoch bits, key hash (0 `SipHash`, 1 XXH3), seed `u128`, fingerprint `u128`,
+//!   option of cluster id
 //! - 3, news: 1 if the listener is closing, list of addresses, list of span and epoch
 //!
 //! A later version may add bytes at the end, and further kinds after the handshake. Both are
@@ -55,7 +55,7 @@ pub(super) enum Refusal {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Welcome {
     pub(super) origin: u64,
-    pub(super) patience: Duration,
+    pub(super) call_timeout: Duration,
     pub(super) name: String,
     routing: Routing,
     epoch_bits: u32,
@@ -75,11 +75,11 @@ pub(super) struct News {
 }
 
 impl Welcome {
-    pub(super) fn of(node: &Node, patience: Duration, lineage: Lineage) -> Self {
+    pub(super) fn of(node: &Node, call_timeout: Duration, lineage: Lineage) -> Self {
         let engine = node.locks.engine();
         Self {
             origin: engine.origin,
-            patience,
+            call_timeout,
             name: node.name().to_owned(),
             routing: node.routing(),
             epoch_bits: i64::BITS - 1 - node.handler().routes.counter_bits,
@@ -99,7 +99,7 @@ impl Welcome {
     pub(super) fn write(&self) -> Vec<u8> {
         let mut out = begin(2);
         out.number(self.origin);
-        out.time(self.patience);
+        out.time(self.call_timeout);
         out.whole_string(self.name.as_bytes());
         out.put([match self.routing {
             Routing::Hashed { .. } => 0,
@@ -120,7 +120,7 @@ impl Welcome {
 
     fn read(reader: &mut Reader<'_>) -> Option<Self> {
         let origin = reader.number()?;
-        let patience = reader.time()?;
+        let call_timeout = reader.time()?;
         let name = text(reader)?.to_owned();
         let routing = match (reader.take()?, number(reader)?) {
             ([0], slots) => Routing::Hashed { slots },
@@ -136,7 +136,7 @@ impl Welcome {
         };
         Some(Self {
             origin,
-            patience,
+            call_timeout,
             name,
             routing,
             epoch_bits,

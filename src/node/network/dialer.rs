@@ -35,8 +35,8 @@ use super::queue::{self, Budget, Dropped};
 use super::security::Security;
 use super::table::{Table, Target};
 use super::threads::Threads;
-use crate::node::forward::Sender;
 use crate::node::pacing::{backoff, jitter};
+use crate::node::transport::Sender;
 use crate::node::{Forwarded, Node};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
@@ -144,12 +144,12 @@ impl Dialer {
         })
     }
 
-    /// Becomes the node's courier. The threads then run for as long as the node lives.
+    /// Becomes the node's transport. The threads then run for as long as the node lives.
     pub(super) fn carry_calls(
         self: &Arc<Self>,
         node: &Node,
         threads: &Arc<Threads>,
-        patience: Duration,
+        call_timeout: Duration,
     ) {
         let watched = Arc::downgrade(self);
         node.set_atlas(move || {
@@ -158,7 +158,7 @@ impl Dialer {
                 .map_or(vec![], |own| own.table.load().places())
         });
         let (dialer, threads) = (Arc::clone(self), Arc::clone(threads));
-        node.forward_with(patience, move |call| {
+        node.forward_with(call_timeout, move |call| {
             let _running = &threads;
             dialer.send(call);
         });
@@ -437,11 +437,14 @@ pub(super) fn check(fingerprint: u128, address: &str, link: Link) -> Result<Link
 }
 
 /// Waits until the releases that the node has begun in the background have their answers.
-pub(super) async fn deliver_clean_ups(node: &Node, patience: Duration) -> Result<(), NetworkError> {
+pub(super) async fn deliver_clean_ups(
+    node: &Node,
+    call_timeout: Duration,
+) -> Result<(), NetworkError> {
     let since = Instant::now();
     let begun_by = node.precise_now();
     while node.has_clean_ups_begun_by(begun_by) {
-        if since.elapsed() > patience {
+        if since.elapsed() > call_timeout {
             return Err(NetworkError::Undelivered);
         }
         sleep(CLEAN_UP_POLL).await;

@@ -86,7 +86,7 @@ pub enum NetworkError {
         /// Its address.
         address: String,
     },
-    /// Some releases had no answer within the patience. Their locks end with their TTL.
+    /// Some releases had no answer within the call timeout. Their locks end with their TTL.
     Undelivered,
     /// The network has stopped.
     Stopped,

@@ -4,9 +4,9 @@
 //! grants would give a key a second holder, and a lower token. So a node keeps the first lineage
 //! that it has met, for good. A member takes no connection until it knows its own.
 
-use crate::node::founders::descends_from;
+use crate::node::cluster_id::descends_from;
 
-/// The founder of a `Cluster`, or `None` for a listener without a store.
+/// The id of a `Cluster`, or `None` for a listener without a store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Lineage(pub(super) Option<u64>);
 

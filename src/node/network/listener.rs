@@ -56,7 +56,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 pub struct Listener {
     shared: Arc<Shared>,
     threads: Arc<Threads>,
-    patience: Duration,
+    call_timeout: Duration,
     local_address: SocketAddr,
 }
 
@@ -85,7 +85,7 @@ impl Listener {
         options: &Options,
         node: &Node,
         bound: Bound,
-        patience: Duration,
+        call_timeout: Duration,
     ) -> Result<Self, NetworkError> {
         node.keep_names(true);
         let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
@@ -116,19 +116,19 @@ impl Listener {
         Ok(Self {
             shared,
             threads,
-            patience,
+            call_timeout,
             local_address,
         })
     }
 
-    /// Begins to take connections, as a member of the cluster with that founder. Only the first
+    /// Begins to take connections, as a member of the cluster with that id. Only the first
     /// call counts.
-    pub(in crate::node) fn open(&self, founder: Option<u64>) {
+    pub(in crate::node) fn open(&self, cluster_id: Option<u64>) {
         let service = &self.shared.service;
         if service.welcome.get().is_some() {
             return;
         }
-        let welcome = Welcome::of(&service.node, self.patience, Lineage(founder));
+        let welcome = Welcome::of(&service.node, self.call_timeout, Lineage(cluster_id));
         _ = service.welcome.set(welcome.write().into());
         self.shared.dialer.set_lineage(welcome.lineage);
         let tasks = Arc::clone(&self.shared);
@@ -177,12 +177,12 @@ impl Listener {
     ///
     /// # Errors
     ///
-    /// [`NetworkError::Undelivered`] if a release has no answer within the patience. The listener
-    /// is closed then too.
+    /// [`NetworkError::Undelivered`] if a release has no answer within the call timeout. The
+    /// listener is closed then too.
     pub fn shutdown(self) -> Pending<()> {
         Arc::clone(&self.threads).run(async move {
             let node = &self.shared.service.node;
-            let delivered = dialer::deliver_clean_ups(node, self.patience).await;
+            let delivered = dialer::deliver_clean_ups(node, self.call_timeout).await;
             self.shared.drain().await;
             delivered
         })
@@ -230,11 +230,11 @@ impl Listener {
         let Shared {
             dialer, service, ..
         } = &*self.shared;
-        dialer.carry_calls(&service.node, &self.threads, self.patience);
+        dialer.carry_calls(&service.node, &self.threads, self.call_timeout);
     }
 
-    pub(in crate::node) fn patience(&self) -> Duration {
-        self.patience
+    pub(in crate::node) fn call_timeout(&self) -> Duration {
+        self.call_timeout
     }
 
     /// See [`Dialer::try_send`].

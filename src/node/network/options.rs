@@ -7,13 +7,13 @@ use super::error::NetworkError;
 use super::security::Security;
 
 /// Of a listener that is no member of a cluster.
-pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
 pub(super) struct Options {
     pub(super) security: Security,
     pub(super) bind: Option<SocketAddr>,
-    pub(super) patience: Option<Duration>,
+    pub(super) call_timeout: Option<Duration>,
     pub(super) connect_timeout: Duration,
     pub(super) max_connections: Option<usize>,
     pub(super) threads: Option<usize>,
@@ -24,7 +24,7 @@ impl Options {
         Self {
             security,
             bind: None,
-            patience: None,
+            call_timeout: None,
             connect_timeout: Duration::from_secs(10),
             max_connections: None,
             threads: None,
@@ -36,7 +36,7 @@ impl Options {
             "`max_connections` has to be 1 or more"
         } else if !(1..=1024).contains(&self.threads.unwrap_or(1)) {
             "choose from 1 to 1,024 `threads`"
-        } else if self.patience == Some(Duration::ZERO) {
+        } else if self.call_timeout == Some(Duration::ZERO) {
             "the `patience` has to be above zero"
         } else {
             return Ok(());

@@ -1,5 +1,5 @@
 //! The messages that wait for one connection. A full queue drops a message, since its sender
-//! repeats it.
+//! retries it.
 //!
 //! The queues of a listener share a budget, and so do those of a dialer. A short queue takes a
 //! message whatever the others have, so a slow peer costs a quick one nothing. The counts are read

@@ -13,11 +13,11 @@ pub(in crate::node) struct Latency {
 }
 
 impl Latency {
-    /// Adds a sample. It counts as twice the timeout or twice the `patience` at most, so the
+    /// Adds a sample. It counts as twice the timeout or twice the `base_timeout` at most, so the
     /// timeout grows step by step. One quick answer brings it down again.
     #[inline]
-    pub(in crate::node) fn note(&mut self, sample: Duration, patience: Duration) {
-        let sample = sample.min(self.timeout.max(patience) * 2);
+    pub(in crate::node) fn note(&mut self, sample: Duration, base_timeout: Duration) {
+        let sample = sample.min(self.timeout.max(base_timeout) * 2);
         self.trip.note(sample);
         self.timeout = self.trip.timeout();
         self.note_upper_bound(sample);

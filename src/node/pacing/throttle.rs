@@ -1,8 +1,8 @@
-//! Decides which overdue messages are repeated, among many that may share one queue.
+//! Decides which overdue messages are retried, among many that may share one queue.
 //!
 //! The first row that fits decides:
 //!
-//! | evidence | the message is probably | it is repeated |
+//! | evidence | the message is probably | it is retried |
 //! |---|---|---|
 //! | a later message was answered | lost | at once |
 //! | answers to earlier ones still arrive | queued | not yet |
@@ -16,7 +16,7 @@ use std::time::Duration;
 use super::RetryBudget;
 use crate::types::Timestamp;
 
-/// So many answers pay for one repeat without evidence of a loss.
+/// So many answers pay for one retry without evidence of a loss.
 const COST: u32 = 20;
 
 /// When the copies of one message were sent.
@@ -44,7 +44,7 @@ impl Copies {
     }
 }
 
-/// Each of its two budgets holds `BURST` repeats.
+/// Each of its two budgets holds `BURST` retries.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Throttle<const BURST: u32> {
     /// A copy that was sent then, or later, has been answered.
@@ -83,30 +83,31 @@ impl<const BURST: u32> Throttle<BURST> {
         self.heard = Some(now);
     }
 
-    /// Whether an overdue message is repeated now. If not, ask again in a quarter of the
-    /// `patience`. `timeout` is the measured one.
+    /// Whether an overdue message is retried now. If not, ask again in a quarter of the
+    /// `base_timeout`. `timeout` is the measured one.
     pub(in crate::node) fn admits(
         &mut self,
         copies: Copies,
         now: Timestamp,
         timeout: Duration,
-        patience: Duration,
+        base_timeout: Duration,
     ) -> bool {
-        let timeout = timeout.max(patience / 4);
+        let timeout = timeout.max(base_timeout / 4);
         let is_silent = has_passed(self.heard, timeout, now);
         if is_silent {
             self.answered = self.answered.max(self.presumed);
         }
         // Messages that were sent at about the same time may be answered in any order.
-        if self.answered > Some(copies.last.saturating_add(patience / 16)) {
+        if self.answered > Some(copies.last.saturating_add(base_timeout / 16)) {
             return true;
         }
-        let lane = if has_passed(Some(copies.first), timeout + patience, now) {
+        let lane = if has_passed(Some(copies.first), timeout + base_timeout, now) {
             &mut self.old
         } else {
             &mut self.young
         };
-        is_silent && (lane.budget.try_spend() || lane.probes(copies, now, timeout.max(patience)))
+        is_silent
+            && (lane.budget.try_spend() || lane.probes(copies, now, timeout.max(base_timeout)))
     }
 }
 

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 
 use crate::engine::Engine;
 use crate::engine::seam::Commit;
-use crate::node::holders::Shard;
+use crate::node::holder_records::Shard;
 use crate::node::wire::{Reply, Request, Verdict};
 use crate::sync::Arc;
 

@@ -4,7 +4,7 @@ use super::serve::{Serving, border_in, done};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::{Detail, Place};
 use crate::error::AcquireError;
-use crate::node::holders::{Asked, Piece, Queueing, Target, sight};
+use crate::node::holder_records::{Asked, Piece, Queueing, Target, sight};
 use crate::node::lock::PartLock;
 use crate::node::wire::leases::{Entry, LeaseState, LeaseTerms};
 use crate::node::wire::waits::Turn;
@@ -33,7 +33,7 @@ impl Serving<'_> {
                 ..
             })
         );
-        if ask.waits && (is_back || self.server.gatherings.has_any()) {
+        if ask.waits && (is_back || self.server.rejoin_windows.has_any()) {
             return false;
         }
         let engine = self.engine;
@@ -143,7 +143,7 @@ impl Serving<'_> {
         let transactions = self.engine.transactions().in_part();
         match transactions.durable_if(is_durable).owned_until(key, token) {
             Ok(until) => Verdict::Done(self.safe_until(found, until)),
-            // The repeat finds out why.
+            // The retry finds out why.
             Err(_) => Verdict::Later,
         }
     }

@@ -9,7 +9,7 @@ use super::waits::Present;
 use crate::engine::deadlock::{Candidate, Obstacle};
 use crate::engine::seam::coordination::Place;
 use crate::error::Cycle;
-use crate::node::holders::Piece;
+use crate::node::holder_records::Piece;
 use crate::node::wire::waits::{Break, Edge, Graph, Question, Search, Stamp, Wait, WaitAddress};
 use crate::node::wire::{Found, Item};
 use crate::queue::{TransactionCore, Waiter};

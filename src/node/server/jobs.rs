@@ -4,15 +4,15 @@
 //! | the job | event | then |
 //! |---|---|---|
 //! | runs | it has joined a queue | the copy gets an acknowledgement, and the next one waits |
-//! | runs | a repeat | the earlier copy gets a reply without verdicts, and the repeat waits |
+//! | runs | a retry | the earlier copy gets a reply without verdicts, and the retry waits |
 //! | runs | it ends, and a copy waits | that copy gets the reply; the job is gone |
-//! | runs | it ends, and no copy waits | the reply is kept for the next repeat |
-//! | runs, or has its reply | no repeat for [`IDLE`] | it is dropped, and leaves its queue |
+//! | runs | it ends, and no copy waits | the reply is kept for the next retry |
+//! | runs, or has its reply | no retry for [`IDLE`] | it is dropped, and leaves its queue |
 //!
-//! A repeat that finds no job is carried out again, which is harmless. Of two copies that do so at
-//! once, one makes the job, and the other is its repeat. Only a job joins a queue.
+//! A retry that finds no job is carried out again, which is harmless. Of two copies that do so at
+//! once, one makes the job, and the other is its retry. Only a job joins a queue.
 //!
-//! The number of jobs has a limit (`limit.rs`). The repeat of a job is always taken.
+//! The number of jobs has a limit (`limit.rs`). The retry of a job is always taken.
 //!
 //! A draft is polled under the stripe of its job, which comes before the lock of a book. A job is
 //! dropped and answered outside of it.
@@ -37,7 +37,7 @@ use crate::sync::wake::catch_panic;
 use crate::sync::{Arc, AtomicBool, MODELLED, Mutex, MutexGuard, Ordering};
 use crate::types::Timestamp;
 
-/// A coordinator repeats a request several times within this.
+/// A coordinator retries a request several times within this.
 const IDLE: Duration = Duration::from_secs(5);
 const SWEEP_PAUSE: Duration = Duration::from_secs(1);
 const STRIPES: usize = if MODELLED { 1 } else { 16 };
@@ -60,7 +60,7 @@ struct Job {
     heard: Timestamp,
     respond: Option<Respond>,
     /// The copy that waits in `respond` is not the first.
-    is_repeat: bool,
+    is_retry: bool,
     /// Set while it waits for a lock. The draft counts only afterwards.
     waiter: Option<Running>,
     draft: Draft,
@@ -141,7 +141,7 @@ impl Server {
             &mut self.take(engine, request, &mut || Some(Box::new(respond.take()?)))
             && let Some(respond) = respond
         {
-            reply.is_for_repeat = request.is_repeat;
+            reply.is_for_retry = request.is_retry;
             catch_panic(|| respond(self, reply));
         }
     }
@@ -153,7 +153,7 @@ impl Server {
             .take(engine, request, &mut || None)
             .or_else(|| self.take_reply(request.id))
             .unwrap_or_else(|| self.interim(engine, request, None));
-        reply.is_for_repeat = request.is_repeat;
+        reply.is_for_retry = request.is_retry;
         reply
     }
 
@@ -168,8 +168,8 @@ impl Server {
         let coordinator = engine.any_coordinator()?;
         self.note_client(engine, request);
         loop {
-            if let Some(repeat) = self.repeat(engine, request, responder) {
-                return Some(repeat);
+            if let Some(reply) = self.answer_retry(engine, request, responder) {
+                return Some(reply);
             }
             if self.jobs.limit.is_reached()
                 && let Some(refusal) = self.refusal(engine, &self.jobs.limit, request)
@@ -193,7 +193,7 @@ impl Server {
                 number: coordinator.next_number(),
                 heard,
                 respond: responder(),
-                is_repeat: request.is_repeat,
+                is_retry: request.is_retry,
                 waiter,
                 draft,
             });
@@ -223,7 +223,7 @@ impl Server {
         let Some(respond) = job.respond.take() else {
             return;
         };
-        reply.is_for_repeat = job.is_repeat;
+        reply.is_for_retry = job.is_retry;
         reply.set_held(engine.time.now().nanos_since(job.heard));
         drop(stripe);
         reply.queued = Some(Box::new(Queued {
@@ -259,7 +259,7 @@ impl Server {
                 format,
                 expected,
                 asks_leader,
-                is_repeat: false,
+                is_retry: false,
                 label: None,
                 op: &op,
                 earlier: None,
@@ -310,7 +310,7 @@ impl Server {
             drop(stripe);
             self.jobs.limit.remove(1);
             let reply = &mut job.draft.reply;
-            reply.is_for_repeat = job.is_repeat;
+            reply.is_for_retry = job.is_retry;
             reply.set_held(now.nanos_since(job.heard));
             catch_panic(|| respond(self, reply));
         }
@@ -328,7 +328,7 @@ impl Server {
 
     /// If the request has a job, returns its reply, or one that says how it stands.
     #[inline]
-    fn repeat(
+    fn answer_retry(
         &self,
         engine: &Engine,
         request: &Request<'_>,
@@ -342,13 +342,13 @@ impl Server {
         }
         let now = engine.time.precise_now();
         let before = mem::replace(&mut job.heard, now);
-        let was_repeat = mem::replace(&mut job.is_repeat, request.is_repeat);
+        let was_retry = mem::replace(&mut job.is_retry, request.is_retry);
         let earlier = responder().and_then(|respond| job.respond.replace(respond));
         drop(stripe);
         let interim = self.interim(engine, request, Some(before));
         if let Some(respond) = earlier {
             let mut reply = interim.clone();
-            reply.is_for_repeat = was_repeat;
+            reply.is_for_retry = was_retry;
             reply.set_held(now.nanos_since(before));
             catch_panic(|| respond(self, &mut reply));
         }
@@ -387,7 +387,7 @@ impl Server {
             job.waiter = None;
             if let Some(respond) = job.respond {
                 let mut reply = Reply::pending(id, job.draft.reply.format);
-                reply.is_for_repeat = job.is_repeat;
+                reply.is_for_retry = job.is_retry;
                 reply.set_held(engine.time.now().nanos_since(job.heard));
                 catch_panic(|| respond(self, &mut reply));
             }

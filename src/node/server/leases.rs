@@ -1,4 +1,4 @@
-//! The verdicts on calls that go to a lease itself. `holders/leases.rs` carries them out.
+//! The verdicts on calls that go to a lease itself. `holder_records/leases.rs` carries them out.
 
 use std::future::poll_fn;
 
@@ -7,7 +7,7 @@ use scopeguard::guard;
 use super::grants::refused;
 use super::serve::{Serving, done, lapsed};
 use crate::error::AcquireError;
-use crate::node::holders::{Change, Failure, Piece, Sighting};
+use crate::node::holder_records::{Change, Failure, Piece, Sighting};
 use crate::node::wire::leases::{LeaseOp, LeaseState, MOST_LEASES};
 use crate::node::wire::waits::Queued;
 use crate::node::wire::{Done, Found, Op, Verdict};
@@ -168,7 +168,7 @@ impl Serving<'_> {
         }
         let answer = match upgraded {
             Ok(Some(Entered::Waiting(waiter))) => {
-                // An upgrade that was granted meanwhile stays, and its repeat finds it.
+                // An upgrade that was granted meanwhile stays, and its retry finds it.
                 let _leaves = guard((), |()| _ = engine.queues().leave_queue(&waiter, None));
                 self.server
                     .acknowledge(engine, self.request, Queued::default());

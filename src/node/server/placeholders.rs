@@ -10,7 +10,7 @@ use super::Server;
 use super::serve::{Serving, done};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::{Bounds, Detail, Place};
-use crate::node::holders::Piece;
+use crate::node::holder_records::Piece;
 use crate::node::wire::{Found, Item};
 use crate::queue::{Order, Waiter};
 use crate::routing::Span;
@@ -84,7 +84,7 @@ impl Placeholders {
         change(all.entry(range).or_default())
     }
 
-    /// Drops those that were not repeated since then. Returns whether any are left.
+    /// Drops those that were not sent again since then. Returns whether any are left.
     pub(super) fn keep_since(&self, engine: &Engine, oldest: Timestamp) -> bool {
         let mut idle = vec![];
         let mut all = self.all.lock();
@@ -117,7 +117,7 @@ impl Serving<'_> {
         waits.keep_turn(id, since, number, self.arrived);
         drop(waits);
         for piece in pieces {
-            // Only the order depends on it, and the next repeat tries again.
+            // Only the order depends on it, and the next retry tries again.
             let _ = self.add_placeholder(piece);
             self.add(piece, done(Ok(Found::Nothing)), false);
         }

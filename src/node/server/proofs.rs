@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::engine::Engine;
 use crate::manager::Flush;
-use crate::node::holders::Shard;
+use crate::node::holder_records::Shard;
 use crate::sync::{Arc, Mutex};
 use crate::types::Timestamp;
 

@@ -22,7 +22,7 @@ impl Server {
             reply.node = Some(engine.origin);
         }
         if is_misrouted {
-            self.logs.note_stray_call(position);
+            self.logs.note_misrouted_call(position);
         }
         if !is_expected || is_misrouted {
             reply.routes = Some(Box::new(self.all_routes(engine, position)));

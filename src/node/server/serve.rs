@@ -12,7 +12,7 @@ use super::draft::{Draft, Reliance};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Place;
 use crate::error::{AcquireError, TransactionError};
-use crate::node::holders::{Address, Piece, Shard, Shards};
+use crate::node::holder_records::{Address, Piece, Shard, Shards};
 use crate::node::wire::format_1;
 use crate::node::wire::{
     Borders, Done, Format, Found, Item, MOST_BYTES, Op, Request, Verdict, WaitId,

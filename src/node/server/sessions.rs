@@ -8,7 +8,7 @@ use super::serve::{Serving, done};
 use crate::engine::seam::Op;
 use crate::engine::ticks::nanos;
 use crate::error::AcquireError;
-use crate::node::holders::Piece;
+use crate::node::holder_records::Piece;
 use crate::node::wire::leases::{InSession, LeaseOp};
 use crate::node::wire::{Digest, Found, Verdict};
 use crate::queue::SessionCore;

@@ -1,11 +1,11 @@
 //! The verdicts on the calls by token of release 0.3.0. Each is carried out like that of a guard on
-//! another node, which leaves a receipt for its repeats.
+//! another node, which leaves a receipt for its retries.
 
 use super::serve::{Serving, done, lapsed};
 use crate::engine::seam::{Member, Op};
 use crate::error::AcquireError;
-use crate::node::call::{self, Call};
-use crate::node::holders::Shard;
+use crate::node::holder_records::Shard;
+use crate::node::wire::forwarded::{self, Call};
 use crate::node::wire::{Borders, Done, Found, Item, TokenOp, Verdict};
 use crate::queue::Steps;
 use crate::table::BY_TOKEN;
@@ -42,9 +42,9 @@ impl Serving<'_> {
             steps: Steps::new(),
         };
         match engine.outbox().receive(&call) {
-            call::Verdict::Later => Verdict::Later,
-            call::Verdict::Done { left: Err(_), .. } => lapsed(item),
-            call::Verdict::Done { left: Ok(left), .. } => Verdict::Done(Done {
+            forwarded::Verdict::Later => Verdict::Later,
+            forwarded::Verdict::Done { left: Err(_), .. } => lapsed(item),
+            forwarded::Verdict::Done { left: Ok(left), .. } => Verdict::Done(Done {
                 result: Ok(seen.map_or(Found::Nothing, |seen| {
                     Found::Lease(seen.contents.owner, seen.mode)
                 })),

@@ -16,7 +16,7 @@ use super::waits::Present;
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Detail;
 use crate::error::AcquireError;
-use crate::node::holders::{Piece, Queueing};
+use crate::node::holder_records::{Piece, Queueing};
 use crate::node::lock::PartLock;
 use crate::node::wire::leases::LeaseOp;
 use crate::node::wire::waits::{Queued, WaitAddress};
@@ -61,7 +61,7 @@ impl Serving<'_> {
             server.names.lock().note_awaited(key, name);
         }
         let queueing = self.queueing(item, ask, key);
-        server.gatherings.pass(key, queueing.position).await;
+        server.rejoin_windows.pass(key, queueing.position).await;
         let mut lock = PartLock::new(self.address(item.id, item.ttl), asked);
         let leave = || {
             let now = engine.time.now();
@@ -228,7 +228,7 @@ impl Server {
         Some(queued)
     }
 
-    /// Drops what no coordinator has repeated since then. Returns whether anything is left.
+    /// Drops what no coordinator has sent again since then. Returns whether anything is left.
     pub(super) fn keep_waits_since(&self, engine: &Engine, oldest: Timestamp) -> bool {
         let has_probes = self.probes.lock().keep_since(oldest);
         let has_placeholders = self.placeholders.keep_since(engine, oldest);

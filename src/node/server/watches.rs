@@ -7,7 +7,7 @@ use std::future::poll_fn;
 use std::time::Duration;
 
 use super::serve::{Serving, done};
-use crate::node::holders::{Failure, Piece};
+use crate::node::holder_records::{Failure, Piece};
 use crate::node::wire::leases::LeaseOp;
 use crate::node::wire::waits::Queued;
 use crate::node::wire::{Done, Found, Verdict};

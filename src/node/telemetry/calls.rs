@@ -51,7 +51,7 @@ impl Telemetry {
             };
             reporter.count(series);
             let cause = series.label();
-            reporter.emit(|| Event::RequestRepeated { cause });
+            reporter.emit(|| Event::RequestRetried { cause });
         }
     }
 
@@ -149,7 +149,7 @@ impl Telemetry {
 
 /// # The node that serves
 impl Telemetry {
-    /// Reports a request beyond the limit. If it `is_deferred`, its sender repeats it.
+    /// Reports a request beyond the limit. If it `is_deferred`, its sender retries it.
     #[inline]
     pub(in crate::node) fn refused(&self, is_deferred: bool) {
         if let Some(reporter) = self.0.get() {

@@ -59,7 +59,7 @@ events! {
     PeerLost WARN "peer lost" { address: String }
     StoreFailed WARN "store call failed" { error: String }
 
-    RequestRepeated TRACE "request repeated" { cause: &'static str }
+    RequestRetried TRACE "request repeated" { cause: &'static str }
     RequestFailed DEBUG "request failed" { error: &'static str }
     LockLost WARN "lock lost" { cause: &'static str, owner: u64, key: Key, token: FencingToken }
 

@@ -16,7 +16,7 @@ pub(in crate::node) enum Role {
     Follower,
     /// It was elected, and its claim has not committed.
     Elected,
-    /// Its lead has ended since a step did not commit, and it claims the log again.
+    /// Its lead has ended since a command did not commit, and it claims the log again.
     TimedOut,
     Standby,
     Leader,
@@ -118,11 +118,11 @@ impl LogProbe {
 
     /// Reports a proposal that was handed out.
     #[inline]
-    pub(in crate::node) fn proposed(&self, is_repeat: impl FnOnce() -> bool) {
+    pub(in crate::node) fn proposed(&self, is_retry: impl FnOnce() -> bool) {
         if let Some(reporter) = self.0.get().and_then(|own| own.telemetry.0.get())
-            && is_repeat()
+            && is_retry()
         {
-            reporter.count(Series::Repeats);
+            reporter.count(Series::Retries);
         }
     }
 }

@@ -96,7 +96,7 @@ metrics! {
         TimedOut(cause = "timed_out"),
     }
     Counter "tenure_log_repeats_total" "Proposals that were handed out again." {
-        Repeats
+        Retries
     }
 
     Gauge "tenure_member_status" "1 for the status of the member, and 0 for the others." {

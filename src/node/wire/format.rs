@@ -32,8 +32,8 @@ use super::{
 use crate::engine::seam::coordination::{Detail, Place, Target};
 use crate::node::bytes::{Reader, Writer};
 use crate::node::label::label_of;
-use crate::node::message::{DAMAGED, FOREIGN, MALFORMED};
 use crate::node::wire::format_1::{self, Envelope};
+use crate::node::wire::frame::{DAMAGED, FOREIGN, MALFORMED};
 use crate::routing::{Routing, ShardError};
 use crate::sync::Arc;
 use crate::types::{HolderId, Mode, Nanos, Token};
@@ -53,7 +53,7 @@ fn unpack<const N: usize>([byte]: [u8; 1]) -> Option<[bool; N]> {
     (u16::from(byte) >> N == 0).then(|| std::array::from_fn(|at| byte >> at & 1 == 1))
 }
 
-/// The last holder in a request. Items that follow don't repeat it.
+/// The last holder in a request. Items that follow leave it out.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Holder {
     id: HolderId,
@@ -119,7 +119,7 @@ fn write_content(out: &mut Writer, request: &Request<'_>, label: Option<&str>, m
         request.earlier.is_some(),
         has_summaries,
         turn.is_some(),
-        request.is_repeat,
+        request.is_retry,
         terms.is_some(),
         label.is_some(),
     ])]);
@@ -162,7 +162,7 @@ fn read_request(envelope: &Envelope<'_>, routing: Routing, serve: Serve<'_>) -> 
         has_earlier,
         has_summaries,
         has_turn,
-        is_repeat,
+        is_retry,
         has_terms,
         has_label,
     ] = unpack(reader.take()?)?;
@@ -201,7 +201,7 @@ fn read_request(envelope: &Envelope<'_>, routing: Routing, serve: Serve<'_>) -> 
                 format: Format::Second,
                 expected: expects.then_some(expected),
                 asks_leader,
-                is_repeat,
+                is_retry,
                 label,
                 op: &op,
                 earlier: earlier.as_ref(),
@@ -340,7 +340,7 @@ pub(in crate::node) fn write_reply(fingerprint: u128, reply: &Reply) -> Vec<u8> 
         reply.node.is_some(),
         reply.routes.is_some(),
         reply.queued.is_some(),
-        reply.is_for_repeat,
+        reply.is_for_retry,
         reply.held_millis > 0,
         reply
             .routes
@@ -366,7 +366,7 @@ pub(in crate::node) fn write_reply(fingerprint: u128, reply: &Reply) -> Vec<u8> 
     out.finish()
 }
 
-/// `lasts` is the time of the verdict before, which is not repeated.
+/// `lasts` is the time of the verdict before, which is not written again.
 fn write_verdict(out: &mut Writer, verdict: &Verdict, lasts: &mut Nanos) {
     let Verdict::Done(done) = verdict else {
         return out.put([matches!(verdict, Verdict::Later).into()]);
@@ -422,11 +422,11 @@ fn read_reply(reader: &mut Reader<'_>, routing: Routing) -> Option<Reply> {
         has_node,
         has_routes,
         is_queued,
-        is_for_repeat,
+        is_for_retry,
         was_held,
         wants_names,
     ] = unpack(reader.take()?)?;
-    reply.is_for_repeat = is_for_repeat;
+    reply.is_for_retry = is_for_retry;
     if has_node {
         reply.node = Some(reader.number()?);
     }

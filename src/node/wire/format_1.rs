@@ -13,7 +13,7 @@
 //!
 //! # The envelope
 //!
-//! The courier chooses the receiver, so any request may reach a node of that release. Such a node
+//! The transport chooses the receiver, so any request may reach a node of that release. Such a node
 //! fails at an unknown format, and sends no reply. So a request of format 2 travels in an
 //! *envelope*: a probe without waits, which no coordinator sends otherwise. The request is the name
 //! of its one item, and the format is its step. An old node changes no lock, and replies at once in
@@ -21,7 +21,7 @@
 
 use crate::engine::seam::coordination::{Place, Target};
 use crate::node::bytes::{Frame, Reader, Writer};
-use crate::node::message;
+use crate::node::wire::frame;
 use crate::node::wire::{
     Done, Format, Found, Item, MOST_ITEMS, Op, Reply, Request, RequestId, Routes, Serve, Verdict,
 };
@@ -165,7 +165,7 @@ pub(in crate::node) fn read(
     serve: Serve<'_>,
     take: &dyn Fn(Reply),
 ) -> Result<(), ShardError> {
-    message::read_frame(FRAME, fingerprint, bytes, |reader| {
+    frame::read_frame(FRAME, fingerprint, bytes, |reader| {
         let id = RequestId {
             origin: reader.number()?,
             call: reader.number()?,
@@ -188,7 +188,7 @@ pub(in crate::node) fn read(
 
 fn read_reply(reader: &mut Reader<'_>, id: RequestId, routing: Routing) -> Option<Reply> {
     let reply = Reply {
-        is_for_repeat: false,
+        is_for_retry: false,
         held_millis: 0,
         id,
         format: Format::First,
@@ -216,7 +216,7 @@ fn read_request(
         id,
         format: Format::First,
         expected,
-        is_repeat: false,
+        is_retry: false,
         label: None,
         asks_leader: true,
         op,

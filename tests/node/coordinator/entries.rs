@@ -91,7 +91,7 @@ fn a_release_by_token_ends_the_only_guard_of_a_lease() {
 }
 
 #[test]
-fn a_release_that_is_repeated_after_a_failover_ends_no_further_entry() {
+fn a_release_that_is_retried_after_a_failover_ends_no_further_entry() {
     // Node 1 does not coordinate, so its entries are in the table.
     for home in [1, CLIENT] {
         let world = World::new(true);

@@ -130,9 +130,9 @@ pub(crate) fn run(variant: u8, mut change: impl FnMut(&mut Vec<u8>)) -> usize {
             None => servers[server_of(shard)].open(shard, epoch).unwrap(),
         }
     }
-    let (courier, requests) = channel();
+    let (transport, requests) = channel();
     let (responder, replies) = channel();
-    client.forward_with(TTL, move |call| _ = courier.send(call));
+    client.forward_with(TTL, move |call| _ = transport.send(call));
 
     let mut callers = Vec::from([1, 2].map(|owner| Box::pin(each_call(&client, owner))));
     let mut commits = 0;

@@ -1,5 +1,5 @@
-//! Seeded runs on a network that loses, repeats, delays and misroutes, with moves or failovers, and
-//! with callers that are cancelled at any point. Only what the callers were told is judged.
+//! Seeded runs on a network that loses, duplicates, delays and misroutes, with moves or failovers,
+//! and with callers that are cancelled at any point. Only what the callers were told is judged.
 //!
 //! `TENURE_SEEDS=100..5000` runs other seeds.
 
@@ -317,7 +317,7 @@ fn run(seed: u64) -> Vec<(u64, Place, Timestamp)> {
     assert_eq!(
         world.network().requests,
         [0; 4],
-        "seed {seed}: a request is still repeated"
+        "seed {seed}: a request is still retried"
     );
     run.history.take()
 }

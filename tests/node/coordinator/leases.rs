@@ -332,7 +332,7 @@ fn no_call_stays_with_a_leader_that_is_cut_off_from_its_log() {
         let lease = world
             .run(world.client().acquire("k", 1, 100 * TTL))
             .unwrap();
-        // The courier's turn differs.
+        // The transport's turn differs.
         for _ in 0..case / 6 {
             world.run(lease.durable()).unwrap();
         }

@@ -57,7 +57,7 @@ fn a_full_server_refuses_locks_and_serves_its_holders() {
 }
 
 #[test]
-fn releases_beyond_twice_the_limit_are_repeated_later() {
+fn releases_beyond_twice_the_limit_are_retried_later() {
     let clock = ManualClock::new();
     let (server, client) = pair(&clock, false);
     let log = LogReplica::new(&server, 0, 0..1).unwrap();

@@ -9,7 +9,7 @@ use crate::coordinator::timed::Place::{self, Key, Position};
 use crate::coordinator::timed::{Millis, QUIET, ROUND_TRIP, TTL, Target, Timed};
 use crate::coordinator::world::{World, poll};
 
-/// The delays of a message that is lost, late, very late, or repeated.
+/// The delays of a message that is lost, late, very late, or duplicated.
 const FAULTS: [&[Millis]; 4] = [&[], &[10], &[300], &[1, 30]];
 
 /// Runs a scenario with each fault, on a transaction that has "j". Afterwards no lock is left.

@@ -1,6 +1,6 @@
-//! One holder runs a random program, on a network that delays, loses, repeats and reorders. Shards
-//! split, merge and move, and leaders hand over. No node crashes and no lock expires, so each
-//! `Lost`, `Lapsed` or `Unanswered` is false.
+//! One holder runs a random program, on a network that delays, loses, duplicates and reorders.
+//! Shards split, merge and move, and leaders hand over. No node crashes and no lock expires, so
+//! each `Lost`, `Lapsed` or `Unanswered` is false.
 //!
 //! `TENURE_TEST_SEED` and `TENURE_TEST_SEEDS` choose the seeds, as for the simulator.
 
@@ -241,7 +241,7 @@ impl<'w> Run<'w> {
     }
 }
 
-/// Gives the background time to repeat its messages, until the condition holds.
+/// Gives the background time to retry its messages, until the condition holds.
 fn eventually(world: &Timed, holds: impl Fn() -> bool) -> bool {
     (0..10).any(|attempt| {
         world.pass(attempt * QUIET / 5);

@@ -34,7 +34,7 @@ fn a_campaign_waits_through_a_long_term_and_a_failover() {
     assert_eq!(world.locks(), 0);
 }
 
-/// The courier runs between two polls, so a call that blocks would get no answer.
+/// The transport runs between two polls, so a call that blocks would get no answer.
 #[test]
 fn an_operation_that_runs_once_awaits_its_renewal() {
     let routing = Routing::Hashed { slots: 1 };

@@ -20,7 +20,7 @@ pub(crate) type Millis = u64;
 pub(crate) const TTL: Duration = Duration::from_secs(600);
 /// A request, its commit and its reply.
 pub(crate) const ROUND_TRIP: Millis = 4;
-/// Long enough for the repeat of a lost message.
+/// Long enough for the retry of a lost message.
 pub(crate) const QUIET: Millis = 1500;
 /// The second client. Its messages meet no fault.
 const RIVAL: usize = 4;
@@ -114,7 +114,7 @@ impl Timed {
     /// Deals the shards to the logs in turn. Each server leads the log with its number.
     pub(crate) fn with_shards(shards: &[Span]) -> Self {
         let clock = ManualClock::new();
-        let (courier, calls) = channel();
+        let (transport, calls) = channel();
         let node = |at| {
             let locks = LockManager::builder().clock(clock.clone()).driver(false);
             let mut node =
@@ -123,9 +123,9 @@ impl Timed {
                 node = node.coordinating();
             }
             let node = node.build().unwrap();
-            let courier = courier.clone();
+            let transport = transport.clone();
             node.forward_with(Duration::from_millis(PATIENCE), move |call| {
-                _ = courier.send((at, call));
+                _ = transport.send((at, call));
             });
             node
         };

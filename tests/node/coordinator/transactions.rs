@@ -416,7 +416,7 @@ fn a_deposed_leader_gives_no_final_answer() {
 }
 
 #[test]
-fn without_a_courier_the_error_names_it() {
+fn without_a_transport_the_error_names_it() {
     let node = Node::builder("bank", Routing::Ranges)
         .coordinating()
         .build()

@@ -128,7 +128,7 @@ impl World {
         world
     }
 
-    /// Gives each node its courier. For a blocking call, the patience is also a real time.
+    /// Gives each node its transport. For a blocking call, the patience is also a real time.
     pub(crate) fn connect(self: &Arc<Self>, patience: Duration) {
         for (from, node) in self.nodes.iter().enumerate() {
             let world = Arc::downgrade(self);
@@ -287,7 +287,7 @@ impl World {
         }
     }
 
-    /// Makes a blocking call on another thread, and meanwhile repeats the `work`.
+    /// Makes a blocking call on another thread, and meanwhile keeps running the `work`.
     pub(crate) fn block<T: Send>(
         self: &Arc<Self>,
         call: impl FnOnce() -> T + Send,

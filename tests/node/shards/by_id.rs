@@ -14,7 +14,7 @@ fn part(node: &Node, owner: u64) -> TransactionPart<'_> {
 }
 
 #[test]
-fn each_call_may_be_repeated_on_the_old_node_and_on_the_new_one() {
+fn each_call_may_be_retried_on_the_old_node_and_on_the_new_one() {
     for order in [[0, 1], [1, 0], [0, 0], [1, 1]] {
         let net = Net::new(HASHED, ALL);
         let lock = |at: usize, step, key, mode| part(&net[at], 1).at_step(step).try_lock(key, mode);
@@ -368,7 +368,7 @@ fn a_commit_reports_a_lost_piece_of_a_range_whose_other_piece_it_has_released() 
 }
 
 #[test]
-fn a_repeated_commit_of_a_range_reports_no_loss_after_its_shard_has_left() {
+fn a_retried_commit_of_a_range_reports_no_loss_after_its_shard_has_left() {
     let (net, [left, _], _) = with_divided_range();
     let space = net[0].space("index");
     let key = space.key(1..5);
@@ -386,7 +386,7 @@ fn a_repeated_commit_of_a_range_reports_no_loss_after_its_shard_has_left() {
 }
 
 #[test]
-fn a_commit_that_is_repeated_for_longer_than_its_ttl_finds_no_loss() {
+fn a_commit_that_is_retried_for_longer_than_its_ttl_finds_no_loss() {
     let net = Net::new(HASHED, ALL);
     let token = part(&net[0], 1).try_lock("a", Mode::Exclusive).unwrap();
     let all = Span::from(ALL);
@@ -453,9 +453,9 @@ fn an_upgrade_that_is_granted_and_not_polled_moves_with_its_transaction() {
         part(&net[0], 2).abort().wait().unwrap();
         net.hand_over(ALL, 0, 1);
         assert_eq!(part(&net[0], 1).keep_alive().now(), Some(Ok(())));
-        let repeated = lock(1, 1, 2, Mode::Exclusive).wait_timeout(Duration::ZERO);
+        let retried = lock(1, 1, 2, Mode::Exclusive).wait_timeout(Duration::ZERO);
         let holder = net[1].iter().next().unwrap();
-        assert_eq!((repeated, holder.mode), (Ok(holder.token), Mode::Exclusive));
+        assert_eq!((retried, holder.mode), (Ok(holder.token), Mode::Exclusive));
         drop(upgrade);
         part(&net[0], 1).rollback(1..3).wait().unwrap();
         assert_eq!(net.lens(), [0; 3]);
@@ -599,7 +599,7 @@ fn a_closed_session_refuses_a_late_request_for_a_lease_that_it_has_released() {
 }
 
 #[test]
-fn a_repeated_abort_or_close_is_confirmed_only_when_the_locks_are_released() {
+fn a_retried_abort_or_close_is_confirmed_only_when_the_locks_are_released() {
     let net = Net::new(HASHED, ALL);
     let session = || net[0].session_by_id(HolderId::new(2, 1), TTL).unwrap();
     part(&net[0], 1).try_lock("a", Mode::Shared).unwrap();

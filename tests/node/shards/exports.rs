@@ -111,7 +111,7 @@ fn an_export_of_format_1_is_read() {
 }
 
 #[test]
-fn a_repeated_stale_or_foreign_export_is_refused_and_changes_nothing() {
+fn a_duplicate_stale_or_foreign_export_is_refused_and_changes_nothing() {
     let (from, called_off) = filled_export();
     assert_eq!(
         from.thaw(0, 1),

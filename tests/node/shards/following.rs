@@ -27,7 +27,7 @@ fn a_lease_is_renewed_weakened_and_released_after_two_moves() {
 }
 
 #[test]
-fn a_repeated_release_leaves_one_entry_also_after_the_next_move() {
+fn a_retried_release_leaves_one_entry_also_after_the_next_move() {
     for (net, shard) in nets() {
         let [outer, inner] = [(); 2].map(|()| {
             net[0]
@@ -478,7 +478,7 @@ fn a_deadlock_of_owners_with_guards_on_two_nodes_ends_once_it_is_on_one() {
 }
 
 #[test]
-fn a_release_by_a_second_courier_is_not_taken_for_a_repeat() {
+fn a_release_by_a_second_transport_is_not_taken_for_a_retry() {
     let (from, clock) = two_shards();
     let to = node(BY_CALLER, &clock);
     let shard = from.shard(0);

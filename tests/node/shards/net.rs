@@ -8,7 +8,7 @@ use tenure::node::Forwarded;
 
 use super::*;
 
-/// Each call goes to all nodes, and twice: so each test also shows that a repeated or misrouted
+/// Each call goes to all nodes, and twice: so each test also shows that a duplicate or misrouted
 /// call does no harm.
 pub(crate) struct Net {
     pub(crate) clock: ManualClock,

@@ -162,7 +162,7 @@ fn a_forwarded_commit_finds_a_lost_piece_that_its_coordinator_has_not_named() {
 }
 
 #[test]
-fn each_repeat_of_a_commit_finds_a_piece_that_has_closed_without_an_export() {
+fn each_retry_of_a_commit_finds_a_piece_that_has_closed_without_an_export() {
     for at in [0, 2] {
         let mut range = Divided::new();
         range.net[0].close(shard(3)).unwrap();

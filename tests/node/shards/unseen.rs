@@ -225,7 +225,7 @@ fn a_late_downgrade_leaves_a_lease_that_a_transaction_has_resumed() {
 
 /// I1.
 #[test]
-fn a_repeated_downgrade_does_not_undo_an_upgrade_that_has_kept_the_token() {
+fn a_retried_downgrade_does_not_undo_an_upgrade_that_has_kept_the_token() {
     let net = Net::new(HASHED, 0);
     let [mut one, other] =
         [(); 2].map(|()| net[0].acquire("row", 1, TTL).reentrant().try_now().unwrap());

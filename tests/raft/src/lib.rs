@@ -130,7 +130,7 @@ impl RaftGroup {
                     .raft
                     .report_snapshot(message.to, SnapshotStatus::Finish);
             }
-            // Raft answers each copy of a message. Without a limit, repeats would multiply.
+            // Raft answers each copy of a message. Without a limit, retries would multiply.
             sent[node_of(message.to)] += 1;
             if sent[node_of(message.to)] > BANDWIDTH {
                 continue;

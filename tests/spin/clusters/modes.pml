@@ -1,6 +1,6 @@
 /*
  * The mode that a coordinator's guards report (`Holder::mode` in src/node/client/leases.rs), against
- * the changes of their entries on the shard (src/node/holders/leases.rs).
+ * the changes of their entries on the shard (src/node/holder_records/leases.rs).
  *
  * A shared lease has two entries, whose guards are on one node. Each guard upgrades, gives an
  * upgrade up, downgrades, and is released or detached. Any node releases a detached entry. Any copy

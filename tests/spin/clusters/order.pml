@@ -1,4 +1,4 @@
-/* The order of a holder's calls, and summaries (src/node/wire.rs, src/node/holders/verdicts.rs).
+/* The order of a holder's calls, and summaries (src/node/wire.rs, src/node/holder_records/verdicts.rs).
  *
  * The holder locks a key at step 1, rolls that back at any moment, and locks it at step 2. It may
  * prepare, and then commits. Both go by summary, and by name if the record differs. A message may

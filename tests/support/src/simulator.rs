@@ -30,7 +30,7 @@
 //!   within one shard, and `acquire_all` on one node. Other such calls are left out of both runs,
 //!   and such waits are cancelled before the move.
 //! - A wait renews its transaction's range when a piece of it arrives. That renewal may have to be
-//!   repeated after the old node has closed the shard, and so come late. Such a wait is cancelled
+//!   retried after the old node has closed the shard, and so come late. Such a wait is cancelled
 //!   too.
 //! - A waiter is told `NotServed` when the old node closes the shard. It asks the new node, in the
 //!   old order.
@@ -64,7 +64,7 @@
 //!   stopped.
 //! - A `prepare` by id may fail if a rollback has weakened a key after a takeover. The leader can't
 //!   know whether a lost request counts on the stronger mode.
-//! - After a timeout, any later wait may fail at once. A `prepare` without an answer is repeated
+//! - After a timeout, any later wait may fail at once. A `prepare` without an answer is retried
 //!   when the logs are at rest.
 //! - A wait for a journal may fail in any way if its holder was not in force, or was asked on a
 //!   node that did not have its locks.
@@ -116,8 +116,8 @@ pub enum Subject {
     Moves,
     /// One healthy node with one shard. It runs the steps that `Moves` has run.
     Still,
-    /// `Faults` with journals, whose logs are slow and lose, repeat and damage deltas. Leaders fail
-    /// with and without a flush.
+    /// `Faults` with journals, whose logs are slow and lose, duplicate and damage deltas. Leaders
+    /// fail with and without a flush.
     JournaledFaults,
     /// `Moves` with journals. Leaders fail after a flush.
     JournaledMoves,

@@ -10,7 +10,7 @@ use crate::engine::Engine;
 use crate::engine::block_on::block_on;
 use crate::engine::seam::{self, Answers, Commit, CommitFailure};
 use crate::error::{Remedy, TransactionError};
-use crate::node::holders::{Address, CLOSED, Outcome, Shard};
+use crate::node::holder_records::{Address, CLOSED, Outcome, Shard};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::types::{Tick, Timestamp};
@@ -115,7 +115,7 @@ impl Confirmation {
     ///
     /// Only the node that serves a lock can say that its end is durable. So a commit, an abort or a
     /// rollback that had to be forwarded fails with [`NotServed`](TransactionError::NotServed), as
-    /// does one whose shard closes first. Repeat it on the node that serves the shard.
+    /// does one whose shard closes first. Retry it on the node that serves the shard.
     /// [`Moving`](TransactionError::Moving) says that another piece of a range is on its way.
     /// [`Stalled`](TransactionError::Stalled) says that the log commits nothing.
     pub fn durable(mut self) -> Self {

@@ -1,4 +1,5 @@
-//! A lock that is asked for by the id of its transaction. `node/holders/request.rs` has the steps.
+//! A lock that is asked for by the id of its transaction. `node/holder_records/request.rs` has the
+//! steps.
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -13,7 +14,7 @@ use super::part::TransactionPart;
 use crate::engine::block_on::block_on;
 use crate::error::AcquireError;
 use crate::manager::coordinated::as_timeout;
-use crate::node::holders::{Address, Asked, Pending, Progress, Queueing, Target};
+use crate::node::holder_records::{Address, Asked, Pending, Progress, Queueing, Target};
 use crate::queue::Waiter;
 use crate::sync::Arc;
 use crate::table::Given;
@@ -26,7 +27,7 @@ impl<'n> TransactionPart<'n> {
     /// Waits until `key` can be locked in that mode, and locks it, like
     /// [`Transaction::lock`](crate::Transaction::lock).
     ///
-    /// A part asks for one lock at a time; further ones wait for their turn. A repeated request
+    /// A part asks for one lock at a time; further ones wait for their turn. A retried request
     /// gets the same token, or that of a later upgrade.
     ///
     /// # Errors
@@ -51,7 +52,7 @@ impl<'n> TransactionPart<'n> {
     ///
     /// This is the transfer of a lock between remote holders. The former holder passes its token
     /// on, and then gives up its step or ends. Unlike a [`transfer`](crate::LockManager::transfer)
-    /// by token, it has an identity: a repeat at the same step gets the same token. If a failover
+    /// by token, it has an identity: a retry at the same step gets the same token. If a failover
     /// loses it, the former holder still has its lease, and no call of this transaction ends that.
     ///
     /// # Errors

@@ -1,4 +1,5 @@
-//! A transaction by its id, for a coordinator on another machine. `node/holders.rs` has the rules.
+//! A transaction by its id, for a coordinator on another machine. `node/holder_records.rs` has the
+//! rules.
 
 use std::fmt;
 use std::ops::{Range, RangeBounds};
@@ -10,7 +11,7 @@ use super::confirmation::Confirmation;
 use crate::engine::Engine;
 use crate::engine::seam::Op;
 use crate::error::{AcquireError, TransactionError};
-use crate::node::holders::{Address, Holders, Location, Named, Outcome};
+use crate::node::holder_records::{Address, Holders, Location, Named, Outcome};
 use crate::queue::LockName;
 use crate::routing::{ShardState, Span};
 use crate::transaction::{ByteRange, Space, key_in};
@@ -29,7 +30,7 @@ use crate::types::{FencingToken, HolderId, Mode, ToKey};
 /// - **Send each call to the node that serves its keys**, and name these by
 ///   [`within`](Self::within). Without that, a call is for all locks on the node, and the node
 ///   [forwards](crate::Node::forward_with) it for those that have left.
-/// - **Repeating a call is harmless**, on one node or on two. A late call revives nothing: each
+/// - **Retrying a call is harmless**, on one node or on two. A late call revives nothing: each
 ///   shard remembers the end of a transaction for its TTL.
 /// - **Prepare all parts, then write, then commit them.** Unlike that of a
 ///   [`Transaction`](crate::Transaction), a lock does not check the other locks. Only
@@ -49,7 +50,7 @@ use crate::types::{FencingToken, HolderId, Mode, ToKey};
 /// - With a journal, confirm a further request for a key by `prepare`, or on the leader that has
 ///   granted it. It gets the old token, so no other call shows that a failover has lost it.
 /// - Let no call be delayed for longer than a TTL. A shard remembers the end of a transaction for
-///   that long. A later repeat of a commit says `Lost`.
+///   that long. A later retry of a commit says `Lost`.
 /// - Name its tokens in `prepare` and `upgrading`. A crash can lose a grant together with its
 ///   record, and only the token shows that.
 ///
@@ -63,12 +64,12 @@ use crate::types::{FencingToken, HolderId, Mode, ToKey};
 /// transaction was wounded or has lost a lock.
 ///
 /// A deposed leader can't know whether the reply of a grant has arrived. If the failover has lost
-/// that grant, a call without `within` may say `Lost` until the request was repeated or rolled back
+/// that grant, a call without `within` may say `Lost` until the request was retried or rolled back
 /// on the next leader.
 ///
 /// # Re-entries, releases and transfers
 ///
-/// A token does not say which request a call means. So a `release` by token that is repeated may
+/// A token does not say which request a call means. So a `release` by token that is retried may
 /// end a further entry of a reentrant lease, and no call shows whether a `transfer` by token has
 /// survived a failover. Steps give these changes an identity. A remote caller uses a transaction of
 /// one lock in place of such a lease:
@@ -326,7 +327,7 @@ impl<'n> TransactionPart<'n> {
     /// # Errors
     ///
     /// Those of that method. After [`AuthorityLost`](TransactionError::AuthorityLost),
-    /// [`Moving`](TransactionError::Moving) and [`Moved`](TransactionError::Moved), repeat the
+    /// [`Moving`](TransactionError::Moving) and [`Moved`](TransactionError::Moved), retry the
     /// call: after `Moved`, on the node that serves that key now.
     pub fn commit<K: ToKey>(
         &self,

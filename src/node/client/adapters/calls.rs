@@ -82,7 +82,7 @@ impl Coordinator {
     }
 
     pub(in crate::node::client) async fn ask_one(&self, op: Op, item: &Item) -> Outcome {
-        let call = self.call(op, None, slice::from_ref(item), self.patience());
+        let call = self.call(op, None, slice::from_ref(item), self.call_timeout());
         let outcome = call.await.pop();
         outcome.unwrap_or_else(|| Outcome::failed(AcquireError::Unanswered))
     }

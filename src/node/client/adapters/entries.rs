@@ -155,7 +155,7 @@ impl Coordinator {
                 holder.announce_reentry().await?;
             }
             let op = Op::Confirm(fits.then_some(request.ttl));
-            holder.ask_all(self.patience(), op).await
+            holder.ask_all(self.call_timeout(), op).await
         };
         match confirmation.await {
             Ok(_) if fits => Ok(self.enter(&holder, request)),
@@ -476,7 +476,9 @@ impl Guard {
         let unfinished = guard((), |()| _ = holder.roll_back(first));
         let is_renewed = holder.session().is_none() && holder.next_step() > first;
         let op = Op::Confirm(is_renewed.then(|| holder.within_limit(ttl)));
-        holder.ask_all(holder.coordinator.patience(), op).await?;
+        holder
+            .ask_all(holder.coordinator.call_timeout(), op)
+            .await?;
         ScopeGuard::into_inner(unfinished);
         ScopeGuard::into_inner(in_doubt);
         if let Some(own) = holder.state.lock().entries().modes.get_mut(&self.number) {

@@ -15,7 +15,7 @@
 //! A lease without a guard is never entered again, so the number of its detached entries is final.
 //!
 //! Each count is kept as a rollback of so many steps that no request uses. A rollback may be
-//! repeated, only grows, and is in every format of exports and journals. Two nodes that have
+//! sent twice, only grows, and is in every format of exports and journals. Two nodes that have
 //! counted apart keep the higher count, which is never too high.
 //!
 //! # The shield

@@ -69,7 +69,7 @@ impl Coordinator {
         let Some(inbox) = inboxes.by_call.get_mut(&reply.id.call) else {
             drop(inboxes);
             if let Some(now) = arrived {
-                self.receive_stray(reply, now);
+                self.receive_unawaited(reply, now);
             }
             return;
         };

@@ -99,7 +99,7 @@ impl Call<'_> {
                 }
             }
             if !done.borders.is_empty() {
-                self.gives_up = self.gives_up.max(now.saturating_plus(self.patience));
+                self.gives_up = self.gives_up.max(now.saturating_plus(self.call_timeout));
                 divided.extend(own.iter().map(|&index| (index, &done.borders)));
             }
         }

@@ -103,7 +103,7 @@ impl Call<'_> {
         let is_for_first = if is_old {
             open.copies == 1 && !self.op.waits()
         } else {
-            !reply.is_for_repeat
+            !reply.is_for_retry
         };
         let has_delay = is_for_first
             && !(is_old
@@ -148,7 +148,7 @@ impl Call<'_> {
 
     fn note_under_way(&mut self, open: &mut Open, reply: &Reply, now: Timestamp) {
         if self.op.waits() {
-            self.gives_up = now.saturating_plus(self.patience);
+            self.gives_up = now.saturating_plus(self.call_timeout);
         }
         let pause = self.pause(now.nanos_since(open.sent) / 2, 0);
         open.due = open.due.min(now.saturating_plus(pause));

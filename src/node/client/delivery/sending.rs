@@ -28,7 +28,7 @@ impl Coordinator {
     fn leader(&self, position: &[u8], open: &Open) -> Option<u64> {
         let own = || self.host.leader_at(position);
         let heard = || self.routes.lock().leaders.at(position);
-        // It has no period, which could match that of a courier that takes its nodes in turn.
+        // It has no period, which could match that of a transport that takes its nodes in turn.
         let coin = open.failures.count_ones().is_multiple_of(2);
         match (open.doubts, coin) {
             _ if open.leader.is_some() => open.leader,
@@ -80,7 +80,7 @@ impl Call<'_> {
         let pause = first * (1 << doublings.min(10));
         pause
             .min(LONGEST_PAUSE)
-            .min(self.patience / 8)
+            .min(self.call_timeout / 8)
             .max(FIRST_PAUSE)
     }
 
@@ -130,8 +130,8 @@ impl Call<'_> {
             },
         };
         let mut silence = self.pause(SHORTEST_TIMEOUT.min(ttl / 8), open.doublings);
-        // One repeat has to be in time, however slow the node was.
-        silence = silence.max(timeout.min(self.patience / 2).min(ttl / 3));
+        // One retry has to be in time, however slow the node was.
+        silence = silence.max(timeout.min(self.call_timeout / 2).min(ttl / 3));
         if open.stage == Stage::Unanswered {
             silence = self.with_jitter(silence, open.copies);
         }
@@ -169,12 +169,12 @@ impl Call<'_> {
     /// Whether a request that waits for no lock should have its verdicts by now.
     fn is_overdue(&self, open: &Open, now: Timestamp) -> bool {
         let timeout = || self.coordinator.peers.lock().get(open.peer).timeout();
-        !self.op.waits() && now.nanos_since(open.sent) > timeout().min(self.patience / 2)
+        !self.op.waits() && now.nanos_since(open.sent) > timeout().min(self.call_timeout / 2)
     }
 
     fn class(&self, open: &Open, ttl: Nanos) -> Class {
         if open.is_told && open.stage != Stage::Queued {
-            let pause = SLOW_WAITER_PAUSE.min(self.patience / 3);
+            let pause = SLOW_WAITER_PAUSE.min(self.call_timeout / 3);
             return Class::Waiter(open.last_sent.saturating_plus(pause));
         }
         // Only its own name finds the job of a request.
@@ -191,7 +191,7 @@ impl Call<'_> {
         let is_alone = self.earlier.is_some() && !matches!(self.op, Op::Abort);
         match Shared::of(&self.op) {
             Some(op) if !is_alone && open.batch.form != Form::OldItems => {
-                Class::Shared(op, ttl.min(self.patience) / 8)
+                Class::Shared(op, ttl.min(self.call_timeout) / 8)
             }
             _ => Class::Other,
         }
@@ -228,15 +228,15 @@ impl Call<'_> {
             open.peer = node;
         }
         // The copies of a waiter keep its place, and are as many as on a calm day.
-        let is_repeat = open.stage == Stage::Unanswered
+        let is_retry = open.stage == Stage::Unanswered
             && open.admission != Admission::Waiting
             && !(open.is_acknowledged && self.op.waits());
         let waited = now.nanos_since(open.last_sent);
         let copy = Outgoing {
             name: self.name(open),
             class: self.class(open, ttl),
-            unanswered: is_repeat.then_some(open.last_sent),
-            is_urgent: waited >= self.patience / 3,
+            unanswered: is_retry.then_some(open.last_sent),
+            is_urgent: waited >= self.call_timeout / 3,
             pause: self.pause(SHORTEST_TIMEOUT.min(ttl / 8), 0),
         };
         if let Class::NewWork(Some(_)) = copy.class {
@@ -264,7 +264,7 @@ impl Call<'_> {
             }
             Clearance::WaitForKey(since) => {
                 open.admission = Admission::Waiting;
-                self.gives_up = self.gives_up.max(since.saturating_plus(self.patience));
+                self.gives_up = self.gives_up.max(since.saturating_plus(self.call_timeout));
                 return ControlFlow::Break(true);
             }
             Clearance::Wait => return ControlFlow::Break(self.wait_for_slot(open, now)),
@@ -284,13 +284,13 @@ impl Call<'_> {
         if peer.is_silent(now) {
             return true;
         }
-        if is_new && let Some(time) = peer.refusal_time(self.patience, now) {
+        if is_new && let Some(time) = peer.refusal_time(self.call_timeout, now) {
             self.refusal = self.refusal.min(time);
         }
         // With less time left, its node would work in vain.
         let refusal = self
             .refusal
-            .min(self.gives_up.saturating_minus(self.patience / 8));
+            .min(self.gives_up.saturating_minus(self.call_timeout / 8));
         if now < refusal {
             open.due = open.due.min(refusal);
             return true;
@@ -325,7 +325,7 @@ impl Call<'_> {
             .with_peer(open.peer, now, |peer| peer.add_part(name, part, leaves));
     }
 
-    /// Hands the copy to the courier, or to this node. False if neither can take it.
+    /// Hands the copy to the transport, or to this node. False if neither can take it.
     #[inline]
     fn transmit(&self, open: &mut Open, is_here: bool) -> bool {
         let host = &self.coordinator.host;
@@ -347,14 +347,14 @@ impl Call<'_> {
             format: open.batch.format(),
             expected: open.batch.node,
             asks_leader: false,
-            is_repeat: open.copies > 1,
+            is_retry: open.copies > 1,
             label: None,
             op: &self.op,
             earlier: self.earlier.as_deref(),
             items: &items,
             summaries: &summaries,
         };
-        // This node may be a leader that was deposed, and the courier may know better.
+        // This node may be a leader that was deposed, and the transport may know better.
         let is_sent = (!is_here || !open.failures.is_multiple_of(2)) && {
             open.leader = self.coordinator.leader(place.start(), open);
             request.asks_leader = open.leader.is_none() || open.failures > 0;

@@ -21,7 +21,7 @@ use crate::error::AcquireError;
 use crate::node::client::tasks::race;
 use crate::node::wire::{Item, Op};
 
-/// Between two repeats of the placeholders. A node drops them after several times as long.
+/// Between two renewals of the placeholders. A node drops them after several times as long.
 const PAUSE: Duration = Duration::from_secs(1);
 /// The longest pause after a refusal.
 const MOST_TICKS: u32 = 16;
@@ -45,13 +45,13 @@ impl Locking<'_> {
         });
         let place = || coordinator.call(Op::KeepPlace(since), None, &items, PAUSE);
         place().await;
-        let repeats = async {
+        let renewals = async {
             while (coordinator.sleep_until(coordinator.now().saturating_add(PAUSE))).await {
                 place().await;
             }
             Err(AcquireError::Closed)
         };
-        race(self.wait_for_pieces(), repeats).await
+        race(self.wait_for_pieces(), renewals).await
     }
 
     async fn wait_for_pieces(&mut self) -> Result<(), AcquireError> {

@@ -1,14 +1,14 @@
 //! A *bundle* is one message that stands for a copy of each of many requests, its *parts*.
 //!
 //! To its receiver it is a plain request for several holders. It is sent once, and its reply is cut
-//! into one for each part. So each call keeps its own deadlines, and repeats what was lost.
+//! into one for each part. So each call keeps its own deadlines, and retries what was lost.
 
 use std::collections::BTreeMap;
 use std::mem;
 use std::time::Duration;
 
 use super::RequestName;
-use super::strays::Stray;
+use super::unawaited::Unawaited;
 use crate::engine::seam::coordination::Place;
 use crate::node::client::Coordinator;
 use crate::node::wire::{Format, Item, MOST_BYTES, MOST_ITEMS, Op, Request, RequestId, Summary};
@@ -148,7 +148,7 @@ impl Coordinator {
             .flat_map(|(_, part)| &part.summaries)
             .copied()
             .collect();
-        let stray = Stray {
+        let message = Unawaited {
             node,
             sent: now,
             last_sent: now,
@@ -158,13 +158,13 @@ impl Coordinator {
                 .map(|(name, part)| (*name, part.len()))
                 .collect(),
         };
-        self.expect_stray(RequestName::of(id), stray);
+        self.expect_unawaited(RequestName::of(id), message);
         let request = Request {
             id,
             format: Format::Second,
             expected: node,
             asks_leader: addressee.leader.is_none(),
-            is_repeat: false,
+            is_retry: false,
             label: None,
             op: &addressee.op.to_op(),
             earlier: None,

@@ -1,7 +1,7 @@
 //! The waits for the hot keys of a *crowded* node: it is slow, or in a chain of waits through a
 //! slow one.
 //!
-//! A window alone would let waiters in until their repeats fill the node. Each hand-over would then
+//! A window alone would let waiters in until their retries fill the node. Each hand-over would then
 //! wait behind these, and the queue of a hot key would never shrink. So a key has *places* for its
 //! exclusive waits, and further ones wait on the coordinator. Their holders have no locks, so that
 //! hides no cycle.

@@ -10,14 +10,14 @@
 //! A wait for a hot key first needs a place (`keys.rs`). While the node is slow or a key has a
 //! line, the copies that keep waiters in their queues are further apart.
 //!
-//! A copy that has had no reply is repeated by the first of these rules that applies:
+//! A copy that has had no reply is retried by the first of these rules that applies:
 //!
-//! 1. While the node answers copies that were sent before it, it is in the queue, and not repeated.
+//! 1. While the node answers copies that were sent before it, it is in the queue, and not retried.
 //!    After a late reply, that is assumed for four such delays, unless it is urgent or a renewal.
 //!    That ends after [`LONGEST_TIMEOUT`], but a clean-up waits for two of them in any case.
 //! 2. A renewal or clean-up goes alone if the node is not slow and the budget pays, or in a bundle.
-//! 3. If the node has answered a later copy, this one is lost, and is repeated.
-//! 4. It is repeated if the budget pays, as one probe for all requests, or if it is urgent.
+//! 3. If the node has answered a later copy, this one is lost, and is retried.
+//! 4. It is retried if the budget pays, as one probe for all requests, or if it is urgent.
 
 use super::bundles::{Part, Pool, Shared};
 use super::keys::KeyLines;
@@ -37,9 +37,9 @@ const LONGEST_QUEUE: Nanos = Nanos(6_000_000_000);
 const NEGLIGIBLE: Nanos = Nanos(10_000_000);
 /// New work waits so long for a slot of an overloaded node. A caller that retries can't spin.
 const GRACE: Nanos = Nanos(50_000_000);
-/// The bounds of the time between two bundles of repeats.
-const SHORTEST_GATHERING: Nanos = Nanos(20_000_000);
-const LONGEST_GATHERING: Nanos = Nanos(1_000_000_000);
+/// The bounds of the time between two bundles of retries.
+const SHORTEST_BUNDLE_INTERVAL: Nanos = Nanos(20_000_000);
+const LONGEST_BUNDLE_INTERVAL: Nanos = Nanos(1_000_000_000);
 
 /// A copy that is due.
 pub(crate) struct Outgoing {
@@ -69,10 +69,10 @@ pub(crate) enum Clearance {
     GoInSlot,
     /// In the bundle that leaves then.
     Share(Shared, Timestamp),
-    /// It waits for a slot or a place, within its patience.
+    /// It waits for a slot or a place, within its call timeout.
     Wait,
-    /// It waits for a place, for as long as it would in the key's queue. Its patience counts from
-    /// that time, which is the start of the node's silence.
+    /// It waits for a place, for as long as it would in the key's queue. Its call timeout counts
+    /// from that time, which is the start of the node's silence.
     WaitForKey(Timestamp),
     /// It has to ask again after its pause.
     Hold,
@@ -163,7 +163,7 @@ impl Peer {
         self.window.open_if_idle(now);
         if let Some(sent) = copy.unanswered {
             self.asked.get_or_insert(now);
-            if self.holds_repeat(copy, sent, now) {
+            if self.holds_retry(copy, sent, now) {
                 return Clearance::Hold;
             }
         }
@@ -198,7 +198,7 @@ impl Peer {
         clearance
     }
 
-    fn holds_repeat(&mut self, copy: &Outgoing, sent: Timestamp, now: Timestamp) -> bool {
+    fn holds_retry(&mut self, copy: &Outgoing, sent: Timestamp, now: Timestamp) -> bool {
         if sent < self.newest_answered {
             return false;
         }
@@ -235,21 +235,23 @@ impl Peer {
         !is_probe
     }
 
-    fn share(&mut self, op: Shared, longest: Nanos, is_repeat: bool, now: Timestamp) -> Clearance {
+    fn share(&mut self, op: Shared, longest: Nanos, is_retry: bool, now: Timestamp) -> Clearance {
         let mut interval = self.window.delay() / 2;
         let has_company = self.pool(op).due.is_some();
         let is_calm = !self.window.is_limited();
-        if is_repeat && is_calm && !has_company && self.budget.try_spend() {
+        if is_retry && is_calm && !has_company && self.budget.try_spend() {
             return Clearance::Go;
         }
         // No caller waits for these. Others go at once: their shards may have a new node.
         let is_background = matches!(op, Shared::Abort | Shared::Rollback(..));
-        if is_repeat || is_background && has_company && self.is_silent(now) {
-            interval = interval.max(self.silence(now) / 4).max(SHORTEST_GATHERING);
+        if is_retry || is_background && has_company && self.is_silent(now) {
+            interval = interval
+                .max(self.silence(now) / 4)
+                .max(SHORTEST_BUNDLE_INTERVAL);
         } else if is_calm {
             return Clearance::Go;
         }
-        let interval = interval.min(longest).min(LONGEST_GATHERING);
+        let interval = interval.min(longest).min(LONGEST_BUNDLE_INTERVAL);
         let pool = self.pool(op);
         if pool.gathers(interval, now) {
             Clearance::Share(op, pool.left.saturating_plus(interval).max(now))
@@ -270,9 +272,13 @@ impl Peer {
     }
 
     /// The time at which new work is refused that begins to wait now, if the node is overloaded.
-    pub(crate) fn refusal_time(&mut self, patience: Nanos, now: Timestamp) -> Option<Timestamp> {
+    pub(crate) fn refusal_time(
+        &mut self,
+        call_timeout: Nanos,
+        now: Timestamp,
+    ) -> Option<Timestamp> {
         if let Some(came) = self.line.first_came()
-            && self.waited_since(came, now) > patience / 2
+            && self.waited_since(came, now) > call_timeout / 2
         {
             self.note_overload(now);
         }
@@ -358,7 +364,7 @@ impl Peer {
             .note(sample, sample.arrived < self.overloaded_until);
     }
 
-    pub(super) fn note_stray(&mut self, sample: Sample, is_wasted: bool) {
+    pub(super) fn note_unawaited(&mut self, sample: Sample, is_wasted: bool) {
         self.note_round_trip(sample.arrived.nanos_since(sample.sent));
         self.note_delay(sample);
         if is_wasted && self.window.is_late() {

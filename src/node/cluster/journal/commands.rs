@@ -44,7 +44,7 @@ pub(crate) enum Command {
 
 impl Writer {
     pub(crate) fn new(journal: Journal) -> Self {
-        journal.log().share_time_marks(LEAST_PAUSE);
+        journal.log().share_time_updates(LEAST_PAUSE);
         Self {
             journal,
             control: Mutex::default(),

@@ -15,7 +15,7 @@
 //! From these times a replay knows how long before the last record each change was made. Without
 //! them, a lock in an idle shard would get all of its TTL again at each crash.
 //!
-//! A change is a list of steps. Each is a byte for its kind, and bytes as in `map/format.rs`:
+//! A change is a list of operations. Each is a byte for its kind, and bytes as in `map/format.rs`:
 //!
 //! | kind | bytes | the journal |
 //! |---|---|---|
@@ -225,7 +225,7 @@ pub(crate) fn replay(
     let journal = Journal::in_format_1(node);
     for change in changes {
         let age = end.nanos_since(change.time);
-        execute(&journal, &change.steps, age).map_err(|error| damaged(session, &error))?;
+        execute(&journal, &change.operations, age).map_err(|error| damaged(session, &error))?;
     }
     Ok(journal)
 }
@@ -240,7 +240,7 @@ fn damaged(session: SessionId, cause: &dyn std::fmt::Display) -> StoreError {
 struct StoredChange {
     /// The writer's clock after the change was made.
     time: Timestamp,
-    steps: Vec<u8>,
+    operations: Vec<u8>,
 }
 
 /// The stream's last base, and all changes after it. Empty if the stream is gone.
@@ -270,15 +270,15 @@ fn read_from_last_base(
             if piece.flags & BEGINS != 0 {
                 unfinished = Some(Vec::new());
             }
-            if let Some(steps) = &mut unfinished {
-                steps.extend_from_slice(piece.bytes);
+            if let Some(operations) = &mut unfinished {
+                operations.extend_from_slice(piece.bytes);
             }
             if piece.flags & ENDS != 0
-                && let Some(steps) = unfinished.take()
+                && let Some(operations) = unfinished.take()
             {
                 let change = StoredChange {
                     time: piece.time,
-                    steps,
+                    operations,
                 };
                 if piece.flags & BASE != 0 {
                     changes = vec![change];
@@ -295,7 +295,7 @@ fn read_from_last_base(
     Ok(changes)
 }
 
-/// Applies the steps of a change that was made `age` nanoseconds before the end of its stream.
+/// Applies the operations of a change that was made `age` nanoseconds before the end of its stream.
 fn execute(journal: &Journal, change: &[u8], age: Nanos) -> Result<(), ShardError> {
     let mut rest = Reader(change);
     while let Some(kind) = rest.0.split_off_first() {

@@ -3,8 +3,8 @@
 //!
 //! A stream is removed if its session had ended *before* a map was read, and that map neither lists
 //! the session as a member nor names its stream. No later map can name it: an entry names a new
-//! stream only on top of a map that lists its session. (The founder's entry is the exception, and
-//! nothing is removed before it.) So an entry that the store takes late does no harm.
+//! stream only on top of a map that lists its session. (The first member's entry is the exception,
+//! and nothing is removed before it.) So an entry that the store takes late does no harm.
 //!
 //! 1. In the first round after the sessions have changed, list the streams.
 //! 2. In the next round, the listed streams without a session have ended: a stream is created only

@@ -6,7 +6,7 @@
 //!
 //! A change has these parts:
 //!
-//! - settings: numbers for the founder, the fingerprint's low and high half, and the term in
+//! - settings: numbers for the cluster id, the fingerprint's low and high half, and the term in
 //!   nanoseconds
 //! - flags, one byte: 1 the spread is uneven, 2 the members follow, 4 the cluster has a journal (2)
 //! - members: their count; for each its session, the index at which it joined, flags (1 it is
@@ -84,7 +84,7 @@ pub(crate) fn format_of(map: &Map) -> u8 {
 pub(crate) fn encode(base: &Map, next: &Map, kept: KeptVersion) -> Vec<u8> {
     let mut out = Vec::new();
     let settings = next.settings;
-    put_number(&mut out, settings.founder);
+    put_number(&mut out, settings.cluster_id);
     put_number(&mut out, settings.fingerprint as u64);
     put_number(&mut out, (settings.fingerprint >> 64) as u64);
     put_number(&mut out, settings.term.as_nanos() as u64);
@@ -124,12 +124,12 @@ pub(crate) fn encode(base: &Map, next: &Map, kept: KeptVersion) -> Vec<u8> {
 /// The map after that change, or `None` if the bytes are no change.
 pub(crate) fn decode(base: &Map, bytes: &[u8]) -> Option<(Map, KeptVersion)> {
     let mut input = Reader(bytes);
-    let founder = input.number()?;
+    let cluster_id = input.number()?;
     let fingerprint = u128::from(input.number()?) | u128::from(input.number()?) << 64;
     let term = Duration::from_nanos(input.number()?);
     let flags = input.flags(UNEVEN | MEMBERS | JOURNAL)?;
     let settings = Settings {
-        founder,
+        cluster_id,
         fingerprint,
         term,
         has_journal: flags & JOURNAL != 0,

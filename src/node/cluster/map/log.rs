@@ -4,9 +4,9 @@
 //! |---|---|
 //! | 8 | `tenureCL` |
 //! | 1 | the format: 1 or 2 |
-//! | 1 | flags: 1 the change begins here, 2 it ends here, 4 it is a snapshot; or 8 alone: a mark |
+//! | 1 | flags: 1 the change begins here, 2 it ends here, 4 a snapshot; or 8 alone: a barrier |
 //! | 8 | the checksum of the entry before, or 0 |
-//! | any | a change (`format.rs`), or a piece of it; in a mark, an epoch and its author's number |
+//! | any | a change (`format.rs`), or a piece of it; in a barrier, an epoch and its `author` |
 //! | 8 | SipHash-2-4 of the index and of all before, under the key 0 |
 //!
 //! Numbers are little-endian. A change that is too long for one entry takes several in a row. It
@@ -16,12 +16,12 @@
 //! The checksums form a chain, so a member notices a log that was rolled back and has grown again.
 //! Where a snapshot has removed the link, the member compares the epochs.
 //!
-//! # Marks
+//! # Barriers
 //!
-//! A member that notices lost data appends a *mark* with the highest epoch that it knows. It needs
-//! no link. Each member stops at it, also one of an earlier version, to which it is damage. The
-//! snapshot of a recovery removes it (`recovery.rs`). If the log has nothing but marks, so does the
-//! snapshot of a founder whose first epoch is higher.
+//! A member that notices lost data appends a *barrier* with the highest epoch that it knows. It
+//! needs no link. Each member stops at it, also one of an earlier version, to which it is damage.
+//! The snapshot of a recovery removes it (`recovery.rs`). If the log has nothing but barriers, so
+//! does the snapshot of a new cluster whose first epoch is higher.
 
 use std::hash::Hasher;
 use std::ops::RangeInclusive;
@@ -39,7 +39,7 @@ const FORMATS: RangeInclusive<u8> = 1..=2;
 const BEGINS: u8 = 1;
 const ENDS: u8 = 2;
 const SNAPSHOT: u8 = 4;
-const MARK: u8 = 8;
+const BARRIER: u8 = 8;
 const PIECE: usize = MAX_VALUE - 26;
 
 /// A snapshot is due after so many entries, or after more bytes than `MIN_TAIL` and than the last
@@ -60,8 +60,8 @@ pub(crate) struct Log {
     /// The index of the last entry that was read, and its checksum.
     pub(crate) last: u64,
     checksum: u64,
-    /// The highest epoch in the marks that were read before the cluster was created, or 0.
-    marked_epoch: Epoch,
+    /// The highest epoch in the barriers that were read before the cluster was created, or 0.
+    barrier_epoch: Epoch,
     /// The pieces of a change that has not ended yet.
     unfinished: Option<Vec<u8>>,
     snapshot_bytes: usize,
@@ -78,20 +78,20 @@ struct Entry<'a> {
 
 /// An entry that says that the store has lost data.
 #[derive(Clone, Copy)]
-pub(crate) struct Mark {
+pub(crate) struct Barrier {
     pub(crate) highest_epoch: Epoch,
-    /// Lets a recovery find its own mark. It is 0 in that of a member.
+    /// Lets a recovery find its own barrier. It is 0 in that of a member.
     pub(crate) author: u64,
 }
 
-impl Mark {
+impl Barrier {
     pub(crate) fn all_in(changes: &Changes) -> impl Iterator<Item = Self> {
         let entries = changes.entries.iter();
         entries.filter_map(|(index, bytes)| Self::of(&parse(*index, bytes).ok()?))
     }
 
     fn of(entry: &Entry<'_>) -> Option<Self> {
-        if entry.flags != MARK {
+        if entry.flags != BARRIER {
             return None;
         }
         let (&[epoch, author], []) = entry.piece.as_chunks() else {
@@ -107,13 +107,13 @@ impl Mark {
         let index = last.saturating_add(1);
         let piece = [self.highest_epoch.0, self.author];
         let piece = piece.map(u64::to_le_bytes);
-        let (entry, _) = write_entry(index, 1, MARK, 0, piece.as_flattened());
+        let (entry, _) = write_entry(index, 1, BARRIER, 0, piece.as_flattened());
         store.append(index, &entry, 0)
     }
 }
 
 impl Log {
-    /// As much of a whole log as was written before its first mark or broken link.
+    /// As much of a whole log as was written before its first barrier or broken link.
     pub(crate) fn of_lost(changes: &Changes) -> Result<Self, ClusterError> {
         let mut log = Self::default();
         match log.follow(changes) {
@@ -131,27 +131,29 @@ impl Log {
         log.propose(store, first)
     }
 
-    /// Leaves a mark in a store that has lost a part of this log, or of its cluster's streams.
-    pub(crate) fn mark(&self, store: &dyn Store) -> Result<(), StoreError> {
+    /// Leaves a barrier in a store that has lost a part of this log, or of its cluster's streams.
+    pub(crate) fn append_barrier(&self, store: &dyn Store) -> Result<(), StoreError> {
         let changes = store.read(0)?;
         let highest_epoch = self.map.highest_epoch();
         // A cluster that was recovered or created anew is not this member's to stop.
         let is_own = Self::of_lost(&changes).is_ok_and(|found| {
             !found.is_created() || self.map.settings.descends_from(&found.map.settings)
         });
-        if !is_own || Mark::all_in(&changes).any(|mark| mark.highest_epoch >= highest_epoch) {
+        if !is_own
+            || Barrier::all_in(&changes).any(|barrier| barrier.highest_epoch >= highest_epoch)
+        {
             return Ok(());
         }
-        let mark = Mark {
+        let barrier = Barrier {
             highest_epoch,
             author: 0,
         };
-        mark.append(store, changes.last)
+        barrier.append(store, changes.last)
     }
 
-    /// Fails if the cluster has yet to be created, and a mark shows that it has had that epoch.
+    /// Fails if the cluster has yet to be created, and a barrier shows that it has had that epoch.
     pub(crate) fn check_first_epoch(&self, epoch: Epoch) -> Result<(), ClusterError> {
-        if self.is_created() || epoch > self.marked_epoch {
+        if self.is_created() || epoch > self.barrier_epoch {
             Ok(())
         } else {
             Err(self.rolled_back())
@@ -175,12 +177,12 @@ impl Log {
         }
         for (index, bytes) in &changes.entries {
             let entry = parse(*index, bytes)?;
-            if Mark::of(&entry).is_none() {
+            if Barrier::of(&entry).is_none() {
                 self.apply(*index, &entry)?;
                 continue;
             }
-            for mark in Mark::all_in(changes) {
-                self.marked_epoch = self.marked_epoch.max(mark.highest_epoch);
+            for barrier in Barrier::all_in(changes) {
+                self.barrier_epoch = self.barrier_epoch.max(barrier.highest_epoch);
             }
             if self.is_created() {
                 return Err(self.rolled_back());
@@ -243,7 +245,7 @@ impl Log {
 
     pub(crate) fn rolled_back(&self) -> ClusterError {
         ClusterError::RolledBack {
-            highest_epoch: self.map.highest_epoch().max(self.marked_epoch).0,
+            highest_epoch: self.map.highest_epoch().max(self.barrier_epoch).0,
         }
     }
 
@@ -321,7 +323,7 @@ fn parse_known_format(index: u64, bytes: &[u8]) -> Option<Entry<'_>> {
     let (&[_, flags], rest) = summed.strip_prefix(MAGIC)?.split_first_chunk()?;
     let (previous, piece) = rest.split_first_chunk()?;
     let sum = u64::from_le_bytes(*sum);
-    if sum != checksum(index, summed) || flags > MARK {
+    if sum != checksum(index, summed) || flags > BARRIER {
         return None;
     }
     Some(Entry {

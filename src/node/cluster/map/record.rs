@@ -24,8 +24,8 @@ pub(crate) struct Record {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     Served,
-    /// No member has had it yet: the founder only routes, or the cluster was recovered. The owner
-    /// is no member.
+    /// No member has had it yet: the first member only routes, or the cluster was recovered. The
+    /// owner is no member.
     Vacant,
     /// The owner has to open it: empty, or with the locks in its own stream.
     Opening,

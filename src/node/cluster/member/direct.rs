@@ -60,7 +60,7 @@ impl Direct {
         let addresses = self.addresses.load();
         let address_of = |call: &Forwarded| addresses.get(&owner_of(call)?)?.clone();
         let call = self.listener.try_send(call, &address_of)?;
-        // The next owner of an orphan probably listens, and the node repeats the call.
+        // The next owner of an orphan probably listens, and the node retries the call.
         let is_orphan = owner_of(&call).is_some_and(|owner| !map.members.contains_key(&owner));
         (!is_orphan).then_some(call)
     }
@@ -74,7 +74,7 @@ impl Direct {
         map: &Map,
     ) -> Result<(), StoreError> {
         if !map.shards.is_empty() {
-            self.listener.open(Some(map.settings.founder));
+            self.listener.open(Some(map.settings.cluster_id));
         }
         let last = self.checked.lock().filter(|last| last.session == session);
         let is_due = last.is_none_or(|last| last.at.elapsed() > self.term);

@@ -157,7 +157,7 @@ impl Shared {
 }
 
 /// How a shard has come to the owner of its new record, if it has. That owner sees the first phase,
-/// since only it takes the next step.
+/// since only it makes the next transition.
 fn arrival(old: &Record, new: &Record) -> Option<Move> {
     let is_same_owner = old.owner == new.owner;
     match (old.phase, new.phase) {

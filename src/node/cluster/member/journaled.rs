@@ -15,7 +15,7 @@
 //!   applied, and stores its snapshot in blobs. Next: `Arriving`.
 //!
 //! When the owner's session ends, the shard is `Recovering` from the stream that the map named
-//! until then. So a crash in the middle of a takeover or a move only repeats the step.
+//! until then. So a crash in the middle of a takeover or a move only makes that step run again.
 //!
 //! No heartbeat reaches a shard in transit, and a hook may take any time. So both journals *pause*
 //! its time, as in an export.
@@ -43,7 +43,7 @@
 //!    and the member reports that. It does not open such a shard empty.
 //! 7. A store that has lost records breaks the invariant. No record is acknowledged on top of a
 //!    hole (`journal/stream.rs`), and a member that notices the loss (`journal/stream_ends.rs`)
-//!    stops all others with a mark in the log (`map/log.rs`).
+//!    stops all others with a barrier in the log (`map/log.rs`).
 //!
 //! A change that was not acknowledged may be lost. No holder was given a deadline beyond the
 //! owner's term for it, and that term is over before a takeover. A move loses no change. So a

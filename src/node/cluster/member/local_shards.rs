@@ -1,10 +1,10 @@
-//! The shards of a member on its node: makes the node follow the map, and writes the owner's steps
-//! into a draft.
+//! The shards of a member on its node: makes the node follow the map, and writes the owner's
+//! transitions into a draft.
 //!
-//! The node changes only after the member has *read* the step in the log. Freezing is the
-//! exception, and comes before the step. A frozen shard thaws only when the log has it at a later
-//! epoch with the same owner. An earlier entry that hands it over, and whose outcome was unknown,
-//! can then no longer be appended: its index is taken.
+//! The node changes only after the member has *read* the transition in the log. Freezing is the
+//! exception, and comes before the transition. A frozen shard thaws only when the log has it at a
+//! later epoch with the same owner. An earlier entry that hands it over, and whose outcome was
+//! unknown, can then no longer be appended: its index is taken.
 //!
 //! While the term has lapsed, shards are still closed and exported: the log decides whether a
 //! hand-over takes effect. No shard opens, changes or is imported then. A node that has no term
@@ -14,10 +14,10 @@
 //! # Reclaiming
 //!
 //! When a session ends, its shards stay on the node, which has no term. If the map still has such a
-//! shard under that session, at the node's epoch or one step on, then no other node has served it.
-//! So its locks are still the only ones on their keys. The member's next session takes it in an
-//! entry of its own, as `Changing`. It closes each shard that another entry has taken first. Only
-//! then does the node get a term again.
+//! shard under that session, at the node's epoch or one transition on, then no other node has
+//! served it. So its locks are still the only ones on their keys. The member's next session takes
+//! it in an entry of its own, as `Changing`. It closes each shard that another entry has taken
+//! first. Only then does the node get a term again.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -213,15 +213,15 @@ impl LocalShards {
         have_leases_ended: &dyn Fn(BlobRange) -> bool,
     ) -> Result<(), ClusterError> {
         debug_assert!(self.has_stream(), "the session's stream has no base");
-        match self.take_steps(store, blobs, map, have_leases_ended) {
+        match self.make_transitions(store, blobs, map, have_leases_ended) {
             // The term has just lapsed. A later round continues, or closes all shards.
             Ok(()) | Err(ShardError::NoAuthority) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Takes each step that the map asks of the node, up to the first that the node refuses.
-    fn take_steps(
+    /// Makes each transition that the map asks of the node, up to the first that the node refuses.
+    fn make_transitions(
         &mut self,
         store: &dyn Store,
         blobs: &mut Blobs,
@@ -665,18 +665,21 @@ impl LocalShards {
         if has_refused_move && !map.members.values().any(|member| member.is_leaving) {
             map.is_uneven = false;
         }
-        let mut steps = Vec::new();
+        let mut transitions = Vec::new();
         for record in self.unsettled(map) {
-            if let Some(step) = self.next_step(map, record) {
-                steps.push(step);
+            if let Some(transition) = self.next_transition(map, record) {
+                transitions.push(transition);
             }
         }
-        map.shards.extend(steps);
+        map.shards.extend(transitions);
     }
 
     /// The next record of an unsettled shard of this session, if the node is ready for it.
-    fn next_step(&self, map: &Map, record: &Record) -> Option<Record> {
-        debug_assert_eq!(record.owner, self.session, "only the owner takes a step");
+    fn next_transition(&self, map: &Map, record: &Record) -> Option<Record> {
+        debug_assert_eq!(
+            record.owner, self.session,
+            "only the owner makes a transition"
+        );
         if record.is_incoming() && self.ready.contains(&record.span) {
             return Some(record.in_phase(Phase::Opening));
         }
@@ -705,7 +708,7 @@ impl LocalShards {
     /// belong to these.
     fn reclaim(&self, map: &mut Map) {
         debug_assert!(self.is_withheld, "the term runs during a reclaim");
-        let mut steps = Vec::new();
+        let mut transitions = Vec::new();
         for record in map.shards.iter() {
             if !self.former.contains(&record.owner) {
                 continue;
@@ -713,10 +716,10 @@ impl LocalShards {
             if self.is_on_node(record)
                 || (record.phase == Phase::Changing && self.overlaps_held(&record.span))
             {
-                steps.push(reclaimed(record, self.session));
+                transitions.push(reclaimed(record, self.session));
             }
         }
-        map.shards.extend(steps);
+        map.shards.extend(transitions);
     }
 
     /// Whether the node has any slot or key of the span.
@@ -754,7 +757,7 @@ pub(super) fn close_all(node: &Node) -> Result<(), ShardError> {
 
 impl Drop for LocalShards {
     fn drop(&mut self) {
-        // It fails only without memory. It is repeated before the next term.
+        // It fails only without memory. It is retried before the next term.
         let _ = close_all(&self.shared.node);
     }
 }

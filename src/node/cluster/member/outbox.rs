@@ -1,6 +1,6 @@
 //! The requests that a member's node has forwarded, until they are delivered.
 //!
-//! The node repeats a request until it is answered. So the outbox may drop any request, and drops
+//! The node retries a request until it is answered. So the outbox may drop any request, and drops
 //! those that it has already. It also counts the requests that the worker has taken, until the
 //! worker forgets them.
 //!
@@ -56,10 +56,10 @@ impl Message {
 }
 
 impl Outbox {
-    /// Queues a request, unless it is a repeat or the outbox is full. Returns whether the worker
+    /// Queues a request, unless it is a duplicate or the outbox is full. Returns whether the worker
     /// has to be woken.
     pub(super) fn push(&self, span: Span, bytes: Vec<u8>) -> bool {
-        // The repeat of a request for many keys may be for the member of another one.
+        // The retry of a request for many keys may be for the member of another one.
         let digest = self.hasher.hash_one((&span, &bytes));
         let mut queue = self.queue.lock();
         if queue.size >= CAPACITY || !queue.digests.insert(digest) {
@@ -100,7 +100,7 @@ impl Outbox {
         mem::take(&mut self.queue.lock().fresh)
     }
 
-    /// Accepts repeats of this request again. It was delivered, or is dropped.
+    /// Accepts retries of this request again. It was delivered, or is dropped.
     pub(super) fn forget(&self, message: Message) {
         let Message { bytes, digest, .. } = message;
         let Some(digest) = digest else {
@@ -116,7 +116,7 @@ impl Outbox {
         }
     }
 
-    /// Accepts repeats of all these requests again.
+    /// Accepts retries of all these requests again.
     pub(super) fn forget_all(&self, messages: Vec<Message>) {
         for message in messages {
             self.forget(message);

@@ -17,7 +17,7 @@
 //! | `header.rs` | the bytes that link and acknowledge batches |
 //!
 //! A request waits with its sender while its shard is changing. No step has to succeed, since the
-//! node repeats a request until it is answered.
+//! node retries a request until it is answered.
 //!
 //! # Members of earlier versions
 //!
@@ -262,7 +262,7 @@ impl Relay {
             if has_changed && !is_changing(view.map, span) {
                 released.append(&mut held.requests);
             } else if held.since.elapsed() > 2 * self.term {
-                // Their callers may have given up. The node repeats the others.
+                // Their callers may have given up. The node retries the others.
                 self.outbox.forget_all(mem::take(&mut held.requests));
             }
             !held.requests.is_empty()
@@ -274,7 +274,7 @@ impl Relay {
                 continue;
             };
             if matches!(record.phase, Phase::Departing(_)) {
-                // The shard is open until its turn. If it is frozen, the copy spares a repeat. A
+                // The shard is open until its turn. If it is frozen, the copy spares a retry. A
                 // coordinator's copy could be a request for a lock that has ended long before.
                 if !is_of_coordinator(&request.bytes) {
                     self.hold(&record.span, request.copy());

@@ -1,8 +1,8 @@
 //! The calls of a [`Cluster`](crate::node::cluster::Cluster) as goals for the map.
 //!
 //! A request never needs to know whether its own entry was appended. In each round it checks the
-//! map: it ends if the map shows its goal, and else writes its next step into the draft. Changes
-//! wait while the shards are being rebalanced, since that would undo them.
+//! map: it ends if the map shows its goal, and else writes its next transition into the draft.
+//! Changes wait while the shards are being rebalanced, since that would undo them.
 
 use std::sync::Arc;
 
@@ -45,22 +45,22 @@ pub(crate) struct Halves {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Progress {
     New,
-    /// The deciding step is in the current draft.
+    /// The deciding transition is in the current draft.
     Drafted,
-    /// The deciding step is in the log.
+    /// The deciding transition is in the log.
     Asked,
     /// The target of a move, with that session, has been the owner.
     Arrived(SessionId),
 }
 
-/// Writes the next step of each request into the draft, if its shards are ready for it.
+/// Writes the next transition of each request into the draft, if its shards are ready for it.
 pub(super) fn draft(requests: &mut [Request], map: &mut Map, max_epoch: Epoch) {
     for request in requests {
         debug_assert!(
             request.progress != Progress::Drafted,
             "the last draft was not concluded"
         );
-        if request.progress == Progress::New && request.step(map, max_epoch).is_some() {
+        if request.progress == Progress::New && request.transition(map, max_epoch).is_some() {
             request.progress = Progress::Drafted;
         }
     }
@@ -192,7 +192,7 @@ impl Request {
         }
     }
 
-    /// Whether it has a step to write, and so continues without its caller.
+    /// Whether it has a transition to write, and so continues without its caller.
     pub(super) fn is_change(&self) -> bool {
         !matches!(self.goal, Goal::Served)
     }
@@ -265,8 +265,8 @@ impl Request {
         }
     }
 
-    /// `Some` if it has written the deciding step.
-    fn step(&self, map: &mut Map, max_epoch: Epoch) -> Option<()> {
+    /// `Some` if it has written the deciding transition.
+    fn transition(&self, map: &mut Map, max_epoch: Epoch) -> Option<()> {
         match &self.goal {
             Goal::Served => return None,
             Goal::Rebalanced => map.is_uneven = true,

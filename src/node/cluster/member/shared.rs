@@ -29,7 +29,7 @@ use crate::node::{Forwarded, Node};
 const IDLE_POLL: Duration = Duration::from_millis(250);
 
 /// How long a call waits for its answer.
-pub(crate) fn default_patience(term: Duration) -> Duration {
+pub(crate) fn default_call_timeout(term: Duration) -> Duration {
     2 * term
 }
 
@@ -120,9 +120,9 @@ impl Shared {
     }
 
     /// The settings of a cluster that this member would found with that session.
-    pub(crate) fn settings(&self, founder: u64) -> Settings {
+    pub(crate) fn settings(&self, cluster_id: u64) -> Settings {
         Settings {
-            founder,
+            cluster_id,
             fingerprint: self.node.fingerprint(),
             term: self.term,
             has_journal: self.has_journal,
@@ -158,9 +158,10 @@ impl Shared {
 
     /// Makes the node pass its calls to this member. They wait long enough for a takeover.
     pub(crate) fn start_forwarding(self: &Arc<Self>) {
-        let patience = default_patience(self.term);
+        let call_timeout = default_call_timeout(self.term);
         #[cfg(feature = "network")]
-        let patience = (self.direct.as_ref()).map_or(patience, |own| own.listener.patience());
+        let call_timeout =
+            (self.direct.as_ref()).map_or(call_timeout, |own| own.listener.call_timeout());
         // The node must not own itself.
         let shared = Arc::downgrade(self);
         let member = shared.clone();
@@ -169,7 +170,7 @@ impl Shared {
             let routes = member.upgrade().map(|shared| shared.routes.load_full());
             routes.map_or(vec![], |routes| routes.owners())
         });
-        self.node.forward_with(patience, move |call| {
+        self.node.forward_with(call_timeout, move |call| {
             if let Some(shared) = shared.upgrade() {
                 shared.send(call);
             }

@@ -47,8 +47,9 @@
 //! after its own append. Four times a term it also checks the streams (`journal/stream_ends.rs`).
 //!
 //! A loss in one stream means that the others may have lost records too, and their members may be
-//! dead. So a member does not just store its own locks again. It closes its shards, marks the log
-//! (`map/log.rs`), and stops. It keeps its session and tries again until the mark is stored.
+//! dead. So a member does not just store its own locks again. It closes its shards, appends a
+//! barrier to the log (`map/log.rs`), and stops. It keeps its session and tries again until the
+//! barrier is stored.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -57,9 +58,9 @@ use std::time::{Duration, Instant};
 
 use super::local_shards::{self, LocalShards};
 use super::lookup::Lookup;
+use super::registration::Registration;
 use super::relay::View;
 use super::request::{self, Request};
-use super::session::Session;
 use super::shared::{Shared, State, Term};
 use super::tokens::{self, TokenWatch};
 use crate::Timestamp;
@@ -102,7 +103,7 @@ pub(crate) struct Worker {
     sessions: Vec<SessionId>,
     joining: Option<Joining>,
     role: Role,
-    session: Option<Session>,
+    registration: Option<Registration>,
     /// The shards of a lost term, until the next session reclaims them.
     retained: Option<LocalShards>,
     /// The lost terms whose sessions the store may still have.
@@ -159,7 +160,7 @@ impl Worker {
             sessions: Vec::new(),
             joining: Some(joining),
             role: Role::Member,
-            session: None,
+            registration: None,
             retained: None,
             former: Vec::new(),
             grace_periods: BTreeMap::new(),
@@ -196,7 +197,7 @@ impl Worker {
                 Ok(Next::Never) => Duration::MAX,
                 Err(error) => {
                     if matches!(error, ClusterError::RolledBack { .. }) && self.log.is_created() {
-                        self.mark_log(&error);
+                        self.append_barrier(&error);
                     }
                     self.shared.stop(error);
                     return;
@@ -210,7 +211,8 @@ impl Worker {
     fn relay_for(&mut self, pause: Duration) {
         let started = Instant::now();
         loop {
-            let due = (self.session.as_ref()).and_then(|own| own.relay.next_exchange(self.view()));
+            let due =
+                (self.registration.as_ref()).and_then(|own| own.relay.next_exchange(self.view()));
             let mut state = self.shared.state.lock();
             // After a failure the map may be stale, and the store gets a rest.
             let has_failed = state.failures != self.failures;
@@ -225,12 +227,12 @@ impl Worker {
             }
             state.has_messages = false;
             drop(state);
-            let Some(mut session) = self.session.take() else {
+            let Some(mut registration) = self.registration.take() else {
                 return;
             };
-            session.exchange_messages(&*self.store, self.view());
-            let needs_entry = session.relay.needs_entry(self.view());
-            self.session = Some(session);
+            registration.exchange_messages(&*self.store, self.view());
+            let needs_entry = registration.relay.needs_entry(self.view());
+            self.registration = Some(registration);
             if needs_entry {
                 return;
             }
@@ -249,11 +251,11 @@ impl Worker {
 
     /// Closes the shards, and tells all other members of the loss. Returns when that is done, or
     /// the member is dropped.
-    fn mark_log(&mut self, reason: &ClusterError) {
-        self.session = None;
+    fn append_barrier(&mut self, reason: &ClusterError) {
+        self.registration = None;
         self.retained = None;
         loop {
-            match self.log.mark(&*self.store) {
+            match self.log.append_barrier(&*self.store) {
                 Ok(()) => return,
                 Err(StoreError::Conflict) if !self.shared.state.lock().is_ended => continue,
                 Err(error) => self.shared.report(error),
@@ -283,7 +285,7 @@ impl Worker {
         let store_has_failed = self.take_calls()?;
         self.check_term()?;
         if matches!(self.role, Role::Left { .. })
-            && self.session.is_none()
+            && self.registration.is_none()
             && !self.shared.outbox.has_fresh()
         {
             return Ok(Next::Never);
@@ -326,7 +328,11 @@ impl Worker {
         if self.log.last != before {
             self.publish_routes()?;
         }
-        let Some(session) = self.session.as_ref().map(|session| session.id) else {
+        let Some(session) = self
+            .registration
+            .as_ref()
+            .map(|registration| registration.id)
+        else {
             return self.begin_session();
         };
         if !changes.sessions.contains(&session) {
@@ -394,7 +400,7 @@ impl Worker {
         if has_left {
             self.shared.run_term();
         }
-        self.session = Some(Session::new(&self.shared, id, local_shards));
+        self.registration = Some(Registration::new(&self.shared, id, local_shards));
         Ok(Next::Now)
     }
 
@@ -459,9 +465,9 @@ impl Worker {
         if let Some(term) = term {
             self.former.push(term);
         }
-        if let Some(Session {
+        if let Some(Registration {
             mut local_shards, ..
-        }) = self.session.take()
+        }) = self.registration.take()
         {
             // The store has ended the session early. Only closing the shards stops the node now.
             if self.shared.node.term_left() != Some(Duration::ZERO) {
@@ -513,7 +519,12 @@ impl Worker {
             self.blob_ranges.insert(range, first_seen);
         }
         self.last_entry_seen = Instant::now();
-        shared.observe_map(map, self.session.as_ref().map(|session| session.id));
+        shared.observe_map(
+            map,
+            self.registration
+                .as_ref()
+                .map(|registration| registration.id),
+        );
         shared
             .routes
             .store(Arc::new(Routes::new(Arc::clone(map), self.log.version)));
@@ -537,17 +548,17 @@ impl Worker {
 
     /// The part of a round that needs a living session. The `sessions` are in rising order.
     fn work(&mut self, sessions: &[SessionId]) -> Result<Next, ClusterError> {
-        let Some(mut session) = self.session.take() else {
+        let Some(mut registration) = self.registration.take() else {
             return Ok(Next::Now);
         };
         debug_assert_eq!(
             self.shared.current_term().map(|term| term.session),
-            Some(session.id),
+            Some(registration.id),
             "the term is of another session"
         );
         let map = Arc::clone(&self.log.map);
         let store = Arc::clone(&self.store);
-        let has_stream = session.local_shards.has_stream();
+        let has_stream = registration.local_shards.has_stream();
         let mut draft = if matches!(self.role, Role::Left { .. }) {
             Map::clone(&map)
         } else if !has_stream {
@@ -555,43 +566,43 @@ impl Worker {
                 return Err(ClusterError::TermLost);
             }
             // This may last. Meanwhile waiters and guards have to find the next owners.
-            session.local_shards.close_departed(&map)?;
-            self.answer_calls(session.id, sessions);
+            registration.local_shards.close_departed(&map)?;
+            self.answer_calls(registration.id, sessions);
             Map::clone(&map)
         } else {
-            session
+            registration
                 .local_shards
-                .follow(&*store, &mut session.blobs, &map, &|range| {
+                .follow(&*store, &mut registration.blobs, &map, &|range| {
                     self.have_leases_ended(range)
                 })?;
-            self.answer_calls(session.id, sessions);
-            self.draft(&session, sessions)
+            self.answer_calls(registration.id, sessions);
+            self.draft(&registration, sessions)
         };
         let is_settled = draft.has_routes_of(&map);
         if is_settled {
-            // A step that changes nothing is in the log already.
+            // A transition that changes nothing is in the log already.
             self.conclude_requests(true);
         }
-        session.relay.draft(&mut draft, self.view());
-        let has_change =
-            !is_settled || (draft.batches != map.batches && session.relay.needs_entry(self.view()));
-        let proposed = has_change.then(|| self.propose(&mut session, &draft));
+        registration.relay.draft(&mut draft, self.view());
+        let has_change = !is_settled
+            || (draft.batches != map.batches && registration.relay.needs_entry(self.view()));
+        let proposed = has_change.then(|| self.propose(&mut registration, &draft));
         let proposed = proposed.transpose()?;
-        session.exchange_messages(&*store, self.view());
+        registration.exchange_messages(&*store, self.view());
         let next = if let Some(next) = proposed {
             next
-        } else if session.relay.needs_entry(self.view()) {
+        } else if registration.relay.needs_entry(self.view()) {
             Next::Now
         } else if (has_stream && self.are_shards_changing())
-            || session.relay.waits_for_log()
+            || registration.relay.waits_for_log()
             || !self.leave_replies.is_empty()
         {
             Next::Soon
         } else {
             Next::Later
         };
-        session.remove_blobs(&*store, &map, has_change);
-        self.session = Some(session);
+        registration.remove_blobs(&*store, &map, has_change);
+        self.registration = Some(registration);
         if self.shared.writer.is_some()
             && self.log.is_created()
             && let Err(error) = self.sweeper.sweep(&*store, &map, sessions)
@@ -604,13 +615,13 @@ impl Worker {
         Ok(next)
     }
 
-    /// Whether a shard waits for a step, and there is a member that can take it.
+    /// Whether a shard waits for a transition, and there is a member that can make it.
     fn are_shards_changing(&self) -> bool {
         let map = &self.log.map;
         map.has_active_member() && (map.is_uneven || !map.is_quiet(self.shared.node.last_epoch()))
     }
 
-    /// Tells the requests whether the draft with their steps is known to be in the log.
+    /// Tells the requests whether the draft with their transitions is known to be in the log.
     fn conclude_requests(&mut self, is_appended: bool) {
         for request in &mut self.requests {
             request.conclude(is_appended);
@@ -643,11 +654,13 @@ impl Worker {
             .retain_mut(|lookup| lookup.keeps_waiting(&routes, &self.shared.node, sessions));
     }
 
-    /// The map with the next steps of this member, and of its callers.
-    fn draft(&mut self, session: &Session, sessions: &[SessionId]) -> Map {
+    /// The map with the next transitions of this member, and of its callers.
+    fn draft(&mut self, registration: &Registration, sessions: &[SessionId]) -> Map {
         let max_epoch = self.shared.node.last_epoch();
         let mut draft = match &self.joining {
-            Some(joining) if !self.log.is_created() => joining.first_map(&self.shared, session.id),
+            Some(joining) if !self.log.is_created() => {
+                joining.first_map(&self.shared, registration.id)
+            }
             _ => Map::clone(&self.log.map),
         };
         draft
@@ -655,7 +668,7 @@ impl Worker {
             .retain(|member, _| sessions.binary_search(member).is_ok());
         let member = draft
             .members
-            .entry(session.id)
+            .entry(registration.id)
             .or_insert_with(|| Membership {
                 address: self.shared.address.to_string(),
                 joined: self.log.last,
@@ -663,25 +676,25 @@ impl Worker {
                 only_routes: self.shared.only_routes,
             });
         member.is_leaving = !self.leave_replies.is_empty();
-        session.local_shards.draft(&mut draft, &self.log.map);
+        registration.local_shards.draft(&mut draft, &self.log.map);
         draft.is_uneven |= !draft.servers().eq(self.log.map.servers());
         spread::withdraw_offers(&mut draft);
         tokens::raise_epochs(&mut draft, &self.tokens.low_shards(&self.shared));
         // The shards that this member is about to reclaim look like orphans, and its load is not
         // known yet.
-        if session.local_shards.is_reclaiming() {
+        if registration.local_shards.is_reclaiming() {
             return draft;
         }
         let now = self.shared.node.precise_now();
         let suspects = self.restarts.suspects(&draft, now, self.shared.term);
-        self.take_over(&mut draft, session.id, &suspects);
+        self.take_over(&mut draft, registration.id, &suspects);
         if draft.is_uneven {
             spread::rebalance(&mut draft, &suspects, max_epoch);
         }
         request::draft(&mut self.requests, &mut draft, max_epoch);
         // Without a term the session may be about to end, and the leases would end with it.
         if self.shared.has_term_for(Duration::ZERO) {
-            spread::accept_offers(&mut draft, session.id);
+            spread::accept_offers(&mut draft, registration.id);
         }
         draft
     }
@@ -736,7 +749,11 @@ impl Worker {
     }
 
     /// Tries to append the draft, unless another member is in the middle of a long change.
-    fn propose(&mut self, session: &mut Session, draft: &Map) -> Result<Next, ClusterError> {
+    fn propose(
+        &mut self,
+        registration: &mut Registration,
+        draft: &Map,
+    ) -> Result<Next, ClusterError> {
         debug_assert!(!self.has_proposed, "two proposals follow one read");
         if self.log.is_unfinished() && self.last_entry_seen.elapsed() < PIECE_TIMEOUT {
             self.conclude_requests(false);
@@ -747,7 +764,7 @@ impl Worker {
         self.conclude_requests(outcome.is_ok());
         match outcome {
             Ok(()) => {
-                session.relay.conclude(self.log.last + 1);
+                registration.relay.conclude(self.log.last + 1);
                 Ok(Next::Now)
             }
             Err(StoreError::Conflict) => Ok(Next::Now),
@@ -757,7 +774,7 @@ impl Worker {
 
     /// Takes the steps of leaving. The log shows whether this member is leaving.
     fn advance_role(&mut self) -> Result<(), ClusterError> {
-        let Some(session) = &mut self.session else {
+        let Some(registration) = &mut self.registration else {
             return Ok(());
         };
         let map = &self.log.map;
@@ -767,12 +784,12 @@ impl Worker {
         match self.role {
             Role::Member | Role::Flushing { .. } if self.leave_replies.is_empty() => {}
             Role::Member | Role::Flushing { .. } if !has_successors => {
-                if session.local_shards.is_flushed()? {
+                if registration.local_shards.is_flushed()? {
                     self.leave();
                     return Err(ClusterError::Stopped);
                 }
             }
-            Role::Member if is_handing_over(session, map, node.last_epoch()) => {}
+            Role::Member if is_handing_over(registration, map, node.last_epoch()) => {}
             Role::Member => {
                 self.role = Role::Flushing {
                     begun_by: node.precise_now(),
@@ -785,7 +802,7 @@ impl Worker {
                     self.leave();
                 }
             }
-            Role::Left { .. } if session.relay.is_busy() || node.has_clean_ups() => {
+            Role::Left { .. } if registration.relay.is_busy() || node.has_clean_ups() => {
                 self.role = Role::Left {
                     last_busy: Instant::now(),
                 }
@@ -817,7 +834,7 @@ impl Worker {
     }
 
     fn end_session(&mut self) {
-        self.session = None;
+        self.registration = None;
         let term = self.shared.update(|state| state.term.take());
         // With a shard left, the session has to run out: holders rely on their leases until the
         // term ends.
@@ -853,18 +870,18 @@ impl Worker {
 }
 
 /// Whether a shard of this session can still go to another member, or is in transit there.
-fn is_handing_over(session: &Session, map: &Map, max_epoch: Epoch) -> bool {
+fn is_handing_over(registration: &Registration, map: &Map, max_epoch: Epoch) -> bool {
     for record in map.shards.unsettled() {
-        if record.owner == session.id || record.stream() == session.id {
+        if record.owner == registration.id || record.stream() == registration.id {
             return true;
         }
     }
-    if session.local_shards.is_handing_over(map) {
+    if registration.local_shards.is_handing_over(map) {
         return true;
     }
     map.shards
         .iter()
-        .any(|record| record.owner == session.id && record.can_move(max_epoch))
+        .any(|record| record.owner == registration.id && record.can_move(max_epoch))
 }
 
 impl Joining {
@@ -895,7 +912,7 @@ impl Joining {
 impl Drop for Worker {
     fn drop(&mut self) {
         let reason = self.shared.stop(ClusterError::Stopped);
-        self.session = None;
+        self.registration = None;
         self.retained = None;
         self.shared.update(|state| state.term = None);
         self.refuse_calls(&reason);

@@ -2,8 +2,8 @@
 //! `journaled.rs` has the protocol.
 //!
 //! Only this thread applies anything to the member's journal, or makes it forget. It stores the
-//! same steps in the same order, so a replay of the stream gives that journal. All changes that
-//! come during one append make up the next delta.
+//! same operations in the same order, so a replay of the stream gives that journal. All changes
+//! that come during one append make up the next delta.
 //!
 //! The writer has four states:
 //!
@@ -13,7 +13,7 @@
 //! 4. *Running*: it stores that delta, the worker's commands, and new deltas, until the session
 //!    ends or the worker names another.
 //!
-//! It repeats an append until the store confirms it, or the stream is given up. So a number never
+//! It retries an append until the store confirms it, or the stream is given up. So a number never
 //! has two contents. An append that takes a term costs the member its session (`term.rs`), and one
 //! that finds records missing stops the member.
 
@@ -33,7 +33,7 @@ use crate::node::cluster::journal::stream::{self, Change, Stream};
 use crate::node::cluster::{ClusterError, SessionId, Store, StoreError};
 use crate::types::Nanos;
 
-/// The pause before an append is repeated. It doubles up to the worker's pause at rest.
+/// The pause before an append is retried. It doubles up to the worker's pause at rest.
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
 
 /// A longer delta has woken many callers. The writer lingers for a quarter of its append, so that
@@ -88,16 +88,16 @@ impl Writer {
                 }
                 Task::Commands(commands) => {
                     debug_assert!(in_flight.is_none(), "commands overtake a delta");
-                    let has_steps = commands
+                    let has_operations = commands
                         .iter()
                         .any(|command| !matches!(command, Command::Forget(_)));
-                    let mut change = if has_steps {
+                    let mut change = if has_operations {
                         self.begin_change(shared, stream.as_ref())?
                     } else {
                         Change::default()
                     };
                     let flags = self.execute(commands, &mut change)?;
-                    if has_steps && self.store(shared, store, &mut stream, &change) {
+                    if has_operations && self.store(shared, store, &mut stream, &change) {
                         for is_stored in flags {
                             is_stored.store(true, Ordering::SeqCst);
                         }
@@ -123,8 +123,8 @@ impl Writer {
         }
     }
 
-    /// An empty change, or a base if one is due. A base shares the append of the next steps, so
-    /// that no caller waits for one more round trip.
+    /// An empty change, or a base if one is due. A base shares the append of the next operations,
+    /// so that no caller waits for one more round trip.
     fn begin_change(&self, shared: &Shared, stream: Option<&Stream>) -> Result<Change, ShardError> {
         debug_assert!(stream.is_some(), "the writer runs without a stream");
         match stream {
@@ -213,7 +213,7 @@ impl Writer {
         shared.begin_append();
         let written = open.write(change, &shared.node, |number, record, keep_from| {
             shared.state.lock().renewals_in_append = Some(0);
-            let appended = self.repeat(shared, session, || {
+            let appended = self.retry(shared, session, || {
                 stream::append(store, session, number, record, keep_from)
             });
             shared.state.lock().renewals_in_append = None;
@@ -230,7 +230,7 @@ impl Writer {
     }
 
     /// Calls `append` until the store confirms it, or the session's stream is given up.
-    fn repeat(
+    fn retry(
         &self,
         shared: &Shared,
         session: SessionId,

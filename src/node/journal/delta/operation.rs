@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::{Header, Section};
-use crate::node::ends::End;
+use crate::node::ended_transactions::End;
 use crate::queue::{LockName, Phase};
 use crate::types::{HolderId, Key, Mode, Nanos, Timestamp, Token};
 

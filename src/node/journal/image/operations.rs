@@ -7,7 +7,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::{Image, Record, Records, Rows};
-use crate::node::ends::{End, fingerprint};
+use crate::node::ended_transactions::{End, fingerprint};
 use crate::node::journal::delta::operation::{Frees, Grant, Head, Names, Operation, Operations};
 use crate::node::journal::row::{PlainLease, PlainRow};
 use crate::node::journal::{Holder, Home, Listing};

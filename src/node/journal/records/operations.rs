@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{CHANGE_SIZE, Likely, NotedEnd, ShardCut, size_of_rest};
-use crate::node::ends::{End, Ending, fingerprint};
+use crate::node::ended_transactions::{End, Ending, fingerprint};
 use crate::node::journal::HolderChange;
 use crate::node::journal::delta::operation::{Frees, Grant, Head, Operation};
 use crate::queue::LockName;

@@ -2,7 +2,7 @@
 
 use super::{Replica, Role};
 use crate::node::log::candidate::Candidate;
-use crate::node::log::entry::{Action, Body, Claim, Entry, Message, Peer, Piece, Receipt, Step};
+use crate::node::log::entry::{Action, Body, Claim, Command, Entry, Message, Peer, Piece, Receipt};
 use crate::node::log::error::LogError;
 use crate::node::log::format::{self, Snapshot};
 use crate::node::log::lead::Lead;
@@ -11,7 +11,7 @@ use crate::node::log::state::{Left, State};
 use crate::node::telemetry::Move;
 use crate::routing::{ShardError, Span};
 
-/// A repeat of one of so many last entries is compared with it.
+/// A duplicate of one of so many last entries is compared with it.
 const RECENT: usize = 128;
 
 impl Replica {
@@ -29,7 +29,7 @@ impl Replica {
                 found: index,
             })
         } else if index <= self.state.applied {
-            return self.compare_repeat(setup, index, bytes);
+            return self.compare_duplicate(setup, index, bytes);
         } else {
             self.apply_next(setup, index, bytes)
         };
@@ -48,7 +48,12 @@ impl Replica {
         Ok(())
     }
 
-    fn compare_repeat(&mut self, setup: &Setup, index: u64, bytes: &[u8]) -> Result<(), LogError> {
+    fn compare_duplicate(
+        &mut self,
+        setup: &Setup,
+        index: u64,
+        bytes: &[u8],
+    ) -> Result<(), LogError> {
         let age = usize::try_from(self.state.applied - index).unwrap_or(usize::MAX);
         if self
             .recent
@@ -110,7 +115,9 @@ impl Replica {
                 }
             }
             _ if log != setup.id => return Err(LogError::WrongLog { log }),
-            Body::Claim(Claim { tip, .. }) | Body::Step(Step { tip, .. }) | Body::Probe(tip)
+            Body::Claim(Claim { tip, .. })
+            | Body::Command(Command { tip, .. })
+            | Body::Probe(tip)
                 if !self.state.agrees_with(tip) =>
             {
                 return Err(LogError::Diverged { index });
@@ -118,16 +125,16 @@ impl Replica {
             Body::Claim(claim) if self.state.admits(&claim) => {
                 self.apply_claim(setup, &claim, checksum);
             }
-            Body::Step(step) if step.tip == self.state.tip => {
-                self.apply_step(setup, &step, checksum)?;
+            Body::Command(command) if command.tip == self.state.tip => {
+                self.apply_command(setup, &command, checksum)?;
             }
             Body::Probe(tip) if tip == self.state.tip => match &mut self.role {
                 Role::Follower => {}
                 Role::Candidate(candidate) => candidate.note_probe(setup.node.now()),
                 Role::Leader(lead) => lead.is_probed = true,
             },
-            // It is late, or a repeat.
-            Body::Claim(_) | Body::Step(_) | Body::Probe(_) => {}
+            // It is late, or a duplicate.
+            Body::Claim(_) | Body::Command(_) | Body::Probe(_) => {}
         }
         Ok(())
     }
@@ -184,21 +191,21 @@ impl Replica {
         true
     }
 
-    fn apply_step(
+    fn apply_command(
         &mut self,
         setup: &Setup,
-        step: &Step<'_>,
+        command: &Command<'_>,
         checksum: u64,
     ) -> Result<(), ShardError> {
-        if self.state.leads == 0 || !self.state.allows(&step.action) {
+        if self.state.leads == 0 || !self.state.allows(&command.action) {
             return Err(ShardError::malformed(
                 "it changes a shard that the log lacks",
             ));
         }
         // A reading that lags would take time off the locks.
         let now = setup.node.precise_now();
-        self.clock_offset = Some(now.signed() - step.time.signed());
-        match &step.action {
+        self.clock_offset = Some(now.signed() - command.time.signed());
+        match &command.action {
             Action::Stay => {}
             Action::Delta(delta) => setup.journal.apply_enclosed(delta)?,
             Action::Split(left, right) => {
@@ -234,14 +241,14 @@ impl Replica {
                     self.meter
                         .note_gap(setup, now.saturating_duration_since(since));
                 }
-                candidate.note_step(&step.action, now);
+                candidate.note_command(&command.action, now);
                 if let Some(leader) = self.state.leader {
-                    setup.node.logs.note_step(setup.id, leader, now);
+                    setup.node.logs.note_command(setup.id, leader, now);
                 }
             }
             Role::Leader(lead) => {
-                lead.note_step(setup, &self.state, &step.action);
-                self.requests.note_step(&step.action, now);
+                lead.note_command(setup, &self.state, &command.action);
+                self.requests.note_command(&command.action, now);
             }
         }
         Ok(())
@@ -252,9 +259,9 @@ impl Replica {
         self.state.reshape(whole, spans);
     }
 
-    /// Counts the time of the locks in a span from the leader's last step, and not from the last
+    /// Counts the time of the locks in a span from the leader's last command, and not from the last
     /// delta of their own shard. So a replica that has applied its log in a rush revives no lock
-    /// that had expired by that step. Called before epochs change, and before locks are read.
+    /// that had expired by that command. Called before epochs change, and before locks are read.
     fn age_locks(&self, setup: &Setup, span: &Span) {
         if let Some(offset) = self.clock_offset {
             setup
@@ -298,7 +305,7 @@ impl Replica {
         piece: &Piece<'_>,
     ) -> Result<(), ShardError> {
         let arrival = self.state.arrivals.entry(from.identity).or_default();
-        // If so, it is a repeat, or two logs were given these keys.
+        // If so, it is a duplicate, or two logs were given these keys.
         let is_here = piece
             .shard
             .as_ref()

@@ -1,11 +1,11 @@
-//! Deltas that are repeated, missing, damaged, late, or very many.
+//! Deltas that are duplicated, missing, damaged, late, or very many.
 
 use siphasher::sip::SipHasher24;
 
 use super::*;
 
 #[test]
-fn repeats_change_nothing_in_any_order() {
+fn duplicates_change_nothing_in_any_order() {
     let group = Group::new(HASHED, ALL);
     let token = take(&group[0], "a");
     let mut deltas = group.commit(0);
@@ -66,7 +66,7 @@ fn a_late_delta_of_a_deposed_leader_is_ignored_and_acknowledges_nothing() {
 }
 
 #[test]
-fn a_takeover_that_comes_before_the_last_delta_acknowledges_nothing_and_can_be_repeated() {
+fn a_takeover_that_comes_before_the_last_delta_acknowledges_nothing_and_can_be_retried() {
     let group = Group::new(HASHED, ALL);
     let token = take(&group[0], "a");
     let (first, late) = (
@@ -292,7 +292,7 @@ fn a_replica_that_could_not_read_its_last_entry_does_not_lead() {
 
 /// I1.
 #[test]
-fn no_damage_and_no_repeat_hides_an_entry_that_was_not_read() {
+fn no_damage_and_no_duplicate_hides_an_entry_that_was_not_read() {
     let group = Group::new(HASHED, ALL);
     take(&group[0], "a");
     let earlier = group.commit(0).remove(0);
@@ -310,7 +310,7 @@ fn no_damage_and_no_repeat_hides_an_entry_that_was_not_read() {
         assert_eq!(lagging.snapshot(), Err(error.clone()), "{at}");
         assert_eq!(lagging.lead(ALL, 2), Err(error), "{at}");
 
-        // The right bytes are enough, also if they are a repeat.
+        // The right bytes are enough, also if they are a duplicate.
         current.apply(&damaged).unwrap_err();
         current.apply(&delta).unwrap();
         current.snapshot().unwrap();

@@ -188,7 +188,7 @@ fn the_next_leader_accepts_both_tokens_of_an_upgrade_between_two_cuts() {
 }
 
 #[test]
-fn a_commit_that_a_deposed_leader_has_called_lost_can_be_repeated() {
+fn a_commit_that_a_deposed_leader_has_called_lost_can_be_retried() {
     let group = group();
     group.net.cut(true);
     let locks = lock(&group[0], 0, Mode::Exclusive);
@@ -328,7 +328,7 @@ fn a_hand_over_in_one_log_does_not_carry_an_uncommitted_upgrade_of_another() {
 }
 
 #[test]
-fn a_commit_that_a_deposed_leader_has_refused_for_its_wound_can_be_repeated() {
+fn a_commit_that_a_deposed_leader_has_refused_for_its_wound_can_be_retried() {
     let group = group();
     let locks = lock(&group[0], 0, Mode::Exclusive);
     group.commit(0);
@@ -453,7 +453,7 @@ fn a_session_without_a_lease_lives_on_although_it_has_expired_on_the_leader_that
 }
 
 #[test]
-fn a_commit_that_another_leader_has_carried_out_can_be_repeated_where_it_was_called_lost() {
+fn a_commit_that_another_leader_has_carried_out_can_be_retried_where_it_was_called_lost() {
     let group = group();
     group.net.cut(true);
     let locks = lock(&group[0], 0, Mode::Exclusive);
@@ -530,9 +530,9 @@ fn a_wound_that_only_another_log_has_kept_is_told_once_both_logs_are_on_one_node
     assert_eq!(told, Some(Err(TransactionError::Aborted { by })));
 }
 
-/// The log has only the grant of a cancelled copy. The token of the repeat was never durable.
+/// The log has only the grant of a cancelled copy. The token of the retry was never durable.
 #[test]
-fn a_failover_that_loses_the_grant_of_a_repeat_is_told_as_a_loss() {
+fn a_failover_that_loses_the_grant_of_a_retry_is_told_as_a_loss() {
     let group = group();
     let holder = group[0].shard(0).try_acquire(LONG_NAME, 3, TTL).unwrap();
     let first = part(&group[0], 0);
@@ -541,11 +541,11 @@ fn a_failover_that_loses_the_grant_of_a_repeat_is_told_as_a_loss() {
     let logged = group[0].shard(0).holders(LONG_NAME).unwrap()[0].token;
     group.commit(0);
     drop(cancelled);
-    let [(_, repeated)] = lock(&group[0], 0, Mode::Exclusive);
-    assert!(repeated > logged, "I2");
+    let [(_, retried)] = lock(&group[0], 0, Mode::Exclusive);
+    assert!(retried > logged, "I2");
 
     group.take_over(1, 2);
-    assert!(group[1].shard(0).validate(LONG_NAME, repeated).is_err());
+    assert!(group[1].shard(0).validate(LONG_NAME, retried).is_err());
     group.net.pass(32, || ());
     let told = part(&group[1], 0).keep_alive().now();
     assert!(

@@ -1,4 +1,4 @@
-//! What the answers mean to a coordinator on another machine: an `Ok` holds, and a repeat is
+//! What the answers mean to a coordinator on another machine: an `Ok` holds, and a retry is
 //! harmless.
 
 use tenure::{Confirmation, Session, SessionError, TransactionPart};
@@ -170,7 +170,7 @@ fn a_durable_commit_is_not_undone_and_another_one_says_so() {
 
 /// I1.
 #[test]
-fn a_repeated_release_of_a_further_entry_leaves_the_first() {
+fn a_retried_release_of_a_further_entry_leaves_the_first() {
     for group in groups() {
         let token = lock(&group[0], 1, 1).unwrap();
         assert_eq!(
@@ -303,7 +303,7 @@ fn a_lost_grant_is_no_loss_once_its_request_is_settled_on_the_next_leader() {
 
 /// The former leader forwards, or leads again.
 #[test]
-fn a_request_that_is_repeated_after_its_grant_was_lost_is_no_loss() {
+fn a_request_that_is_retried_after_its_grant_was_lost_is_no_loss() {
     for (next, is_cut) in [(0, false), (0, true), (1, false), (1, true)] {
         for group in Group::of_each_routing() {
             lock(&group[0], 1, 1).unwrap();
@@ -459,7 +459,7 @@ fn a_log_keeps_its_format_until_it_is_raised() {
 
 #[test]
 fn a_token_is_lost_if_only_an_entry_that_a_failover_has_lost_was_to_keep_it() {
-    for is_repeated in [false, true] {
+    for is_retried in [false, true] {
         for group in groups() {
             let token = lock(&group[0], 1, 1).unwrap();
             group.commit(0);
@@ -467,7 +467,7 @@ fn a_token_is_lost_if_only_an_entry_that_a_failover_has_lost_was_to_keep_it() {
             group.take_over(1, 2);
             durably(&group, 1, part(&group[1], 1).rollback(1..2));
             drop(group[1].try_acquire(LONG_NAME, 2, TTL).unwrap());
-            if is_repeated {
+            if is_retried {
                 lock(&group[1], 1, 2).unwrap();
             }
             let (part, named) = (part(&group[1], 1), [(LONG_NAME, token)]);

@@ -18,7 +18,7 @@ fn commit(leader: &Journal) -> Vec<u8> {
 }
 
 #[test]
-fn a_repeated_first_delta_does_not_bring_back_a_span_that_has_left() {
+fn a_duplicate_first_delta_does_not_bring_back_a_span_that_has_left() {
     let (_, [leader, follower]) = replicas();
     let first = commit(&leader);
     follower.apply(&first).unwrap();

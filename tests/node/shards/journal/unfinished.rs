@@ -56,11 +56,11 @@ impl Subject {
         (shared, upgrade)
     }
 
-    fn assert_repeat_waits(self, node: &Node, shared: FencingToken) {
-        let mut repeat = self.lock(node, 1, 2, Mode::Exclusive);
-        assert_eq!(repeat.poll(), None, "I1: {self:?}");
+    fn assert_retry_waits(self, node: &Node, shared: FencingToken) {
+        let mut retry = self.lock(node, 1, 2, Mode::Exclusive);
+        assert_eq!(retry.poll(), None, "I1: {self:?}");
         part(node, 2).abort().wait().unwrap();
-        assert!(repeat.granted() > shared, "I2");
+        assert!(retry.granted() > shared, "I2");
     }
 }
 
@@ -80,7 +80,7 @@ fn an_upgrade_that_waited_at_a_move_waits_again() {
         for (net, shard) in nets() {
             let (shared, _upgrade) = subject.wait_for_upgrade(&net[0]);
             net.hand_over(shard, 0, 1);
-            subject.assert_repeat_waits(&net[1], shared);
+            subject.assert_retry_waits(&net[1], shared);
         }
     }
 }
@@ -91,7 +91,7 @@ fn an_upgrade_that_waited_at_a_failover_waits_again() {
         let (shared, _upgrade) = subject.wait_for_upgrade(&group[0]);
         group.commit(0);
         group.take_over(1, 2);
-        subject.assert_repeat_waits(&group[1], shared);
+        subject.assert_retry_waits(&group[1], shared);
     });
 }
 
@@ -112,7 +112,7 @@ fn the_next_leader_rolls_back_an_upgrade_whose_task_has_not_seen_it() {
 }
 
 #[test]
-fn the_next_leader_gives_an_unseen_grant_to_its_repeat_and_frees_it_at_the_abort() {
+fn the_next_leader_gives_an_unseen_grant_to_its_retry_and_frees_it_at_the_abort() {
     each_case(|subject, group| {
         let _waiter = subject.grant_unseen(&group[0]);
         group.commit(0);

@@ -70,7 +70,7 @@ impl Both {
 fn prepare_finds_the_half_that_has_lost_a_grant_or_an_upgrade() {
     let mut missed = vec![];
     for case in 0..8 {
-        let [forwards, upgrades, is_repeated] = [1, 2, 4].map(|bit| case & bit > 0);
+        let [forwards, upgrades, is_retried] = [1, 2, 4].map(|bit| case & bit > 0);
         for (committed, lost) in [(Some(0), right()), (Some(1), left()), (None, right())] {
             for span in [Some(&lost), Some(&all()), None] {
                 let former = Both::lead(None, forwards);
@@ -84,7 +84,7 @@ fn prepare_finds_the_half_that_has_lost_a_grant_or_an_upgrade() {
                     former.commit(log);
                 }
                 let next = Both::lead(Some(&former), forwards);
-                if is_repeated {
+                if is_retried {
                     // A late copy, whose reply no caller gets.
                     let _ = next.lock(2, Mode::Exclusive);
                 }

@@ -1,4 +1,4 @@
-//! Logs that share a slow disk: repeats don't flood it, and still repair losses.
+//! Logs that share a slow disk: retries don't flood it, and still repair losses.
 
 use std::collections::VecDeque;
 
@@ -137,7 +137,7 @@ fn busy_logs_get_nearly_all_writes_of_their_disk() {
 }
 
 #[test]
-fn a_stall_queues_few_repeats_and_the_rate_returns_within_ten_seconds() {
+fn a_stall_queues_few_retries_and_the_rate_returns_within_ten_seconds() {
     for (nodes, stall, most_queued) in [(1, 2, 70), (1, 60, 180), (3, 2, 200), (3, 60, 400)] {
         let mut disk = Disk::new(nodes, 45);
         disk.run(20 * SECOND);
@@ -214,7 +214,7 @@ fn a_standby_takes_over_quickly_once_the_log_is_fast_again() {
 }
 
 #[test]
-fn one_commit_after_an_outage_releases_the_repeats_of_all_logs() {
+fn one_commit_after_an_outage_releases_the_retries_of_all_logs() {
     let mut disk = Disk::new(1, 45);
     disk.is_busy = false;
     disk.run(5 * SECOND);
@@ -226,7 +226,7 @@ fn one_commit_after_an_outage_releases_the_repeats_of_all_logs() {
 }
 
 #[test]
-fn dead_logs_do_not_use_up_the_repeats_of_a_live_one() {
+fn dead_logs_do_not_use_up_the_retries_of_a_live_one() {
     let mut disk = Disk::new(1, 45);
     disk.is_busy = false;
     disk.lost_below = 44;
@@ -253,7 +253,7 @@ fn neither_a_stall_nor_earlier_losses_slow_the_repair_of_a_loss() {
 }
 
 #[test]
-fn a_fast_log_does_not_make_the_slow_ones_of_its_node_repeat() {
+fn a_fast_log_does_not_make_the_slow_ones_of_its_node_retry() {
     let mut disk = Disk::new(1, 45);
     let fast = LogReplica::new(&disk.nodes[0], 45, right()).unwrap();
     fast.elected(0);

@@ -17,9 +17,9 @@ fn late_request_after(call: fn(&Node) -> Confirmation) -> Result<FencingToken, A
     call(&node).wait().unwrap();
     logs.settle();
     // The locks of the transaction may be in the other log.
-    let repeat = call(&node).durable().now();
+    let retry = call(&node).durable().now();
     assert!(matches!(
-        repeat,
+        retry,
         Some(Err(TransactionError::NotServed { .. }))
     ));
     logs.elect(1);

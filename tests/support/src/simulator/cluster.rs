@@ -141,7 +141,7 @@ fn deliver(network: &Mutex<Network>, from: usize, unit: usize, request: &[u8]) {
     let receivers = match link {
         _ if nodes.is_empty() => vec![],
         Link::Up | Link::LosesAnswers => vec![to],
-        Link::Repeats => vec![to, to],
+        Link::Duplicates => vec![to, to],
         Link::Misroutes => vec![(to + 1) % nodes.len(), to],
         Link::LosesRequests => vec![],
     };

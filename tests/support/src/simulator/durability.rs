@@ -100,7 +100,7 @@ impl World {
             }
             LogStep::Commit(number) => self.logs().commit(number)?,
             LogStep::Lose(number) => self.logs().lose(number)?,
-            LogStep::Repeat(log, number) => self.logs().repeat(log, number)?,
+            LogStep::Duplicate(log, number) => self.logs().duplicate(log, number)?,
             LogStep::Apply(log, node) => self.logs().apply(log, node)?,
             LogStep::Drain => self.logs().drain(),
             LogStep::Rest(unit) => self.rest(self.cluster.shard_of(unit)),
@@ -278,9 +278,9 @@ impl World {
         self.note("flush acknowledged");
     }
 
-    /// Repeats a `prepare` after a rest of the logs. It fails at once after a timeout, and a node
+    /// Retries a `prepare` after a rest of the logs. It fails at once after a timeout, and a node
     /// refuses a forwarded one until that is durable. Each shard of a range may do so in turn.
-    pub(crate) fn repeat_prepare(&self, mut prepare: impl FnMut() -> Answer) -> Answer {
+    pub(crate) fn retry_prepare(&self, mut prepare: impl FnMut() -> Answer) -> Answer {
         let (mut answer, shards) = (prepare(), 0..self.cluster.shards.len());
         for _ in (0..=shards.end).filter(|_| self.spec.setting.has_journals) {
             if answer == Answer::Unconfirmed {

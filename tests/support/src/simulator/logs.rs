@@ -296,7 +296,7 @@ impl Logs {
     }
 
     /// Commits an earlier delta again. The newest entry is number 0.
-    pub(crate) fn repeat(&mut self, log: usize, number: usize) -> Option<()> {
+    pub(crate) fn duplicate(&mut self, log: usize, number: usize) -> Option<()> {
         let entries = &self.entries[log];
         let entry = entries
             .iter()
@@ -307,7 +307,7 @@ impl Logs {
         };
         let (content, before) = (entry.content.clone(), entries.last()?.versions);
         let after = self.append(log, content);
-        assert_eq!(before, after, "a repeated delta is applied");
+        assert_eq!(before, after, "a duplicate delta is applied");
         self.notes.insert("delta repeated");
         Some(())
     }

@@ -1,17 +1,17 @@
 //! Remote callers on nodes with journals, judged only by what they were told.
 //!
 //! Coordinators run transactions by id on a bank, and other callers hold sessions and leases. Their
-//! requests and replies are lost, repeated and late, and go to followers and former leaders. Nodes
-//! are killed, paused, cut off and elected again, and shards split, merge and move between logs.
-//! The run goes on after each failover, whatever that has lost. When the faults stop, all callers
-//! have to finish, and one transaction has to get every lock.
+//! requests and replies are lost, duplicated and late, and go to followers and former leaders.
+//! Nodes are killed, paused, cut off and elected again, and shards split, merge and move between
+//! logs. The run goes on after each failover, whatever that has lost. When the faults stop, all
+//! callers have to finish, and one transaction has to get every lock.
 //!
 //! | file | job |
 //! |---|---|
 //! | `plan.rs` | the options and faults of a run |
 //! | `ambush.rs` | faults at each step of a coordinator's calls |
 //! | `wire.rs`, `network.rs` | requests and replies, and their way |
-//! | `callers.rs`, `client.rs` | the callers, and how they repeat a request |
+//! | `callers.rs`, `client.rs` | the callers, and how they retry a request |
 //! | `checker.rs` | the rules |
 //! | `guards.rs` | callers that leave all that to the library's coordinator, and their rules |
 //! | `host.rs`, `server.rs`, `member.rs` | a process: its handlers, and its replica of each log |
@@ -435,10 +435,10 @@ impl<L: Log> World<L> {
                 self.shared.network.borrow_mut().links.cut_off_until[self.node_of(victim)?] =
                     now + ticks;
             }
-            Fault::Weather { losses, repeats } => {
+            Fault::Weather { losses, duplicates } => {
                 let links = &mut self.shared.network.borrow_mut().links;
                 links.losses = losses;
-                links.repeats = repeats;
+                links.duplicates = duplicates;
             }
             Fault::Compact { group, node } if self.is_running(node) => {
                 self.hosts[node].members[group].compact(&mut self.logs[group]);
@@ -491,7 +491,7 @@ impl<L: Log> World<L> {
         links.stopped_until.fill(0);
         links.cut_off_until.fill(0);
         links.losses = 0;
-        links.repeats = 0;
+        links.duplicates = 0;
     }
 
     /// Runs until no caller and no change is left. Callers may have to wait for the locks of one

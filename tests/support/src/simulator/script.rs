@@ -175,7 +175,7 @@ pub enum LogStep {
     Commit(usize),
     Lose(usize),
     /// That log commits an earlier delta again.
-    Repeat(usize, usize),
+    Duplicate(usize, usize),
     Apply(usize, usize),
     /// All that was proposed is committed, and applied everywhere.
     Drain,
@@ -196,7 +196,7 @@ pub enum LogStep {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Link {
     Up,
-    Repeats,
+    Duplicates,
     Misroutes,
     LosesRequests,
     LosesAnswers,
@@ -222,7 +222,7 @@ pub enum Step {
     /// The last field says whether the call may wait.
     Lock(usize, Begin, Target, Mode, bool),
     Group(usize, GroupCall),
-    /// Repeats a lock by id after its rollback, commit or abort.
+    /// Retries a lock by id after its rollback, commit or abort.
     LateLock,
     /// Asks all guards whether they are live.
     Probe,
@@ -556,11 +556,11 @@ impl Decoder<'_> {
             24 => Change::TakeOver { to },
             25 => self.pick(&[Change::TakeOver { to }, Change::Crash]),
             26..30 => {
-                use Link::{LosesAnswers, LosesRequests, Misroutes, Repeats, Up};
+                use Link::{Duplicates, LosesAnswers, LosesRequests, Misroutes, Up};
                 return Step::Link(self.pick(&[
                     Up,
                     Up,
-                    Repeats,
+                    Duplicates,
                     Misroutes,
                     LosesRequests,
                     LosesAnswers,
@@ -573,7 +573,7 @@ impl Decoder<'_> {
 
     fn log_steps(&mut self) -> Vec<Step> {
         use LogStep::{
-            Apply, Await, Commit, Cut, Damage, Drain, Flush, Lose, Repeat, Rest, Restart, Skip,
+            Apply, Await, Commit, Cut, Damage, Drain, Duplicate, Flush, Lose, Rest, Restart, Skip,
             Trial,
         };
         let (unit, number) = (self.key() / 2, self.below(256));
@@ -586,7 +586,7 @@ impl Decoder<'_> {
             15..17 => vec![Apply(log, node)],
             17..20 => vec![Rest(unit), Trial(unit, node)],
             20 => vec![Cut(unit), Lose(number)],
-            21 => vec![Repeat(log, number)],
+            21 => vec![Duplicate(log, number)],
             22 => vec![Damage(log, node, number)],
             23..25 => vec![Skip(log, node)],
             25 => vec![Restart(log, node, number % 7)],

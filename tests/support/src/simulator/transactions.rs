@@ -385,7 +385,7 @@ impl World {
     }
 
     /// Calls the parts of a transaction by id, each with the locks that are expected there. Some
-    /// calls are repeated.
+    /// calls are retried.
     pub(crate) fn call_parts(
         &self,
         at: usize,
@@ -472,7 +472,7 @@ impl World {
                 assert!(
                     again == answer
                         || again == Answer::Unconfirmed && !self.standing(at).1.must_confirm,
-                    "a repeated call is answered {again:?}"
+                    "a retried call is answered {again:?}"
                 );
             }
             answer
@@ -523,7 +523,7 @@ impl World {
                         lock.doubt.renewal = lock.doubt.renewal.max(length);
                     }
                 }
-                let answer = self.repeat_prepare(|| match &guard {
+                let answer = self.retry_prepare(|| match &guard {
                     Some(guard) if self.spec.setting.has_journals => {
                         let mut guard = guard.borrow_mut();
                         let mut task = Task::new(guard.prepare_async());
@@ -562,7 +562,7 @@ impl World {
                 };
                 self.client(at).savepoints.push(mark);
             }
-            // A coordinator would have to repeat a rollback until it is confirmed.
+            // A coordinator would have to retry a rollback until it is confirmed.
             (GroupCall::RollBack(number), guard)
                 if !is_prepared
                     && (guard.is_some() || reach.must_confirm && is_live == Some(true)) =>

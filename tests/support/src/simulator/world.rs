@@ -677,7 +677,7 @@ impl World {
             self.apply(Step::Guard(slot, GuardCall::Drop));
         }
         (0..=SET).for_each(|slot| self.apply(Step::Group(slot, GroupCall::Abort)));
-        // A node repeats a request after a second at most.
+        // A node retries a request after a second at most.
         for _ in 0..3 {
             self.pass(1_000);
         }

@@ -86,7 +86,7 @@ proptest! {
     #[test]
     fn a_changed_record_is_refused_and_with_a_new_checksum_causes_no_panic(
         record: prop::sample::Index,
-        // The head and the first step; the rest is the delta, which has a checksum of its own.
+        // The head and the first operation; the rest is the delta, which has a checksum of its own.
         at in 0..48_usize,
         bits in 1..=u8::MAX,
     ) {

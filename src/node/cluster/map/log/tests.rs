@@ -43,7 +43,7 @@ fn map_of(spans: impl IntoIterator<Item = Span>) -> Map {
     };
     Map {
         settings: Settings {
-            founder: 7,
+            cluster_id: 7,
             fingerprint: 1 << 64 | 2,
             term: Duration::from_nanos(100),
             has_journal: false,

@@ -253,7 +253,7 @@ impl Peer {
         if header.is_none() && items.peek().is_some() && self.kind == Kind::Unknown {
             self.kind = Kind::Earlier;
         }
-        // The answers come first, so that the node does not repeat the requests that the outbox
+        // The answers come first, so that the node does not retry the requests that the outbox
         // forgets next.
         items.skip(header.iter().len()).for_each(receive);
         self.is_unresponsive = false;

@@ -200,7 +200,7 @@ impl World {
 }
 
 #[test]
-fn requests_go_in_one_batch_without_their_repeats_and_the_answers_come_back() {
+fn requests_go_in_one_batch_without_their_retries_and_the_answers_come_back() {
     let mut world = World::new();
     for request in ["x", "y", "x"] {
         world.request(request);
@@ -243,7 +243,7 @@ fn a_batch_is_read_once_even_if_its_sender_publishes_it_again() {
 }
 
 #[test]
-fn a_request_waits_while_its_shard_moves_and_is_then_delivered_without_a_repeat() {
+fn a_request_waits_while_its_shard_moves_and_is_then_delivered_without_a_retry() {
     let mut world = World::new();
     world.set_shard(B, Phase::Departing(id(A)));
     world.request("x");
@@ -292,7 +292,7 @@ fn a_session_that_reads_no_batches_gets_one_request_at_a_time_until_it_does() {
 }
 
 #[test]
-fn a_repeat_is_delivered_after_a_batch_was_lost() {
+fn a_retry_is_delivered_after_a_batch_was_lost() {
     for recipient_ends in [false, true] {
         let mut world = World::new();
         world.request("x");

@@ -47,7 +47,7 @@ impl Handle for KvClient {
 }
 
 fn transactions(request: Request<'_>) -> Vec<Txn> {
-    let steps = match request {
+    let operations = match request {
         Request::Get(names) => {
             let reads = names.iter().map(|name| TxnOp::get(name.as_str(), None));
             reads.collect()
@@ -59,7 +59,7 @@ fn transactions(request: Request<'_>) -> Vec<Txn> {
             Some(DeleteOptions::new().with_range(end)),
         )],
     };
-    vec![Txn::new().and_then(steps)]
+    vec![Txn::new().and_then(operations)]
 }
 
 fn swap(swap: &Swap<'_>) -> Txn {
@@ -68,10 +68,10 @@ fn swap(swap: &Swap<'_>) -> Txn {
         Some(old) => Compare::value(name, CompareOp::Equal, old),
         None => Compare::create_revision(name, CompareOp::Equal, 0),
     };
-    let mut steps = vec![TxnOp::put(name, swap.new, None), TxnOp::get(name, None)];
-    steps.extend(
+    let mut operations = vec![TxnOp::put(name, swap.new, None), TxnOp::get(name, None)];
+    operations.extend(
         swap.other
             .map(|(name, value)| TxnOp::put(name, value, None)),
     );
-    Txn::new().when([condition]).and_then(steps)
+    Txn::new().when([condition]).and_then(operations)
 }

@@ -235,7 +235,7 @@ impl Stream {
         sessions.check(self.session)?;
         self.check_fit(&writer, frame)?;
         // After an error the last frame may not be durable, and a second sync would not say so. A
-        // repeat writes it again.
+        // retry writes it again.
         if frame.number < writer.last || (frame.number == writer.last && writer.has_begun) {
             return Ok(writer);
         }
@@ -250,14 +250,14 @@ impl Stream {
         Ok(writer)
     }
 
-    /// Fails unless the frame follows the stream's end, or repeats what the stream has.
+    /// Fails unless the frame follows the stream's end, or is a duplicate of what the stream has.
     fn check_fit(&self, writer: &Writer, frame: &Frame<'_>) -> Result<(), StoreError> {
         self.check_sizes(&writer.segments)?;
         let before = frame.number.saturating_sub(1);
         let fits = if before >= writer.last {
             before == writer.last
         } else if let Some(content) = self.read(&self.list()?, before)? {
-            // A repeat must have the bytes that are stored under its number.
+            // A retry must have the bytes that are stored under its number.
             let mut records = content.records.iter();
             records.all(|(number, stored)| *number != frame.number || stored == frame.record)
         } else {
@@ -359,8 +359,8 @@ impl Stream {
     fn read(&self, listing: &Listing, after: u64) -> Result<Option<Content>, StoreError> {
         let segments = &listing.segments;
         let seal = listing.seal.unwrap_or(u64::MAX);
-        // A segment may repeat the last record of the one before it, so the read begins one segment
-        // early.
+        // A segment may begin with the last record of the one before it, so the read begins one
+        // segment early.
         let mut starts = segments.iter().map(|segment| segment.after);
         let latest = starts.clone().rfind(|start| *start <= after.min(seal));
         let first = starts.rposition(|start| Some(start) < latest);

@@ -63,11 +63,11 @@ pub struct Cluster {
 
 impl Cluster {
     pub(super) fn new(setting: Setting, clock: ManualClock, clients: &[Node]) -> Self {
-        let (courier, calls) = channel();
+        let (transport, calls) = channel();
         for (client, node) in clients.iter().enumerate() {
-            let courier = courier.clone();
+            let transport = transport.clone();
             node.forward_with(Duration::from_millis(setting.patience), move |call| {
-                _ = courier.send((client, call));
+                _ = transport.send((client, call));
             });
         }
         let servers: Vec<_> = (0..setting.servers)

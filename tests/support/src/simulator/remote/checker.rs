@@ -377,7 +377,7 @@ impl Checker {
             let Some(own) = self.tenure_of(*holder, ask) else {
                 continue;
             };
-            // A repeat or a further request may get the token of an earlier one.
+            // A retry or a further request may get the token of an earlier one.
             let same = asks
                 .iter()
                 .filter(|earlier| earlier.lock.target == ask.lock.target);
@@ -461,7 +461,7 @@ impl Checker {
             ends.extend(positions.map(|position| match (record.holder.kind, lease) {
                 (Kind::Transaction, _) => ask.ends[position],
                 (_, Some(lease)) => lease.ends[position],
-                // A repeat has got a lease of its own, which only a close ends.
+                // A retry has got a lease of its own, which only a close ends.
                 (_, None) => record.closes[position],
             }));
         }

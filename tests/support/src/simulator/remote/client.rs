@@ -1,4 +1,4 @@
-//! A remote caller's connection. It repeats each request until it has an answer, at the node that
+//! A remote caller's connection. It retries each request until it has an answer, at the node that
 //! it takes for the leader or at any other one.
 
 use std::cell::{Cell, RefCell};
@@ -56,7 +56,7 @@ impl Shared {
 
     pub(super) fn deliver(&self, reply: Reply) {
         if let Some(replies) = self.replies.borrow_mut().get_mut(&reply.number) {
-            // Each of these causes a repeat at once. Without a limit, the copies would multiply.
+            // Each of these causes a retry at once. Without a limit, the copies would multiply.
             replies.retain(|earlier| !matches!(earlier.answer, Answer::Unconfirmed));
             replies.push(reply);
         }

@@ -63,9 +63,9 @@ impl Host {
             node = node.coordinating();
         }
         let node = node.build().unwrap();
-        let (courier, forwarded) = mpsc::channel();
+        let (transport, forwarded) = mpsc::channel();
         if setting.forwards || setting.coordinates(at) {
-            node.forward_with(duration(PATIENCE), move |call| _ = courier.send(call));
+            node.forward_with(duration(PATIENCE), move |call| _ = transport.send(call));
         }
         let member = |group: usize| {
             let share =

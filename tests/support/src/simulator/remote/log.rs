@@ -46,7 +46,7 @@ pub struct Links {
     pub(super) cut_off_until: Vec<Tick>,
     /// Percentages of all messages.
     pub(super) losses: u8,
-    pub(super) repeats: u8,
+    pub(super) duplicates: u8,
 }
 
 impl Links {
@@ -71,7 +71,7 @@ impl Links {
         if rng.u8(..100) >= self.losses {
             arrivals.push(self.now + 1);
         }
-        if rng.u8(..100) < self.repeats {
+        if rng.u8(..100) < self.duplicates {
             arrivals.push(self.now + rng.u64(1..=longest));
         }
         arrivals

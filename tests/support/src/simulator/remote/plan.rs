@@ -86,10 +86,10 @@ pub enum Fault {
     Pause(Victim, Tick),
     /// For so many ticks, the node reaches callers but no other node.
     CutOff(Victim, Tick),
-    /// The percentage of messages that are lost, and of those that are repeated or late.
+    /// The percentage of messages that are lost, and of those that are duplicated or late.
     Weather {
         losses: u8,
-        repeats: u8,
+        duplicates: u8,
     },
     Compact {
         group: usize,
@@ -196,7 +196,7 @@ impl Decoder<'_> {
             6 => Fault::CutOff(victim, ticks),
             7 => Fault::Weather {
                 losses: self.pick(&[0, 0, 5, 20]),
-                repeats: self.pick(&[0, 5, 25]),
+                duplicates: self.pick(&[0, 5, 25]),
             },
             8 => Fault::Compact { group, node },
             9 => Fault::SplitBefore(position),

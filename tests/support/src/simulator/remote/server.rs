@@ -102,7 +102,7 @@ impl Server {
         let is_final = self.setting.names_spans && !matches!(call, Call::Release(..));
         let answer = match self.carry_out(holder, call).await {
             Ok(answer @ Answer::Granted(..)) => return answer,
-            // Without a courier, it says nothing about the pieces of a range on other nodes.
+            // Without a transport, it says nothing about the pieces of a range on other nodes.
             Ok(answer)
                 if matches!(call, Call::Prepare(..))
                     && (self.setting.forwards || before.epochs.is_some()) =>

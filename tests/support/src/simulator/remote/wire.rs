@@ -90,7 +90,7 @@ pub(super) enum Call {
     Holders(Target),
 }
 
-/// One copy of a request. Its repeats have the same number.
+/// One copy of a request. Its retries have the same number.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
     pub(super) number: u64,

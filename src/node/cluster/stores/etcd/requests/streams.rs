@@ -2,11 +2,11 @@
 //!
 //! An append is one transaction that compares the session's key. The end of a lease deletes that
 //! key through the same log, so the two have an order. It also demands that the stream has the
-//! record before its number, and none from there on. So it leaves no hole, and a repeat changes
+//! record before its number, and none from there on. So it leaves no hole, and a retry changes
 //! nothing.
 //!
 //! etcd keeps deleted keys in its index until a compaction, and a request for a range walks over
-//! them. So a request that is repeated often covers few of the records that were removed: the key
+//! them. So a request that is retried often covers few of the records that were removed: the key
 //! `streams/<session>` says where the others begin.
 //!
 //! etcd limits an answer only by its number of keys, and doesn't tell their sizes beforehand. So a

@@ -11,7 +11,7 @@
 //!
 //! A record is added only if the stream has the one before it, so an append leaves no hole.
 //!
-//! A repeat and a read lock a row too, so their commits wait until the standby has the records.
+//! A retry and a read lock a row too, so their commits wait until the standby has the records.
 
 use tokio_postgres::types::Type;
 

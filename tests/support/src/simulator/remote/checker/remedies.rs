@@ -8,7 +8,7 @@
 //! | `Over` | its lock is promised beyond that time; no rival can have caused the wound |
 //! | `Fix` | the request was in order |
 //!
-//! A loss also misleads if the lock was rolled back before, or a repeat of its request has replaced
+//! A loss also misleads if the lock was rolled back before, or a retry of its request has replaced
 //! it for good.
 
 use tenure::{
@@ -207,7 +207,7 @@ impl Checker {
         let mut ends = self.setting.positions_of(own).map(|at| ask.ends[at]);
         let has_ended = ends.all(|end| end.is_some_and(|end| end < reply.began));
         let is_same_lock = if named.is_empty() {
-            // A repeat that got a later token before this call has replaced the first grant.
+            // A retry that got a later token before this call has replaced the first grant.
             let was_granted = ask.claim.is_some_and(|claim| claim.granted < reply.began);
             // Unless that is durable, a failover may bring the first one back.
             let has_lasted = ask.claim.is_some_and(|claim| claim.until.is_some())

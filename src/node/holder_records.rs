@@ -1,0 +1,391 @@
+//! The records of transactions and sessions by id: one for each holder and shard.
+//!
+//! | file | job |
+//! |---|---|
+//! | this file | the indexes of the node; the sweep |
+//! | `record.rs` | one record: its locks, their steps, and its request that waits |
+//! | `book.rs`, `record_map.rs` | the records of one shard, and how they split and merge |
+//! | `ended.rs` | the index of the transactions that have ended |
+//! | `call.rs` | a call for one transaction, and the operations on one of its locks |
+//! | `evaluate.rs` | the *evaluator*: checks, renewals and rollbacks in one book |
+//! | `request.rs`, `commit.rs` | its grants; its commits |
+//! | `request/across.rs` | a request for a range that lies in several shards |
+//! | `verdicts.rs`, `waits.rs`, `queueing.rs` | its answers to a coordinator; the waits of one |
+//! | `adapters.rs` | calls by id and forwarded calls, above the evaluator |
+//! | `pieces.rs` | whether an absent piece of a range was released or lost |
+//! | `absent.rs` | holders that have no record here, and yet are not new |
+//! | `leases.rs`, `receipts.rs` | calls that go to a lease itself; what their retries find |
+//! | `reentries.rs` | the further entries of a lease, and its releases by token |
+//! | `lease_groups.rs` | the leases that belong to a set, or to a session that has moved |
+//! | `moves.rs` | export and import; locks that come from a guard, or go to one |
+//! | `cut.rs` | the changes for a journal |
+//! | `operators.rs` | the locks in an operator's lists; the end that one asks for |
+//! | `seam.rs` | the calls of the engine |
+//!
+//! # Invariants
+//!
+//! 1. *A record has only what its shard has decided*: grants, losses and wounds. It goes when the
+//!    shard closes. An import builds it from its bytes alone. So a deposed leader keeps no opinion.
+//! 2. *The node keeps only what a coordinator has said*: age, TTL, automatic renewal, `prepare`,
+//!    rollbacks and ends. These are true whichever node leads, and any late copy of the call would
+//!    say the same. They are in the transaction's [`TransactionCore`], which its records share.
+//!    It also keeps the wound of a shard without a journal, since no failover undoes that.
+//! 3. *A lease by id and its record change together*, under the lock of the shard's book. So an
+//!    export or a cut finds both or neither. Only a hand-over and a wound come from other threads:
+//!    each reader of a record first lets it [catch up](book::Book::catch_up) with those.
+//!    A range may have records in several books. So its calls read `ranges`, and an export writes
+//!    that from before it stops its book until it has marked its shard. An import and a thaw
+//!    write it from before they open their gate until their book serves. An import also writes it
+//!    while it adds its ranges.
+//! 4. *A record that has left is only an address.* Calls are forwarded to it, and the next node
+//!    answers from its own record.
+//! 5. Each record is in a shard that the transaction's [`Holder`] leads to.
+//!
+//! # Locks
+//!
+//! In their order: the stripe of a holder; `ranges`; the directory; the book of a shard; then the
+//! locks of the engine, or a stripe of the ends. The cut of a journal takes `ranges` and books
+//! under its own state, and no stripe of holders. A thread holds one book at a time, but for a
+//! split, a merge, or a range in several shards. Wakers are postponed throughout.
+
+mod absent;
+mod adapters;
+mod book;
+mod call;
+mod commit;
+mod cut;
+mod ended;
+mod evaluate;
+mod lease_groups;
+mod leases;
+mod moves;
+mod operators;
+mod pieces;
+mod queueing;
+mod receipts;
+mod record;
+mod record_map;
+mod reentries;
+mod request;
+mod seam;
+mod verdicts;
+mod waits;
+
+use std::collections::HashMap;
+use std::fmt;
+use std::hash::BuildHasher;
+use std::sync::PoisonError;
+use std::task::Waker;
+use std::time::Duration;
+
+use crossbeam_utils::CachePadded;
+use foldhash::fast::{FixedState, RandomState};
+
+use self::absent::Absent;
+use self::adapters::entered::Entered;
+pub(super) use self::adapters::orders::{CLOSED, Location, Named, Outcome};
+pub(super) use self::book::Shard;
+use self::book::State;
+pub(super) use self::call::Address;
+use self::ended::Ended;
+pub(super) use self::leases::{Change, Failure, Sighting, sight};
+pub(super) use self::operators::Recorded;
+pub(super) use self::queueing::Queueing;
+pub(super) use self::request::{Asked, Pending, Progress, Target};
+pub(super) use self::verdicts::{Piece, Shards};
+use super::export_content::{SavedHolders, SavedTransaction};
+use super::journal::Log;
+use crate::engine::Engine;
+use crate::queue::{TransactionCore, Waiter};
+use crate::routing::{NotServed, Routing, ShardState, ShardedLock, Span, SpanMap};
+use crate::sync::shrink::shrink;
+use crate::sync::{Arc, AtomicBool, AtomicU64, MODELLED, Mutex, MutexGuard, Ordering};
+use crate::types::{HolderId, Tick, Timestamp};
+
+const STRIPES: usize = if MODELLED { 1 } else { 64 };
+
+/// The least time between two sweeps, for each holder and shard that the last one has visited.
+const SWEEP_PAUSE: Duration = Duration::from_micros(20);
+
+type Stripe = HashMap<HolderId, Holder, RandomState>;
+
+/// See the head of this file.
+pub(crate) struct Holders {
+    routing: Routing,
+    stripes: Box<[CachePadded<Mutex<Stripe>>]>,
+    /// The shards that are open or frozen.
+    directory: ShardedLock<SpanMap<Arc<Shard>>>,
+    /// Rises after each change of the directory, and when ends have arrived.
+    generation: AtomicU64,
+    /// Read by each call that may change a range. A range may have records in several shards, so
+    /// the lock of one book does not keep a cut or a move out.
+    ranges: ShardedLock<()>,
+    ended: Ended,
+    absent: Absent,
+    entered: Entered,
+    /// Set before a book gets its first further entry. It saves other releases by token a look.
+    has_reentries: AtomicBool,
+    /// The tick of the alarm for the next sweep, or `u64::MAX`.
+    next_sweep: AtomicU64,
+}
+
+/// A transaction in the index of the node.
+#[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
+struct Holder {
+    core: Arc<TransactionCore>,
+    /// Those with its records, or those that they have replaced.
+    shards: Vec<Arc<Shard>>,
+    /// The [`Holders::generation`] at which `shards` was brought up to date.
+    generation: u64,
+    /// Its locks are in its core, where waiters and timers find them. Most transactions never wait.
+    is_published: bool,
+    has_ranges: bool,
+    /// A `prepare` without a span has found no record.
+    is_empty_part: bool,
+    /// A rollback without a span has found no record, on a node that serves only some keys.
+    is_stranger: bool,
+    /// It may have given up a lock since a `prepare`, whose late copy still names that lock.
+    has_stale_names: bool,
+    /// One request at a time asks for a lock. While one waits, these wait for their turn.
+    turn: Option<Vec<Waker>>,
+    /// A rollback has met a lock that it could not change, since a shard was exported.
+    has_unsettled: bool,
+    /// The last upgrade of a lease's guard that has waited.
+    upgrade: Option<Arc<Waiter>>,
+    plain: Plain,
+}
+
+/// What the general path has found at the end of its last call, for `adapters/fast.rs`.
+#[derive(Clone, Copy, Debug, Default)]
+struct Plain {
+    /// The transaction is plain, and its records are kept for long enough, up to this reading of
+    /// the clock. 0 if it is not plain.
+    until: Timestamp,
+    is_prepared: bool,
+    has_age: bool,
+}
+
+#[cold]
+fn not_served(engine: &Engine, span: &Span, state: ShardState) -> NotServed {
+    let epoch = engine.node().routes.map().epoch_of(span);
+    NotServed {
+        state,
+        epoch: epoch.0,
+    }
+}
+
+fn stripe_of(id: HolderId) -> usize {
+    FixedState::default().hash_one(id) as usize % STRIPES
+}
+
+impl Holders {
+    pub(super) fn new(routing: Routing) -> Self {
+        Self {
+            routing,
+            stripes: (0..STRIPES).map(|_| CachePadded::default()).collect(),
+            directory: ShardedLock::default(),
+            generation: AtomicU64::new(0),
+            ranges: ShardedLock::default(),
+            ended: Ended::new(),
+            absent: Absent::default(),
+            entered: Entered::default(),
+            has_reentries: AtomicBool::new(false),
+            next_sweep: AtomicU64::new(Tick::ENDLESS.0),
+        }
+    }
+
+    #[inline]
+    fn stripe(&self, id: HolderId) -> MutexGuard<'_, Stripe> {
+        self.stripes[stripe_of(id)].lock()
+    }
+
+    #[inline]
+    pub(super) fn directory(&self) -> impl std::ops::Deref<Target = SpanMap<Arc<Shard>>> {
+        (self.directory.read()).unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn change_directory<R>(&self, change: impl FnOnce(&mut SpanMap<Arc<Shard>>) -> R) -> R {
+        let mut directory = (self.directory.write()).unwrap_or_else(PoisonError::into_inner);
+        let result = change(&mut directory);
+        self.generation.fetch_add(1, Ordering::SeqCst);
+        result
+    }
+
+    /// Changes when a shard opens, closes, splits or merges.
+    #[inline]
+    pub(super) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::SeqCst)
+    }
+
+    /// Waits for the calls under way. Later ones read the ends of their transaction again. So no
+    /// call finds a shard without knowing of the ends that have arrived with it.
+    fn await_calls(&self) {
+        self.generation.fetch_add(1, Ordering::SeqCst);
+        for stripe in &self.stripes {
+            drop(stripe.lock());
+        }
+    }
+
+    #[inline(never)]
+    pub(super) fn shard_at(&self, position: &[u8]) -> Option<Arc<Shard>> {
+        Some(Arc::clone(&self.directory().find(position)?.1))
+    }
+
+    pub(super) fn shards_in(&self, span: &Span) -> Vec<Arc<Shard>> {
+        let directory = self.directory();
+        let shards = directory.overlapping(span);
+        shards.map(|(_, shard)| Arc::clone(shard)).collect()
+    }
+
+    /// The shards of a span, if this node answers for all of it.
+    fn serving(&self, engine: &Engine, span: &Span) -> Result<Vec<Arc<Shard>>, NotServed> {
+        if self.routing.check(span).is_err() {
+            return Err(not_served(engine, span, ShardState::Unrouted));
+        }
+        let shards = self.shards_in(span);
+        let spans = shards.iter().map(|shard| &shard.span);
+        if !span.without_all(spans).is_empty() {
+            return Err(not_served(engine, span, ShardState::Closed));
+        }
+        if shards
+            .iter()
+            .any(|shard| matches!(shard.lock().state, State::Exported))
+        {
+            return Err(not_served(engine, span, ShardState::Frozen));
+        }
+        Ok(shards)
+    }
+
+    /// Fails if one of the shards, or one that has replaced it, is exported or has left.
+    fn check_stayed(engine: &Engine, shards: &[Arc<Shard>]) -> Result<(), NotServed> {
+        for shard in shards {
+            let mut is_serving = true;
+            shard.visit(|_, book| is_serving &= book.is_serving());
+            if !is_serving {
+                return Err(engine.shards().refusal_at(shard.span.start()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes sure that a sweep runs at that tick.
+    #[inline]
+    fn sweep_at(&self, engine: &Engine, tick: Tick) {
+        if tick < Tick(self.next_sweep.load(Ordering::SeqCst))
+            && tick < Tick(self.next_sweep.fetch_min(tick.0, Ordering::SeqCst))
+        {
+            engine.expiry().alarm(tick, |engine| {
+                engine.node_state().holders.sweep_now(engine);
+            });
+        }
+    }
+
+    /// Makes sure that a sweep runs after that reading of the clock, when some ends are due.
+    fn sweep_after(&self, engine: &Engine, reading: Timestamp) {
+        self.sweep_at(engine, engine.time.tick_of(reading).saturating_add(1));
+    }
+
+    /// Forgets idle transactions in the order of their ids. Each frees a timer and leaves notes, so
+    /// the order of the stripes would keep a simulation from replaying.
+    fn forget_in_order(&self, engine: &Engine, tick: Tick) {
+        let mut due = vec![];
+        for stripe in &self.stripes {
+            for (&id, holder) in &*stripe.lock() {
+                if holder.core.state.lock().kept_until <= tick {
+                    due.push(id);
+                }
+            }
+        }
+        due.sort_unstable();
+        for id in due {
+            let _postponed = crate::sync::wake::postpone();
+            let mut stripe = self.stripe(id);
+            if let Some(holder) = stripe.get_mut(&id)
+                && call::Call::new(engine, self, id, holder)
+                    .forget_if_idle(tick)
+                    .is_none()
+            {
+                stripe.remove(&id);
+            }
+        }
+    }
+
+    /// Forgets what is due. It resets `next_sweep`, *then* reads the holders and books. A call
+    /// changes one of those, *then* reads `next_sweep`. So one of the two sets the next alarm.
+    fn sweep_now(&self, engine: &Engine) {
+        let time = &engine.time;
+        let now = time.precise_now();
+        let tick = time.tick_of(now);
+        // An earlier alarm has replaced this one.
+        if Tick(self.next_sweep.load(Ordering::SeqCst)) > tick {
+            return;
+        }
+        self.next_sweep.store(Tick::ENDLESS.0, Ordering::SeqCst);
+        if time.is_simulated() {
+            self.forget_in_order(engine, tick);
+        }
+        let mut next = Tick::ENDLESS;
+        let mut visited = 0;
+        for stripe in &self.stripes {
+            let _postponed = crate::sync::wake::postpone();
+            let mut stripe = stripe.lock();
+            visited += stripe.len();
+            stripe.retain(|&id, holder| {
+                let due = call::Call::new(engine, self, id, holder).forget_if_idle(tick);
+                next = next.min(due.unwrap_or(Tick::ENDLESS));
+                due.is_some()
+            });
+            shrink(&mut stripe);
+        }
+        self.sweep_entered();
+        let shards = self.shards_in(&self.routing.whole());
+        visited += shards.len();
+        let mut first_end = self.ended.sweep_shardless(now);
+        first_end = first_end.into_iter().chain(self.sweep_failures(now)).min();
+        for shard in shards {
+            shard.visit(|_, book| {
+                let due = book.sweep(&self.ended, now);
+                first_end = first_end.into_iter().chain(due).min();
+            });
+        }
+        let first_end = first_end.map(|reading| time.tick_of(reading).saturating_add(1));
+        let next = next.min(first_end.unwrap_or(Tick::ENDLESS));
+        if next < time.last_tick() {
+            let pause = SWEEP_PAUSE.saturating_mul(u32::try_from(visited).unwrap_or(u32::MAX));
+            self.sweep_at(engine, next.max(time.after(tick, pause)).max(tick + 1));
+        }
+    }
+}
+
+impl fmt::Debug for Holders {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Holders").finish_non_exhaustive()
+    }
+}
+
+/// A shard that opens.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Arrival<'a> {
+    pub(crate) span: &'a Span,
+    pub(crate) journal: Option<&'a Arc<Log>>,
+    /// Those that have a record there.
+    pub(crate) sessions: &'a [HolderId],
+    pub(crate) holders: &'a SavedHolders,
+}
+
+/// Why a shard is marked as exported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Departure {
+    /// It moves with all its locks.
+    Planned,
+    /// The lead of its journal has ended. No caller reads the export.
+    Deposed,
+}
+
+/// The records of a shard that is exported.
+#[derive(Debug, Default)]
+pub(crate) struct Leaving {
+    pub(crate) transactions: Vec<SavedTransaction>,
+    pub(crate) sessions: Vec<HolderId>,
+}

@@ -1,0 +1,910 @@
+//! A call for one transaction. It holds the stripe of its holder, and takes the books one by one.
+
+use std::collections::hash_map::Entry;
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use super::book::{Book, Shard, State};
+use super::ended::EndsOfHolder;
+use super::queueing::Queueing;
+use super::record::{Lock, Record};
+use super::{Holder, Holders, Plain};
+use crate::engine::Engine;
+use crate::engine::seam::{Answers, Op, Route};
+use crate::engine::ticks::nanos;
+use crate::error::{AcquireError, TransactionError};
+use crate::node::ended_transactions::{End, Ending, Ends, Fingerprints};
+use crate::node::released_locks::{Released, Rest};
+use crate::queue::{LockName, Phase, Steps, TransactionCore};
+use crate::routing::{ShardedLockReadGuard, Span};
+use crate::sync::wake::postpone;
+use crate::sync::{Arc, Ordering};
+use crate::transaction::handler::lost;
+use crate::types::{HolderId, Key, Mode, OwnerId, Tick, Timestamp};
+
+/// A lock in a shard that is exported or has left.
+#[derive(Clone, Debug)]
+pub(super) struct MovedLock {
+    pub(super) lock: LockName,
+    pub(super) route: Route,
+    /// Its first request, unless the coordinator has named its token. If a failover has lost its
+    /// grant, the lock that a retry of that request has got takes its place.
+    pub(super) request: Steps,
+    /// Its record is in a shard that this node still has.
+    pub(super) is_leaving: bool,
+}
+
+impl MovedLock {
+    /// One that only this token can answer for.
+    pub(super) fn exactly(lock: LockName, route: Route) -> Self {
+        Self {
+            lock,
+            route,
+            request: Steps::new(),
+            is_leaving: false,
+        }
+    }
+
+    /// The next node knows a lock by its first token, whether an upgrade has survived or not.
+    fn of(lock: &Lock, route: Route) -> Self {
+        Self {
+            lock: lock.names().next().unwrap_or(lock.id()),
+            route,
+            request: lock.steps.first().copied().into_iter().collect(),
+            is_leaving: false,
+        }
+    }
+}
+
+/// Where the core of a transaction comes from, if the node does not know it.
+#[derive(Clone, Copy)]
+pub(super) enum NewCore<'c> {
+    WithTtl(Duration),
+    OfGuard(&'c Arc<TransactionCore>),
+}
+
+/// A transaction, and the span that a call is for.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::node) struct Address<'a> {
+    pub(in crate::node) engine: &'a Engine,
+    pub(in crate::node) holders: &'a Holders,
+    pub(in crate::node) id: HolderId,
+    pub(in crate::node) ttl: Duration,
+    pub(in crate::node) span: Option<&'a Span>,
+}
+
+/// The span of a call, if it has one, and the shards there.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Scope<'s> {
+    pub(super) span: Option<&'s Span>,
+    pub(super) shards: &'s [Arc<Shard>],
+}
+
+/// See the head of this file.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
+pub(super) struct Call<'c> {
+    pub(super) engine: &'c Engine,
+    pub(super) holders: &'c Holders,
+    pub(super) id: HolderId,
+    pub(super) holder: &'c mut Holder,
+    /// A reading of the clock.
+    pub(super) now: Timestamp,
+    /// The ends of the transaction that the node knows.
+    pub(super) ends: EndsOfHolder,
+    pub(super) is_prepared: bool,
+    /// The answer for the shard at hand waits for its journal. So it holds beyond the term.
+    pub(super) is_durable: bool,
+    /// The locks for which the call has to be forwarded.
+    pub(super) moved: Vec<MovedLock>,
+    /// Set if it was forwarded to shards for which it waits in no journal.
+    pub(super) why_not_durable: Option<TransactionError>,
+    /// It is a rollback from a node that names no steps, as release 0.2.0 does. That node still
+    /// asks for the locks afterwards.
+    pub(super) keeps_tokens: bool,
+    /// It is a forwarded commit, which its sender retries until all locks are released. To forward
+    /// it again would bring it back to this shard without end.
+    pub(super) is_retried_by_sender: bool,
+    /// The options of the lock that a coordinator asks for.
+    pub(super) queueing: Option<Box<Queueing>>,
+    /// The ranges that it has released, of which other records may have pieces.
+    divided: Vec<(LockName, Rest)>,
+    /// See [`find_remainders`](Self::find_remainders). Each has the rest that its release leaves.
+    pub(super) remainders: Released,
+    /// A forwarded call answers for a range from here on. Earlier pieces have calls of their own.
+    pub(super) first_position: Vec<u8>,
+    /// Held from [`use_ranges`](Self::use_ranges) until the call ends.
+    ranges: Option<ShardedLockReadGuard<'c, ()>>,
+}
+
+impl Holder {
+    #[inline]
+    pub(super) fn new(holders: &Holders, core: Arc<TransactionCore>) -> Self {
+        Self {
+            core,
+            shards: Vec::with_capacity(16),
+            generation: holders.generation.load(Ordering::SeqCst),
+            is_published: false,
+            has_ranges: false,
+            is_empty_part: false,
+            is_stranger: false,
+            has_stale_names: false,
+            turn: None,
+            has_unsettled: false,
+            upgrade: None,
+            plain: Plain::default(),
+        }
+    }
+
+    /// The reading of the clock from which that tick is less than a TTL away.
+    #[inline]
+    pub(super) fn needs_call_at(&self, engine: &Engine, kept_until: Tick) -> Timestamp {
+        let end = engine.time.start_of(kept_until.saturating_sub(1));
+        end.saturating_minus(nanos(self.core.ttl))
+    }
+
+    /// The tick until which it is kept after a call: a little more than a TTL, so that the fast
+    /// paths need not renew that.
+    #[inline]
+    pub(super) fn kept_after_call(&self, engine: &Engine, now: Timestamp) -> Tick {
+        let time = &engine.time;
+        let ttl = nanos(self.core.ttl);
+        time.tick_of(now.saturating_plus(ttl).saturating_plus(ttl / 16))
+            .saturating_add(2)
+            .min(time.last_tick())
+    }
+}
+
+impl Holders {
+    /// Runs a call for a transaction. It begins with that TTL if the node does not know it.
+    #[inline]
+    pub(super) fn call<R>(
+        &self,
+        engine: &Engine,
+        id: HolderId,
+        ttl: Duration,
+        mut f: impl FnMut(&mut Call<'_>) -> R,
+    ) -> R {
+        let mut result = None;
+        self.call_with(engine, id, NewCore::WithTtl(ttl), None, &mut |call| {
+            result = Some(f(call));
+        });
+        result.expect("a call runs once")
+    }
+
+    /// Runs `f` once, as a call. The transaction is then kept for that time, or else for its TTL.
+    #[inline(never)]
+    pub(super) fn call_with(
+        &self,
+        engine: &Engine,
+        id: HolderId,
+        new: NewCore<'_>,
+        kept_for: Option<Duration>,
+        f: &mut dyn FnMut(&mut Call<'_>),
+    ) {
+        let _postponed = postpone();
+        let now = engine.time.now();
+        let mut stripe = self.stripe(id);
+        let mut entry = match stripe.entry(id) {
+            Entry::Occupied(known) => known,
+            Entry::Vacant(vacant) => {
+                let core = match new {
+                    NewCore::WithTtl(ttl) => engine.transactions().core_by_id(id, ttl, now),
+                    NewCore::OfGuard(core) => Arc::clone(core),
+                };
+                vacant.insert_entry(Holder::new(self, core))
+            }
+        };
+        // A block, since `drop` would copy the call.
+        let (is_needed, kept_until) = {
+            let mut call = Call::new(engine, self, id, entry.get_mut());
+            if call.holder.has_ranges {
+                call.use_ranges();
+            }
+            call.refresh_if_stale();
+            // Before its ends are read: an import lists those, *then* raises the generation.
+            let generation = call.holder.generation;
+            let kept_until = call.begin(now, kept_for);
+            f(&mut call);
+            call.finish();
+            call.holder.plain = call.find_plain(generation, kept_until);
+            (call.is_needed(), kept_until)
+        };
+        if is_needed {
+            self.sweep_at(engine, kept_until);
+        } else {
+            engine.transactions().end(&entry.remove().core);
+        }
+    }
+}
+
+impl<'c> Call<'c> {
+    #[inline]
+    pub(super) fn new(
+        engine: &'c Engine,
+        holders: &'c Holders,
+        id: HolderId,
+        holder: &'c mut Holder,
+    ) -> Self {
+        debug_assert_eq!(holder.core.owner, id.owner(), "an id names its owner");
+        Self {
+            engine,
+            holders,
+            id,
+            holder,
+            now: Timestamp::ZERO,
+            ends: EndsOfHolder::new(),
+            is_prepared: false,
+            is_durable: false,
+            moved: vec![],
+            why_not_durable: None,
+            keeps_tokens: false,
+            is_retried_by_sender: false,
+            queueing: None,
+            divided: vec![],
+            remainders: Released::default(),
+            first_position: vec![],
+            ranges: None,
+        }
+    }
+
+    /// Keeps out [`Holders::hold_ranges`] for the rest of this call, and during all later ones of
+    /// the transaction. The caller holds no book.
+    #[inline(never)]
+    pub(super) fn use_ranges(&mut self) {
+        self.holder.has_ranges = true;
+        if self.ranges.is_none() {
+            let ranges = self.holders.ranges.read();
+            self.ranges = Some(ranges.unwrap_or_else(PoisonError::into_inner));
+        }
+    }
+
+    /// Reads the state of the transaction, and returns the tick until which it is kept.
+    #[inline]
+    fn begin(&mut self, now: Timestamp, kept_for: Option<Duration>) -> Tick {
+        self.now = now;
+        let time = &self.engine.time;
+        let core = &self.holder.core;
+        let until = match kept_for {
+            Some(kept_for) => time.after(time.tick_of(now) + 1, kept_for),
+            None => self.holder.kept_after_call(self.engine, now),
+        };
+        let mut state = core.state.lock();
+        state.kept_until = state.kept_until.max(until);
+        let phase = state.phase;
+        let kept_until = state.kept_until;
+        drop(state);
+        self.ends = self.holders.ended.of(self.id);
+        self.is_prepared = phase == Phase::Prepared;
+        if let Phase::Aborted(by) = phase {
+            self.take_abort(by);
+        }
+        kept_until
+    }
+
+    /// Ends the records after the engine has aborted the transaction. From then on only their ends
+    /// say so, and a failover of their shards may undo a wound.
+    #[cold]
+    pub(super) fn take_abort(&mut self, by: Option<OwnerId>) {
+        self.abort_records(by, &[]);
+        self.forward(Op::Abort(by));
+        self.holder.core.state.lock().phase = Phase::Active;
+    }
+
+    /// Ends the records if the engine has aborted the transaction during this call.
+    pub(super) fn take_any_abort(&mut self) {
+        let phase = self.holder.core.state.lock().phase;
+        if let Phase::Aborted(by) = phase {
+            self.take_abort(by);
+        }
+    }
+
+    /// Takes the ranges that the call has released out of the other records.
+    #[inline]
+    fn finish(&mut self) {
+        if self.divided.is_empty() {
+            return;
+        }
+        let id = self.id;
+        let divided = std::mem::take(&mut self.divided);
+        self.each_record(None, |_, _, book| {
+            if !book.is_serving() {
+                return;
+            }
+            for &(lock, ref rest) in &divided {
+                if let Some(record) = book.record_mut(id)
+                    && record.find(lock).is_some()
+                    && let Some(piece) = record.remove(lock.0)
+                {
+                    record.add_released(&piece, rest);
+                    book.note(id, lock.0);
+                }
+            }
+        });
+    }
+
+    #[inline]
+    fn is_needed(&self) -> bool {
+        !self.holder.shards.is_empty()
+            || self.holder.turn.is_some()
+            || self.ends.is_empty() && self.has_own_facts()
+    }
+
+    /// What the fast paths may rely on, if the records are kept until that tick.
+    #[inline]
+    fn find_plain(&self, generation: u64, kept_until: Tick) -> Plain {
+        let holder = &*self.holder;
+        debug_assert!(
+            holder.turn.is_none() || holder.is_published,
+            "a transaction that waits is published"
+        );
+        let state = holder.core.state.lock();
+        let is_plain = !holder.is_published
+            && !holder.has_ranges
+            && self.ends.is_empty()
+            && state.undone.is_empty();
+        let until = holder.needs_call_at(self.engine, kept_until);
+        Plain {
+            until: if is_plain && holder.generation == generation {
+                until
+            } else {
+                Timestamp::ZERO
+            },
+            is_prepared: state.phase != Phase::Active,
+            has_age: state.age.is_some(),
+        }
+    }
+
+    /// Whether the node knows something that no record says.
+    pub(super) fn has_own_facts(&self) -> bool {
+        let state = self.holder.core.state.lock();
+        self.holder.is_empty_part || !state.undone.is_empty() || !state.forfeited.is_empty()
+    }
+
+    /// Fails if the coordinator has aborted the transaction, or a wound before it was prepared.
+    #[inline(never)]
+    pub(super) fn check_not_aborted(&self) -> Result<(), TransactionError> {
+        if self.ends.is_empty() {
+            return Ok(());
+        }
+        let is_given_up = self.is_aborted_by_coordinator();
+        match self.wounder() {
+            by if is_given_up => Err(TransactionError::Aborted { by }),
+            by @ Some(_) if !self.is_prepared && !self.has_committed() => {
+                Err(TransactionError::Aborted { by })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn is_aborted_by_coordinator(&self) -> bool {
+        (self.ends.iter()).any(|end| end.ending == Ending::Aborted(None))
+    }
+
+    pub(super) fn wounder(&self) -> Option<OwnerId> {
+        let wounders = self.ends.iter().filter_map(|end| match end.ending {
+            Ending::Aborted(by) => by,
+            Ending::Committed | Ending::CommittedInPart(_) | Ending::Lost(_) => None,
+        });
+        wounders.min()
+    }
+
+    pub(super) fn has_committed(&self) -> bool {
+        self.ends.iter().any(|end| end.phase() == Phase::Ended)
+    }
+
+    /// The error for a lock that no record has.
+    pub(super) fn missing(&self, lock: LockName) -> TransactionError {
+        let (key, token) = lock;
+        match self.wounder() {
+            None => lost(key, token),
+            by => TransactionError::Aborted { by },
+        }
+    }
+
+    /// Ends the time in which it takes locks or can be wounded. Fails if a wound has come first.
+    #[inline(never)]
+    pub(super) fn set_prepared(&mut self) -> Result<(), TransactionError> {
+        let mut state = self.holder.core.state.lock();
+        if state.phase == Phase::Active {
+            state.phase = Phase::Prepared;
+        }
+        let phase = state.phase;
+        let kept = state.check_forfeits();
+        drop(state);
+        if let Phase::Aborted(by) = phase {
+            self.take_abort(by);
+            return Err(TransactionError::Aborted { by });
+        }
+        self.is_prepared = true;
+        kept
+    }
+
+    /// Its record in that book, which is made if there is none.
+    #[inline(never)]
+    pub(super) fn record_in<'b>(
+        &mut self,
+        shard: &Arc<Shard>,
+        book: &'b mut Book,
+    ) -> &'b mut Record {
+        debug_assert!(
+            !matches!(book.state, State::Replaced(_)),
+            "no call reads a book that was replaced"
+        );
+        book.records.get_or_insert_with(self.id, || {
+            self.holder.shards.push(Arc::clone(shard));
+            Record::new(Arc::clone(&self.holder.core))
+        })
+    }
+
+    /// Runs `f` on each book with a record of the transaction that overlaps the span. A book whose
+    /// record it removes is taken off the holder's list.
+    #[inline]
+    pub(super) fn each_record(
+        &mut self,
+        span: Option<&Span>,
+        mut f: impl FnMut(&mut Self, &Arc<Shard>, &mut Book),
+    ) {
+        self.each_record_dyn(span, &mut f);
+    }
+
+    #[inline(never)]
+    fn each_record_dyn(
+        &mut self,
+        span: Option<&Span>,
+        f: &mut dyn FnMut(&mut Self, &Arc<Shard>, &mut Book),
+    ) {
+        self.refresh_if_stale();
+        let mut shards = std::mem::take(&mut self.holder.shards);
+        shards.retain(|listed| {
+            let mut is_needed = false;
+            listed.visit(|shard, book| {
+                // An address in a span that this node serves is stale.
+                let has_left = matches!(book.state, State::Left);
+                if span.is_some_and(|span| has_left || !span.overlaps(&shard.span)) {
+                    is_needed = true;
+                } else if book.records.contains_key(&self.id) {
+                    book.catch_up(self.id);
+                    f(self, shard, book);
+                    is_needed |= book.records.contains_key(&self.id);
+                }
+            });
+            is_needed
+        });
+        debug_assert!(self.holder.shards.is_empty(), "`f` makes no record");
+        self.holder.shards = shards;
+    }
+
+    #[inline]
+    fn refresh_if_stale(&mut self) {
+        if self.holder.generation != self.holders.generation.load(Ordering::SeqCst) {
+            self.refresh();
+        }
+    }
+
+    /// Lists each book with a record once, and drops the addresses of locks that have come back.
+    #[cold]
+    fn refresh(&mut self) {
+        self.holder.generation = self.holders.generation.load(Ordering::SeqCst);
+        let id = self.id;
+        let mut shards = vec![];
+        let mut left = vec![];
+        let mut visited = foldhash::HashSet::default();
+        for listed in std::mem::take(&mut self.holder.shards) {
+            listed.visit(|shard, book| match book.state {
+                _ if !book.records.contains_key(&id) || !visited.insert(Arc::as_ptr(shard)) => {}
+                State::Left => left.push(Arc::clone(shard)),
+                _ => shards.push(Arc::clone(shard)),
+            });
+        }
+        // A later address of a lock replaces an earlier one.
+        let mut seen = foldhash::HashSet::default();
+        for shard in left.into_iter().rev() {
+            // The directory comes before a book.
+            let here: Vec<_> = (self.holders.shards_in(&shard.span).iter())
+                .map(|own| own.span.clone())
+                .collect();
+            let mut book = shard.lock();
+            let Some(record) = book.record_mut(id) else {
+                continue;
+            };
+            let mut stale = vec![];
+            for lock in record.locks() {
+                let span = lock
+                    .span(self.engine)
+                    .and_then(|own| own.within(&shard.span));
+                let span = span.unwrap_or_else(|| shard.span.clone());
+                if span.without_all(&here).is_empty() || !seen.insert((lock.key, span)) {
+                    stale.push(lock.key);
+                }
+            }
+            for key in stale {
+                record.remove(key);
+            }
+            if record.locks().is_empty() {
+                book.records.remove(&id);
+            } else {
+                shards.push(Arc::clone(&shard));
+            }
+        }
+
+        // Earlier addresses stay before later ones.
+        shards.reverse();
+        self.holder.shards = shards;
+    }
+
+    /// Lets waiters and timers find its locks from now on.
+    pub(super) fn publish(&mut self) {
+        if std::mem::replace(&mut self.holder.is_published, true) {
+            return;
+        }
+        self.engine.transactions().enlist(&self.holder.core);
+        self.each_record(None, |call, _, book| {
+            let record = &book.records[&call.id];
+            let mut state = record.core.state.lock();
+            if !matches!(book.state, State::Left) {
+                state.locks.extend(record.locks().iter().map(Lock::id));
+            }
+        });
+    }
+
+    /// Notes that the call has to be forwarded for this lock of a book.
+    pub(super) fn note_moved(&mut self, shard: &Shard, lock: &Lock) {
+        let span = lock
+            .span(self.engine)
+            .and_then(|own| own.within(&shard.span));
+        let position = span.as_ref().unwrap_or(&shard.span).start().to_vec();
+        let range = span.filter(|span| lock.extent().is_some() && span.as_keys().is_some());
+        self.moved.push(MovedLock {
+            is_leaving: !shard.is_gone(),
+            ..MovedLock::of(lock, (position, range))
+        });
+    }
+
+    /// Notes that the call has to be forwarded for the locks of a record. Only an end is forwarded
+    /// for those that are rolled back.
+    pub(super) fn note_all_moved(&mut self, shard: &Shard, record: &Record, op: Op) {
+        for lock in record.locks() {
+            let is_given_up = lock.is_rolled_back(&record.core.state.lock().undone);
+            if !is_given_up || matches!(op, Op::Commit | Op::Abort(_)) {
+                self.note_moved(shard, lock);
+                // This node may serve one of them by now, and have lost it.
+                for route in self.other_pieces(shard, lock) {
+                    self.moved.push(MovedLock::of(lock, route));
+                }
+            }
+        }
+    }
+
+    /// Notes that the call has to be forwarded for the pieces of a range outside of the shard. No
+    /// record here may know them.
+    #[inline(never)]
+    pub(super) fn note_other_pieces(&mut self, shard: &Shard, lock: &Lock) {
+        for route in self.other_pieces(shard, lock) {
+            self.moved.push(MovedLock::exactly(lock.id(), route));
+        }
+    }
+
+    /// The same for each lock of the record in that book.
+    #[inline]
+    pub(super) fn note_all_other_pieces(&mut self, shard: &Shard, book: &Book) {
+        if self.holder.has_ranges {
+            for lock in book.records[&self.id].locks() {
+                self.note_other_pieces(shard, lock);
+            }
+        }
+    }
+
+    /// The routes to the pieces of a range outside of the shard, if the node forwards.
+    fn other_pieces(&self, shard: &Shard, lock: &Lock) -> Vec<Route> {
+        let mut routes = vec![];
+        if let Some(extent) = lock.extent()
+            && is_divided(shard, extent)
+            && self.engine.forwarding().is_on()
+        {
+            for piece in extent.without(&shard.span) {
+                routes.push((piece.start().to_vec(), Some(piece)));
+            }
+        }
+        routes
+    }
+
+    /// Forwards the call for the locks that have moved, if there are any.
+    #[inline]
+    pub(super) fn forward(&mut self, op: Op) -> Option<Arc<Answers>> {
+        (!self.moved.is_empty()).then(|| self.forward_slow(op))
+    }
+
+    #[cold]
+    fn forward_slow(&mut self, op: Op) -> Arc<Answers> {
+        debug_assert!(
+            !self.is_retried_by_sender || matches!(op, Op::Commit | Op::Abort(_)),
+            "only an end is left to its sender"
+        );
+        let mut moved = std::mem::take(&mut self.moved);
+        if self.is_retried_by_sender {
+            moved.clear();
+        }
+        // Of two calls for a lock, the exact one stays.
+        moved.sort_by(|one, other| {
+            let order = (one.lock, &one.route).cmp(&(other.lock, &other.route));
+            order.then(one.request.len().cmp(&other.request.len()))
+        });
+        moved.dedup_by(|one, other| (one.lock, &one.route) == (other.lock, &other.route));
+        let routed = moved
+            .into_iter()
+            .map(|moved| (moved.lock, Some(moved.route), moved.request));
+        let member = self.holder.core.member();
+        (self.engine.outbox()).ask_routed(routed, op, member)
+    }
+
+    /// Releases a lock that its record no longer has. Fails unless it was in force.
+    #[inline(never)]
+    pub(super) fn release(
+        &mut self,
+        shard: &Shard,
+        book: &mut Book,
+        lock: &Lock,
+    ) -> Result<(), TransactionError> {
+        debug_assert!(
+            book.record(self.id)
+                .is_none_or(|record| record.get(lock.key).is_none()),
+            "the lock has left its record"
+        );
+        if self.holder.is_published {
+            self.holder.core.state.lock().unlist(lock.id());
+        }
+        if !lock
+            .extent()
+            .is_some_and(|extent| is_divided(shard, extent))
+        {
+            return book.release(self.engine, self.id, lock, self.now);
+        }
+        let name = lock.id();
+        let rest = self.rest_of(shard, lock);
+        let follows_commit = self.is_remainder(name)
+            || self.is_released_by_end(name) && self.engine.spaces().has_piece_of(name);
+        let released = book.release(self.engine, self.id, lock, self.now);
+        match released {
+            Ok(()) => self.divided.push((name, rest)),
+            Err(TransactionError::Lost { .. }) if follows_commit => self.divided.push((name, rest)),
+            Err(_) if self.divided.iter().any(|(own, _)| *own == name) => return Ok(()),
+            Err(_) => {}
+        }
+        released
+    }
+
+    /// Releases a lock of a serving book, and takes it out of its record. Fails unless it was in
+    /// force. After `Moved` it stays, as a moved lock.
+    pub(super) fn give_up(
+        &mut self,
+        shard: &Shard,
+        book: &mut Book,
+        key: Key,
+    ) -> Result<(), TransactionError> {
+        let Some(lock) = book
+            .record_mut(self.id)
+            .and_then(|record| record.remove(key))
+        else {
+            return Ok(());
+        };
+        let rest = self.rest_of(shard, &lock);
+        let released = self.release(shard, book, &lock);
+        // After a rollback, the step answers a forwarded call, unless that is for another piece of
+        // a range. A coordinator that still names the token counts on an entry that was lost.
+        let is_forgotten =
+            !self.keeps_tokens && lock.is_rolled_back(&self.holder.core.state.lock().undone);
+        if let Some(record) = book.record_mut(self.id) {
+            if let Err(TransactionError::Moved { .. }) = released {
+                self.note_moved(shard, &lock);
+                record.insert(lock);
+            } else if !is_forgotten || lock.extent().is_some_and(|own| is_divided(shard, own)) {
+                // A lost lock too: it is no loss any more.
+                record.add_released(&lock, &rest);
+            }
+        }
+        released
+    }
+
+    /// Gives a lock the mode of its steps that were not rolled back, or releases it. A permit that
+    /// was made exclusive stays exclusive.
+    pub(super) fn settle(&mut self, shard: &Shard, book: &mut Book, key: Key) {
+        let Some(lock) = book.record(self.id).and_then(|record| record.get(key)) else {
+            return;
+        };
+        let state = self.holder.core.state.lock();
+        let is_affected = lock.steps.iter().any(|step| state.undone.contains(step.0));
+        let mode = lock.standing_mode(&state.undone);
+        drop(state);
+        // A range may have to be settled again, if one of its pieces is exported.
+        let token = lock.token;
+        let is_range = lock.extent().is_some();
+        if is_affected
+            && mode.is_some()
+            && !is_range
+            && let Some(record) = book.record_mut(self.id)
+        {
+            // A lock that is entered and left all the time does not grow.
+            record.drop_steps(key, &self.holder.core.state.lock().undone);
+            book.note(self.id, key);
+        }
+        match mode {
+            _ if !is_affected => {}
+            Some(Mode::Permit { .. }) => {}
+            Some(mode) => {
+                let transactions = self.engine.transactions().in_part();
+                let weakened = transactions.weaken(key, token, mode);
+                if let Err(TransactionError::Moved { .. }) = weakened
+                    && let Some(lock) = book.records[&self.id].get(key)
+                {
+                    self.note_moved(shard, lock);
+                }
+            }
+            // The coordinator has given up the work under it, in force or not.
+            None => _ = self.give_up(shard, book, key),
+        }
+    }
+
+    /// Fails the request that waits in this book, if its step `is_refused`. A grant that has come
+    /// first enters the record.
+    #[inline(never)]
+    pub(super) fn refuse_waiting(&self, book: &mut Book, is_refused: &dyn Fn(u64) -> bool) {
+        if book.waiting.is_empty() {
+            return;
+        }
+        let waiting = book.record(self.id).and_then(Record::waiting).cloned();
+        if let Some(waiting) = waiting.filter(|waiting| is_refused(waiting.step.0)) {
+            let aborted = AcquireError::Aborted { by: None };
+            self.engine.waits().leave(&waiting.waiter, Some(aborted));
+            book.stop_waiting(self.id, &waiting);
+        }
+    }
+
+    /// Releases the locks of a serving book, and drops its record.
+    pub(super) fn end_record(&mut self, shard: &Shard, book: &mut Book) {
+        self.end_record_except(shard, book, &[]);
+    }
+
+    /// The same, but the `kept` locks stay in the record and count as moved, like any that has an
+    /// exported piece. They are sorted.
+    #[inline(never)]
+    pub(super) fn end_record_except(&mut self, shard: &Shard, book: &mut Book, kept: &[LockName]) {
+        debug_assert!(book.is_serving(), "only a serving book ends a record");
+        self.refuse_waiting(book, &|_| true);
+        let Some(record) = book.records.remove(&self.id) else {
+            return;
+        };
+        for lock in record.locks() {
+            let stays = kept.binary_search(&lock.id()).is_ok()
+                || matches!(
+                    self.release(shard, book, lock),
+                    Err(TransactionError::Moved { .. })
+                );
+            if stays {
+                self.note_moved(shard, lock);
+                let rest = book
+                    .records
+                    .get_or_insert_with(self.id, || Record::new(Arc::clone(&record.core)));
+                rest.insert(lock.clone());
+            }
+        }
+    }
+
+    /// The time until which an end is remembered.
+    #[inline(never)]
+    pub(super) fn generation_of_end(&self) -> Timestamp {
+        let until = Ends::generation(self.now, self.holder.core.ttl);
+        self.holders.sweep_after(self.engine, until);
+        until
+    }
+
+    /// Ends all records that are served, and lists that end in the `further` shards too. The other
+    /// locks have moved. Returns the shards that have got the end.
+    pub(super) fn abort_records(
+        &mut self,
+        by: Option<OwnerId>,
+        further: &[Arc<Shard>],
+    ) -> Vec<Arc<Shard>> {
+        self.record_in_all(further);
+        let until = self.generation_of_end();
+        let mut shards = vec![];
+        let new = Arc::new(End::new(self.id, Ending::Aborted(by), Fingerprints::new()));
+        self.each_record(None, |call, shard, book| {
+            if !book.is_serving() {
+                call.refuse_waiting(book, &|_| true);
+                return call.note_all_moved(shard, &book.records[&call.id], Op::Abort(by));
+            }
+            call.note_all_other_pieces(shard, book);
+            if by.is_none() && call.holders.has_reentries.load(Ordering::SeqCst) {
+                call.refuse_waiting(book, &|_| true);
+                call.cancel_reentry(shard, book);
+            }
+            call.end_record(shard, book);
+            book.add_end(until, &call.holders.ended.list(&new, 1));
+            shards.push(Arc::clone(shard));
+        });
+        if shards.is_empty() && by.is_none() && !self.is_aborted_by_coordinator() {
+            self.holders.ended.add_shardless(&new, until);
+        }
+        if by.is_none() {
+            self.holder.core.state.lock().renew_until = Tick::ZERO;
+        }
+        self.ends = self.holders.ended.of(self.id);
+        shards
+    }
+
+    /// Makes sure that it has a record in each of these shards.
+    pub(super) fn record_in_all(&mut self, shards: &[Arc<Shard>]) {
+        for shard in shards {
+            shard.visit(|shard, book| {
+                if book.is_serving() {
+                    self.record_in(shard, book);
+                }
+            });
+        }
+    }
+
+    /// Returns the tick of its next check, or `None` if it has dropped all records.
+    ///
+    /// A transaction is kept for a TTL after its last call. With a lock, it is kept for a TTL after
+    /// that lock's end, so that a late call finds the loss.
+    pub(super) fn forget_if_idle(&mut self, tick: Tick) -> Option<Tick> {
+        let time = &self.engine.time;
+        let core = Arc::clone(&self.holder.core);
+        let state = core.state.lock();
+        let mut kept = state.kept_until;
+        let renew_until = state.renew_until;
+        drop(state);
+        if kept > tick {
+            return Some(kept);
+        }
+        if self.holder.turn.is_some() {
+            return Some(time.after(tick + 1, core.ttl));
+        }
+        let mut has_locks = false;
+        let reentry = self.reentry();
+        self.each_record(None, |call, _, book| {
+            if let Some(name) = &reentry
+                && book.is_serving()
+                && let Some(deadline) = call.deadline_of_reentry(name)
+            {
+                kept = kept.max(time.after(deadline + 1, core.ttl));
+                book.note_changed(call.id);
+            }
+            let record = &book.records[&call.id];
+            for lock in record.locks() {
+                let deadline = call.engine.transactions().deadline(lock.key, lock.token);
+                kept = kept.max(deadline.map_or(Tick::ZERO, |deadline| deadline + 1));
+                has_locks = true;
+            }
+            if has_locks || record.has_past() {
+                kept = kept.max(renew_until.min(time.after(tick + 1, core.ttl)));
+            }
+        });
+        core.state.lock().kept_until = kept;
+        let last = if has_locks {
+            time.after(kept, core.ttl)
+        } else {
+            kept
+        };
+        if last > tick {
+            return Some(if kept > tick { kept } else { last });
+        }
+        self.each_record(None, |call, _, book| {
+            let record = book.records.remove(&call.id);
+            for lock in record.iter().flat_map(Record::locks) {
+                book.note(call.id, lock.key);
+            }
+        });
+        debug_assert!(
+            self.holder.shards.is_empty(),
+            "no record outlives its holder"
+        );
+        self.engine.transactions().end(&core);
+        None
+    }
+}
+
+/// Whether a lock in a space has pieces outside of the shard.
+pub(super) fn is_divided(shard: &Shard, extent: &Span) -> bool {
+    !extent.is_empty() && !shard.span.contains(extent)
+}

@@ -1,0 +1,522 @@
+//! A coordinator's calls that go to a lease itself: those of a guard that names its entry, and
+//! those by key or token. The engine carries them out, as it does on a plain manager.
+//!
+//! Each runs under the lock of the shard's book, so an export has all of it or nothing. One that
+//! must not take effect twice leaves a fact or a receipt in the record of its id (`receipts.rs`).
+//!
+//! | call | a retry, or a late copy |
+//! |---|---|
+//! | the request for the lease | gets the same grant, unless its guard has made a change since |
+//! | check, renewal, adoption, `detach` | does no harm |
+//! | upgrade | finds the lease in its mode, unless a later downgrade refuses it |
+//! | downgrade, a guard's release | finds its fact |
+//! | by token: release, `set_ttl`, `transfer`; `revoke`, `lift_delay` | gets its receipt |
+
+use std::time::Duration;
+
+use super::book::{Book, State};
+use super::call::{Address, Call};
+use super::receipts::{self, Fact, Receipt};
+use super::verdicts::Piece;
+use crate::engine::ticks::nanos;
+use crate::engine::{Engine, Seen};
+use crate::error::AcquireError;
+use crate::node::wire::Digest;
+use crate::node::wire::leases::{LeaseOp, Refusal};
+use crate::queue::{Entered, PlainRequest, Request, WaitPolicy};
+use crate::sync::Arc;
+use crate::sync::wake::postpone;
+use crate::table::{BY_TOKEN, FIRST_ENTRY, Handle, Name, RenewalFailure};
+use crate::types::{Key, Mode, Nanos, OwnerId, Tick, Token};
+
+/// The receipt of a release is kept for so long if a late copy could end a further entry (I1).
+const LONGEST_DELAY: Duration = Duration::from_secs(600);
+
+/// Why a call has no result.
+#[derive(Debug)]
+pub(in crate::node) enum Failure {
+    Over,
+    /// The shard does not serve now.
+    Later,
+    Refused(Refusal),
+    Denied(AcquireError),
+}
+
+impl From<RenewalFailure> for Failure {
+    fn from(failure: RenewalFailure) -> Self {
+        match failure {
+            RenewalFailure::Ended(_) => Self::Over,
+            RenewalFailure::InSession => Self::Refused(Refusal::InSession),
+            RenewalFailure::NoMemory => Self::Refused(Refusal::NoMemory),
+        }
+    }
+}
+
+/// A lease as a call has found it.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::node) struct Sighting {
+    pub(in crate::node) token: Token,
+    pub(in crate::node) owner: OwnerId,
+    pub(in crate::node) mode: Mode,
+    pub(in crate::node) deadline: Tick,
+    /// That of the entry that the call has named. It is not after the lease's.
+    pub(in crate::node) own_deadline: Tick,
+}
+
+impl From<&Seen> for Sighting {
+    fn from(seen: &Seen) -> Self {
+        Self {
+            token: seen.contents.token,
+            owner: seen.contents.owner,
+            mode: seen.mode,
+            deadline: seen.contents.deadline,
+            own_deadline: seen.contents.deadline,
+        }
+    }
+}
+
+/// The result of a call that changes a lease.
+#[derive(Debug)]
+pub(in crate::node) enum Change {
+    Made,
+    Lease(Sighting),
+    /// A lock-delay that had so long to go.
+    Lifted(Nanos),
+}
+
+/// Finds a lease that is in force. The guard of its first entry has lost one that was transferred.
+pub(in crate::node) fn sight(engine: &Engine, name: &Name) -> Result<Sighting, Failure> {
+    let leases = engine.leases();
+    let own = match name.entry {
+        BY_TOKEN => Tick::ENDLESS,
+        FIRST_ENTRY => leases.owned_until(name).ok_or(Failure::Over)?,
+        _ => engine.queues().entry_deadline(name).ok_or(Failure::Over)?,
+    };
+    let seen = leases.validate(name, engine.time.now());
+    let mut lease = Sighting::from(&seen.map_err(|_| Failure::Over)?);
+    lease.own_deadline = lease.deadline.min(own);
+    Ok(lease)
+}
+
+/// Fails for a lease that only its set or its session may renew.
+fn check_unbound(engine: &Engine, book: &Book, key: Key, lease: &Sighting) -> Result<(), Failure> {
+    match book.group_of(engine, lease.owner, (key, lease.token)) {
+        Some(_) => Err(Failure::Refused(Refusal::InSession)),
+        None => Ok(()),
+    }
+}
+
+/// The nodes may differ in their limits on TTLs, so this ignores them.
+fn deadline_after(engine: &Engine, ttl: Nanos) -> Tick {
+    let time = &engine.time;
+    time.resumed(time.now(), ttl).unwrap_or(time.last_tick())
+}
+
+fn renew(engine: &Engine, book: &Book, name: &Name, ttl: Duration) -> Result<(), Failure> {
+    let lease = sight(engine, name)?;
+    if name.entry == BY_TOKEN {
+        check_unbound(engine, book, name.key, &lease)?;
+    }
+    let deadline = deadline_after(engine, nanos(ttl));
+    match engine
+        .leases()
+        .renew_by_key(name, deadline, engine.time.now())
+    {
+        // The heartbeat of its session has prolonged it.
+        Err(RenewalFailure::InSession) if name.entry != BY_TOKEN => Ok(()),
+        renewed => Ok(renewed.map(drop)?),
+    }
+}
+
+impl Piece<'_> {
+    /// The entry that its item names. A lease with a tally is found by any token that it has had.
+    /// The caller holds no lock.
+    pub(in crate::node) fn name(&self, engine: &Engine) -> Name {
+        let key = self.item.target.key;
+        let token = self.item.token.max(Token(1));
+        let entry = if self.item.names_entry {
+            self.item.step
+        } else {
+            FIRST_ENTRY
+        };
+        let present = engine.leases().counted_token(key, token);
+        Name {
+            entry,
+            ..engine.name(key, present.unwrap_or(token))
+        }
+    }
+
+    /// Runs `f` with the book of its key. The shard may have split or merged during a wait.
+    pub(super) fn with_book<T>(
+        &self,
+        f: impl FnOnce(&Book) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let _postponed = postpone();
+        let position = self.item.target.place.start();
+        let mut shard = Arc::clone(&self.shard);
+        loop {
+            let book = shard.lock();
+            let State::Replaced(parts) = &book.state else {
+                return f(&book);
+            };
+            let part = parts.iter().find(|part| part.span.has(position));
+            let part = Arc::clone(part.ok_or(Failure::Later)?);
+            drop(book);
+            shard = part;
+        }
+    }
+
+    pub(in crate::node) fn is_served(&self) -> bool {
+        self.shard.lock().is_serving()
+    }
+
+    /// Runs `f` while the shard serves. No export and no cut comes in between.
+    pub(in crate::node) fn while_served<T>(
+        &self,
+        f: impl FnOnce() -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        self.with_book(|book| {
+            if !book.is_serving() {
+                return Err(Failure::Later);
+            }
+            f()
+        })
+    }
+
+    /// Checks the entry, and renews it if there is a TTL.
+    pub(in crate::node) fn confirm_entry(
+        &self,
+        engine: &Engine,
+        ttl: Option<Duration>,
+    ) -> Result<Sighting, Failure> {
+        let name = self.name(engine);
+        self.with_book(|book| {
+            let renewed = match ttl {
+                // Also the copy of an exported one, for the case of a thaw.
+                Some(ttl) if !matches!(book.state, State::Left) => renew(engine, book, &name, ttl),
+                _ => Ok(()),
+            };
+            if !book.is_serving() {
+                return Err(Failure::Later);
+            }
+            renewed?;
+            sight(engine, &name)
+        })
+    }
+}
+
+impl Address<'_> {
+    /// Runs `f` as a call of the holder, with the book of the piece.
+    pub(super) fn in_book<T>(
+        self,
+        piece: &Piece<'_>,
+        mut f: impl FnMut(&mut Call<'_>, &mut Book) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        self.evaluate(|call| {
+            let mut book = piece.shard.lock();
+            if !book.is_serving() {
+                return Err(Failure::Later);
+            }
+            // A late copy. The guard is gone, and so is its record.
+            if !call.ends.is_empty() {
+                return Err(Failure::Over);
+            }
+            call.record_in(&piece.shard, &mut book);
+            book.catch_up(call.id);
+            let result = f(call, &mut book);
+            book.note_decision(call.engine, call.id, piece.item.target.key);
+            result
+        })
+    }
+
+    /// Whether the holder's record has the entry of the piece as its lock, or has ended with it. A
+    /// commit then releases it, and leaves less behind.
+    pub(in crate::node) fn lists(self, piece: &Piece<'_>) -> bool {
+        let lock = (piece.item.target.key, piece.item.token);
+        piece.item.step == FIRST_ENTRY
+            && self.evaluate(|call| {
+                let book = piece.shard.lock();
+                let listed = book.record(call.id).and_then(|record| record.get(lock.0));
+                !call.ends.is_empty() || listed.is_some_and(|own| own.id() == lock)
+            })
+    }
+
+    /// Leaves the entry of a guard. After an `unclean` end, its lock-delay begins.
+    pub(in crate::node) fn leave_entry(
+        self,
+        piece: &Piece<'_>,
+        unclean: bool,
+    ) -> Result<Change, Failure> {
+        let name = piece.name(self.engine);
+        self.in_book(piece, |call, book| {
+            if call.has_fact(Fact::Released) {
+                return Ok(Change::Made);
+            }
+            call.pass(u64::MAX);
+            sight(call.engine, &name)?;
+            let leases = call.engine.leases();
+            let left = leases.release_remote(&name, unclean);
+            left.map_err(|_| Failure::Over)?;
+            Fact::Released.add_to(&mut call.holder.core.state.lock().undone);
+            if call.has_fact(Fact::DefersRelease) {
+                let by_token = call.engine.name(name.key, name.token);
+                // The lease may have ended with this entry.
+                let _ = call.release_by_token(book, &by_token, Digest::default());
+            }
+            Ok(Change::Made)
+        })
+    }
+
+    /// Carries out a call that changes a lease, and waits for nothing.
+    pub(in crate::node) fn change_lease(
+        self,
+        piece: &Piece<'_>,
+        op: LeaseOp,
+    ) -> Result<Change, Failure> {
+        let engine = self.engine;
+        let name = piece.name(engine);
+        match op {
+            LeaseOp::Fail => self.leave_entry(piece, true),
+            LeaseOp::Withdraw => self.evaluate(|call| call.withdraw(piece)),
+            LeaseOp::Weaken { order } => self.in_book(piece, |call, _| {
+                sight(engine, &name)?;
+                // A permit has no upgrade to give up.
+                if call.pass(order) && !matches!(piece.item.mode, Mode::Permit { .. }) {
+                    engine.leases().weaken(&name, piece.item.mode)?;
+                }
+                sight(engine, &name).map(Change::Lease)
+            }),
+            LeaseOp::Adopt(old) => self.in_book(piece, |call, book| {
+                let lease = sight(engine, &name)?;
+                call.adopt_token(book, &name, old);
+                Ok(Change::Lease(lease))
+            }),
+            LeaseOp::Detach => self.in_book(piece, |call, _| {
+                engine.queues().unguard_entry(&name);
+                if call.has_fact(Fact::DefersRelease) {
+                    // A retry finds the entry gone.
+                    let _ = engine.leases().release_remote(&name, false);
+                }
+                Ok(Change::Made)
+            }),
+            LeaseOp::Release(_) | LeaseOp::Transfer(_)
+                if engine
+                    .leases()
+                    .counted_token(name.key, name.token)
+                    .is_some() =>
+            {
+                Err(Failure::Refused(Refusal::Counted))
+            }
+            _ => self.in_book(piece, |call, book| call.change_once(book, &name, op)),
+        }
+    }
+
+    /// Begins the upgrade of a guard's entry.
+    pub(in crate::node) fn upgrade_entry(
+        self,
+        piece: &Piece<'_>,
+        (order, ttl): (u64, Nanos),
+        may_wait: bool,
+    ) -> Result<Option<Entered>, Failure> {
+        let engine = self.engine;
+        let name = piece.name(engine);
+        let mode = piece.item.mode;
+        self.in_book(piece, |call, book| {
+            if receipts::has_passed(&call.holder.core.state.lock().undone, order) {
+                return Err(Failure::Denied(AcquireError::TimedOut));
+            }
+            call.pass(order.saturating_sub(1));
+            let lease = sight(engine, &name)?;
+            // A lease in the table has one entry, which has that mode already.
+            if lease.mode.covers(mode) {
+                engine.queues().share_mode(&name, mode);
+                return Ok(None);
+            }
+            let is_in_session = check_unbound(engine, book, name.key, &lease).is_err();
+            let plain = PlainRequest {
+                key: name.key,
+                owner: lease.owner,
+                ttl: if is_in_session {
+                    engine.time.shortest_ttl()
+                } else {
+                    engine.time.nearest_ttl(ttl.to_duration())
+                },
+                at_least: Token::NONE,
+            };
+            let request = Request {
+                upgrade: Some(name.token),
+                entry: name.entry,
+                is_remote: true,
+                waits: WaitPolicy::ForKey,
+                ..Request::in_mode(plain, mode)
+            };
+            let entered = if may_wait {
+                engine.requests().enter_upgrade(&request)
+            } else {
+                let queues = engine.queues();
+                let granted = queues.upgrade_now(&request).map(Entered::Granted);
+                granted.map_err(|denied| {
+                    let deadlock = queues.deadlock_of_upgrade(&request);
+                    deadlock.unwrap_or_else(|| denied.into())
+                })
+            };
+            if let Ok(Entered::Waiting(waiter)) = &entered {
+                call.holder.upgrade = Some(Arc::clone(waiter));
+            }
+            entered.map(Some).map_err(Failure::Denied)
+        })
+    }
+}
+
+impl Call<'_> {
+    fn has_fact(&self, fact: Fact) -> bool {
+        fact.is_in(&self.holder.core.state.lock().undone)
+    }
+
+    /// Gives up the guard's changes of its mode up to that one. False if it had before.
+    fn pass(&mut self, order: u64) -> bool {
+        let mut state = self.holder.core.state.lock();
+        let is_new = !receipts::has_passed(&state.undone, order);
+        receipts::pass(&mut state.undone, order);
+        drop(state);
+        if is_new && let Some(waiter) = self.holder.upgrade.take() {
+            let given_up = Some(AcquireError::TimedOut);
+            self.engine.queues().leave_queue(&waiter, given_up);
+        }
+        is_new
+    }
+
+    /// Makes the new token of an upgrade the only one of the guard, also in its record.
+    fn adopt_token(&mut self, book: &mut Book, name: &Name, old: Token) {
+        let engine = self.engine;
+        engine.queues().adopt_token(name);
+        engine
+            .sessions()
+            .follow_upgrade(self.id.owner(), (name.key, old), name.token);
+        let is_logged = book.notes.is_some();
+        let record = book.record_mut(self.id);
+        if let Some(lock) = record.and_then(|record| record.get_mut(name.key))
+            && lock.token < name.token
+        {
+            let mut state = self.holder.core.state.lock();
+            if state.lists(lock.id()) {
+                state.locks.insert(name.key, name.token);
+            }
+            lock.upgrade(name.token, is_logged);
+            lock.handle = Handle::queued(Mode::Exclusive.code(), FIRST_ENTRY);
+        }
+    }
+
+    /// Ends a holder whose request has no answer. A grant that it has got leaves no trace.
+    fn withdraw(&mut self, piece: &Piece<'_>) -> Result<Change, Failure> {
+        let key = piece.item.target.key;
+        let mut book = piece.shard.lock();
+        if !book.is_serving() {
+            return Err(Failure::Later);
+        }
+        book.catch_up(self.id);
+        self.refuse_waiting(&mut book, &|_| true);
+        let lock = book.record(self.id).and_then(|record| record.get(key));
+        if let Some(name) = lock.map(|lock| self.engine.transactions().name(key, lock.token)) {
+            self.engine.queues().cancel_entry(&name);
+            book.note(self.id, key);
+        }
+        drop(book);
+        self.abort_records(None, std::slice::from_ref(&piece.shard));
+        if !piece.shard.has_ended(self.id) {
+            return Err(Failure::Later);
+        }
+        Ok(Change::Made)
+    }
+
+    fn release_by_token(
+        &mut self,
+        book: &mut Book,
+        name: &Name,
+        known: Digest,
+    ) -> Result<(), Failure> {
+        let engine = self.engine;
+        sight(engine, name)?;
+        if !book.defer_release(engine, name, known) {
+            let released = engine.leases().release_remote(name, false);
+            released.map_err(|_| Failure::Over)?;
+        }
+        if sight(engine, name).is_ok() {
+            let until = engine
+                .time
+                .after(engine.time.tick_of(self.now), LONGEST_DELAY);
+            let mut state = self.holder.core.state.lock();
+            state.kept_until = state.kept_until.max(until);
+        }
+        Ok(())
+    }
+
+    /// Makes a call by key or token, unless it has a receipt.
+    fn change_once(
+        &mut self,
+        book: &mut Book,
+        name: &Name,
+        op: LeaseOp,
+    ) -> Result<Change, Failure> {
+        let known = Receipt::read(&self.holder.core.state.lock().undone);
+        let receipt = if let Some(receipt) = known {
+            receipt
+        } else {
+            let receipt = self.change(book, name, op)?;
+            receipt.write(&mut self.holder.core.state.lock().undone);
+            receipt
+        };
+        let time = Nanos(receipt.number);
+        match op {
+            _ if receipt.token == Token::NONE => Err(Failure::Over),
+            LeaseOp::SetTtl(_) => sight(self.engine, name).map(Change::Lease),
+            LeaseOp::LiftDelay => Ok(Change::Lifted(time)),
+            LeaseOp::Revoke => {
+                let deadline = self.engine.time.tick_of(self.now.saturating_plus(time));
+                Ok(Change::Lease(Sighting {
+                    token: receipt.token,
+                    owner: receipt.owner,
+                    mode: receipt.mode,
+                    deadline,
+                    own_deadline: deadline,
+                }))
+            }
+            _ => Ok(Change::Made),
+        }
+    }
+
+    /// The receipt has no token if the key has nothing to revoke or lift. A late copy must not find
+    /// a later lease.
+    fn change(&mut self, book: &mut Book, name: &Name, op: LeaseOp) -> Result<Receipt, Failure> {
+        let engine = self.engine;
+        let mut receipt = Receipt {
+            token: name.token,
+            ..Receipt::default()
+        };
+        match op {
+            LeaseOp::Release(known) => self.release_by_token(book, name, known)?,
+            LeaseOp::Transfer(owner) => engine.requests().transfer(name, owner)?,
+            LeaseOp::SetTtl(ttl) => {
+                check_unbound(engine, book, name.key, &sight(engine, name)?)?;
+                let deadline = deadline_after(engine, ttl);
+                engine.leases().set_deadline(name, deadline)?;
+            }
+            LeaseOp::LiftDelay => match engine.queues().lift_delay(name.key) {
+                Some(left) => receipt.number = nanos(left).0,
+                None => receipt.token = Token::NONE,
+            },
+            LeaseOp::Revoke => {
+                let revoked = engine.leases().revoke(name.key, self.now);
+                receipt = revoked.first().map_or(Receipt::default(), |first| Receipt {
+                    token: first.contents.token,
+                    owner: first.contents.owner,
+                    mode: first.mode,
+                    number: engine.time.nanos_until(first.contents.deadline, self.now).0,
+                    key: None,
+                });
+            }
+            _ => return Err(Failure::Over),
+        }
+        Ok(receipt)
+    }
+}

@@ -1,0 +1,647 @@
+//! Records move with their shards. Locks also pass from a guard to records, and back.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use smallvec::smallvec;
+
+use super::absent::Failure;
+use super::book::{Book, Shard, State};
+use super::call::{Call, NewCore};
+use super::receipts;
+use super::record::{Lock, Record};
+use super::{Arrival, Departure, Holders, Leaving};
+use crate::engine::Engine;
+use crate::engine::seam::Op;
+use crate::engine::ticks::nanos;
+use crate::node::client::adapters::tally;
+use crate::node::ended_transactions::{End, Ending};
+use crate::node::export_content::SavedTransaction;
+use crate::node::released_locks::Released;
+use crate::queue::{LockName, Phase, Steps, TransactionCore};
+use crate::routing::Span;
+use crate::sync::{Arc, Ordering};
+use crate::types::{HolderId, Mode, OwnerId, Timestamp};
+
+/// The changes of a transaction that its record has brought to this node.
+#[derive(Default)]
+struct Imported {
+    locks: Vec<LockName>,
+    /// The rollbacks that the node did not know.
+    undone: Vec<Range<u64>>,
+}
+
+impl Holders {
+    /// Builds the book of a shard from its bytes.
+    #[expect(
+        clippy::redundant_closure_for_method_calls,
+        reason = "a call has a lifetime"
+    )]
+    pub(in crate::node) fn open_shard(
+        &self,
+        engine: &Engine,
+        arrival: Arrival<'_>,
+        open_gate: &dyn Fn(),
+    ) {
+        let shard = Shard::new(engine, arrival.span.clone(), arrival.journal.cloned());
+        let transactions = engine.transactions();
+        let now = engine.time.now();
+        let mut book = shard.lock();
+        let sessions = arrival.sessions.iter();
+        let recorded = sessions.map(|&id| (id, smallvec![shard.span.clone()]));
+        book.sessions.extend(recorded);
+        let mut aborted = vec![];
+        for (left, end) in arrival.holders.ends.iter() {
+            book.ends.push(
+                now.saturating_plus(left.since_origin()),
+                self.ended.list(end, 1),
+            );
+            if matches!(end.ending, Ending::Aborted(_)) {
+                aborted.push(end.id);
+            }
+        }
+        drop(book);
+        let mut guards = vec![];
+        let mut arrived = vec![];
+        for saved in &arrival.holders.transactions {
+            if let Some(core) = transactions.with_guard(saved.id) {
+                guards.push((transactions.return_to_guard(&core, saved), core));
+            } else {
+                let news = self.import(engine, &shard, saved, &arrival.holders.homes);
+                arrived.push((saved.id, news));
+            }
+        }
+        let has_ends = !shard.lock().ends.is_empty();
+        if has_ends {
+            self.await_calls();
+        }
+        // Once the gate is open, the record in another shard can release a range with a piece here.
+        // This book has to serve by then, or it would keep a record without its lease.
+        let mut first_due = None;
+        self.hold_ranges(&mut || {
+            open_gate();
+            first_due = self.begin_serving(&shard);
+        });
+        if let Some(due) = first_due {
+            self.sweep_after(engine, due);
+        }
+        for (locks, core) in guards {
+            transactions.renew_arrived(&core, locks);
+        }
+        for (id, mut news) in arrived {
+            self.call_if_known(engine, id, |call| {
+                call.settle_import(&shard, std::mem::take(&mut news));
+            });
+        }
+        for id in aborted {
+            self.call_if_known(engine, id, |call| call.spread_abort());
+        }
+    }
+
+    /// Lets calls find a book that has arrived. Returns the time at which its first end is due.
+    fn begin_serving(&self, shard: &Arc<Shard>) -> Option<Timestamp> {
+        let mut book = shard.lock();
+        debug_assert!(
+            matches!(book.state, State::Arriving),
+            "no directory has the book yet"
+        );
+        book.state = State::Serving;
+        let first_due = book.ends.first_due();
+        drop(book);
+        self.change_directory(|directory| directory.insert(shard.span.clone(), Arc::clone(shard)));
+        first_due
+    }
+
+    /// Runs a call that does not keep the transaction any longer.
+    pub(super) fn call_if_known(
+        &self,
+        engine: &Engine,
+        id: HolderId,
+        mut f: impl FnMut(&mut Call<'_>),
+    ) {
+        if let Some(ttl) = self.ttl_of(id) {
+            self.call_with(
+                engine,
+                id,
+                NewCore::WithTtl(ttl),
+                Some(Duration::ZERO),
+                &mut f,
+            );
+        }
+    }
+
+    #[inline(never)]
+    fn ttl_of(&self, id: HolderId) -> Option<Duration> {
+        self.stripe(id).get(&id).map(|holder| holder.core.ttl)
+    }
+
+    /// Adds a record or an end to a book that arrives.
+    fn import(
+        &self,
+        engine: &Engine,
+        shard: &Arc<Shard>,
+        saved: &SavedTransaction,
+        homes: &BTreeMap<LockName, Span>,
+    ) -> Imported {
+        let transactions = engine.transactions();
+        let id = saved.id;
+        let mut locks: Vec<_> = saved.locks.iter().collect();
+        let ending = match saved.phase {
+            Phase::Active | Phase::Prepared => None,
+            Phase::Aborted(by) => Some(Ending::Aborted(by)),
+            Phase::Ended => {
+                let lost = locks
+                    .iter()
+                    .map(|(lock, _)| *lock)
+                    .find(|lock| !is_live(engine, *lock));
+                Some(Ending::of_commit(
+                    lost,
+                    &Released::from_slice(&saved.released),
+                ))
+            }
+        };
+        if let Some(ending) = ending {
+            let until = engine.time.now().saturating_plus(nanos(saved.kept_for));
+            let released = saved.released.iter().map(|(lock, _)| *lock);
+            let end = Arc::new(End::new(id, ending, released.collect()));
+            shard.lock().ends.push(until, self.ended.list(&end, 1));
+            locks.retain(|(lock, _)| is_live(engine, *lock));
+            if locks.is_empty() {
+                return Imported::default();
+            }
+        }
+        let mut undone = saved.undone.clone();
+        let new = NewCore::WithTtl(saved.ttl);
+        self.call_with(engine, id, new, Some(saved.kept_for), &mut |call| {
+            call.publish();
+            call.join(saved);
+            let core = Arc::clone(&call.holder.core);
+            // Before the book serves: only these steps tell a rolled-back lock from a lost one.
+            undone.retain(|steps| core.state.lock().undone.insert(steps.clone()));
+            locks.retain(|(lock, _)| !transactions.joins_resumed(&core, *lock));
+            if locks.iter().any(|(_, steps)| steps.is_empty()) {
+                transactions.note_far_guard(&core);
+            }
+            // A release by token may come as soon as the gate opens.
+            if saved.undone.iter().any(tally::is_count) {
+                for ((key, _), _) in &locks {
+                    self.entered.insert(*key, id);
+                }
+            }
+            let mut book = shard.lock();
+            debug_assert!(
+                matches!(book.state, State::Arriving),
+                "records arrive before their book serves"
+            );
+            if let Some(name) = call.reentry() {
+                self.has_reentries.store(true, Ordering::SeqCst);
+                book.reentries.insert((name.key, id));
+            }
+            for ((key, _), steps) in &locks {
+                book.note_step(id, *key, steps.first().map_or(0, |step| step.0));
+            }
+            let record = call.record_in(shard, &mut book);
+            for (lock, rest) in &saved.released {
+                record.add_note(*lock, rest);
+                call.holder.has_ranges |= !rest.is_empty();
+            }
+            for (name, steps) in &locks {
+                let mut lock = Lock::adopted(engine, *name, steps.clone());
+                if let Some(home) = homes.get(name) {
+                    lock.rare().home = Some(home.clone());
+                }
+                if let Ok(at) = saved.earlier.binary_search_by_key(name, |(own, _)| *own) {
+                    lock.rare().earlier.clone_from(&saved.earlier[at].1);
+                }
+                // No cut reads this shard yet.
+                call.holder.has_ranges |= lock.extent().is_some();
+                call.add_lock(shard, &mut book, lock);
+            }
+        });
+        let locks = locks.iter().map(|(lock, _)| *lock).collect();
+        Imported { locks, undone }
+    }
+
+    /// Replaces the books in `whole` by books for these spans.
+    pub(in crate::node) fn reshape_books(&self, engine: &Engine, whole: &Span, spans: &[&Span]) {
+        self.change_directory(|directory| {
+            if let [span] = spans
+                && let Some(same) = directory.get(span)
+            {
+                return debug_assert!(!matches!(same.lock().state, State::Replaced(_)));
+            }
+            let old = directory.remove(whole);
+            let journal = old.first().and_then(|(_, shard)| shard.journal.clone());
+            let new = spans
+                .iter()
+                .map(|&span| Shard::new(engine, span.clone(), journal.clone()));
+            let new: Vec<_> = new.collect();
+            let mut books: Vec<_> = new.iter().map(|shard| shard.lock()).collect();
+            for (_, shard) in &old {
+                let mut book = shard.lock();
+                debug_assert!(
+                    matches!(book.state, State::Serving | State::Exported),
+                    "the directory has only open and frozen shards"
+                );
+
+                for lock in book.records.values_mut().flat_map(Record::locks_mut) {
+                    lock.keep_name(engine);
+                }
+                for (part, span) in books.iter_mut().zip(spans) {
+                    part.absorb(engine, &self.ended, &book, span);
+                }
+                for (_, end) in book.ends.iter() {
+                    self.ended.unlist(end);
+                }
+                *book = Book {
+                    state: State::Replaced(new.clone()),
+                    ..Book::default()
+                };
+                shard.set_gone();
+            }
+            for (book, shard) in books.iter_mut().zip(&new) {
+                book.state = State::Serving;
+                directory.insert(shard.span.clone(), Arc::clone(shard));
+            }
+        });
+    }
+
+    /// Stops the changes of a shard's records and reads them, *then* runs `seal`, which stops those
+    /// of its leases.
+    pub(in crate::node) fn export_book(
+        &self,
+        engine: &Engine,
+        span: &Span,
+        departure: Departure,
+        seal: &dyn Fn(),
+    ) -> Leaving {
+        let Some(shard) = self.directory().get(span).cloned() else {
+            seal();
+            return Leaving::default();
+        };
+        // The records take their wounds first.
+        let mut wounded = vec![];
+        for (id, record) in shard.lock().records.iter() {
+            if record.core.check_running().is_err() {
+                wounded.push(id);
+            }
+        }
+        wounded.sort_unstable();
+        for id in wounded {
+            self.call_if_known(engine, id, |_| ());
+        }
+        // Until `seal` has run, the record in another shard could release a range that has a piece
+        // here. The export would then have a record without its lease, which is a loss.
+        let mut leaving = Leaving::default();
+        self.hold_ranges(&mut || {
+            leaving = Self::save_book(engine, &shard, departure);
+            seal();
+        });
+        leaving
+    }
+
+    fn save_book(engine: &Engine, shard: &Shard, departure: Departure) -> Leaving {
+        let now = engine.time.now();
+        let mut book = shard.lock();
+        book.state = State::Exported;
+        let mut ids: Vec<_> = book.records.iter().map(|(id, _)| id).collect();
+        let mut saved = BTreeMap::new();
+        ids.sort_unstable();
+        for id in ids {
+            book.catch_up(id);
+            // The next leader has to know it also without a lock, so that it refuses late steps.
+            book.note_changed(id);
+            if let Some(record) = book.records.get_mut(&id) {
+                for lock in record.locks_mut() {
+                    lock.keep_name(engine);
+                }
+                record.flag_inherited();
+                saved.insert(id, save(engine, id, record, now));
+            }
+        }
+        // No caller reads the export of a deposed leader.
+        if departure == Departure::Planned {
+            for (until, end) in book.ends.iter() {
+                let left = until.saturating_duration_since(now);
+                if !left.is_zero() {
+                    saved
+                        .entry(end.id)
+                        .or_insert_with(|| SavedTransaction::new(end.id, left, left))
+                        .add_end(end, left);
+                }
+            }
+        }
+        Leaving {
+            transactions: saved.into_values().collect(),
+            sessions: book.sessions.keys().copied().collect(),
+        }
+    }
+
+    /// Opens the gate of a frozen shard, *then* lets its records change again. Calls with ranges
+    /// find both or neither, as in [`open_shard`](Self::open_shard).
+    pub(in crate::node) fn thaw(&self, span: &Span, open_gate: &dyn Fn()) {
+        self.hold_ranges(&mut || {
+            open_gate();
+            if let Some(shard) = self.directory().get(span) {
+                shard.lock().state = State::Serving;
+            }
+        });
+    }
+
+    /// Keeps the addresses of the locks that may live on, and drops all else.
+    pub(in crate::node) fn close_book(&self, engine: &Engine, span: &Span) {
+        for (_, shard) in self.change_directory(|directory| directory.remove(span)) {
+            let mut book = shard.lock();
+            let old = std::mem::take(&mut *book);
+            debug_assert!(
+                matches!(old.state, State::Serving | State::Exported),
+                "the directory has only open and frozen shards"
+            );
+            book.state = State::Left;
+            shard.set_gone();
+            self.note_failures(engine, &shard, &old);
+            for (until, end) in old.ends.iter() {
+                let stays = match end.ending {
+                    // Its locks have left no address. With a journal, a failover may undo a wound.
+                    Ending::Aborted(Some(_)) => shard.journal.is_none(),
+                    _ => end.listings.load(Relaxed) == 1,
+                };
+                // In this order, so that a call finds the one or the other.
+                if stays {
+                    self.ended.add_shardless(end, until);
+                }
+                self.ended.unlist(end);
+            }
+            for (id, record) in old.records.iter() {
+                if old.decided.contains_key(&id) {
+                    receipts::forget(&mut record.core.state.lock().undone);
+                }
+                let mut address = Record::new(Arc::clone(&record.core));
+                for lock in record.locks() {
+                    if !engine.spaces().has_piece_of(lock.id()) {
+                        record.core.state.lock().unlist(lock.id());
+                    }
+                    // A guard keeps track of its locks by itself.
+                    if matches!(old.state, State::Exported) && !lock.steps.is_empty() {
+                        address.insert(lock.clone()).pin = None;
+                    }
+                }
+                if !address.locks().is_empty() {
+                    book.records.insert_with(id, || address);
+                }
+            }
+        }
+    }
+
+    /// Notes the wounds and losses of a book that closes, which no address or shardless end will
+    /// show.
+    fn note_failures(&self, engine: &Engine, shard: &Shard, book: &Book) {
+        let note = |id, until, is_end| {
+            let span = shard.span.clone();
+            self.absent.add_failure(
+                id,
+                Failure {
+                    span,
+                    until,
+                    is_end,
+                },
+            );
+        };
+        for (until, end) in book.ends.iter() {
+            let is_wound = matches!(end.ending, Ending::Aborted(Some(_)));
+            if is_wound && shard.journal.is_some() || end.lost().is_some() {
+                note(end.id, until, true);
+            }
+        }
+        for (id, record) in book.records.iter() {
+            if record.missed().is_some() || book.is_serving() && !record.locks().is_empty() {
+                note(
+                    id,
+                    engine.time.now().saturating_plus(nanos(record.core.ttl)),
+                    false,
+                );
+            }
+        }
+    }
+
+    /// Gives the locks of a guard to records. Those that have left get an address.
+    pub(super) fn detach_guard(
+        &self,
+        engine: &Engine,
+        core: &Arc<TransactionCore>,
+        locks: &[(LockName, Steps)],
+    ) {
+        let id = core.id_in(&core.state.lock());
+        let left = Shard::new(engine, self.routing.whole(), None);
+        left.lock().state = State::Left;
+        // An abort is taken afterwards, when the records are there.
+        let phase = std::mem::replace(&mut core.state.lock().phase, Phase::Prepared);
+        self.call_with(engine, id, NewCore::OfGuard(core), None, &mut |call| {
+            call.holder.is_published = true;
+            for (name, steps) in locks {
+                let lock = Lock::adopted(engine, *name, steps.clone());
+                if lock.extent().is_some() {
+                    call.use_ranges();
+                }
+                // A lock whose position is forgotten is lost. Any shard may have had it.
+                let span = lock.span(engine);
+                let mut shards = self.shards_in(span.as_ref().unwrap_or(&left.span));
+                let here = shards.iter().map(|shard| &shard.span);
+                let is_here = span
+                    .as_ref()
+                    .map_or(!shards.is_empty(), |own| own.without_all(here).is_empty());
+                if shards.is_empty() {
+                    core.state.lock().unlist(*name);
+                }
+                if !is_here {
+                    shards.push(Arc::clone(&left));
+                }
+                for shard in shards {
+                    shard.visit(|shard, book| {
+                        let record = call.record_in(shard, book);
+                        record.remove(name.0);
+                        record.insert(lock.clone());
+                        book.note(id, name.0);
+                    });
+                }
+            }
+            // From now on, a cut leaves it to its records.
+            core.state.lock().is_by_id = true;
+            let mut state = core.state.lock();
+            if state.phase == Phase::Prepared {
+                state.phase = phase;
+            }
+            drop(state);
+            call.take_any_abort();
+        });
+    }
+
+    /// The transaction of that owner whose record has the lock. Takes time in the number of the
+    /// shard's records.
+    pub(super) fn find_holder(
+        &self,
+        engine: &Engine,
+        owner: OwnerId,
+        lock: LockName,
+    ) -> Option<Arc<TransactionCore>> {
+        let mut found = None;
+        for shard in self.shards_in(&engine.forwarding().span_of(lock)?) {
+            shard.visit(|_, book| {
+                let mut own = book
+                    .records
+                    .iter()
+                    .map(|(_, record)| record)
+                    .filter(|record| record.core.owner == owner);
+                let record =
+                    own.find(|record| record.get(lock.0).is_some_and(|own| own.id() == lock));
+                if found.is_none() {
+                    found = record.map(|record| Arc::clone(&record.core));
+                }
+            });
+        }
+        found
+    }
+}
+
+fn is_live(engine: &Engine, lock: LockName) -> bool {
+    let (key, token) = lock;
+    engine.transactions().deadline(key, token).is_some() || engine.spaces().is_present(lock)
+}
+
+fn save(engine: &Engine, id: HolderId, record: &Record, now: Timestamp) -> SavedTransaction {
+    let mut locks: Vec<_> = record.locks().iter().collect();
+    locks.sort_by_key(|lock| lock.key);
+    let upgraded = locks.iter().filter(|lock| !lock.earlier().is_empty());
+    let time = &engine.time;
+    let core = &record.core;
+    let state = core.state.lock();
+    let kept_for = time.until(state.kept_until.saturating_sub(1), now);
+    let kept_for = if locks.is_empty() {
+        kept_for
+    } else {
+        kept_for.max(core.ttl)
+    };
+    SavedTransaction {
+        age: state.age,
+        phase: state.phase,
+        renewed_for: time.until(state.renew_until, now),
+        locks: locks
+            .iter()
+            .map(|lock| (lock.id(), lock.steps.clone()))
+            .collect(),
+        undone: state.undone.to_vec(),
+        released: record
+            .released()
+            .map(|(lock, rest)| (lock, rest.to_vec()))
+            .collect(),
+        earlier: upgraded
+            .map(|lock| (lock.id(), lock.earlier().to_vec()))
+            .collect(),
+        ..SavedTransaction::new(id, core.ttl, kept_for)
+    }
+}
+
+impl Call<'_> {
+    /// Adds what the coordinator has told another node.
+    fn join(&mut self, saved: &SavedTransaction) {
+        let time = &self.engine.time;
+        let mut state = self.holder.core.state.lock();
+        state.age = state.age.or(saved.age);
+        if !saved.renewed_for.is_zero() {
+            let until = time.resumed(self.now, nanos(saved.renewed_for));
+            state.renew_until = state.renew_until.max(until.unwrap_or(time.last_tick()));
+        }
+        if matches!(saved.phase, Phase::Prepared | Phase::Ended) && state.phase == Phase::Active {
+            state.phase = Phase::Prepared;
+        }
+        self.holder.has_stale_names |= saved.phase == Phase::Prepared && !saved.undone.is_empty();
+    }
+
+    /// Adds a lock that was granted elsewhere, and publishes it.
+    pub(super) fn add_lock(&mut self, shard: &Arc<Shard>, book: &mut Book, lock: Lock) {
+        debug_assert!(
+            lock.extent().is_none() || self.holder.has_ranges,
+            "later calls have to keep out the cuts of spaces"
+        );
+        debug_assert!(
+            self.holder.is_published,
+            "its other locks are in its core too"
+        );
+        let transactions = self.engine.transactions();
+        let name = lock.id();
+        let record = self.record_in(shard, book);
+        if record.get(lock.key).is_some() {
+            return;
+        }
+        record.insert(lock);
+        transactions.link(&record.core, name);
+        let mode = transactions.mode_of(name.0, name.1);
+        record.inherit(shard, name.0, mode);
+        let mut state = record.core.state.lock();
+        // The same key may be that of a lost range in another shard.
+        if mode.is_some() || !state.locks.contains_key(&name.0) {
+            state.locks.insert(name.0, name.1);
+        }
+        state.has_permit |= matches!(mode, Some(Mode::Permit { .. }));
+    }
+
+    /// Runs once the shard is served. The coordinator may have told this node more than the last
+    /// one, or less.
+    ///
+    /// The transaction may have locks in thousands of shards. So this handles only those that have
+    /// arrived, or that the record rolls back.
+    fn settle_import(&mut self, shard: &Arc<Shard>, imported: Imported) {
+        let Imported { mut locks, undone } = imported;
+        self.spread_abort();
+        for steps in &undone {
+            self.undo(steps);
+            self.forward(Op::Rollback(steps.start, steps.end));
+        }
+        if !self.holder.core.state.lock().undone.is_empty() {
+            shard.visit(|shard, book| {
+                for &(key, _) in &locks {
+                    self.settle(shard, book, key);
+                }
+                book.note_changed(self.id);
+            });
+        }
+        let core = &self.holder.core;
+        locks.retain(|&lock| core.state.lock().lists(lock));
+        self.engine.transactions().renew_arrived(core, locks);
+    }
+
+    /// Ends all records if one shard has an abort. A late copy of it would do the same.
+    fn spread_abort(&mut self) {
+        let by = if self.is_aborted_by_coordinator() {
+            None
+        } else {
+            self.wounder()
+        };
+        if self.check_not_aborted().is_err() && !self.holder.shards.is_empty() {
+            self.abort_records(by, &[]);
+            self.forward(Op::Abort(by));
+        }
+    }
+
+    /// Takes a lock out of the records without a release. False if none has it.
+    pub(super) fn pass_on(&mut self, lock: LockName) -> bool {
+        let span = self.engine.forwarding().span_of(lock);
+        let mut had_it = false;
+        self.holder.core.state.lock().unlist(lock);
+        self.each_record(
+            span.as_ref().filter(|span| !span.is_empty()),
+            |call, _, book| {
+                if let Some(record) = book.records.get_mut(&call.id)
+                    && record.get(lock.0).is_some_and(|own| own.id() == lock)
+                {
+                    record.remove(lock.0);
+                    book.note(call.id, lock.0);
+                    had_it = true;
+                }
+            },
+        );
+        had_it
+    }
+}

@@ -1,0 +1,246 @@
+//! Tells a piece of a range that was released on another node from one that was lost.
+//!
+//! To the engine both look alike: the piece's shard is served, and the piece is not there. The
+//! difference is in the notes of `node/released_locks.rs`, which records and ends have.
+
+use std::slice;
+
+use super::book::Shard;
+use super::call::{Call, MovedLock, Scope, is_divided};
+use super::ended::Ended;
+use super::record::{Lock, Record};
+use crate::checkpoint::Bounds;
+use crate::engine::Engine;
+use crate::engine::seam::Op;
+use crate::node::ended_transactions::fingerprint;
+use crate::node::released_locks::{Released, Rest, in_both};
+use crate::queue::{LockName, Steps};
+use crate::routing::Span;
+use crate::types::HolderId;
+
+impl Call<'_> {
+    /// The pieces that a release of the lock on this node would not cover. Read it before the lock
+    /// is checked: one that is over by now has no rest.
+    #[inline(never)]
+    pub(super) fn rest_of(&self, shard: &Shard, lock: &Lock) -> Rest {
+        if lock.extent().is_some()
+            && let Some(rest) = self.remainders.rest_of(fingerprint(lock.id()))
+        {
+            return rest.to_vec();
+        }
+        let may_have_rest = lock
+            .extent()
+            .is_some_and(|extent| is_divided(shard, extent));
+        // After a rollback, no piece can be a loss.
+        if !may_have_rest || lock.is_rolled_back(&self.holder.core.state.lock().undone) {
+            return vec![];
+        }
+        let missing = self.engine.spaces().missing_pieces(lock.id());
+        missing.unwrap_or_default()
+    }
+
+    /// Whether a piece of that rest is lost in the span, or else in any shard that is served.
+    #[inline(never)]
+    pub(super) fn has_lost_piece(
+        &self,
+        lock: LockName,
+        rest: &[Bounds],
+        span: Option<&Span>,
+    ) -> bool {
+        if rest.is_empty() {
+            return false;
+        }
+        self.absent(lock, rest).iter().map(span_of).any(|piece| {
+            let is_answered = !piece.end().is_empty() && piece.end() <= &self.first_position[..];
+            !is_answered
+                && match span {
+                    Some(span) => span.overlaps(&piece),
+                    None => self.engine.spaces().answers_for(&[piece.positions()]),
+                }
+        })
+    }
+
+    /// Notes that the retry of a commit has to ask for the same other pieces as the first call.
+    pub(super) fn note_rest_moved(&mut self, lock: LockName, rest: &[Bounds]) {
+        if self.engine.forwarding().is_on() {
+            for piece in rest.iter().map(span_of) {
+                self.moved.push(MovedLock::exactly(
+                    lock,
+                    (piece.start().to_vec(), Some(piece)),
+                ));
+            }
+        }
+    }
+
+    /// Lists the ranges that a guard's call will release in each shard that has a piece of them, so
+    /// that each gets a note. A piece has no record if it has stayed until its guard has ended.
+    pub(super) fn list_pieces_for(&mut self, shard: &Shard, op: Op, named: LockName) {
+        let book = shard.lock();
+        let locks = match (op, book.record(self.id)) {
+            (Op::Commit, Some(record)) => record.locks(),
+            (Op::Release { .. }, Some(record)) => {
+                record.find(named).map_or(&[][..], slice::from_ref)
+            }
+            _ => return,
+        };
+        let mut ranges = vec![];
+        for lock in locks.iter().filter(|lock| lock.steps.is_empty()) {
+            if let Some(extent) = lock.extent().filter(|own| is_divided(shard, own)) {
+                ranges.push((lock.id(), extent.clone()));
+            }
+        }
+        drop(book);
+        for (name, extent) in ranges {
+            self.list_pieces(name, &extent);
+        }
+    }
+
+    fn list_pieces(&mut self, name: LockName, extent: &Span) {
+        let Some(missing) = self.engine.spaces().missing_pieces(name) else {
+            return;
+        };
+        let missing: Vec<_> = missing.iter().map(span_of).collect();
+        let lock = Lock::adopted(self.engine, name, Steps::new());
+        for piece in extent.without_all(&missing) {
+            for other in self.holders.shards_in(&piece) {
+                other.visit(|other, book| {
+                    if book.is_serving() && other.span.overlaps(&piece) {
+                        self.add_lock(other, book, lock.clone());
+                        book.note(self.id, name.0);
+                    }
+                });
+            }
+        }
+    }
+
+    /// The part of that rest that is not held on this node.
+    fn absent(&self, lock: LockName, rest: &[Bounds]) -> Rest {
+        match self.engine.spaces().missing_pieces(lock) {
+            Some(missing) => in_both(rest, &missing),
+            None => rest.to_vec(),
+        }
+    }
+
+    /// Whether the lock was released, except for a piece that is lost in the shard of that record.
+    pub(super) fn has_lost_rest(
+        &self,
+        lock: LockName,
+        shard: &Shard,
+        record: Option<&Record>,
+    ) -> bool {
+        let id = fingerprint(lock);
+        let mut notes = Released::default();
+        for end in self.ends.iter().filter(|end| !end.is_shardless) {
+            if end.released.contains(&id) {
+                notes.add(id, end.rest_of(id));
+            }
+        }
+        if let Some(rest) = record.and_then(|record| record.rest_of(lock)) {
+            notes.add(id, rest);
+        }
+        let rest = notes.rest_of(id).unwrap_or_default();
+        self.has_lost_piece(lock, rest, Some(&shard.span))
+    }
+
+    /// Finds the *remainders* in the scope: ranges that the engine takes for lost, although each
+    /// piece that is absent here was released in force.
+    #[inline(never)]
+    pub(super) fn find_remainders(&mut self, scope: Scope<'_>) {
+        self.use_ranges();
+        // A piece that was released elsewhere has come by an import.
+        if !self.engine.shards().has_exported() {
+            return;
+        }
+        let spaces = self.engine.spaces();
+        let mut ranges = vec![];
+        self.each_record(scope.span, |call, _, book| {
+            for lock in book.records[&call.id].locks() {
+                if lock.extent().is_some() && spaces.is_lost_in_part(lock.id(), call.id.owner()) {
+                    ranges.push(lock.id());
+                }
+            }
+        });
+        if ranges.is_empty() {
+            return;
+        }
+        let notes = self.notes_of_node();
+        for lock in ranges {
+            if let Some(rest) = notes.rest_of(fingerprint(lock))
+                && !self.has_lost_piece(lock, rest, None)
+            {
+                let rest = self.absent(lock, rest);
+                self.remainders.add(fingerprint(lock), &rest);
+            }
+        }
+    }
+
+    /// The notes in its ends and records that can vouch for an absent piece.
+    fn notes_of_node(&mut self) -> Released {
+        let mut notes = Released::default();
+        for end in self.ends.iter().filter(|end| !end.is_shardless) {
+            end.add_to(&mut notes);
+        }
+        self.each_record(None, |call, _, book| {
+            for (lock, rest) in book.records[&call.id].released() {
+                // A note without a rest may be that of a rollback, which checks nothing.
+                if !rest.is_empty() {
+                    notes.add(lock, rest);
+                }
+            }
+        });
+        notes
+    }
+
+    /// Whether [`find_remainders`](Self::find_remainders) has found the lock, and it is still held.
+    #[cold]
+    pub(super) fn is_remainder(&self, lock: LockName) -> bool {
+        self.remainders.rest_of(fingerprint(lock)).is_some()
+            && self.engine.spaces().has_piece_of(lock)
+    }
+}
+
+impl Record {
+    /// For the record of a new shard: drops each range whose piece in that span was released before
+    /// a merge. It would count as lost once its other pieces have left.
+    pub(super) fn drop_released_pieces(
+        &mut self,
+        engine: &Engine,
+        ended: &Ended,
+        id: HolderId,
+        span: &Span,
+    ) {
+        let mut keys = vec![];
+        for lock in self.locks() {
+            let Some(piece) = lock.extent().and_then(|extent| extent.within(span)) else {
+                continue;
+            };
+            let name = lock.id();
+            let missing = engine.spaces().missing_pieces(name).unwrap_or_default();
+            if !missing.iter().any(|gap| span_of(gap).contains(&piece)) {
+                continue;
+            }
+            let ends = ended.of(id);
+            let rests = ends.iter().map(|end| end.rest_of(fingerprint(name)));
+            let mut uncovered = vec![Bounds::of(&piece.positions())];
+            for rest in rests.chain(self.rest_of(name)) {
+                // Other pieces are still held, so each release in force has left a rest.
+                if !rest.is_empty() {
+                    uncovered = in_both(&uncovered, rest);
+                }
+            }
+            if uncovered.is_empty() {
+                keys.push(lock.key);
+            }
+        }
+        for key in keys {
+            self.remove(key);
+        }
+    }
+}
+
+fn span_of(piece: &Bounds) -> Span {
+    Span::keys(
+        piece.start.as_slice(),
+        piece.end.as_deref().unwrap_or_default(),
+    )
+}

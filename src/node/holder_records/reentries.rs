@@ -1,0 +1,246 @@
+//! The further entries that coordinators have made in a lease.
+//!
+//! Each is an entry of the engine. Its holder has a record without a lock, whose receipt names the
+//! entry. So a retry of its request gets the same one.
+//!
+//! # A release by token
+//!
+//! Such a release ends an entry that is detached. But `detach` does not wait, so the release may
+//! overtake its message, and would end the entry of a guard instead (I1). So it is *deferred* while
+//! the lease has a further entry with a remote guard, and none that is known to be detached. It
+//! flags the record of one such guard.
+//!
+//! | a guard with the flag | then |
+//! |---|---|
+//! | is detached | its entry ends |
+//! | is released | its entry ends, and the release by token begins again |
+//! | lets its entry lapse | nothing: the detached entry lasts until its deadline |
+//!
+//! All of that runs under the lock of the book. `tests/spin/clusters/reentries.pml` checks it.
+
+use super::Holders;
+use super::book::{Book, Shard};
+use super::call::{Address, Call};
+use super::leases::Failure;
+use super::receipts::{self, Fact, Receipt};
+use super::verdicts::Piece;
+use crate::engine::Engine;
+use crate::node::client::adapters::tally;
+use crate::node::wire::Digest;
+use crate::queue::LockName;
+use crate::sync::Ordering;
+use crate::table::Name;
+use crate::types::{HolderId, Key, Tick, Token};
+
+impl Address<'_> {
+    /// Gives the first holder of the lease that this one has entered its shield
+    /// (`client/adapters/tally.rs`). That is the one that the request has `named`, or one whose own
+    /// request may have been under way beside it.
+    pub(in crate::node) fn shield_first_entry(
+        self,
+        piece: &Piece<'_>,
+        named: Option<u64>,
+    ) -> Result<(), Failure> {
+        let (key, owner) = (piece.item.target.key, self.id.owner());
+        let of_owner = (key, HolderId::new(owner, 0))..=(key, HolderId::new(owner, u64::MAX));
+        let firsts: Vec<_> = piece.with_book(|book| {
+            let listed = book.unshielded.range(of_owner).map(|own| own.1);
+            let ids = listed.chain(named.map(|number| HolderId::new(owner, number)));
+            Ok(ids.map(|id| (id, book.needs_shield(id))).collect())
+        })?;
+        for (id, needs_shield) in firsts {
+            if needs_shield && id != self.id {
+                let shielded = Self { id, ..self }.in_book(piece, |call, _| {
+                    call.holder.core.state.lock().undone.insert(tally::shield());
+                    Ok(())
+                });
+                if let Err(Failure::Later) = shielded {
+                    return shielded;
+                }
+            }
+            piece.shard.lock().unshielded.remove(&(key, id));
+        }
+        Ok(())
+    }
+}
+
+impl Book {
+    #[cold]
+    pub(super) fn note_unshielded(&mut self, id: HolderId, key: Key) {
+        self.unshielded.insert((key, id));
+    }
+
+    /// A shield from before a failover may be only in this node's memory.
+    fn needs_shield(&self, id: HolderId) -> bool {
+        self.record(id).is_some_and(|record| {
+            let is_there = record
+                .core
+                .state
+                .lock()
+                .undone
+                .contains(tally::shield().end - 1);
+            !is_there || !self.decided.contains_key(&id)
+        })
+    }
+
+    /// Notes that the holder's request has got that further entry.
+    #[cold]
+    pub(super) fn add_reentry(&mut self, id: HolderId, (key, token): LockName, entry: u64) {
+        let receipt = Receipt {
+            token,
+            number: entry,
+            key: Some(key),
+            ..Receipt::default()
+        };
+        if let Some(record) = self.record(id) {
+            receipt.write(&mut record.core.state.lock().undone);
+        }
+        self.reentries.insert((key, id));
+        self.note(id, key);
+    }
+
+    /// Defers a release by token if it has to. `known` is the digest of the further entries whose
+    /// guards are on the caller's node: no `detach` of those is on its way.
+    pub(super) fn defer_release(&mut self, engine: &Engine, name: &Name, known: Digest) -> bool {
+        let key = name.key;
+        let of_key = (key, HolderId::new(0, 0))..=(key, HolderId::new(u64::MAX, u64::MAX));
+        if self.reentries.range(of_key.clone()).next().is_none() {
+            return false;
+        }
+        let Some(guarded) = engine.queues().guarded_entries(name) else {
+            return false;
+        };
+        if Digest::of_entries(key, guarded.all) == known {
+            return false;
+        }
+        let lease = engine.leases().find(name, engine.time.now());
+        let Some(lease) = lease.map(|seen| seen.contents) else {
+            return false;
+        };
+        // An earlier lease of the owner may have had the same numbers.
+        let mut newest: Option<(Token, HolderId)> = None;
+        for &(_, id) in self.reentries.range(of_key) {
+            let Some(record) = self.record(id).filter(|_| id.owner() == lease.owner) else {
+                continue;
+            };
+            let undone = &record.core.state.lock().undone;
+            if let Some(receipt) = Receipt::read(undone)
+                && guarded.rivals.binary_search(&receipt.number).is_ok()
+                && is_of_lease(engine, &receipt, name, receipts::has_passed(undone, 0))
+                && !Fact::DefersRelease.is_in(undone)
+                && !Fact::Released.is_in(undone)
+            {
+                newest = newest.max(Some((receipt.token, id)));
+            }
+        }
+        let Some((id, record)) = newest.and_then(|(_, id)| Some((id, self.record(id)?))) else {
+            return false;
+        };
+        Fact::DefersRelease.add_to(&mut record.core.state.lock().undone);
+        self.note_decision(engine, id, key);
+        true
+    }
+}
+
+/// Whether a receipt is for that lease. The token in it is out of date if its guard has changed its
+/// mode.
+fn is_of_lease(engine: &Engine, receipt: &Receipt, name: &Name, has_changed: bool) -> bool {
+    let present = |token| {
+        let found = engine
+            .leases()
+            .find(&Name { token, ..*name }, engine.time.now());
+        found.map(|seen| seen.contents.token)
+    };
+    match present(receipt.token) {
+        None => has_changed,
+        own => own == present(name.token),
+    }
+}
+
+impl Holders {
+    /// Defers a release by token that this node has got from no coordinator.
+    #[inline]
+    pub(super) fn defer_release(&self, engine: &Engine, lock: LockName) -> bool {
+        self.has_reentries.load(Ordering::SeqCst) && self.defer_release_slow(engine, lock)
+    }
+
+    #[cold]
+    fn defer_release_slow(&self, engine: &Engine, (key, token): LockName) -> bool {
+        let name = engine.name(key, token);
+        if !engine.queues().was_entered(&name) {
+            return false;
+        }
+        let Some(span) = engine.forwarding().span_of((key, token)) else {
+            return false;
+        };
+        let _postponed = crate::sync::wake::postpone();
+        let mut is_deferred = false;
+        if let Some(shard) = self.shard_at(span.start()) {
+            shard.visit(|shard, book| {
+                if book.is_serving() && shard.span.has(span.start()) {
+                    is_deferred = book.defer_release(engine, &name, Digest::default());
+                }
+            });
+        }
+        is_deferred
+    }
+}
+
+impl Call<'_> {
+    /// The name of the holder's further entry, if it has got one.
+    #[inline]
+    pub(super) fn reentry(&self) -> Option<Name> {
+        let receipt = Receipt::read(&self.holder.core.state.lock().undone)?;
+        Some(Name {
+            entry: receipt.number,
+            ..self.engine.name(receipt.key?, receipt.token)
+        })
+    }
+
+    /// Takes back the further entry of a holder that is aborted, since no guard has got it.
+    #[inline(never)]
+    pub(super) fn cancel_reentry(&mut self, shard: &Shard, book: &mut Book) {
+        book.catch_up(self.id);
+        if let Some(name) = self.reentry()
+            && self
+                .engine
+                .node()
+                .routes
+                .at(name.key, None, |at| shard.span.has(at))
+                == Some(true)
+        {
+            self.engine.queues().cancel_entry(&name);
+            book.note(self.id, name.key);
+        }
+    }
+
+    /// The deadline of the lease of that entry, while the entry is there. Its record has to last as
+    /// long.
+    #[cold]
+    pub(super) fn deadline_of_reentry(&self, name: &Name) -> Option<Tick> {
+        let leases = self.engine.leases();
+        let now = self.engine.time.now();
+        let mut found = leases.find(name, now);
+        if found.is_none() && receipts::has_passed(&self.holder.core.state.lock().undone, 0) {
+            let all = leases.all_live(name.key, now).into_iter();
+            found = all
+                .map(|seen| seen.contents)
+                .filter(|lease| lease.owner == self.id.owner() && lease.token > name.token)
+                .find_map(|lease| {
+                    let token = lease.token;
+                    leases.find(&Name { token, ..*name }, now)
+                });
+        }
+        Some(found?.contents.deadline)
+    }
+}
+
+impl Digest {
+    pub(in crate::node) fn of_entries(key: Key, numbers: impl IntoIterator<Item = u64>) -> Self {
+        let mut digest = Self::default();
+        for number in numbers {
+            digest.add((key, Token::NONE), number);
+        }
+        digest
+    }
+}

@@ -1,0 +1,834 @@
+//! A request for a lock. Its identity is its key, step and mode: the record keeps these with the
+//! lock, and a retry gets that lock's token.
+//!
+//! 1. It waits for its turn, until the request before it has ended. Then it asks the table, in one
+//!    call. A grant enters the record at once.
+//! 2. Otherwise the record notes its waiter. A grant enters the record when any thread next reads
+//!    that, whether the request's task has run or not.
+//! 3. The task takes its answer from the record, in a further call.
+
+mod across;
+
+use std::task::Waker;
+use std::time::Duration;
+
+use smallvec::SmallVec;
+
+use self::across::FurtherBooks;
+use super::book::{Book, Place, Shard, State};
+use super::call::{Address, Call};
+use super::queueing::Queueing;
+use super::receipts;
+use super::record::{Lock, Record, Waiting};
+use super::verdicts::Piece;
+use crate::engine::{Conflict, Engine};
+use crate::error::{AcquireError, TransactionError};
+use crate::node::wire::leases::LeaseTerms;
+use crate::queue::{
+    Acquired, Age, Entered, PlainRequest, Request, TransactionCore, WaitPolicy, Waiter, Work,
+};
+use crate::routing::{KnownGate, Span};
+use crate::sync::wake::wake_all;
+use crate::sync::{Arc, Ordering};
+use crate::table::{FIRST_ENTRY, Given, table_can_hold};
+use crate::transaction::{InSpace, enter_request};
+use crate::types::{FencingToken, HolderId, Key, Mode, Tick, Timestamp, Token};
+
+/// A request in a space gets the names of so many locks of its transaction. With more, the space
+/// searches for them.
+const FEW_LOCKS: usize = 16;
+
+/// The part of a request besides its key.
+#[derive(Debug)]
+pub(in crate::node) enum Target {
+    Nameless,
+    /// The name of the key, on a node that keeps it.
+    Named(SmallVec<[u8; 48]>),
+    /// The same, for the lock to keep without a copy.
+    Shared(Arc<[u8]>),
+    /// The name that only operators need, on a node whose table does not keep it.
+    Told(Arc<[u8]>),
+    InSpace(Box<InSpace>),
+}
+
+/// The arguments of a request.
+#[derive(Debug)]
+pub(in crate::node) struct Asked {
+    pub(in crate::node) key: Key,
+    pub(in crate::node) target: Target,
+    pub(in crate::node) mode: Mode,
+    pub(in crate::node) step: u64,
+    pub(in crate::node) age: Option<u64>,
+    pub(in crate::node) max_hold: Option<Duration>,
+    /// The token under which the coordinator holds the lock already.
+    pub(in crate::node) upgrades: Option<FencingToken>,
+    /// The token of another holder's lease, whose place the lock takes.
+    pub(in crate::node) succeeds: Option<FencingToken>,
+    /// Its holder counts on it only after a heartbeat or `prepare`, so the journal may get it then.
+    pub(in crate::node) is_provisional: bool,
+}
+
+/// A request that has the turn of its transaction, and waits.
+#[derive(Debug)]
+pub(in crate::node) struct Pending {
+    waiting: Arc<Waiting>,
+    /// Those whose records have noted the waiter.
+    shards: SmallVec<[Arc<Shard>; 1]>,
+}
+
+/// The result of an attempt.
+#[derive(Debug)]
+pub(in crate::node) enum Progress {
+    Granted(FencingToken),
+    Waits(Pending),
+    /// Another request has the turn.
+    Behind,
+    /// Its grant was over before its task has seen it. Nothing was done under it.
+    Again,
+}
+
+type Attempt = Result<Progress, AcquireError>;
+
+impl Pending {
+    /// One that no record has noted yet.
+    fn new(waiting: Arc<Waiting>) -> Self {
+        let shards = SmallVec::new();
+        Self { waiting, shards }
+    }
+
+    pub(in crate::node) fn waiter(&self) -> &Arc<Waiter> {
+        &self.waiting.waiter
+    }
+}
+
+impl Asked {
+    #[inline]
+    pub(super) fn names_token(&self) -> bool {
+        self.upgrades.is_some() || self.succeeds.is_some()
+    }
+
+    #[inline]
+    pub(super) fn name(&self) -> Option<&[u8]> {
+        match &self.target {
+            Target::Named(name) => Some(name),
+            Target::Shared(name) => Some(name),
+            Target::Nameless | Target::Told(_) | Target::InSpace(_) => None,
+        }
+    }
+
+    #[inline]
+    fn told(&self) -> Option<&Arc<[u8]>> {
+        match &self.target {
+            Target::Told(name) => Some(name),
+            _ => None,
+        }
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn plain(&self, core: &TransactionCore) -> PlainRequest {
+        PlainRequest {
+            key: self.key,
+            owner: core.owner,
+            ttl: core.ttl,
+            at_least: Token::NONE,
+        }
+    }
+
+    /// Like [`grant`](Self::grant), for an exclusive lock that a short walk can grant.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn grant_fast(
+        &self,
+        engine: &Engine,
+        core: &TransactionCore,
+        gate: &KnownGate,
+        now: Timestamp,
+    ) -> Option<Acquired> {
+        let given = match self.name() {
+            _ if self.mode != Mode::Exclusive => return None,
+            Some(name) => Given::Bytes(name),
+            // The table may have a name of this key, or two.
+            None if engine.shards().wants_name_of(self.key) => return None,
+            None => Given::Nameless,
+        };
+        engine.grant_recorded(now, &self.plain(core), given, gate)
+    }
+
+    /// Asks the table alone. The caller notes a grant in the book.
+    #[inline(never)]
+    pub(super) fn grant(
+        &self,
+        engine: &Engine,
+        shard: &Shard,
+        core: &TransactionCore,
+    ) -> Option<Acquired> {
+        let plain = self.plain(core);
+        let _recording = shard.journal.as_ref().map(|_| engine.record(self.key));
+        let given = self.name().map_or(Given::Pinned, Given::Bytes);
+        match engine.queues().grant_plain(&plain, self.mode, given) {
+            Err(Conflict::Other) if self.name().is_some() => self.grant_slow(engine, &plain, given),
+            granted => granted.ok(),
+        }
+    }
+
+    /// A name has to be pinned for a long walk, and during a resize.
+    #[cold]
+    fn grant_slow(
+        &self,
+        engine: &Engine,
+        plain: &PlainRequest,
+        given: Given<'_>,
+    ) -> Option<Acquired> {
+        let _pin = engine.shards().pin_given(self.key, given);
+        engine
+            .queues()
+            .grant_plain(plain, self.mode, Given::Pinned)
+            .ok()
+    }
+}
+
+impl Address<'_> {
+    /// Asks for a lock. If it is not its turn, the `waker` is woken when it may be.
+    pub(in crate::node) fn ask(
+        self,
+        asked: &Asked,
+        may_wait: bool,
+        waker: Option<&Waker>,
+        queueing: Option<&Queueing>,
+    ) -> Attempt {
+        let engine = self.engine;
+        // Before the holder is made, which would keep that TTL.
+        if let Err(bad) = engine.time.deadline_of(engine.time.now(), self.ttl) {
+            return Err(self.plain(asked.key).refused(Some(bad)));
+        }
+        if engine.is_closed() {
+            return Err(AcquireError::Closed);
+        }
+        let attempt = (self.holders).call(engine, self.id, self.ttl, |call| {
+            call.queueing = queueing.copied().map(Box::new);
+            call.ask(asked, may_wait)
+        });
+        match (attempt, waker) {
+            (Ok(Progress::Behind), Some(waker)) => Ok(self.await_turn(waker.clone())),
+            (attempt, _) => attempt,
+        }
+    }
+
+    /// Grants those keys that need no queue, in one call. `asked` makes the request of a piece, and
+    /// `granted` gets its token and the tick until which that is safe.
+    #[inline]
+    pub(in crate::node) fn ask_free(
+        self,
+        pieces: &[Piece<'_>],
+        asked: impl Fn(&Piece<'_>) -> Option<Asked>,
+        mut granted: impl FnMut(&Piece<'_>, Token, Tick),
+    ) {
+        let time = &self.engine.time;
+        if time.nearest_ttl(self.ttl) != self.ttl {
+            return;
+        }
+        self.holders.call(self.engine, self.id, self.ttl, |call| {
+            for piece in pieces {
+                if let Some(asked) = asked(piece)
+                    && let Some((token, until)) = call.ask_if_free(&piece.shard, &asked)
+                {
+                    granted(piece, token, until);
+                }
+            }
+        });
+    }
+
+    pub(super) fn plain(self, key: Key) -> PlainRequest {
+        PlainRequest {
+            key,
+            owner: self.id.owner(),
+            ttl: self.ttl,
+            at_least: Token::NONE,
+        }
+    }
+
+    #[cold]
+    fn await_turn(self, waker: Waker) -> Progress {
+        // A waker that is not needed is dropped outside of the call.
+        let mut waker = Some(waker);
+        self.holders.call(self.engine, self.id, self.ttl, |call| {
+            if let Some(next) = &mut call.holder.turn
+                && let Some(waker) = waker.take()
+            {
+                next.push(waker);
+            }
+        });
+        if waker.is_some() {
+            Progress::Again
+        } else {
+            Progress::Behind
+        }
+    }
+
+    /// Gives up a request that waits.
+    #[cold]
+    pub(in crate::node) fn cancel(&self, pending: &Pending) {
+        // No caller asks for the answer.
+        let _ = self.finish(pending, true);
+    }
+
+    /// Takes the answer of a request that has waited, or gives it up if it `is_cancelled`.
+    pub(in crate::node) fn finish(self, pending: &Pending, is_cancelled: bool) -> Attempt {
+        self.holders.call(self.engine, self.id, self.ttl, |call| {
+            wake_all(call.holder.turn.take().unwrap_or_default());
+            call.finish_request(pending, is_cancelled)
+        })
+    }
+}
+
+impl Call<'_> {
+    /// Fails unless the transaction may be granted a lock at that step.
+    #[inline(never)]
+    pub(super) fn check_request(&self, step: u64) -> Result<(), AcquireError> {
+        self.check_not_aborted()?;
+        if self.has_committed() || receipts::refuses(&self.holder.core.state.lock().undone, step) {
+            return Err(AcquireError::Aborted { by: None });
+        }
+        Ok(())
+    }
+
+    /// Takes the options of a request. False if it is not its turn.
+    #[inline]
+    fn admit(&mut self, asked: &Asked) -> Result<bool, AcquireError> {
+        self.check_request(asked.step)?;
+        if self.holder.turn.is_some() {
+            return Ok(false);
+        }
+        if asked.age.is_some() || asked.max_hold.is_some() {
+            self.take_options(asked);
+        }
+        Ok(true)
+    }
+
+    #[inline]
+    fn ask(&mut self, asked: &Asked, may_wait: bool) -> Attempt {
+        if !self.admit(asked)? {
+            return Ok(Progress::Behind);
+        }
+        if matches!(asked.target, Target::InSpace(_)) {
+            self.use_ranges();
+        }
+        loop {
+            let shard = self.shard_for(asked)?;
+            let mut book = shard.lock();
+            match book.state {
+                State::Serving => {}
+                State::Replaced(_) => continue,
+                _ => return Err(self.refusal(asked)),
+            }
+            if let Some(extent) = self.extent_beyond(&shard, asked) {
+                drop(book);
+                match self.ask_across(&extent, asked, may_wait) {
+                    Some(attempt) => return attempt,
+                    None => continue,
+                }
+            }
+            let further = &mut FurtherBooks::default();
+            let token = match self.ask_table(&shard, &mut book, asked) {
+                Some(granted) => granted.token,
+                None if !self.holder.is_published => {
+                    drop(book);
+                    self.publish();
+                    continue;
+                }
+                None => match self.ask_queue(&shard, &mut book, further, asked, may_wait) {
+                    Ok(Progress::Granted(token)) => token.to_token(),
+                    other => {
+                        drop(book);
+                        return other.map_err(|error| self.explain_refusal(error, asked.step));
+                    }
+                },
+            };
+            drop(book);
+            return self.answer(asked.key, token, asked.step);
+        }
+    }
+
+    /// The first request with an age or an automatic renewal sets it.
+    fn take_options(&mut self, asked: &Asked) {
+        let core = Arc::clone(&self.holder.core);
+        let mut state = core.state.lock();
+        let max_hold = if state.renew_until == Tick::ZERO {
+            asked.max_hold
+        } else {
+            None
+        };
+        if max_hold.is_none() && (asked.age.is_none() || state.age.is_some()) {
+            return;
+        }
+        state.age = state.age.or(asked.age);
+        state.forwards_renewals |= max_hold.is_some() && !self.holder.shards.is_empty();
+        drop(state);
+        if max_hold.is_some() || self.engine.detector.prevents() {
+            self.publish();
+        }
+        if let Some(max_hold) = max_hold {
+            self.engine.transactions().renew_for(&core, max_hold);
+        }
+        self.each_record(None, |call, _, book| book.note_changed(call.id));
+    }
+
+    #[inline]
+    fn with_position<R>(&self, asked: &Asked, f: impl FnOnce(&[u8]) -> R) -> Option<R> {
+        if let Target::InSpace(place) = &asked.target {
+            let spaces = self.engine.spaces();
+            return Some(f(&spaces.position_of(&place.space, &place.interval)));
+        }
+        self.engine.node().routes.at(asked.key, asked.name(), f)
+    }
+
+    #[inline]
+    fn shard_for(&self, asked: &Asked) -> Result<Arc<Shard>, AcquireError> {
+        let shard = self.with_position(asked, |position| self.holders.shard_at(position));
+        shard.flatten().ok_or_else(|| self.refusal(asked))
+    }
+
+    #[cold]
+    fn refusal(&self, asked: &Asked) -> AcquireError {
+        let shards = self.engine.shards();
+        let refusal = if let Target::InSpace(place) = &asked.target {
+            place.check(self.engine, asked.mode).err()
+        } else {
+            let given = asked.name().map_or(Given::Pinned, Given::Bytes);
+            let _pin = shards.pin_given(asked.key, given);
+            shards.check_grant(asked.key).err()
+        };
+        let refusal = refusal
+            .or_else(|| self.with_position(asked, |position| shards.refusal_at(position).into()));
+        refusal.unwrap_or(AcquireError::Unroutable)
+    }
+
+    /// Grants a new lock on a key, if the table can by itself.
+    fn ask_table(
+        &mut self,
+        shard: &Arc<Shard>,
+        book: &mut Book,
+        asked: &Asked,
+    ) -> Option<Acquired> {
+        debug_assert!(book.is_serving(), "only a serving book grants");
+        let engine = self.engine;
+        let key = asked.key;
+        let mode = asked.mode;
+        book.note_step(self.id, key, asked.step);
+        book.gate.refresh(&*engine.shards().routes()?, &shard.span);
+        let core = &self.holder.core;
+        let record = book.records.get_or_insert_with(self.id, || {
+            self.holder.shards.push(Arc::clone(shard));
+            Record::new(Arc::clone(core))
+        });
+        let is_special = self.is_prepared
+            || asked.names_token()
+            || !table_can_hold(mode)
+            || (self.queueing.as_ref()).is_some_and(|own| own.terms.is_some());
+        if is_special || key.space_of_lock().is_some() || record.get(key).is_some() {
+            return None;
+        }
+        let granted = asked.grant_fast(engine, core, &book.gate, self.now);
+        let granted = granted.or_else(|| asked.grant(engine, shard, core))?;
+        let step = (asked.step, mode);
+        let name = self.name_of(asked);
+        if self.holder.is_published {
+            book.enter(self.id, key, &granted, step, Place::Key(name));
+            book.note_told(self.id, key, asked.told());
+        } else {
+            let lock = record.insert_fast(Lock {
+                name,
+                ..Lock::new(key, &granted, SmallVec::from_buf([step]))
+            });
+            lock.note_told(asked.told());
+            if matches!(mode, Mode::Permit { .. }) {
+                core.state.lock().has_permit = true;
+            }
+            if asked.is_provisional {
+                book.note_later(engine, self.id, key);
+            } else {
+                book.note(self.id, key);
+            }
+        }
+        Some(granted)
+    }
+
+    /// The first half of [`ask`](Self::ask), for a caller that knows the shard. Returns the token,
+    /// and the tick until which it is safe. A retry by `ask` says why there is none.
+    fn ask_if_free(&mut self, shard: &Arc<Shard>, asked: &Asked) -> Option<(Token, Tick)> {
+        if !self.admit(asked).ok()? {
+            return None;
+        }
+        let mut book = shard.lock();
+        if !book.is_serving() {
+            return None;
+        }
+        let granted = self.ask_table(shard, &mut book, asked)?;
+        drop(book);
+        self.answer(asked.key, granted.token, asked.step).ok()?;
+        self.is_durable = !asked.is_provisional && shard.journal.is_some();
+        let until = self.within_term((asked.key, granted.token), granted.deadline);
+        Some((granted.token, until.ok()?))
+    }
+
+    /// The bytes of a key that needs them to be routed.
+    #[inline(never)]
+    fn name_of(&self, asked: &Asked) -> Option<Arc<[u8]>> {
+        let routes = self.engine.shards().routes()?;
+        match asked.name() {
+            _ if !routes.needs_name(asked.key) => None,
+            Some(name) => Some(match &asked.target {
+                Target::Shared(name) => Arc::clone(name),
+                _ => name.into(),
+            }),
+            None => routes.name_of(asked.key),
+        }
+    }
+
+    /// The key of the lock. A range gets another one if the transaction has other bounds under the
+    /// same hash, or has a range there that has left in part.
+    fn key_for(&self, asked: &Asked) -> Result<Key, AcquireError> {
+        let spaces = self.engine.spaces();
+        let core = &self.holder.core;
+        let mut key = asked.key;
+        let Target::InSpace(place) = &asked.target else {
+            let is_in_space = core.token_of(key).is_some() && spaces.of(key).is_some();
+            if is_in_space {
+                return Err(AcquireError::NotInSpace);
+            }
+            return Ok(key);
+        };
+        place.check(self.engine, asked.mode)?;
+        while let Some(token) = core.token_of(key)
+            && !spaces.has_bounds(&place.space, (key, token), &place.interval)
+        {
+            key = key.next_range();
+        }
+        Ok(key)
+    }
+
+    /// A retry, an upgrade, a range, or a key that is in use.
+    fn ask_queue(
+        &mut self,
+        shard: &Arc<Shard>,
+        book: &mut Book,
+        further: &mut FurtherBooks<'_>,
+        asked: &Asked,
+        may_wait: bool,
+    ) -> Attempt {
+        let engine = self.engine;
+        let step = (asked.step, asked.mode);
+        // The server checks that the entry of a retry is still there.
+        if let Some(name) = self.reentry() {
+            return Ok(Progress::Granted(FencingToken::granted(name.token)));
+        }
+        // A range that a split has divided is found by the key of its bounds.
+        let is_retry = book.records[&self.id].has_step(asked.key, step);
+        let key = if is_retry {
+            asked.key
+        } else {
+            self.key_for(asked)?
+        };
+        let record = self.record_in(shard, book);
+        if let Some(token) = asked
+            .upgrades
+            .map(FencingToken::to_token)
+            .filter(|&token| record.find((key, token)).is_none())
+        {
+            let upgraded = further.kept_upgrade(self.id, (asked.key, token));
+            return Err(self.missing((key, upgraded.unwrap_or(token))).into());
+        }
+        let mut request = Request::in_mode(self.plain(key), asked.mode);
+        if let Some(lock) = record.get(key) {
+            let token = lock.token;
+            let until = self.check(lock).map_err(|error| match error {
+                TransactionError::Moved { .. } => self.refusal(asked),
+                other => other.into(),
+            })?;
+            if asked.succeeds.is_some() && !is_retry {
+                return Err(AcquireError::Held {
+                    owner: self.id.owner(),
+                    token: FencingToken::granted(token),
+                    remaining: engine.time.until(until, self.now),
+                });
+            }
+            let held = engine
+                .transactions()
+                .mode_of(key, token)
+                .unwrap_or_default();
+            // A range gets a token above those of the transaction's other locks there.
+            let is_newest =
+                !matches!(asked.target, Target::InSpace(_)) || record.has_step(key, step);
+            // A record of release 0.2.0 may have the step of an upgrade that was still waiting.
+            if is_newest && held.covers(asked.mode) {
+                self.add_step(book, key, step, held);
+                return Ok(Progress::Granted(FencingToken::granted(token)));
+            }
+            request.upgrade = Some(token);
+            request.entry = FIRST_ENTRY;
+            request.mode = held.join(asked.mode);
+        }
+        if self.is_prepared {
+            return Err(AcquireError::Prepared);
+        }
+        self.check_further(further, &request)?;
+        if let Some(terms) = self.queueing.as_ref().and_then(|own| own.terms.as_ref()) {
+            if terms.conditions.is_reentrant {
+                book.note_unshielded(self.id, key);
+            }
+            self.keep_out_of_groups(book, (key, asked.mode), may_wait)?;
+        }
+        let held = request
+            .upgrade
+            .and_then(|token| engine.transactions().mode_of(key, token));
+        let entered = self.enter(request, asked, may_wait)?;
+        if let Some(held) = held {
+            self.keep_guarded_mode(book, key, held);
+            for (_, book) in &mut further.books {
+                self.keep_guarded_mode(book, key, held);
+            }
+        }
+        let span = self.span_of(asked).unwrap_or_else(|| shard.span.clone());
+        match entered {
+            Entered::Granted(granted) => {
+                let place = match asked.target {
+                    Target::InSpace(_) => Place::InSpace(&span),
+                    _ => Place::Key(self.name_of(asked)),
+                };
+                book.enter(self.id, key, &granted, step, place);
+                book.note_told(self.id, key, asked.told());
+                for (shard, book) in &mut further.books {
+                    self.record_in(shard, book);
+                    book.enter(self.id, key, &granted, step, Place::InSpace(&span));
+                }
+                Ok(Progress::Granted(FencingToken::granted(granted.token)))
+            }
+            Entered::Waiting(waiter) => {
+                let waiting = Arc::new(Waiting {
+                    waiter,
+                    step,
+                    span,
+                    name: self.name_of(asked),
+                    told: asked.told().cloned(),
+                });
+                let mut pending = Pending::new(waiting);
+                self.wait_in(shard, book, &mut pending);
+                for (shard, book) in &mut further.books {
+                    self.wait_in(shard, book, &mut pending);
+                }
+                self.holder.turn = Some(vec![]);
+                Ok(Progress::Waits(pending))
+            }
+        }
+    }
+
+    /// Notes the waiter in the record of that shard.
+    #[inline(never)]
+    fn wait_in(&mut self, shard: &Arc<Shard>, book: &mut Book, pending: &mut Pending) {
+        debug_assert!(book.is_serving(), "a request waits only in a serving book");
+        self.record_in(shard, book)
+            .set_waiting(Some(Arc::clone(&pending.waiting)));
+        book.waiting.insert((pending.waiter().key(), self.id));
+        pending.shards.push(Arc::clone(shard));
+    }
+
+    fn plain(&self, key: Key) -> PlainRequest {
+        PlainRequest {
+            key,
+            owner: self.holder.core.owner,
+            ttl: self.holder.core.ttl,
+            at_least: Token::NONE,
+        }
+    }
+
+    /// The smallest span that has the lock.
+    fn span_of(&self, asked: &Asked) -> Option<Span> {
+        match &asked.target {
+            Target::InSpace(place) => self
+                .engine
+                .spaces()
+                .extent_of(&place.space, &place.interval),
+            _ => self.with_position(asked, |position| self.holders.routing.span_at(position)),
+        }
+    }
+
+    /// Lets a lock that is held in that mode answer a further step.
+    fn add_step(&self, book: &mut Book, key: Key, step: (u64, Mode), held: Mode) {
+        self.keep_guarded_mode(book, key, held);
+        let record = book.record_mut(self.id);
+        if record.is_some_and(|record| record.add_step(key, step)) {
+            book.note(self.id, key);
+        }
+    }
+
+    /// A guard has taken its locks before all steps.
+    fn keep_guarded_mode(&self, book: &mut Book, key: Key, held: Mode) {
+        if let Some(record) = book.record_mut(self.id)
+            && record.get(key).is_some_and(|lock| lock.steps.is_empty())
+        {
+            record.add_step(key, (0, held));
+        }
+    }
+
+    /// Asks the queue of the key, or the space.
+    fn enter(
+        &self,
+        mut request: Request,
+        asked: &Asked,
+        may_wait: bool,
+    ) -> Result<Entered, AcquireError> {
+        debug_assert!(!self.is_prepared, "a prepared transaction takes no lock");
+        debug_assert!(self.holder.turn.is_none(), "one request at a time asks");
+        debug_assert!(
+            self.holder.is_published,
+            "a search for deadlocks has to find its locks"
+        );
+        let core = &self.holder.core;
+        let key = request.plain.key;
+        let place = match &asked.target {
+            Target::InSpace(place) => Some(&**place),
+            _ => None,
+        };
+        debug_assert!(
+            place.is_none() || self.holder.has_ranges,
+            "the cuts of spaces are kept out"
+        );
+        let mut state = core.state.lock();
+        state.upgrading = request.upgrade.map(|_| key);
+        let queueing = self.queueing.as_deref().copied().unwrap_or_default();
+        let order = queueing.publish(&mut state);
+        let given = state.age;
+        let locks = state.locks.len();
+        let own = state.locks.iter().map(|(&key, &token)| (key, token));
+        let own: Option<Vec<_>> = (place.is_some() && locks <= FEW_LOCKS).then(|| own.collect());
+        drop(state);
+        if locks > 0 {
+            request.waits = WaitPolicy::ForNoSlot;
+        }
+        if place.is_none() {
+            let given = asked.name().map_or(Given::Pinned, Given::Bytes);
+            request.name = self.engine.shards().pin_given(key, given);
+        }
+        if let Some(terms) = &queueing.terms {
+            self.take_terms(&mut request, terms)?;
+            // Only a plain lease can replace others. No coordinator asks for more.
+            let is_plain = place.is_none() && request.upgrade.is_none() && request.fits_table();
+            if terms.conditions.replaces && is_plain && request.mode == Mode::Exclusive {
+                return Ok(Entered::Granted(self.engine.requests().replace(&request)?));
+            }
+        }
+        if let Some(token) = asked.succeeds {
+            return Ok(Entered::Granted(
+                self.engine.requests().succeed(token.to_token(), &request)?,
+            ));
+        }
+        request.work = Some(Work {
+            core: Some(Arc::clone(core)),
+            age: Age {
+                given,
+                ..Age::default()
+            },
+            locks,
+            position: queueing.position,
+            order,
+            is_in_space: place.is_some(),
+        });
+        let own = own.as_ref().map(|own| own.iter().copied());
+        let entered = enter_request(self.engine, request, place, own.as_ref(), may_wait);
+        entered.inspect_err(|_| core.state.lock().upgrading = None)
+    }
+
+    /// Gives the request for a lease its options and its session.
+    #[cold]
+    fn take_terms(&self, request: &mut Request, terms: &LeaseTerms) -> Result<(), AcquireError> {
+        let conditions = &terms.conditions;
+        request.is_remote = true;
+        request.plain.at_least = conditions.at_least;
+        request.options.lock_delay = conditions.lock_delay;
+        request.options.min_hold = conditions.min_hold;
+        request.options.max_hold = conditions.max_hold;
+        request.reentrant = conditions.is_reentrant;
+        if conditions.is_reentrant {
+            self.holders.has_reentries.store(true, Ordering::SeqCst);
+        }
+        if let Some(session) = &terms.session {
+            let id = HolderId::new(self.id.owner(), session.number);
+            let core = self.engine.sessions.with_id(id);
+            request.session = Some(core.ok_or(AcquireError::SessionOver)?);
+        }
+        Ok(())
+    }
+
+    /// A wound or an end may be the cause of any refusal.
+    fn explain_refusal(&mut self, error: AcquireError, step: u64) -> AcquireError {
+        self.take_any_abort();
+        self.check_request(step).err().unwrap_or(error)
+    }
+
+    /// Applies wait-die or wound-wait to the waiters of a new lock, which may wound this one.
+    #[inline(never)]
+    fn answer(&mut self, key: Key, token: Token, step: u64) -> Attempt {
+        if self.holder.is_published {
+            let core = &self.holder.core;
+            if let Some(rank) = core.rank() {
+                self.engine
+                    .waits()
+                    .prevent_waits_for(core, rank, (key, token));
+            }
+            self.take_any_abort();
+            self.check_request(step)?;
+        }
+        Ok(Progress::Granted(FencingToken::granted(token)))
+    }
+
+    fn finish_request(&mut self, pending: &Pending, is_cancelled: bool) -> Attempt {
+        let waiting = &pending.waiting;
+        let waiter = pending.waiter();
+        if is_cancelled && !self.engine.is_closed() {
+            self.engine.waits().leave(waiter, None);
+        }
+        let granted = waiter.untaken().map(|granted| granted.token);
+        let id = self.id;
+        let key = waiter.key();
+        let mut answer = None;
+        for listed in &pending.shards {
+            listed.visit(|shard, book| {
+                let own = book.record(id).and_then(|record| record.waiting());
+                if own.is_some_and(|own| Arc::ptr_eq(own, waiting)) {
+                    book.stop_waiting(id, waiting);
+                }
+                if !book.is_serving() {
+                    return;
+                }
+                let lock = book.record(id).and_then(|record| record.get(key));
+                let Some(lock) = lock.filter(|lock| Some(lock.token) == granted) else {
+                    return;
+                };
+                let checked = self.check(lock).map(|_| lock.token);
+                let is_over = matches!(checked, Err(TransactionError::Lost { .. }));
+                // No caller has its token. An upgrade stays.
+                if (is_cancelled || is_over) && waiter.request.upgrade.is_none() {
+                    let _ = self.give_up(shard, book, key);
+                    answer = Some(Ok(None));
+                } else if answer.is_none() {
+                    answer = Some(checked.map(Some));
+                }
+            });
+        }
+        // The record has it now, or has given it up.
+        let refusal = waiter.take().and_then(Result::err);
+        if let Some(name) = self.reentry() {
+            answer = Some(Ok(Some(name.token)));
+        }
+        let error = match (answer, refusal) {
+            (Some(Ok(Some(token))), _) => return self.answer(key, token, waiting.step.0),
+            (Some(Ok(None)), _) => return Ok(Progress::Again),
+            (Some(Err(error)), _) if !matches!(error, TransactionError::Moved { .. }) => {
+                error.into()
+            }
+            (_, Some(refusal)) => refusal,
+            // The shard has left with the grant, and the retry of this request finds it there.
+            _ => self.engine.shards().refusal_at(waiting.span.start()).into(),
+        };
+        Err(self.explain_refusal(error, waiting.step.0))
+    }
+}

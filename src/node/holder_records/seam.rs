@@ -1,0 +1,113 @@
+//! The calls of the engine. [`Records`] describes them.
+
+use super::Holders;
+use super::book::State;
+use super::call::Scope;
+use crate::engine::Engine;
+use crate::engine::seam::{Op, Records, SessionEnd};
+use crate::error::SessionError;
+use crate::queue::{LockName, Steps, TransactionCore};
+use crate::routing::{NotServed, Span};
+use crate::sync::Arc;
+use crate::table::Wide;
+use crate::types::{HolderId, OwnerId, Token};
+
+impl Records<Wide> for Holders {
+    fn follow(&self, engine: &Engine, core: &TransactionCore, op: Op) {
+        let id = core.id_in(&core.state.lock());
+        // Each call begins by taking an abort.
+        self.call_if_known(engine, id, |call| {
+            if let Op::Renew(_) = op {
+                call.each_record(None, |call, shard, book| {
+                    if matches!(book.state, State::Left) {
+                        call.note_all_moved(shard, &book.records[&id], op);
+                    }
+                });
+                call.forward(op);
+            }
+        });
+    }
+
+    fn abort(&self, engine: &Engine, id: HolderId) {
+        // No caller asks whether it was still running.
+        self.call_if_known(engine, id, |call| _ = call.abort(Scope::default()));
+    }
+
+    fn detach(&self, engine: &Engine, core: &Arc<TransactionCore>, locks: &[(LockName, Steps)]) {
+        self.detach_guard(engine, core, locks);
+    }
+
+    fn holder_of(
+        &self,
+        engine: &Engine,
+        owner: OwnerId,
+        lock: LockName,
+    ) -> Option<Arc<TransactionCore>> {
+        self.find_holder(engine, owner, lock)
+    }
+
+    fn pass_on(&self, engine: &Engine, core: &TransactionCore, lock: LockName) -> bool {
+        let id = core.id_in(&core.state.lock());
+        let mut had_it = false;
+        self.call_if_known(engine, id, |call| had_it = call.pass_on(lock));
+        had_it
+    }
+
+    #[expect(
+        clippy::redundant_closure_for_method_calls,
+        reason = "a call has a lifetime"
+    )]
+    fn release_entry(&self, engine: &Engine, lock: LockName) -> bool {
+        self.with_entered(engine, lock, |call| call.count_release())
+            .is_some()
+            || self.defer_release(engine, lock)
+    }
+
+    fn counted_token(&self, engine: &Engine, lock: LockName) -> Option<Token> {
+        self.with_entered(engine, lock, |_| ())
+    }
+
+    fn add_session(&self, id: HolderId, span: &Span) -> Vec<Span> {
+        let mut new = vec![];
+        // Also in a shard that is exported: the request may wait there for a thaw.
+        for (span, shard) in self.directory().overlapping(span) {
+            if shard.lock().add_session(id, span) {
+                new.push(span.clone());
+            }
+        }
+        new
+    }
+
+    fn serves_session(&self, id: HolderId, span: &Span) -> bool {
+        let directory = self.directory();
+        let mut shards = directory.overlapping(span);
+        shards.any(|(_, shard)| shard.lock().sessions.contains_key(&id))
+    }
+
+    fn forget_session(&self, id: HolderId, span: &Span) {
+        for (_, shard) in self.directory().overlapping(span) {
+            let sessions = &mut shard.lock().sessions;
+            sessions.remove(&id);
+            if sessions.len() < sessions.capacity() / 4 {
+                sessions.shrink_to(2 * sessions.len());
+            }
+        }
+    }
+
+    fn note_session_end(&self, id: HolderId, end: SessionEnd) {
+        self.absent.add_session(id, end);
+    }
+
+    fn check_new_session(&self, engine: &Engine, id: HolderId) -> Result<(), SessionError> {
+        self.check_session_is_new(engine, id)
+    }
+
+    fn check_any_served(&self, engine: &Engine) -> Result<(), NotServed> {
+        self.check_serves_any(engine)
+    }
+
+    fn check_served(&self, engine: &Engine, span: Option<&Span>) -> Result<(), NotServed> {
+        let whole = self.routing.whole();
+        self.serving(engine, span.unwrap_or(&whole)).map(drop)
+    }
+}

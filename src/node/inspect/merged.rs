@@ -1,0 +1,92 @@
+//! The findings of all nodes, put together. It keeps no more than one page and one reply.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry as Slot;
+
+use super::found::{Deadlock, HotKey, Lock, Row};
+use super::messages::{Census, Counts, Entry, Findings, Question};
+use crate::types::Key;
+
+/// The most deadlocks of a list.
+const MOST_DEADLOCKS: usize = 64;
+
+/// See the head of this file.
+#[derive(Default)]
+pub(super) struct Merged {
+    pub(super) entries: BTreeMap<Row, Entry>,
+    /// Rows behind this one were left out.
+    pub(super) last: Option<Row>,
+    pub(super) census: Census,
+    /// The hottest first.
+    pub(super) hot: Vec<HotKey>,
+    /// The newest first.
+    pub(super) deadlocks: Vec<Deadlock>,
+    pub(super) names: BTreeMap<Key, Vec<u8>>,
+    /// By the numbers of their requests.
+    pub(super) counts: BTreeMap<u64, Counts>,
+}
+
+/// Puts the hottest keys first.
+pub(super) fn sort_by_heat(keys: &mut [HotKey]) {
+    keys.sort_by_key(|hot| (Reverse((hot.waiters, hot.longest_wait)), hot.key.key));
+}
+
+impl Merged {
+    pub(super) fn add(&mut self, question: &Question, findings: Findings) {
+        match question {
+            Question::List(listing) => self.add_entries(findings, listing.query.limit),
+            Question::Hot(limit) => {
+                self.hot.extend(findings.hot);
+                sort_by_heat(&mut self.hot);
+                // A range may have waiters on several nodes.
+                let mut seen = foldhash::HashSet::default();
+                self.hot.retain(|hot| seen.insert(hot.key.key));
+                self.hot.truncate(*limit);
+            }
+            Question::Deadlocks => {
+                for deadlock in findings.deadlocks {
+                    if self
+                        .deadlocks
+                        .iter()
+                        .all(|own| own.identity != deadlock.identity)
+                    {
+                        self.deadlocks.push(deadlock);
+                    }
+                }
+                self.deadlocks
+                    .sort_by_key(|own| (own.age, Reverse(own.identity)));
+                self.deadlocks.truncate(MOST_DEADLOCKS);
+            }
+            Question::Names(_) => self.names.extend(findings.names),
+            Question::End(_) => {}
+        }
+    }
+
+    fn add_entries(&mut self, findings: Findings, limit: usize) {
+        self.census.add(findings.census);
+        self.last = self.last.into_iter().chain(findings.last).min();
+        for entry in findings.entries {
+            match self.entries.entry(entry.lock.row()) {
+                Slot::Vacant(slot) => _ = slot.insert(entry),
+                Slot::Occupied(slot) => complete(&mut slot.into_mut().lock, entry.lock),
+            }
+        }
+        self.entries
+            .retain(|row, _| self.last.is_none_or(|last| *row <= last));
+        while self.entries.len() > limit {
+            self.entries.pop_last();
+            self.last = self.entries.last_key_value().map(|(row, _)| *row);
+        }
+    }
+}
+
+/// A scan finds a coordinator's lock twice, and only its record knows the holder.
+fn complete(known: &mut Lock, other: Lock) {
+    known.key.name = known.key.name.take().or(other.key.name);
+    known.key.is_cut |= other.key.is_cut;
+    known.age = known.age.or(other.age);
+    known.holder = known.holder.or(other.holder);
+    known.client = known.client.take().or(other.client);
+    known.is_prepared |= other.is_prepared;
+}
