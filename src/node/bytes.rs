@@ -179,6 +179,11 @@ impl Writer {
         }
     }
 
+    /// The bytes of parts without a frame.
+    pub(super) fn into_bytes(self) -> Vec<u8> {
+        self.bytes
+    }
+
     /// A whole string that is written in place. Its length takes two bytes at least.
     #[inline]
     pub(super) fn nested(&mut self, content: impl FnOnce(&mut Self)) {
@@ -360,6 +365,14 @@ impl Writer {
             _ => self.put([0; 4]),
         }
     }
+}
+
+/// Adds a [whole string](Writer::whole_string) to compact parts without a frame.
+pub(super) fn append_string(parts: &mut Vec<u8>, bytes: &[u8]) {
+    let mut out = Writer::unframed(0);
+    out.bytes = std::mem::take(parts);
+    out.whole_string(bytes);
+    *parts = out.bytes;
 }
 
 /// Each method returns `None` if the bytes end, or are not of that form.

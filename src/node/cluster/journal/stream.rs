@@ -23,7 +23,8 @@
 //! | 1 | a span | forgets it |
 //! | 2 | a span | stops its time until its next epoch |
 
-use crate::node::cluster::map::format::{Reader, decode_span, encode_span, flag, put_bytes};
+use crate::node::bytes::{Reader, append_string};
+use crate::node::cluster::map::format::{decode_span, encode_span, flag};
 use crate::node::cluster::map::log::checksum;
 use crate::node::cluster::{MAX_VALUE, SessionId, Store, StoreError};
 use crate::node::{Journal, Node, ShardError, Span};
@@ -72,7 +73,7 @@ impl Change {
 
     pub(crate) fn apply(&mut self, bytes: &[u8]) {
         self.bytes.push(APPLY);
-        put_bytes(&mut self.bytes, bytes);
+        append_string(&mut self.bytes, bytes);
     }
 
     /// Replaces all in the span by the snapshot, and pauses it.
@@ -91,12 +92,12 @@ impl Change {
 
     pub(crate) fn pause(&mut self, span: &Span) {
         self.bytes.push(PAUSE);
-        put_bytes(&mut self.bytes, &encode_span(span));
+        append_string(&mut self.bytes, &encode_span(span));
     }
 
     pub(crate) fn forget(&mut self, span: &Span) {
         self.bytes.push(FORGET);
-        put_bytes(&mut self.bytes, &encode_span(span));
+        append_string(&mut self.bytes, &encode_span(span));
     }
 }
 
@@ -297,9 +298,9 @@ fn read_from_last_base(
 
 /// Applies the operations of a change that was made `age` nanoseconds before the end of its stream.
 fn execute(journal: &Journal, change: &[u8], age: Nanos) -> Result<(), ShardError> {
-    let mut rest = Reader(change);
-    while let Some(kind) = rest.0.split_off_first() {
-        match (*kind, rest.bytes()) {
+    let mut rest = Reader::unframed(change);
+    while let Some([kind]) = rest.take() {
+        match (kind, rest.whole_string()) {
             (APPLY, Some(bytes)) => journal.apply_aged(bytes, age)?,
             (FORGET, Some(bytes)) => journal.forget(parse_span(bytes)?)?,
             (PAUSE, Some(bytes)) => journal.pause(&parse_span(bytes)?, age),

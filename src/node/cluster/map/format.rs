@@ -2,7 +2,8 @@
 //!
 //! Parts marked (2) need format 2. A map without them is written in format 1.
 //!
-//! A number is unsigned LEB128. Bytes are a number, and so many bytes.
+//! Numbers are the compact ones of `node/bytes.rs`: unsigned LEB128. Bytes are a number, and so
+//! many bytes.
 //!
 //! A change has these parts:
 //!
@@ -46,6 +47,7 @@ use std::time::Duration;
 use super::record::{BlobRange, Bound, Phase, Record, are_in_order, bounds};
 use super::{Link, Map, Membership, Settings};
 use crate::node::Span;
+use crate::node::bytes::{Reader, Writer};
 use crate::node::cluster::SessionId;
 use crate::types::Epoch;
 
@@ -82,12 +84,12 @@ pub(crate) fn format_of(map: &Map) -> u8 {
 
 /// The change from one map to the next. From an empty map, it is a snapshot.
 pub(crate) fn encode(base: &Map, next: &Map, kept: KeptVersion) -> Vec<u8> {
-    let mut out = Vec::new();
+    let mut out = Writer::unframed(0);
     let settings = next.settings;
-    put_number(&mut out, settings.cluster_id);
-    put_number(&mut out, settings.fingerprint as u64);
-    put_number(&mut out, (settings.fingerprint >> 64) as u64);
-    put_number(&mut out, settings.term.as_nanos() as u64);
+    out.number(settings.cluster_id);
+    out.number(settings.fingerprint as u64);
+    out.number((settings.fingerprint >> 64) as u64);
+    out.number(settings.term.as_nanos() as u64);
     let extension = (kept.is_some() || next.batches != base.batches).then(|| Membership {
         address: write_extension(base, next, kept),
         joined: 0,
@@ -96,21 +98,16 @@ pub(crate) fn encode(base: &Map, next: &Map, kept: KeptVersion) -> Vec<u8> {
     });
     let extension = next.members.keys().next().zip(extension.as_ref());
     let has_members = extension.is_some() || next.members != base.members;
-    out.push(
-        flag(UNEVEN, next.is_uneven)
-            | flag(MEMBERS, has_members)
-            | flag(JOURNAL, settings.has_journal),
-    );
+    out.put([flag(UNEVEN, next.is_uneven)
+        | flag(MEMBERS, has_members)
+        | flag(JOURNAL, settings.has_journal)]);
     if has_members {
-        put_number(
-            &mut out,
-            next.members.len() as u64 + u64::from(extension.is_some()),
-        );
+        out.number(next.members.len() as u64 + u64::from(extension.is_some()));
         for (session, member) in extension.into_iter().chain(&next.members) {
-            put_number(&mut out, session.get());
-            put_number(&mut out, member.joined);
-            out.push(flag(LEAVING, member.is_leaving) | flag(ONLY_ROUTES, member.only_routes));
-            put_bytes(&mut out, member.address.as_bytes());
+            out.number(session.get());
+            out.number(member.joined);
+            out.put([flag(LEAVING, member.is_leaving) | flag(ONLY_ROUTES, member.only_routes)]);
+            out.whole_string(member.address.as_bytes());
         }
     }
     let mut before = None;
@@ -118,16 +115,16 @@ pub(crate) fn encode(base: &Map, next: &Map, kept: KeptVersion) -> Vec<u8> {
         put_record(&mut out, record, before);
         before = Some(record);
     }
-    out
+    out.into_bytes()
 }
 
 /// The map after that change, or `None` if the bytes are no change.
 pub(crate) fn decode(base: &Map, bytes: &[u8]) -> Option<(Map, KeptVersion)> {
-    let mut input = Reader(bytes);
+    let mut input = Reader::unframed(bytes);
     let cluster_id = input.number()?;
     let fingerprint = u128::from(input.number()?) | u128::from(input.number()?) << 64;
     let term = Duration::from_nanos(input.number()?);
-    let flags = input.flags(UNEVEN | MEMBERS | JOURNAL)?;
+    let flags = read_flags(&mut input, UNEVEN | MEMBERS | JOURNAL)?;
     let settings = Settings {
         cluster_id,
         fingerprint,
@@ -137,11 +134,11 @@ pub(crate) fn decode(base: &Map, bytes: &[u8]) -> Option<(Map, KeptVersion)> {
     let (members, extension) = if flags & MEMBERS == 0 {
         (base.members.clone(), None)
     } else {
-        input.members()?
+        read_members(&mut input)?
     };
     let mut changed: Vec<Record> = Vec::new();
-    while !input.0.is_empty() {
-        changed.push(input.record(changed.last())?);
+    while !input.rest().is_empty() {
+        changed.push(read_record(&mut input, changed.last())?);
     }
     if !are_in_order(changed.iter().map(|record| &record.span)) {
         return None;
@@ -209,40 +206,31 @@ pub(crate) fn flag(bit: u8, is_set: bool) -> u8 {
     if is_set { bit } else { 0 }
 }
 
-fn put_number(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
-}
-
-pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_number(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
-}
-
-fn put_bound(out: &mut Vec<u8>, bound: Bound<'_>) {
+fn put_bound(out: &mut Writer, bound: Bound<'_>) {
     match bound {
-        Bound::Slot(slot) => put_number(out, slot.into()),
-        Bound::Key(key) => put_bytes(out, key),
-        Bound::Unbounded => put_bytes(out, &[]),
+        Bound::Slot(slot) => out.number(slot.into()),
+        Bound::Key(key) => out.whole_string(key),
+        Bound::Unbounded => out.whole_string(&[]),
     }
 }
 
 /// A span alone: flag 1 as for a record, the start, and the end.
 pub(crate) fn encode_span(span: &Span) -> Vec<u8> {
     let (start, end) = bounds(span);
-    let mut out = vec![flag(KEYS, matches!(start, Bound::Key(_)))];
+    let mut out = Writer::unframed(0);
+    out.put([flag(KEYS, matches!(start, Bound::Key(_)))]);
     put_bound(&mut out, start);
     put_bound(&mut out, end);
-    out
+    out.into_bytes()
 }
 
 pub(crate) fn decode_span(bytes: &[u8]) -> Option<Span> {
-    let mut input = Reader(bytes);
-    let flags = input.flags(KEYS)?;
-    span_of(input.bound(flags)?, input.bound(flags)?)
+    let mut input = Reader::unframed(bytes);
+    let flags = read_flags(&mut input, KEYS)?;
+    span_of(
+        read_bound(&mut input, flags)?,
+        read_bound(&mut input, flags)?,
+    )
 }
 
 fn span_of(start: Bound<'_>, end: Bound<'_>) -> Option<Span> {
@@ -253,7 +241,7 @@ fn span_of(start: Bound<'_>, end: Bound<'_>) -> Option<Span> {
     }
 }
 
-fn put_record(out: &mut Vec<u8>, record: &Record, before: Option<&Record>) {
+fn put_record(out: &mut Writer, record: &Record, before: Option<&Record>) {
     let (start, end) = bounds(&record.span);
     let flags = flag(KEYS, matches!(start, Bound::Key(_)))
         | flag(
@@ -267,16 +255,16 @@ fn put_record(out: &mut Vec<u8>, record: &Record, before: Option<&Record>) {
             PIN,
             before.and_then(|last| last.pin.as_ref()) != record.pin.as_ref(),
         );
-    out.push(flags);
+    out.put([flags]);
     if flags & START != 0 {
         put_bound(out, start);
     }
     put_bound(out, end);
     if flags & OWNER != 0 {
-        put_number(out, record.owner.get());
+        out.number(record.owner.get());
     }
     if flags & EPOCH != 0 {
-        put_number(out, record.epoch.0);
+        out.number(record.epoch.0);
     }
     if flags & PHASE != 0 {
         let numbers: &[u64] = match record.phase {
@@ -292,122 +280,102 @@ fn put_record(out: &mut Vec<u8>, record: &Record, before: Option<&Record>) {
             Phase::Vacant => &[7],
         };
         for number in numbers {
-            put_number(out, *number);
+            out.number(*number);
         }
     }
     if flags & PIN != 0 {
-        put_bytes(out, record.pin.as_deref().unwrap_or_default().as_bytes());
+        out.whole_string(record.pin.as_deref().unwrap_or_default().as_bytes());
     }
 }
 
-/// The bytes that have yet to be read.
-pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
+fn read_flags(input: &mut Reader<'_>, known: u8) -> Option<u8> {
+    let [byte] = input.take()?;
+    (byte & !known == 0).then_some(byte)
+}
 
-impl<'a> Reader<'a> {
-    fn flags(&mut self, known: u8) -> Option<u8> {
-        let byte = *self.0.split_off_first()?;
-        (byte & !known == 0).then_some(byte)
-    }
+fn read_text<'a>(input: &mut Reader<'a>) -> Option<&'a str> {
+    str::from_utf8(input.whole_string()?).ok()
+}
 
-    fn number(&mut self) -> Option<u64> {
-        let mut number = 0_u128;
-        for shift in (0..64).step_by(7) {
-            let byte = *self.0.split_off_first()?;
-            number |= u128::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return number.try_into().ok();
-            }
-        }
-        None
-    }
+fn read_session(input: &mut Reader<'_>) -> Option<SessionId> {
+    SessionId::new(input.number()?)
+}
 
-    pub(crate) fn bytes(&mut self) -> Option<&'a [u8]> {
-        let length = usize::try_from(self.number()?).ok()?;
-        self.0.split_off(..length)
-    }
-
-    fn text(&mut self) -> Option<&'a str> {
-        str::from_utf8(self.bytes()?).ok()
-    }
-
-    fn session(&mut self) -> Option<SessionId> {
-        SessionId::new(self.number()?)
-    }
-
-    /// The members, and the extension if there is one.
-    fn members(&mut self) -> Option<(BTreeMap<SessionId, Membership>, Option<String>)> {
-        let mut members = BTreeMap::new();
-        let mut extension = None;
-        for _ in 0..self.number()? {
-            let session = self.session()?;
-            let joined = self.number()?;
-            let flags = self.flags(LEAVING | ONLY_ROUTES)?;
-            let member = Membership {
-                joined,
-                is_leaving: flags & LEAVING != 0,
-                only_routes: flags & ONLY_ROUTES != 0,
-                address: self.text()?.to_owned(),
-            };
-            // The extension is the first entry whose session comes again.
-            if let Some(earlier) = members.insert(session, member) {
-                extension.get_or_insert(earlier.address);
-            }
-        }
-        Some((members, extension))
-    }
-
-    fn bound(&mut self, flags: u8) -> Option<Bound<'a>> {
-        Some(match flags & KEYS {
-            0 => Bound::Slot(self.number()?.try_into().ok()?),
-            _ => Bound::Key(self.bytes()?),
-        })
-    }
-
-    fn phase(&mut self) -> Option<Phase> {
-        Some(match self.number()? {
-            0 => Phase::Served,
-            1 => Phase::Opening,
-            2 => Phase::Changing,
-            3 => Phase::Departing(self.session()?),
-            4 => Phase::Arriving(BlobRange {
-                sender: self.session()?,
-                first: self.number()?,
-                end: self.number()?,
-            }),
-            5 => Phase::Offered(self.session()?),
-            6 => Phase::Recovering(self.session()?),
-            7 => Phase::Vacant,
-            _ => return None,
-        })
-    }
-
-    fn record(&mut self, before: Option<&Record>) -> Option<Record> {
-        let flags = self.flags(KEYS | START | OWNER | EPOCH | PHASE | PIN)?;
-        let start = match flags & START {
-            0 => bounds(&before?.span).1,
-            _ => self.bound(flags)?,
+/// The members, and the extension if there is one.
+fn read_members(
+    input: &mut Reader<'_>,
+) -> Option<(BTreeMap<SessionId, Membership>, Option<String>)> {
+    let mut members = BTreeMap::new();
+    let mut extension = None;
+    for _ in 0..input.number()? {
+        let session = read_session(input)?;
+        let joined = input.number()?;
+        let flags = read_flags(input, LEAVING | ONLY_ROUTES)?;
+        let member = Membership {
+            joined,
+            is_leaving: flags & LEAVING != 0,
+            only_routes: flags & ONLY_ROUTES != 0,
+            address: read_text(input)?.to_owned(),
         };
-        Some(Record {
-            span: span_of(start, self.bound(flags)?)?,
-            owner: match flags & OWNER {
-                0 => before?.owner,
-                _ => self.session()?,
-            },
-            // No node has an epoch this high, so sums of epochs can't overflow.
-            epoch: match flags & EPOCH {
-                0 => before?.epoch,
-                _ => self.number().filter(|epoch| epoch >> 63 == 0).map(Epoch)?,
-            },
-            phase: match flags & PHASE {
-                0 => before?.phase,
-                _ => self.phase()?,
-            },
-            pin: match flags & PIN {
-                0 => before.and_then(|last| last.pin.clone()),
-                _ => Some(self.text()?)
-                    .filter(|pin| !pin.is_empty())
-                    .map(Into::into),
-            },
-        })
+        // The extension is the first entry whose session comes again.
+        if let Some(earlier) = members.insert(session, member) {
+            extension.get_or_insert(earlier.address);
+        }
     }
+    Some((members, extension))
+}
+
+fn read_bound<'a>(input: &mut Reader<'a>, flags: u8) -> Option<Bound<'a>> {
+    Some(match flags & KEYS {
+        0 => Bound::Slot(input.number()?.try_into().ok()?),
+        _ => Bound::Key(input.whole_string()?),
+    })
+}
+
+fn read_phase(input: &mut Reader<'_>) -> Option<Phase> {
+    Some(match input.number()? {
+        0 => Phase::Served,
+        1 => Phase::Opening,
+        2 => Phase::Changing,
+        3 => Phase::Departing(read_session(input)?),
+        4 => Phase::Arriving(BlobRange {
+            sender: read_session(input)?,
+            first: input.number()?,
+            end: input.number()?,
+        }),
+        5 => Phase::Offered(read_session(input)?),
+        6 => Phase::Recovering(read_session(input)?),
+        7 => Phase::Vacant,
+        _ => return None,
+    })
+}
+
+fn read_record(input: &mut Reader<'_>, before: Option<&Record>) -> Option<Record> {
+    let flags = read_flags(input, KEYS | START | OWNER | EPOCH | PHASE | PIN)?;
+    let start = match flags & START {
+        0 => bounds(&before?.span).1,
+        _ => read_bound(input, flags)?,
+    };
+    Some(Record {
+        span: span_of(start, read_bound(input, flags)?)?,
+        owner: match flags & OWNER {
+            0 => before?.owner,
+            _ => read_session(input)?,
+        },
+        // No node has an epoch this high, so sums of epochs can't overflow.
+        epoch: match flags & EPOCH {
+            0 => before?.epoch,
+            _ => input.number().filter(|epoch| epoch >> 63 == 0).map(Epoch)?,
+        },
+        phase: match flags & PHASE {
+            0 => before?.phase,
+            _ => read_phase(input)?,
+        },
+        pin: match flags & PIN {
+            0 => before.and_then(|last| last.pin.clone()),
+            _ => Some(read_text(input)?)
+                .filter(|pin| !pin.is_empty())
+                .map(Into::into),
+        },
+    })
 }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::node::cluster::map::format::{Reader, put_bytes};
+use crate::node::bytes::{Reader, append_string};
 use crate::node::cluster::map::record::BlobRange;
 use crate::node::cluster::{MAX_VALUE, SessionId, Store, StoreError};
 use crate::node::{Export, Span};
@@ -14,7 +14,7 @@ pub(super) struct Items(Vec<u8>);
 
 impl Items {
     pub(super) fn push(&mut self, item: &[u8]) {
-        put_bytes(&mut self.0, item);
+        append_string(&mut self.0, item);
     }
 }
 
@@ -134,8 +134,8 @@ pub(super) fn fetch(store: &dyn Store, blob_range: BlobRange) -> Result<Vec<u8>,
 
 /// The whole items in the bytes of a blob range.
 pub(super) fn items(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let mut reader = Reader(bytes);
-    std::iter::from_fn(move || reader.bytes())
+    let mut reader = Reader::unframed(bytes);
+    std::iter::from_fn(move || reader.whole_string())
 }
 
 /// The exports in a blob range. Those that are lost or damaged are missing. Of two for one shard,

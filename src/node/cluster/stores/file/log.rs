@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use std::{fs, iter, thread};
 
 use super::{failed, if_found, sync_ancestors, sync_directory};
-use crate::node::cluster::map::format::{Reader, put_bytes};
+use crate::node::bytes::{Reader, append_string};
 use crate::node::cluster::{Changes, StoreError};
 use crate::reservation::ReservationError;
 use crate::reservation::file::disk::{Disk, System, beside, directory_of};
@@ -53,9 +53,9 @@ pub(super) fn read(path: &Path, after: u64) -> Result<Changes, StoreError> {
     if last > after {
         bytes.clear();
         file.read_to_end(&mut bytes).map_err(unreadable)?;
-        let mut reader = Reader(&bytes);
-        let entries: Vec<_> = iter::from_fn(|| reader.bytes()).collect();
-        if entries.is_empty() || !reader.0.is_empty() {
+        let mut reader = Reader::unframed(&bytes);
+        let entries: Vec<_> = iter::from_fn(|| reader.whole_string()).collect();
+        if entries.is_empty() || !reader.rest().is_empty() {
             return Err(foreign());
         }
         let newest_first = (after + 1..=last).rev().zip(entries.into_iter().rev());
@@ -95,9 +95,9 @@ pub(super) fn append(
     }
     let mut bytes = [&MAGIC[..], &index.to_le_bytes()].concat();
     for (_, earlier) in &kept.entries {
-        put_bytes(&mut bytes, earlier);
+        append_string(&mut bytes, earlier);
     }
-    put_bytes(&mut bytes, entry);
+    append_string(&mut bytes, entry);
     let new = beside(path, ".tmp");
     System
         .write_new(&new, path, &bytes)
