@@ -3,6 +3,11 @@
 //!
 //! A *clean-up* is a task that frees or weakens locks. A node that shuts down waits for those. One
 //! that takes several calls is a single task, so that it is never missed between two of them.
+//!
+//! A task that panics has ended, as if it were cancelled. Its locks are left to expire.
+
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -10,6 +15,8 @@ use std::mem;
 use std::pin::{Pin, pin};
 use std::sync::Weak;
 use std::task::{Context, Poll, Wake, Waker};
+
+use scopeguard::ScopeGuard;
 
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::Answer;
@@ -65,11 +72,12 @@ impl Wake for Task {
         while let Stage::Woken = *stage {
             *stage = Stage::Polled;
             drop(stage);
-            if future
-                .as_mut()
-                .poll(&mut Context::from_waker(&waker))
-                .is_ready()
-            {
+            // After a panic, the task would otherwise stay listed, and a shutdown would wait for
+            // it.
+            let on_panic = scopeguard::guard((), |()| self.end());
+            let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
+            ScopeGuard::into_inner(on_panic);
+            if polled.is_ready() {
                 return self.end();
             }
             stage = self.stage.lock();
