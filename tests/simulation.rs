@@ -6,10 +6,10 @@
 
 use tenure_test_support::simulator::layout::{NODES, UNITS};
 use tenure_test_support::simulator::remote::Arbiter;
-use tenure_test_support::simulator::script::{Failover, Handing, LogStep, Script, Step};
+use tenure_test_support::simulator::script::{Failover, Handing, LogOperation, Operation, Script};
 use tenure_test_support::simulator::{self, SUBJECTS, Subject, seeds};
 
-/// The bytes of a script, which make some 200 steps.
+/// The bytes of a script, which make some 200 operations.
 const BYTES: usize = 1200;
 
 /// Each of these has to happen, or the simulation shows less than it claims.
@@ -147,13 +147,28 @@ fn journals_keep_what_they_have_acknowledged() {
 /// In a long script, a later change of a key makes up for one that the journal has missed.
 #[test]
 fn short_scripts_leave_nothing_in_a_journal() {
-    const STEPS: usize = 10;
-    simulate(10, &["failover with locks"], |Script { setting, steps }| {
-        let parts = steps.chunks(STEPS).map(<[Step]>::to_vec);
-        parts
-            .flat_map(|steps| on_subjects(&Script { setting, steps }, true))
-            .collect()
-    });
+    const OPERATIONS: usize = 10;
+    simulate(
+        10,
+        &["failover with locks"],
+        |Script {
+             setting,
+             operations,
+         }| {
+            let parts = operations.chunks(OPERATIONS).map(<[Operation]>::to_vec);
+            parts
+                .flat_map(|operations| {
+                    on_subjects(
+                        &Script {
+                            setting,
+                            operations,
+                        },
+                        true,
+                    )
+                })
+                .collect()
+        },
+    );
 }
 
 /// In both seeds, the shards of a range meet on one node after one of them has lost its piece.
@@ -175,37 +190,57 @@ fn the_release_of_an_adopted_lock_is_logged() {
     }
 }
 
-/// One run has a trial takeover after each step. In each other run, a leader fails after one of the
-/// steps.
+/// One run has a trial takeover after each operation. In each other run, a leader fails after one
+/// of the operations.
 #[test]
-fn a_leader_may_fail_after_any_step() {
-    const STEPS: usize = 24;
+fn a_leader_may_fail_after_any_operation() {
+    const OPERATIONS: usize = 24;
     let events = [
         "crash after a flush",
         "crash without a flush",
         "trial takeover with locks",
     ];
-    simulate(3, &events, |Script { setting, steps }| {
-        let trials = steps.iter().enumerate().flat_map(|(at, &step)| {
-            [
-                step,
-                Step::Log(LogStep::Trial(at % UNITS, at / UNITS % (NODES + 1))),
-            ]
-        });
-        let failures = (0..2 * STEPS).map(|run| {
-            let failover = Failover {
-                to: run % NODES,
-                flushes: run % 2 == 0,
-                handing: [Handing::Crash, Handing::Late][run / 2 % 2],
-            };
-            let (before, after) = steps[..STEPS].split_at(run / 2 + 1);
-            [before, &[Step::FailOver(run / 4 % UNITS, failover)], after].concat()
-        });
-        let scripts = failures.chain([trials.collect()]);
-        scripts
-            .map(|steps| (Script { setting, steps }, Subject::JournaledFaults))
-            .collect()
-    });
+    simulate(
+        3,
+        &events,
+        |Script {
+             setting,
+             operations,
+         }| {
+            let trials = operations.iter().enumerate().flat_map(|(at, &operation)| {
+                [
+                    operation,
+                    Operation::Log(LogOperation::Trial(at % UNITS, at / UNITS % (NODES + 1))),
+                ]
+            });
+            let failures = (0..2 * OPERATIONS).map(|run| {
+                let failover = Failover {
+                    to: run % NODES,
+                    flushes: run % 2 == 0,
+                    handing: [Handing::Crash, Handing::Late][run / 2 % 2],
+                };
+                let (before, after) = operations[..OPERATIONS].split_at(run / 2 + 1);
+                [
+                    before,
+                    &[Operation::FailOver(run / 4 % UNITS, failover)],
+                    after,
+                ]
+                .concat()
+            });
+            let scripts = failures.chain([trials.collect()]);
+            scripts
+                .map(|operations| {
+                    (
+                        Script {
+                            setting,
+                            operations,
+                        },
+                        Subject::JournaledFaults,
+                    )
+                })
+                .collect()
+        },
+    );
 }
 
 #[test]

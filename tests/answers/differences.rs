@@ -269,7 +269,7 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         changes: &["abort: Ended -> Ok"],
         sequels: &["keep_alive: Ended -> Aborted"],
     },
-    // The old answer was right. No record has the step of a grant that a crash has lost.
+    // The old answer was right. No record has the operation of a grant that a crash has lost.
     Difference {
         reason: "A commit without names takes a later rollback for that of the lost grant.",
         releases: &["0.2.0"],

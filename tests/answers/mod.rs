@@ -101,7 +101,7 @@ fn each_answer_is_that_of_the_releases_or_a_listed_correction() {
                 } else {
                     println!(
                         "seed {seed}, {release}, step {}, {change}, {:?}",
-                        answer.step, answer.facts
+                        answer.operation, answer.facts
                     );
                     unlisted += 1;
                 }
@@ -123,12 +123,12 @@ fn print_program(script: &Script, recorded: &[&str], answers: &[Answer]) {
         "  {:?}, {:?}, {:?}",
         script.routing, script.homes, script.addressing
     );
-    for (index, step) in script.steps.iter().enumerate() {
-        print!("  {index} {step:?}");
+    for (index, operation) in script.operations.iter().enumerate() {
+        print!("  {index} {operation:?}");
         for (old, answer) in recorded
             .iter()
             .zip(answers)
-            .filter(|own| own.1.step == index)
+            .filter(|own| own.1.operation == index)
         {
             print!(", node {}: {old}", answer.node);
             if *old != answer.word {

@@ -10,7 +10,7 @@ use tenure::{
 };
 
 use super::script::{
-    Addressing, Delivery, Event, Kind, NODES, Order, POSITIONS, Request, Script, Step,
+    Addressing, Delivery, Event, Kind, NODES, Operation, Order, POSITIONS, Request, Script,
 };
 use super::world::{TTL, World};
 
@@ -54,8 +54,8 @@ pub(super) enum Fact {
 
 #[derive(Debug)]
 pub(super) struct Answer {
-    /// The index of its step.
-    pub(super) step: usize,
+    /// The index of its operation.
+    pub(super) operation: usize,
     pub(super) node: usize,
     pub(super) call: &'static str,
     pub(super) facts: Vec<Fact>,
@@ -79,7 +79,7 @@ struct Program<'w> {
     transaction: Option<Transaction<'w>>,
     session: Option<Session<'w>>,
     sent: Vec<Sent<'w>>,
-    step: usize,
+    operation: usize,
     seconds: u64,
     history: Vec<Fact>,
     has_record: [bool; POSITIONS],
@@ -118,18 +118,20 @@ pub(super) fn run(script: &Script, spans: Option<&dyn Spans>) -> Vec<Answer> {
             .then(|| first.transaction(1, TTL).with_age(9)),
         session: (script.kind == Kind::Session).then(|| first.session(1, TTL).unwrap()),
         sent: vec![],
-        step: 0,
+        operation: 0,
         seconds: 0,
         history: vec![Fact::Is(script.kind)],
         has_record: [false; POSITIONS],
         has_lost_shard: [false; NODES],
         answers: vec![],
     };
-    for &step in &script.steps {
-        program.take(step);
+    for &operation in &script.operations {
+        program.take(operation);
         world.deliver();
-        world.loses_calls.set(matches!(step, Step::LoseCalls));
-        program.step += 1;
+        world
+            .loses_calls
+            .set(matches!(operation, Operation::LoseCalls));
+        program.operation += 1;
     }
     program.answers
 }
@@ -168,7 +170,7 @@ impl Program<'_> {
             facts.extend(holds.then_some(fact));
         }
         self.answers.push(Answer {
-            step: self.step,
+            operation: self.operation,
             node,
             call,
             facts,
@@ -176,14 +178,14 @@ impl Program<'_> {
         });
     }
 
-    fn take(&mut self, step: Step) {
+    fn take(&mut self, operation: Operation) {
         let world = self.world;
-        match step {
-            Step::Ask(request, delivery) => self.send(request, delivery),
-            Step::LateRequest if self.is_by_id() && !self.sent.is_empty() => self.ask(),
-            Step::LateRequest => {}
-            Step::Order(order) => self.order(order),
-            Step::Event(event, position) => {
+        match operation {
+            Operation::Ask(request, delivery) => self.send(request, delivery),
+            Operation::LateRequest if self.is_by_id() && !self.sent.is_empty() => self.ask(),
+            Operation::LateRequest => {}
+            Operation::Order(order) => self.order(order),
+            Operation::Event(event, position) => {
                 let (positions, home) = world.shard_at(position);
                 let asked = self.sent.iter().map(|sent| sent.request.position);
                 if asked
@@ -199,15 +201,15 @@ impl Program<'_> {
                 world.change(event, position);
             }
             // The manual lets no call be delayed for a TTL after the end.
-            Step::Seconds(_) if self.has_ended() => {}
-            Step::Seconds(seconds) => {
+            Operation::Seconds(_) if self.has_ended() => {}
+            Operation::Seconds(seconds) => {
                 self.seconds += seconds;
                 world.pass(seconds);
             }
-            Step::Replicate => world.replicate(),
-            Step::LoseCalls => self.remember(Fact::AfterLostCalls),
-            Step::RetryCalls => world.retry_calls_from(0),
-            Step::Look => self.look(),
+            Operation::Replicate => world.replicate(),
+            Operation::LoseCalls => self.remember(Fact::AfterLostCalls),
+            Operation::RetryCalls => world.retry_calls_from(0),
+            Operation::Look => self.look(),
         }
     }
 

@@ -1,4 +1,5 @@
-//! Makes the program of a seed. No step depends on an answer, so each release runs the same steps.
+//! Makes the program of a seed. No operation depends on an answer, so each release runs the same
+//! operations.
 
 use tenure::Mode;
 use tenure::node::Routing;
@@ -26,7 +27,7 @@ pub(super) enum Kind {
 pub(super) enum Delivery {
     Once,
     Twice,
-    /// It arrives only as a [`Step::LateRequest`].
+    /// It arrives only as a [`Operation::LateRequest`].
     Lost,
 }
 
@@ -62,7 +63,7 @@ pub(super) enum Event {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Step {
+pub(super) enum Operation {
     Ask(Request, Delivery),
     /// A copy of the last request.
     LateRequest,
@@ -71,7 +72,7 @@ pub(super) enum Step {
     Seconds(u64),
     /// The journals commit.
     Replicate,
-    /// The network loses the calls that the next step forwards.
+    /// The network loses the calls that the next operation forwards.
     LoseCalls,
     /// All forwarded calls arrive again.
     RetryCalls,
@@ -103,11 +104,11 @@ pub(super) struct Script {
     /// The node of this position gets the orders even without a request.
     pub(super) participant: Option<usize>,
     pub(super) commit_names_locks: bool,
-    pub(super) steps: Vec<Step>,
+    pub(super) operations: Vec<Operation>,
 }
 
-const fn ask(position: usize, mode: Mode) -> Step {
-    Step::Ask(
+const fn ask(position: usize, mode: Mode) -> Operation {
+    Operation::Ask(
         Request {
             position,
             is_range: false,
@@ -117,24 +118,24 @@ const fn ask(position: usize, mode: Mode) -> Step {
     )
 }
 
-/// The steps of the first seeds. Chance rarely finds them.
-const RARE: [&[Step]; 2] = [
+/// The operations of the first seeds. Chance rarely finds them.
+const RARE: [&[Operation]; 2] = [
     &[
         ask(0, Mode::Shared),
         ask(0, Mode::Exclusive),
-        Step::Replicate,
-        Step::Event(Event::Failover, 0),
-        Step::Order(Order::Rollback),
+        Operation::Replicate,
+        Operation::Event(Event::Failover, 0),
+        Operation::Order(Order::Rollback),
         ask(0, Mode::Shared),
-        Step::Order(Order::Prepare),
+        Operation::Order(Order::Prepare),
     ],
     &[
         ask(0, Mode::Exclusive),
-        Step::Replicate,
-        Step::Event(Event::Wound, 0),
-        Step::Event(Event::Move, 0),
+        Operation::Replicate,
+        Operation::Event(Event::Wound, 0),
+        Operation::Event(Event::Move, 0),
         ask(2, Mode::Exclusive),
-        Step::Order(Order::Heartbeat),
+        Operation::Order(Order::Heartbeat),
     ],
 ];
 
@@ -155,39 +156,39 @@ impl Dice {
         self.pick(&[0, 0, 0, 1, 2, 2, 3])
     }
 
-    fn work(&mut self) -> Step {
+    fn work(&mut self) -> Operation {
         let request = Request {
             position: self.position(),
             is_range: self.below(5) == 0,
             mode: self.pick(&[Mode::Shared, Mode::Exclusive]),
         };
         match self.below(12) {
-            0..5 => Step::Ask(request, Delivery::Once),
-            5 => Step::Ask(request, Delivery::Twice),
-            6 => Step::Ask(request, Delivery::Lost),
-            7 => Step::LateRequest,
-            8 => Step::Order(Order::Rollback),
-            _ => Step::Order(Order::Heartbeat),
+            0..5 => Operation::Ask(request, Delivery::Once),
+            5 => Operation::Ask(request, Delivery::Twice),
+            6 => Operation::Ask(request, Delivery::Lost),
+            7 => Operation::LateRequest,
+            8 => Operation::Order(Order::Rollback),
+            _ => Operation::Order(Order::Heartbeat),
         }
     }
 
-    fn disturbance(&mut self, fault: Option<Event>) -> Step {
+    fn disturbance(&mut self, fault: Option<Event>) -> Operation {
         let position = self.position();
         match self.below(14) {
-            0..3 => Step::Event(Event::Move, position),
-            3..6 => Step::Event(fault.unwrap_or(Event::Move), position),
-            6 => Step::Event(Event::Split, position),
-            7 => Step::Event(Event::Merge, position),
-            8 => Step::Seconds(self.pick(&[7, 7, 21, 42])),
-            9 | 10 => Step::Replicate,
-            11 => Step::LoseCalls,
-            12 => Step::RetryCalls,
-            _ => Step::Look,
+            0..3 => Operation::Event(Event::Move, position),
+            3..6 => Operation::Event(fault.unwrap_or(Event::Move), position),
+            6 => Operation::Event(Event::Split, position),
+            7 => Operation::Event(Event::Merge, position),
+            8 => Operation::Seconds(self.pick(&[7, 7, 21, 42])),
+            9 | 10 => Operation::Replicate,
+            11 => Operation::LoseCalls,
+            12 => Operation::RetryCalls,
+            _ => Operation::Look,
         }
     }
 
     /// The life of a holder, with one kind of fault besides moves, time and the network.
-    fn steps(&mut self) -> Vec<Step> {
+    fn operations(&mut self) -> Vec<Operation> {
         let mut calls: Vec<_> = (0..3 + self.below(6)).map(|_| self.work()).collect();
         let ending = self.pick::<&[Order]>(&[
             &[Order::Prepare, Order::Commit, Order::Commit],
@@ -203,9 +204,9 @@ impl Dice {
             &[Order::Abort, Order::Abort],
         ]);
         for &order in ending {
-            calls.extend([Step::Order(order), Step::Look]);
+            calls.extend([Operation::Order(order), Operation::Look]);
         }
-        calls.extend([Step::Order(Order::Heartbeat), Step::LateRequest]);
+        calls.extend([Operation::Order(Order::Heartbeat), Operation::LateRequest]);
         let faults = [
             Event::Failover,
             Event::Failover,
@@ -213,14 +214,14 @@ impl Dice {
             Event::Wound,
         ];
         let fault = faults.get(self.below(5)).copied();
-        let mut steps = vec![];
+        let mut operations = vec![];
         for call in calls {
-            while !matches!(call, Step::Look) && self.below(5) < 2 {
-                steps.push(self.disturbance(fault));
+            while !matches!(call, Operation::Look) && self.below(5) < 2 {
+                operations.push(self.disturbance(fault));
             }
-            steps.push(call);
+            operations.push(call);
         }
-        steps
+        operations
     }
 }
 
@@ -252,9 +253,9 @@ impl Script {
             addressing: dice.pick(&addressings),
             participant: dice.pick(&[None, Some(0), Some(3)]),
             commit_names_locks: dice.below(3) > 0,
-            steps: dice.steps(),
+            operations: dice.operations(),
         };
-        let Some(steps) = RARE.get(seed as usize) else {
+        let Some(operations) = RARE.get(seed as usize) else {
             return script;
         };
         Self {
@@ -263,7 +264,7 @@ impl Script {
             homes: [0, 0],
             addressing: Addressing::PresentNodes,
             participant: None,
-            steps: steps.to_vec(),
+            operations: operations.to_vec(),
             ..script
         }
     }

@@ -182,7 +182,7 @@ fn a_member_at_rest_notices_another_entry_at_its_last_index() {
 }
 
 #[test]
-fn a_member_that_has_stopped_marks_the_store_once_it_can_write() {
+fn a_member_that_has_stopped_appends_a_barrier_once_it_can_write() {
     let store = Memory::new();
     let (a, relay) = join(&store, "a", 2 * SHORT);
     take_durably(&[&a], 10);
@@ -252,14 +252,14 @@ fn a_recovery_stops_running_members_and_one_that_was_away_does_not_stop_the_new_
     assert!(take(&[&heir], 1)[0] > token, "I2");
 }
 
-/// Members may have served since the mark was lost.
+/// Members may have served since the barrier was lost.
 #[test]
 fn a_recovery_begins_again_if_the_store_is_restored_under_it() {
     let (store, second) = (Memory::new(), Memory::new());
     let a = done(short(&second, "a").first_epoch(500).join());
     let token = take(&[&a], 1)[0];
     let relay = Relay::new(&store);
-    // The first read comes before the mark, and the second before the wait.
+    // The first read comes before the barrier, and the second before the wait.
     let (inner, restored) = (relay.clone(), second.clone());
     relay.rule(move |_| {
         if inner.count(Call::Read) == 2 {

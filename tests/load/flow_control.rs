@@ -91,7 +91,7 @@ fn a_burst_that_overflows_the_queue_is_served() {
     });
 }
 
-fn refuses_patient_callers(clients: usize, ttl: Duration) {
+fn refuses_callers_with_long_timeouts(clients: usize, ttl: Duration) {
     slow(1, clients).run(async move |world| {
         let holders = hold_leases(world, 10, ttl).await;
         let answers = stream(world, 300, 0..6000).await;
@@ -115,14 +115,14 @@ fn refuses_patient_callers(clients: usize, ttl: Duration) {
 
 #[test]
 fn one_client_refuses_callers_without_timeouts_while_an_overload_lasts() {
-    refuses_patient_callers(1, SHORT_TTL);
+    refuses_callers_with_long_timeouts(1, SHORT_TTL);
 }
 
 #[test]
 fn many_clients_refuse_callers_without_timeouts_while_an_overload_lasts() {
-    refuses_patient_callers(30, SHORT_TTL);
+    refuses_callers_with_long_timeouts(30, SHORT_TTL);
     // Each of these has few replies to learn from, so the queue first grows to over 2 s.
-    refuses_patient_callers(100, Duration::from_secs(5));
+    refuses_callers_with_long_timeouts(100, Duration::from_secs(5));
 }
 
 #[test]

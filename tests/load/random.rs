@@ -19,7 +19,7 @@ const TTL: Millis = 6 * SECOND;
 const CALM_CYCLE: Millis = 300;
 /// Nor this long after the last fault, or with servers that are polled.
 const REPAIRED_CYCLE: Millis = 5 * SECOND;
-/// All transactions commit within this time after the last step. It is below `max_wait`.
+/// All transactions commit within this time after the last operation. It is below `max_wait`.
 const FINISH: Millis = 45 * SECOND;
 /// A transaction that is a victim more often is in a livelock. A run has 28 of them at most.
 const MOST_DEADLOCKS: usize = 200;
@@ -224,7 +224,7 @@ impl Fault {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Step {
+enum Operation {
     Begin(Program),
     Cause(Fault),
     Pause(Millis),
@@ -233,7 +233,7 @@ enum Step {
 #[derive(Clone)]
 struct Plan {
     setting: Setting,
-    steps: Vec<Step>,
+    operations: Vec<Operation>,
 }
 
 impl Plan {
@@ -253,37 +253,43 @@ impl Plan {
             ..Setting::new(3, rng.usize(1..=4))
         };
         let percent_ranges = rng.choice([0, 0, 40, 100]).unwrap();
-        let mut steps = vec![];
+        let mut operations = vec![];
         for _ in 0..4 {
             for _ in 0..rng.u8(2..8) {
-                steps.push(Step::Begin(Program::random(&mut rng, percent_ranges)));
+                operations.push(Operation::Begin(Program::random(&mut rng, percent_ranges)));
             }
             for _ in 0..if has_faults { rng.u8(..3) } else { 0 } {
-                steps.push(Step::Pause(rng.u64(..25)));
-                steps.push(Step::Cause(Fault::random(&mut rng)));
+                operations.push(Operation::Pause(rng.u64(..25)));
+                operations.push(Operation::Cause(Fault::random(&mut rng)));
             }
-            steps.push(Step::Pause(rng.choice([3, 50, 300]).unwrap()));
+            operations.push(Operation::Pause(rng.choice([3, 50, 300]).unwrap()));
         }
-        Self { setting, steps }
+        Self {
+            setting,
+            operations,
+        }
     }
 
     async fn play(self, world: &World) -> (Notes, Traffic) {
-        let is_calm = !self.steps.iter().any(|step| matches!(step, Step::Cause(_)));
+        let is_calm = !self
+            .operations
+            .iter()
+            .any(|operation| matches!(operation, Operation::Cause(_)));
         if is_calm && !self.setting.polls {
             watch_cycles(world, CALM_CYCLE);
         }
         let mut programs = vec![];
         let mut faults = vec![];
-        for (age, step) in (0..).zip(self.steps) {
-            match step {
-                Step::Begin(it) => {
+        for (age, operation) in (0..).zip(self.operations) {
+            match operation {
+                Operation::Begin(it) => {
                     programs
                         .push(world.spawn(async move |world| it.run(world, age, is_calm).await));
                 }
-                Step::Cause(it) => {
+                Operation::Cause(it) => {
                     faults.push(world.spawn(async move |world| it.cause(world).await));
                 }
-                Step::Pause(time) => world.sleep(time).await,
+                Operation::Pause(time) => world.sleep(time).await,
             }
         }
         let mut notes: Notes = Task::join(faults).await.into_iter().flatten().collect();
@@ -339,7 +345,7 @@ async fn lock_everything(world: &World) -> Result<(), AcquireError> {
 }
 
 impl Case for Plan {
-    type Step = Step;
+    type Operation = Operation;
 
     fn run(&self) -> Notes {
         self.outcome().0
@@ -349,8 +355,8 @@ impl Case for Plan {
         format!("{:?}", self.setting)
     }
 
-    fn steps(&mut self) -> &mut Vec<Step> {
-        &mut self.steps
+    fn operations(&mut self) -> &mut Vec<Operation> {
+        &mut self.operations
     }
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use tenure_test_support::lock_modes::covers;
 
 use crate::answer::Answer;
-use crate::program::{GuardCall, KeyCall, Step, TokenCall, TransactionCall};
+use crate::program::{GuardCall, KeyCall, Operation, TokenCall, TransactionCall};
 use crate::run::Run;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,7 +51,7 @@ impl Difference {
     }
 }
 
-/// The differences of one step.
+/// The differences of one operation.
 #[derive(Default)]
 pub(crate) struct Verdict {
     pub(crate) differences: Vec<Difference>,
@@ -78,34 +78,38 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Notes a step before the manager's `run` takes it.
-    pub(crate) fn note(&mut self, step: Step, run: &Run<'_>) {
+    /// Notes an operation before the manager's `run` takes it.
+    pub(crate) fn note(&mut self, operation: Operation, run: &Run<'_>) {
         self.begins_watch = matches!(
-            step,
-            Step::Guard(.., GuardCall::Watch) | Step::Token(.., TokenCall::Watch)
+            operation,
+            Operation::Guard(.., GuardCall::Watch) | Operation::Token(.., TokenCall::Watch)
         );
-        match step {
-            Step::Acquire(caller, request) => {
+        match operation {
+            Operation::Acquire(caller, request) => {
                 let key = request.key;
                 let node = request.session.is_none().then_some(caller.node);
                 self.places.insert((key, node));
                 self.renewed.extend(request.max_hold.and(Some(key)));
                 self.entered.extend(request.is_reentrant.then_some(key));
             }
-            Step::Guard(_, pick, GuardCall::Upgrade(_) | GuardCall::TryUpgrade(..)) => {
+            Operation::Guard(_, pick, GuardCall::Upgrade(_) | GuardCall::TryUpgrade(..)) => {
                 self.upgraded.extend(run.key_of_guard(pick));
             }
-            Step::Guard(_, pick, GuardCall::Detach) => {
+            Operation::Guard(_, pick, GuardCall::Detach) => {
                 let key = run.key_of_guard(pick);
                 self.places.extend(key.map(|key| (key, None)));
             }
-            Step::Key(caller, key, KeyCall::Replace(..)) => {
+            Operation::Key(caller, key, KeyCall::Replace(..)) => {
                 self.places.insert((key, Some(caller.node)));
             }
-            Step::AcquireAll(_, keys, ..)
-            | Step::Transaction(_, TransactionCall::LockAll(keys, _)) => self.grouped.extend(keys),
-            Step::Transaction(_, TransactionCall::Lock(key, _)) => _ = self.grouped.insert(key),
-            Step::Token(_, pick, call) => {
+            Operation::AcquireAll(_, keys, ..)
+            | Operation::Transaction(_, TransactionCall::LockAll(keys, _)) => {
+                self.grouped.extend(keys)
+            }
+            Operation::Transaction(_, TransactionCall::Lock(key, _)) => {
+                _ = self.grouped.insert(key)
+            }
+            Operation::Token(_, pick, call) => {
                 if let Some((key, _)) = run.lease_of(pick) {
                     self.note_call(key, call, run);
                 }
@@ -114,7 +118,7 @@ impl History {
         }
     }
 
-    /// Notes the guards of the manager's `run` after a step.
+    /// Notes the guards of the manager's `run` after an operation.
     pub(crate) fn note_guards(&mut self, run: &Run<'_>) {
         let old = run.old_guards();
         self.lapsed
@@ -201,7 +205,8 @@ impl History {
         causes.find(|cause| is_about(cause.0)).map(|cause| cause.1)
     }
 
-    /// Compares the answers of a step. The error names the first two that differ without a reason.
+    /// Compares the answers of an operation. The error names the first two that differ without a
+    /// reason.
     pub(crate) fn judge(
         &mut self,
         expected: &[Answer],

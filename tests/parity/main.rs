@@ -22,7 +22,7 @@ use tenure_test_support::simulator::seeds::{self, Case};
 
 use crate::cluster::{Cluster, Setting};
 use crate::differences::{Difference, History};
-use crate::program::{Step, TICK};
+use crate::program::{Operation, TICK};
 use crate::run::Run;
 
 /// After a change of the shards, the waiters find their new node within these milliseconds. Nothing
@@ -32,7 +32,7 @@ const SETTLING: [u64; 11] = [2, 3, 5, 5, 5, 5, 5, 5, 5, 10, 10];
 #[derive(Clone)]
 struct Program {
     setting: Setting,
-    steps: Vec<Step>,
+    operations: Vec<Operation>,
 }
 
 struct Both<'w> {
@@ -50,15 +50,15 @@ impl Both<'_> {
         self.runs.iter_mut().for_each(Run::poll);
     }
 
-    fn take(&mut self, step: Step, notes: &mut Notes) {
-        match step {
-            Step::Pass(ticks) => {
+    fn take(&mut self, operation: Operation, notes: &mut Notes) {
+        match operation {
+            Operation::Pass(ticks) => {
                 (0..ticks).for_each(|_| self.pass(TICK));
                 for run in self.runs.iter_mut().filter(|_| ticks > 0) {
                     run.recipes.observe(&mut run.log);
                 }
             }
-            Step::Reshape(change) => {
+            Operation::Reshape(change) => {
                 notes.extend(self.cluster.reshape(change));
                 for millis in SETTLING {
                     self.pass(millis);
@@ -67,7 +67,7 @@ impl Both<'_> {
             }
             _ => {
                 for run in &mut self.runs {
-                    run.take(step);
+                    run.take(operation);
                     run.poll();
                 }
             }
@@ -76,7 +76,7 @@ impl Both<'_> {
 }
 
 impl Case for Program {
-    type Step = Step;
+    type Operation = Operation;
 
     const FAULT_LINES: usize = 2;
 
@@ -100,9 +100,9 @@ impl Case for Program {
         };
         let mut history = History::default();
         let mut notes = Notes::new();
-        for &step in &self.steps {
-            history.note(step, &both.runs[0]);
-            both.take(step, &mut notes);
+        for &operation in &self.operations {
+            history.note(operation, &both.runs[0]);
+            both.take(operation, &mut notes);
             history.note_guards(&both.runs[0]);
             let [expected, found] = both.runs.each_mut().map(Run::answers);
             notes.extend(expected.iter().map(|answer| answer.call));
@@ -122,8 +122,8 @@ impl Case for Program {
         format!("{:?}", self.setting)
     }
 
-    fn steps(&mut self) -> &mut Vec<Step> {
-        &mut self.steps
+    fn operations(&mut self) -> &mut Vec<Operation> {
+        &mut self.operations
     }
 }
 
@@ -135,7 +135,10 @@ fn a_cluster_gives_the_answers_of_one_manager() {
     seeds::simulate(1000, &events, |seed| {
         let mut rng = fastrand::Rng::with_seed(seed).fork();
         let setting = Setting::random(&mut rng);
-        let steps = program::random(&mut rng);
-        vec![Program { setting, steps }]
+        let operations = program::random(&mut rng);
+        vec![Program {
+            setting,
+            operations,
+        }]
     });
 }

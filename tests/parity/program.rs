@@ -1,4 +1,4 @@
-//! The steps of a program, and how a seed chooses them.
+//! The operations of a program, and how a seed chooses them.
 //!
 //! Time passes in ticks of 100 ms, and each duration ends in the second half of one. So an answer
 //! does not depend on the few milliseconds that a move may add to a lease.
@@ -148,7 +148,7 @@ pub(crate) enum RecipeCall {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Step {
+pub(crate) enum Operation {
     Acquire(Caller, Request),
     /// Drops an acquisition or an upgrade that waits.
     Cancel(Pick),
@@ -246,7 +246,7 @@ impl Chooser<'_> {
         }
     }
 
-    fn call_by_token_or_key(&mut self) -> Step {
+    fn call_by_token_or_key(&mut self) -> Operation {
         let call = match self.rng.u8(..16) {
             0..2 => Ok(TokenCall::Validate),
             2..4 => Ok(TokenCall::Renew(self.time())),
@@ -262,15 +262,15 @@ impl Chooser<'_> {
             _ => Err(KeyCall::Replace(self.owner(), self.time())),
         };
         match call {
-            Ok(call) => Step::Token(self.caller(), self.pick(), call),
-            Err(call) => Step::Key(self.caller(), self.key(), call),
+            Ok(call) => Operation::Token(self.caller(), self.pick(), call),
+            Err(call) => Operation::Key(self.caller(), self.key(), call),
         }
     }
 
-    fn session_step(&mut self) -> Step {
+    fn session_operation(&mut self) -> Operation {
         let call = match self.rng.u8(..14) {
             0..4 => {
-                return Step::Open(
+                return Operation::Open(
                     self.rng.usize(..2),
                     self.owner(),
                     self.time(),
@@ -284,29 +284,35 @@ impl Chooser<'_> {
             12 => SessionCall::Drop,
             _ => SessionCall::Panic,
         };
-        Step::Session(self.rng.bool(), self.pick(), call)
+        Operation::Session(self.rng.bool(), self.pick(), call)
     }
 
-    fn set_step(&mut self) -> Step {
+    fn set_operation(&mut self) -> Operation {
         let keys = [self.key(), self.key()];
         let call = match self.rng.u8(..8) {
-            0..3 => return Step::AcquireAll(self.rng.usize(..2), keys, self.owner(), self.time()),
+            0..3 => {
+                return Operation::AcquireAll(self.rng.usize(..2), keys, self.owner(), self.time());
+            }
             3 => SetCall::Inspect,
             4 => SetCall::Renew(self.time()),
             5 => SetCall::Watch,
             6 => SetCall::Release,
             _ => SetCall::Drop,
         };
-        Step::Set(self.pick(), call)
+        Operation::Set(self.pick(), call)
     }
 
-    fn transaction_step(&mut self) -> Step {
+    fn transaction_operation(&mut self) -> Operation {
         let keys = [self.key(), self.key()];
         let mode = self.rng.choice([Mode::Shared, Mode::Exclusive]).unwrap();
         let call = match self.rng.u8(..20) {
             // Each transaction is an owner of its own.
             0..4 => {
-                return Step::Begin(self.rng.usize(..2), self.rng.u64(10..1 << 32), self.time());
+                return Operation::Begin(
+                    self.rng.usize(..2),
+                    self.rng.u64(10..1 << 32),
+                    self.time(),
+                );
             }
             4..9 => TransactionCall::Lock(keys[0], mode),
             9 => TransactionCall::LockAll(keys, mode),
@@ -320,10 +326,10 @@ impl Chooser<'_> {
             18 => TransactionCall::Restart,
             _ => TransactionCall::Drop,
         };
-        Step::Transaction(self.pick(), call)
+        Operation::Transaction(self.pick(), call)
     }
 
-    fn recipe_step(&mut self) -> Step {
+    fn recipe_operation(&mut self) -> Operation {
         let call = match self.rng.u8(..18) {
             0..3 => RecipeCall::Campaign {
                 owner: self.owner(),
@@ -345,24 +351,24 @@ impl Chooser<'_> {
             16 => RecipeCall::Leave(self.pick()),
             _ => RecipeCall::Members,
         };
-        Step::Recipe(self.caller(), call)
+        Operation::Recipe(self.caller(), call)
     }
 
-    fn step(&mut self) -> Step {
+    fn operation(&mut self) -> Operation {
         let weights = [[10, 10, 1, 4].as_slice(), &self.weights].concat();
         let mut left = self.rng.u32(..weights.iter().sum::<u32>());
         let is_chosen = |weight: &u32| left.checked_sub(*weight).map(|rest| left = rest).is_none();
         match weights.iter().position(is_chosen).unwrap() {
-            0 => Step::Acquire(self.caller(), self.request()),
-            1 => Step::Guard(self.rng.bool(), self.pick(), self.guard_call()),
-            2 => Step::Cancel(self.pick()),
-            3 => Step::Pass(self.rng.choice([1, 1, 2, 4, 8]).unwrap()),
-            4 => self.session_step(),
+            0 => Operation::Acquire(self.caller(), self.request()),
+            1 => Operation::Guard(self.rng.bool(), self.pick(), self.guard_call()),
+            2 => Operation::Cancel(self.pick()),
+            3 => Operation::Pass(self.rng.choice([1, 1, 2, 4, 8]).unwrap()),
+            4 => self.session_operation(),
             5 => self.call_by_token_or_key(),
-            6 => self.set_step(),
-            7 => self.transaction_step(),
-            8 => self.recipe_step(),
-            _ => Step::Reshape(Reshape {
+            6 => self.set_operation(),
+            7 => self.transaction_operation(),
+            8 => self.recipe_operation(),
+            _ => Operation::Reshape(Reshape {
                 kind: self.rng.u8(..5),
                 from: self.rng.usize(..3),
                 to: self.rng.usize(..3),
@@ -372,8 +378,9 @@ impl Chooser<'_> {
     }
 }
 
-/// Some 40 steps. It ends with the holders of each key, now and after most leases have expired.
-pub(crate) fn random(rng: &mut Rng) -> Vec<Step> {
+/// Some 40 operations. It ends with the holders of each key, now and after most leases have
+/// expired.
+pub(crate) fn random(rng: &mut Rng) -> Vec<Operation> {
     let mut keys: Vec<_> = (0..NAMES.len()).collect();
     rng.shuffle(&mut keys);
     keys.truncate(rng.choice([1, 2, 2, 5]).unwrap());
@@ -384,12 +391,12 @@ pub(crate) fn random(rng: &mut Rng) -> Vec<Step> {
         weights: [8, 12, 4, 14, 14, 5].map(|weight| weight * u32::from(rng.bool())),
         rng,
     };
-    let mut steps: Vec<_> = (0..40).map(|_| chooser.step()).collect();
+    let mut operations: Vec<_> = (0..40).map(|_| chooser.operation()).collect();
     for ticks in [0, 10, 15] {
-        steps.push(Step::Pass(ticks));
+        operations.push(Operation::Pass(ticks));
         for key in chooser.keys.clone() {
-            steps.push(Step::Key(chooser.caller(), key, KeyCall::Holders));
+            operations.push(Operation::Key(chooser.caller(), key, KeyCall::Holders));
         }
     }
-    steps
+    operations
 }

@@ -1,4 +1,4 @@
-//! The steps of recipes. Their names have 16 bytes or more, so `Ranges` needs their bytes.
+//! The operations of recipes. Their names have 16 bytes or more, so `Ranges` needs their bytes.
 
 use std::pin::{Pin, pin};
 use std::task::Poll;

@@ -1,4 +1,4 @@
-//! Carries out the steps of a program on two callers, and writes down each answer.
+//! Carries out the operations of a program on two callers, and writes down each answer.
 
 use std::cell::RefCell;
 use std::fmt::Debug;
@@ -16,7 +16,7 @@ use tenure_test_support::simulator::layout::Name;
 use crate::answer::{Answer, Tokens, Writer};
 use crate::cluster::NAMES;
 use crate::program::{
-    Caller, GuardCall, KeyCall, Pick, Request, SHORTEST, SessionCall, SetCall, Step, Time,
+    Caller, GuardCall, KeyCall, Operation, Pick, Request, SHORTEST, SessionCall, SetCall, Time,
     TokenCall, TransactionCall,
 };
 use crate::recipes::Recipes;
@@ -189,7 +189,7 @@ impl<'w> Run<'w> {
         }
     }
 
-    /// Takes the answers since the last call. Different calls have no order within a step.
+    /// Takes the answers since the last call. Different calls have no order within an operation.
     pub(crate) fn answers(&mut self) -> Vec<Answer> {
         let mut answers = std::mem::take(&mut self.log.answers);
         answers.sort_by_key(|answer| (answer.call, answer.key));
@@ -220,44 +220,44 @@ impl<'w> Run<'w> {
         self.callers[0].now()
     }
 
-    pub(crate) fn take(&mut self, step: Step) -> Option<()> {
-        match step {
-            Step::Acquire(caller, request) => self.acquire(caller, &request),
-            Step::Cancel(pick) => {
+    pub(crate) fn take(&mut self, operation: Operation) -> Option<()> {
+        match operation {
+            Operation::Acquire(caller, request) => self.acquire(caller, &request),
+            Operation::Cancel(pick) => {
                 let wait = self.waits.remove(index(pick, self.waits.len())?);
                 if let Wait::Upgrade(guard, _, upgrade) = wait {
                     drop(upgrade);
                     self.guards.push(Rc::into_inner(guard)?.into_inner());
                 }
             }
-            Step::Guard(awaits, pick, call) => {
+            Operation::Guard(awaits, pick, call) => {
                 self.on_guard(awaits, index(pick, self.guards.len())?, call);
             }
-            Step::Token(caller, pick, call) => self.by_token(caller, pick, call)?,
-            Step::Key(caller, key, call) => self.by_key(caller, key, call),
-            Step::Open(node, owner, ttl, delay) => {
+            Operation::Token(caller, pick, call) => self.by_token(caller, pick, call)?,
+            Operation::Key(caller, key, call) => self.by_key(caller, key, call),
+            Operation::Open(node, owner, ttl, delay) => {
                 // So that it does not end in the same instant as a lease.
                 let ttl = ttl.ttl().saturating_sub(Duration::from_millis(5));
                 let session = self.callers[node].session(owner, ttl).unwrap();
                 let delay = delay.map_or(Duration::ZERO, Time::delay);
                 self.sessions.push((session.lock_delay(delay), None));
             }
-            Step::Session(awaits, pick, call) => {
+            Operation::Session(awaits, pick, call) => {
                 self.on_session(awaits, index(pick, self.sessions.len())?, call);
             }
-            Step::AcquireAll(node, keys, owner, ttl) => {
+            Operation::AcquireAll(node, keys, owner, ttl) => {
                 self.acquire_all(node, keys, owner, ttl.ttl());
             }
-            Step::Set(pick, call) => self.on_set(index(pick, self.sets.len())?, call),
-            Step::Begin(node, owner, ttl) => {
+            Operation::Set(pick, call) => self.on_set(index(pick, self.sets.len())?, call),
+            Operation::Begin(node, owner, ttl) => {
                 let transaction = self.callers[node].transaction(owner, ttl.ttl());
                 self.transactions.push((transaction, node, vec![]));
             }
-            Step::Transaction(pick, call) => {
+            Operation::Transaction(pick, call) => {
                 self.on_transaction(index(pick, self.transactions.len())?, call)?;
             }
-            Step::Recipe(caller, call) => self.recipes.take(caller, call, &mut self.log)?,
-            Step::Pass(_) | Step::Reshape(_) => {}
+            Operation::Recipe(caller, call) => self.recipes.take(caller, call, &mut self.log)?,
+            Operation::Pass(_) | Operation::Reshape(_) => {}
         }
         Some(())
     }

@@ -38,7 +38,7 @@ type Name = &'static str;
 type Locks = BTreeMap<Place, Mode>;
 
 #[derive(Clone, Copy, Debug)]
-enum Step {
+enum Operation {
     TryLock(Target, Mode),
     /// It is cancelled after that time.
     Lock(Target, Mode, Millis),
@@ -80,7 +80,7 @@ impl Target {
     }
 }
 
-impl Step {
+impl Operation {
     fn random(rng: &mut Rng, names: &[Name]) -> Self {
         let names @ [name, other, ..] = [(); 4].map(|()| *rng.choice(names).unwrap());
         let target = match rng.u8(..4) {
@@ -161,22 +161,22 @@ impl<'w> Run<'w> {
         }
     }
 
-    /// `None` if the step does not apply.
-    fn take(&mut self, step: Step) -> Option<()> {
+    /// `None` if the operation does not apply.
+    fn take(&mut self, operation: Operation) -> Option<()> {
         let world = self.world;
-        match step {
-            Step::TryLock(target, mode) => self.lock(target, mode, None),
-            Step::Lock(target, mode, time) => self.lock(target, mode, Some(time)),
-            Step::Savepoint => self
+        match operation {
+            Operation::TryLock(target, mode) => self.lock(target, mode, None),
+            Operation::Lock(target, mode, time) => self.lock(target, mode, Some(time)),
+            Operation::Savepoint => self
                 .savepoints
                 .push((self.transaction.savepoint(), self.locks.clone())),
-            Step::Rollback => {
+            Operation::Rollback => {
                 let (savepoint, locks) = self.savepoints.pop()?;
                 self.transaction.rollback_to(savepoint);
                 self.locks = locks;
                 self.notes.insert("rollback");
             }
-            Step::Unlock(key) => {
+            Operation::Unlock(key) => {
                 let was_held = self.locks.remove(&Key(key)).is_some();
                 assert_eq!(world.run(self.transaction.unlock_async(key)), Ok(was_held));
                 for (_, locks) in &mut self.savepoints {
@@ -184,10 +184,10 @@ impl<'w> Run<'w> {
                 }
                 self.notes.extend(was_held.then_some("unlock"));
             }
-            Step::Heartbeat => _ = world.run(self.transaction.keep_alive_async()).unwrap(),
-            Step::StallLogs(time) => world.stall_logs(time),
-            Step::Pass(time) => world.pass(time),
-            Step::SplitAt(key) => {
+            Operation::Heartbeat => _ = world.run(self.transaction.keep_alive_async()).unwrap(),
+            Operation::StallLogs(time) => world.stall_logs(time),
+            Operation::Pass(time) => world.pass(time),
+            Operation::SplitAt(key) => {
                 let split = (0..3)
                     .filter_map(|log| self.leader(log))
                     .find_map(|leader| {
@@ -199,7 +199,7 @@ impl<'w> Run<'w> {
                     })?;
                 self.changes.push(("split", split));
             }
-            Step::Merge { log } => {
+            Operation::Merge { log } => {
                 let leader = self.leader(log)?;
                 let shards = leader.shards();
                 let pair = shards
@@ -208,12 +208,12 @@ impl<'w> Run<'w> {
                 self.changes
                     .push(("merge", leader.merge(&pair[0], &pair[1])));
             }
-            Step::Move { log, to } => {
+            Operation::Move { log, to } => {
                 let leader = self.leader(log).filter(|_| log != to)?;
                 self.changes
                     .push(("move", leader.move_to(leader.shards().pop()?, to as u64)));
             }
-            Step::HandOver { log, to } => {
+            Operation::HandOver { log, to } => {
                 self.finish_changes();
                 let leader = self.leader(log)?;
                 world.run(leader.hand_over()).unwrap();
@@ -253,7 +253,7 @@ fn eventually(world: &Timed, holds: impl Fn() -> bool) -> bool {
 #[derive(Clone)]
 struct Program {
     seed: u64,
-    steps: Vec<Step>,
+    operations: Vec<Operation>,
 }
 
 impl Program {
@@ -263,7 +263,7 @@ impl Program {
 }
 
 impl Case for Program {
-    type Step = Step;
+    type Operation = Operation;
 
     fn run(&self) -> Notes {
         let world = &Timed::new();
@@ -285,15 +285,15 @@ impl Case for Program {
             changes: vec![],
             notes: Notes::new(),
         };
-        run.take(Step::Savepoint);
-        for &step in &self.steps {
-            run.take(step);
+        run.take(Operation::Savepoint);
+        for &operation in &self.operations {
+            run.take(operation);
         }
         if !self.seed.is_multiple_of(4) {
             world.run(run.transaction.prepare_async()).unwrap();
         }
         drop(reader);
-        // In the other runs, the commit races with the last steps.
+        // In the other runs, the commit races with the last operations.
         if !self.seed.is_multiple_of(2) {
             run.finish_changes();
             assert!(
@@ -314,8 +314,8 @@ impl Case for Program {
         format!("node {}", self.coordinator())
     }
 
-    fn steps(&mut self) -> &mut Vec<Step> {
-        &mut self.steps
+    fn operations(&mut self) -> &mut Vec<Operation> {
+        &mut self.operations
     }
 }
 
@@ -327,18 +327,20 @@ fn without_a_crash_no_program_is_told_of_a_loss() {
         let mut names = NAMES;
         rng.shuffle(&mut names);
         let names = &names[..rng.choice([1, 2, 3, 6]).unwrap()];
-        let mut steps = vec![];
+        let mut operations = vec![];
         for _ in 0..rng.choice([5, 15, 40]).unwrap() {
-            match Step::random(&mut rng, names) {
-                lock @ (Step::Lock(target, ..) | Step::TryLock(target, _)) if rng.bool() => {
-                    steps.extend([Step::Savepoint, lock, Step::Rollback]);
+            match Operation::random(&mut rng, names) {
+                lock @ (Operation::Lock(target, ..) | Operation::TryLock(target, _))
+                    if rng.bool() =>
+                {
+                    operations.extend([Operation::Savepoint, lock, Operation::Rollback]);
                     if rng.bool() {
-                        steps.push(Step::Lock(target, Exclusive, 200));
+                        operations.push(Operation::Lock(target, Exclusive, 200));
                     }
                 }
-                step => steps.push(step),
+                operation => operations.push(operation),
             }
         }
-        vec![Program { seed, steps }]
+        vec![Program { seed, operations }]
     });
 }

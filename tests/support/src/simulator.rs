@@ -9,19 +9,19 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `script.rs`, `layout.rs` | the steps of a run; its keys and spans |
+//! | `script.rs`, `layout.rs` | the operations of a run; its keys and spans |
 //! | `spec.rs`, `waits.rs`, `shortages.rs` | the specification of locks, and of requests |
 //! | `cluster.rs`, `shards.rs` | the nodes and their network; the consensus |
 //! | `logs.rs`, `durability.rs`, `failovers.rs` | journals: logs, promises, changes of leaders |
 //! | `world.rs`, `compare.rs` | time and waiters; the comparison with the specification |
 //! | `leases.rs`, `groups.rs`, `sets.rs`, `transactions.rs`, `wakers.rs` | the callers |
-//! | `replica.rs` | the steps that a `Replica` has commands for |
+//! | `replica.rs` | the operations that a `Replica` has commands for |
 //!
 //! # What a move excuses
 //!
 //! [`Subject::Moves`] and [`Subject::Still`] have to give the same answers, with tokens compared by
-//! their order. A freeze of that run lasts for any number of steps and ticks. These are the only
-//! excuses:
+//! their order. A freeze of that run lasts for any number of operations and ticks. These are the
+//! only excuses:
 //!
 //! - No time passes between an export and its import or thaw. An import would add it to each lock.
 //! - A frozen shard refuses new requests and calls by token. They are left out of both runs.
@@ -114,7 +114,7 @@ pub enum Subject {
     Faults,
     /// Three healthy nodes whose shards move, split and merge.
     Moves,
-    /// One healthy node with one shard. It runs the steps that `Moves` has run.
+    /// One healthy node with one shard. It runs the operations that `Moves` has run.
     Still,
     /// `Faults` with journals, whose logs are slow and lose, duplicate and damage deltas. Leaders
     /// fail with and without a flush.
@@ -149,11 +149,11 @@ impl Subject {
 pub fn run(script: &Script, subject: Subject) -> Notes {
     let Script {
         mut setting,
-        ref steps,
+        ref operations,
     } = *script;
     setting.has_journals = subject.has_journals();
     match subject {
-        Subject::Replica => replica::run(setting, steps),
+        Subject::Replica => replica::run(setting, operations),
         Subject::Manager => {
             World::run(
                 Setting {
@@ -161,12 +161,12 @@ pub fn run(script: &Script, subject: Subject) -> Notes {
                     ..setting
                 },
                 subject,
-                steps,
+                operations,
             )
             .notes
         }
         Subject::Faults | Subject::JournaledFaults => {
-            World::run(setting, Subject::Faults, steps).notes
+            World::run(setting, Subject::Faults, operations).notes
         }
         Subject::Moves | Subject::JournaledMoves | Subject::Still => {
             // The limit of a shard depends on its span.
@@ -175,8 +175,12 @@ pub fn run(script: &Script, subject: Subject) -> Notes {
                 max_leases: None,
                 ..setting
             };
-            let moved = World::run(setting, Subject::Moves, steps);
-            let steps: Vec<_> = moved.history.iter().map(|record| record.step).collect();
+            let moved = World::run(setting, Subject::Moves, operations);
+            let operations: Vec<_> = moved
+                .history
+                .iter()
+                .map(|record| record.operation)
+                .collect();
             let has_journals = false;
             let still = World::run(
                 Setting {
@@ -184,7 +188,7 @@ pub fn run(script: &Script, subject: Subject) -> Notes {
                     ..setting
                 },
                 Subject::Still,
-                &steps,
+                &operations,
             );
             for (moved, still) in moved.history.iter().zip(&still.history) {
                 assert_eq!(moved, still, "the answers differ with moves and without");

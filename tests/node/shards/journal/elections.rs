@@ -3,7 +3,7 @@
 //!
 //! A node applies a log only when the script says so. Until then a deposed leader grants, wounds
 //! and revokes, and commits none of it. The transaction is *fully prepared* once the true leaders
-//! have confirmed a `prepare` of each lock. From then on, each step checks I1:
+//! have confirmed a `prepare` of each lock. From then on, each operation checks I1:
 //!
 //! 1. Its locks are held until the deadline that its heartbeats were promised.
 //! 2. No rival has durably had one of its locks since that was granted.
@@ -41,7 +41,7 @@ struct Request {
 }
 
 #[derive(Debug)]
-enum Step {
+enum Operation {
     Lock(Request),
     /// The coordinator asks any node, and never gets the answer.
     LockUnanswered {
@@ -89,13 +89,13 @@ enum Step {
     Deliver,
 }
 
-/// Each seed leaves out some nodes, positions and kinds of steps, so that the others meet more
+/// Each seed leaves out some nodes, positions and kinds of operations, so that the others meet more
 /// often.
-fn script(rng: &mut Rng) -> Vec<Step> {
+fn script(rng: &mut Rng) -> Vec<Operation> {
     let (nodes, ranges) = (rng.usize(2..=3), rng.u8(..3));
     let positions = rng.choice([&[0, 1, 2, 3][..], &[0, 1], &[0, 2]]).unwrap();
     let kinds: Vec<_> = (0..34).filter(|_| rng.u8(..4) > 0).collect();
-    let step = |rng: &mut Rng, kind, is_preparing: bool| {
+    let operation = |rng: &mut Rng, kind, is_preparing: bool| {
         let (node, log, position) = (
             rng.usize(..nodes),
             rng.usize(..2),
@@ -114,57 +114,62 @@ fn script(rng: &mut Rng) -> Vec<Step> {
         let rival = request(single.clone(), Mode::Exclusive);
         let own = |mode| request(if is_range { pair } else { single.clone() }, mode);
         match kind {
-            0..=3 if is_preparing => Step::Prepare(single),
-            0..=3 => Step::Lock(own(rng.choice([Mode::Shared, Mode::Exclusive]).unwrap())),
-            4 | 5 => Step::LockUnanswered {
+            0..=3 if is_preparing => Operation::Prepare(single),
+            0..=3 => Operation::Lock(own(rng.choice([Mode::Shared, Mode::Exclusive]).unwrap())),
+            4 | 5 => Operation::LockUnanswered {
                 node,
                 request: own(Mode::Exclusive),
             },
-            6..=8 => Step::Wound {
+            6..=8 => Operation::Wound {
                 node,
                 request: rival,
             },
-            9 | 10 => Step::Steal(rival),
-            11 => Step::RevokeIfDeposed { node, position },
-            12 if is_preparing => Step::PrepareUnanswered { node, position },
-            12 | 13 => Step::Heartbeat,
-            14..=16 => Step::Flush { log },
-            17..=24 => Step::Elect { node, log },
-            25 => Step::HandOver { node, log },
-            26 | 27 => Step::Follow { node, log },
-            28 => Step::SplitBefore(rng.usize(1..4)),
-            29 => Step::MergeBefore(rng.usize(1..4)),
-            30 => Step::MoveToOtherLog(position),
-            31 => Step::Pass(rng.u32(1..=25) * SECOND),
-            _ => Step::Deliver,
+            9 | 10 => Operation::Steal(rival),
+            11 => Operation::RevokeIfDeposed { node, position },
+            12 if is_preparing => Operation::PrepareUnanswered { node, position },
+            12 | 13 => Operation::Heartbeat,
+            14..=16 => Operation::Flush { log },
+            17..=24 => Operation::Elect { node, log },
+            25 => Operation::HandOver { node, log },
+            26 | 27 => Operation::Follow { node, log },
+            28 => Operation::SplitBefore(rng.usize(1..4)),
+            29 => Operation::MergeBefore(rng.usize(1..4)),
+            30 => Operation::MoveToOtherLog(position),
+            31 => Operation::Pass(rng.u32(1..=25) * SECOND),
+            _ => Operation::Deliver,
         }
     };
-    let mut steps: Vec<_> = (0..rng.u8(1..=3)).map(|_| step(rng, 0, false)).collect();
+    let mut operations: Vec<_> = (0..rng.u8(1..=3))
+        .map(|_| operation(rng, 0, false))
+        .collect();
     if rng.u8(..4) > 0 {
-        steps.extend([0, 1].map(|log| Step::Flush { log }));
+        operations.extend([0, 1].map(|log| Operation::Flush { log }));
     }
     if positions == [0, 1] && rng.bool() {
-        steps.extend([Step::SplitBefore(1), Step::MoveToOtherLog(rng.usize(..2))]);
+        operations.extend([
+            Operation::SplitBefore(1),
+            Operation::MoveToOtherLog(rng.usize(..2)),
+        ]);
     }
     for is_preparing in [false, true, true] {
         for _ in 0..rng.u8(..=10) {
             let kind = *rng.choice(&kinds).unwrap();
-            steps.push(step(rng, kind, is_preparing));
+            operations.push(operation(rng, kind, is_preparing));
         }
-        steps.extend(is_preparing.then_some(Step::Prepare(0..4)));
+        operations.extend(is_preparing.then_some(Operation::Prepare(0..4)));
     }
-    steps.push(Step::Deliver);
-    steps.extend([0, 1].map(|log| Step::Elect {
+    operations.push(Operation::Deliver);
+    operations.extend([0, 1].map(|log| Operation::Elect {
         node: rng.usize(..nodes),
         log,
     }));
-    // A lock that the heartbeat skips expires in the last step.
-    steps.extend([
-        Step::Pass(TTL / 2),
-        Step::Heartbeat,
-        Step::Pass(TTL * 2 / 3),
+    // A lock that the heartbeat skips expires in the last operation.
+    operations.extend([
+        Operation::Pass(TTL / 2),
+        Operation::Heartbeat,
+        Operation::Pass(TTL * 2 / 3),
     ]);
-    steps
+    operations
 }
 
 enum Entry {
@@ -296,18 +301,18 @@ impl World {
     }
 
     /// Splits, merges or moves the shard of that position, if it can.
-    fn reshape(&mut self, step: &Step, position: usize) {
+    fn reshape(&mut self, operation: &Operation, position: usize) {
         let (index, node) = (self.shard(position), &self.nodes[self.leader(position)]);
         let (positions, log) = self.shards[index].clone();
         self.epoch += 1;
-        match step {
-            Step::SplitBefore(_) if positions.start < position => {
+        match operation {
+            Operation::SplitBefore(_) if positions.start < position => {
                 let (left, right) = (positions.start..position, position..positions.end);
                 node.split(span(&left), span(&right), self.epoch).unwrap();
                 self.shards[index].0 = right;
                 self.shards.insert(index, (left, log));
             }
-            Step::MergeBefore(_)
+            Operation::MergeBefore(_)
                 if positions.start == position && self.shards[index - 1].1 == log =>
             {
                 let (left, _) = self.shards.remove(index - 1);
@@ -315,7 +320,7 @@ impl World {
                     .unwrap();
                 self.shards[index - 1].0.start = left.start;
             }
-            Step::MoveToOtherLog(_) => {
+            Operation::MoveToOtherLog(_) => {
                 self.logs[log].flush();
                 let snapshot = self.logs[log].leading().snapshot_of(span(&positions));
                 self.logs[log].append(Entry::Forget(span(&positions)));
@@ -417,22 +422,22 @@ impl World {
         }
     }
 
-    /// `rival` is an owner that no other step has.
-    fn take(&mut self, step: &Step, rival: u64) {
-        match *step {
-            Step::LockUnanswered { .. } if self.is_preparing => {}
-            Step::LockUnanswered { node, ref request } => _ = self.lock(node, OWNER, request),
-            Step::Lock(ref request) => {
+    /// `rival` is an owner that no other operation has.
+    fn take(&mut self, operation: &Operation, rival: u64) {
+        match *operation {
+            Operation::LockUnanswered { .. } if self.is_preparing => {}
+            Operation::LockUnanswered { node, ref request } => _ = self.lock(node, OWNER, request),
+            Operation::Lock(ref request) => {
                 if let Some(token) = self.lock(self.leader(request.positions.start), OWNER, request)
                 {
                     self.locks.push((request.clone(), token));
                 }
             }
-            Step::Wound { node, ref request } => {
+            Operation::Wound { node, ref request } => {
                 self.lock(node, rival, request);
                 drop(self.part(node, rival).abort());
             }
-            Step::Steal(ref request) => {
+            Operation::Steal(ref request) => {
                 let log = self.shards[self.shard(request.positions.start)].1;
                 let token = self.lock(self.logs[log].leader, rival, request);
                 self.logs[log].flush();
@@ -444,20 +449,22 @@ impl World {
                 drop(self.part(self.logs[log].leader, rival).abort());
                 self.logs[log].flush();
             }
-            Step::RevokeIfDeposed { node, position } if node == self.leader(position) => {}
-            Step::RevokeIfDeposed { node, position } => _ = self.nodes[node].revoke(KEYS[position]),
-            Step::Prepare(ref positions) => positions
+            Operation::RevokeIfDeposed { node, position } if node == self.leader(position) => {}
+            Operation::RevokeIfDeposed { node, position } => {
+                _ = self.nodes[node].revoke(KEYS[position])
+            }
+            Operation::Prepare(ref positions) => positions
                 .clone()
                 .for_each(|position| self.prepare(position)),
-            Step::PrepareUnanswered { node, position } => {
+            Operation::PrepareUnanswered { node, position } => {
                 self.is_preparing = true;
                 let locks = self.named(node, |other| other == position);
                 drop(self.part(node, OWNER).prepare(locks));
             }
-            Step::Heartbeat => self.heartbeat(),
-            Step::Flush { log } => self.logs[log].flush(),
-            Step::Elect { node, log } => self.elect(node, log),
-            Step::HandOver { node, log } => {
+            Operation::Heartbeat => self.heartbeat(),
+            Operation::Flush { log } => self.logs[log].flush(),
+            Operation::Elect { node, log } => self.elect(node, log),
+            Operation::HandOver { node, log } => {
                 for (positions, _) in self.shards.iter().filter(|shard| shard.1 == log) {
                     drop(self.logs[log].leading().hand_over(span(positions)).unwrap());
                 }
@@ -465,22 +472,22 @@ impl World {
                 self.logs[log].leading().resign();
                 self.elect(node, log);
             }
-            Step::Follow { node, log } if node == self.logs[log].leader => {}
-            Step::Follow { node, log } => {
+            Operation::Follow { node, log } if node == self.logs[log].leader => {}
+            Operation::Follow { node, log } => {
                 self.logs[log].catch_up(node);
                 self.logs[log].journals[node].resign();
             }
-            Step::SplitBefore(position)
-            | Step::MergeBefore(position)
-            | Step::MoveToOtherLog(position) => {
-                self.reshape(step, position);
+            Operation::SplitBefore(position)
+            | Operation::MergeBefore(position)
+            | Operation::MoveToOtherLog(position) => {
+                self.reshape(operation, position);
             }
-            Step::Pass(time) => {
+            Operation::Pass(time) => {
                 self.now += time;
                 self.clock.advance(time);
                 self.nodes.iter().for_each(|node| _ = node.advance());
             }
-            Step::Deliver => self.deliver(),
+            Operation::Deliver => self.deliver(),
         }
     }
 
@@ -529,18 +536,18 @@ impl World {
 /// Returns whether the transaction was fully prepared.
 fn run(seed: u64) -> bool {
     let mut rng = Rng::with_seed(seed);
-    let (forwards, steps) = (rng.bool(), script(&mut rng));
+    let (forwards, operations) = (rng.bool(), script(&mut rng));
     let mut world = World::new(forwards);
-    for (index, step) in steps.iter().enumerate() {
+    for (index, operation) in operations.iter().enumerate() {
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            world.take(step, index as u64 + 1);
+            world.take(operation, index as u64 + 1);
             if world.is_fully_prepared() {
                 world.check();
             }
         }));
         if outcome.is_err() {
-            for step in &steps[..=index] {
-                eprintln!("{step:?}");
+            for operation in &operations[..=index] {
+                eprintln!("{operation:?}");
             }
             panic!("seed {seed} fails at the last of these steps (forwarding: {forwards})");
         }

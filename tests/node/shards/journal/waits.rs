@@ -107,7 +107,7 @@ fn the_next_delta_comes_for_each_kind_of_change() {
                 .unwrap();
         },
     ];
-    // Too short for a time mark.
+    // Too short for a time update.
     let pass = || {
         group.net.clock.advance(SECOND / 100);
         group[0].advance();

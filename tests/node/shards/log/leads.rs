@@ -144,7 +144,7 @@ fn a_leader_without_commits_closes_its_shards_and_returns_with_the_log() {
     logs.assert_kept(0, token);
 }
 
-/// The lease is not reclaimed, so no delta has its end. The time mark goes to the other shard.
+/// The lease is not reclaimed, so no delta has its end. The time update goes to the other shard.
 #[test]
 fn an_expired_lock_does_not_return_on_a_replica_that_replays_the_log() {
     for has_snapshot in [false, true] {

@@ -1,4 +1,4 @@
-//! Compares a subject with the specification, after each step and each tick.
+//! Compares a subject with the specification, after each operation and each tick.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What a journal promises: the steps of its logs, the callers that wait for it, and trial
+//! What a journal promises: the operations of its logs, the callers that wait for it, and trial
 //! takeovers.
 //!
 //! In a *trial* a new node takes over a shard from a replica's snapshot, and the run goes on
@@ -18,7 +18,7 @@ use super::cluster::{Shard, Stage, start_standby};
 use super::groups::Handle;
 use super::layout::{KEYS, LOGS, POSITIONS, Target, ticks, ttl};
 use super::logs::{Committed, Logs, Moment, TIMEOUT, WITNESS};
-use super::script::{Caller, LONG, LogStep};
+use super::script::{Caller, LONG, LogOperation};
 use super::spec::{Kind, Lock};
 use super::waits::Answer;
 use super::world::World;
@@ -88,39 +88,39 @@ impl World {
         (self.cluster.shards[at].log, self.cluster.shards[at].node)
     }
 
-    pub(crate) fn call_log(&mut self, step: LogStep) -> Option<()> {
+    pub(crate) fn call_log(&mut self, operation: LogOperation) -> Option<()> {
         let is_faulty = self.subject == Subject::Faults;
         let follows = |world: &Self, replica| {
             (0..world.cluster.shards.len()).all(|at| world.leader(at) != replica)
         };
-        match step {
-            LogStep::Cut(unit) => {
+        match operation {
+            LogOperation::Cut(unit) => {
                 let leader = self.leader(self.cluster.shard_of(unit));
                 self.logs().cut(&self.cluster, &self.moment(), leader);
             }
-            LogStep::Commit(number) => self.logs().commit(number)?,
-            LogStep::Lose(number) => self.logs().lose(number)?,
-            LogStep::Duplicate(log, number) => self.logs().duplicate(log, number)?,
-            LogStep::Apply(log, node) => self.logs().apply(log, node)?,
-            LogStep::Drain => self.logs().drain(),
-            LogStep::Rest(unit) => self.rest(self.cluster.shard_of(unit)),
-            LogStep::Damage(log, node, position) => self.logs().damage(log, node, position)?,
-            LogStep::Skip(log, node) if is_faulty && follows(self, (log, node)) => {
+            LogOperation::Commit(number) => self.logs().commit(number)?,
+            LogOperation::Lose(number) => self.logs().lose(number)?,
+            LogOperation::Duplicate(log, number) => self.logs().duplicate(log, number)?,
+            LogOperation::Apply(log, node) => self.logs().apply(log, node)?,
+            LogOperation::Drain => self.logs().drain(),
+            LogOperation::Rest(unit) => self.rest(self.cluster.shard_of(unit)),
+            LogOperation::Damage(log, node, position) => self.logs().damage(log, node, position)?,
+            LogOperation::Skip(log, node) if is_faulty && follows(self, (log, node)) => {
                 self.logs().skip(log, node)?;
             }
-            LogStep::Restart(log, node, replays) if follows(self, (log, node)) => {
+            LogOperation::Restart(log, node, replays) if follows(self, (log, node)) => {
                 // An older snapshot would prolong the locks.
                 (is_faulty || self.logs().has_fresh_snapshot(log)).then_some(())?;
                 self.restart_replica((log, node), if is_faulty { replays } else { 0 });
             }
-            LogStep::Skip(..) | LogStep::Restart(..) => return None,
-            LogStep::Await(caller) => self.await_durable(caller)?,
-            LogStep::Flush(unit) => {
+            LogOperation::Skip(..) | LogOperation::Restart(..) => return None,
+            LogOperation::Await(caller) => self.await_durable(caller)?,
+            LogOperation::Flush(unit) => {
                 let node = self.spec.units[unit].node;
                 let span = self.cluster.layout.span(&(unit..unit + 1));
                 self.await_flush(self.cluster.node(node).flush(span), node, unit..unit + 1);
             }
-            LogStep::Trial(unit, node) => self.try_takeover(self.cluster.shard_of(unit), node),
+            LogOperation::Trial(unit, node) => self.try_takeover(self.cluster.shard_of(unit), node),
         }
         Some(())
     }

@@ -13,7 +13,7 @@ use super::Subject;
 use super::cluster::{Shard, Stage};
 use super::layout::{LOGS, UNITS};
 use super::logs::Committed;
-use super::script::{Failover, Handing, Step};
+use super::script::{Failover, Handing, Operation};
 use super::sets::GATHERER;
 use super::spec::Kind;
 use super::transactions::LateLock;
@@ -44,7 +44,7 @@ impl World {
                 .any(|&key| self.is_in(key, &units))
         {
             // It would be polled when the shard is open again, and start over.
-            self.apply(Step::Cancel(GATHERER));
+            self.apply(Operation::Cancel(GATHERER));
         }
         self.restore_terms(at, to);
         self.note_if(to == node, "leader succeeds itself");
@@ -187,7 +187,7 @@ impl World {
         let moment = self.moment();
         self.logs().cut(&self.cluster, &moment, (log, node));
         // The delta of the old leader commits after the first one of the new leader, or in a later
-        // step.
+        // operation.
         while !self.logs().has_epoch(log, units.start, self.cluster.epoch) {
             let mut logs = self.logs();
             logs.advance(&self.cluster, &moment, (log, to))

@@ -12,7 +12,7 @@ use super::layout::{Target, ttl};
 use super::logs::WITNESS;
 use super::script::{Begin, Caller, GroupCall, SESSIONS, SET, TRANSACTIONS};
 use super::spec::{Group, Kind, Lock, State};
-use super::transactions::{Grant, Mark};
+use super::transactions::{Grant, Saved};
 use super::waits::{Answer, Request};
 use super::world::{Call, Reach, World};
 use crate::task::Task;
@@ -37,7 +37,7 @@ pub(crate) struct Client {
     pub(crate) since: u64,
     /// All that it has asked for.
     pub(crate) targets: Vec<Target>,
-    pub(crate) savepoints: Vec<Mark>,
+    pub(crate) savepoints: Vec<Saved>,
     pub(crate) grants: Vec<Grant>,
     /// Its calls by id go to the nodes that have granted its locks, not to those that have them
     /// now.

@@ -8,7 +8,7 @@ use tenure::{Acquire, Durable, FencingToken, Lease, Lost, Mode};
 
 use super::Subject;
 use super::layout::{Target, ticks, ttl};
-use super::script::{Acquisition, Caller, GuardCall, LEASES, Options, Step, Style, TokenCall};
+use super::script::{Acquisition, Caller, GuardCall, LEASES, Operation, Options, Style, TokenCall};
 use super::spec::{Delay, Lock, State};
 use super::waits::{Answer, Event, Request};
 use super::world::{Call, Reach, World};
@@ -205,7 +205,7 @@ impl World {
         };
         self.submit(
             request,
-            Step::Acquire(
+            Operation::Acquire(
                 at,
                 Acquisition {
                     session,
@@ -419,7 +419,7 @@ impl World {
                 passes: Some(true),
                 ..request
             },
-            Step::Probe,
+            Operation::Probe,
             Box::pin(call),
         );
         Some(())

@@ -1,6 +1,6 @@
 //! The embedder's replicated logs, with a journal for each of them on each node.
 //!
-//! A delta is cut, committed and applied in separate steps. One more replica, the *witness*,
+//! A delta is cut, committed and applied in separate operations. One more replica, the *witness*,
 //! applies each entry when it commits, and never leads. Each cut is remembered with the
 //! specification of that moment, as a [`Moment`].
 //!

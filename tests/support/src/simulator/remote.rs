@@ -9,7 +9,7 @@
 //! | file | job |
 //! |---|---|
 //! | `plan.rs` | the options and faults of a run |
-//! | `ambush.rs` | faults at each step of a coordinator's calls |
+//! | `ambush.rs` | faults at each stage of a coordinator's calls |
 //! | `wire.rs`, `network.rs` | requests and replies, and their way |
 //! | `callers.rs`, `client.rs` | the callers, and how they retry a request |
 //! | `checker.rs` | the rules |
@@ -276,11 +276,11 @@ impl<L: Log> World<L> {
                 from,
                 to,
                 bytes,
-                mark,
+                tag,
             } => {
-                self.hosts[to].receive_bytes(from, &bytes, mark);
-                if let Some(mark) = mark {
-                    self.note_arrival(mark);
+                self.hosts[to].receive_bytes(from, &bytes, tag);
+                if let Some(tag) = tag {
+                    self.note_arrival(tag);
                 }
                 if !self.setting.coordinates(from) && !self.setting.coordinates(to) {
                     self.note("call forwarded");
@@ -327,14 +327,14 @@ impl<L: Log> World<L> {
                 .leader()
                 .filter(|_| self.rng.u8(..100) >= self.setting.misroutes);
             let to = leader.map_or(any, |leader| leader as usize);
-            let mark = call
+            let tag = call
                 .upgrade()
                 .and_then(|call| self.lay_ambush(&call, at, to));
             self.send(&Message::Forwarded {
                 from: at,
                 to,
                 bytes: request.into_bytes(),
-                mark,
+                tag,
             });
         }
     }

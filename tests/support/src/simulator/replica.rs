@@ -1,4 +1,4 @@
-//! A `Replica` beside the specification. It takes the steps that it has commands for, and no
+//! A `Replica` beside the specification. It takes the operations that it has commands for, and no
 //! command waits.
 
 use std::collections::BTreeMap;
@@ -8,7 +8,9 @@ use tenure::{Checkpoint, FencingToken, HashSeed, Key, Mode, OwnerId, Timestamp};
 
 use super::Notes;
 use super::layout::{KEYS, Target, ticks, ttl};
-use super::script::{Acquisition, Caller, GuardCall, LEASES, Options, Setting, Step, TokenCall};
+use super::script::{
+    Acquisition, Caller, GuardCall, LEASES, Operation, Options, Setting, TokenCall,
+};
 use super::spec::Spec;
 use super::waits::{Answer, Event, Request};
 use crate::setup::ms;
@@ -25,7 +27,7 @@ fn key_of(key: usize) -> Key {
     Key::from_raw(key as u128)
 }
 
-pub(crate) fn run(setting: Setting, steps: &[Step]) -> Notes {
+pub(crate) fn run(setting: Setting, operations: &[Operation]) -> Notes {
     let options = setting
         .max_leases
         .into_iter()
@@ -37,8 +39,8 @@ pub(crate) fn run(setting: Setting, steps: &[Step]) -> Notes {
         slots: [None; LEASES],
         notes: Notes::new(),
     };
-    for &step in steps {
-        if world.perform(step).is_some() {
+    for &operation in operations {
+        if world.perform(operation).is_some() {
             world.compare();
         }
     }
@@ -55,15 +57,15 @@ impl World {
     }
 
     /// Returns `None` if no command was applied.
-    fn perform(&mut self, step: Step) -> Option<()> {
-        match step {
-            Step::Acquire(slot, acquisition) => self.acquire(slot, acquisition)?,
-            Step::Guard(slot, call) => self.call(slot, call)?,
-            Step::Token(slot, TokenCall::Release) => self.call(slot, GuardCall::Release)?,
-            Step::Token(slot, TokenCall::Renew(length)) => {
+    fn perform(&mut self, operation: Operation) -> Option<()> {
+        match operation {
+            Operation::Acquire(slot, acquisition) => self.acquire(slot, acquisition)?,
+            Operation::Guard(slot, call) => self.call(slot, call)?,
+            Operation::Token(slot, TokenCall::Release) => self.call(slot, GuardCall::Release)?,
+            Operation::Token(slot, TokenCall::Renew(length)) => {
                 self.call(slot, GuardCall::Renew(length))?;
             }
-            Step::Revoke(key) => {
+            Operation::Revoke(key) => {
                 let is_held = self
                     .spec
                     .locks
@@ -75,7 +77,7 @@ impl World {
                 );
                 self.spec.revoke(key);
             }
-            Step::LiftDelay(key) => {
+            Operation::LiftDelay(key) => {
                 let left = std::mem::take(&mut self.spec.delays[key])
                     .latest
                     .saturating_sub(self.spec.now);
@@ -91,17 +93,17 @@ impl World {
                     expected
                 );
             }
-            Step::Pass(ticks) => {
+            Operation::Pass(ticks) => {
                 self.spec.now += ticks;
                 self.spec.expire();
                 self.apply(&Command::Advance);
             }
-            Step::Leap(slot) => {
+            Operation::Leap(slot) => {
                 self.spec.now += self.spec.time_left(self.slots[slot]?.1)?;
                 self.spec.expire();
                 return None;
             }
-            Step::Snapshot => {
+            Operation::Snapshot => {
                 self.apply(&Command::Advance);
                 let checkpoint = self.replica.checkpoint();
                 let delays = (0..KEYS).map(|key| {

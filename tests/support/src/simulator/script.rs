@@ -1,8 +1,8 @@
-//! A script: the options of a run and its steps, decoded from bytes. All lengths are in ticks of 1
-//! ms.
+//! A script: the options of a run and its operations, decoded from bytes. All lengths are in ticks
+//! of 1 ms.
 //!
-//! A step names slots, not earlier steps, and is skipped where it does not apply. So any part of a
-//! script is a script.
+//! An operation names slots, not earlier operations, and is skipped where it does not apply. So any
+//! part of a script is a script.
 
 use std::ops::Range;
 
@@ -23,7 +23,7 @@ pub const LONG: u64 = 60_000;
 #[derive(Clone, Debug)]
 pub struct Script {
     pub setting: Setting,
-    pub steps: Vec<Step>,
+    pub operations: Vec<Operation>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -167,9 +167,9 @@ pub struct Failover {
     pub handing: Handing,
 }
 
-/// A step of the logs. A unit stands for its shard, and a log with a node for a replica.
+/// An operation of the logs. A unit stands for its shard, and a log with a node for a replica.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum LogStep {
+pub enum LogOperation {
     /// The leader of that unit cuts a delta, or proposes a lost one again.
     Cut(usize),
     Commit(usize),
@@ -210,7 +210,7 @@ pub enum Caller {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Step {
+pub enum Operation {
     Acquire(usize, Acquisition),
     Guard(usize, GuardCall),
     Token(usize, TokenCall),
@@ -231,7 +231,7 @@ pub enum Step {
     Leap(usize),
     Shard(usize, Change),
     /// Only shards with a journal have these two.
-    Log(LogStep),
+    Log(LogOperation),
     FailOver(usize, Failover),
     Link(Link),
     /// Delivers an earlier message again.
@@ -269,28 +269,31 @@ impl Script {
         let kinds: Vec<_> = (0..4)
             .flat_map(|kind| vec![kind; weights[kind] * [3, 3, 1, 1][kind]])
             .collect();
-        // The steps of the logs are read from the other end, so that all subjects get the same
-        // other steps.
+        // The operations of the logs are read from the other end, so that all subjects get the same
+        // other operations.
         let reversed: Vec<_> = bytes.iter().rev().copied().collect();
         let mut of_logs = Decoder {
             bytes: &reversed,
             keys: decoder.keys.clone(),
             has_semaphore: false,
         };
-        let (mut steps, pause) = (vec![], of_logs.pick(&[1, 2, 2, 4]));
+        let (mut operations, pause) = (vec![], of_logs.pick(&[1, 2, 2, 4]));
         while !decoder.bytes.is_empty() {
-            let step = match decoder.pick(&kinds) {
-                0 => decoder.lease_step(),
-                1 => decoder.transaction_step(),
-                2 => decoder.shard_step(),
-                _ => decoder.time_step(),
+            let operation = match decoder.pick(&kinds) {
+                0 => decoder.lease_operation(),
+                1 => decoder.transaction_operation(),
+                2 => decoder.shard_operation(),
+                _ => decoder.time_operation(),
             };
-            steps.extend(decoder.with_company(step));
+            operations.extend(decoder.with_company(operation));
             if !of_logs.bytes.is_empty() && of_logs.one_in(pause) {
-                steps.extend(of_logs.log_steps());
+                operations.extend(of_logs.log_operations());
             }
         }
-        Self { setting, steps }
+        Self {
+            setting,
+            operations,
+        }
     }
 }
 
@@ -334,60 +337,73 @@ impl Decoder<'_> {
         self.pick(&[Exclusive, Exclusive, Shared, Shared, rare])
     }
 
-    /// Adds the steps without which this one would seldom matter.
-    fn with_company(&mut self, step: Step) -> Vec<Step> {
-        match step {
-            Step::Acquire(
+    /// Adds the operations without which this one would seldom matter.
+    fn with_company(&mut self, operation: Operation) -> Vec<Operation> {
+        match operation {
+            Operation::Acquire(
                 _,
                 Acquisition {
                     session: Some(session),
                     key,
                     ..
                 },
-            ) => vec![Step::OpenSession(session, key, self.begin()), step],
-            Step::AcquireAll(..) => vec![Step::Group(SET, GroupCall::Finish), step],
+            ) => vec![
+                Operation::OpenSession(session, key, self.begin()),
+                operation,
+            ],
+            Operation::AcquireAll(..) => vec![Operation::Group(SET, GroupCall::Finish), operation],
             // Two transactions take a permit and another key in opposite orders.
-            Step::Lock(slot, begin, semaphore, permit @ Mode::Permit { .. }, _)
+            Operation::Lock(slot, begin, semaphore, permit @ Mode::Permit { .. }, _)
                 if self.one_in(4) =>
             {
                 let (other, key) = (
                     (slot + 1) % TRANSACTIONS.len(),
                     Target::Key(self.below(KEYS)),
                 );
-                let lock = |slot| Step::Lock(slot, begin, key, Mode::Exclusive, true);
+                let lock = |slot| Operation::Lock(slot, begin, key, Mode::Exclusive, true);
                 vec![
-                    step,
+                    operation,
                     lock(other),
                     lock(slot),
-                    Step::Lock(other, begin, semaphore, permit, true),
-                    Step::Pass(11),
+                    Operation::Lock(other, begin, semaphore, permit, true),
+                    Operation::Pass(11),
                 ]
             }
-            Step::Leap(slot) => {
+            Operation::Leap(slot) => {
                 let calls = [
-                    Step::Guard(slot, GuardCall::Renew(7)),
-                    Step::Token(slot, TokenCall::Renew(7)),
-                    self.lease_step(),
+                    Operation::Guard(slot, GuardCall::Renew(7)),
+                    Operation::Token(slot, TokenCall::Renew(7)),
+                    self.lease_operation(),
                 ];
-                vec![step, self.pick(&calls)]
+                vec![operation, self.pick(&calls)]
             }
-            Step::Shard(unit, Change::TakeOver { .. } | Change::RaiseEpoch) if self.one_in(2) => {
-                let toggle = Step::Shard(unit, Change::ToggleTerm);
-                vec![toggle, Step::Pass(16), step, toggle]
+            Operation::Shard(unit, Change::TakeOver { .. } | Change::RaiseEpoch)
+                if self.one_in(2) =>
+            {
+                let toggle = Operation::Shard(unit, Change::ToggleTerm);
+                vec![toggle, Operation::Pass(16), operation, toggle]
             }
-            Step::Group(slot, GroupCall::Resume | GroupCall::RollBack(_)) if self.one_in(2) => {
+            Operation::Group(slot, GroupCall::Resume | GroupCall::RollBack(_))
+                if self.one_in(2) =>
+            {
                 let key = self.key();
-                let lock = Step::Lock(slot, self.begin(), Target::Key(key), self.mode(), false);
-                let moved = Step::Shard(
+                let lock =
+                    Operation::Lock(slot, self.begin(), Target::Key(key), self.mode(), false);
+                let moved = Operation::Shard(
                     key / 2,
                     Change::Move {
                         to: self.below(NODES),
                         stages: 4,
                     },
                 );
-                vec![Step::Group(slot, GroupCall::Save), lock, moved, step]
+                vec![
+                    Operation::Group(slot, GroupCall::Save),
+                    lock,
+                    moved,
+                    operation,
+                ]
             }
-            _ => vec![step],
+            _ => vec![operation],
         }
     }
 
@@ -461,21 +477,21 @@ impl Decoder<'_> {
         }
     }
 
-    fn lease_step(&mut self) -> Step {
+    fn lease_operation(&mut self) -> Operation {
         let slot = self.below(LEASES);
         let group = SESSIONS.start + slot % 3;
         match self.below(40) {
-            0..11 => Step::Acquire(slot, self.acquisition()),
-            11..15 => Step::Guard(slot, GuardCall::Release),
-            15..18 => Step::Guard(slot, GuardCall::Drop),
-            18..20 => Step::Guard(slot, GuardCall::Renew(self.ttl())),
-            20..22 => Step::Guard(slot, GuardCall::Upgrade(self.mode(), self.ttl())),
-            22 => Step::Guard(slot, GuardCall::Downgrade),
-            23 => Step::Guard(slot, GuardCall::Watch),
+            0..11 => Operation::Acquire(slot, self.acquisition()),
+            11..15 => Operation::Guard(slot, GuardCall::Release),
+            15..18 => Operation::Guard(slot, GuardCall::Drop),
+            18..20 => Operation::Guard(slot, GuardCall::Renew(self.ttl())),
+            20..22 => Operation::Guard(slot, GuardCall::Upgrade(self.mode(), self.ttl())),
+            22 => Operation::Guard(slot, GuardCall::Downgrade),
+            23 => Operation::Guard(slot, GuardCall::Watch),
             24..28 => {
                 use TokenCall::{Release, Renew, SetTtl, Transfer, Validate};
                 let ttl = self.ttl();
-                Step::Token(
+                Operation::Token(
                     slot,
                     self.pick(&[
                         Release,
@@ -488,17 +504,17 @@ impl Decoder<'_> {
                     ]),
                 )
             }
-            28 => Step::Revoke(self.key()),
-            29 => Step::LiftDelay(self.key()),
-            30..32 => Step::Cancel(Caller::Lease(slot)),
-            32 | 38 => Step::AcquireAll([self.key(), self.key(), self.key()], self.ttl()),
-            33..37 => Step::Group(group, GroupCall::KeepAlive),
-            37 => Step::Group(group, self.pick(&[GroupCall::Finish, GroupCall::Abort])),
-            _ => Step::Probe,
+            28 => Operation::Revoke(self.key()),
+            29 => Operation::LiftDelay(self.key()),
+            30..32 => Operation::Cancel(Caller::Lease(slot)),
+            32 | 38 => Operation::AcquireAll([self.key(), self.key(), self.key()], self.ttl()),
+            33..37 => Operation::Group(group, GroupCall::KeepAlive),
+            37 => Operation::Group(group, self.pick(&[GroupCall::Finish, GroupCall::Abort])),
+            _ => Operation::Probe,
         }
     }
 
-    fn transaction_step(&mut self) -> Step {
+    fn transaction_operation(&mut self) -> Operation {
         use GroupCall::{
             Abort, Detach, Finish, KeepAlive, Prepare, Restart, Resume, RollBack, Save, Unlock,
         };
@@ -512,17 +528,17 @@ impl Decoder<'_> {
                     (first + self.pick(&[0, 0, 1, 1, 2, 4])).min(POSITIONS - 1),
                 )
             }
-            11 => return self.pick(&[Step::Cancel(Caller::Group(slot)), Step::LateLock]),
+            11 => return self.pick(&[Operation::Cancel(Caller::Group(slot)), Operation::LateLock]),
             12..17 => {
                 let at = self.below(3);
-                return Step::Group(
+                return Operation::Group(
                     slot,
                     self.pick(&[KeepAlive, Finish, Finish, Save, RollBack(at)]),
                 );
             }
             _ => {
                 let at = self.below(3);
-                return Step::Group(
+                return Operation::Group(
                     slot,
                     self.pick(&[Save, Abort, Prepare, Restart, Unlock(at), Detach, Resume]),
                 );
@@ -536,10 +552,10 @@ impl Decoder<'_> {
             }
             _ => self.mode(),
         };
-        Step::Lock(slot, self.begin(), target, mode, !self.one_in(4))
+        Operation::Lock(slot, self.begin(), target, mode, !self.one_in(4))
     }
 
-    fn shard_step(&mut self) -> Step {
+    fn shard_operation(&mut self) -> Operation {
         let (unit, to) = (self.below(UNITS), self.below(NODES));
         let change = match self.below(32) {
             0..12 => Change::Move {
@@ -557,7 +573,7 @@ impl Decoder<'_> {
             25 => self.pick(&[Change::TakeOver { to }, Change::Crash]),
             26..30 => {
                 use Link::{Duplicates, LosesAnswers, LosesRequests, Misroutes, Up};
-                return Step::Link(self.pick(&[
+                return Operation::Link(self.pick(&[
                     Up,
                     Up,
                     Duplicates,
@@ -566,19 +582,19 @@ impl Decoder<'_> {
                     LosesAnswers,
                 ]));
             }
-            _ => return Step::Replay(self.below(16)),
+            _ => return Operation::Replay(self.below(16)),
         };
-        Step::Shard(unit, change)
+        Operation::Shard(unit, change)
     }
 
-    fn log_steps(&mut self) -> Vec<Step> {
-        use LogStep::{
+    fn log_operations(&mut self) -> Vec<Operation> {
+        use LogOperation::{
             Apply, Await, Commit, Cut, Damage, Drain, Duplicate, Flush, Lose, Rest, Restart, Skip,
             Trial,
         };
         let (unit, number) = (self.key() / 2, self.below(256));
         let (log, node) = (usize::from(number % 5 == 0) % LOGS, number % NODES);
-        let steps = match self.below(40) {
+        let operations = match self.below(40) {
             0..6 => vec![Cut(unit)],
             6..9 => vec![Commit(number)],
             9..12 => vec![Cut(unit), Commit(number), Apply(log, node)],
@@ -601,19 +617,19 @@ impl Decoder<'_> {
                     flushes: number % 4 > 0,
                     handing: self.pick(&[Close, Close, Late, Late, OtherLog, Crash]),
                 };
-                return vec![Step::FailOver(unit, failover)];
+                return vec![Operation::FailOver(unit, failover)];
             }
         };
-        steps.into_iter().map(Step::Log).collect()
+        operations.into_iter().map(Operation::Log).collect()
     }
 
-    fn time_step(&mut self) -> Step {
+    fn time_operation(&mut self) -> Operation {
         match self.below(64) {
-            0..44 => Step::Pass(self.pick(&[1, 1, 2, 3, 5, 11])),
-            44..57 => Step::Leap(self.below(LEASES)),
-            57..61 => Step::Snapshot,
-            61..63 => Step::BadTtl(self.key()),
-            _ => self.pick(&[Step::Crowd, Step::Probe]),
+            0..44 => Operation::Pass(self.pick(&[1, 1, 2, 3, 5, 11])),
+            44..57 => Operation::Leap(self.below(LEASES)),
+            57..61 => Operation::Snapshot,
+            61..63 => Operation::BadTtl(self.key()),
+            _ => self.pick(&[Operation::Crowd, Operation::Probe]),
         }
     }
 }

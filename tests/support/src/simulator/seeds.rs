@@ -14,7 +14,7 @@ use std::time::Duration;
 use std::{panic, thread};
 
 use super::remote::{self, Fault, Log, Plan};
-use super::script::{Acquisition, Begin, Options, Script, Step};
+use super::script::{Acquisition, Begin, Operation, Options, Script};
 use super::{Notes, Subject};
 use crate::effort::sample;
 
@@ -24,9 +24,9 @@ const HANGS: &str = "the run does not end";
 /// So many different faults are shrunk. Of the others, only the seeds and the faults are listed.
 const REPORTS: u64 = 3;
 
-/// One run of the simulator. Any part of its steps makes a case too.
+/// One run of the simulator. Any part of its operations makes a case too.
 pub trait Case: Clone + Send + 'static {
-    type Step: Copy + std::fmt::Debug;
+    type Operation: Copy + std::fmt::Debug;
 
     /// Panics at a fault.
     fn run(&self) -> Notes;
@@ -34,19 +34,19 @@ pub trait Case: Clone + Send + 'static {
     /// Its subject and its options.
     fn describe(&self) -> String;
 
-    fn steps(&mut self) -> &mut Vec<Self::Step>;
+    fn operations(&mut self) -> &mut Vec<Self::Operation>;
 
     /// So many lines of a panic tell its fault from others. The first is its location.
     const FAULT_LINES: usize = 1;
 
-    /// The same step without options, if it has any.
-    fn plain(_step: Self::Step) -> Option<Self::Step> {
+    /// The same operation without options, if it has any.
+    fn without_options(_operation: Self::Operation) -> Option<Self::Operation> {
         None
     }
 }
 
 impl Case for (Script, Subject) {
-    type Step = Step;
+    type Operation = Operation;
 
     fn run(&self) -> Notes {
         super::run(&self.0, self.1)
@@ -56,20 +56,20 @@ impl Case for (Script, Subject) {
         format!("{:?}, {:?}", self.1, self.0.setting)
     }
 
-    fn steps(&mut self) -> &mut Vec<Step> {
-        &mut self.0.steps
+    fn operations(&mut self) -> &mut Vec<Operation> {
+        &mut self.0.operations
     }
 
-    fn plain(step: Step) -> Option<Step> {
-        match step {
-            Step::Acquire(slot, acquisition) => Some(Step::Acquire(
+    fn without_options(operation: Operation) -> Option<Operation> {
+        match operation {
+            Operation::Acquire(slot, acquisition) => Some(Operation::Acquire(
                 slot,
                 Acquisition {
                     options: Options::default(),
                     ..acquisition
                 },
             )),
-            Step::Lock(slot, begin, target, mode, waits) => Some(Step::Lock(
+            Operation::Lock(slot, begin, target, mode, waits) => Some(Operation::Lock(
                 slot,
                 Begin {
                     max_hold: 0,
@@ -103,7 +103,7 @@ impl<L> Clone for Remote<L> {
 }
 
 impl<L: Log + 'static> Case for Remote<L> {
-    type Step = Fault;
+    type Operation = Fault;
 
     fn run(&self) -> Notes {
         remote::run::<L>(&self.0).0
@@ -113,7 +113,7 @@ impl<L: Log + 'static> Case for Remote<L> {
         format!("{:?}", self.0.setting)
     }
 
-    fn steps(&mut self) -> &mut Vec<Fault> {
+    fn operations(&mut self) -> &mut Vec<Fault> {
         &mut self.0.faults
     }
 }
@@ -173,7 +173,7 @@ fn fault<C: Case>(failure: &str) -> String {
     failure.lines().take(C::FAULT_LINES).collect()
 }
 
-/// Leaves out steps and options for as long as the case has the same fault.
+/// Leaves out operations and options for as long as the case has the same fault.
 fn shrink<C: Case>(mut case: C, mut failure: String) -> (C, String) {
     let mut keeps_failing = |case: &mut C, shorter: C| match check(&shorter) {
         Err(new) if fault::<C>(&new) == fault::<C>(&failure) => {
@@ -185,20 +185,20 @@ fn shrink<C: Case>(mut case: C, mut failure: String) -> (C, String) {
     };
     for length in [64, 16, 4, 1, 2, 1, 1] {
         let mut at = 0;
-        while at < case.steps().len() {
+        while at < case.operations().len() {
             let mut shorter = case.clone();
             shorter
-                .steps()
-                .drain(at..case.steps().len().min(at + length));
+                .operations()
+                .drain(at..case.operations().len().min(at + length));
             if !keeps_failing(&mut case, shorter) {
                 at += length;
             }
         }
     }
-    for at in 0..case.steps().len() {
-        if let Some(plain) = C::plain(case.steps()[at]) {
+    for at in 0..case.operations().len() {
+        if let Some(without_options) = C::without_options(case.operations()[at]) {
             let mut simpler = case.clone();
-            simpler.steps()[at] = plain;
+            simpler.operations()[at] = without_options;
             keeps_failing(&mut case, simpler);
         }
     }
@@ -214,9 +214,9 @@ fn report(seed: u64, case: impl Case, failure: String) -> String {
         _ => shrink(case, failure),
     };
     let lines: Vec<_> = case
-        .steps()
+        .operations()
         .iter()
-        .map(|step| format!("    {step:?}"))
+        .map(|operation| format!("    {operation:?}"))
         .collect();
     format!(
         "seed {seed} fails in {} steps, on {}\n{}\n{failure}",

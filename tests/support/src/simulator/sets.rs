@@ -10,7 +10,7 @@ use tenure::Mode;
 
 use super::groups::Handle;
 use super::layout::{Target, ttl};
-use super::script::{Begin, Caller, SET, Step};
+use super::script::{Begin, Caller, Operation, SET};
 use super::waits::{Answer, Event, Request};
 use super::world::World;
 
@@ -59,7 +59,7 @@ impl World {
         };
         self.asked.extend(&targets);
         self.client(SET).targets = targets;
-        self.add_waiter(request, Step::Probe, Box::pin(call));
+        self.add_waiter(request, Operation::Probe, Box::pin(call));
         self.gather();
         Some(())
     }

@@ -1,4 +1,4 @@
-//! The steps of the embedder's consensus: moves, splits, merges, terms, takeovers and crashes.
+//! The operations of the embedder's consensus: moves, splits, merges, terms, takeovers and crashes.
 
 use std::ops::Range;
 
@@ -8,7 +8,7 @@ use tenure::node::{Export, ShardError};
 use super::Subject;
 use super::cluster::{Shard, Stage, Term};
 use super::layout::{LOGS, NODES, Target, UNITS};
-use super::script::{Change, Failover, Handing, Link, Step, Terms};
+use super::script::{Change, Failover, Handing, Link, Operation, Terms};
 use super::sets::GATHERER;
 use super::spec::{Delay, Kind, Lock, State};
 use super::waits::Request;
@@ -191,7 +191,7 @@ impl World {
             .iter()
             .rfind(|request| which(self, request))
         {
-            self.apply(Step::Cancel(request.caller));
+            self.apply(Operation::Cancel(request.caller));
         }
     }
 

@@ -14,7 +14,7 @@ use super::Subject;
 use super::cluster::Stage;
 use super::groups::{Handle, worst};
 use super::layout::{Name, Target, bounds, ttl};
-use super::script::{Begin, Caller, GroupCall, Step};
+use super::script::{Begin, Caller, GroupCall, Operation};
 use super::spec::{Group, Lock, Member};
 use super::waits::{Answer, Request};
 use super::world::{Call, World};
@@ -23,7 +23,7 @@ use crate::setup::ms;
 use crate::task::Task;
 
 /// A savepoint, with the locks and the number of grants that the transaction had.
-pub(crate) struct Mark {
+pub(crate) struct Saved {
     savepoint: Option<Savepoint>,
     members: Vec<Member>,
     step: u64,
@@ -325,7 +325,11 @@ impl World {
         );
         self.note_if(!is_in_one_shard, "range over several shards");
         let call = self.lock_call(at, request)?;
-        self.submit(request, Step::Lock(at, begin, target, mode, waits), call);
+        self.submit(
+            request,
+            Operation::Lock(at, begin, target, mode, waits),
+            call,
+        );
         Some(())
     }
 
@@ -555,12 +559,12 @@ impl World {
                 }
             }
             (GroupCall::Save, guard) => {
-                let mark = Mark {
+                let saved = Saved {
                     savepoint: guard.map(|guard| guard.borrow_mut().savepoint()),
                     members,
                     step: self.spec.next_id(),
                 };
-                self.client(at).savepoints.push(mark);
+                self.client(at).savepoints.push(saved);
             }
             // A coordinator would have to retry a rollback until it is confirmed.
             (GroupCall::RollBack(number), guard)
@@ -571,7 +575,7 @@ impl World {
                 savepoints.truncate(number + 1);
                 let (savepoint, kept, step) = savepoints
                     .last()
-                    .map(|mark| (mark.savepoint, mark.members.clone(), mark.step))?;
+                    .map(|saved| (saved.savepoint, saved.members.clone(), saved.step))?;
                 if let Some(guard) = guard {
                     guard.borrow_mut().rollback_to(savepoint?);
                 } else {
@@ -739,7 +743,7 @@ impl World {
         (client.node, client.since, client.handle) =
             (node, since, Handle::Transaction(Rc::new(RefCell::new(new))));
         client.targets = members.iter().map(|member| member.target).collect();
-        client.savepoints = vec![Mark {
+        client.savepoints = vec![Saved {
             savepoint,
             members,
             step: since,

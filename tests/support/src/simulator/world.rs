@@ -1,4 +1,4 @@
-//! A subject with its callers, beside the specification: the steps, the time and the waiters.
+//! A subject with its callers, beside the specification: the operations, the time and the waiters.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,9 @@ use super::durability::Wait;
 use super::groups::Client;
 use super::layout::{Target, UNITS};
 use super::leases::Slot;
-use super::script::{Caller, GroupCall, GuardCall, LEASES, LONG, Link, SET, Setting, Step, Style};
+use super::script::{
+    Caller, GroupCall, GuardCall, LEASES, LONG, Link, Operation, SET, Setting, Style,
+};
 use super::sets::GATHERER;
 use super::spec::Spec;
 use super::transactions::LateLock;
@@ -33,8 +35,8 @@ pub(crate) struct Waiter {
     wakes: usize,
     pub(crate) node: usize,
     pub(crate) request: Request,
-    /// The step that asks again.
-    step: Step,
+    /// The operation that asks again.
+    operation: Operation,
     /// Its shard is served elsewhere, and its node has yet to say so.
     pub(crate) is_stranded: bool,
 }
@@ -46,10 +48,10 @@ impl Waiter {
     }
 }
 
-/// A step that was not skipped, with all answers that callers got during it.
+/// An operation that was not skipped, with all answers that callers got during it.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Record {
-    pub(crate) step: Step,
+    pub(crate) operation: Operation,
     answers: Vec<(Option<(Caller, Target)>, Answer)>,
 }
 
@@ -90,7 +92,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    pub(crate) fn run(setting: Setting, subject: Subject, steps: &[Step]) -> Outcome {
+    pub(crate) fn run(setting: Setting, subject: Subject, operations: &[Operation]) -> Outcome {
         // A failure leaks it: the guards of a broken subject may panic again.
         let mut world = ManuallyDrop::new(Self {
             waiters: BTreeMap::new(),
@@ -111,8 +113,8 @@ impl World {
             notes: Notes::new(),
         });
         world.spec.has_line = subject == Subject::Manager && setting.max_leases.is_some();
-        for &step in steps {
-            world.apply(step);
+        for &operation in operations {
+            world.apply(operation);
         }
         let history = world.ranked_history();
         world.finish();
@@ -122,62 +124,68 @@ impl World {
         }
     }
 
-    pub(crate) fn apply(&mut self, step: Step) {
-        if self.perform(step).is_some() {
+    pub(crate) fn apply(&mut self, operation: Operation) {
+        if self.perform(operation).is_some() {
             self.poll_durables();
             let answers = std::mem::take(&mut self.answers);
-            self.history.push(Record { step, answers });
+            self.history.push(Record { operation, answers });
         }
     }
 
-    /// Returns `None`, and has changed nothing, if the step does not apply.
-    fn perform(&mut self, step: Step) -> Option<()> {
+    /// Returns `None`, and has changed nothing, if the operation does not apply.
+    fn perform(&mut self, operation: Operation) -> Option<()> {
         let is_faulty = self.subject == Subject::Faults;
         let has_journals = self.spec.setting.has_journals;
-        match step {
-            Step::Acquire(slot, acquisition) => return self.acquire(slot, acquisition),
-            Step::Lock(slot, begin, target, mode, waits) => {
+        match operation {
+            Operation::Acquire(slot, acquisition) => return self.acquire(slot, acquisition),
+            Operation::Lock(slot, begin, target, mode, waits) => {
                 return self.lock(slot, begin, target, mode, waits);
             }
-            Step::Guard(slot, call) => self.call_guard(slot, call)?,
-            Step::Token(slot, call) => self.call_by_token(slot, call)?,
-            Step::Revoke(key) if self.is_left_out(Target::Key(key)) => return None,
-            Step::Revoke(key) => self.revoke(key),
-            Step::LiftDelay(key) => self.lift_delay(key)?,
-            Step::Cancel(caller) => self.cancel(caller)?,
-            Step::OpenSession(slot, key, begin) => self.open_session(slot, key, begin)?,
-            Step::AcquireAll(keys, ttl) => self.acquire_all(keys, ttl)?,
-            Step::Group(slot, call) => self.call_group(slot, call)?,
-            Step::LateLock => self.late_lock()?,
-            Step::Probe => self.probe(),
-            Step::Pass(ticks) => {
+            Operation::Guard(slot, call) => self.call_guard(slot, call)?,
+            Operation::Token(slot, call) => self.call_by_token(slot, call)?,
+            Operation::Revoke(key) if self.is_left_out(Target::Key(key)) => return None,
+            Operation::Revoke(key) => self.revoke(key),
+            Operation::LiftDelay(key) => self.lift_delay(key)?,
+            Operation::Cancel(caller) => self.cancel(caller)?,
+            Operation::OpenSession(slot, key, begin) => self.open_session(slot, key, begin)?,
+            Operation::AcquireAll(keys, ttl) => self.acquire_all(keys, ttl)?,
+            Operation::Group(slot, call) => self.call_group(slot, call)?,
+            Operation::LateLock => self.late_lock()?,
+            Operation::Probe => self.probe(),
+            Operation::Pass(ticks) => {
                 (0..ticks).for_each(|_| self.pass(1));
                 return Some(());
             }
-            Step::Leap(slot) => return self.leap(slot),
-            Step::Shard(unit, change) if self.subject.has_moves() => self.change(unit, change)?,
-            Step::Link(Link::LosesRequests | Link::LosesAnswers) if !is_faulty => return None,
-            Step::Link(link) => self.cluster.network().link = link,
-            Step::Replay(number) if is_faulty => {
+            Operation::Leap(slot) => return self.leap(slot),
+            Operation::Shard(unit, change) if self.subject.has_moves() => {
+                self.change(unit, change)?
+            }
+            Operation::Link(Link::LosesRequests | Link::LosesAnswers) if !is_faulty => return None,
+            Operation::Link(link) => self.cluster.network().link = link,
+            Operation::Replay(number) if is_faulty => {
                 self.cluster.replay(number)?;
                 self.note("late message");
             }
-            Step::BadTtl(key) => self.bad_ttl(key)?,
-            Step::Crowd if self.subject == Subject::Manager => self.crowd()?,
-            Step::Snapshot => {
+            Operation::BadTtl(key) => self.bad_ttl(key)?,
+            Operation::Crowd if self.subject == Subject::Manager => self.crowd()?,
+            Operation::Snapshot => {
                 self.settle(vec![]);
                 self.compare_snapshots();
                 if self.subject == Subject::Manager {
                     self.checkpoint();
                 }
             }
-            Step::Log(step) if has_journals => self.call_log(step)?,
-            Step::FailOver(unit, failover) if has_journals => {
+            Operation::Log(operation) if has_journals => self.call_log(operation)?,
+            Operation::FailOver(unit, failover) if has_journals => {
                 self.fail_over(self.cluster.shard_of(unit), failover)?;
             }
-            Step::Shard(..) | Step::Log(_) | Step::FailOver(..)
+            Operation::Shard(..) | Operation::Log(_) | Operation::FailOver(..)
                 if self.subject == Subject::Still => {}
-            Step::Shard(..) | Step::Log(_) | Step::FailOver(..) | Step::Replay(_) | Step::Crowd => {
+            Operation::Shard(..)
+            | Operation::Log(_)
+            | Operation::FailOver(..)
+            | Operation::Replay(_)
+            | Operation::Crowd => {
                 return None;
             }
         }
@@ -300,7 +308,7 @@ impl World {
         self.record(None, answer);
     }
 
-    pub(crate) fn add_waiter(&mut self, request: Request, step: Step, mut call: Call) {
+    pub(crate) fn add_waiter(&mut self, request: Request, operation: Operation, mut call: Call) {
         if self.spec.setting.wakers_panic {
             call = with_panicking_waker(call);
         }
@@ -312,16 +320,16 @@ impl World {
                 wakes: 0,
                 node,
                 request,
-                step,
+                operation,
                 is_stranded: false,
             },
         );
     }
 
     /// Makes a call that may wait.
-    pub(crate) fn submit(&mut self, request: Request, step: Step, call: Call) {
+    pub(crate) fn submit(&mut self, request: Request, operation: Operation, call: Call) {
         self.make_busy(&request);
-        self.add_waiter(request, step, call);
+        self.add_waiter(request, operation, call);
         self.asked.insert(request.target);
         self.spec.ask(request);
         let event = self.poll(request.caller);
@@ -454,7 +462,7 @@ impl World {
             waiter.task.wakes() > waiter.wakes && !waiter.is_stranded
         };
         while let Some((&caller, waiter)) = self.waiters.iter().find(is_woken) {
-            let is_abandoned = matches!(waiter.step, Step::Acquire(_, acquisition) if acquisition.style == Style::Abandon);
+            let is_abandoned = matches!(waiter.operation, Operation::Acquire(_, acquisition) if acquisition.style == Style::Abandon);
             let event = is_abandoned
                 .then(|| self.leave_unpolled(caller))
                 .flatten()
@@ -607,7 +615,7 @@ impl World {
                 self.note("acquire_all loses its shard");
             } else if let (Caller::Group(slot), Answer::Aborted | Answer::Over) = (caller, answer) {
                 self.abandon(slot);
-            } else if can_follow && self.perform(waiter.step).is_some() {
+            } else if can_follow && self.perform(waiter.operation).is_some() {
                 self.note("waiter follows its shard");
             } else {
                 self.comparable.get_or_insert(self.history.len());
@@ -670,13 +678,13 @@ impl World {
     fn finish(&mut self) {
         self.heal();
         while let Some(&caller) = self.waiters.keys().next() {
-            self.apply(Step::Cancel(caller));
+            self.apply(Operation::Cancel(caller));
         }
         for slot in 0..LEASES {
-            self.apply(Step::Cancel(Caller::Lease(slot)));
-            self.apply(Step::Guard(slot, GuardCall::Drop));
+            self.apply(Operation::Cancel(Caller::Lease(slot)));
+            self.apply(Operation::Guard(slot, GuardCall::Drop));
         }
-        (0..=SET).for_each(|slot| self.apply(Step::Group(slot, GroupCall::Abort)));
+        (0..=SET).for_each(|slot| self.apply(Operation::Group(slot, GroupCall::Abort)));
         // A node retries a request after a second at most.
         for _ in 0..3 {
             self.pass(1_000);

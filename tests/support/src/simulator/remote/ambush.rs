@@ -1,8 +1,8 @@
-//! Faults that are aimed at one step of a coordinator's wait, `prepare` or commit.
+//! Faults that are aimed at one stage of a coordinator's wait, `prepare` or commit.
 //!
-//! Most steps last for one tick, so a fault at a random time seldom meets them. The plan names an
+//! Most stages last for one tick, so a fault at a random time seldom meets them. The plan names an
 //! [`Aim`]. The next call that fits gets an *ambush*, which follows one of its requests up to that
-//! step, and causes the fault there. If the call skips the step, the aim waits for another call.
+//! stage, and causes the fault there. If the call skips the stage, the aim waits for another call.
 //!
 //! A split or merge needs a commit, so the network delays the call's messages meanwhile. The event
 //! of an aim counts only if the fault took effect before the call had its answer.
@@ -31,7 +31,7 @@ pub(super) enum Operation {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
-enum Step {
+enum Stage {
     /// The request is on its way.
     Sent,
     /// The leader has the request, and has proposed nothing since.
@@ -51,7 +51,12 @@ enum Harm {
 }
 
 const OPERATIONS: [Operation; 3] = [Operation::Wait, Operation::Prepare, Operation::Commit];
-const STEPS: [Step; 4] = [Step::Sent, Step::Received, Step::Waiting, Step::Answered];
+const STAGES: [Stage; 4] = [
+    Stage::Sent,
+    Stage::Received,
+    Stage::Waiting,
+    Stage::Answered,
+];
 const HARMS: [Harm; 4] = [
     Harm::Split,
     Harm::Merge,
@@ -60,11 +65,11 @@ const HARMS: [Harm; 4] = [
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Aim(Operation, Step, Harm);
+pub struct Aim(Operation, Stage, Harm);
 
 /// The event of each aim.
 pub(super) static EVENTS: LazyLock<Vec<String>> = LazyLock::new(|| {
-    let aims = OPERATIONS.map(|call| STEPS.map(|step| HARMS.map(|harm| Aim(call, step, harm))));
+    let aims = OPERATIONS.map(|call| STAGES.map(|stage| HARMS.map(|harm| Aim(call, stage, harm))));
     aims.iter()
         .flatten()
         .flatten()
@@ -80,7 +85,7 @@ impl Aim {
         let harms = if rng.bool() { &HARMS } else { &HARMS[..2] };
         Self(
             operation,
-            rng.choice(STEPS).unwrap(),
+            rng.choice(STAGES).unwrap(),
             *rng.choice(harms).unwrap(),
         )
     }
@@ -104,13 +109,13 @@ pub(super) struct OpenCall {
 
 pub(super) struct Ambush {
     /// The request and its reply carry this number.
-    mark: u64,
+    tag: u64,
     aim: Aim,
     call: Weak<OpenCall>,
     coordinator: usize,
     leader: usize,
     position: usize,
-    reached: Step,
+    reached: Stage,
     /// Its split or merge, with the tick up to which messages wait for that.
     change: Option<(Change, Tick)>,
 }
@@ -152,7 +157,7 @@ impl<L: Log> World<L> {
         })
     }
 
-    /// Lays an ambush for a call's first request to a leader, if an aim fits. Returns its mark.
+    /// Lays an ambush for a call's first request to a leader, if an aim fits. Returns its tag.
     pub(super) fn lay_ambush(
         &mut self,
         call: &Rc<OpenCall>,
@@ -167,35 +172,35 @@ impl<L: Log> World<L> {
             .iter()
             .find(|&&at| self.shard_led_by(leader, at).is_some())?;
         call.is_sent.set(true);
-        let fits = |&Aim(operation, step, harm): &Aim| {
+        let fits = |&Aim(operation, stage, harm): &Aim| {
             operation == call.operation
                 && (operation != Operation::Wait
-                    || step >= Step::Waiting
+                    || stage >= Stage::Waiting
                     || self.has_to_wait(call, leader))
                 && (!matches!(harm, Harm::Split | Harm::Merge)
                     || self.halves(leader, position, harm).is_some())
         };
         let aim = self.aims.remove(self.aims.iter().position(fits)?);
-        let mark = self.shared.next_serial();
+        let tag = self.shared.next_serial();
         self.ambushes.push(Ambush {
-            mark,
+            tag,
             aim,
             call: Rc::downgrade(call),
             coordinator,
             leader,
             position,
-            reached: Step::Sent,
+            reached: Stage::Sent,
             change: None,
         });
-        Some(mark)
+        Some(tag)
     }
 
-    /// Notes that the request with that mark has arrived.
-    pub(super) fn note_arrival(&mut self, mark: u64) {
-        let is_it = |ambush: &mut Ambush| ambush.mark == mark && ambush.reached == Step::Sent;
+    /// Notes that the request with that tag has arrived.
+    pub(super) fn note_arrival(&mut self, tag: u64) {
+        let is_it = |ambush: &mut Ambush| ambush.tag == tag && ambush.reached == Stage::Sent;
         let found = self.ambushes.extract_if(.., is_it).next();
         if let Some(ambush) = found {
-            self.reach(ambush, Step::Received);
+            self.reach(ambush, Stage::Received);
         }
     }
 
@@ -203,9 +208,9 @@ impl<L: Log> World<L> {
     pub(super) fn note_reply(&mut self, reply: &Message) {
         for ambush in &mut self.ambushes {
             if ambush.aim.0 != Operation::Wait
-                && matches!(*reply, Message::Forwarded { mark, .. } if mark == Some(ambush.mark))
+                && matches!(*reply, Message::Forwarded { tag, .. } if tag == Some(ambush.tag))
             {
-                ambush.reached = Step::Answered;
+                ambush.reached = Stage::Answered;
             }
         }
     }
@@ -235,24 +240,24 @@ impl<L: Log> World<L> {
                 let edges = self.hosts[ambush.leader].server.node.waits_for();
                 edges.iter().any(|edge| edge.waiter.0 == call.owner)
             };
-            let step = match ambush.reached {
-                Step::Received if !is_wait || is_queued() => Step::Waiting,
-                Step::Waiting if is_wait && !is_queued() => Step::Answered,
+            let stage = match ambush.reached {
+                Stage::Received if !is_wait || is_queued() => Stage::Waiting,
+                Stage::Waiting if is_wait && !is_queued() => Stage::Answered,
                 same => same,
             };
             match ambush.change.as_ref().and_then(|(change, _)| change.now()) {
                 Some(Ok(())) => self.note(ambush.aim.event()),
                 Some(Err(_)) => self.aims.push(ambush.aim),
-                None => self.reach(ambush, step),
+                None => self.reach(ambush, stage),
             }
         }
     }
 
-    /// Causes the fault, if this is its step.
-    fn reach(&mut self, mut ambush: Ambush, step: Step) {
+    /// Causes the fault, if this is its stage.
+    fn reach(&mut self, mut ambush: Ambush, stage: Stage) {
         let aim @ Aim(_, wanted, harm) = ambush.aim;
-        ambush.reached = step;
-        if step != wanted || ambush.change.is_some() || ambush.call.strong_count() == 0 {
+        ambush.reached = stage;
+        if stage != wanted || ambush.change.is_some() || ambush.call.strong_count() == 0 {
             return self.ambushes.push(ambush);
         }
         if self.shared.is_calm.get() || self.shard_led_by(ambush.leader, ambush.position).is_none()
@@ -273,14 +278,14 @@ impl<L: Log> World<L> {
     }
 
     fn reshape_under(&mut self, mut ambush: Ambush) {
-        let Aim(_, step, harm) = ambush.aim;
+        let Aim(_, stage, harm) = ambush.aim;
         let change = match self.halves(ambush.leader, ambush.position, harm) {
             Some((replica, left, right)) if harm == Harm::Split => replica.split(left, right),
             Some((replica, left, right)) => replica.merge(left, right),
             None => return self.aims.push(ambush.aim),
         };
         // Some requests arrive while the change is on its way through the log.
-        let delay = if step == Step::Sent && self.rng.bool() {
+        let delay = if stage == Stage::Sent && self.rng.bool() {
             2
         } else {
             LONGEST_DELAY

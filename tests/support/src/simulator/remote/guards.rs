@@ -56,8 +56,8 @@ pub(super) struct Guards {
 
 impl Guards {
     pub(super) fn new(client: Client, server: &Rc<Server>) -> Self {
-        let mark = if client.setting.shares_keys { '/' } else { ':' };
-        let rows = names(client.setting, &server.node, mark);
+        let separator = if client.setting.shares_keys { '/' } else { ':' };
+        let rows = names(client.setting, &server.node, separator);
         Self {
             index: server.node.space(&rows[0]),
             rows,

@@ -117,7 +117,7 @@ impl Host {
     }
 
     /// Takes a forwarded call, or its answer.
-    pub(super) fn receive_bytes(&self, sender: usize, bytes: &[u8], mark: Option<u64>) {
+    pub(super) fn receive_bytes(&self, sender: usize, bytes: &[u8], tag: Option<u64>) {
         let from = self.at;
         let answers = self.answers.0.clone();
         let reply = move |bytes| {
@@ -125,7 +125,7 @@ impl Host {
                 from,
                 to: sender,
                 bytes,
-                mark,
+                tag,
             });
         };
         self.server.node.receive_with(bytes, reply).unwrap();

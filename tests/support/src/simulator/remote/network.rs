@@ -20,7 +20,7 @@ pub(super) enum Message {
         to: usize,
         bytes: Vec<u8>,
         /// That of the ambush which follows it.
-        mark: Option<u64>,
+        tag: Option<u64>,
     },
 }
 

@@ -71,10 +71,10 @@ pub(super) fn bounds(first: usize, end: usize) -> (Bound<&'static str>, Bound<&'
 }
 
 /// A name of 40 bytes at each position, with that character in it.
-pub(super) fn names(setting: Setting, node: &Node, mark: char) -> [String; POSITIONS] {
+pub(super) fn names(setting: Setting, node: &Node, separator: char) -> [String; POSITIONS] {
     std::array::from_fn(|position| {
         let prefix = ["b", "d", "f", "h"][position];
-        let mut names = (0..).map(|number| format!("{prefix}{mark}{number:038}"));
+        let mut names = (0..).map(|number| format!("{prefix}{separator}{number:038}"));
         let is_there = |name: &String| node.slot_of(name) == Some(position as u32);
         let name = names.find(|name| setting.routing == Routing::Ranges || is_there(name));
         name.expect("each slot has a name")
