@@ -32,7 +32,7 @@ use crate::types::{FencingToken, HashSeed, Key, Nanos, Timestamp};
 /// A checkpoint contains the manager's [`HashSeed`], since long keys are hashed with it. Keep it as
 /// secret as the seed.
 ///
-/// Checkpoints are stored in format 1, in format 2 if a lease has several entries, in format 3 if
+/// Checkpoints are stored in format 1, in format 2 if a lease has several holds, in format 3 if
 /// one has an intention mode, in format 4 if a [`Space`](crate::Space) has a lock, or in format 5
 /// if the [`KeyHash`](crate::KeyHash) is not the default. All later versions read them.
 ///
@@ -110,14 +110,14 @@ impl Checkpoint {
     /// ```
     pub fn leases(&self) -> impl Iterator<Item = Holder> + '_ {
         let mut ranges = self.ranges().map(|(holder, _)| holder).peekable();
-        let leases = self.content.by_lease().map(|entries| {
-            let saved = &entries[0];
-            let remaining = entries.iter().map(|entry| entry.remaining).max();
+        let leases = self.content.by_lease().map(|holds| {
+            let saved = &holds[0];
+            let remaining = holds.iter().map(|hold| hold.remaining).max();
             let remaining = remaining.unwrap_or(Nanos::ZERO);
             Holder {
                 key: saved.key,
                 owner: saved.owner,
-                mode: content::mode_of(entries),
+                mode: content::mode_of(holds),
                 token: FencingToken::granted(saved.token),
                 deadline: self.content.now.saturating_plus(remaining),
                 remaining: remaining.to_duration(),

@@ -55,9 +55,9 @@ pub enum AcquireError {
     ///
     /// As many leases are held as [`max_keys`](crate::Builder::max_keys) allows, or there is no
     /// memory for another one. No lease was evicted. The error is also returned if a reentrant
-    /// lease has reached 2^32 - 1 entries.
+    /// lease has reached 2^32 - 1 holds.
     CapacityExceeded {
-        /// The number of leases that may be held at once, or of entries of one lease.
+        /// The number of leases that may be held at once, or of holds of one lease.
         capacity: usize,
     },
     /// The fencing token would be too high.
@@ -411,7 +411,7 @@ pub enum RenewError {
     /// The lease lasts until its earlier deadline, and the call may still take effect.
     Unanswered,
     /// The lease was entered again, or an upgrade of it was given up, with a node of release 0.3.0.
-    /// So it can't be [transferred](crate::LockManager::transfer): its coordinator counts entries.
+    /// So it can't be [transferred](crate::LockManager::transfer): its coordinator counts holds.
     #[non_exhaustive]
     Coordinated {
         /// The token that was passed.
@@ -454,7 +454,7 @@ pub enum ReleaseError {
     /// The release of a guard goes on. That of a range by its token can be repeated.
     Unanswered,
     /// A release by token on a coordinating node has had no answer in time. Another one could
-    /// end a further entry of a reentrant lease. Without one, the lease ends by its deadline.
+    /// end a further hold of a reentrant lease. Without one, the lease ends by its deadline.
     InDoubt,
 }
 
@@ -607,7 +607,7 @@ impl fmt::Display for AcquireError {
             // No table has as many leases.
             Self::CapacityExceeded { capacity } if *capacity == u32::MAX as usize => write!(
                 f,
-                "the lease has {capacity} entries, which is the limit: release it as often as it was \
+                "the lease has {capacity} holds, which is the limit: release it as often as it was \
                  entered"
             ),
             Self::CapacityExceeded { capacity } => write!(
@@ -801,7 +801,7 @@ impl fmt::Display for RenewError {
             ),
             Self::Coordinated { token } => write!(
                 f,
-                "a coordinating node keeps track of the entries of the lease of token {token}: \
+                "a coordinating node keeps track of the holds of the lease of token {token}: \
                  release them, or replace the lease"
             ),
             Self::OfRange { token } => write!(
@@ -827,7 +827,7 @@ impl fmt::Display for ReleaseError {
             Self::NeverGranted { token } => never_granted(f, *token),
             Self::Closed => closed(f),
             Self::InDoubt => f.write_str(
-                "the release may have taken effect: repeat it only if the lease had one entry, or else let it expire",
+                "the release may have taken effect: retry it only if the lease had one hold, or else let it expire",
             ),
             Self::AuthorityLost => f.write_str(
                 "the lease is released, but the manager's term had lapsed: check what was written under it since",

@@ -9,7 +9,7 @@
 //! - `builder.rs`: [`Builder`]
 //! - `by_key.rs`: the calls by key and token on a coordinating node, and for tasks
 //! - `checkpoint.rs`: `checkpoint`, `Builder::restore`
-//! - `confined.rs`: the calls by token on a node or under a term
+//! - `distributed.rs`: the calls by token on a node or under a term
 //! - `coordinated.rs`: on a coordinating node, the way to the coordinator
 //! - `durable.rs`: the futures that wait for a journal
 //! - `engine_ref.rs`: the reference by which guards reach the engine
@@ -23,9 +23,10 @@
 //! - `spaces.rs`: the calls by key and token, for the locks of a [`Space`](crate::Space)
 //! - `stats.rs`: `stats`, `trim`; [`Stats`]
 //!
-//! A manager is *confined* if it is a node's, or has a term: its table alone does not decide. Each
-//! guard has its code for that case in the `confined.rs` of its folder: for terms, for leases that
-//! have moved, for journals and for the coordinator. Skip those files to read the plain path.
+//! A manager is *distributed* if it is a node's, or has a term: its table alone does not decide.
+//! Each guard has its code for that case in the `distributed.rs` of its folder: for terms, for
+//! leases that have moved, for journals and for the coordinator. Skip those files to read the plain
+//! path.
 //!
 //! The algorithms are in `engine`. These files convert keys, owners and times, and pass on the
 //! answers.
@@ -36,7 +37,7 @@ mod batch;
 pub(crate) mod builder;
 pub(crate) mod by_key;
 mod checkpoint;
-mod confined;
+mod distributed;
 pub(crate) mod coordinated;
 pub(crate) mod durable;
 pub(crate) mod engine_ref;
@@ -408,7 +409,7 @@ impl LockManager {
 
     /// Renews a lease by its token, and returns its deadline.
     ///
-    /// The lease, with all its entries, then lasts for `ttl` from now at least. Like
+    /// The lease, with all its holds, then lasts for `ttl` from now at least. Like
     /// [`Lease::renew`], but looks the key up first. For servers with remote holders.
     ///
     /// # Errors
@@ -447,7 +448,7 @@ impl LockManager {
         let engine = &*self.engine;
         let now = engine.time.now();
         let Some(wanted) = engine.time.plain_renewal(now, ttl) else {
-            return self.renew_confined(self.key(&key), &key, token, ttl);
+            return self.renew_distributed(self.key(&key), &key, token, ttl);
         };
         let name = engine.name(key.to_key(&engine.seed), token.to_token());
         if let Some(deadline) = engine.renew_by_key_fast(&name, &wanted) {
@@ -477,8 +478,8 @@ impl LockManager {
     /// Releases a lease by its token.
     ///
     /// A lease that was entered more than once ([`reentrant`](crate::Acquire::reentrant)) has to be
-    /// released once for each entry. So do not repeat a release if its answer was lost: the second
-    /// one would end the outer entry.
+    /// released once for each hold. So do not repeat a release if its answer was lost: the second
+    /// one would end the outer hold.
     ///
     /// # Errors
     ///
@@ -491,8 +492,8 @@ impl LockManager {
     pub fn release(&self, key: impl ToKey, token: FencingToken) -> Result<(), ReleaseError> {
         let engine = &*self.engine;
         let name = engine.name(key.to_key(&engine.seed), token.to_token());
-        if engine.time.is_confined() {
-            return self.release_confined(&name, &key);
+        if engine.time.is_distributed() {
+            return self.release_distributed(&name, &key);
         }
         self.release_by_name(&name)
     }
@@ -529,7 +530,7 @@ impl LockManager {
         let now = engine.time.now();
         if let Some(found) = engine.live_fast(name.key, name.hash, now)
             && found.token == name.token
-            && !engine.time.is_confined()
+            && !engine.time.is_distributed()
             && let Some(holder) = self.still_live(&Seen::plain(found))
         {
             return Ok(holder);
@@ -754,7 +755,7 @@ impl LockManager {
     fn live(&self, seen: &Seen, now: Timestamp) -> Option<Holder> {
         let engine = &*self.engine;
         let lock = (seen.contents.key, seen.contents.token);
-        let has_left = engine.time.is_confined()
+        let has_left = engine.time.is_distributed()
             && engine.spaces().is_piece_exported(lock)
             && !engine.spaces().has_piece_of(lock);
         let is_live = seen.contents.deadline > engine.time.tick_of(now);

@@ -4,7 +4,7 @@
 //!
 //! - the acquisitions that wait for the key ([`Waiter`]);
 //! - leases in a session or with options, once the queue has taken them over from the table; those
-//!   with several entries; and those beyond the table's limit for one key ([`Holder`]);
+//!   with several holds; and those beyond the table's limit for one key ([`Holder`]);
 //! - plain leases that were handed to a waiter, or are among many sharers ([`Light`]), some of them
 //!   in [`Lanes`];
 //! - the signals of guards that watch for the end of a lease ([`Signal`]);
@@ -41,7 +41,7 @@
 //! all of these (`node/holder_records.rs`).
 
 mod answer;
-mod entries;
+mod holds;
 mod holders;
 mod lanes;
 mod light;
@@ -61,9 +61,9 @@ use std::task::Waker;
 
 use crossbeam_utils::CachePadded;
 
-pub(crate) use self::entries::{AutoRenewal, Entry};
+pub(crate) use self::holds::{AutoRenewal, Hold};
 pub(crate) use self::holders::{
-    GuardedEntries, Holder, Holders, Lead, LeaveOutcome, Numbered, Numbering, delayed,
+    GuardedHolds, Holder, Holders, Lead, LeaveOutcome, Numbered, Numbering, delayed,
 };
 pub(crate) use self::lanes::{Contention, Lanes, OpenLanes, Seat, Sharing};
 pub(crate) use self::light::{Light, Readers, Reserved};
@@ -102,8 +102,8 @@ pub(crate) struct Request {
     pub(crate) session: Option<Arc<SessionCore>>,
     /// The token of the lease that this request upgrades.
     pub(crate) upgrade: Option<Token>,
-    /// The entry of the guard that asks for the upgrade, or `BY_TOKEN`.
-    pub(crate) entry: u64,
+    /// The hold of the guard that asks for the upgrade, or `BY_TOKEN`.
+    pub(crate) hold: u64,
     /// The lease will have no guard: the caller keeps the token.
     pub(crate) unguarded: bool,
     /// The thread was already panicking when it made the request.
@@ -139,7 +139,7 @@ impl Request {
             options: LeaseOptions::default(),
             session: None,
             upgrade: None,
-            entry: BY_TOKEN,
+            hold: BY_TOKEN,
             unguarded: false,
             unwinding: std::thread::panicking(),
             is_remote: false,

@@ -72,7 +72,7 @@ pub struct HolderSnapshot {
     pub token: FencingToken,
     /// The mode of the lease.
     pub mode: Mode,
-    /// The reentrancy count: entries that the owner has not released. Entries that have outlasted
+    /// The reentrancy count: holds that the owner has not released. Holds that have outlasted
     /// their own deadline don't count.
     pub entries: u32,
     /// How long ago the lease was granted. For a lease that is or was a plain one, known only with

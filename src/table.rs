@@ -190,7 +190,7 @@ const WALK_CHECK: usize = 32;
 /// | a permit in the table | number of permits, hash | head | the cell's state |
 /// | a session's, in the table | kind of mode, hash | head | the same, tagged `GUARDED_SESSION` |
 /// | a deferred one that rule G may release | kind of mode, hash | head | the cell's state |
-/// | held by the key's queue | seat if any, code of mode | 0 | `u64::MAX` - entry number |
+/// | held by the key's queue | seat if any, code of mode | 0 | `u64::MAX` - hold number |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Handle {
     /// `[low bits of the key's hash, or code : 32 | head, or 0 : 32]`.
@@ -240,14 +240,14 @@ impl Handle {
         }
     }
 
-    /// The handle of an entry of a lease that the key's queue holds. It points to cell 0, whose
+    /// The handle of a hold of a lease in the key's queue. It points to cell 0, whose
     /// state is always 0.
-    pub(crate) fn queued(code: u64, entry: u64) -> Self {
-        let is_first = entry == FIRST_ENTRY || entry == BY_TOKEN;
-        let flag = if is_first { 0 } else { LATER_ENTRY };
+    pub(crate) fn queued(code: u64, hold: u64) -> Self {
+        let is_first = hold == FIRST_HOLD || hold == BY_TOKEN;
+        let flag = if is_first { 0 } else { LATER_HOLD };
         Self {
             location: code << 32 | flag,
-            state: u64::MAX - entry,
+            state: u64::MAX - hold,
         }
     }
 
@@ -267,15 +267,15 @@ impl Handle {
         (seat != 0 && !is_permit).then_some(seat)
     }
 
-    /// The number of the entry that this handle's guard belongs to. A plain lease has only the
+    /// The number of the hold that this handle's guard belongs to. A plain lease has only the
     /// first one.
-    pub(crate) fn entry(self) -> u64 {
-        // A guard stores `location` and `state` one after the other, so a first entry may have
+    pub(crate) fn hold(self) -> u64 {
+        // A guard stores `location` and `state` one after the other, so a first hold may have
         // the state of the cell that its lease has left.
-        if self.cell() == 0 && self.location & LATER_ENTRY != 0 {
+        if self.cell() == 0 && self.location & LATER_HOLD != 0 {
             u64::MAX - self.state
         } else {
-            FIRST_ENTRY
+            FIRST_HOLD
         }
     }
 
@@ -321,16 +321,16 @@ impl Handle {
 /// A seat is above the code of a mode in a handle.
 const SEAT_SHIFT: u32 = 32 + 5;
 
-/// The number of the first entry of a lease.
-pub(crate) const FIRST_ENTRY: u64 = 0;
+/// The number of the first hold of a lease.
+pub(crate) const FIRST_HOLD: u64 = 0;
 
-/// The numbers of entries are below this.
-pub(crate) const MAX_ENTRIES: u64 = 3 << 62;
+/// The numbers of holds are below this.
+pub(crate) const MAX_HOLDS: u64 = 3 << 62;
 
-/// In the location of a queued lease's handle: its state is the number of a later entry.
-const LATER_ENTRY: u64 = 1 << 31;
+/// In the location of a queued lease's handle: its state is the number of a later hold.
+const LATER_HOLD: u64 = 1 << 31;
 
-/// Stands for the number of an entry if the caller has the token but no guard.
+/// Stands for the number of a hold if the caller has the token but no guard.
 pub(crate) const BY_TOKEN: u64 = u64::MAX;
 
 /// Identifies one grant, and carries the key's bucket hash.
@@ -339,17 +339,17 @@ pub(crate) struct Name {
     pub(crate) key: crate::Key,
     pub(crate) hash: u64,
     pub(crate) token: Token,
-    /// The number of the entry that the caller's guard belongs to, or [`BY_TOKEN`].
-    pub(crate) entry: u64,
+    /// The number of the hold that the caller's guard belongs to, or [`BY_TOKEN`].
+    pub(crate) hold: u64,
 }
 
 impl Name {
-    /// Whether it may refer to a lease that has only its first entry. The guard of a later entry
-    /// can find such a lease after a takeover has lost that entry. It must not release or change
+    /// Whether it may refer to a lease that has only its first hold. The guard of a later hold
+    /// can find such a lease after a takeover has lost that hold. It must not release or change
     /// the first one.
     #[inline]
     pub(crate) fn fits_plain(&self) -> bool {
-        matches!(self.entry, FIRST_ENTRY | BY_TOKEN)
+        matches!(self.hold, FIRST_HOLD | BY_TOKEN)
     }
 
     /// Whether it refers to that lease of its key in the table.

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, io, thread};
 
-use tenure_test_support::patience::PATIENCE;
+use tenure_test_support::timeout::TIMEOUT;
 use tenure_test_support::servers::{self, Control};
 
 use super::lives::{End, Ledger};
@@ -56,11 +56,11 @@ fn kill_both(reservation: &str, address: &str, server: &dyn Control) {
                 longest *= 10;
             }
             let end = End::KillAfterGrant(moment(round, longest));
-            ledger.live(&mut child, end, PATIENCE).unwrap();
+            ledger.live(&mut child, end, TIMEOUT).unwrap();
         });
     }
     let end = End::Ask(Duration::from_millis(200));
-    ledger.live(&mut child, end, PATIENCE).unwrap();
+    ledger.live(&mut child, end, TIMEOUT).unwrap();
     assert!(ledger.is_clean(), "{ledger:?}");
     assert_eq!(ledger.unbegun_lives, 0, "{ledger:?}");
     assert!(ledger.grants > u64::from(ROUNDS), "{ledger:?}");

@@ -407,7 +407,7 @@ fn use_leases(locks: &LockManager, checkpoint: &Checkpoint) {
             1 => {
                 let before = locks.holders(key).len();
                 assert_eq!(locks.release(key, token), Ok(()));
-                // A lease with several entries outlasts one release.
+                // A lease with several holds outlasts one release.
                 assert!(locks.holders(key).len() + 1 >= before);
             }
             2 if saved.mode == Mode::Exclusive => {

@@ -5,9 +5,9 @@
 //!
 //! The formats, each with its addition:
 //!
-//! 1. A lease with several entries has one row, with the number of entries and the sum of their
+//! 1. A lease with several holds has one row, with the number of holds and the sum of their
 //!    options.
-//! 2. A lease with several entries has a row for each entry, in their order.
+//! 2. A lease with several holds has a row for each hold, in their order.
 //! 3. Leases in the intention modes.
 //! 4. A list of the locks of spaces, with their bounds (`ranges.rs`). Earlier formats have no such
 //!    field.
@@ -53,7 +53,7 @@ pub(crate) struct Content {
     pub(crate) floor: Token,
     /// Only for replicas.
     pub(crate) log: Option<Log>,
-    /// Sorted by key and token. The entries of a lease are in the order of their arrival.
+    /// Sorted by key and token. The holds of a lease are in the order of their arrival.
     pub(crate) leases: Vec<Saved>,
     /// Keys in a lock-delay or minimum hold; sorted.
     pub(crate) kept: Vec<SavedDelay>,
@@ -73,7 +73,7 @@ pub(crate) struct Log {
     pub(crate) max_leases: u32,
 }
 
-/// An entry of a lease. Most leases have one.
+/// A hold of a lease. Most leases have one.
 ///
 /// Its times count from the moment of its checkpoint or export. In a journal they count from the
 /// origin of a clock: see [`Nanos::after_origin`].
@@ -84,13 +84,14 @@ pub(crate) struct Saved {
     pub(crate) owner: OwnerId,
     pub(crate) token: Token,
     pub(crate) mode: Mode,
-    /// The number of identical entries. More than one only in format 1.
+    /// The number of identical holds. More than one only in format 1. The name is stored.
     pub(crate) entries: u32,
     pub(crate) remaining: Nanos,
-    pub(crate) terms: Option<SavedOptions>,
+    #[cfg_attr(feature = "serde", serde(rename = "terms"))]
+    pub(crate) options: Option<SavedOptions>,
 }
 
-/// The options of an entry; not all zero.
+/// The options of a hold; not all zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct SavedOptions {
@@ -114,7 +115,7 @@ pub(crate) struct Renewal {
 }
 
 impl Renewal {
-    /// As `due`: no caller has taken the entry yet. The renewal begins when its guard has renewed
+    /// As `due`: no caller has taken the hold yet. The renewal begins when its guard has renewed
     /// it.
     pub(crate) const UNTAKEN: Nanos = Nanos::MAX;
 }
@@ -134,9 +135,9 @@ impl Saved {
         leases.len() <= MOST_SHARERS && single && leases.iter().all(Self::is_plain)
     }
 
-    /// Returns `true` if nothing about this entry itself needs a queue.
+    /// Returns `true` if nothing about this hold itself needs a queue.
     fn is_plain(&self) -> bool {
-        table_can_hold(self.mode) && self.entries == 1 && self.terms.is_none()
+        table_can_hold(self.mode) && self.entries == 1 && self.options.is_none()
     }
 
     /// Returns `true` if its mode is one of the three that came with format 3.
@@ -148,10 +149,10 @@ impl Saved {
     }
 
     fn has_max_hold(&self) -> bool {
-        self.terms.is_some_and(|terms| terms.max_hold.is_some())
+        self.options.is_some_and(|options| options.max_hold.is_some())
     }
 
-    /// Returns `true` if both are entries of the same lease.
+    /// Returns `true` if both are holds of the same lease.
     pub(crate) fn is_of(&self, other: &Self) -> bool {
         self.name() == other.name()
     }
@@ -214,7 +215,7 @@ impl Content {
         }
     }
 
-    /// Returns the leases, each with all its entries.
+    /// Returns the leases, each with all its holds.
     pub(crate) fn by_lease(&self) -> impl Iterator<Item = &[Saved]> {
         self.leases.chunk_by(Saved::is_of)
     }
@@ -257,7 +258,7 @@ impl Content {
             }
             if lease.is_of(next) && (lease.owner != next.owner || next.entries != 1) {
                 let key = next.key;
-                let reason = "has entries that are not of one lease";
+                let reason = "has holds that are not of one lease";
                 return Err(RestoreError::Lease { key, reason });
             }
         }
@@ -306,20 +307,20 @@ impl Content {
             let reason = "was entered by nobody";
             return Err(RestoreError::Lease { key, reason });
         }
-        let Some(terms) = &lease.terms else {
+        let Some(options) = &lease.options else {
             return Ok(());
         };
-        if *terms == SavedOptions::default() {
-            let reason = "has terms that say nothing";
+        if *options == SavedOptions::default() {
+            let reason = "has options that say nothing";
             return Err(RestoreError::Lease { key, reason });
         }
-        if terms.max_hold.is_some_and(|most| most < lease.remaining) {
+        if options.max_hold.is_some_and(|most| most < lease.remaining) {
             let reason = "lasts longer than it may";
             return Err(RestoreError::Lease { key, reason });
         }
-        if let Some(renewal) = &terms.renewal {
+        if let Some(renewal) = &options.renewal {
             check_length(key, renewal.ttl)?;
-            if terms.max_hold.is_none() {
+            if options.max_hold.is_none() {
                 let reason = "is renewed without end";
                 return Err(RestoreError::Lease { key, reason });
             }
@@ -344,9 +345,9 @@ impl Content {
     }
 }
 
-/// Returns the mode of a lease with these entries: the strongest.
-pub(crate) fn mode_of(entries: &[Saved]) -> Mode {
-    let modes = entries.iter().map(|entry| entry.mode);
+/// Returns the mode of a lease with these holds: the strongest.
+pub(crate) fn mode_of(holds: &[Saved]) -> Mode {
+    let modes = holds.iter().map(|hold| hold.mode);
     let strongest = modes.reduce(|one, other| match (one, other) {
         // They may differ in the number of permits.
         (Mode::Permit { .. }, Mode::Permit { .. }) => one,
@@ -371,16 +372,16 @@ fn check_modes(leases: &[Saved]) -> Result<(), RestoreError> {
     // used.
     let mut out = 0;
     let mut permits = 0;
-    for entries in leases.chunk_by(Saved::is_of) {
-        let mode = mode_of(entries);
+    for holds in leases.chunk_by(Saved::is_of) {
+        let mode = mode_of(holds);
         kinds[mode.kind() as usize] += 1;
         if let Mode::Permit { of } = mode {
             out += 1;
             permits = permits.max(of);
         }
     }
-    // Also of an entry that a stronger one hides.
-    let in_range = leases.iter().all(|entry| match entry.mode {
+    // Also of a hold that a stronger one hides.
+    let in_range = leases.iter().all(|hold| match hold.mode {
         Mode::Permit { of } => (1..=MAX_PERMITS).contains(&of),
         _ => true,
     });

@@ -64,7 +64,7 @@ impl<L: Layout> Base<L> {
             key,
             hash: self.table.hash(key),
             token,
-            entry: BY_TOKEN,
+            hold: BY_TOKEN,
         }
     }
 

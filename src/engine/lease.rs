@@ -18,7 +18,7 @@ use super::seen::Seen;
 use super::thread_state::{self, ThreadState};
 use super::{Engine, after_op};
 use crate::queue::Request;
-use crate::table::{BY_TOKEN, Contents, Ended, FIRST_ENTRY, Handle, Layout, Name, RenewalFailure};
+use crate::table::{BY_TOKEN, Contents, Ended, FIRST_HOLD, Handle, Layout, Name, RenewalFailure};
 use crate::types::{Key, Tick, Timestamp, Token};
 
 /// The operations on leases that exist, without the fast paths.
@@ -66,7 +66,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         now: Timestamp,
         dropped: bool,
     ) -> Result<(), Ended> {
-        let may_be_light = handle.queued_code().is_some() && handle.entry() == FIRST_ENTRY;
+        let may_be_light = handle.queued_code().is_some() && handle.hold() == FIRST_HOLD;
         if may_be_light
             && self
                 .engine
@@ -95,7 +95,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
             return self.confirm_release(key, token);
         }
         let name = Name {
-            entry: handle.entry(),
+            hold: handle.hold(),
             ..self.engine.name(key, token)
         };
         let mut was_in_table = false;
@@ -202,7 +202,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         })
     }
 
-    /// Ends one lease of a key, with all its entries. False if it was over.
+    /// Ends one lease of a key, with all its holds. False if it was over.
     #[cold]
     pub(crate) fn revoke_one(self, name: &Name) -> bool {
         self.engine.with_cold(self.engine.time.now(), |thread| {
@@ -253,7 +253,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         })
     }
 
-    /// A tick before which the lease, or its named entry, does not expire. `None` if it is over or
+    /// A tick before which the lease, or its named hold, does not expire. `None` if it is over or
     /// was transferred.
     pub(crate) fn owned_until(self, name: &Name) -> Option<Tick> {
         let seen = self.validate(name, self.engine.time.now()).ok()?;
@@ -264,10 +264,10 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
             if holder.was_transferred {
                 return None;
             }
-            match name.entry {
+            match name.hold {
                 BY_TOKEN => Some(holder.deadline()),
-                // Another entry may be left at any time, and then its deadline no longer counts.
-                entry => holder.entry_deadline(entry),
+                // Another hold may be left at any time, and then its deadline no longer counts.
+                hold => holder.hold_deadline(hold),
             }
         })
     }

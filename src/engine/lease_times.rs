@@ -4,62 +4,62 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::ticks::{Timeline, nanos};
-use crate::queue::{AutoRenewal, Entry, Holder, KeyQueue, LeaseOptions, Request, delayed};
+use crate::queue::{AutoRenewal, Hold, Holder, KeyQueue, LeaseOptions, Request, delayed};
 use crate::types::{Loss, Nanos, Tick, Timestamp, Token};
 
 /// The least length of a lease that the manager renews, in ticks: one tick for each third.
 pub(super) const MIN_RENEWED_TICKS: u64 = 3;
 
-/// The entry that the request asks for, counted from `tick`.
-pub(super) fn entry(time: &Timeline, tick: Tick, request: &Request, deadline: Tick) -> Entry {
-    let mut entry = entry_of(time, tick, request.plain.ttl, &request.options, deadline);
-    entry.mode = request.mode;
-    entry.unguarded = request.unguarded;
-    entry.unwinding = request.unwinding;
+/// The hold that the request asks for, counted from `tick`.
+pub(super) fn hold(time: &Timeline, tick: Tick, request: &Request, deadline: Tick) -> Hold {
+    let mut hold = hold_of(time, tick, request.plain.ttl, &request.options, deadline);
+    hold.mode = request.mode;
+    hold.unguarded = request.unguarded;
+    hold.unwinding = request.unwinding;
     if request.session.is_some() {
         // The session is kept alive, and with it the lease.
-        entry.deadline = entry.cap;
-        entry.auto_renewal = None;
+        hold.deadline = hold.cap;
+        hold.auto_renewal = None;
     }
     if request.is_remote {
-        entry.auto_renewal = None;
+        hold.auto_renewal = None;
     }
-    entry
+    hold
 }
 
-/// The entry of an exclusive lease with a guard, outside of a session, counted from `tick`.
+/// The hold of an exclusive lease with a guard, outside of a session, counted from `tick`.
 #[inline]
-pub(super) fn entry_of(
+pub(super) fn hold_of(
     time: &Timeline,
     tick: Tick,
     ttl: Duration,
     options: &LeaseOptions,
     deadline: Tick,
-) -> Entry {
-    let mut entry = Entry {
+) -> Hold {
+    let mut hold = Hold {
         lock_delay: options.lock_delay,
         unguarded: false,
-        ..Entry::plain(deadline)
+        ..Hold::plain(deadline)
     };
     if !options.min_hold.is_zero() {
-        entry.min_until = time.after(tick + 1, options.min_hold);
+        hold.min_until = time.after(tick + 1, options.min_hold);
     }
     if let Some(max_hold) = options.max_hold {
-        entry.cap = time.after(tick + 1, max_hold);
+        hold.cap = time.after(tick + 1, max_hold);
         // Long enough for at least one tick between a renewal and the end.
         if deadline < tick + MIN_RENEWED_TICKS {
-            entry.deadline = deadline.max((tick + MIN_RENEWED_TICKS).min(time.last_tick()));
+            hold.deadline = deadline.max((tick + MIN_RENEWED_TICKS).min(time.last_tick()));
         }
-        entry.deadline = entry.deadline.min(entry.cap);
+        hold.deadline = hold.deadline.min(hold.cap);
         let next = time.part(tick, ttl, 3);
-        entry.auto_renewal = Some(AutoRenewal { ttl, next });
-        entry.renew_next(tick, next);
+        hold.auto_renewal = Some(AutoRenewal { ttl, next });
+        hold.renew_next(tick, next);
     }
-    entry
+    hold
 }
 
 /// A tick that is not after the first automatic renewal of a lease, which is granted at the clock
-/// reading `now`. `None` if the lease is so short that its entry gets another deadline.
+/// reading `now`. `None` if the lease is so short that its hold gets another deadline.
 pub(super) fn first_due(
     time: &Timeline,
     now: Timestamp,
@@ -107,17 +107,17 @@ pub(super) fn delayed_until(
         _ => Some(holder.deadline()),
     };
     let mut until = holder.delayed_until;
-    for entry in holder.taken() {
-        let has_lapsed = entry.deadline <= current_tick;
-        let entry_end = if has_lapsed {
-            Some(entry.deadline)
+    for hold in holder.taken() {
+        let has_lapsed = hold.deadline <= current_tick;
+        let hold_end = if has_lapsed {
+            Some(hold.deadline)
         } else {
             end
         };
-        if let Some(end) = entry_end {
-            until = until.max(delayed(entry, end, |end, delay| time.after(end, delay)));
+        if let Some(end) = hold_end {
+            until = until.max(delayed(hold, end, |end, delay| time.after(end, delay)));
         }
-        until = until.max(entry.min_until);
+        until = until.max(hold.min_until);
     }
     (until > current_tick).then_some(until)
 }

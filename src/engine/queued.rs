@@ -26,7 +26,7 @@
 //! - `sharing.rs`: grants and releases in the lanes of a busy key, without the lock of its queue.
 //! - `admit.rs`: a queue grants its key, to a new acquisition or to its first waiter.
 //! - `hand_over.rs`: `serve`.
-//! - `holders.rs`, `entries.rs`: the leases that a queue holds, and their entries.
+//! - `holders.rs`, `holds.rs`: the leases in a queue, and their holds.
 //! - `leases.rs`, `reassign.rs`, `upgrade.rs`, `watch.rs`: operations on a lease by its token.
 //! - `take_over.rs`: a lease moves into a queue.
 //! - `waits.rs`: the blockers of a waiter, for deadlock detection.
@@ -36,7 +36,7 @@
 
 mod admit;
 mod enter;
-mod entries;
+mod holds;
 mod frozen;
 mod hand_over;
 mod holders;

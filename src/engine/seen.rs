@@ -3,7 +3,7 @@
 use super::lease_times::reported_deadline;
 use super::ticks::Timeline;
 use crate::queue::Holder;
-use crate::table::{Contents, FIRST_ENTRY, Found, Handle, Layout};
+use crate::table::{Contents, FIRST_HOLD, Found, Handle, Layout};
 use crate::types::{Key, Mode, Tick};
 
 /// A lease as it was seen, in the table or in a queue.
@@ -26,12 +26,12 @@ impl Seen {
     pub(crate) fn plain(contents: Contents) -> Self {
         Self {
             contents,
-            handle: Handle::queued(contents.mode.get().code(), FIRST_ENTRY),
+            handle: Handle::queued(contents.mode.get().code(), FIRST_HOLD),
             mode: contents.mode.get(),
         }
     }
 
-    /// A lease that a queue holds, with that deadline, for the guard of its first entry.
+    /// A lease that a queue holds, with that deadline, for the guard of its first hold.
     pub(in crate::engine) fn queued(key: Key, holder: &Holder, deadline: Tick) -> Self {
         Self {
             contents: Contents {
@@ -41,7 +41,7 @@ impl Seen {
                 deadline,
                 mode: holder.mode.into(),
             },
-            handle: Handle::queued(holder.mode.code(), FIRST_ENTRY),
+            handle: Handle::queued(holder.mode.code(), FIRST_HOLD),
             mode: holder.mode,
         }
     }

@@ -353,9 +353,9 @@ impl Timeline {
     /// shards.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn plain_renewal(&self, now: Timestamp, ttl: Duration) -> Option<Renewal<'_>> {
-        // First, so that a confined engine does not convert the TTL twice.
+        // First, so that a distributed engine does not convert the TTL twice.
         let left = self
-            .unconfined_end()
+            .standalone_end()
             .as_nanos()
             .checked_sub(now.as_nanos())?;
         let length = self.length(ttl).ok()?;

@@ -21,7 +21,7 @@ use crate::manager::Builder;
 use crate::queue::{Acquired, Entered, PlainRequest, Request, WaitPolicy, Waiter};
 use crate::sync::Arc;
 use crate::sync::hint::unlikely;
-use crate::table::{FIRST_ENTRY, Handle, Name, Wide};
+use crate::table::{FIRST_HOLD, Handle, Name, Wide};
 use crate::types::{HashSeed, Key, Mode, Tick, Timestamp, Token};
 
 /// The TTLs are below this many seconds, which is within the default limit.
@@ -431,7 +431,7 @@ impl Table {
     #[inline(never)]
     fn unlock_reader(&self, key: Key) {
         if let Some(lease) = self.engine.queues().leave_readers(key) {
-            self.unlock_queued(key, Handle::queued(Mode::Shared.code(), FIRST_ENTRY), lease);
+            self.unlock_queued(key, Handle::queued(Mode::Shared.code(), FIRST_HOLD), lease);
         }
     }
 
@@ -476,7 +476,7 @@ impl Table {
             return;
         }
         let name = Name {
-            entry: held.handle.entry(),
+            hold: held.handle.hold(),
             ..self.engine.name(key, held.token)
         };
         let weaker = self.engine.leases().weaken(&name, Mode::Shared);

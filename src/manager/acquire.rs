@@ -20,7 +20,7 @@
 //! The last step can't repeat forever within one poll. For each repetition, a held key has to be
 //! granted, and the new lease has to end, which takes as long as a lease lasts.
 
-mod confined;
+mod distributed;
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -583,17 +583,17 @@ impl<'m> Acquire<'m> {
     ///
     /// The new guard has the same token as the others. The existing lease must have the requested
     /// mode or a stronger one. It must also belong to the same session as this acquisition, or both
-    /// to none. An entry is granted ahead of all waiters. The key is free once all guards of the
+    /// to none. A hold is granted ahead of all waiters. The key is free once all guards of the
     /// lease have been released.
     ///
-    /// The lease lasts as long as its longest entry, in the strongest mode of its entries.
-    /// Releasing an entry also ends what that entry asked for, except its [minimum
-    /// hold](Self::min_hold). An entry that is never released counts until its own deadline. See
-    /// [`Lease`](Lease#entries).
+    /// The lease lasts as long as its longest hold, in the strongest mode of its holds.
+    /// Releasing a hold also ends what that hold asked for, except its
+    /// [`min_hold`](Self::min_hold). A hold that is never released counts until its own deadline.
+    /// See [`Lease`](Lease#holds).
     ///
     /// Use one owner id for each thread of control, task or job: an acquisition under the same id
-    /// is granted beside the holder. A token does not name an entry, so a remote holder that may
-    /// repeat its calls counts its entries as [steps](crate::TransactionPart::at_step) instead.
+    /// is granted beside the holder. A token does not name a hold, so a remote holder that may
+    /// repeat its calls counts its holds as [steps](crate::TransactionPart::at_step) instead.
     ///
     /// The result is [`Deadlock`](AcquireError::Deadlock) if the owner's own lease is in the way
     /// and can't be entered: if it is shared and this request is for an exclusive one, or if its
@@ -1060,7 +1060,7 @@ impl<'m> Acquire<'m> {
             if let Some(acquired) = waiter.untaken()
                 && !self.engine.still_grants(self.plain.key, &acquired)
             {
-                // The lease may last through its owner's other entries. This entry leaves no trace.
+                // The lease may last through its owner's other holds. This hold leaves no trace.
                 if self.engine.is_closed() {
                     *self.state = State::Done;
                     return Poll::Ready(Err(AcquireError::Closed));

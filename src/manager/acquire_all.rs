@@ -31,7 +31,7 @@
 //! session (`queue/session_state.rs`). If the poll comes first, the operation finds a later
 //! deadline. If the operation comes first, the poll finds the session over.
 
-mod confined;
+mod distributed;
 
 use std::fmt;
 use std::future::Future;
@@ -571,7 +571,7 @@ impl<'m> AcquireAll<'m> {
         {
             return Ok(None);
         }
-        if !confined::note_complete(engine, &session, &held) {
+        if !distributed::note_complete(engine, &session, &held) {
             return Ok(None);
         }
         // Until now, the timer was set near the end of the manager's time.

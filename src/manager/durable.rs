@@ -147,9 +147,9 @@ impl Durable {
         let mut durable = Self::new(engine, &here, spans, deadline);
         if let Some(&first) = remote.first() {
             let answers = forward.ask(remote, Op::Durable, member);
-            match forward.patience() {
+            match forward.timeout() {
                 Duration::ZERO => answers.give_up(first),
-                patience => forward.give_up_after(patience, &answers, first),
+                timeout => forward.give_up_after(timeout, &answers, first),
             }
             let asked = engine.time.tick_of(engine.time.now());
             durable.remote = Some(RemoteCalls {

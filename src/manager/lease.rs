@@ -2,18 +2,18 @@
 //!
 //! - this file: [`Lease`], with its renewal and its release
 //! - `batch.rs`: the release of many leases at once
-//! - `confined.rs`: its calls on a node or under a term
+//! - `distributed.rs`: its calls on a node or under a term
 //! - `lock.rs`: a lease as the lock of a recipe
 
 mod batch;
-mod confined;
+mod distributed;
 mod lock;
 
 use std::fmt;
 use std::mem::ManuallyDrop;
 use std::time::Duration;
 
-use self::confined::{may_be_in_export, release_slow};
+use self::distributed::{may_be_in_export, release_slow};
 use super::Lost;
 use super::engine_ref::EngineRef;
 use super::remote::{Wait, blocking};
@@ -49,15 +49,15 @@ use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, Token};
 /// not. In a task, call [`renew_async`](Self::renew_async) and
 /// [`release_async`](Self::release_async).
 ///
-/// # Entries
+/// # Holds
 ///
 /// A [`reentrant`](crate::Acquire::reentrant) acquisition can enter the owner's lease again. Each
-/// entry has a guard of its own, and all of them have the same token. The lease lasts as long as
-/// its longest entry, in the strongest mode of its entries.
+/// acquisition is a *hold* with a guard of its own, and all of them have the same token. The lease
+/// lasts as long as its longest hold, in the strongest mode of its holds.
 ///
 /// [`deadline`](Self::deadline), [`remaining`](Self::remaining) and [`mode`](Self::mode) return the
 /// state of the whole lease. [`renew`](Self::renew) and [`release`](Self::release) apply to the
-/// guard's own entry. So a later deadline that comes from another entry ends with that entry.
+/// guard's own hold. So a later deadline that comes from another hold ends with that hold.
 ///
 /// An [`upgrade`](Self::upgrade) gives the new token to its own guard only. The other guards keep
 /// theirs, by which the manager still finds the lease. A resource that has seen the new token
@@ -176,8 +176,8 @@ impl<'m> Lease<'m> {
     #[must_use]
     pub fn deadline(&self) -> Timestamp {
         let time = &self.engine.get().time;
-        let is_confined = time.is_confined() && !self.engine.is_closed();
-        time.start_of(if is_confined {
+        let is_distributed = time.is_distributed() && !self.engine.is_closed();
+        time.start_of(if is_distributed {
             self.safe_deadline()
         } else {
             self.last_deadline()
@@ -228,7 +228,7 @@ impl<'m> Lease<'m> {
                 .is_some()
     }
 
-    /// Returns `true` if this manager has the lease, and would have it without its other entries.
+    /// Returns `true` if this manager has the lease, and would have it without its other holds.
     pub(crate) fn lasts_by_itself(&self) -> bool {
         let engine = self.engine.get();
         if self.live_here(engine.time.now()).is_none() {
@@ -237,13 +237,13 @@ impl<'m> Lease<'m> {
         if self.handle().queued_code().is_none() {
             return true;
         }
-        let own = engine.queues().entry_deadline(&self.name());
+        let own = engine.queues().hold_deadline(&self.name());
         own.is_some_and(|deadline| deadline > engine.time.tick_of(engine.time.now()))
     }
 
     /// Returns the deadline of the lease if it is after `now` and the lease is in force.
     fn live_until(&self, now: Timestamp, wait: Wait) -> Option<Tick> {
-        if self.engine.get().time.is_confined() {
+        if self.engine.get().time.is_distributed() {
             return self.safe_until(self.member(), wait, &|| self.live_here(now));
         }
         self.live_here(now)
@@ -303,7 +303,7 @@ impl<'m> Lease<'m> {
 
     fn name(&self) -> Name {
         Name {
-            entry: self.handle().entry(),
+            hold: self.handle().hold(),
             ..self.engine.get().name(self.key(), self.token)
         }
     }
@@ -311,7 +311,7 @@ impl<'m> Lease<'m> {
     /// Renews the lease: makes it last for `ttl` from now at least, and returns its deadline.
     ///
     /// Never shortens the lease. If the deadline is later already, it stays. If the lease has
-    /// several entries, this renews the guard's own.
+    /// several holds, this renews the guard's own.
     ///
     /// Under an authority lease (a *term*), the lease lasts for `ttl` all the same, but the
     /// returned deadline is no later than the end of the term.
@@ -336,7 +336,7 @@ impl<'m> Lease<'m> {
         }
         let now = engine.time.now();
         let Some(wanted) = engine.time.plain_renewal(now, ttl) else {
-            return self.renew_confined(ttl);
+            return self.renew_distributed(ttl);
         };
         // True of all renewals with one TTL within one tick, except the first.
         let known = self.known_deadline();
@@ -392,7 +392,7 @@ impl<'m> Lease<'m> {
     /// Dropping the guard does the same, but does not return whether the lease was still in force.
     ///
     /// If the lease was entered more than once, the last release ends it. Each earlier release ends
-    /// what its own entry asked for. Costs one compare-and-swap and is lock-free for a plain lease;
+    /// what its own hold asked for. Costs one compare-and-swap and is lock-free for a plain lease;
     /// takes a lock for other leases.
     ///
     /// # Errors
@@ -444,7 +444,7 @@ impl<'m> Lease<'m> {
     /// Returns the mode of the lease, or its last mode if the lease has ended.
     ///
     /// Costs a few loads for a plain lease, unless a resize has moved it. Takes a lock for other
-    /// leases. The guard of a coordinating node counts only the entries that have a guard there.
+    /// leases. The guard of a coordinating node counts only the holds that have a guard there.
     #[must_use]
     pub fn mode(&self) -> Mode {
         if let Some(guard) = self.coordinated() {
@@ -508,8 +508,8 @@ impl<'m> Lease<'m> {
     ///
     /// Other owners can then share the key, and none of them has held it in between. A
     /// [`SharedIntentionExclusive`](Mode::SharedIntentionExclusive) lease becomes shared too, and a
-    /// lease of another mode stays as it is. A lease with several entries becomes shared when its
-    /// last exclusive entry is downgraded, released or over.
+    /// lease of another mode stays as it is. A lease with several holds becomes shared when its
+    /// last exclusive hold is downgraded, released or over.
     ///
     /// # Errors
     ///
@@ -518,13 +518,13 @@ impl<'m> Lease<'m> {
         blocking(self.downgrade_with(Wait::Block))
     }
 
-    /// Returns the number of this guard's entry.
-    pub(crate) fn entry(&self) -> u64 {
-        self.handle().entry()
+    /// Returns the number of this guard's hold.
+    pub(crate) fn hold(&self) -> u64 {
+        self.handle().hold()
     }
 
-    /// Returns `true` if the lease is in force and covers that mode. The guard's own entry then
-    /// gets that mode and its token too, if another entry had them, so that the lease keeps them
+    /// Returns `true` if the lease is in force and covers that mode. The guard's own hold then
+    /// gets that mode and its token too, if another hold had them, so that the lease keeps them
     /// for this guard.
     pub(crate) fn covers(&mut self, mode: Mode, wait: Wait) -> bool {
         if !self.mode().covers(mode) || !self.is_confirmed(wait) {
@@ -571,8 +571,8 @@ impl<'m> Lease<'m> {
     pub fn detach(self) -> FencingToken {
         let token = self.token();
         let handle = self.handle();
-        let has_entries = handle.queued_code().is_some() || handle.is_in_session();
-        if has_entries && !self.engine.is_closed() {
+        let has_holds = handle.queued_code().is_some() || handle.is_in_session();
+        if has_holds && !self.engine.is_closed() {
             self.engine
                 .get()
                 .requests()

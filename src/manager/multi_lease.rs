@@ -1,6 +1,6 @@
 //! The guard of the leases of an `acquire_all`.
 
-mod confined;
+mod distributed;
 
 use std::fmt;
 use std::time::Duration;
@@ -40,7 +40,7 @@ pub(super) enum Backing<'m> {
     Coordinated(CoordinatedSet<'m>),
 }
 
-/// Leases that a coordinator has (`confined.rs`).
+/// Leases that a coordinator has (`distributed.rs`).
 pub(super) struct CoordinatedSet<'m> {
     pub(super) engine: EngineRef<'m>,
     pub(super) holder: Arc<dyn RemoteGuard>,
@@ -173,7 +173,7 @@ impl MultiLease<'_> {
             return deadline;
         }
         let session = self.session();
-        let limit = confined::limit_of_deadline(&session);
+        let limit = distributed::limit_of_deadline(&session);
         session.deadline().min(limit)
     }
 

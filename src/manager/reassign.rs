@@ -18,7 +18,7 @@ impl LockManager {
     ///
     /// [`renew`](Self::renew) never shortens a lease, since two renewals may overtake each other.
     /// With this method, the last call sets the deadline. Of a lease that was entered
-    /// more than once, all entries get that deadline. An [`auto_renew`](crate::Acquire::auto_renew)
+    /// more than once, all holds get that deadline. An [`auto_renew`](crate::Acquire::auto_renew)
     /// lease is not renewed by itself any more.
     ///
     /// Costs several times as much as a renewal, as the lease moves to another cell.
@@ -151,12 +151,12 @@ impl LockManager {
     /// The lease leaves its [`Session`](crate::Session), [`MultiLease`](crate::MultiLease),
     /// [`Transaction`](crate::Transaction), [`Leadership`](crate::recipes::Leadership) or
     /// [`Member`](crate::recipes::Member), and outlives it. All but the session count it as lost,
-    /// even if it is transferred back. Its entries, options and [`Lease`] guards go with it: pass
+    /// even if it is transferred back. Its holds, options and [`Lease`] guards go with it: pass
     /// each guard to the new owner, or [`detach`](Lease::detach) it, since its drop still releases
     /// the lease.
     ///
     /// A [coordinating](crate::node::NodeBuilder::coordinating) node counts its lease as lost, and
-    /// no longer renews or releases its first entry. The new owner does that by the token.
+    /// no longer renews or releases its first hold. The new owner does that by the token.
     ///
     /// From now on the key's queue holds the lease, so calls for it take a mutex.
     ///

@@ -83,7 +83,7 @@ fn real_time_limit(engine: &Engine) -> Option<Instant> {
     if engine.time.is_real_time() {
         return None;
     }
-    Instant::now().checked_add(coordinator.patience())
+    Instant::now().checked_add(coordinator.timeout())
 }
 
 /// The calls of one request that have been forwarded.
@@ -205,16 +205,16 @@ impl Sent {
             return Some(outcome);
         }
         let lock = self.lock.unwrap_or((crate::Key::from_raw(0), Token(1)));
-        let patience = engine.forwarding().patience();
+        let timeout = engine.forwarding().timeout();
         let outcome = match wait {
             Wait::Block if may_wait() => {
                 let verdicts = poll_fn(|context| self.answers.poll(context));
-                block_on(verdicts, Instant::now().checked_add(patience), Some(engine))
+                block_on(verdicts, Instant::now().checked_add(timeout), Some(engine))
             }
-            Wait::Yield if !patience.is_zero() => {
+            Wait::Yield if !timeout.is_zero() => {
                 engine
                     .forwarding()
-                    .give_up_after(patience, &self.answers, lock);
+                    .give_up_after(timeout, &self.answers, lock);
                 return None;
             }
             _ => None,

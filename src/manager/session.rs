@@ -1,8 +1,8 @@
 //! Sessions: one TTL for any number of leases.
 //!
-//! `confined.rs` has the calls on a node or under a term.
+//! `distributed.rs` has the calls on a node or under a term.
 
-mod confined;
+mod distributed;
 
 use std::fmt;
 use std::time::Duration;
@@ -413,7 +413,7 @@ impl<'m> Session<'m> {
             return Err(SessionError::Closed);
         }
         let engine = self.engine.get();
-        if !engine.time.is_confined() {
+        if !engine.time.is_distributed() {
             let was_live = engine.sessions().close(&self.core);
             return if was_live {
                 Ok(())

@@ -62,7 +62,7 @@ impl InSpace<'_> {
         let is_durable = shards.generation() == generation
             && may_wait()
             && matches!(
-                flush.wait_timeout(coordinator.patience()),
+                flush.wait_timeout(coordinator.timeout()),
                 Some(Ok(()) | Err(DurableError::NoJournal))
             );
         is_durable.then_some(result)

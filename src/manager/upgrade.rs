@@ -1,13 +1,13 @@
 //! Upgrades that wait for their turn: the state machine of `acquire.rs`, for an existing lease.
 
-mod confined;
+mod distributed;
 
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use self::confined::explain;
+use self::distributed::explain;
 use super::Lease;
 use super::acquire::State;
 use super::coordinated::Pending;
@@ -30,7 +30,7 @@ impl<'m> Lease<'m> {
     /// ([`LockManager::renew`](crate::LockManager::renew)), or acquire it with
     /// [`auto_renew`](crate::Acquire::auto_renew).
     ///
-    /// The other [entries](Self#entries) of a reentrant lease stay, with their modes and their
+    /// The other [holds](Self#holds) of a reentrant lease stay, with their modes and their
     /// token.
     ///
     /// An exclusive lease stays as it is.
@@ -254,7 +254,7 @@ impl Upgrading {
         };
         let mut request = Request::in_mode(plain, self.mode);
         request.upgrade = Some(lease.token().to_token());
-        request.entry = lease.entry();
+        request.hold = lease.hold();
         Ok(request)
     }
 

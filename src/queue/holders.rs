@@ -11,19 +11,19 @@ pub(crate) use self::numbering::{Lead, Numbered, Numbering};
 use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 
-use super::entries::{Entries, Entry};
+use super::holds::{Holds, Hold};
 use super::light::{self, Light, Lights};
 use super::waiter::Waiter;
 use super::{Request, SessionCore, Signal};
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
-use crate::table::{BY_TOKEN, Contents, FIRST_ENTRY, UNKNOWN_TIME, table_can_hold};
+use crate::table::{BY_TOKEN, Contents, FIRST_HOLD, UNKNOWN_TIME, table_can_hold};
 use crate::types::{KINDS, Key, Loss, Mode, OwnerId, Tick, Timestamp, Token, are_compatible};
 
 /// From this many leases on, an index finds what is due. Fewer are searched one by one.
 const MANY: usize = 16;
 
-/// In place of the number of an entry: the watch is for a transfer.
+/// In place of the number of a hold: the watch is for a transfer.
 const TRANSFER: u64 = BY_TOKEN - 1;
 
 /// A lease that a queue holds.
@@ -33,7 +33,7 @@ pub(crate) struct Holder {
     pub(crate) owner: OwnerId,
     /// When it was granted, if that is known.
     pub(crate) granted: Option<Timestamp>,
-    /// The strongest mode of its entries.
+    /// The strongest mode of its holds.
     pub(crate) mode: Mode,
     /// Its own deadline in ticks. In a session, [`Tick::ENDLESS`] or its cap.
     pub(crate) deadline: Tick,
@@ -44,43 +44,43 @@ pub(crate) struct Holder {
     /// The next tick at which [`maintain`](Self::maintain) has something to do.
     visit: Option<Tick>,
     pub(crate) session: Option<Arc<SessionCore>>,
-    entries: Entries,
+    holds: Holds,
     next_number: u64,
     /// The end of the numbers that this node may give out. 0 before
     /// [`skip_numbers`](Self::skip_numbers).
     numbers_end: u64,
-    /// The tokens of the entries that were there when another one upgraded the lease, by their
+    /// The tokens of the holds that were there when another one upgraded the lease, by their
     /// numbers.
     former: BTreeMap<u64, Token>,
-    /// The end of the lock-delay that follows this lease because of entries that were left or have
+    /// The end of the lock-delay that follows this lease because of holds that were left or have
     /// lapsed.
     pub(crate) delayed_until: Tick,
     /// The signals of guards that watch for the end of the lease, with the numbers of their
-    /// entries.
+    /// holds.
     watches: Vec<(u64, Weak<Signal>)>,
-    /// The signals, not set yet, of guards that have lost the lease because their entries were
+    /// The signals, not set yet, of guards that have lost the lease because their holds were
     /// forgotten.
     gone: Vec<Weak<Signal>>,
-    /// Entries that were granted to waiters, until the waiters take them.
+    /// Holds that were granted to waiters, until the waiters take them.
     offered: Vec<(u64, Weak<Waiter>)>,
 }
 
-/// The numbers of the further entries of a lease that have a guard.
+/// The numbers of the further holds of a lease that have a guard.
 #[derive(Debug, Default)]
-pub(crate) struct GuardedEntries {
+pub(crate) struct GuardedHolds {
     pub(crate) all: Vec<u64>,
     /// Those that last, and have the token of a release.
     pub(crate) rivals: Vec<u64>,
 }
 
-/// The result of leaving an entry.
+/// The result of leaving a hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeaveOutcome {
-    /// Other entries still hold the lease.
+    /// Other holds keep the lease.
     StillHeld,
-    /// It was the last entry that held the lease. The caller has to end the lease.
+    /// It was the last hold that kept the lease. The caller has to end the lease.
     Last,
-    /// The entry had lapsed, and held the lease no longer.
+    /// The hold had lapsed, and kept the lease no longer.
     Lapsed,
 }
 
@@ -89,20 +89,20 @@ impl Holder {
         token: Token,
         owner: OwnerId,
         granted: Option<Timestamp>,
-        entry: Entry,
+        hold: Hold,
     ) -> Self {
         let mut holder = Self {
             token,
             owner,
             granted,
-            mode: entry.mode,
-            deadline: entry.deadline,
+            mode: hold.mode,
+            deadline: hold.deadline,
             capped: false,
             was_transferred: false,
             visit: None,
             session: None,
-            entries: Entries::One(FIRST_ENTRY, entry),
-            next_number: FIRST_ENTRY + 1,
+            holds: Holds::One(FIRST_HOLD, hold),
+            next_number: FIRST_HOLD + 1,
             numbers_end: 0,
             former: BTreeMap::new(),
             delayed_until: Tick::ZERO,
@@ -114,11 +114,11 @@ impl Holder {
         holder
     }
 
-    /// Updates mode, deadline and next visit from the entries. If no entry holds the lease any
+    /// Updates mode, deadline and next visit from the holds. If no hold keeps the lease any
     /// more, the mode is unchanged.
     #[inline(never)]
     fn update(&mut self, tick: Tick) {
-        let summary = self.entries.summary(tick);
+        let summary = self.holds.summary(tick);
         if summary.deadline > tick {
             self.mode = summary.mode;
         }
@@ -130,20 +130,20 @@ impl Holder {
     /// The lease's mode at a tick, even if the lease has not been maintained by then.
     pub(crate) fn mode_at(&self, tick: Tick) -> Mode {
         match self.visit {
-            Some(visit) if visit <= tick && self.deadline > tick => self.entries.summary(tick).mode,
+            Some(visit) if visit <= tick && self.deadline > tick => self.holds.summary(tick).mode,
             _ => self.mode,
         }
     }
 
     /// The lease as the table would hold it, if it has nothing more.
     pub(crate) fn as_plain(&self, key: Key) -> Option<Contents> {
-        let entry = self.entries.get(FIRST_ENTRY)?;
-        let has_options = entry.cap < Tick::ENDLESS
-            || !entry.lock_delay.is_zero()
-            || entry.min_until > Tick::ZERO
-            || entry.auto_renewal.is_some();
+        let hold = self.holds.get(FIRST_HOLD)?;
+        let has_options = hold.cap < Tick::ENDLESS
+            || !hold.lock_delay.is_zero()
+            || hold.min_until > Tick::ZERO
+            || hold.auto_renewal.is_some();
         let has_history = self.was_entered()
-            || entry.times > 1
+            || hold.times > 1
             || self.was_transferred
             || !self.former.is_empty()
             || self.delayed_until > Tick::ZERO;
@@ -173,8 +173,8 @@ impl Holder {
 
     /// The last tick to which the lease may last without a call of its holder.
     pub(crate) fn may_last_until(&self) -> Tick {
-        let renewed = self.entries().filter(|entry| entry.auto_renewal.is_some());
-        renewed.map(|entry| entry.cap).fold(self.until(), Tick::max)
+        let renewed = self.holds().filter(|hold| hold.auto_renewal.is_some());
+        renewed.map(|hold| hold.cap).fold(self.until(), Tick::max)
     }
 
     /// The deadline, even if the lease was ended before it.
@@ -200,13 +200,13 @@ impl Holder {
         session.is_over(tick).then_some(Loss::SessionOver)
     }
 
-    /// Notes that an entry is granted to a waiter, which has not taken it yet.
+    /// Notes that a hold is granted to a waiter, which has not taken it yet.
     pub(crate) fn offer(&mut self, number: u64, waiter: &Arc<Waiter>) {
         let offer = (number, Arc::downgrade(waiter));
         super::add_weak(&mut self.offered, offer, |offer| offer.1.strong_count() > 0);
     }
 
-    /// Whether that entry waits for its waiter to take it.
+    /// Whether that hold waits for its waiter to take it.
     pub(crate) fn is_offered(&self, number: u64) -> bool {
         // In order, because the numbers rise.
         let Ok(at) = self.offered.binary_search_by_key(&number, |offer| offer.0) else {
@@ -216,60 +216,60 @@ impl Holder {
         waiter.is_some_and(|waiter| waiter.untaken().is_some())
     }
 
-    /// The entries that callers have taken, in the order in which they were made.
-    pub(crate) fn taken(&self) -> impl Iterator<Item = &Entry> {
+    /// The holds that callers have taken, in the order in which they were made.
+    pub(crate) fn taken(&self) -> impl Iterator<Item = &Hold> {
         let taken = self
-            .entries
+            .holds
             .iter()
             .filter(|&(number, _)| !self.is_offered(number));
-        taken.map(|(_, entry)| entry)
+        taken.map(|(_, hold)| hold)
     }
 
-    /// All entries with their numbers, in the order in which they were made.
-    pub(crate) fn numbered(&self) -> impl Iterator<Item = (u64, &Entry)> {
-        self.entries.iter()
+    /// All holds with their numbers, in the order in which they were made.
+    pub(crate) fn numbered(&self) -> impl Iterator<Item = (u64, &Hold)> {
+        self.holds.iter()
     }
 
-    /// All entries, in the order in which they were made, lapsed ones included.
-    pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
-        self.entries.iter().map(|(_, entry)| entry)
+    /// All holds, in the order in which they were made, lapsed ones included.
+    pub(crate) fn holds(&self) -> impl Iterator<Item = &Hold> {
+        self.holds.iter().map(|(_, hold)| hold)
     }
 
     /// The number of acquisitions that are in the lease. Takes time in that number.
     pub(crate) fn count(&self, tick: Tick) -> u32 {
-        self.entries.count(tick)
+        self.holds.count(tick)
     }
 
     /// Whether the lease may be entered once more, after [`skip_numbers`](Self::skip_numbers).
     pub(crate) fn has_capacity(&self) -> bool {
-        self.entries.has_capacity() && self.next_number + 2 < self.numbers_end
+        self.holds.has_capacity() && self.next_number + 2 < self.numbers_end
     }
 
-    /// The entry with that number, if its guard is still good; see `entries.rs`.
+    /// The hold with that number, if its guard is still good; see `holds.rs`.
     #[inline(never)]
-    fn good(&self, number: u64, tick: Tick) -> Option<&Entry> {
-        let entry = self.entries.get(number)?;
-        let good = entry.deadline > tick || self.mode.covers(entry.mode);
-        good.then_some(entry)
+    fn good(&self, number: u64, tick: Tick) -> Option<&Hold> {
+        let hold = self.holds.get(number)?;
+        let good = hold.deadline > tick || self.mode.covers(hold.mode);
+        good.then_some(hold)
     }
 
-    /// The deadline of that entry itself.
-    pub(crate) fn entry_deadline(&self, number: u64) -> Option<Tick> {
-        self.entries.get(number).map(|entry| entry.deadline)
+    /// The deadline of that hold itself.
+    pub(crate) fn hold_deadline(&self, number: u64) -> Option<Tick> {
+        self.holds.get(number).map(|hold| hold.deadline)
     }
 
-    /// The entry that a release by that token leaves: one that has the token. The present token
-    /// stands for the others too, if no such entry lasts. Takes time in the number of entries if
+    /// The hold that a release by that token leaves: one that has the token. The present token
+    /// stands for the others too, if no such hold lasts. Takes time in the number of holds if
     /// some have a former token.
-    pub(crate) fn entry_of(&self, token: Token, tick: Tick) -> Option<u64> {
+    pub(crate) fn hold_of(&self, token: Token, tick: Tick) -> Option<u64> {
         if self.former.is_empty() {
             return Some(BY_TOKEN);
         }
         // The latest one without a guard, or else the latest one.
         let mut best = None;
-        for (number, entry) in self.entries.iter() {
-            if entry.deadline > tick && self.token_of(number) == token {
-                best = best.max(Some((entry.unguarded, number)));
+        for (number, hold) in self.holds.iter() {
+            if hold.deadline > tick && self.token_of(number) == token {
+                best = best.max(Some((hold.unguarded, number)));
             }
         }
         match best {
@@ -279,45 +279,45 @@ impl Holder {
         }
     }
 
-    /// The token that the guard of that entry has.
+    /// The token that the guard of that hold has.
     fn token_of(&self, number: u64) -> Token {
         *self.former.get(&number).unwrap_or(&self.token)
     }
 
-    /// Gives an entry the present token, and returns it.
+    /// Gives a hold the present token, and returns it.
     pub(crate) fn update_token(&mut self, number: u64) -> Token {
         self.former.remove(&number);
         self.token
     }
 
-    /// Notes that the guard of an entry has that token, which is the present one or a former one.
+    /// Notes that the guard of a hold has that token, which is the present one or a former one.
     /// Only an upgrade may give the lease its first former token, since [`Holders`] lists those.
     pub(crate) fn keep_token(&mut self, number: u64, token: Token) {
         if token == self.token {
             self.former.remove(&number);
-        } else if self.entries.get(number).is_some() {
+        } else if self.holds.get(number).is_some() {
             self.former.insert(number, token);
         }
     }
 
-    /// Whether it has had a further entry.
+    /// Whether it has had a further hold.
     pub(crate) fn was_entered(&self) -> bool {
-        self.next_number > FIRST_ENTRY + 1
+        self.next_number > FIRST_HOLD + 1
     }
 
-    /// The further entries that have a guard, if a release by that token could be meant for one of
-    /// them. It is not if it finds a further entry that is detached, or the last one.
-    pub(crate) fn guarded_entries(&self, token: Token, tick: Tick) -> Option<GuardedEntries> {
-        let chosen = self.entries.named(self.entry_of(token, tick)?, tick)?;
-        let is_detached = chosen != FIRST_ENTRY && self.entries.get(chosen)?.unguarded;
+    /// The further holds that have a guard, if a release by that token could be meant for one of
+    /// them. It is not if it finds a further hold that is detached, or the last one.
+    pub(crate) fn guarded_holds(&self, token: Token, tick: Tick) -> Option<GuardedHolds> {
+        let chosen = self.holds.named(self.hold_of(token, tick)?, tick)?;
+        let is_detached = chosen != FIRST_HOLD && self.holds.get(chosen)?.unguarded;
         if is_detached || self.count(tick) < 2 {
             return None;
         }
-        let mut guarded = GuardedEntries::default();
-        for (number, entry) in self.entries.iter() {
-            if number != FIRST_ENTRY && !entry.unguarded {
+        let mut guarded = GuardedHolds::default();
+        for (number, hold) in self.holds.iter() {
+            if number != FIRST_HOLD && !hold.unguarded {
                 guarded.all.push(number);
-                if entry.deadline > tick && self.token_of(number) == self.token_of(chosen) {
+                if hold.deadline > tick && self.token_of(number) == self.token_of(chosen) {
                     guarded.rivals.push(number);
                 }
             }
@@ -325,114 +325,114 @@ impl Holder {
         Some(guarded)
     }
 
-    /// Whether the entry of a guard may last beyond that tick.
+    /// Whether the hold of a guard may last beyond that tick.
     pub(crate) fn may_go_on(&self, number: u64, tick: Tick) -> bool {
         self.cap_of(number, tick).is_some_and(|cap| cap > tick)
     }
 
-    /// The tick beyond which the entry of a guard can't last.
+    /// The tick beyond which the hold of a guard can't last.
     pub(crate) fn cap_of(&self, number: u64, tick: Tick) -> Option<Tick> {
-        Some(self.entries.get(self.entries.named(number, tick)?)?.cap)
+        Some(self.holds.get(self.holds.named(number, tick)?)?.cap)
     }
 
-    /// Whether a caller still has the lease: by its token, or by the guard of an entry that is
+    /// Whether a caller still has the lease: by its token, or by the guard of a hold that is
     /// good.
     pub(crate) fn is_good(&self, number: u64, tick: Tick) -> bool {
         number == BY_TOKEN || self.good(number, tick).is_some()
     }
 
-    /// Adds an entry, and returns its number. `after` computes the tick that comes a given time
+    /// Adds a hold, and returns its number. `after` computes the tick that comes a given time
     /// after another.
     pub(crate) fn enter(
         &mut self,
-        (entry, is_in_session): (Entry, bool),
+        (hold, is_in_session): (Hold, bool),
         tick: Tick,
         after: impl Fn(Tick, Duration) -> Tick,
     ) -> u64 {
-        // Forgets two entries for each new one, so that their number falls.
+        // Forgets two holds for each new one, so that their number falls.
         for _ in 0..2 {
-            if let Some((number, lapsed)) = self.entries.forget_lapsed(tick) {
+            if let Some((number, lapsed)) = self.holds.forget_lapsed(tick) {
                 self.former.remove(&number);
-                move_watches(&mut self.watches, &mut self.gone, &|entry| entry == number);
+                move_watches(&mut self.watches, &mut self.gone, &|hold| hold == number);
                 let until = delayed(&lapsed, lapsed.deadline, &after);
                 self.delayed_until = self.delayed_until.max(until).max(lapsed.min_until);
             }
         }
-        // See `session_entries`.
+        // See `session_holds`.
         let number = if is_in_session {
             self.next_number.next_multiple_of(2)
         } else {
             self.next_number | 1
         };
         self.next_number = number + 1;
-        self.entries.insert(number, entry);
+        self.holds.insert(number, hold);
         self.update(tick);
         number
     }
 
-    /// Takes an entry out. Only its minimum hold stays.
+    /// Takes a hold out. Only its `min_hold` stays.
     pub(crate) fn leave(&mut self, number: u64, tick: Tick) -> LeaveOutcome {
-        let Some(number) = self.entries.named(number, tick) else {
+        let Some(number) = self.holds.named(number, tick) else {
             return LeaveOutcome::Lapsed;
         };
-        let Some(entry) = self.good(number, tick).copied() else {
+        let Some(hold) = self.good(number, tick).copied() else {
             // Its lock-delay began when it lapsed.
             return LeaveOutcome::Lapsed;
         };
-        self.delayed_until = self.delayed_until.max(entry.min_until);
-        if entry.times > 1 {
-            self.entries.change(number, |entry| entry.times -= 1);
+        self.delayed_until = self.delayed_until.max(hold.min_until);
+        if hold.times > 1 {
+            self.holds.change(number, |hold| hold.times -= 1);
             return LeaveOutcome::StillHeld;
         }
         self.take_out(number, tick)
     }
 
-    /// The entries that end with the session of a lease that has moved. On the new node the lease
-    /// has no link to its session, and its owner may also enter it without one. So the entries of a
+    /// The holds that end with the session of a lease that has moved. On the new node the lease
+    /// has no link to its session, and its owner may also enter it without one. So the holds of a
     /// session have even numbers.
-    pub(crate) fn session_entries(&self) -> Vec<u64> {
-        let numbers = self.entries.iter().map(|(number, _)| number);
+    pub(crate) fn session_holds(&self) -> Vec<u64> {
+        let numbers = self.holds.iter().map(|(number, _)| number);
         numbers.filter(|number| number.is_multiple_of(2)).collect()
     }
 
-    /// Called when a panic drops the guard of an entry. Work of the holder may still be under way,
-    /// so the entry's lock-delay begins. `after` computes the tick that comes a given time after
+    /// Called when a panic drops the guard of a hold. Work of the holder may still be under way,
+    /// so the hold's lock-delay begins. `after` computes the tick that comes a given time after
     /// another.
     pub(crate) fn fail(&mut self, number: u64, tick: Tick, after: impl Fn(Tick, Duration) -> Tick) {
-        if let Some(number) = self.entries.named(number, tick)
-            && let Some(entry) = self.good(number, tick)
-            && !entry.unwinding
+        if let Some(number) = self.holds.named(number, tick)
+            && let Some(hold) = self.good(number, tick)
+            && !hold.unwinding
         {
-            // The entry ended in the middle of this tick.
-            let until = delayed(entry, tick + 1, after);
+            // The hold ended in the middle of this tick.
+            let until = delayed(hold, tick + 1, after);
             self.delayed_until = self.delayed_until.max(until);
         }
     }
 
-    /// Notes that the entry has no guard any more. The entry stays.
+    /// Notes that the hold has no guard any more. The hold stays.
     pub(crate) fn unguard(&mut self, number: u64) {
-        self.entries.change(number, |entry| entry.unguarded = true);
+        self.holds.change(number, |hold| hold.unguarded = true);
     }
 
-    /// Takes out an entry that no caller has taken. It leaves no trace.
+    /// Takes out a hold that no caller has taken. It leaves no trace.
     pub(crate) fn cancel(&mut self, number: u64, tick: Tick) -> LeaveOutcome {
-        self.entries.change(number, |entry| {
-            entry.min_until = Tick::ZERO;
-            entry.lock_delay = Duration::ZERO;
+        self.holds.change(number, |hold| {
+            hold.min_until = Tick::ZERO;
+            hold.lock_delay = Duration::ZERO;
         });
         self.take_out(number, tick)
     }
 
     #[inline(never)]
     fn take_out(&mut self, number: u64, tick: Tick) -> LeaveOutcome {
-        if let Entries::One(only, _) = self.entries {
+        if let Holds::One(only, _) = self.holds {
             return if only == number {
                 LeaveOutcome::Last
             } else {
                 LeaveOutcome::Lapsed
             };
         }
-        if self.entries.remove(number).is_none() {
+        if self.holds.remove(number).is_none() {
             return LeaveOutcome::Lapsed;
         }
         self.former.remove(&number);
@@ -444,56 +444,56 @@ impl Holder {
         }
     }
 
-    /// Renews the entry of a guard, or, for a caller that has only the token, all entries that
-    /// last. Returns the tick until which they last at least. `None` if the guard's entry has
+    /// Renews the hold of a guard, or, for a caller that has only the token, all holds that
+    /// last. Returns the tick until which they last at least. `None` if the guard's hold has
     /// lapsed and is no longer good.
     pub(crate) fn renew(&mut self, number: u64, deadline: Tick, tick: Tick) -> Option<Tick> {
         let renewed = if number == BY_TOKEN {
-            for number in self.entries.lasting(tick) {
-                self.entries.change(number, |entry| entry.extend(deadline));
+            for number in self.holds.lasting(tick) {
+                self.holds.change(number, |hold| hold.extend(deadline));
             }
             None
         } else {
             self.good(number, tick)?;
-            self.entries.change(number, |entry| {
-                entry.extend(deadline);
-                entry.resume_renewal(tick);
-                entry.deadline
+            self.holds.change(number, |hold| {
+                hold.extend(deadline);
+                hold.resume_renewal(tick);
+                hold.deadline
             })
         };
         self.update(tick);
         Some(renewed.unwrap_or(self.deadline))
     }
 
-    /// Makes the lease end at that tick, or at the cap of its longest entry if that is earlier. Its
+    /// Makes the lease end at that tick, or at the cap of its longest hold if that is earlier. Its
     /// automatic renewal ends.
     pub(crate) fn set_deadline(&mut self, deadline: Tick, tick: Tick) {
-        for number in self.entries.lasting(tick) {
-            self.entries.change(number, |entry| {
-                entry.deadline = deadline.min(entry.cap);
-                entry.auto_renewal = None;
+        for number in self.holds.lasting(tick) {
+            self.holds.change(number, |hold| {
+                hold.deadline = deadline.min(hold.cap);
+                hold.auto_renewal = None;
             });
         }
         self.update(tick);
     }
 
-    /// Changes the mode of an entry. False if the entry has lapsed.
+    /// Changes the mode of a hold. False if the hold has lapsed.
     pub(crate) fn set_mode(&mut self, number: u64, tick: Tick, new: impl Fn(Mode) -> Mode) -> bool {
-        let number = self.entries.named(number, tick);
+        let number = self.holds.named(number, tick);
         let Some(number) = number.filter(|&number| self.good(number, tick).is_some()) else {
             return false;
         };
-        self.entries
-            .change(number, |entry| entry.mode = new(entry.mode));
+        self.holds
+            .change(number, |hold| hold.mode = new(hold.mode));
         self.update(tick);
         true
     }
 
-    /// Gives the lease a new token, and one entry the key in `mode` until `deadline`. Returns the
-    /// number of that entry, and the signals that watched only the old token. `None` if the entry
+    /// Gives the lease a new token, and one hold the key in `mode` until `deadline`. Returns the
+    /// number of that hold, and the signals that watched only the old token. `None` if the hold
     /// has lapsed. `after` computes the tick that comes a given time after another.
     ///
-    /// The other entries stay if their guards are good: the stronger mode must not revive the rest.
+    /// The other holds stay if their guards are good: the stronger mode must not revive the rest.
     /// An upgrade `BY_TOKEN` is a replica's, and ends them all, since stored logs have to give the
     /// same outcomes for ever.
     pub(crate) fn upgrade(
@@ -506,59 +506,59 @@ impl Holder {
         after: impl Fn(Tick, Duration) -> Tick,
     ) -> Option<(u64, Vec<Weak<Signal>>)> {
         let by_guard = number != BY_TOKEN;
-        let number = self.entries.named(number, tick)?;
-        let mut entry = *self.good(number, tick)?;
-        entry.mode = mode;
-        entry.times = 1;
-        entry.extend(deadline);
-        let mut entries = Entries::One(number, entry);
+        let number = self.holds.named(number, tick)?;
+        let mut hold = *self.good(number, tick)?;
+        hold.mode = mode;
+        hold.times = 1;
+        hold.extend(deadline);
+        let mut holds = Holds::One(number, hold);
         let mut former = BTreeMap::new();
-        for (other, entry) in self.entries.iter().filter(|&(other, _)| other != number) {
+        for (other, hold) in self.holds.iter().filter(|&(other, _)| other != number) {
             if by_guard && self.is_good(other, tick) {
-                entries.insert(other, *entry);
+                holds.insert(other, *hold);
                 former.insert(other, self.token_of(other));
             } else if !self.is_offered(other) {
-                self.delayed_until = self.delayed_until.max(entry.min_until);
-                // The lock-delay of an entry that has lapsed has begun already.
-                if entry.deadline <= tick {
-                    let until = delayed(entry, entry.deadline, &after);
+                self.delayed_until = self.delayed_until.max(hold.min_until);
+                // The lock-delay of a hold that has lapsed has begun already.
+                if hold.deadline <= tick {
+                    let until = delayed(hold, hold.deadline, &after);
                     self.delayed_until = self.delayed_until.max(until);
                 }
             }
         }
         let alone = former.is_empty();
         self.token = token;
-        self.entries = entries;
+        self.holds = holds;
         self.former = former;
         self.update(tick);
         let mut others = vec![];
         if alone {
-            move_watches(&mut self.watches, &mut others, &|entry| entry != number);
+            move_watches(&mut self.watches, &mut others, &|hold| hold != number);
         }
         Some((number, others))
     }
 
-    /// Calls `renew` for the entries that the manager has to renew by that tick, and updates the
-    /// mode. An entry that its waiter has not taken yet is not renewed, but checked again later:
+    /// Calls `renew` for the holds that the manager has to renew by that tick, and updates the
+    /// mode. A hold that its waiter has not taken yet is not renewed, but checked again later:
     /// the waiter may never take it.
-    pub(crate) fn maintain(&mut self, tick: Tick, renew: impl Fn(&mut Entry)) {
-        for number in self.entries.to_renew(tick) {
+    pub(crate) fn maintain(&mut self, tick: Tick, renew: impl Fn(&mut Hold)) {
+        for number in self.holds.to_renew(tick) {
             if self.is_offered(number) {
-                self.entries
-                    .change(number, |entry| entry.defer_renewal(tick));
+                self.holds
+                    .change(number, |hold| hold.defer_renewal(tick));
             } else {
-                self.entries.change(number, &renew);
+                self.holds.change(number, &renew);
             }
         }
         self.update(tick);
     }
 
-    /// Whether the manager renews any entry.
+    /// Whether the manager renews any hold.
     pub(crate) fn is_auto_renewed(&self) -> bool {
-        self.entries.are_auto_renewed()
+        self.holds.are_auto_renewed()
     }
 
-    /// Adds the signal of a guard that watches for the end of its entry.
+    /// Adds the signal of a guard that watches for the end of its hold.
     pub(crate) fn watch(&mut self, number: u64, signal: &Arc<Signal>) {
         let watch = (number, Arc::downgrade(signal));
         super::add_watch(&mut self.watches, watch, |watch| &watch.1);
@@ -575,7 +575,7 @@ impl Holder {
         self.owner = owner;
         self.was_transferred = true;
         let mut signals = vec![];
-        move_watches(&mut self.watches, &mut signals, &|entry| entry == TRANSFER);
+        move_watches(&mut self.watches, &mut signals, &|hold| hold == TRANSFER);
         signals
     }
 
@@ -584,19 +584,19 @@ impl Holder {
         self.watches.iter().map(|watch| &watch.1)
     }
 
-    /// Takes the signals of guards that have just ceased to be good. (The signal of an entry that
+    /// Takes the signals of guards that have just ceased to be good. (The signal of a hold that
     /// was left stays: for it, the end of the lease counts.)
     pub(crate) fn take_lapsed_watches(&mut self, tick: Tick) -> Vec<Weak<Signal>> {
         let mut watches = std::mem::take(&mut self.watches);
         let mut lost = self.take_gone();
         move_watches(&mut watches, &mut lost, &|number| {
-            self.entries.get(number).is_some() && !self.is_good(number, tick)
+            self.holds.get(number).is_some() && !self.is_good(number, tick)
         });
         self.watches = watches;
         lost
     }
 
-    /// Takes the signals of guards that have lost the lease because their entries were forgotten.
+    /// Takes the signals of guards that have lost the lease because their holds were forgotten.
     pub(crate) fn take_gone(&mut self) -> Vec<Weak<Signal>> {
         std::mem::take(&mut self.gone)
     }
@@ -604,7 +604,7 @@ impl Holder {
     /// Takes over the signals of a lease that has moved from the table into the queue.
     pub(crate) fn adopt(&mut self, watches: Vec<Weak<Signal>>) {
         for signal in watches {
-            self.watches.push((FIRST_ENTRY, signal));
+            self.watches.push((FIRST_HOLD, signal));
         }
     }
 
@@ -633,16 +633,16 @@ impl Holder {
     }
 }
 
-/// The end of the lock-delay of an entry that has ended uncleanly at the tick `end`.
-pub(crate) fn delayed(entry: &Entry, end: Tick, after: impl Fn(Tick, Duration) -> Tick) -> Tick {
-    if entry.lock_delay.is_zero() {
+/// The end of the lock-delay of a hold that has ended uncleanly at the tick `end`.
+pub(crate) fn delayed(hold: &Hold, end: Tick, after: impl Fn(Tick, Duration) -> Tick) -> Tick {
+    if hold.lock_delay.is_zero() {
         Tick::ZERO
     } else {
-        after(end, entry.lock_delay)
+        after(end, hold.lock_delay)
     }
 }
 
-/// Moves the signals of the entries whose numbers `is_selected` picks to the end of `taken`.
+/// Moves the signals of the holds whose numbers `is_selected` picks to the end of `taken`.
 #[inline(never)]
 fn move_watches(
     watches: &mut Vec<(u64, Weak<Signal>)>,
@@ -790,7 +790,7 @@ impl Holders {
     }
 
     /// The present token of the lease that has this one, or had it and is still named by it
-    /// (`entries.rs`). All methods that take a token accept both.
+    /// (`holds.rs`). All methods that take a token accept both.
     #[inline]
     pub(crate) fn current(&self, token: Token) -> Token {
         if self.upgraded.is_empty() {
@@ -800,7 +800,7 @@ impl Holders {
         }
     }
 
-    /// Takes time in the number of entries that have a former token.
+    /// Takes time in the number of holds that have a former token.
     #[cold]
     fn current_slow(&self, token: Token) -> Token {
         if self.by_token.contains_key(&token) {
@@ -929,7 +929,7 @@ impl Holders {
         self.kinds[after.kind] += 1;
     }
 
-    /// Notes that an entry of that lease has no guard any more.
+    /// Notes that a hold of that lease has no guard any more.
     pub(crate) fn unguard(&mut self, token: Token, number: u64) {
         self.change(token, |holder| holder.unguard(number));
     }
@@ -1159,12 +1159,12 @@ impl Holders {
 
 impl Light {
     pub(super) fn inflate(self) -> Holder {
-        let entry = Entry {
+        let hold = Hold {
             mode: self.mode.get(),
-            ..Entry::plain(self.deadline)
+            ..Hold::plain(self.deadline)
         };
         let granted = (self.granted != UNKNOWN_TIME).then_some(self.granted);
-        Holder::new(self.token, self.owner, granted, entry)
+        Holder::new(self.token, self.owner, granted, hold)
     }
 }
 

@@ -33,7 +33,7 @@ fn a_list_is_seldom_searched_for_items_that_are_gone() {
 fn signals_that_are_gone_take_no_memory_for_long() {
     let stay: Vec<_> = (0..20).map(|_| Signal::new()).collect();
     let mut queue = KeyQueue::default();
-    let mut holder = Holder::new(Token(1), OwnerId(1), None, Entry::plain(Tick(10)));
+    let mut holder = Holder::new(Token(1), OwnerId(1), None, Hold::plain(Tick(10)));
     for staying in &stay {
         for _ in 0..100 {
             queue.watch(Token(1), &Signal::new());

@@ -67,7 +67,7 @@ pub enum Command {
     /// Upgrades a shared lease to an exclusive one, with a new token, if no other lease shares the
     /// key.
     ///
-    /// The exclusive lease has one entry, however often the shared one was entered: one release
+    /// The exclusive lease has one hold, however often the shared one was entered: one release
     /// ends it.
     Upgrade {
         /// The key of the lease.

@@ -126,10 +126,10 @@ pub(super) fn check(checkpoint: &Checkpoint, log: Log) -> Result<(), RestoreErro
         return refuse("its time is after the end");
     }
     for lease in &content.leases {
-        let terms = lease.terms.unwrap_or_default();
+        let options = lease.options.unwrap_or_default();
         if lease.remaining > end.nanos_since(content.now)
-            || terms.lock_delay > most
-            || terms.min_hold > most * 2
+            || options.lock_delay > most
+            || options.min_hold > most * 2
         {
             return refuse("a lease lasts longer than any can");
         }

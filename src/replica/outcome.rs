@@ -101,7 +101,7 @@ pub enum Refusal {
         /// The number of leases that may be held.
         capacity: u64,
     },
-    /// The lease has reached the largest number of entries.
+    /// The lease has reached the largest number of holds.
     TooManyEntries {
         /// That number.
         most: u32,
@@ -169,7 +169,7 @@ impl fmt::Display for Refusal {
             ),
             Self::TooManyEntries { most } => write!(
                 f,
-                "the lease has {most} entries, which is the limit: release it as often as it was \
+                "the lease has {most} holds, which is the limit: release it as often as it was \
                  entered"
             ),
             Self::TtlTooShort { ttl, min } => {

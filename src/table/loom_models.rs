@@ -167,7 +167,7 @@ impl Worker {
             key,
             hash,
             token: lease.token,
-            entry: crate::table::BY_TOKEN,
+            hold: crate::table::BY_TOKEN,
         }
     }
 

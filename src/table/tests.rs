@@ -37,7 +37,7 @@ impl Bench {
             key,
             hash: self.table.hash(key),
             token,
-            entry: crate::table::BY_TOKEN,
+            hold: crate::table::BY_TOKEN,
         }
     }
 

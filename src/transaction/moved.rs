@@ -18,7 +18,7 @@ use crate::manager::remote::{self, Sent, Wait, blocking};
 use crate::manager::{coordinated, durable};
 use crate::queue::{Acquired, LockName, Phase, Steps};
 use crate::sync::Arc;
-use crate::table::{FIRST_ENTRY, Handle};
+use crate::table::{FIRST_HOLD, Handle};
 use crate::types::{HolderId, Key, Mode, Tick, Token};
 
 /// The calls for the locks that are remote.
@@ -302,7 +302,7 @@ impl State {
     /// A lock that another state has taken. It is released by its token.
     pub(super) fn adopted(key: Key, token: Token, mode: Mode) -> Lock {
         let acquired = Acquired {
-            handle: Handle::queued(mode.code(), FIRST_ENTRY),
+            handle: Handle::queued(mode.code(), FIRST_HOLD),
             token,
             deadline: Tick::ZERO,
         };

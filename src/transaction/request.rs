@@ -12,7 +12,7 @@
 //! | `Confirming` | their verdicts | `Done`; `Confirming` if a stamp has changed (`checks.rs`) |
 //! | `Waiting` | the transaction's only lock, which is over by now | `New`, within the same poll |
 
-mod confined;
+mod distributed;
 
 use std::fmt;
 use std::future::poll_fn;
@@ -34,7 +34,7 @@ use crate::queue::{
 };
 use crate::sync::Arc;
 use crate::sync::hint::unlikely;
-use crate::table::{FIRST_ENTRY, Given, Pin, table_can_hold};
+use crate::table::{FIRST_HOLD, Given, Pin, table_can_hold};
 use crate::types::{FencingToken, Interval, Key, Mode, Tick, ToKey, Token};
 
 pub(super) type Answer = Result<FencingToken, AcquireError>;
@@ -641,7 +641,7 @@ impl<'t> LockRequest<'t> {
         }
         if let Some(lock) = own.map(|at| *state.locks.at(at)) {
             request.upgrade = Some(lock.token);
-            request.entry = FIRST_ENTRY;
+            request.hold = FIRST_HOLD;
             request.mode = lock.mode().join(self.mode);
         }
         if let Some(Target::Named(name)) = &*self.target {

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::{Clock, CoarseClock, Lease, LockManager, SystemClock};
-use tenure_test_support::patience::eventually;
+use tenure_test_support::timeout::eventually;
 use tenure_test_support::setup::HOUR;
 use tenure_test_support::threads::on_threads;
 

@@ -1,7 +1,7 @@
 //! What a resize must not leave behind. Real time: the driver thread is at work.
 
 use tenure::LockManager;
-use tenure_test_support::patience::eventually;
+use tenure_test_support::timeout::eventually;
 use tenure_test_support::setup::{HOUR, hold};
 
 #[test]

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::{Clock, LockManager, Loss, Timestamp};
-use tenure_test_support::patience::eventually;
+use tenure_test_support::timeout::eventually;
 use tenure_test_support::setup::HOUR;
 
 const NAME: &str = "a-driver";

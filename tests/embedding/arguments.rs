@@ -138,7 +138,7 @@ fn every_ttl_is_granted_or_named_by_every_verb() {
             Err(error) => assert!(names(&error, ttl)),
         }
         assert!(lease.is_live());
-        // Lease options of any length, and patience.
+        // Lease options of any length, and timeouts.
         for refused in [
             locks.acquire("r", 2, ttl).wait_timeout(Duration::ZERO),
             locks.acquire("r", 2, ttl).wait_until(Instant::now()),

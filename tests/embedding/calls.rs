@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tenure::{FencingToken, HashSeed, Key, Lease, LockManager, ToKey};
-use tenure_test_support::patience::PATIENCE;
+use tenure_test_support::timeout::TIMEOUT;
 use tenure_test_support::setup::{hold, manual, ms};
 use tenure_test_support::threads::within;
 
@@ -48,7 +48,7 @@ fn every_call(manager: &LockManager, key: u64) {
 /// grows and shrinks under it.
 #[test]
 fn every_call_works_while_leases_are_held() {
-    within(PATIENCE, || {
+    within(TIMEOUT, || {
         let (manager, _clock) = manual();
         let lease = manager
             .try_acquire(0_u64, 1, ms(1_000))
@@ -74,7 +74,7 @@ fn every_call_works_while_leases_are_held() {
 /// exactly once, although the table doubles several times on the way.
 #[test]
 fn every_call_works_in_the_middle_of_a_walk() {
-    within(PATIENCE, || {
+    within(TIMEOUT, || {
         let (manager, _clock) = manual();
         for key in 0..300_u64 {
             hold(&manager, key, 1, ms(1_000));
@@ -105,7 +105,7 @@ fn every_call_works_in_the_middle_of_a_walk() {
 /// A walk can end what it finds.
 #[test]
 fn a_walk_can_release_what_it_finds() {
-    within(PATIENCE, || {
+    within(TIMEOUT, || {
         let (manager, _clock) = manual();
         for key in 0..5_000_u64 {
             hold(&manager, key, 1, ms(1_000));
@@ -138,7 +138,7 @@ impl ToKey for Meddling<'_> {
 /// No call runs the user's conversion of a key under a lock, or half-way through a step (I10).
 #[test]
 fn a_key_may_call_the_manager_while_it_is_converted() {
-    within(PATIENCE, || {
+    within(TIMEOUT, || {
         let (manager, _clock) = manual();
         let lease = manager
             .try_acquire(Meddling(&manager), 1, ms(100))

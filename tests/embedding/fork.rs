@@ -39,7 +39,7 @@ fn ended(pid: Pid) -> Option<i32> {
         if let Some((_, status)) = ended {
             return status.exit_status();
         }
-        if start.elapsed() > PATIENCE {
+        if start.elapsed() > TIMEOUT {
             let _ = kill_process(pid, Signal::KILL);
             let _ = waitpid(Some(pid), WaitOptions::empty());
             panic!("the child is stuck");
@@ -87,7 +87,7 @@ fn the_parent_goes_on_and_the_child_may_drop_its_copy() {
             hold(&locks, "b", 1, 50 * MS);
             let pid = child(|| true);
             // The driver and the clock are at work here.
-            let lease = locks.acquire("b", 2, HOUR).wait_timeout(PATIENCE);
+            let lease = locks.acquire("b", 2, HOUR).wait_timeout(TIMEOUT);
             assert!(lease.is_ok() && held.is_live());
             assert_eq!(ended(pid), Some(0));
         },
@@ -107,8 +107,8 @@ fn a_manager_that_is_made_in_the_child_is_as_good_as_any() {
                 let locks = LockManager::new();
                 let first = locks.try_acquire("a", 1, 50 * MS);
                 let token = first.expect("another manager").detach();
-                let lost = locks.lost("a", token).wait_timeout(PATIENCE);
-                let next = locks.acquire("a", 2, HOUR).wait_timeout(PATIENCE);
+                let lost = locks.lost("a", token).wait_timeout(TIMEOUT);
+                let next = locks.acquire("a", 2, HOUR).wait_timeout(TIMEOUT);
                 drop(next.expect("the first has expired"));
                 drop(locks);
                 // No driver reads the clock meanwhile.
@@ -175,7 +175,7 @@ fn a_files_lock_is_the_parents() {
             let pid = child(move || {
                 drop(theirs.take());
                 let said = says_dropped.write_all(&[0]).is_ok();
-                thread::sleep(PATIENCE);
+                thread::sleep(TIMEOUT);
                 said
             });
             dropped.read_exact(&mut [0]).expect("it says so");

@@ -36,7 +36,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::{Acquire, AcquireError, Lease, LockManager, ManualClock};
-use tenure_test_support::patience::{PATIENCE, eventually};
+use tenure_test_support::timeout::{TIMEOUT, eventually};
 use tenure_test_support::setup::{HOUR, SECOND, hold, manual, on};
 use tenure_test_support::task::{Wakes, poll_with, waiting};
 use tenure_test_support::threads::within;
@@ -55,7 +55,7 @@ fn scaled(full: u64) -> u64 {
 
 /// Some bodies compute for seconds, and a busy machine may give them a small share of a processor.
 fn in_time(body: impl FnOnce() + Send + 'static) {
-    within(10 * PATIENCE, body);
+    within(10 * TIMEOUT, body);
 }
 
 /// Has an acquisition wait for a lease that expires after `ttl`. The TTL begins when it waits,

@@ -338,7 +338,7 @@ fn a_backend_may_use_its_manager_and_may_panic() {
                     }
                     Err(_) => thread::sleep(MS),
                 }
-                assert!(start.elapsed() < PATIENCE, "{:?}", locks.standing());
+                assert!(start.elapsed() < TIMEOUT, "{:?}", locks.standing());
             }
         };
         grant_some();

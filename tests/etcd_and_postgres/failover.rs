@@ -11,7 +11,7 @@ use tenure::resources::postgres as resource;
 use tenure::{FencingToken, LockManager};
 use tenure_test_support::servers::{Bypass, Replicated};
 use tenure_test_support::stores::{
-    LONG, PATIENCE, SLOTS, assert_held, done, eventually, member, take,
+    LONG, TIMEOUT, SLOTS, assert_held, done, eventually, member, take,
 };
 use tokio::runtime::Runtime;
 use tokio_postgres::{Client, Error, NoTls};
@@ -23,7 +23,7 @@ const TERM: Duration = Duration::from_secs(3600);
 
 fn candidate(servers: &Replicated) -> reservation::Postgres {
     let options = reservation::Postgres::options(servers.url().parse().unwrap(), "orders");
-    options.term(TERM).timeout(PATIENCE).connect().unwrap()
+    options.term(TERM).timeout(TIMEOUT).connect().unwrap()
 }
 
 fn holder(servers: &Replicated) -> reservation::Postgres {
@@ -34,7 +34,7 @@ fn holder(servers: &Replicated) -> reservation::Postgres {
 
 fn store(servers: &Replicated) -> cluster::Postgres {
     let store = cluster::Postgres::new(servers.url().parse().unwrap(), "orders");
-    store.unwrap().timeout(PATIENCE)
+    store.unwrap().timeout(TIMEOUT)
 }
 
 /// I2.

@@ -10,7 +10,7 @@ use tenure::resources::postgres as resource;
 use tenure::{FencingToken, LockManager};
 use tenure_test_support::servers::{self, PgBouncer};
 use tenure_test_support::stores::journals::{assert_kept, journaled, take_durably};
-use tenure_test_support::stores::{LONG, PATIENCE, done, eventually, loads};
+use tenure_test_support::stores::{LONG, TIMEOUT, done, eventually, loads};
 use tokio_postgres::types::{FromSqlOwned, IsNull, ToSql, Type};
 use tokio_postgres::{Error, SimpleQueryMessage};
 
@@ -183,7 +183,7 @@ fn clusters_and_reservations_work_behind_a_pooler() {
     holder.campaign(Duration::ZERO).unwrap();
     let last = holder.reserve(tokens(10)).unwrap().last();
     thread::scope(|scope| {
-        scope.spawn(|| next.campaign(PATIENCE).unwrap());
+        scope.spawn(|| next.campaign(TIMEOUT).unwrap());
         holder.resign();
     });
     assert!(next.reserve(tokens(1)).unwrap().first() > last);
@@ -233,7 +233,7 @@ fn a_member_hears_of_a_new_entry_with_and_without_a_pooler() {
         waiter.read(0).unwrap();
         assert!(!waiter.wait(last, Duration::from_millis(300)));
         writer.append(last + 1, b"entry", 0).unwrap();
-        assert!(waiter.wait(last, PATIENCE / 6), "{config}");
+        assert!(waiter.wait(last, TIMEOUT / 6), "{config}");
     }
 }
 

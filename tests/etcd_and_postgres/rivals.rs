@@ -20,7 +20,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use rustix::time::{ClockId, clock_gettime};
 use tenure::reservation::{Etcd, Postgres};
 use tenure::{AcquireError, LockManager, SystemClock};
-use tenure_test_support::patience::{PATIENCE, eventually};
+use tenure_test_support::timeout::{TIMEOUT, eventually};
 use tenure_test_support::servers;
 
 const KEYS: u64 = 2;
@@ -94,7 +94,7 @@ fn runs_as_child() -> bool {
         match manager(&server) {
             Ok(locks) => break locks,
             // The server may be slow.
-            Err(error) => assert!(started.elapsed() < PATIENCE, "{error}"),
+            Err(error) => assert!(started.elapsed() < TIMEOUT, "{error}"),
         }
         thread::sleep(Duration::from_millis(20));
     };

@@ -310,7 +310,7 @@ struct Unheard {
     refused: Vec<(u64, u64)>,
     /// Where leases were revoked, if more than the one that was told may have been.
     revoked: Vec<(u64, u64)>,
-    /// Where an entry was given back by token, and whose: it may be that of a waiter which has not
+    /// Where a hold was given back by token, and whose: it may be that of a waiter which has not
     /// looked yet.
     given_back: Vec<(u64, (u64, u64))>,
     /// The return of the last operation that was told that the key is delayed.
@@ -416,7 +416,7 @@ impl Unheard {
             || self.may_be_given_back(op, acquire)
     }
 
-    /// Whether a waiter may have entered its owner's lease, and another have given back that entry
+    /// Whether a waiter may have entered its owner's lease, and another have given back that hold
     /// before it looked.
     fn may_be_given_back(&self, op: &Op, acquire: &Acquire) -> bool {
         let is_own =

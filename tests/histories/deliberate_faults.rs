@@ -238,8 +238,8 @@ fn enter(owner: usize, from: u64, to: u64, token: u64, until: u64) -> Op {
     grant(owner, from, to, token, until).asking(|request| request.reentrant = true)
 }
 
-/// An entry of owner 1's lease with a TTL of its own. The lease lasts until then.
-fn entry(from: u64, ttl: u64, until: u64) -> Op {
+/// A hold of owner 1's lease with a TTL of its own. The lease lasts until then.
+fn hold(from: u64, ttl: u64, until: u64) -> Op {
     let op = enter(1, from, from + 1, 5, until).ttl(ttl);
     op.lasting(from * MS, until * MS)
 }
@@ -893,9 +893,9 @@ fn a_waiter_may_lose_a_lease_before_it_causes_a_refusal_and_another_after_that()
 }
 
 #[test]
-fn an_entry_takes_its_limit_and_its_ttl_with_it() {
-    let outer = given(REENTRANT, [entry(1, 30, 31)]);
-    let limited = entry(3, 10, 31).asking(|request| request.limit = 4 * MS);
+fn a_hold_takes_its_limit_and_its_ttl_with_it() {
+    let outer = given(REENTRANT, [hold(1, 30, 31)]);
+    let limited = hold(3, 10, 31).asking(|request| request.limit = 4 * MS);
     let leave = release(1, 5, 6, 5).by_guard(3);
     let left = outer.and([&limited, &leave]);
     // The lease would be over by the limit of the inner one.
@@ -905,19 +905,19 @@ fn an_entry_takes_its_limit_and_its_ttl_with_it() {
     left.refuses([renew(1, 25, 26, 5, until(31)).by_guard(1)]);
     left.accepts([renew(1, 25, 26, 5, until(35)).by_guard(1)]);
     // A renewal of the inner one is its own, and told so.
-    outer.accepts([entry(3, 10, 31), renew(1, 5, 6, 5, until(15)).by_guard(3)]);
-    outer.refuses([entry(3, 10, 31), renew(1, 5, 6, 5, until(31)).by_guard(3)]);
+    outer.accepts([hold(3, 10, 31), renew(1, 5, 6, 5, until(15)).by_guard(3)]);
+    outer.refuses([hold(3, 10, 31), renew(1, 5, 6, 5, until(31)).by_guard(3)]);
     // And a longer one that has been left holds the key no longer.
-    let left = given(REENTRANT, [entry(1, 10, 11), entry(3, 30, 33), leave]);
+    let left = given(REENTRANT, [hold(1, 10, 11), hold(3, 30, 33), leave]);
     left.accepts([grant(2, 13, 14, 6, 23)]);
     left.refuses([live(2, 14, 15, (1, 5, 33))]);
     left.refuses([acquire(2, 14, 15, held(1, 5, 18))]);
 }
 
 #[test]
-fn an_entry_that_is_lost_lapses_at_its_own_deadline() {
+fn a_hold_that_is_lost_lapses_at_its_own_deadline() {
     // The outer one ends at 13 at the latest, and is never left.
-    let (outer, inner) = (entry(1, 10, 11), entry(9, 10, 19));
+    let (outer, inner) = (hold(1, 10, 11), hold(9, 10, 19));
     let leave = release(1, 14, 15, 5).by_guard(9);
     let both = given(REENTRANT, [&outer, &inner]);
     both.accepts([&leave, &grant(2, 16, 17, 6, 26)]);
@@ -934,9 +934,9 @@ fn an_entry_that_is_lost_lapses_at_its_own_deadline() {
 }
 
 #[test]
-fn an_entry_takes_its_lock_delay_with_it_but_not_its_minimum_hold() {
-    let (inner, leave) = (entry(3, 5, 11), release(1, 5, 6, 5).by_guard(3));
-    let left = given(REENTRANT, [entry(1, 10, 11), leave]);
+fn a_hold_takes_its_lock_delay_with_it_but_not_its_minimum_hold() {
+    let (inner, leave) = (hold(3, 5, 11), release(1, 5, 6, 5).by_guard(3));
+    let left = given(REENTRANT, [hold(1, 10, 11), leave]);
     left.accepts([inner.lock_delay(9), grant(2, 13, 14, 6, 23)]);
     left.refuses([inner.lock_delay(9), acquire(2, 14, 15, delayed(4))]);
     left.refuses([inner.min_hold(15), grant(2, 13, 14, 6, 23)]);
@@ -944,11 +944,11 @@ fn an_entry_takes_its_lock_delay_with_it_but_not_its_minimum_hold() {
 }
 
 #[test]
-fn the_strongest_mode_of_the_entries_holds() {
+fn the_strongest_mode_of_the_holds_holds() {
     let weaker = op(1, 5, 6, Ask::Downgrade(guard(3)), Answer::Done);
-    let both = given(MODES, [entry(1, 10, 11), entry(3, 10, 13), weaker]);
+    let both = given(MODES, [hold(1, 10, 11), hold(3, 10, 13), weaker]);
     let shares = |from| share(2, from, from + 1, 6, from + TTL);
-    // The outer entry is exclusive still.
+    // The outer hold is exclusive still.
     both.refuses([shares(7)]);
     both.accepts([shares(7).told(held(1, 5, 5))]);
     both.accepts([live(2, 7, 8, (1, 5, 13))]);
@@ -960,17 +960,17 @@ fn the_strongest_mode_of_the_entries_holds() {
 }
 
 #[test]
-fn a_release_by_token_gives_back_the_entry_without_a_guard() {
-    let inner = given(REENTRANT, [entry(3, 20, 23), release(2, 5, 6, 5)]);
+fn a_release_by_token_gives_back_the_hold_without_a_guard() {
+    let inner = given(REENTRANT, [hold(3, 20, 23), release(2, 5, 6, 5)]);
     let told = |guard, answer| renew(1, 7, 8, 5, answer).by_guard(guard);
-    let plain = inner.and([entry(1, 10, 11)]);
+    let plain = inner.and([hold(1, 10, 11)]);
     plain.accepts([told(1, Answer::Over)]);
     plain.refuses([told(3, Answer::Over)]);
     plain.accepts([told(3, until(23))]);
     plain.refuses([told(1, until(17))]);
     // The outer one has a guard as far as the manager knows, and the inner one is the latest;
     // unless it is detached.
-    let guarded = inner.and([entry(1, 10, 11).lock_delay(1)]);
+    let guarded = inner.and([hold(1, 10, 11).lock_delay(1)]);
     guarded.accepts([told(3, Answer::Over)]);
     guarded.refuses([told(1, Answer::Over)]);
     let detach = op(1, 4, 4, Ask::Detach(guard(1)), Answer::Done);
@@ -978,7 +978,7 @@ fn a_release_by_token_gives_back_the_entry_without_a_guard() {
 }
 
 #[test]
-fn a_cancelled_entry_leaves_no_trace() {
+fn a_cancelled_hold_leaves_no_trace() {
     // Both wait as one owner; the one that gives up may have entered the lease of the other.
     let freed = given(REENTRANT, [grant(2, 1, 2, 4, 11), release(2, 7, 7, 4)]);
     let heard = enter(1, 3, 8, 5, 17).queued(4);
@@ -993,9 +993,9 @@ fn a_cancelled_entry_leaves_no_trace() {
 }
 
 #[test]
-fn an_upgrade_keeps_other_entries_and_their_minimum_holds() {
-    let outer = entry(1, 10, 11).mode(Mode::Shared);
-    let inner = entry(3, 10, 13).mode(Mode::Shared);
+fn an_upgrade_keeps_other_holds_and_their_minimum_holds() {
+    let outer = hold(1, 10, 11).mode(Mode::Shared);
+    let inner = hold(3, 10, 13).mode(Mode::Shared);
     let rises = upgrade(1, 5, guard(1), (Mode::Shared, Mode::Exclusive)).told(granted(6, 15));
     let outer_left = given(MODES, [outer, rises, release(1, 7, 8, 6).by_guard(1)]);
     outer_left.refuses([&inner, &grant(2, 9, 10, 7, 19)]);

@@ -25,7 +25,7 @@ pub(crate) enum Ask {
     },
     /// A guard goes out of scope, and says nothing.
     Drop(GuardId),
-    /// A guard is given up, and its entry of the lease kept.
+    /// A guard is given up, and its hold of the lease kept.
     Detach(GuardId),
     Validate {
         token: u64,
@@ -129,7 +129,7 @@ pub(crate) struct Everyone {
     pub(crate) floor: Option<u64>,
 }
 
-/// How a lease is named: by its token alone, or by a guard, which speaks for one entry of it: that
+/// How a lease is named: by its token alone, or by a guard, which speaks for one hold of it: that
 /// of the operation with this number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum By {

@@ -76,7 +76,7 @@ pub(crate) struct Menu {
 pub(crate) struct Pace {
     pub(crate) ttl: (u64, u64),
     /// How long a process waits in real time.
-    pub(crate) patience: (u64, u64),
+    pub(crate) timeout: (u64, u64),
     pub(crate) rest: (u64, u64),
     /// For how long a key is delayed.
     pub(crate) delay: (u64, u64),
@@ -484,7 +484,7 @@ impl<'m> Process<'m> {
         } else if request.reentrant || request.limit > 0 || self.shared.menu.processes_per_owner > 1
         {
             // Others may know the lease already, and have prolonged it since. Or it has a longer
-            // entry.
+            // hold.
             from = call.lo.saturating_add(request.ttl);
         }
         self.board(key).store(token, Ordering::Release);
@@ -518,9 +518,9 @@ impl<'m> Process<'m> {
     fn wait_blocking(&mut self) {
         let key = self.key();
         let (request, acquire) = self.request(key, true);
-        let patience = nanos(self.between(self.shared.pace.patience));
+        let timeout = nanos(self.between(self.shared.pace.timeout));
         let call = self.call(Ask::Acquire(request));
-        let result = acquire.wait_timeout(patience);
+        let result = acquire.wait_timeout(timeout);
         self.granted(key, call, result);
     }
 
@@ -528,7 +528,7 @@ impl<'m> Process<'m> {
         let key = self.key();
         let (request, acquire) = self.request(key, true);
         let mut polls = self.rng.u32(0..6);
-        let patience = nanos(self.between(self.shared.pace.patience));
+        let timeout = nanos(self.between(self.shared.pace.timeout));
         let by_time = self.rng.bool();
         let call = self.call(Ask::Acquire(request));
         let mut future = Box::pin(acquire);
@@ -541,7 +541,7 @@ impl<'m> Process<'m> {
         let queued = self.shared.point();
         // It ends at a time, or after so many wake-ups of the task.
         let result = if by_time {
-            tokio::time::timeout(patience, future.as_mut()).await.ok()
+            tokio::time::timeout(timeout, future.as_mut()).await.ok()
         } else {
             poll_fn(|context| match Pin::new(&mut future).poll(context) {
                 Poll::Ready(result) => Poll::Ready(Some(result)),
@@ -571,14 +571,14 @@ impl<'m> Process<'m> {
     fn acquire_all(&mut self) {
         let (shared, keys) = (self.shared, self.keys());
         let ttl = self.between(shared.pace.ttl);
-        let patience = nanos(self.between(shared.pace.patience));
+        let timeout = nanos(self.between(shared.pace.timeout));
         let mut request = Acquire::exclusive(self.owner, ttl);
         (request.waits, request.one_of_many) = (true, true);
         let call = self.call(Ask::Acquire(request));
         let all = shared
             .manager
             .acquire_all(keys.clone(), self.owner, nanos(ttl));
-        let result = all.wait_timeout(patience);
+        let result = all.wait_timeout(timeout);
         let end = shared.end();
         let Ok(all) = result else {
             let error = result.expect_err("it is one");
@@ -687,7 +687,7 @@ impl<'m> Process<'m> {
 
     fn upgrade(&mut self) {
         let ttl = self.between(self.shared.pace.ttl);
-        let patience = self.between(self.shared.pace.patience);
+        let timeout = self.between(self.shared.pace.timeout);
         let Some(at) = self.pick() else { return };
         let (key, guard) = self.guards[at].name();
         let from = self.guards[at].lease.mode();
@@ -706,7 +706,7 @@ impl<'m> Process<'m> {
         let lease = &mut self.guards[at].lease;
         let result = lease
             .upgrade_to(to, nanos(ttl))
-            .wait_timeout(nanos(patience));
+            .wait_timeout(nanos(timeout));
         let end = self.shared.end();
         let (new, deadline) = (lease.token().get(), lease.deadline().as_nanos());
         let answer = match result {
@@ -873,8 +873,8 @@ impl<'m> Process<'m> {
                     floor: Some(checkpoint.floor().map_or(0, FencingToken::get)),
                 }
             } else {
-                let found = snapshot.iter().find(|entry| entry.key == key);
-                let holders = found.map_or(&[][..], |entry| &entry.holders);
+                let found = snapshot.iter().find(|hold| hold.key == key);
+                let holders = found.map_or(&[][..], |hold| &hold.holders);
                 let holders = holders.iter().map(|holder| {
                     let (from, till) = within(holder.remaining);
                     Seen {
@@ -885,7 +885,7 @@ impl<'m> Process<'m> {
                         till,
                     }
                 });
-                let waiters = found.map_or(&[][..], |entry| &entry.waiters);
+                let waiters = found.map_or(&[][..], |hold| &hold.waiters);
                 let waiters = waiters.iter().filter(|waiter| !waiter.upgrades);
                 Everyone {
                     holders: holders.collect(),
@@ -893,7 +893,7 @@ impl<'m> Process<'m> {
                     // table was read.
                     waiters: Some(waiters.map(|waiter| waiter.owner.0).collect())
                         .filter(|waiters: &Vec<u64>| !waiters.is_empty()),
-                    kept: Some(found.and_then(|entry| entry.delayed).map_or((0, 0), within)),
+                    kept: Some(found.and_then(|hold| hold.delayed).map_or((0, 0), within)),
                     floor: None,
                 }
             };

@@ -161,13 +161,13 @@ impl Workload {
             Time::System => (MILLI / 5, MILLI / 5),
             Time::Manual => (MILLI, MILLI / 20),
         };
-        let patience = match self.processes {
+        let timeout = match self.processes {
             As::Threads => (0, 2 * rest),
             As::Tasks => (0, 2 * MILLI),
         };
         Pace {
             ttl: (unit / 4, 4 * unit),
-            patience,
+            timeout,
             rest: (rest / 4, 2 * rest),
             delay: (1, 3 * unit),
         }

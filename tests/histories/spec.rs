@@ -54,11 +54,11 @@ pub(crate) enum Event {
     Renew(u64, By, Renewal),
     Release(u64, By),
     Drop(GuardId),
-    /// The guard is given up, and its entry kept.
+    /// The guard is given up, and its hold kept.
     Detach(GuardId),
-    /// The lease is over, or the guard's entry of it.
+    /// The lease is over, or the guard's hold of it.
     Over(u64, By),
-    /// The lease is over, or the guard's entry of it, or that entry can't be made to last any
+    /// The lease is over, or the guard's hold of it, or that hold can't be made to last any
     /// longer.
     Outgrown(GuardId),
     NeverGranted(u64),
@@ -136,7 +136,7 @@ pub(crate) const NEVER: (u64, u64) = (u64::MAX, u64::MAX);
 
 /// What one acquisition asks of the lease that it is in.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Entry {
+struct Hold {
     /// Of the operation that has entered, and so of the guard.
     id: u32,
     mode: Mode,
@@ -154,20 +154,20 @@ struct Entry {
     unguarded: bool,
     /// An answer has shown that its deadline has passed.
     lapsed: bool,
-    /// The token that it has kept when another entry upgraded the lease.
+    /// The token that it has kept when another hold upgraded the lease.
     former: Option<u64>,
 }
 
-/// A lease that has not been ended, over or not: the sum of its entries, in the order in which they
+/// A lease that has not been ended, over or not: the sum of its holds, in the order in which they
 /// came.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Held {
     token: Token,
     owner: u64,
-    entries: Vec<Entry>,
+    holds: Vec<Hold>,
     session: Option<u32>,
     whole: u64,
-    /// Until when entries that were left keep the key free, between these.
+    /// Until when holds that were left keep the key free, between these.
     left: (u64, u64),
 }
 
@@ -180,7 +180,7 @@ struct Session {
     expired: bool,
 }
 
-/// One key, as it may be: several states if the answers so far don't tell which entry was given
+/// One key, as it may be: several states if the answers so far don't tell which hold was given
 /// back, or whether one had lapsed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct States(Vec<State>);
@@ -301,7 +301,7 @@ fn that(condition: bool) -> Option<()> {
     condition.then_some(())
 }
 
-/// Whether an entry in the one mode may be part of a lease in the other. (Intention modes are not
+/// Whether a hold in the one mode may be part of a lease in the other. (Intention modes are not
 /// entered again here.)
 fn is_alike(mode: Mode, other: Mode) -> bool {
     mode == other || matches!((mode, other), (Mode::Permit { .. }, Mode::Permit { .. }))
@@ -309,7 +309,7 @@ fn is_alike(mode: Mode, other: Mode) -> bool {
 
 impl Grant {
     /// What it asks of the lease that it enters, or is granted.
-    fn entry(&self, first: bool) -> Option<Entry> {
+    fn hold(&self, first: bool) -> Option<Hold> {
         let request = &self.request;
         let (mut from, mut till) = self.cap;
         if request.session.is_none() {
@@ -323,7 +323,7 @@ impl Grant {
         }
         let has_options = self.delay > 0 || self.hold != (0, 0) || self.cap != NEVER;
         let plain = request.session.is_none() && !has_options;
-        Some(Entry {
+        Some(Hold {
             id: self.id,
             mode: request.mode,
             from,
@@ -340,54 +340,54 @@ impl Grant {
     }
 }
 
-impl Entry {
+impl Hold {
     fn may_last(&self, now: u64) -> bool {
         !self.lapsed && now < self.till
     }
 }
 
 impl Held {
-    /// Whether an entry has kept that token through an upgrade.
+    /// Whether a hold has kept that token through an upgrade.
     fn had(&self, token: u64) -> bool {
-        self.entries.iter().any(|entry| entry.former == Some(token))
+        self.holds.iter().any(|hold| hold.former == Some(token))
     }
 
-    fn entry(&self, id: u32) -> Option<usize> {
-        self.entries.iter().position(|entry| entry.id == id)
+    fn hold(&self, id: u32) -> Option<usize> {
+        self.holds.iter().position(|hold| hold.id == id)
     }
 
-    /// The entries that may last.
-    fn lasting(&self, now: u64) -> impl Iterator<Item = &Entry> {
-        self.entries.iter().filter(move |entry| entry.may_last(now))
+    /// The holds that may last.
+    fn lasting(&self, now: u64) -> impl Iterator<Item = &Hold> {
+        self.holds.iter().filter(move |hold| hold.may_last(now))
     }
 
-    /// Whether the entries that may last can hold the key in that mode, or a stronger one.
+    /// Whether the holds that may last can hold the key in that mode, or a stronger one.
     fn may_cover(&self, mode: Mode, now: u64) -> bool {
-        self.lasting(now).any(|entry| covers(entry.mode, mode)) || self.may_be_mixed(now)
+        self.lasting(now).any(|hold| covers(hold.mode, mode)) || self.may_be_mixed(now)
     }
 
     /// Shares and permits that an exclusive lease has left over admit no others.
     fn may_be_mixed(&self, now: u64) -> bool {
         let mut lasting = self.lasting(now);
         let first = lasting.next();
-        first.is_some_and(|first| lasting.any(|entry| !is_alike(entry.mode, first.mode)))
+        first.is_some_and(|first| lasting.any(|hold| !is_alike(hold.mode, first.mode)))
     }
 
-    /// Whether all entries that may last admit another lease in that mode.
+    /// Whether all holds that may last admit another lease in that mode.
     fn admits(&self, mode: Mode, now: u64) -> bool {
         self.lasting(now)
-            .all(|entry| may_be_beside(entry.mode, mode))
+            .all(|hold| may_be_beside(hold.mode, mode))
     }
 
-    /// Whether the guard of an entry can be good.
+    /// Whether the guard of a hold can be good.
     fn may_be_good(&self, at: usize, now: u64) -> bool {
-        let entry = &self.entries[at];
-        entry.may_last(now) || self.may_cover(entry.mode, now)
+        let hold = &self.holds[at];
+        hold.may_last(now) || self.may_cover(hold.mode, now)
     }
 
-    /// The only entry that may last.
-    fn only(&mut self, now: u64) -> Option<&mut Entry> {
-        let mut lasting = self.entries.iter_mut().filter(|entry| entry.may_last(now));
+    /// The only hold that may last.
+    fn only(&mut self, now: u64) -> Option<&mut Hold> {
+        let mut lasting = self.holds.iter_mut().filter(|hold| hold.may_last(now));
         let only = lasting.next()?;
         lasting.next().is_none().then_some(only)
     }
@@ -446,7 +446,7 @@ impl State {
             Event::Refuse(ref request, named) => self.refuse(step, request, named, rules)?,
             Event::Renew(token, By::Token, renewal) => self.renew_all(step, token, renewal)?,
             Event::Renew(token, By::Guard(id), renewal) => {
-                self.renew_entry(step, GuardId { token, id }, renewal)?;
+                self.renew_hold(step, GuardId { token, id }, renewal)?;
             }
             Event::Release(..) | Event::Drop(_) => unreachable!("several states may follow these"),
             Event::Detach(guard) => self.detach(guard),
@@ -574,19 +574,19 @@ impl State {
 
     /// The first point at which the lease may be over, and the first at which it must be.
     fn ends(&self, held: &Held) -> (u64, u64) {
-        let lasting = held.entries.iter().filter(|entry| !entry.lapsed);
-        let ends = lasting.map(|entry| self.entry_ends(held, entry));
+        let lasting = held.holds.iter().filter(|hold| !hold.lapsed);
+        let ends = lasting.map(|hold| self.hold_ends(held, hold));
         ends.fold((0, 0), |all, one| (all.0.max(one.0), all.1.max(one.1)))
     }
 
-    fn entry_ends(&self, held: &Held, entry: &Entry) -> (u64, u64) {
+    fn hold_ends(&self, held: &Held, hold: &Hold) -> (u64, u64) {
         match held.session.and_then(|id| self.session(id)) {
             Some(session) if session.closed => (0, 0),
             Some(session) => (
-                entry.from.min(session.deadline),
-                entry.till.min(session.deadline),
+                hold.from.min(session.deadline),
+                hold.till.min(session.deadline),
             ),
-            None => (entry.from, entry.till),
+            None => (hold.from, hold.till),
         }
     }
 
@@ -636,45 +636,45 @@ impl State {
         Some(())
     }
 
-    /// Where the lease of that token stands, and the entry of that guard, if that is good.
+    /// Where the lease of that token stands, and the hold of that guard, if that is good.
     fn good(&mut self, step: &Step, guard: GuardId) -> Option<(usize, usize)> {
         let at = self.live(step, guard.token)?;
         let held = &self.leases[at];
-        let entry = held.entry(guard.id)?;
-        that(held.may_be_good(entry, self.now))?;
-        Some((at, entry))
+        let hold = held.hold(guard.id)?;
+        that(held.may_be_good(hold, self.now))?;
+        Some((at, hold))
     }
 
     /// The same, whether it is good or not.
-    fn entry_of(&self, guard: GuardId) -> Option<(usize, usize)> {
+    fn hold_of(&self, guard: GuardId) -> Option<(usize, usize)> {
         let at = self.known(guard.token)?;
-        Some((at, self.leases[at].entry(guard.id)?))
+        Some((at, self.leases[at].hold(guard.id)?))
     }
 
-    /// Those entries of a lease have lapsed by now. (In a session, none does before that is over.)
-    fn lapse(&mut self, step: &Step, at: usize, is_gone: impl Fn(&Entry) -> bool) -> Option<()> {
+    /// Those holds of a lease have lapsed by now. (In a session, none does before that is over.)
+    fn lapse(&mut self, step: &Step, at: usize, is_gone: impl Fn(&Hold) -> bool) -> Option<()> {
         let held = &self.leases[at];
-        let gone = |entry: &&Entry| !entry.lapsed && is_gone(entry);
-        let ends = held.entries.iter().filter(gone);
-        let free_at = ends.map(|entry| self.entry_ends(held, entry).0).max();
+        let gone = |hold: &&Hold| !hold.lapsed && is_gone(hold);
+        let ends = held.holds.iter().filter(gone);
+        let free_at = ends.map(|hold| self.hold_ends(held, hold).0).max();
         self.at(step, free_at.unwrap_or(0))?;
         let held = &mut self.leases[at];
         if held.session.is_none() {
-            for entry in held.entries.iter_mut().filter(|entry| is_gone(entry)) {
-                entry.lapsed = true;
+            for hold in held.holds.iter_mut().filter(|hold| is_gone(hold)) {
+                hold.lapsed = true;
             }
         }
         Some(())
     }
 
-    /// The lease is live, and in that mode: entries of others have lapsed.
+    /// The lease is live, and in that mode: holds of others have lapsed.
     fn be_in(&mut self, step: &Step, at: usize, mode: Mode) -> Option<()> {
         let held = &self.leases[at];
         if mode == Mode::Exclusive {
             return that(held.may_cover(mode, self.now));
         }
-        that(held.lasting(self.now).any(|entry| entry.mode == mode))?;
-        self.lapse(step, at, |entry| !is_alike(entry.mode, mode))?;
+        that(held.lasting(self.now).any(|hold| hold.mode == mode))?;
+        self.lapse(step, at, |hold| !is_alike(hold.mode, mode))?;
         self.live_at(at)
     }
 
@@ -698,21 +698,21 @@ impl State {
     }
 
     /// Keeps the key free after a lease, whose unclean end, if it was one, was between these. The
-    /// time of an entry that has lapsed before counts from there.
+    /// time of a hold that has lapsed before counts from there.
     fn keep(&mut self, held: &Held, unclean: Option<(u64, u64)>) {
         let mut kept = vec![held.left];
-        for entry in &held.entries {
+        for hold in &held.holds {
             let end = match unclean {
-                _ if !entry.may_last(self.now) => Some((entry.from, entry.till)),
-                Some((from, till)) => Some((entry.from.min(from), entry.till.min(till))),
+                _ if !hold.may_last(self.now) => Some((hold.from, hold.till)),
+                Some((from, till)) => Some((hold.from.min(from), hold.till.min(till))),
                 None => None,
             };
-            let end = end.filter(|_| entry.delay > 0);
-            let by_entry = end.map(|end| after(end, entry.delay)).into_iter();
+            let end = end.filter(|_| hold.delay > 0);
+            let by_hold = end.map(|end| after(end, hold.delay)).into_iter();
             // The caller may have taken notice only after that.
-            let unsure = entry.unsure || unclean.is_some_and(|(from, _)| from <= entry.heard.1);
+            let unsure = hold.unsure || unclean.is_some_and(|(from, _)| from <= hold.heard.1);
             let least = |(from, till)| (if unsure { 0 } else { from }, till);
-            kept.extend(by_entry.chain([entry.hold]).map(least));
+            kept.extend(by_hold.chain([hold.hold]).map(least));
         }
         for (from, till) in kept {
             self.kept = (self.kept.0.max(from), self.kept.1.max(till));
@@ -760,8 +760,8 @@ impl State {
             if Some(at) == but {
                 continue;
             }
-            let lasting = || held.entries.iter().filter(|entry| !entry.lapsed);
-            if !lasting().any(|entry| may_be_beside(entry.mode, mode)) {
+            let lasting = || held.holds.iter().filter(|hold| !hold.lapsed);
+            if !lasting().any(|hold| may_be_beside(hold.mode, mode)) {
                 free_at = free_at.max(may);
                 gone.push(at);
                 continue;
@@ -769,10 +769,10 @@ impl State {
             if matches!(mode, Mode::Permit { .. }) {
                 ends.push((may, must, at));
             }
-            // Of a lease that stays, the entries that are in the way have lapsed.
-            let others = lasting().filter(|entry| !may_be_beside(entry.mode, mode));
+            // Of a lease that stays, the holds that are in the way have lapsed.
+            let others = lasting().filter(|hold| !may_be_beside(hold.mode, mode));
             free_at = others.fold(free_at, |free_at, other| {
-                free_at.max(self.entry_ends(held, other).0)
+                free_at.max(self.hold_ends(held, other).0)
             });
         }
         if let Mode::Permit { of } = mode {
@@ -791,7 +791,7 @@ impl State {
         self.at(step, free_at)?;
         for at in 0..self.leases.len() {
             if Some(at) != but && !gone.contains(&at) {
-                self.lapse(step, at, |entry| !may_be_beside(entry.mode, mode))?;
+                self.lapse(step, at, |hold| !may_be_beside(hold.mode, mode))?;
             }
         }
         gone.sort_unstable();
@@ -825,7 +825,7 @@ impl State {
         let held = Held {
             token: self.token(grant.token, rules)?,
             owner: request.owner,
-            entries: vec![grant.entry(true)?],
+            holds: vec![grant.hold(true)?],
             session: request.session,
             whole: grant.whole,
             left: (0, 0),
@@ -846,7 +846,7 @@ impl State {
         // One that has lost a lease joins the queue first.
         that(!self.unheard.contains(&grant.id))?;
         that(held.may_cover(request.mode, self.now))?;
-        held.entries.push(grant.entry(false)?);
+        held.holds.push(grant.hold(false)?);
         self.dequeue(grant.id);
         Some(())
     }
@@ -894,10 +894,10 @@ impl State {
         })
     }
 
-    /// The lease that has the entry of that operation.
+    /// The lease that has the hold of that operation.
     fn entered(&self, id: u32) -> Option<usize> {
         let mut leases = self.leases.iter();
-        leases.position(|held| held.entry(id).is_some())
+        leases.position(|held| held.hold(id).is_some())
     }
 
     /// A waiter goes away. If it was granted the key and has not heard of that yet, the key passes
@@ -907,8 +907,8 @@ impl State {
         self.unheard.remove(&id);
         if let Some(at) = self.entered(id) {
             let held = &mut self.leases[at];
-            held.entries.retain(|entry| entry.id != id);
-            if held.entries.is_empty() {
+            held.holds.retain(|hold| hold.id != id);
+            if held.holds.is_empty() {
                 let held = self.leases.remove(at);
                 self.keep(&held, None);
             }
@@ -924,7 +924,7 @@ impl State {
             for own in 0..self.leases.len() {
                 let held = &self.leases[own];
                 if held.owner == request.owner && held.session == request.session {
-                    self.lapse(step, own, |entry| covers(entry.mode, request.mode))?;
+                    self.lapse(step, own, |hold| covers(hold.mode, request.mode))?;
                 }
             }
             self.live_at(at)?;
@@ -948,45 +948,45 @@ impl State {
         if held.session.is_some() {
             return Some(());
         }
-        // The longest of its entries lasts until then. One that the manager renews may last longer
+        // The longest of its holds lasts until then. One that the manager renews may last longer
         // later.
-        for entry in held.entries.iter_mut().filter(|entry| entry.cap == NEVER) {
-            entry.till = entry.till.min(till).max(entry.from);
+        for hold in held.holds.iter_mut().filter(|hold| hold.cap == NEVER) {
+            hold.till = hold.till.min(till).max(hold.from);
         }
-        let mut longest = held.entries.iter_mut().filter(|entry| entry.till >= from);
+        let mut longest = held.holds.iter_mut().filter(|hold| hold.till >= from);
         if let (Some(only), None) = (longest.next(), longest.next()) {
             only.from = only.from.max(from);
         }
         Some(())
     }
 
-    /// By its guard, an entry is renewed, and the caller told of its deadline.
-    fn renew_entry(&mut self, step: &Step, guard: GuardId, renewal: Renewal) -> Option<()> {
+    /// By its guard, a hold is renewed, and the caller told of its deadline.
+    fn renew_hold(&mut self, step: &Step, guard: GuardId, renewal: Renewal) -> Option<()> {
         let Renewal { end, latest, told } = renewal;
-        let (at, entry) = self.good(step, guard)?;
+        let (at, hold) = self.good(step, guard)?;
         let held = &mut self.leases[at];
-        let alone = held.entries.len() == 1;
-        let entry = &mut held.entries[entry];
+        let alone = held.holds.len() == 1;
+        let hold = &mut held.holds[hold];
         let deadline = told.expect("guards are told of their deadline");
         // It is never moved back.
-        let latest = entry.till.max(latest).min(entry.cap.1);
-        that(deadline >= end.min(entry.cap.0) && deadline <= latest)?;
+        let latest = hold.till.max(latest).min(hold.cap.1);
+        that(deadline >= end.min(hold.cap.0) && deadline <= latest)?;
         // The guard of a plain lease may know of an earlier deadline than stands.
-        let is_exact = !(entry.unguarded && alone);
-        that(!is_exact || entry.lapsed || deadline >= entry.from)?;
-        entry.lapsed = false;
-        entry.from = entry.from.max(deadline);
-        if entry.cap == NEVER {
-            entry.till = if is_exact {
+        let is_exact = !(hold.unguarded && alone);
+        that(!is_exact || hold.lapsed || deadline >= hold.from)?;
+        hold.lapsed = false;
+        hold.from = hold.from.max(deadline);
+        if hold.cap == NEVER {
+            hold.till = if is_exact {
                 deadline
             } else {
-                entry.till.max(deadline)
+                hold.till.max(deadline)
             };
         }
         Some(())
     }
 
-    /// By token, all entries that last are renewed, and the caller is told of the lease's deadline.
+    /// By token, all holds that last are renewed, and the caller is told of the lease's deadline.
     fn renew_all(&mut self, step: &Step, token: u64, renewal: Renewal) -> Option<()> {
         let Renewal { end, latest, told } = renewal;
         let latest = told.map_or(u64::MAX, |_| latest);
@@ -995,12 +995,12 @@ impl State {
         let held = &mut self.leases[at];
         let alone = held.lasting(now).count() == 1;
         let mut least = end;
-        for entry in held.entries.iter_mut().filter(|entry| entry.may_last(now)) {
-            least = least.min(entry.cap.0);
-            if alone || entry.from > step.hi {
-                entry.from = entry.from.max(end.min(entry.cap.0));
+        for hold in held.holds.iter_mut().filter(|hold| hold.may_last(now)) {
+            least = least.min(hold.cap.0);
+            if alone || hold.from > step.hi {
+                hold.from = hold.from.max(end.min(hold.cap.0));
             }
-            entry.till = entry.till.max(latest.min(entry.cap.1));
+            hold.till = hold.till.max(latest.min(hold.cap.1));
         }
         if let Some(deadline) = told {
             that(deadline >= least)?;
@@ -1009,7 +1009,7 @@ impl State {
         Some(())
     }
 
-    /// A guard gives back its own entry. By token, the latest entry without a guard is given back,
+    /// A guard gives back its own hold. By token, the latest hold without a guard is given back,
     /// or else the latest: if some may have lapsed before, it may be one of several.
     fn after_release(&self, step: &Step, token: u64, by: By) -> Vec<Self> {
         let mut live = self.clone();
@@ -1020,39 +1020,39 @@ impl State {
             return if both { vec![live] } else { vec![] };
         };
         if let By::Guard(id) = by {
-            let entry = live.good(step, GuardId { token, id });
-            let left = entry.map(|(at, entry)| live.leave_entry(step, at, entry, token));
+            let hold = live.good(step, GuardId { token, id });
+            let left = hold.map(|(at, hold)| live.leave_hold(step, at, hold, token));
             return left.map(|()| live).into_iter().collect();
         }
         let held = live.leases[at].clone();
-        let mut order: Vec<usize> = (0..held.entries.len()).rev().collect();
-        // Entries that have this token come first. A former token names no others.
+        let mut order: Vec<usize> = (0..held.holds.len()).rev().collect();
+        // Holds that have this token come first. A former token names no others.
         let former = held.had(token).then_some(token);
-        let has_it = |entry: usize| held.entries[entry].former == former;
-        order.retain(|&entry| former.is_none() || has_it(entry));
-        order.sort_by_key(|&entry| (!has_it(entry), !held.entries[entry].unguarded));
-        order.retain(|&entry| held.entries[entry].may_last(live.now));
+        let has_it = |hold: usize| held.holds[hold].former == former;
+        order.retain(|&hold| former.is_none() || has_it(hold));
+        order.sort_by_key(|&hold| (!has_it(hold), !held.holds[hold].unguarded));
+        order.retain(|&hold| held.holds[hold].may_last(live.now));
         let (mut after, mut lapsed) = (vec![], vec![]);
-        for entry in order {
+        for hold in order {
             let mut next = live.clone();
-            let gone = next.lapse(step, at, |entry| lapsed.contains(&entry.id));
+            let gone = next.lapse(step, at, |hold| lapsed.contains(&hold.id));
             if gone.is_none() {
                 break;
             }
-            if held.entries[entry].may_last(next.now) {
-                next.leave_entry(step, at, entry, token);
+            if held.holds[hold].may_last(next.now) {
+                next.leave_hold(step, at, hold, token);
                 after.push(next);
             }
-            lapsed.push(held.entries[entry].id);
+            lapsed.push(held.holds[hold].id);
         }
         after
     }
 
-    /// Takes out an entry with all that it has asked for but its minimum hold.
-    fn leave_entry(&mut self, step: &Step, at: usize, entry: usize, token: u64) {
+    /// Takes out a hold with all that it has asked for but its minimum hold.
+    fn leave_hold(&mut self, step: &Step, at: usize, hold: usize, token: u64) {
         let now = self.now;
         let held = &mut self.leases[at];
-        let left = held.entries.remove(entry);
+        let left = held.holds.remove(hold);
         let unsure = left.unsure || step.call < left.heard.0;
         held.left.0 = held.left.0.max(if unsure { 0 } else { left.hold.0 });
         held.left.1 = held.left.1.max(left.hold.1);
@@ -1063,21 +1063,21 @@ impl State {
         }
     }
 
-    /// A guard that is dropped gives back its entry, or finds that it has lapsed, and says nothing.
+    /// A guard that is dropped gives back its hold, or finds that it has lapsed, and says nothing.
     fn after_drop(&self, step: &Step, guard: GuardId) -> Vec<Self> {
         let mut next = self.clone();
         if next.at(step, 0).is_none() {
             return vec![];
         }
-        let Some((at, entry)) = next.entry_of(guard) else {
+        let Some((at, hold)) = next.hold_of(guard) else {
             return vec![next];
         };
         let mut after = vec![];
         // Without a lock-delay, it comes to the same.
-        if next.leases[at].entries[entry].delay > 0 {
+        if next.leases[at].holds[hold].delay > 0 {
             let mut lapsed = next.clone();
             if lapsed
-                .lapse(step, at, |entry| entry.id == guard.id)
+                .lapse(step, at, |hold| hold.id == guard.id)
                 .is_some()
             {
                 after.push(lapsed);
@@ -1085,8 +1085,8 @@ impl State {
         }
         // The lease itself may be over, so that this says nothing of its end.
         let held = &next.leases[at];
-        if next.now < next.ends(held).1 && held.may_be_good(entry, next.now) {
-            next.leave_entry(step, at, entry, guard.token);
+        if next.now < next.ends(held).1 && held.may_be_good(hold, next.now) {
+            next.leave_hold(step, at, hold, guard.token);
             after.push(next);
         } else if after.is_empty() {
             after.push(next);
@@ -1095,17 +1095,17 @@ impl State {
     }
 
     fn detach(&mut self, guard: GuardId) {
-        if let Some((at, entry)) = self.entry_of(guard) {
-            self.leases[at].entries[entry].unguarded = true;
+        if let Some((at, hold)) = self.hold_of(guard) {
+            self.leases[at].holds[hold].unguarded = true;
         }
     }
 
     fn downgrade(&mut self, step: &Step, guard: GuardId, rules: Rules) -> Option<()> {
         that(rules.sharing)?;
-        let (at, entry) = self.good(step, guard)?;
-        let entry = &mut self.leases[at].entries[entry];
-        if covers(entry.mode, Mode::Shared) {
-            entry.mode = Mode::Shared;
+        let (at, hold) = self.good(step, guard)?;
+        let hold = &mut self.leases[at].holds[hold];
+        if covers(hold.mode, Mode::Shared) {
+            hold.mode = Mode::Shared;
         }
         Some(())
     }
@@ -1116,25 +1116,25 @@ impl State {
         };
         let held = &self.leases[at];
         if by == By::Token && held.had(token) {
-            return self.lapse(step, at, |entry| entry.former == Some(token));
+            return self.lapse(step, at, |hold| hold.former == Some(token));
         }
         let (By::Guard(guard), None) = (by, held.session) else {
             return self.end(step, at);
         };
         // Given back by token, or lapsed, with all that held the key for it.
-        let Some(entry) = held.entry(guard) else {
+        let Some(hold) = held.hold(guard) else {
             return Some(());
         };
-        let mode = held.entries[entry].mode;
-        self.lapse(step, at, |entry| {
-            entry.id == guard || covers(entry.mode, mode)
+        let mode = held.holds[hold].mode;
+        self.lapse(step, at, |hold| {
+            hold.id == guard || covers(hold.mode, mode)
         })
     }
 
     fn be_outgrown(&mut self, step: &Step, guard: GuardId) -> Option<()> {
-        match self.entry_of(guard) {
-            Some((at, entry)) if self.leases[at].entries[entry].cap.0 <= step.hi => {
-                self.lapse(step, at, |entry| entry.id == guard.id)
+        match self.hold_of(guard) {
+            Some((at, hold)) if self.leases[at].holds[hold].cap.0 <= step.hi => {
+                self.lapse(step, at, |hold| hold.id == guard.id)
             }
             _ => self.be_over(step, guard.token, By::Guard(guard.id)),
         }
@@ -1203,7 +1203,7 @@ impl State {
     fn was_shared(&self, step: &Step, token: u64, owner: u64) -> bool {
         self.known(token).is_some_and(|at| {
             let held = &self.leases[at];
-            let mut modes = held.entries.iter().map(|entry| entry.mode);
+            let mut modes = held.holds.iter().map(|hold| hold.mode);
             let is_shared = modes.all(|mode| mode != Mode::Exclusive);
             is_shared && held.owner == owner && step.lo < self.ends(held).1
         })
@@ -1220,10 +1220,10 @@ impl State {
                 continue;
             }
             self.leases.remove(0);
-            for entry in &mut held.entries {
-                entry.unsure |= step.call < entry.heard.0;
+            for hold in &mut held.holds {
+                hold.unsure |= step.call < hold.heard.0;
                 // The clock says no more.
-                entry.heard = (0, 0);
+                hold.heard = (0, 0);
             }
             self.keep(&held, Some((step.lo, step.hi)));
             if let Token::Known(token) = held.token {
@@ -1233,7 +1233,7 @@ impl State {
         Some(())
     }
 
-    /// The other entries keep their token through an upgrade. Those that the lease no longer covers
+    /// The other holds keep their token through an upgrade. Those that the lease no longer covers
     /// end, and leave their minimum holds and lock-delays.
     fn upgrade(
         &mut self,
@@ -1251,31 +1251,31 @@ impl State {
         self.upgraders.remove(own);
         self.end_blockers(step, mode, Some(at))?;
         // It must still be in force.
-        let (at, entry) = self.good(step, guard)?;
+        let (at, hold) = self.good(step, guard)?;
         let mut held = self.leases.remove(at);
         let Token::Known(old) = held.token else {
             return None;
         };
-        for other in &mut held.entries {
+        for other in &mut held.holds {
             other.former.get_or_insert(old);
         }
-        // The guard is told of the lease's deadline, which may be that of another entry.
-        let least = if held.entries.len() == 1 {
+        // The guard is told of the lease's deadline, which may be that of another hold.
+        let least = if held.holds.len() == 1 {
             grant.least
         } else {
             0
         };
-        let entry = &mut held.entries[entry];
-        (entry.mode, entry.lapsed, entry.former) = (mode, false, None);
+        let hold = &mut held.holds[hold];
+        (hold.mode, hold.lapsed, hold.former) = (mode, false, None);
         if held.session.is_none() {
-            entry.from = entry.from.max(least.max(grant.end).min(entry.cap.0));
-            if entry.cap == NEVER {
-                entry.till = grant.most;
+            hold.from = hold.from.max(least.max(grant.end).min(hold.cap.0));
+            if hold.cap == NEVER {
+                hold.till = grant.most;
             }
-            that(entry.from <= entry.till)?;
+            that(hold.from <= hold.till)?;
         }
-        for other in held.entries.extract_if(.., |entry| {
-            entry.id != guard.id && !covers(from, entry.mode)
+        for other in held.holds.extract_if(.., |hold| {
+            hold.id != guard.id && !covers(from, hold.mode)
         }) {
             let (from, till) = after((other.from, other.till), other.delay);
             let has_lapsed = other.delay > 0 && !other.may_last(self.now);

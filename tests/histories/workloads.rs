@@ -379,8 +379,8 @@ const DELAYS: Workload = Workload {
     ..REENTRANT_FENCED
 };
 
-/// Entries of one lease that ask for different things, and are left in any order.
-const ENTRIES: Workload = Workload {
+/// Holds of one lease that ask for different things, and are left in any order.
+const HOLDS: Workload = Workload {
     name: "entries of reentrant leases",
     spec: Spec::Modes,
     menu: Menu {
@@ -504,6 +504,6 @@ tests! {
     sessions: SESSIONS on BOTH, // I1 to I7.
     many_keys_at_once: MANY on THREADS, // I1 to I3, I7.
     lock_delays: DELAYS on BOTH, // I1 to I7.
-    entries_of_reentrant_leases: ENTRIES on BOTH, // I1 to I7.
+    holds_of_reentrant_leases: HOLDS on BOTH, // I1 to I7.
     lock_delays_after_sessions: DELAYS_AFTER_SESSIONS on BOTH, // I1 to I7.
 }

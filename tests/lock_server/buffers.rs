@@ -15,7 +15,7 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, crypto};
 
-use super::group::{Group, PATIENT};
+use super::group::{Group, LONG_LEADER_TIMEOUT};
 use super::options::Launch;
 use super::scripts::eval;
 use super::{
@@ -450,7 +450,7 @@ fn unread_lists_of_all_keys_stay_within_the_budget_as_resident_memory() {
 /// The node gets its table as a follower, and so on another thread than the one that rebuilds it.
 #[test]
 fn a_deposed_leader_rebuilds_its_table_in_the_memory_of_the_old_one() {
-    let mut group = Group::new().found_with(PATIENT);
+    let mut group = Group::new().found_with(LONG_LEADER_TIMEOUT);
     let [first, second, third] = group.roles();
     let mut client = group.client(first);
     let value = "v".repeat(800);

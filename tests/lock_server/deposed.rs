@@ -7,7 +7,7 @@ use std::thread;
 use rustix::process::Signal;
 
 use super::forwarding::count;
-use super::group::{Group, PATIENT};
+use super::group::{Group, LONG_LEADER_TIMEOUT};
 use super::{Array, Client, Nil, Number, Reply, text, wait_until};
 
 /// Sends commands, and returns when the leader has put the first into its log, or has given up.
@@ -28,14 +28,14 @@ fn lose_batches(group: &mut Group, [leader, one, other]: [usize; 3], work: impl 
     group.take(other).kill();
     work(group);
     group.depose(leader, |group| {
-        group.start(one, PATIENT);
-        group.start(other, PATIENT);
+        group.start(one, LONG_LEADER_TIMEOUT);
+        group.start(other, LONG_LEADER_TIMEOUT);
         group.assert_reply(one, "INCRBY count 100", 100);
     });
 }
 
 fn ready_group() -> Group {
-    let group = Group::new().found_with(PATIENT);
+    let group = Group::new().found_with(LONG_LEADER_TIMEOUT);
     (0..3).for_each(|node| group.wait_until_ready(node));
     group
 }
@@ -168,10 +168,10 @@ fn a_subscriber_gets_the_messages_that_replace_the_last_entries_of_its_node() {
     client.send("SET lost value");
     wait_until(|| last_entry() > enough || group.metric(leader, "tenure_leader") < 1.0);
     group.take(leader).kill();
-    group.start(one, PATIENT);
-    group.start(other, PATIENT);
+    group.start(one, LONG_LEADER_TIMEOUT);
+    group.start(other, LONG_LEADER_TIMEOUT);
     group.leader();
-    group.start(leader, PATIENT);
+    group.start(leader, LONG_LEADER_TIMEOUT);
     group.wait_until_ready(leader);
     let mut subscriber = group.client(leader);
     subscriber.ask("SUBSCRIBE news");

@@ -3,7 +3,7 @@
 use std::io::BufRead;
 use std::thread;
 
-use super::group::{Group, PATIENT};
+use super::group::{Group, LONG_LEADER_TIMEOUT};
 use super::scripts::eval;
 use super::{Array, Client, Nil, Number, is_error, text, wait_until};
 
@@ -64,7 +64,7 @@ fn a_master_without_a_majority_refuses_commands_before_its_clients_time_out() {
 
 #[test]
 fn a_node_that_shuts_down_tells_its_waiters_that_they_have_got_nothing() {
-    let mut group = Group::new().found_with(PATIENT);
+    let mut group = Group::new().found_with(LONG_LEADER_TIMEOUT);
     group.assert_ok(0, "SET job holder");
     for role in 0..2 {
         (0..3).for_each(|node| group.wait_until_ready(node));
@@ -74,7 +74,7 @@ fn a_node_that_shuts_down_tells_its_waiters_that_they_have_got_nothing() {
         plain.send("TENURE.LOCK job a PX 600000 WAIT 600000");
         resending.send("TENURE.LOCK job b PX 600000 WAIT 600000");
         wait_until(|| group.metric(group.leader(), "tenure_waiting") > 1.0);
-        group.restart(leaving, PATIENT);
+        group.restart(leaving, LONG_LEADER_TIMEOUT);
         assert!(is_error(&plain.read(), "TRYAGAIN"));
         assert!(plain.is_closed() && resending.is_closed());
     }
@@ -85,7 +85,7 @@ fn a_node_that_shuts_down_tells_its_waiters_that_they_have_got_nothing() {
 /// Few libraries repeat a release after an error, so its lock would stay unused.
 #[test]
 fn a_node_that_shuts_down_runs_the_commands_of_any_library_until_it_closes() {
-    let mut group = Group::new().found_with(PATIENT);
+    let mut group = Group::new().found_with(LONG_LEADER_TIMEOUT);
     (0..3).for_each(|node| group.wait_until_ready(node));
     let [leader, leaving, _] = group.roles();
     let libraries = ["", "node-redis", "ioredis", "redis-py"];
@@ -117,7 +117,7 @@ fn a_node_that_shuts_down_runs_the_commands_of_any_library_until_it_closes() {
 
 #[test]
 fn a_node_that_shuts_down_runs_a_release_that_is_behind_a_wait_or_has_arrived_in_part() {
-    let mut group = Group::new().found_with(PATIENT);
+    let mut group = Group::new().found_with(LONG_LEADER_TIMEOUT);
     for role in 0..2 {
         (0..3).for_each(|node| group.wait_until_ready(node));
         let roles = group.roles();
@@ -135,7 +135,7 @@ fn a_node_that_shuts_down_runs_a_release_that_is_behind_a_wait_or_has_arrived_in
         }
         wait_until(|| group.metric(roles[0], "tenure_waiting") > 1.0);
         thread::scope(|scope| {
-            scope.spawn(|| group.restart(leaving, PATIENT));
+            scope.spawn(|| group.restart(leaving, LONG_LEADER_TIMEOUT));
             assert!(idle.is_closed());
             slow.write(" c\r\n").expect("it is connected");
             assert!(is_error(&waiter.read(), "TRYAGAIN"));
@@ -149,7 +149,7 @@ fn a_node_that_shuts_down_runs_a_release_that_is_behind_a_wait_or_has_arrived_in
 
 #[test]
 fn a_node_that_shuts_down_tears_no_transaction_or_pipeline() {
-    let mut group = Group::new().found_with(PATIENT);
+    let mut group = Group::new().found_with(LONG_LEADER_TIMEOUT);
     (0..3).for_each(|node| group.wait_until_ready(node));
     let leader = group.leader();
     let mut in_transaction = ioredis(&group, leader);
@@ -178,7 +178,7 @@ fn a_node_that_shuts_down_tears_no_transaction_or_pipeline() {
 
 #[test]
 fn a_subscriber_that_moves_gets_the_messages_that_scripts_have_published_meanwhile() {
-    let mut group = Group::new().found_with(PATIENT);
+    let mut group = Group::new().found_with(LONG_LEADER_TIMEOUT);
     (0..3).for_each(|node| group.wait_until_ready(node));
     let [leader, leaving, _] = group.roles();
     let mut subscriber = group.client(leaving);

@@ -22,7 +22,7 @@ use super::{
 pub(super) const SECRET: &str = "0123456789abcdef";
 
 /// With these options, no node gives up on its clients because the machine is busy.
-pub(super) const PATIENT: &[&str] = &["--leader-timeout", "10m"];
+pub(super) const LONG_LEADER_TIMEOUT: &[&str] = &["--leader-timeout", "10m"];
 
 /// The first three nodes found it.
 pub(super) struct Group {

@@ -450,9 +450,9 @@ fn waiting_clients_are_granted_in_order() {
         last = token;
         holder.assert_reply("GET lock", text(&number.to_string()));
     }
-    let mut patient = server.client();
-    patient.assert_reply("TENURE.LOCK lock 5 PX 1000 WAIT 30", Nil);
-    patient.assert_reply("TENURE.LOCK lock 5 PX 1000", Nil);
+    let mut waiter = server.client();
+    waiter.assert_reply("TENURE.LOCK lock 5 PX 1000 WAIT 30", Nil);
+    waiter.assert_reply("TENURE.LOCK lock 5 PX 1000", Nil);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use super::embedded::group_builders;
-use super::group::{Group, PATIENT};
+use super::group::{Group, LONG_LEADER_TIMEOUT};
 use super::{
     Array, Client, Nil, Number, Reply, Server, Text, encoded, eventually, is_error, own_address,
     text, wait_until,
@@ -285,7 +285,7 @@ fn holder_at(group: &Group, node: usize) -> Client {
 
 #[test]
 fn the_master_stays_through_changes_of_the_leader_until_its_clients_have_gone() {
-    let mut group = Group::new().found_with(PATIENT);
+    let mut group = Group::new().found_with(LONG_LEADER_TIMEOUT);
     let [master, ..] = settled(&group);
     let mut holder = holder_at(&group, master);
     let second = group.depose(master, |_| {});
@@ -305,7 +305,7 @@ fn the_master_stays_through_changes_of_the_leader_until_its_clients_have_gone() 
 
 #[test]
 fn a_master_that_has_to_yield_does_not_take_its_own_stall_for_a_pause_of_its_clients() {
-    let group = Group::new().found_with(PATIENT);
+    let group = Group::new().found_with(LONG_LEADER_TIMEOUT);
     let [master, follower, _] = settled(&group);
     let mut holder = group.client(master);
     let (stop, stopped) = mpsc::channel::<()>();

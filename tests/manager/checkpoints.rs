@@ -209,9 +209,9 @@ fn after_a_restart_the_holder_has_to_renew_a_lease_with_auto_renew() {
     }
 }
 
-/// Each entry takes with it what it has asked for, after a restart too.
+/// Each hold takes with it what it has asked for, after a restart too.
 #[test]
-fn entries_are_kept_apart() {
+fn holds_are_kept_apart() {
     let (locks, _) = manual();
     let enter = |ttl| locks.acquire("a", 1, ms(ttl)).reentrant();
     let token = enter(20).try_now().unwrap().detach();
@@ -530,7 +530,7 @@ fn a_restore_adds_no_lock_delay() {
 
 /// Among many leases too.
 #[test]
-fn the_entries_of_a_lease_stay_in_their_order() {
+fn the_holds_of_a_lease_stay_in_their_order() {
     let (locks, _) = manual();
     for key in 0..100 {
         hold(&locks, key, 5, ms(4));

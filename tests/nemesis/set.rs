@@ -25,7 +25,7 @@ use fail::FailScenario;
 use fastrand::Rng;
 use scopeguard::ScopeGuard;
 use tenure::{Fenced, FencingToken, Lease, LockManager, StaleToken};
-use tenure_test_support::patience::PATIENCE;
+use tenure_test_support::timeout;
 
 use crate::checker::Checker;
 use crate::clock::FaultyClock;
@@ -419,7 +419,7 @@ fn set_on(nemesis: Nemesis, fenced: bool) {
         &counts.lost
     };
     while !happened(harm) || !trial.has_injected_all_faults() || began.elapsed() < enough {
-        let is_in_time = began.elapsed() < enough + PATIENCE;
+        let is_in_time = began.elapsed() < enough + timeout::TIMEOUT;
         assert!(is_in_time, "no harm, or not each fault: {}", report());
         trial.round(&clock, fenced);
         let is_safe = !fenced || !happened(&counts.lost);

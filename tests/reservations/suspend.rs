@@ -72,7 +72,7 @@ impl Backend {
 }
 
 impl Reservation for Backend {
-    fn campaign(&mut self, _patience: Duration) -> Result<(), ReservationError> {
+    fn campaign(&mut self, _timeout: Duration) -> Result<(), ReservationError> {
         self.answer()?;
         *self.until.lock().unwrap() = Some(Instant::now() + TERM);
         Ok(())

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tenure::reservation::{Authority, Block, Memory, Reservation, ReservationError};
 use tenure::{AcquireError, LockManager, SystemClock};
-use tenure_test_support::patience::{PATIENCE, eventually, with_enough_time};
+use tenure_test_support::timeout::{TIMEOUT, eventually, with_enough_time};
 use tenure_test_support::setup::two_keys;
 use tenure_test_support::task::{on_wake, waiting};
 use tenure_test_support::threads::on_threads;
@@ -75,7 +75,7 @@ impl Client {
 }
 
 impl Reservation for Client {
-    fn campaign(&mut self, _patience: Duration) -> Result<(), ReservationError> {
+    fn campaign(&mut self, _timeout: Duration) -> Result<(), ReservationError> {
         self.hold(true)
     }
 
@@ -130,7 +130,7 @@ fn stall_and_come_back(term: Duration) -> Result<(), String> {
     };
     let lease = first.try_acquire("a", 1, TTL).map_err(lost)?;
     stalls.store(true, Ordering::SeqCst);
-    assert!(second.wait_for_authority(PATIENCE));
+    assert!(second.wait_for_authority(TIMEOUT));
     let successor = second.try_acquire("a", 2, TTL).map_err(lost)?;
     assert!(!lease.is_live(), "before anybody else is granted the key");
     assert!(successor.token() > lease.token());
@@ -140,7 +140,7 @@ fn stall_and_come_back(term: Duration) -> Result<(), String> {
     );
     drop((stalls, successor));
     second.resign();
-    assert!(first.wait_for_authority(PATIENCE));
+    assert!(first.wait_for_authority(TIMEOUT));
     first.try_acquire("a", 1, TTL).map(drop).map_err(lost)
 }
 
@@ -161,8 +161,8 @@ fn a_backend_that_panics_stops_nothing_for_good() {
     let begin = Instant::now();
     // On a machine with more to do, the first term that it wins may be over before it is used.
     while let Err(refused) = locks.try_acquire("a", 1, TTL) {
-        assert!(begin.elapsed() < PATIENCE, "{refused}");
-        assert!(locks.wait_for_authority(PATIENCE));
+        assert!(begin.elapsed() < TIMEOUT, "{refused}");
+        assert!(locks.wait_for_authority(TIMEOUT));
     }
 }
 
@@ -176,7 +176,7 @@ fn a_waker_may_wait_for_the_authority_on_the_thread_that_gets_it() {
     let _held = locks.try_acquire(keys[1], 1, TTL).unwrap();
     let (theirs, (tell, granted)) = (locks.clone(), mpsc::channel());
     let waker = on_wake(move || {
-        let lease = theirs.acquire("another", 3, TTL).wait_timeout(PATIENCE);
+        let lease = theirs.acquire("another", 3, TTL).wait_timeout(TIMEOUT);
         _ = tell.send(lease.is_ok());
     });
     let _both = waiting(locks.acquire_all(keys, 2, TTL), &waker);
@@ -195,7 +195,7 @@ fn small_blocks_are_reserved_while_threads_grant_as_fast_as_they_can() {
     let goes_on = || {
         let is_enough =
             grants.load(Ordering::Relaxed) > 10_000 && locks.standing().unwrap().blocks > 5;
-        !is_enough && begin.elapsed() < PATIENCE
+        !is_enough && begin.elapsed() < TIMEOUT
     };
     on_threads(0..3, |thread| {
         let mut highest = None;
@@ -348,7 +348,7 @@ fn a_backend_that_parks_its_thread_takes_no_wake_up_away() {
     });
     eventually("a wake-up", || backend.wakes.load(Ordering::SeqCst) > wakes);
     backend.go_on();
-    is_gone.recv_timeout(PATIENCE).expect("it is gone");
+    is_gone.recv_timeout(TIMEOUT).expect("it is gone");
 
     // It resigns while its authority is kept alive, long before that is due again.
     let backend = Parks {

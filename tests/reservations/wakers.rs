@@ -10,7 +10,7 @@ use tenure_test_support::ledger::{Ledger, TERM, TTL};
 use tenure_test_support::task::{on_wake, waiting};
 
 /// Real time, reached only by a test that fails.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Loses the authority under a live lease. The step that wins it again ends the lease, and so has a
 /// waker to call.
@@ -57,7 +57,7 @@ fn a_waker_may_wait_for_another_step_of_the_reservation() {
                     uses(&locks);
                     let _ = tell.send(());
                 });
-                done.store(told.recv_timeout(PATIENCE).is_ok(), Ordering::SeqCst);
+                done.store(told.recv_timeout(TIMEOUT).is_ok(), Ordering::SeqCst);
             }
         };
         end_a_lease_by_a_step(&ledger, &locks, waker);

@@ -6,7 +6,7 @@ use tenure::resources::postgres::{
     CREATE_TABLE, HIGHEST, READ, UPDATE, WRITE, read, update, write,
 };
 use tenure::{FencingToken, StaleToken};
-use tenure_test_support::patience::PATIENCE;
+use tenure_test_support::timeout::TIMEOUT;
 use tenure_test_support::servers::{Postgres, unique};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
@@ -50,7 +50,7 @@ impl Writer {
 
     /// Fails the test if a call loops for ever.
     pub(crate) fn run<T>(&self, work: impl AsyncFnOnce(&Client) -> T) -> T {
-        let limited = async { timeout(2 * PATIENCE, work(&self.client)).await };
+        let limited = async { timeout(2 * TIMEOUT, work(&self.client)).await };
         let answer = self.runtime.block_on(limited);
         answer.expect("an answer; a call goes round for ever")
     }

@@ -176,7 +176,7 @@ const LONGEST: Duration = Duration::from_millis(100);
 /// The TTL, as a multiple of the time of one uncontended update.
 const LEASE_PER_WORK: u32 = 4;
 /// No run takes that long, on any machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Writers add one, again and again, and are often paused for longer than their leases.
 pub(crate) fn many_writers<N: Number, C: Fn() -> N + Sync>(begin: impl Fn(Access) -> C) {
@@ -207,7 +207,7 @@ fn run<N: Number>(
     let (accepted, rejected) = (AtomicU64::new(0), AtomicU64::new(0));
     let stop = AtomicBool::new(false);
     let ttl = {
-        let lease = manager.try_acquire(KEY, A, PATIENCE).unwrap();
+        let lease = manager.try_acquire(KEY, A, TIMEOUT).unwrap();
         let mut number = connect();
         let mut works = [Duration::ZERO; 5];
         for work in &mut works {
@@ -255,9 +255,9 @@ fn run<N: Number>(
         // A writer that has ended has failed, and the scope reports its panic.
         while !enough(&count(0)) && !writers.iter().any(ScopedJoinHandle::is_finished) {
             thread::sleep(Duration::from_millis(5));
-            if begin.elapsed() > PATIENCE {
+            if begin.elapsed() > TIMEOUT {
                 stop.store(true, Ordering::SeqCst);
-                panic!("{access:?}: {:?} after {PATIENCE:?}", count(0));
+                panic!("{access:?}: {:?} after {TIMEOUT:?}", count(0));
             }
         }
         stop.store(true, Ordering::SeqCst);

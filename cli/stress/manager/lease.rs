@@ -138,7 +138,7 @@ impl Leases {
     fn granted(&self, request: Request, lease: &Lease<'_>, tally: &mut Tally) -> Claim {
         tally[Count::Grants] += 1;
         let mut claim = request.granted(lease.token(), tally);
-        // Automatic renewals and further entries move the deadline of a mingled lease.
+        // Automatic renewals and further holds move the deadline of a mingled lease.
         claim.set_deadline(lease.deadline(), self.kind != Kind::Mingled, tally);
         claim
     }

@@ -8,7 +8,7 @@ use crate::engine::observe::Change;
 use crate::engine::ticks::nanos;
 use crate::error::BuildError;
 use crate::events::EventKind;
-use crate::queue::{AutoRenewal, Entry, Holder};
+use crate::queue::{AutoRenewal, Hold, Holder};
 use crate::reservation::ReservationError;
 use crate::table::{Contents, Layout};
 use crate::types::{Key, Nanos, Tick, Timestamp};
@@ -165,8 +165,8 @@ impl<L: Layout> Restorer<'_, L> {
         let engine = self.engine;
         let hash = engine.table.hash(key);
         let mut holders = vec![];
-        for entries in leases.chunk_by(Saved::is_of) {
-            holders.push(self.holder(entries)?);
+        for holds in leases.chunk_by(Saved::is_of) {
+            holders.push(self.holder(holds)?);
         }
         let kept = kept.map(|left| self.after(left));
         let restored = engine.with_cold(self.now, |thread| {
@@ -178,54 +178,54 @@ impl<L: Layout> Restorer<'_, L> {
         restored.map_err(|_| RestoreError::NoRoom { key })
     }
 
-    /// A lease with these entries.
-    fn holder(self, entries: &[Saved]) -> Result<Holder, RestoreError> {
+    /// A lease with these holds.
+    fn holder(self, holds: &[Saved]) -> Result<Holder, RestoreError> {
         let time = &self.engine.time;
         let tick = time.tick_of(self.now);
-        let first = &entries[0];
-        let others = &entries[1..];
-        let mut holder = Holder::new(first.token, first.owner, None, self.entry(first)?);
+        let first = &holds[0];
+        let others = &holds[1..];
+        let mut holder = Holder::new(first.token, first.owner, None, self.hold(first)?);
         for other in others {
-            holder.enter((self.entry(other)?, false), tick, |tick, length| {
+            holder.enter((self.hold(other)?, false), tick, |tick, length| {
                 time.after(tick, length)
             });
         }
         Ok(holder)
     }
 
-    /// An entry without a guard.
-    fn entry(self, saved: &Saved) -> Result<Entry, RestoreError> {
+    /// A hold without a guard.
+    fn hold(self, saved: &Saved) -> Result<Hold, RestoreError> {
         let deadline = self.resumed(saved.key, saved.remaining)?;
-        let mut entry = Entry::plain(deadline);
-        entry.mode = saved.mode;
-        entry.times = saved.entries;
-        let Some(terms) = &saved.terms else {
-            return Ok(entry);
+        let mut hold = Hold::plain(deadline);
+        hold.mode = saved.mode;
+        hold.times = saved.entries;
+        let Some(options) = &saved.options else {
+            return Ok(hold);
         };
-        entry.lock_delay = terms.lock_delay.to_duration();
-        if terms.min_hold > Nanos::ZERO {
-            entry.min_until = self.after(terms.min_hold);
+        hold.lock_delay = options.lock_delay.to_duration();
+        if options.min_hold > Nanos::ZERO {
+            hold.min_until = self.after(options.min_hold);
         }
-        if let Some(left) = terms.max_hold {
-            // The entry ends at its deadline or later, so its cap is no earlier.
-            entry.cap = self
+        if let Some(left) = options.max_hold {
+            // The hold ends at its deadline or later, so its cap is no earlier.
+            hold.cap = self
                 .after(left.saturating_add(nanos(self.grace)))
                 .max(deadline);
         }
         if self.is_import
-            && let Some(renewal) = terms.renewal
+            && let Some(renewal) = options.renewal
         {
             let ttl = renewal.ttl.to_duration();
             let next = self.after(renewal.due);
-            entry.auto_renewal = Some(AutoRenewal { ttl, next });
-            entry.renew_next(self.engine.time.tick_of(self.now), next);
+            hold.auto_renewal = Some(AutoRenewal { ttl, next });
+            hold.renew_next(self.engine.time.tick_of(self.now), next);
             if renewal.due == Renewal::UNTAKEN {
-                entry.auto_renewal = Some(AutoRenewal {
+                hold.auto_renewal = Some(AutoRenewal {
                     ttl,
                     next: Tick::ENDLESS,
                 });
             }
         }
-        Ok(entry)
+        Ok(hold)
     }
 }

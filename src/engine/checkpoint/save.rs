@@ -13,7 +13,7 @@ use crate::engine::Engine;
 use crate::engine::lease_times::over_and_delayed;
 use crate::engine::observe::Scanned;
 use crate::engine::ticks::{Timeline, nanos};
-use crate::queue::{Entry, Holder, Numbering, delayed};
+use crate::queue::{Hold, Holder, Numbering, delayed};
 use crate::table::Layout;
 use crate::types::{Key, Nanos, Tick, Timestamp, Token};
 
@@ -73,7 +73,7 @@ impl<'e, L: Layout> Saver<'e, L> {
                 mode: lease.mode.get(),
                 entries: 1,
                 remaining: remaining(time, lease.deadline, now),
-                terms: None,
+                options: None,
             }),
             Scanned::Queue(key, queue) => {
                 let tick = time.tick_of(seen);
@@ -96,7 +96,7 @@ impl<'e, L: Layout> Saver<'e, L> {
         }
     }
 
-    /// Adds the entries of a lease, unless the checkpoint leaves it out.
+    /// Adds the holds of a lease, unless the checkpoint leaves it out.
     fn save_holder(&mut self, key: Key, holder: &Holder, tick: Tick) {
         let time = &self.engine.time;
         // Read once, because another thread may change it. Read even if the session is over: the
@@ -108,34 +108,34 @@ impl<'e, L: Layout> Saver<'e, L> {
         if ends <= tick || holder.session.is_some() && ends >= time.last_tick() {
             return;
         }
-        // The lock-delays and minimum holds of lapsed entries are saved with the first entry that
+        // The `lock_delay` and `min_hold` of lapsed holds are saved with the first hold that
         // lasts.
         let mut kept_until = holder.delayed_until;
-        for entry in holder.entries() {
-            if entry.deadline <= tick {
-                let delay_end = delayed(entry, entry.deadline, |end, delay| time.after(end, delay));
-                kept_until = kept_until.max(delay_end).max(entry.min_until);
+        for hold in holder.holds() {
+            if hold.deadline <= tick {
+                let delay_end = delayed(hold, hold.deadline, |end, delay| time.after(end, delay));
+                kept_until = kept_until.max(delay_end).max(hold.min_until);
             }
         }
-        for (number, entry) in holder.numbered() {
-            if entry.deadline <= tick {
+        for (number, hold) in holder.numbered() {
+            if hold.deadline <= tick {
                 continue;
             }
-            let min_until = entry.min_until.max(std::mem::take(&mut kept_until));
-            let terms = SavedOptions {
-                lock_delay: nanos(entry.lock_delay),
+            let min_until = hold.min_until.max(std::mem::take(&mut kept_until));
+            let options = SavedOptions {
+                lock_delay: nanos(hold.lock_delay),
                 min_hold: self.left(min_until),
-                max_hold: (entry.cap < Tick::ENDLESS).then(|| self.left(entry.cap)),
-                renewal: self.renewal_of(entry, holder.is_offered(number)),
+                max_hold: (hold.cap < Tick::ENDLESS).then(|| self.left(hold.cap)),
+                renewal: self.renewal_of(hold, holder.is_offered(number)),
             };
             self.leases.push(Saved {
                 key,
                 owner: holder.owner,
                 token: holder.token,
-                mode: entry.mode,
-                entries: entry.times,
-                remaining: remaining(time, entry.deadline.min(ends), self.now),
-                terms: (terms != SavedOptions::default()).then_some(terms),
+                mode: hold.mode,
+                entries: hold.times,
+                remaining: remaining(time, hold.deadline.min(ends), self.now),
+                options: (options != SavedOptions::default()).then_some(options),
             });
         }
         if self.is_export
@@ -145,16 +145,16 @@ impl<'e, L: Layout> Saver<'e, L> {
         }
     }
 
-    /// The automatic renewal of an entry. Only an export has it.
-    fn renewal_of(&self, entry: &Entry, is_offered: bool) -> Option<Renewal> {
+    /// The automatic renewal of a hold. Only an export has it.
+    fn renewal_of(&self, hold: &Hold, is_offered: bool) -> Option<Renewal> {
         if !self.is_export {
             return None;
         }
-        let renewal = entry.auto_renewal?;
+        let renewal = hold.auto_renewal?;
         let due = if is_offered || renewal.next == Tick::ENDLESS {
             Renewal::UNTAKEN
         } else {
-            self.left(renewal.next.min(entry.deadline))
+            self.left(renewal.next.min(hold.deadline))
         };
         Some(Renewal {
             ttl: nanos(renewal.ttl),
@@ -167,13 +167,13 @@ impl<'e, L: Layout> Saver<'e, L> {
         self.engine.time.nanos_until(tick, self.now)
     }
 
-    /// The number of entries and lock-delays so far.
+    /// The number of holds and lock-delays so far.
     pub(crate) fn len(&self) -> usize {
         self.leases.len() + self.kept.len()
     }
 
     pub(crate) fn finish(mut self) -> Content {
-        // A stable sort, which keeps the entries of a lease in their order.
+        // A stable sort, which keeps the holds of a lease in their order.
         self.leases.sort_by_key(Saved::name);
         self.kept.sort_by_key(|kept| kept.key);
         Content::of_leases(self.leases, self.kept, self.ranges)

@@ -54,7 +54,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
             .deadline(plain.key, now, plain.ttl)
             .ok()?;
         let name = Name {
-            entry: request.entry,
+            hold: request.hold,
             ..self.engine.name(plain.key, token)
         };
         if self.engine.observers.is_on() || !name.fits_plain() || request.is_remote {

@@ -186,7 +186,7 @@ impl<L: Layout> Engine<L> {
         self.release_guarded(located.0, deadline, key, token)
     }
 
-    /// Releases for a guard that is dropped. If a panic drops it, its entry has ended uncleanly.
+    /// Releases for a guard that is dropped. If a panic drops it, its hold has ended uncleanly.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn release_dropped(
         &self,
@@ -367,7 +367,7 @@ impl<L: Layout> Engine<L> {
     #[inline(never)]
     fn drop_slow(&self, handle: Handle, key: Key, token: Token, now: Timestamp) {
         if let Some(coordinator) = self.coordinator()
-            && let Some(guard) = coordinator.guard(handle.entry())
+            && let Some(guard) = coordinator.guard(handle.hold())
         {
             let unclean = std::thread::panicking();
             drop(guard.call(crate::engine::seam::Op::Release { unclean }));

@@ -16,7 +16,7 @@
 
 use super::LeaseHandler;
 use crate::engine::seam::{Member, Op};
-use crate::table::{Ended, FIRST_ENTRY, Handle, Layout, Name};
+use crate::table::{Ended, FIRST_HOLD, Handle, Layout, Name};
 use crate::types::{Key, Timestamp, Token};
 
 /// Why a holder's release has not found its lease in force.
@@ -58,17 +58,17 @@ impl<L: Layout> LeaseHandler<'_, L> {
         if !self.engine.shards().is_exported(key) {
             return true;
         }
-        self.forward_release((key, token), FIRST_ENTRY, false);
+        self.forward_release((key, token), FIRST_HOLD, false);
         self.engine.forwarding().is_on()
     }
 
     #[cold]
     #[inline(never)]
-    fn forward_release(self, lease: (Key, Token), entry: u64, unclean: bool) {
+    fn forward_release(self, lease: (Key, Token), hold: u64, unclean: bool) {
         let op = Op::Release { unclean };
         self.engine
             .forwarding()
-            .ask([lease], op, Member::Guard(entry));
+            .ask([lease], op, Member::Guard(hold));
     }
 
     /// Runs a holder's `release`, which changes nothing if it fails, unless the call has to be
@@ -117,19 +117,19 @@ impl<L: Layout> LeaseHandler<'_, L> {
             || released == Err(ReleaseFailure::Lapsed) && self.engine.forwarding().repeats_lapsed()
         {
             let unclean = dropped && std::thread::panicking();
-            self.forward_release((key, token), handle.entry(), unclean);
+            self.forward_release((key, token), handle.hold(), unclean);
         }
         released
     }
 
-    /// See [`Records::release_entry`](crate::engine::seam::Records::release_entry).
+    /// See [`Records::release_hold`](crate::engine::seam::Records::release_hold).
     #[inline]
     pub(crate) fn release_counted(self, name: &Name) -> bool {
         let records = self.engine.records();
-        records.is_some_and(|records| records.release_entry(self.engine, (name.key, name.token)))
+        records.is_some_and(|records| records.release_hold(self.engine, (name.key, name.token)))
     }
 
-    /// The token under which the table has such a lease. An entry may have one from before an
+    /// The token under which the table has such a lease. A hold may have one from before an
     /// upgrade.
     #[inline]
     pub(crate) fn counted_token(self, key: Key, token: Token) -> Option<Token> {
@@ -138,30 +138,30 @@ impl<L: Layout> LeaseHandler<'_, L> {
             .counted_token(self.engine, (key, token))
     }
 
-    /// Leaves one entry of a lease for its holder on another node. After an `unclean` end, its
+    /// Leaves one hold of a lease for its holder on another node. After an `unclean` end, its
     /// lock-delay begins.
     pub(crate) fn release_remote(self, name: &Name, unclean: bool) -> Result<(), Ended> {
         let _intervention = self.intervene(name);
         if unclean {
-            self.engine.queues().fail_entry(name);
+            self.engine.queues().fail_hold(name);
         }
         self.release_by_key(name, self.engine.time.now())
     }
 
-    /// Leaves the entries of a session that has ended on another node.
-    pub(crate) fn release_session_entries(self, name: &Name, unclean: bool) -> Result<(), Ended> {
+    /// Leaves the holds of a session that has ended on another node.
+    pub(crate) fn release_session_holds(self, name: &Name, unclean: bool) -> Result<(), Ended> {
         if self.owned_until(name).is_none() {
             return Err(Ended::Expired);
         }
-        let entries = self
+        let holds = self
             .engine
             .queues()
-            .read_holder(name, |holder| Some(holder.session_entries()));
-        for entry in entries.unwrap_or_else(|| vec![FIRST_ENTRY]) {
+            .read_holder(name, |holder| Some(holder.session_holds()));
+        for hold in holds.unwrap_or_else(|| vec![FIRST_HOLD]) {
             // An error says that it has ended before.
-            let _ = self.release_remote(&Name { entry, ..*name }, unclean);
+            let _ = self.release_remote(&Name { hold, ..*name }, unclean);
         }
-        // An export that has just begun refuses the release of an entry.
+        // An export that has just begun refuses the release of a hold.
         if self.engine.shards().is_exported(name.key) {
             return Err(Ended::Expired);
         }

@@ -63,7 +63,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
     ) -> Result<(), RenewalFailure> {
         match op {
             Op::Close { unclean } => self
-                .release_session_entries(name, unclean)
+                .release_session_holds(name, unclean)
                 .map_err(RenewalFailure::Ended),
             _ if self.owned_until(name).is_none() => Err(RenewalFailure::Ended(Ended::Expired)),
             Op::Renew(_) => self.renew_by_key(name, core.deadline(), now).map(drop),

@@ -15,7 +15,7 @@ use crate::error::AcquireError;
 use crate::events::EventKind;
 use crate::queue::{Acquired, Holder, KeyQueue, LeaseOptions, Request, Shortage};
 use crate::sync::failpoint::failpoint;
-use crate::table::{Ask, Contents, FIRST_ENTRY, Found, Layout, Refused};
+use crate::table::{Ask, Contents, FIRST_HOLD, Found, Layout, Refused};
 use crate::types::{Mode, Tick, Timestamp, Token};
 
 /// Why an acquisition is not granted its key now.
@@ -179,7 +179,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             return Ok(acquired);
         }
         let holder = self.new_holder(request, token, now, deadline);
-        let acquired = Acquired::queued(&holder, FIRST_ENTRY);
+        let acquired = Acquired::queued(&holder, FIRST_HOLD);
         if let Some(session) = &request.session {
             // Others may have been granted the key in the table since the clock was read. A lease
             // with a later token is granted later.

@@ -158,7 +158,7 @@ impl<L: Layout> LockedKey<'_, L> {
             {
                 return Err(Denied::Other(AcquireError::SessionOver));
             }
-            // Only a queue can count the entries of a lease. If there is no memory for one, the
+            // Only a queue can count the holds of a lease. If there is no memory for one, the
             // owner's own lease blocks it.
             let enters = request.reentrant && self.take_over(&|lease| lease.owner == owner);
             let obstacle = match self.ask_queue(request, now) {

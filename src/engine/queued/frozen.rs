@@ -188,9 +188,9 @@ impl<L: Layout> LockedKey<'_, L> {
         is_taken
     }
 
-    /// Gives the entries of an imported lease the numbers and tokens that their guards know. False
+    /// Gives the holds of an imported lease the numbers and tokens that their guards know. False
     /// if there is no memory.
-    pub(crate) fn number_entries(&mut self, token: Token, numbering: &Numbering) -> bool {
+    pub(crate) fn number_holds(&mut self, token: Token, numbering: &Numbering) -> bool {
         let is_taken = self.take_over(&|lease| lease.token == token);
         if let Some(queued) = self.queue()
             && let Some(mut holder) = queued.queue.holders.remove(token)

@@ -214,10 +214,10 @@ impl<L: Layout> LockedQueue<'_, L> {
             && waiter.request.options != LeaseOptions::default()
             && waiter.request.upgrade.is_none()
         {
-            let entry = acquired.handle.entry();
+            let hold = acquired.handle.hold();
             self.queue
                 .holders
-                .change(acquired.token, |holder| holder.offer(entry, waiter));
+                .change(acquired.token, |holder| holder.offer(hold, waiter));
         }
 
         // The answer comes first: a waiter that is neither in the queue nor answered would wait for

@@ -10,7 +10,7 @@ use crate::engine::lease_times::{self, MIN_RENEWED_TICKS};
 use crate::engine::observe::{Change, kind_of};
 use crate::engine::ticks::Timeline;
 use crate::events::EventKind;
-use crate::queue::{AutoRenewal, Entry, Holder, Signal};
+use crate::queue::{AutoRenewal, Hold, Holder, Signal};
 use crate::sync::failpoint::failpoint;
 use crate::table::Layout;
 use crate::types::{Key, Loss, Mode, Tick, Timestamp, Token};
@@ -61,15 +61,15 @@ impl<L: Layout> LockedQueue<'_, L> {
         }
     }
 
-    /// Renews the entries that the manager renews, and updates the lease's mode and deadline after
-    /// entries have lapsed.
+    /// Renews the holds that the manager renews, and updates the lease's mode and deadline after
+    /// holds have lapsed.
     fn maintain_holder(&mut self, token: Token, now: Timestamp) {
         let time = &self.base.time;
         let key = self.key;
         let tick = self.thread.tick;
         let given_up = self.change_holder(token, false, |holder| {
             let was_renewed = holder.is_auto_renewed();
-            holder.maintain(tick, |entry| auto_renew(entry, time, now, tick));
+            holder.maintain(tick, |hold| auto_renew(hold, time, now, tick));
             let given_up = Change::of_holder(EventKind::GivenUp, key, holder);
             (was_renewed && !holder.is_auto_renewed()).then_some(given_up)
         });
@@ -82,7 +82,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     /// Changes a lease. Emits an event if `always` is set, or if the lease's mode or deadline has
-    /// changed. If the lease's mode no longer covers a lapsed entry, the guard of that entry is
+    /// changed. If the lease's mode no longer covers a lapsed hold, the guard of that hold is
     /// notified that it has lost the lease.
     pub(super) fn change_holder<R>(
         &mut self,
@@ -177,18 +177,18 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 }
 
-/// Renews an entry for the manager, and plans its next renewal.
-fn auto_renew(entry: &mut Entry, time: &Timeline, now: Timestamp, tick: Tick) {
-    let Some(AutoRenewal { ttl, .. }) = entry.auto_renewal else {
+/// Renews a hold for the manager, and plans its next renewal.
+fn auto_renew(hold: &mut Hold, time: &Timeline, now: Timestamp, tick: Tick) {
+    let Some(AutoRenewal { ttl, .. }) = hold.auto_renewal else {
         return;
     };
     // Also while the shard is frozen or the term has lapsed: no holder sees the new
     // deadline before the thaw or the next term.
     let deadline = time.deadline_of(now, ttl).unwrap_or(Tick::ENDLESS);
-    entry.extend(deadline.max(tick + MIN_RENEWED_TICKS).min(time.last_tick()));
-    entry.renew_next(tick, time.part(tick, ttl, 3));
-    if entry.deadline >= entry.cap {
-        entry.auto_renewal = None;
+    hold.extend(deadline.max(tick + MIN_RENEWED_TICKS).min(time.last_tick()));
+    hold.renew_next(tick, time.part(tick, ttl, 3));
+    if hold.deadline >= hold.cap {
+        hold.auto_renewal = None;
     }
 }
 

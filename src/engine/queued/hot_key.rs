@@ -19,7 +19,7 @@ use crate::engine::grant::MAX_AT_LEAST;
 use crate::engine::thread_state::ThreadState;
 use crate::queue::{Acquired, KeyQueue, Light, PlainRequest, Reserved, Waiter};
 use crate::sync::Arc;
-use crate::table::{Checks, FIRST_ENTRY, Handle, Layout, Table, UNKNOWN_TIME};
+use crate::table::{Checks, FIRST_HOLD, Handle, Layout, Table, UNKNOWN_TIME};
 use crate::types::{Key, Mode, Tick, Timestamp, Token};
 
 /// A key has passed to its first waiter, which may have a waker.
@@ -166,7 +166,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         let lease = Light::of(&ask.contents(token), UNKNOWN_TIME);
         // The caller may take it at once, but needs this lock to do anything with it.
         let waker = queue.head()?.answer.grant(Acquired {
-            handle: Handle::queued(Mode::Exclusive.code(), FIRST_ENTRY),
+            handle: Handle::queued(Mode::Exclusive.code(), FIRST_HOLD),
             token,
             deadline,
         });
@@ -225,7 +225,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 /// The handle of a reader that is only counted. A timeless engine has no other use for a seat.
 #[inline]
 pub(super) fn counted_reader() -> Handle {
-    Handle::queued(Mode::Shared.code(), FIRST_ENTRY).with_seat(1)
+    Handle::queued(Mode::Shared.code(), FIRST_HOLD).with_seat(1)
 }
 
 #[inline]

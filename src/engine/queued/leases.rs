@@ -54,7 +54,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         locked.release_light(name.token)
     }
 
-    /// Leaves one entry of a lease. Leaving the last one frees the key.
+    /// Leaves one hold of a lease. Leaving the last one frees the key.
     pub(in crate::engine) fn release(
         self,
         thread: &mut ThreadState,
@@ -65,13 +65,13 @@ impl<L: Layout> QueueHandler<'_, L> {
             return Ok(());
         }
         let left = self.with_holder(thread, name, |queued| {
-            if !self.engine.shards().is_exported(name.key) || name.entry == BY_TOKEN {
-                return queued.leave_entry(name, dropped);
+            if !self.engine.shards().is_exported(name.key) || name.hold == BY_TOKEN {
+                return queued.leave_hold(name, dropped);
             }
-            // Without a courier a guard can't try again after a thaw, so its entry ends. But the
-            // export has that entry.
+            // Without a courier a guard can't try again after a thaw, so its hold ends. But the
+            // export has that hold.
             if !self.engine.forwarding().is_on() {
-                queued.leave_entry(name, dropped);
+                queued.leave_hold(name, dropped);
             }
             LeaveOutcome::Lapsed
         });
@@ -82,7 +82,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         }
     }
 
-    /// Leaves one entry of a lease, unless the lease was transferred. False if it was, or was over.
+    /// Leaves one hold of a lease, unless the lease was transferred. False if it was, or was over.
     pub(in crate::engine) fn release_if_owned(
         self,
         thread: &mut ThreadState,
@@ -95,12 +95,12 @@ impl<L: Layout> QueueHandler<'_, L> {
         let left = self.with_holder(thread, name, |queued| {
             let holder = queued.queue.holders.get(name.token);
             let is_exported = self.engine.shards().is_exported(name.key);
-            // As in `release`, an exported entry ends here only without a courier.
+            // As in `release`, an exported hold ends here only without a courier.
             let stays = is_exported && self.engine.forwarding().is_on();
             if stays || holder.is_none_or(|holder| holder.was_transferred) {
                 return false;
             }
-            queued.leave_entry(name, dropped) != LeaveOutcome::Lapsed && !is_exported
+            queued.leave_hold(name, dropped) != LeaveOutcome::Lapsed && !is_exported
         });
         left == Some(true)
     }
@@ -117,10 +117,10 @@ impl<L: Layout> QueueHandler<'_, L> {
             if holder.is_some_and(|holder| holder.session.is_some()) {
                 return Err(RenewalFailure::InSession);
             }
-            let good = holder.is_some_and(|holder| holder.is_good(name.entry, tick));
+            let good = holder.is_some_and(|holder| holder.is_good(name.hold, tick));
             let renewed = queued.change_holder(name.token, good, |holder| {
-                let until = holder.renew(name.entry, deadline, tick)?;
-                Some((until, Handle::queued(holder.mode.code(), name.entry)))
+                let until = holder.renew(name.hold, deadline, tick)?;
+                Some((until, Handle::queued(holder.mode.code(), name.hold)))
             });
             renewed
                 .flatten()
@@ -134,15 +134,15 @@ impl<L: Layout> QueueHandler<'_, L> {
         let mut locked = self.lock(thread, name.key, name.hash);
         locked.serve();
         let holder = locked.stripe.get(name.key)?.holders.get(name.token)?;
-        if !holder.is_good(name.entry, locked.thread.tick) {
+        if !holder.is_good(name.hold, locked.thread.tick) {
             return None;
         }
         let seen = Seen::reported(&self.engine.time, name.key, holder);
-        Some(match name.entry {
+        Some(match name.hold {
             BY_TOKEN => seen,
-            // The guard that asks gets the number of its own entry back.
-            entry => Seen {
-                handle: Handle::queued(holder.mode.code(), entry),
+            // The guard that asks gets the number of its own hold back.
+            hold => Seen {
+                handle: Handle::queued(holder.mode.code(), hold),
                 ..seen
             },
         })

@@ -22,10 +22,10 @@ impl<L: Layout> QueueHandler<'_, L> {
         {
             failpoint!("cancel/returning");
             let name = Name {
-                entry: acquired.handle.entry(),
+                hold: acquired.handle.hold(),
                 ..self.engine.name(key, acquired.token)
             };
-            if acquired.handle.queued_code().is_none() || !self.cancel_entry(&name) {
+            if acquired.handle.queued_code().is_none() || !self.cancel_hold(&name) {
                 self.release_untaken(key, &acquired);
             }
             waiter.take();

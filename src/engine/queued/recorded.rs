@@ -10,7 +10,7 @@ use crate::table::{Contents, Handle, Layout, Table};
 use crate::types::{Key, Token};
 
 impl<L: Layout> QueueHandler<'_, L> {
-    /// The lease, if it has one entry and no options. This visits no other lease of a queue, and
+    /// The lease, if it has one hold and no options. This visits no other lease of a queue, and
     /// leaves no note. It may miss a lease that is moving to its queue.
     #[inline]
     pub(crate) fn plain_lease(self, handle: Handle, key: Key, token: Token) -> Option<Contents> {
@@ -44,7 +44,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         lease.filter(|lease| lease.token == token)
     }
 
-    /// Whether a release has left further entries of its lease, or a delay. This leaves no note.
+    /// Whether a release has left further holds of its lease, or a delay. This leaves no note.
     pub(crate) fn has_remains(self, key: Key, token: Token) -> bool {
         let remains = |queue: &KeyQueue| {
             Some(queue.holders.get(token).is_some() || queue.delayed_until.is_some())

@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::engine::thread_state::ThreadState;
 use crate::queue::{Acquired, Light, OpenLanes, PlainRequest, Seat, Sharing};
-use crate::table::{Checks, FIRST_ENTRY, Given, Handle, Layout, Marked};
+use crate::table::{Checks, FIRST_HOLD, Given, Handle, Layout, Marked};
 use crate::types::{Key, Mode, Tick, Token};
 
 /// Lanes stay open for so long at most.
@@ -50,7 +50,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         drop(lane);
         thread.counters.add_grant();
         Some(Acquired {
-            handle: Handle::queued(mode.code(), FIRST_ENTRY).with_seat(seat),
+            handle: Handle::queued(mode.code(), FIRST_HOLD).with_seat(seat),
             token,
             deadline,
         })

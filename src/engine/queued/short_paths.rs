@@ -20,7 +20,7 @@ use crate::engine::thread_state::{self, ThreadState};
 use crate::queue::{Acquired, Light, PlainRequest, Request, Seat, Stripe};
 use crate::sync::failpoint::failpoint;
 use crate::sync::{Arc, MutexGuard, wake};
-use crate::table::{Ask, FIRST_ENTRY, Given, Handle, InSession, Layout, Refused};
+use crate::table::{Ask, FIRST_HOLD, Given, Handle, InSession, Layout, Refused};
 use crate::types::{Key, Mode, Tick, Timestamp, Token};
 
 /// Why a short path has granted nothing.
@@ -510,7 +510,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         self.queue.holders.insert_light(light);
         self.thread.counters.add_grant();
         Acquired {
-            handle: Handle::queued(ask.mode.code(), FIRST_ENTRY),
+            handle: Handle::queued(ask.mode.code(), FIRST_HOLD),
             token,
             deadline: ask.deadline,
         }

@@ -6,9 +6,9 @@ use super::{LockedKey, LockedQueue};
 use crate::engine::observe::Change;
 use crate::engine::session::{Backing, Sessions};
 use crate::events::EventKind;
-use crate::queue::{Entry, Holder, KeyQueue, Light};
+use crate::queue::{Hold, Holder, KeyQueue, Light};
 use crate::sync::failpoint::failpoint;
-use crate::table::{Contents, FIRST_ENTRY, Layout, Marked, Refused, UNKNOWN_TIME};
+use crate::table::{Contents, FIRST_HOLD, Layout, Marked, Refused, UNKNOWN_TIME};
 use crate::types::{Loss, Tick, Token};
 
 impl<L: Layout> LockedKey<'_, L> {
@@ -97,7 +97,7 @@ impl<L: Layout> LockedKey<'_, L> {
                             .lock()
                             .queue_lease(slot, key, lease.token, hash)
                         {
-                            queued.queue.holders.unguard(lease.token, FIRST_ENTRY);
+                            queued.queue.holders.unguard(lease.token, FIRST_HOLD);
                         }
                     }
                     Backing::Deferral => {
@@ -168,8 +168,8 @@ impl<L: Layout> LockedQueue<'_, L> {
                 .book
                 .lock()
                 .queue_lease(slot, self.key, token, self.hash);
-            let entry = Entry::plain(Tick::ENDLESS);
-            let holder = Sessions::holder_in(self.base, session, token, light.deadline, entry);
+            let hold = Hold::plain(Tick::ENDLESS);
+            let holder = Sessions::holder_in(self.base, session, token, light.deadline, hold);
             self.queue.holders.insert(holder);
         }
     }
@@ -212,12 +212,12 @@ impl<L: Layout> LockedQueue<'_, L> {
                 mode,
                 ..
             } = found.contents;
-            let entry = Entry {
+            let hold = Hold {
                 mode: mode.get(),
-                ..Entry::plain(deadline)
+                ..Hold::plain(deadline)
             };
             let queue = &mut *self.queue;
-            let mut holder = Holder::new(token, owner, base.table.granted_in(found.cell), entry);
+            let mut holder = Holder::new(token, owner, base.table.granted_in(found.cell), hold);
             holder.adopt(queue.take_watches(token));
             // The lease goes into the queue first, because it must always be in one of the two. A
             // thread that looks for it in between finds the mark, and waits for the queue's lock.

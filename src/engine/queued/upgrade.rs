@@ -81,10 +81,10 @@ impl<L: Layout> QueueHandler<'_, L> {
             self.with_holder(thread, name, |queued| {
                 let tick = queued.thread.tick;
                 queued.change_holder(name.token, false, |holder| {
-                    let good = holder.set_mode(name.entry, tick, |old| {
+                    let good = holder.set_mode(name.hold, tick, |old| {
                         if old.covers(mode) { mode } else { old }
                     });
-                    (good, Handle::queued(holder.mode.code(), name.entry))
+                    (good, Handle::queued(holder.mode.code(), name.hold))
                 })
             });
         match weakened.flatten() {
@@ -228,7 +228,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             return lapsed;
         }
         let tick = self.thread.tick;
-        if !old.is_good(request.entry, tick) || !old.may_go_on(request.entry, tick) {
+        if !old.is_good(request.hold, tick) || !old.may_go_on(request.hold, tick) {
             return lapsed;
         }
         let mode = old.mode.join(request.mode);
@@ -256,7 +256,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         // one, too.
         self.thread.refresh_now(&base.time);
         let tick = self.thread.tick;
-        if old.over(tick).is_some() || !old.is_good(request.entry, tick) {
+        if old.over(tick).is_some() || !old.is_good(request.hold, tick) {
             return lapsed;
         }
         let mut holder = self.queue.holders.remove(token)?;
@@ -266,8 +266,8 @@ impl<L: Layout> LockedQueue<'_, L> {
             book.add_lease(self.key, issued, self.hash);
         }
         let released = Change::of_holder(EventKind::Released, self.key, &holder);
-        let (entry, others) = holder.upgrade(
-            request.entry,
+        let (hold, others) = holder.upgrade(
+            request.hold,
             issued,
             mode,
             deadline,
@@ -275,7 +275,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             |tick, length| base.time.after(tick, length),
         )?;
         if request.is_remote {
-            holder.keep_token(entry, request.upgrade?);
+            holder.keep_token(hold, request.upgrade?);
         }
         self.thread.signal_loss(&others, Loss::Released);
         // The upgraded lease is a new grant, and its time begins now.
@@ -286,7 +286,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         self.emit(&released);
         self.thread.last_end = None;
         self.emit(&Change::of_holder(EventKind::Granted, self.key, &holder));
-        let acquired = Acquired::queued(&holder, entry);
+        let acquired = Acquired::queued(&holder, hold);
         self.queue.holders.insert(holder);
         self.admit_reentrants(plain.owner, now);
         Some(Ok(acquired))
@@ -296,10 +296,10 @@ impl<L: Layout> LockedQueue<'_, L> {
     pub(super) fn serve_upgraders(&mut self, now: Timestamp) -> UpgradeOutcome {
         for waiter in self.queue.upgraders_to_try() {
             let Some(answer) = self.try_upgrade(&waiter.request, now) else {
-                // Other entries may keep the lease beyond this one's `max_hold`. Then nothing else
+                // Other holds may keep the lease beyond this one's `max_hold`. Then nothing else
                 // is due at its end.
                 if let Some(holder) = self.queue.upgraded_by(&waiter.request)
-                    && let Some(cap) = holder.cap_of(waiter.request.entry, self.thread.tick)
+                    && let Some(cap) = holder.cap_of(waiter.request.hold, self.thread.tick)
                     && cap < self.base.time.last_tick()
                 {
                     self.set_timer_by(cap);

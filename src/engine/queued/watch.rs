@@ -53,10 +53,10 @@ impl<L: Layout> LockedKey<'_, L> {
         if let Some(queue) = self.stripe.get(self.key)
             && let Some(holder) = queue.holders.get(name.token)
         {
-            if holder.is_good(name.entry, tick) {
+            if holder.is_good(name.hold, tick) {
                 queue
                     .holders
-                    .change(name.token, |holder| holder.watch(name.entry, signal));
+                    .change(name.token, |holder| holder.watch(name.hold, signal));
             } else {
                 signal.set(Loss::Expired);
             }

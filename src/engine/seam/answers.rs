@@ -15,11 +15,11 @@ pub(crate) enum Op {
     Check,
     Renew(Duration),
     Weaken(Mode),
-    /// Leaves one entry. It is `unclean` if a panic has dropped its guard.
+    /// Leaves one hold. It is `unclean` if a panic has dropped its guard.
     Release {
         unclean: bool,
     },
-    /// The session has ended, and with it its entries.
+    /// The session has ended, and with it its holds.
     Close {
         unclean: bool,
     },
@@ -38,7 +38,7 @@ pub(crate) enum Op {
 /// The holder that the lock belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Member {
-    /// A guard with the number of its entry, or a session without an id, with `BY_TOKEN`. It
+    /// A guard with the number of its hold, or a session without an id, with `BY_TOKEN`. It
     /// follows the lease through a transfer.
     Guard(u64),
     /// A holder without an id, which loses the lock by a transfer.

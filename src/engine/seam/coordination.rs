@@ -16,7 +16,7 @@ use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::types::{FencingToken, HolderId, Interval, Key, Mode, OwnerId, Tick, Timestamp, Token};
 
-/// The guards of a coordinator have numbers from here on, in place of those of their entries.
+/// The guards of a coordinator have numbers from here on, in place of those of their holds.
 pub(crate) const FIRST_GUARD: u64 = 1 << 62;
 
 /// A future that a guard can store.
@@ -29,7 +29,7 @@ pub(crate) type Calling<'a, T> = Boxed<'a, Result<T, TransactionError>>;
 /// The coordinator of a node.
 pub(crate) trait Coordination: Send + Sync {
     /// How long a caller waits for an answer.
-    fn patience(&self) -> Duration;
+    fn timeout(&self) -> Duration;
 
     /// Whether the node's logs have a thread of their own. Then any caller may block for a commit.
     fn has_driven_logs(&self) -> bool;
@@ -317,7 +317,7 @@ pub(crate) enum KeyFailure {
     /// The lease is over, or the key has no lease or delay.
     Over,
     InSession,
-    /// A coordinator of release 0.3.0 counts the entries of the lease.
+    /// A coordinator of release 0.3.0 counts the holds of the lease.
     Counted,
     NoMemory,
     /// The node of the key is of release 0.3.0, and does not know the call.

@@ -18,7 +18,7 @@ pub(crate) type Route = (Vec<u8>, Option<Span>);
 /// The part of a node that sends calls to other nodes.
 pub(crate) trait Forwarding<L: Layout> {
     /// How long a guard waits for a verdict. `None` if the node has no courier.
-    fn patience(&self) -> Option<Duration>;
+    fn timeout(&self) -> Option<Duration>;
     /// Sends one call for each of these locks.
     fn ask(
         &self,
@@ -45,14 +45,14 @@ impl<L: Layout> Engine<L> {
 impl<L: Layout> Forwarder<'_, L> {
     /// Whether the node has a courier.
     pub(crate) fn is_on(self) -> bool {
-        self.engine.host().and_then(Forwarding::patience).is_some()
+        self.engine.host().and_then(Forwarding::timeout).is_some()
     }
 
     /// How long a guard waits for a verdict.
-    pub(crate) fn patience(self) -> Duration {
+    pub(crate) fn timeout(self) -> Duration {
         self.engine
             .host()
-            .and_then(Forwarding::patience)
+            .and_then(Forwarding::timeout)
             .unwrap_or_default()
     }
 
@@ -140,10 +140,10 @@ impl<L: Layout> Forwarder<'_, L> {
     /// Ends the wait for these verdicts after that time. Those that are missing then count against
     /// the lock.
     #[inline(never)]
-    pub(crate) fn give_up_after(self, patience: Duration, answers: &Arc<Answers>, lock: LockName) {
+    pub(crate) fn give_up_after(self, timeout: Duration, answers: &Arc<Answers>, lock: LockName) {
         let time = &self.engine.time;
         let answers = Arc::downgrade(answers);
-        let due = time.after(time.current_tick(), patience);
+        let due = time.after(time.current_tick(), timeout);
         self.engine.expiry().alarm(due, move |_| {
             if let Some(answers) = answers.upgrade() {
                 answers.give_up(lock);

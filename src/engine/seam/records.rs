@@ -39,9 +39,9 @@ pub(crate) trait Records<L: Layout>: Send + Sync {
     ) -> Option<Arc<TransactionCore>>;
     /// Takes a lock that a guard has resumed out of its records. False if they no longer had it.
     fn pass_on(&self, engine: &Engine<L>, core: &TransactionCore, lock: LockName) -> bool;
-    /// Takes a release by token that must not end an entry yet, since a coordinator has entered the
+    /// Takes a release by token that must not end a hold yet, since a coordinator has entered the
     /// lease again. False if the engine has to carry it out.
-    fn release_entry(&self, engine: &Engine<L>, lock: LockName) -> bool;
+    fn release_hold(&self, engine: &Engine<L>, lock: LockName) -> bool;
     /// The present token of such a lease, by any token that it has had.
     fn counted_token(&self, engine: &Engine<L>, lock: LockName) -> Option<Token>;
 

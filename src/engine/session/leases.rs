@@ -43,7 +43,7 @@ use crate::engine::Base;
 use crate::engine::thread_state::ThreadState;
 use crate::engine::ticks::nanos;
 use crate::queue::{
-    Acquired, Entry, Holder, KeyQueue, LeaseOptions, PlainRequest, Request, SessionCore,
+    Acquired, Hold, Holder, KeyQueue, LeaseOptions, PlainRequest, Request, SessionCore,
 };
 use crate::sync::Arc;
 use crate::table::{Contents, Handle, InSession, Layout, Name, Place, SessionLease};
@@ -315,13 +315,13 @@ impl Sessions {
             drop(session.book.lock());
             (session, slot)
         };
-        let entry = Entry {
+        let hold = Hold {
             mode: lease.mode,
             unguarded: false,
-            ..Entry::plain(Tick::ENDLESS)
+            ..Hold::plain(Tick::ENDLESS)
         };
         let backing = Backing::Session(Arc::clone(&session), slot);
-        let holder = Self::holder_in(base, session, lease.token, lease.deadline, entry);
+        let holder = Self::holder_in(base, session, lease.token, lease.deadline, hold);
         Some((backing, holder))
     }
 
@@ -331,11 +331,11 @@ impl Sessions {
         session: Arc<SessionCore>,
         token: Token,
         deadline: Tick,
-        entry: Entry,
+        hold: Hold,
     ) -> Holder {
         let granted = base.time.start_of(deadline);
         let granted = granted.saturating_minus(nanos(session.ttl));
-        let mut holder = Holder::new(token, session.owner, Some(granted), entry);
+        let mut holder = Holder::new(token, session.owner, Some(granted), hold);
         holder.session = Some(session);
         holder
     }

@@ -148,7 +148,7 @@ pub(super) fn holder_of<L: Layout>(
         ..LeaseOptions::default()
     };
     let tick = time.tick_of(deferral.granted);
-    let mut entry = lease_times::entry_of(time, tick, deferral.ttl, &options, lease.deadline);
-    entry.mode = lease.mode;
-    Holder::new(lease.token, deferral.owner, Some(deferral.granted), entry)
+    let mut hold = lease_times::hold_of(time, tick, deferral.ttl, &options, lease.deadline);
+    hold.mode = lease.mode;
+    Holder::new(lease.token, deferral.owner, Some(deferral.granted), hold)
 }

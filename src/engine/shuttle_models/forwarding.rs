@@ -55,7 +55,7 @@ impl World {
 
 /// The release meets the first export on its own node, or the second one on the next.
 #[test]
-fn shuttle_a_dropped_guard_frees_its_entry_through_two_moves() {
+fn shuttle_a_dropped_guard_frees_its_hold_through_two_moves() {
     check(|| {
         let (a, [b, c]) = (World::node(), [(); 2].map(|()| World::without_shards()));
         a.forward_to([&b, &c]);

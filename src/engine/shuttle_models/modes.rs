@@ -1,4 +1,4 @@
-//! Leases that share a key, upgrades, entries and sessions.
+//! Leases that share a key, upgrades, holds and sessions.
 
 use super::together::Sharers;
 use super::*;
@@ -89,7 +89,7 @@ fn shuttle_of_two_upgraders_one_goes_on() {
 /// The owner of a plain lease enters it again, while other threads renew it and release it by its
 /// token.
 ///
-/// Has found: an entry that is left is not counted; the table's lease is taken over although its
+/// Has found: a hold that is left is not counted; the table's lease is taken over although its
 /// state has changed.
 #[test]
 fn shuttle_a_lease_that_is_entered_again_ends_once() {

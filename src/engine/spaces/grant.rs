@@ -11,7 +11,7 @@ use crate::error::{AcquireError, Remedy};
 use crate::queue::{Acquired, Entered, LockName, Order, RangeAsk, RangeLock, Request, Waiter};
 use crate::routing::ShardState;
 use crate::sync::Arc;
-use crate::table::{FIRST_ENTRY, Handle, Layout};
+use crate::table::{FIRST_HOLD, Handle, Layout};
 use crate::types::{FencingToken, Key, Loss, Mode, Tick};
 
 /// After this many ticks, a waiter that lacked the authority or tokens is tried again. Usually the
@@ -232,7 +232,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             self.end((plain.key, old), Loss::Released);
         }
         Ok(Acquired {
-            handle: Handle::queued(ask.mode.code(), FIRST_ENTRY),
+            handle: Handle::queued(ask.mode.code(), FIRST_HOLD),
             token,
             deadline,
         })

@@ -291,15 +291,15 @@ fn an_abandoned_waiter_is_passed_over() {
 }
 
 /// A lease that is entered again and again and never left must not become free because the count of
-/// its entries overflows.
+/// its holds overflows.
 #[test]
-fn entries_of_a_lease_are_counted_to_the_end_and_no_further() {
+fn holds_of_a_lease_are_counted_to_the_end_and_no_further() {
     let (_, engine) = wide();
     let mut request = request(1, 1, 500);
     request.reentrant = true;
     request.mode = Mode::Shared;
     engine.requests().enter_now(&request).expect("free");
-    // Only a queue counts entries.
+    // Only a queue counts holds.
     engine
         .requests()
         .enter_now(&request)
@@ -312,9 +312,9 @@ fn entries_of_a_lease_are_counted_to_the_end_and_no_further() {
             let first = queue.holders.iter().next();
             let token = first.expect("it holds the lease").token;
             let holder = queue.holders.remove(token).expect("it is there");
-            let mut entry = *holder.entries().next().expect("it has one");
-            entry.times = u32::MAX - 1;
-            let many = Holder::new(token, holder.owner, holder.granted, entry);
+            let mut hold = *holder.holds().next().expect("it has one");
+            hold.times = u32::MAX - 1;
+            let many = Holder::new(token, holder.owner, holder.granted, hold);
             queue.holders.insert(many);
         }
     }

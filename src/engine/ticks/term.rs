@@ -48,7 +48,7 @@ pub(super) struct Term {
     releases: AtomicReading,
     /// The last reading from which a deadline may be computed without a check of a term or a shard;
     /// 0 if there is a term or a shard.
-    unconfined: AtomicReading,
+    standalone: AtomicReading,
     /// Each shard has a term of its own.
     is_by_shard: bool,
     is_node: bool,
@@ -63,7 +63,7 @@ impl Term {
             safe: AtomicU64::new(Tick::ENDLESS.0),
             grants: AtomicReading::new(ENDLESS),
             releases: AtomicReading::new(ENDLESS),
-            unconfined: AtomicReading::new(last_end),
+            standalone: AtomicReading::new(last_end),
             is_by_shard: false,
             is_node: false,
             horizon: Mutex::new(ENDLESS),
@@ -101,13 +101,13 @@ impl Timeline {
         } else {
             self.saturating_start_of(safe)
         };
-        let is_confined = term.is_node || limit != ENDLESS;
-        let unconfined = if is_confined {
+        let is_distributed = term.is_node || limit != ENDLESS;
+        let standalone = if is_distributed {
             Timestamp::ZERO
         } else {
             self.last_end
         };
-        term.unconfined.store(unconfined);
+        term.standalone.store(standalone);
         term.releases.store(releases);
         term.grants.store(grants);
     }
@@ -188,13 +188,13 @@ impl Timeline {
     /// Whether a lease that is in the table may still not be in force: there is a term, or there
     /// are shards.
     #[inline]
-    pub(crate) fn is_confined(&self) -> bool {
-        self.unconfined_end() == Timestamp::ZERO
+    pub(crate) fn is_distributed(&self) -> bool {
+        self.standalone_end() == Timestamp::ZERO
     }
 
     #[inline]
-    pub(super) fn unconfined_end(&self) -> Timestamp {
-        self.term.unconfined.load()
+    pub(super) fn standalone_end(&self) -> Timestamp {
+        self.term.standalone.load()
     }
 
     /// The tick until which no other manager grants a key of this one, or [`Tick::ENDLESS`]. A

@@ -27,7 +27,7 @@ use super::STRIPES;
 use crate::locks::table::Access;
 use crate::queue::{Acquired, PlainRequest, WaitList, WaitPolicy, Waiter};
 use crate::sync::{Arc, wake};
-use crate::table::{FIRST_ENTRY, Handle};
+use crate::table::{FIRST_HOLD, Handle};
 use crate::types::{FencingToken, Key, Mode, Tick, Timestamp, Token};
 
 /// Of an entry. No two in a map have the same.
@@ -259,7 +259,7 @@ impl<K, V> Entry<K, V> {
             self.access = access;
             // Its token comes with its loan.
             let acquired = Acquired {
-                handle: Handle::queued(mode.code(), FIRST_ENTRY),
+                handle: Handle::queued(mode.code(), FIRST_HOLD),
                 token: Token::NONE,
                 deadline: Tick::ENDLESS,
             };

@@ -3,7 +3,7 @@
 use std::{iter, mem, ptr};
 
 use super::Lease;
-use super::confined::{Release, unreleased};
+use super::distributed::{Release, unreleased};
 use crate::engine::CHUNK;
 use crate::error::ReleaseError;
 use crate::manager::remote::Wait;

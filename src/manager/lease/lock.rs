@@ -2,7 +2,7 @@
 //! lock is lost by a transfer.
 
 use super::Lease;
-use super::confined::unreleased;
+use super::distributed::unreleased;
 use crate::engine::ReleaseFailure;
 use crate::engine::seam::{Member, Op};
 use crate::error::ReleaseError;

@@ -1,13 +1,13 @@
-//! The numbers and tokens of a lease's entries, which move with it. So after a move each guard
-//! finds its own entry on the next node.
+//! The numbers and tokens of a lease's holds, which move with it. So after a move each guard
+//! finds its own hold on the next node.
 
 use super::Holder;
-use crate::queue::entries::{Entries, Entry};
-use crate::table::MAX_ENTRIES;
+use crate::queue::holds::{Holds, Hold};
+use crate::table::MAX_HOLDS;
 use crate::types::{Epoch, Mode, Tick, Token};
 
 /// Each epoch has so many numbers of its own. With the highest epoch, they end below
-/// [`MAX_ENTRIES`].
+/// [`MAX_HOLDS`].
 const PER_EPOCH: u64 = 1 << 39;
 
 /// Release 0.2.0 reads no number from this one on.
@@ -29,13 +29,13 @@ fn first_in_format_1(next: u64, epoch: Epoch) -> u64 {
     window * WINDOW
 }
 
-/// The numbering of a lease's entries, as an export stores it.
+/// The numbering of a lease's holds, as an export stores it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Numbering {
-    /// The number of the next entry.
+    /// The number of the next hold.
     pub(crate) next: u64,
     /// In the order of their numbers.
-    pub(crate) entries: Vec<Numbered>,
+    pub(crate) holds: Vec<Numbered>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,21 +44,21 @@ pub(crate) struct Numbered {
     /// The token of its guard.
     pub(crate) token: Token,
     pub(crate) is_guarded: bool,
-    /// The mode of an entry that has lapsed, and whose guard is still good.
+    /// The mode of a hold that has lapsed, and whose guard is still good.
     pub(crate) lapsed: Option<Mode>,
 }
 
 impl Numbering {
-    /// Whether it is valid for a lease with that token and this many entries that last.
+    /// Whether it is valid for a lease with that token and this many holds that last.
     pub(crate) fn fits(&self, token: Token, lasting: usize) -> bool {
-        let entries = &self.entries;
+        let holds = &self.holds;
         let tokens = Token(1)..=token;
-        let not_lapsed = entries.iter().filter(|entry| entry.lapsed.is_none());
-        self.next < MAX_ENTRIES
-            && entries.is_sorted_by(|one, next| one.number < next.number)
-            && entries
+        let not_lapsed = holds.iter().filter(|hold| hold.lapsed.is_none());
+        self.next < MAX_HOLDS
+            && holds.is_sorted_by(|one, next| one.number < next.number)
+            && holds
                 .iter()
-                .all(|entry| entry.number < self.next && tokens.contains(&entry.token))
+                .all(|hold| hold.number < self.next && tokens.contains(&hold.token))
             && lasting > 0
             && not_lapsed.count() == lasting
     }
@@ -70,37 +70,37 @@ impl Holder {
         if !self.was_entered() && self.former.is_empty() {
             return None;
         }
-        let mut entries = vec![];
-        for (number, entry) in self.entries.iter() {
-            let has_lapsed = entry.deadline <= tick;
-            let may_return = entry.cap > tick && self.is_good(number, tick);
+        let mut holds = vec![];
+        for (number, hold) in self.holds.iter() {
+            let has_lapsed = hold.deadline <= tick;
+            let may_return = hold.cap > tick && self.is_good(number, tick);
             if !has_lapsed || may_return {
-                entries.push(Numbered {
+                holds.push(Numbered {
                     number,
                     token: self.token_of(number),
-                    is_guarded: !entry.unguarded,
-                    lapsed: has_lapsed.then_some(entry.mode),
+                    is_guarded: !hold.unguarded,
+                    lapsed: has_lapsed.then_some(hold.mode),
                 });
             }
         }
         Some(Numbering {
             next: self.next_number,
-            entries,
+            holds,
         })
     }
 
-    /// Moves on to the numbers of this node's epoch, before it adds an entry in a shard with a
+    /// Moves on to the numbers of this node's epoch, before it adds a hold in a shard with a
     /// journal.
     ///
-    /// A takeover loses the entries that had not committed, but their guards live on. If a new
-    /// entry had the number of one, the drop of its guard would end the new entry (I1).
+    /// A takeover loses the holds that had not committed, but their guards live on. If a new
+    /// hold had the number of one, the drop of its guard would end the new hold (I1).
     pub(crate) fn skip_numbers(&mut self, lead: impl FnOnce() -> Option<Lead>) {
         if self.numbers_end > END_IN_FORMAT_1 {
             return;
         }
         let is_first = self.numbers_end == 0;
         self.numbers_end = match lead() {
-            None => MAX_ENTRIES,
+            None => MAX_HOLDS,
             Some(lead) if lead.writes_format_1 => {
                 if is_first && self.next_number < END_IN_FORMAT_1 {
                     let first = first_in_format_1(self.next_number, lead.epoch);
@@ -115,30 +115,30 @@ impl Holder {
         };
     }
 
-    /// Restores the numbering of a lease that has just been imported with the entries that last.
+    /// Restores the numbering of a lease that has just been imported with the holds that last.
     pub(crate) fn renumber(&mut self, numbering: &Numbering, tick: Tick) {
-        let mut lasting = self.entries.iter().map(|(_, entry)| *entry);
-        let mut entries = None::<Entries>;
-        for numbered in &numbering.entries {
-            let lapsed = numbered.lapsed.map(|mode| Entry {
+        let mut lasting = self.holds.iter().map(|(_, hold)| *hold);
+        let mut holds = None::<Holds>;
+        for numbered in &numbering.holds {
+            let lapsed = numbered.lapsed.map(|mode| Hold {
                 mode,
-                ..Entry::plain(tick)
+                ..Hold::plain(tick)
             });
-            let Some(mut entry) = lapsed.or_else(|| lasting.next()) else {
+            let Some(mut hold) = lapsed.or_else(|| lasting.next()) else {
                 continue;
             };
-            entry.unguarded = !numbered.is_guarded;
-            match &mut entries {
-                Some(entries) => entries.insert(numbered.number, entry),
-                None => entries = Some(Entries::One(numbered.number, entry)),
+            hold.unguarded = !numbered.is_guarded;
+            match &mut holds {
+                Some(holds) => holds.insert(numbered.number, hold),
+                None => holds = Some(Holds::One(numbered.number, hold)),
             }
             if numbered.token != self.token {
                 self.former.insert(numbered.number, numbered.token);
             }
         }
         drop(lasting);
-        if let Some(entries) = entries {
-            self.entries = entries;
+        if let Some(holds) = holds {
+            self.holds = holds;
             self.next_number = numbering.next;
         }
         self.update(tick);

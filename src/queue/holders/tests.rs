@@ -19,16 +19,16 @@ fn many_holders_are_found_as_few_are() {
     let mut random = fastrand::Rng::with_seed(5);
     let (mut holders, mut indexed) = (Holders::default(), [false; 2]);
     for token in 1..2_000_u64 {
-        let mut entry = Entry::plain(Tick(random.u64(1..50)));
-        entry.mode = Mode::Permit { of: 1 << 20 };
+        let mut hold = Hold::plain(Tick(random.u64(1..50)));
+        hold.mode = Mode::Permit { of: 1 << 20 };
         if random.bool() {
-            entry.mode = Mode::Shared;
+            hold.mode = Mode::Shared;
         }
         holders.insert(Holder::new(
             Token(token),
             OwnerId(random.u64(0..9)),
             None,
-            entry,
+            hold,
         ));
         // Around the threshold of the index.
         let most = if token < 1_000 { 20 } else { 200 };

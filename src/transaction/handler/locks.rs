@@ -13,7 +13,7 @@ use crate::engine::{ReleaseFailure, Seen};
 use crate::error::TransactionError;
 use crate::queue::{LockName, TransactionCore};
 use crate::routing::{NotServed, ShardState};
-use crate::table::{Ended, FIRST_ENTRY, Handle, Name, RenewalFailure, Wanted};
+use crate::table::{Ended, FIRST_HOLD, Handle, Name, RenewalFailure, Wanted};
 use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, Token};
 
 /// Where a lock is, on a node.
@@ -61,10 +61,10 @@ fn has_left(refusal: NotServed) -> bool {
 }
 
 impl TransactionHandler<'_> {
-    /// Other entries of the lease are not the transaction's.
+    /// Other holds of the lease are not the transaction's.
     pub(crate) fn name(self, key: Key, token: Token) -> Name {
         Name {
-            entry: FIRST_ENTRY,
+            hold: FIRST_HOLD,
             ..self.engine.name(key, token)
         }
     }
@@ -311,7 +311,7 @@ impl TransactionHandler<'_> {
                 .spaces()
                 .weaken(&space, ((key, token), self.in_part), mode);
             weaker.map_err(gone(key, token))?;
-            return Ok(Handle::queued(mode.code(), FIRST_ENTRY));
+            return Ok(Handle::queued(mode.code(), FIRST_HOLD));
         }
         let name = self.name(key, token);
         let weaker = engine.shards().for_holder(key, || {

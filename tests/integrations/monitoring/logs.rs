@@ -6,7 +6,7 @@ use std::thread;
 
 use tenure::ManualClock;
 use tenure::node::{Journal, LogError, LogReplica, Node, Routing};
-use tenure_test_support::patience::PATIENCE;
+use tenure_test_support::timeout::TIMEOUT;
 use tenure_test_support::setup::{SECOND, hold, move_shard, on};
 
 use super::observer::Observer;
@@ -328,5 +328,5 @@ fn a_recorder_and_a_subscriber_may_use_the_node_and_may_panic() {
         );
         done.send(reports.load(Ordering::SeqCst)).unwrap();
     });
-    assert!(is_done.recv_timeout(PATIENCE).unwrap() > 10);
+    assert!(is_done.recv_timeout(TIMEOUT).unwrap() > 10);
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tenure::node::cluster::{Cluster, ClusterError, HookKind, Hooks, Memory, Store};
 use tenure::node::{Node, Routing};
-use tenure_test_support::patience::{PATIENCE, eventually};
+use tenure_test_support::timeout::{TIMEOUT, eventually};
 use tenure_test_support::setup::{SECOND, hold, ms};
 use tenure_test_support::stores::switch::Switch;
 
@@ -57,12 +57,12 @@ fn await_gauges(observer: &Observer, members: u32, shards: u32) {
 #[test]
 fn a_join_and_a_leave_count_their_moves_and_leave_no_gauge() {
     let store = Memory::new();
-    let (a, of_a) = join("leave-a", store.connect(), PATIENCE);
+    let (a, of_a) = join("leave-a", store.connect(), TIMEOUT);
     await_gauges(&of_a, 1, 4);
-    let (b, of_b) = join("leave-b", store.connect(), PATIENCE);
+    let (b, of_b) = join("leave-b", store.connect(), TIMEOUT);
     await_gauges(&of_a, 2, 2);
     await_gauges(&of_b, 2, 2);
-    b.check_within(PATIENCE).unwrap();
+    b.check_within(TIMEOUT).unwrap();
 
     a.leave().wait().unwrap();
     await_gauges(&of_b, 1, 4);
@@ -73,7 +73,7 @@ fn a_join_and_a_leave_count_their_moves_and_leave_no_gauge() {
         ["tenure_node_moves_total kind=received 4"]
     );
     assert!(matches!(
-        a.check_within(PATIENCE),
+        a.check_within(TIMEOUT),
         Err(ClusterError::Stopped)
     ));
     assert_eq!(
@@ -135,9 +135,9 @@ fn a_move_that_a_hook_refuses_counts_as_cancelled() {
             }
         }
     });
-    let (_a, of_a) = join_with("cancel-a", store.connect(), PATIENCE, Some(&hooks));
+    let (_a, of_a) = join_with("cancel-a", store.connect(), TIMEOUT, Some(&hooks));
     await_gauges(&of_a, 1, 4);
-    let (_b, of_b) = join("cancel-b", store.connect(), PATIENCE);
+    let (_b, of_b) = join("cancel-b", store.connect(), TIMEOUT);
     eventually("a cancelled move", || {
         of_a.get("tenure_node_moves_total kind=cancelled") > 0
     });
@@ -149,7 +149,7 @@ fn a_move_that_a_hook_refuses_counts_as_cancelled() {
 #[test]
 fn a_stalled_journal_shows_in_the_lag_and_in_the_check_while_the_term_runs() {
     let switch = Switch::default();
-    let (member, observer) = join("stalled", switch.wire(Memory::new()), 10 * PATIENCE);
+    let (member, observer) = join("stalled", switch.wire(Memory::new()), 10 * TIMEOUT);
     await_gauges(&observer, 1, 4);
     switch.cut_off();
     hold(member.node(), "alice", 1, TTL);
@@ -159,7 +159,7 @@ fn a_stalled_journal_shows_in_the_lag_and_in_the_check_while_the_term_runs() {
         matches!(checked, Err(ClusterError::SlowCommits { .. })),
         "{checked:?}"
     );
-    assert!(member.check_within(10 * PATIENCE).is_ok());
+    assert!(member.check_within(10 * TIMEOUT).is_ok());
     assert!(observer.get("tenure_member_store_errors_total kind=unavailable") > 0);
     assert!(observer.events("store call failed")[0].contains("the test has cut it off"));
 
@@ -184,7 +184,7 @@ fn a_member_that_is_cut_off_reports_its_lapse_and_the_shards_that_it_has_lost() 
         of_a.get("tenure_member_status status=rejoining") == 1
     });
     assert!(matches!(
-        a.check_within(PATIENCE),
+        a.check_within(TIMEOUT),
         Err(ClusterError::NoTerm)
     ));
     eventually("its event", || {
@@ -203,7 +203,7 @@ fn a_member_that_is_cut_off_reports_its_lapse_and_the_shards_that_it_has_lost() 
 #[test]
 fn a_member_that_stops_with_an_error_is_failed_until_it_is_dropped() {
     let store = Memory::new();
-    let (member, observer) = join("failed", store.connect(), PATIENCE);
+    let (member, observer) = join("failed", store.connect(), TIMEOUT);
     await_gauges(&observer, 1, 4);
     let foreign = store.connect();
     eventually("a foreign entry", || {
@@ -212,7 +212,7 @@ fn a_member_that_stops_with_an_error_is_failed_until_it_is_dropped() {
     });
     let failed = ["tenure_member_status status=failed 1"];
     eventually("the failure", || observer.nonzero_gauges() == failed);
-    let error = member.check_within(PATIENCE).unwrap_err();
+    let error = member.check_within(TIMEOUT).unwrap_err();
     eventually("its event", || observer.events("member").len() == 2);
     assert_eq!(
         observer.events("member")[1],

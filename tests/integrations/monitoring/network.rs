@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use tenure::node::network::{Listener, Network, Security};
 use tenure::node::{Node, NodeBuilder, Routing};
-use tenure_test_support::patience::eventually;
+use tenure_test_support::timeout::eventually;
 use tenure_test_support::task::Task;
 
 use super::observer::Observer;

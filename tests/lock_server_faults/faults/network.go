@@ -91,8 +91,8 @@ func (r *run) inBothDirections(pick func() *lab.Node, drop func(at *lab.Host, fr
 
 // unreachableLeader blocks the connections towards the leader. Its own work, so its heartbeats prevent an election.
 func unreachableLeader(r *run) {
-	const patience = 6 * time.Second
-	r.watchReadiness(patience)
+	const timeout = 6 * time.Second
+	r.watchReadiness(timeout)
 	leader := r.Leader()
 	followers := r.Except(leader)
 	leader.DropConnectionsFrom(followers...)
@@ -101,7 +101,7 @@ func unreachableLeader(r *run) {
 	r.awaitService(followers...)
 	r.note("followers serve after %.1f s", (lab.Now() - began).Seconds())
 	// Long enough for the old leader to be caught, if it stays ready and fails.
-	r.serve(patience + time.Second)
+	r.serve(timeout + time.Second)
 	r.awaitReady(followers...)
 	r.heal()
 }

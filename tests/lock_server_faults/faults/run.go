@@ -105,11 +105,11 @@ func (r *run) awaitReady(nodes ...*lab.Node) {
 }
 
 // watchReadiness fails the scenario if, from now on, a node says for that long that it is ready, and grants nothing.
-func (r *run) watchReadiness(patience time.Duration) {
+func (r *run) watchReadiness(timeout time.Duration) {
 	for _, node := range r.Nodes {
 		stop := load.WatchReadiness(node)
 		r.checks = append(r.checks, func() {
-			if longest := stop(); longest > patience {
+			if longest := stop(); longest > timeout {
 				lab.Failf("%s was ready for %.1f s in which it granted nothing", node.Name, longest.Seconds())
 			}
 		})

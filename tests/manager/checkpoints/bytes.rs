@@ -220,10 +220,10 @@ fn contents_that_no_manager_can_have_are_refused() {
     assert!(error.to_string().contains("exclude"), "{error}");
 }
 
-/// Of a lease that was entered again there is a row for each entry, and then the format is the
+/// Of a lease that was entered again there is a row for each hold, and then the format is the
 /// second.
 #[test]
-fn entries_that_no_lease_can_have_are_refused() {
+fn holds_that_no_lease_can_have_are_refused() {
     let (locks, _) = manual();
     let enter = |ttl| locks.acquire(2, 1, ms(ttl)).reentrant().try_now().unwrap();
     let entries = [enter(10), enter(20)];

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use tenure::{Lease, LockManager, ReleaseError, RenewError, Timestamp, ValidateError};
-use tenure_test_support::patience::{PATIENCE, give_way};
+use tenure_test_support::timeout::{TIMEOUT, give_way};
 use tenure_test_support::setup::{manual, ms};
 use tenure_test_support::threads::spin;
 
@@ -134,7 +134,7 @@ impl Gate {
         let full = (arrival / self.threads + 1) * self.threads;
         let started = Instant::now();
         while self.arrived.load(Ordering::Acquire) < full {
-            assert!(started.elapsed() < PATIENCE, "another thread failed");
+            assert!(started.elapsed() < TIMEOUT, "another thread failed");
             give_way();
         }
     }

@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::{AcquireError, Lease, LockManager};
-use tenure_test_support::patience::{eventually, with_enough_time};
+use tenure_test_support::timeout::{eventually, with_enough_time};
 use tenure_test_support::setup::{HOUR, SECOND, manual, ms, two_keys};
 use tenure_test_support::task::Task;
 

@@ -109,12 +109,12 @@ fn callers_that_want_the_same_keys_in_any_order_all_get_them() {
         for round in 0..300 {
             order.rotate_left(1 + owner as usize % 3);
             let all = manager.acquire_all(&order[..2 + round % 3], owner, ms(60_000));
-            let patience = if round % 4 == 0 {
+            let timeout = if round % 4 == 0 {
                 Duration::ZERO
             } else {
                 ms(30_000)
             };
-            match all.wait_timeout(patience) {
+            match all.wait_timeout(timeout) {
                 Ok(held) => {
                     got += 1;
                     held.release().expect("live");

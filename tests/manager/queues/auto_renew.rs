@@ -2,7 +2,7 @@
 
 use tenure::{EventKind, Lease, LockManager, Loss};
 use tenure_test_support::observed::kinds;
-use tenure_test_support::patience::eventually;
+use tenure_test_support::timeout::eventually;
 use tenure_test_support::setup::{assert_idle, manual, ms, pass};
 use tenure_test_support::task::Task;
 use tenure_test_support::threads::on_threads;
@@ -127,9 +127,9 @@ fn a_lease_that_is_entered_with_auto_renew_is_renewed_from_then_on() {
     assert_idle(&manager);
 }
 
-/// In a session, only the end at the limit counts: that of the last entry that has one.
+/// In a session, only the end at the limit counts: that of the last hold that has one.
 #[test]
-fn in_a_session_the_limit_of_an_entry_is_that_of_the_lease() {
+fn in_a_session_the_limit_of_a_hold_is_that_of_the_lease() {
     let (manager, clock) = manual();
     let session = manager.session(1, ms(50)).expect("in range");
     let first = session.acquire("k").auto_renew(ms(60));

@@ -4,7 +4,7 @@
 use std::sync::atomic::AtomicI64;
 
 use tenure_test_support::effort::sample;
-use tenure_test_support::patience::PATIENCE;
+use tenure_test_support::timeout::TIMEOUT;
 use tenure_test_support::setup::limited;
 use tenure_test_support::threads::while_repeating;
 
@@ -387,17 +387,17 @@ fn there_are_never_more_leases_than_may_be() {
     let (out, worst, granted) = (AtomicI64::new(0), AtomicI64::new(0), AtomicUsize::new(0));
     let start = Instant::now();
     let goes_on = || match granted.load(Ordering::Relaxed) {
-        0..=1_000 => start.elapsed() < PATIENCE,
+        0..=1_000 => start.elapsed() < TIMEOUT,
         _ => start.elapsed() < SECOND,
     };
     on_threads(1..=6, |thread| {
         let mut rng = fastrand::Rng::with_seed(thread);
         while goes_on() {
             let lease = if thread.is_multiple_of(2) {
-                let patience = Duration::from_millis(20);
+                let timeout = Duration::from_millis(20);
                 locks
                     .acquire(rng.u64(..2), thread, HOUR)
-                    .wait_timeout(patience)
+                    .wait_timeout(timeout)
             } else {
                 locks.try_acquire(rng.u64(..4), thread, HOUR)
             };

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use tenure::LockManager;
-use tenure_test_support::patience::PATIENCE;
+use tenure_test_support::timeout::TIMEOUT;
 use tenure_test_support::setup::{hold, share};
 
 #[test]
@@ -79,7 +79,7 @@ fn all_waiters_come_back_when_the_manager_goes() {
             "events",
         ];
         while !left.is_empty() {
-            match dones.recv_timeout(PATIENCE) {
+            match dones.recv_timeout(TIMEOUT) {
                 Ok(name) => left.retain(|other| *other != name),
                 Err(error) => panic!("round {round}: {left:?} never came back: {error}"),
             }

@@ -3,7 +3,7 @@
 use std::thread;
 
 use tenure::{AcquireError, LockManager, Mode, OwnerId, Victim};
-use tenure_test_support::patience::give_way;
+use tenure_test_support::timeout::give_way;
 use tenure_test_support::setup::{hold, manual_with, ms, share};
 use tenure_test_support::task::Task;
 

@@ -10,11 +10,11 @@ use tenure::recipes::Election;
 use tenure::{
     AcquireError, Clock, EventKind, Lease, LockManager, Loss, ManualClock, SystemClock, Timestamp,
 };
-use tenure_test_support::patience::{eventually, with_enough_time};
+use tenure_test_support::timeout::{eventually, with_enough_time};
 use tenure_test_support::setup::{HOUR, SECOND, hold, manual, ms, share};
 
 /// Long enough for a loaded machine, and much shorter than an hour.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 fn driverless() -> LockManager {
     let builder = LockManager::builder().driver(false);
@@ -42,23 +42,23 @@ fn every_call_that_blocks_turns_the_wheel() {
 
     hold(&locks, "b", 1, soon);
     let all = locks.acquire_all(["a", "b"], 2, HOUR);
-    assert_eq!(all.wait_timeout(PATIENCE).map(drop), Ok(()), "many keys");
+    assert_eq!(all.wait_timeout(TIMEOUT).map(drop), Ok(()), "many keys");
 
     let mut shared = share(&locks, "c", 2, HOUR);
     let other = locks.acquire("c", 3, soon).shared().try_now();
     other.expect("it is shared").detach();
-    let upgraded = shared.upgrade(HOUR).wait_timeout(PATIENCE);
+    let upgraded = shared.upgrade(HOUR).wait_timeout(TIMEOUT);
     assert_eq!(upgraded, Ok(()), "an upgrade");
 
     let held = lease("d");
-    let loss = held.lost().wait_timeout(PATIENCE);
+    let loss = held.lost().wait_timeout(TIMEOUT);
     assert_eq!(loss, Some(Loss::Expired), "the loss of a lease");
     let held = lease("e");
-    let loss = locks.lost("e", held.token()).wait_timeout(PATIENCE);
+    let loss = locks.lost("e", held.token()).wait_timeout(TIMEOUT);
     assert_eq!(loss, Some(Loss::Expired), "the same by its token");
 
     let session = locks.session(1, soon).expect("opens");
-    let loss = session.lost().wait_timeout(PATIENCE);
+    let loss = session.lost().wait_timeout(TIMEOUT);
     assert_eq!(loss, Some(Loss::SessionOver), "the loss of a session");
 
     let election = Election::new(&locks, "indexer");
@@ -68,11 +68,11 @@ fn every_call_that_blocks_turns_the_wheel() {
     let shortened = locks.set_ttl(election.key(), leader.token(), soon);
     shortened.expect("it leads");
     let next = observer
-        .wait_timeout(PATIENCE)
+        .wait_timeout(TIMEOUT)
         .map(|leader| leader.is_some());
     assert_eq!(next, Ok(false), "an election that is observed");
     let next = election.campaign(2, soon).wait().expect("none leads");
-    let won = election.campaign(3, HOUR).wait_timeout(PATIENCE);
+    let won = election.campaign(3, HOUR).wait_timeout(TIMEOUT);
     assert_eq!(
         won.map(|leader| leader.is_leader()),
         Ok(true),
@@ -82,7 +82,7 @@ fn every_call_that_blocks_turns_the_wheel() {
 
     let mut events = locks.events(100);
     hold(&locks, "f", 1, soon);
-    let mut kinds = std::iter::from_fn(|| events.wait_timeout(PATIENCE));
+    let mut kinds = std::iter::from_fn(|| events.wait_timeout(TIMEOUT));
     let expired = kinds.any(|event| event.is_ok_and(|event| event.kind == EventKind::Expired));
     assert!(expired, "events");
 }
@@ -123,7 +123,7 @@ fn of_many_threads_that_wait_one_turns_the_wheel() {
             let locks = &locks;
             scope.spawn(move || {
                 let waiting = locks.acquire("a", owner + 10, HOUR);
-                drop(waiting.wait_timeout(12 * PATIENCE).expect("its turn comes"));
+                drop(waiting.wait_timeout(12 * TIMEOUT).expect("its turn comes"));
             });
         }
         eventually("the waiters", || locks.waiting() >= THREADS);
@@ -147,7 +147,7 @@ fn a_lease_that_ends_earlier_is_noticed() {
         eventually("the waiters", || locks.waiting() >= 1);
         thread::sleep(ms(20));
         hold(&locks, "soon", 1, ms(50));
-        let granted = locks.acquire("soon", 3, HOUR).wait_timeout(PATIENCE);
+        let granted = locks.acquire("soon", 3, HOUR).wait_timeout(TIMEOUT);
         let granted = granted.map(|lease| lease.is_live());
         locks.revoke("late").expect("it is held");
         assert_eq!(turning.join().expect("no panic"), Ok(()));
@@ -162,7 +162,7 @@ fn a_thread_that_has_its_lease_leaves_the_wheel_to_another() {
     for _ in 0..10 {
         let first = locks.try_acquire("first", 1, HOUR).expect("it is free");
         let wait = |key: &'static str| {
-            let lease = locks.acquire(key, 2, HOUR).wait_timeout(PATIENCE);
+            let lease = locks.acquire(key, 2, HOUR).wait_timeout(TIMEOUT);
             lease.map(Lease::release)
         };
         thread::scope(|scope| {
@@ -188,7 +188,7 @@ fn on_a_manual_clock_a_thread_sleeps_until_the_wheel_is_turned() {
     hold(&locks, "a", 1, SECOND);
     thread::scope(|scope| {
         let waiting = scope.spawn(|| {
-            let lease = locks.acquire("a", 2, HOUR).wait_timeout(12 * PATIENCE);
+            let lease = locks.acquire("a", 2, HOUR).wait_timeout(12 * TIMEOUT);
             lease.map(|lease| lease.is_live())
         });
         eventually("the waiters", || locks.waiting() >= 1);

@@ -155,16 +155,16 @@ fn a_candidate_that_won_and_lost_unawares_does_not_lead() {
 fn leases_too_short_to_be_noticed_hold_up_no_thread() {
     let builder: Builder = LockManager::builder().tick(Duration::from_micros(100));
     let locks = builder.build().expect("these options are in order");
-    let patience = ms(100);
+    let timeout = ms(100);
     on_threads(0..4, |owner| {
         for _ in 0..5 {
             let start = Instant::now();
             let wait = locks.acquire("a", owner, Duration::from_nanos(1));
-            match wait.wait_timeout(patience) {
+            match wait.wait_timeout(timeout) {
                 Ok(lease) => drop(lease),
                 Err(error) => assert_eq!(error, AcquireError::TimedOut),
             }
-            assert!(start.elapsed() < 50 * patience, "{:?}", start.elapsed());
+            assert!(start.elapsed() < 50 * timeout, "{:?}", start.elapsed());
         }
     });
     assert_eq!(locks.waiting(), 0);

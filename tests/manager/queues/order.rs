@@ -1,6 +1,6 @@
 //! Waiting for a lease (I7): the order of arrival, hand-over, and what waiters are told.
 
-use tenure_test_support::patience::eventually;
+use tenure_test_support::timeout::eventually;
 use tenure_test_support::task::{Wakes, on_wake, waiting};
 
 use super::*;

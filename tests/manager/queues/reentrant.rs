@@ -1,4 +1,4 @@
-//! A lease that its owner enters again is what the entries that are still in make of it.
+//! A lease that its owner enters again is what the holds that are still in make of it.
 
 use std::mem::forget;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,7 +19,7 @@ fn is_held(refused: &Result<Lease<'_>, AcquireError>) -> bool {
 }
 
 #[test]
-fn an_inner_ttl_does_not_shorten_the_renewals_of_the_outer_entry() {
+fn an_inner_ttl_does_not_shorten_the_renewals_of_the_outer_hold() {
     let (manager, clock) = manual();
     let outer = manager.acquire("k", 1, ms(100)).auto_renew(ms(10_000));
     let outer = outer.try_now().expect("free");
@@ -37,7 +37,7 @@ fn an_inner_ttl_does_not_shorten_the_renewals_of_the_outer_entry() {
 }
 
 #[test]
-fn a_lease_is_exclusive_while_one_of_its_entries_is() {
+fn a_lease_is_exclusive_while_one_of_its_holds_is() {
     let (manager, clock) = manual();
     let share = || manager.acquire("k", 2, ms(10)).shared().try_now();
     let outer = manager.try_acquire("k", 1, ms(100)).expect("free");
@@ -51,7 +51,7 @@ fn a_lease_is_exclusive_while_one_of_its_entries_is() {
     let mut lost = Task::pending(outer.lost());
     pass(&manager, &clock, 99);
     assert!(is_held(&share()));
-    // The outer entry is over, and has no claim to what others share.
+    // The outer hold is over, and has no claim to what others share.
     pass(&manager, &clock, 1);
     drop(share().expect("only shares are left"));
     assert_eq!(lost.poll(), Some(Loss::Expired));
@@ -64,7 +64,7 @@ fn a_lease_is_exclusive_while_one_of_its_entries_is() {
 
 /// To say that it is exclusive already is a promise to that guard.
 #[test]
-fn an_upgrade_within_an_exclusive_lease_outlasts_the_outer_entry() {
+fn an_upgrade_within_an_exclusive_lease_outlasts_the_outer_hold() {
     let (manager, _) = manual();
     let outer = manager.try_acquire("k", 1, ms(100)).expect("free");
     let mut inner = enter(&manager, 100).shared().try_now().expect("covered");
@@ -78,7 +78,7 @@ fn an_upgrade_within_an_exclusive_lease_outlasts_the_outer_entry() {
 }
 
 #[test]
-fn an_entry_that_is_left_takes_all_with_it_but_its_minimum_hold() {
+fn a_hold_that_is_left_takes_all_with_it_but_its_minimum_hold() {
     let delayed = |min_hold: u64| {
         let (manager, clock) = manual();
         let outer = manager.try_acquire("k", 1, ms(50)).expect("free");
@@ -97,7 +97,7 @@ fn an_entry_that_is_left_takes_all_with_it_but_its_minimum_hold() {
 }
 
 #[test]
-fn an_entry_that_is_given_up_while_it_waits_leaves_no_trace() {
+fn a_hold_that_is_given_up_while_it_waits_leaves_no_trace() {
     let (manager, clock) = manual();
     let other = manager.try_acquire("k", 2, ms(100)).expect("free");
     let outer = Task::pending(manager.acquire("k", 1, ms(50)));
@@ -116,7 +116,7 @@ fn an_entry_that_is_given_up_while_it_waits_leaves_no_trace() {
 }
 
 #[test]
-fn a_guard_renews_its_own_entry_and_a_token_all_of_them() {
+fn a_guard_renews_its_own_hold_and_a_token_all_of_them() {
     let (manager, clock) = manual();
     let outer = manager.try_acquire("k", 1, ms(50)).expect("free");
     let inner = enter(&manager, 50).try_now().expect("its own");
@@ -137,9 +137,9 @@ fn a_guard_renews_its_own_entry_and_a_token_all_of_them() {
     assert_idle(&manager);
 }
 
-/// I9: thousands of entries that are never left.
+/// I9: thousands of holds that are never left.
 #[test]
-fn lost_entries_take_neither_memory_nor_time_for_long() {
+fn lost_holds_take_neither_memory_nor_time_for_long() {
     let (manager, clock) = manual();
     let held = manager.acquire("k", 1, ms(1_000)).auto_renew(Duration::MAX);
     let held = held.try_now().expect("free");
@@ -149,8 +149,8 @@ fn lost_entries_take_neither_memory_nor_time_for_long() {
         }
         pass(&manager, &clock, 1);
     }
-    let entries = manager.snapshot()[0].holders[0].entries;
-    assert!((1..=51).contains(&entries), "{entries} count still");
+    let holds = manager.snapshot()[0].holders[0].entries;
+    assert!((1..=51).contains(&holds), "{holds} count still");
     pass(&manager, &clock, 5);
     assert_eq!(manager.snapshot()[0].holders[0].entries, 1);
     held.release().expect("live");
@@ -238,7 +238,7 @@ fn a_lease_that_no_caller_has_had_leaves_no_trace() {
 }
 
 #[test]
-fn a_snapshot_tells_the_mode_of_the_entries_that_are_left() {
+fn a_snapshot_tells_the_mode_of_the_holds_that_are_left() {
     let (manager, clock) = manual();
     let _outer = manager.try_acquire("k", 1, ms(10)).expect("free");
     let _inner = enter(&manager, 20).shared().try_now().expect("covered");
@@ -279,7 +279,7 @@ fn granted_together<'m>(
 }
 
 #[test]
-fn an_entry_that_has_lapsed_unseen_is_entered_anew() {
+fn a_hold_that_has_lapsed_unseen_is_entered_anew() {
     for renewed in [false, true] {
         let (manager, clock) = manual();
         let asks = enter(&manager, 1_000);
@@ -296,9 +296,9 @@ fn an_entry_that_has_lapsed_unseen_is_entered_anew() {
     }
 }
 
-/// I1: the entry of a waiter that came too late does not come back beside others.
+/// I1: the hold of a waiter that came too late does not come back beside others.
 #[test]
-fn an_entry_that_its_waiter_has_lost_is_gone() {
+fn a_hold_that_its_waiter_has_lost_is_gone() {
     let (manager, clock) = manual();
     let asks = enter(&manager, 10).auto_renew(ms(60_000));
     let (mut outer, mut inner) = granted_together(&manager, asks);
@@ -318,9 +318,9 @@ fn an_entry_that_its_waiter_has_lost_is_gone() {
     assert_idle(&manager);
 }
 
-/// I8: the wheel has nothing to do for an entry that no caller takes notice of.
+/// I8: the wheel has nothing to do for a hold that no caller takes notice of.
 #[test]
-fn an_entry_that_has_lapsed_unseen_does_not_turn_the_wheel() {
+fn a_hold_that_has_lapsed_unseen_does_not_turn_the_wheel() {
     let (manager, clock) = manual();
     let asks = enter(&manager, 10).auto_renew(ms(60_000));
     let (_outer, _inner) = granted_together(&manager, asks);
@@ -336,7 +336,7 @@ fn an_entry_that_has_lapsed_unseen_does_not_turn_the_wheel() {
 }
 
 #[test]
-fn an_upgrade_at_the_limit_of_its_entry_is_refused() {
+fn an_upgrade_at_the_limit_of_its_hold_is_refused() {
     let (manager, clock) = manual();
     let outer = manager.acquire("k", 1, ms(60_000)).shared().try_now();
     let outer = outer.expect("free");
@@ -352,7 +352,7 @@ fn an_upgrade_at_the_limit_of_its_entry_is_refused() {
 }
 
 #[test]
-fn a_guard_whose_entry_is_forgotten_is_told() {
+fn a_guard_whose_hold_is_forgotten_is_told() {
     let (manager, clock) = manual();
     let outer = manager.try_acquire("k", 1, ms(10)).expect("free");
     let first = enter(&manager, 60_000).try_now().expect("its own");
@@ -386,7 +386,7 @@ fn a_reentrant_acquisition_that_waits_enters_when_its_owner_is_granted() {
 }
 
 #[test]
-fn the_outer_entry_outlives_upgrades_of_inner_ones() {
+fn the_outer_hold_outlives_upgrades_of_inner_ones() {
     let (manager, _) = manual();
     let read = || enter(&manager, 100).shared().try_now().expect("its own");
     let outer = read();
@@ -408,16 +408,16 @@ fn the_outer_entry_outlives_upgrades_of_inner_ones() {
     assert_idle(&manager);
 }
 
-/// I6: each token releases an entry that has it.
+/// I6: each token releases a hold that has it.
 #[test]
-fn an_entry_keeps_its_token_through_the_upgrade_of_another() {
+fn a_hold_keeps_its_token_through_the_upgrade_of_another() {
     for upgraded in [0, 1] {
         for first in [0, 1] {
             let (manager, _) = manual();
-            let mut entries =
+            let mut holds =
                 [(); 2].map(|()| enter(&manager, 100).shared().try_now().expect("its own"));
-            entries[upgraded].upgrade(ms(100)).wait().expect("alone");
-            let tokens = entries.map(Lease::detach);
+            holds[upgraded].upgrade(ms(100)).wait().expect("alone");
+            let tokens = holds.map(Lease::detach);
             manager.release("k", tokens[first]).expect("live");
             let left = manager.validate("k", tokens[1 - first]).expect("live");
             assert_eq!(left.mode == Mode::Shared, first == upgraded);
@@ -429,7 +429,7 @@ fn an_entry_keeps_its_token_through_the_upgrade_of_another() {
 
 /// A write under the old token would be rejected.
 #[test]
-fn the_second_entry_that_upgrades_gets_the_token_of_the_first() {
+fn the_second_hold_that_upgrades_gets_the_token_of_the_first() {
     let (manager, _) = manual();
     let session = manager.session(1, ms(100)).expect("in range");
     let share = |()| {
@@ -450,9 +450,9 @@ fn the_second_entry_that_upgrades_gets_the_token_of_the_first() {
     assert!(session.is_empty() && manager.is_empty());
 }
 
-/// I4: others may have shared the key since the exclusive entry lapsed.
+/// I4: others may have shared the key since the exclusive hold lapsed.
 #[test]
-fn an_upgrade_revives_no_lapsed_entry() {
+fn an_upgrade_revives_no_lapsed_hold() {
     let (manager, clock) = manual();
     let outer = enter(&manager, 10).try_now().expect("free");
     let mut inner = enter(&manager, 100).shared().try_now().expect("covered");

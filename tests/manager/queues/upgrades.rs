@@ -173,14 +173,14 @@ fn a_downgraded_lease_lets_sharers_in_and_nobody_else() {
     }
 }
 
-/// I8. Another entry keeps the lease, so no lease ends at that tick.
+/// I8. Another hold keeps the lease, so no lease ends at that tick.
 #[test]
-fn an_upgrade_lapses_at_the_max_hold_of_its_entry() {
+fn an_upgrade_lapses_at_the_max_hold_of_its_hold() {
     let (manager, clock) = manual();
     let read = |owner| manager.acquire("k", owner, ms(1_000)).shared().reentrant();
     let _readers = [1, 2].map(|owner| read(owner).try_now().unwrap());
-    let mut entry = read(1).auto_renew(ms(10)).try_now().unwrap();
-    let mut upgrade = Task::pending(entry.upgrade(ms(1_000)));
+    let mut hold = read(1).auto_renew(ms(10)).try_now().unwrap();
+    let mut upgrade = Task::pending(hold.upgrade(ms(1_000)));
     let mut behind = Task::pending(read(3));
     pass(&manager, &clock, 11);
     assert_eq!((upgrade.wakes(), behind.wakes()), (1, 1));
@@ -191,7 +191,7 @@ fn an_upgrade_lapses_at_the_max_hold_of_its_entry() {
     assert!(matches!(behind.poll(), Some(Ok(_))));
 }
 
-/// The old token still names the lease after the upgrade, since another entry has it.
+/// The old token still names the lease after the upgrade, since another hold has it.
 #[test]
 fn a_reentrant_waiter_that_an_upgrade_does_not_cover_is_told_of_the_deadlock() {
     let (manager, _clock) = manual();

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::panic;
 use std::sync::{Barrier, Mutex, mpsc};
 
-use tenure_test_support::patience::eventually;
+use tenure_test_support::timeout::eventually;
 use tenure_test_support::task::{Wakes, on_wake, poll_with, waiting};
 
 /// The payload of a panic may panic in its turn.

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use tenure::recipes::{Election, Leadership, Observer};
 use tenure::{AcquireError, Loss, OwnerId, ReleaseError, RenewError};
 use tenure_test_support::observed::assert_says;
-use tenure_test_support::patience::give_way;
+use tenure_test_support::timeout::give_way;
 use tenure_test_support::setup::{manual, ms, on, pass};
 use tenure_test_support::task::Task;
 use tenure_test_support::threads::spin;
 
 /// Long enough in real time for whatever must not happen to be missed.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The leader that the observer is told, if there is news.
 #[expect(
@@ -300,7 +300,7 @@ fn observers_miss_no_last_change_in_a_storm_of_campaigns() {
                 let mut observer = election.observe();
                 let mut newest = None;
                 loop {
-                    let leader = observer.wait_timeout(PATIENCE).expect("told in time");
+                    let leader = observer.wait_timeout(TIMEOUT).expect("told in time");
                     let Some(leader) = leader else { continue };
                     assert!(newest < Some(leader.token), "tokens rise");
                     newest = Some(leader.token);
@@ -321,7 +321,7 @@ fn observers_miss_no_last_change_in_a_storm_of_campaigns() {
                             continue;
                         }
                         let campaign = election.campaign(owner, ms(10));
-                        let leadership = campaign.wait_timeout(PATIENCE).expect("its turn");
+                        let leadership = campaign.wait_timeout(TIMEOUT).expect("its turn");
                         assert_eq!(leading.swap(owner, Ordering::SeqCst), 0, "I1");
                         leading.store(0, Ordering::SeqCst);
                         drop(leadership);
@@ -354,7 +354,7 @@ fn observers_miss_no_change_while_they_begin_to_watch() {
         let start = Instant::now();
         mine.store(round, Ordering::SeqCst);
         while other.load(Ordering::SeqCst) < round {
-            assert!(start.elapsed() < 2 * PATIENCE, "the other has failed");
+            assert!(start.elapsed() < 2 * TIMEOUT, "the other has failed");
             give_way();
         }
     };
@@ -375,10 +375,10 @@ fn observers_miss_no_change_while_they_begin_to_watch() {
             let mut observer = election.observe();
             assert_eq!(told(&mut observer), Some(None));
             meet(&round_of_observer, &round_of_candidate, 2 * round);
-            let leader = observer.wait_timeout(PATIENCE).expect("told in time");
+            let leader = observer.wait_timeout(TIMEOUT).expect("told in time");
             assert_eq!(leader.map(|leader| leader.owner), Some(OwnerId(round)));
             meet(&round_of_observer, &round_of_candidate, 2 * round + 1);
-            assert_eq!(observer.wait_timeout(PATIENCE), Ok(None));
+            assert_eq!(observer.wait_timeout(TIMEOUT), Ok(None));
         }
     });
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use rusqlite::Connection;
 use tenure::LockManager;
 use tenure::recipes::{Once, OnceError, once};
-use tenure_test_support::patience::eventually;
+use tenure_test_support::timeout::eventually;
 use tenure_test_support::setup::manual;
 use tenure_test_support::task::Task;
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tenure::recipes::{Claim, Node, NodeError, Quorum, QuorumError, QuorumLease};
 use tenure::{FencingToken, LockManager};
 use tenure_test_support::ledger::{Ledger, TERM};
-use tenure_test_support::patience::PATIENCE;
+use tenure_test_support::timeout::TIMEOUT;
 use tenure_test_support::threads::within;
 
 use crate::recipes::quorum::managers;
@@ -275,7 +275,7 @@ fn a_node_may_die_between_the_two_rounds() {
 
 #[test]
 fn a_far_node_replaces_a_near_one_that_does_not_confirm_the_token() {
-    within(PATIENCE, || {
+    within(TIMEOUT, || {
         for link in [Link::Freezing, Link::Full] {
             let (quorum, nodes) = quorum_of(managers(3));
             nodes[0].set(link);
@@ -377,7 +377,7 @@ fn a_node_that_needs_a_moment_is_asked_again() {
 
 #[test]
 fn a_node_that_hangs_blocks_no_call() {
-    within(PATIENCE, || {
+    within(TIMEOUT, || {
         let (quorum, nodes) = quorum_of(managers(3));
         nodes[0].set(Link::Hangs);
         let mut lease = quorum.try_acquire(NAME, TTL).wait().unwrap();
@@ -393,7 +393,7 @@ fn a_node_that_hangs_blocks_no_call() {
 
 #[test]
 fn a_renewal_that_is_not_answered_by_the_deadline_fails() {
-    within(PATIENCE, || {
+    within(TIMEOUT, || {
         for link in [Link::Slow, |_| Link::Hangs] {
             let (quorum, nodes) = quorum_of(managers(3));
             let mut lease = short_lock(&quorum);

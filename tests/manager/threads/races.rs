@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use tenure::{AcquireError, FencingToken, Lease, LockManager, Mode};
 use tenure_test_support::effort::sample;
-use tenure_test_support::patience::{eventually, give_way};
+use tenure_test_support::timeout::{eventually, give_way};
 use tenure_test_support::setup::{HOUR, hold, limited, manual, manual_with, ms};
 use tenure_test_support::task::{Task, waiting};
 use tenure_test_support::threads::{spin, while_repeating};
@@ -21,7 +21,7 @@ use crate::threads::scaled;
 /// `take_out` has killed it, both would succeed, and the queue would hold a lease that was given
 /// back.
 #[test]
-fn a_release_that_races_with_an_entry_frees_the_key() {
+fn a_release_that_races_with_a_hold_frees_the_key() {
     let (manager, _clock) = manual();
     let start = Barrier::new(2);
     let end = Barrier::new(2);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use tenure::{Builder, Event, EventKind, LockManager, Mode};
 use tenure_test_support::effort::sample;
-use tenure_test_support::patience::eventually;
+use tenure_test_support::timeout::eventually;
 use tenure_test_support::setup::ms;
 use tenure_test_support::threads::{on_threads, while_repeating};
 
@@ -24,12 +24,12 @@ fn worker(manager: &LockManager, keys: &[Occupancy], owner: u64, goes_on: &dyn F
     while goes_on() {
         let number = random.usize(..KEYS);
         let key = &keys[number];
-        let patience = Duration::from_micros(random.u64(..300));
+        let timeout = Duration::from_micros(random.u64(..300));
         let kind = random.u64(..10);
         if kind == 9 {
             let other = (number + 1) % KEYS;
             let all = manager.acquire_all([number, other], owner, ttl);
-            if let Ok(all) = all.wait_timeout(patience) {
+            if let Ok(all) = all.wait_timeout(timeout) {
                 let token = |key| all.token(manager.key(key)).expect("it has both");
                 key.write(token(number), || keys[other].write(token(other), || ()));
                 all.release().expect("live");
@@ -49,17 +49,17 @@ fn worker(manager: &LockManager, keys: &[Occupancy], owner: u64, goes_on: &dyn F
             0 => manager.try_acquire(number, owner, ttl),
             1 => acquire.try_now(),
             2 => acquire.shared().try_now(),
-            3 => acquire.min_hold(hold).wait_timeout(patience),
-            4 | 5 => acquire.shared().wait_timeout(patience),
+            3 => acquire.min_hold(hold).wait_timeout(timeout),
+            4 | 5 => acquire.shared().wait_timeout(timeout),
             6 => {
-                let lease = acquire.reentrant().wait_timeout(patience);
+                let lease = acquire.reentrant().wait_timeout(timeout);
                 if lease.is_ok() {
                     let again = ask().reentrant().try_now();
                     drop(again.expect("its own"));
                 }
                 lease
             }
-            _ => acquire.wait_timeout(patience),
+            _ => acquire.wait_timeout(timeout),
         };
         let Ok(mut lease) = lease else { continue };
         if lease.mode() == Mode::Exclusive {
@@ -78,7 +78,7 @@ fn worker(manager: &LockManager, keys: &[Occupancy], owner: u64, goes_on: &dyn F
             key.read(|| ());
             if random.u64(..3) == 0 {
                 let before = lease.token();
-                let upgraded = lease.upgrade(ttl).wait_timeout(patience);
+                let upgraded = lease.upgrade(ttl).wait_timeout(timeout);
                 if upgraded.is_ok() || lease.mode() == Mode::Exclusive {
                     assert!(lease.token() > before);
                     key.write(lease.token(), || ());
@@ -190,7 +190,7 @@ fn chaos(manager: &LockManager, owner: u64, goes_on: &dyn Fn() -> bool) {
     while goes_on() {
         let number = random.usize(..KEYS);
         let ttl = Duration::from_micros(200 + random.u64(..6000));
-        let patience = Duration::from_micros(random.u64(..3000));
+        let timeout = Duration::from_micros(random.u64(..3000));
         let session = manager.session(owner, ttl).expect("opens");
         let session = session.lock_delay(ms(random.u64(..2)));
         let plain = || manager.acquire(number, owner, ttl);
@@ -213,14 +213,14 @@ fn chaos(manager: &LockManager, owner: u64, goes_on: &dyn Fn() -> bool) {
         if random.u64(..16) == 0 {
             let others = [number, (number + 1) % KEYS, (number + 2) % KEYS];
             let all = manager.acquire_all(others, owner, ttl);
-            drop(all.wait_timeout(patience));
+            drop(all.wait_timeout(timeout));
         }
-        let Ok(mut lease) = acquire.wait_timeout(patience) else {
+        let Ok(mut lease) = acquire.wait_timeout(timeout) else {
             continue;
         };
         let lost = (random.u64(..4) == 0).then(|| lease.lost());
         match random.u64(..8) {
-            0 => drop(lease.upgrade(ttl).wait_timeout(patience)),
+            0 => drop(lease.upgrade(ttl).wait_timeout(timeout)),
             1 => drop(lease.downgrade()),
             2 => drop(lease.renew(ttl)),
             3 => thread::sleep(ttl),

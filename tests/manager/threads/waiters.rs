@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::LockManager;
-use tenure_test_support::patience::{PATIENCE, eventually};
+use tenure_test_support::timeout::{TIMEOUT, eventually};
 use tenure_test_support::setup::{HOUR, SECOND, ms};
 use tenure_test_support::task::Task;
 use tenure_test_support::threads::{on_threads, spin};
@@ -27,14 +27,14 @@ fn waiters_and_passers_by_never_share_a_key_and_all_get_through() {
     on_threads(1..=THREADS, |owner| {
         let mut random = fastrand::Rng::with_seed(owner);
         while began.elapsed() < enough || keys.iter().any(|key| key.writes() <= 100) {
-            assert!(began.elapsed() < enough + PATIENCE, "too few holders");
+            assert!(began.elapsed() < enough + TIMEOUT, "too few holders");
             let key = random.usize(..KEYS);
             let acquire = || locks.acquire(key, owner, HOUR);
             let lease = match random.u64(..8) {
                 0 => locks.try_acquire(key, owner, HOUR).ok(),
                 1 => {
-                    let patience = Duration::from_micros(random.u64(..300));
-                    acquire().wait_timeout(patience).ok()
+                    let timeout = Duration::from_micros(random.u64(..300));
+                    acquire().wait_timeout(timeout).ok()
                 }
                 2 => {
                     // Given up after one poll.

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread;
 
 use tenure::{Prevention, Transaction};
-use tenure_test_support::patience::give_way;
+use tenure_test_support::timeout::give_way;
 
 use super::*;
 
@@ -95,12 +95,12 @@ fn transactions_that_lock_in_any_order_on_two_managers_all_get_through() {
                 .cycle()
                 .zip([Shared, Exclusive, Exclusive, Exclusive])
             {
-                let (part, patience) = (&mut parts[row % 2], Duration::from_secs(30));
+                let (part, timeout) = (&mut parts[row % 2], Duration::from_secs(30));
                 match row / 2 {
                     0 => part
                         .lock_at(&nodes[row % 2].space(0), 5, mode)
-                        .wait_timeout(patience)?,
-                    key => part.lock(key as u64, mode).wait_timeout(patience)?,
+                        .wait_timeout(timeout)?,
+                    key => part.lock(key as u64, mode).wait_timeout(timeout)?,
                 };
                 give_way();
             }

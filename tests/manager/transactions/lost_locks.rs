@@ -112,7 +112,7 @@ fn a_transaction_goes_on_from_a_savepoint_before_its_lost_lock() {
 }
 
 #[test]
-fn a_lock_that_lasts_by_another_entry_is_lost_with_that_entry() {
+fn a_lock_that_lasts_by_another_hold_is_lost_with_that_hold() {
     let (locks, clock) = manual();
     let mut work = locks.transaction(1, ms(10));
     let token = work.try_lock("a", Mode::Exclusive).expect("free");

@@ -121,7 +121,7 @@ impl Client {
 }
 
 impl Reservation for Client {
-    fn campaign(&mut self, _patience: Duration) -> Result<(), ReservationError> {
+    fn campaign(&mut self, _timeout: Duration) -> Result<(), ReservationError> {
         let Some(term) = self.term else { return Ok(()) };
         let now = self.ledger.clock.now();
         let mut shard = self.shard()?;

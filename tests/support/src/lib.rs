@@ -16,7 +16,7 @@ pub mod effort;
 pub mod ledger;
 pub mod lock_modes;
 pub mod observed;
-pub mod patience;
+pub mod timeout;
 pub mod process;
 #[cfg(unix)]
 pub mod secured;

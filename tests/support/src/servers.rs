@@ -37,7 +37,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 /// A server that does not answer by then never will.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Between two looks at a server that starts.
 const LOOK: Duration = Duration::from_millis(10);
 /// Another process may take a port between our choice and the server's start.
@@ -381,7 +381,7 @@ impl Replicated {
 fn until(mut holds: impl FnMut() -> bool) {
     let begin = Instant::now();
     while !holds() {
-        assert!(begin.elapsed() < PATIENCE, "it never happened");
+        assert!(begin.elapsed() < TIMEOUT, "it never happened");
         thread::sleep(LOOK);
     }
 }
@@ -878,7 +878,7 @@ impl Own {
                 return running;
             }
             assert!(
-                begin.elapsed() < PATIENCE,
+                begin.elapsed() < TIMEOUT,
                 "{:?} did not start again: {}",
                 self.kind,
                 self.log()
@@ -917,7 +917,7 @@ impl Own {
                 return Some(running);
             }
             assert!(
-                begin.elapsed() < PATIENCE,
+                begin.elapsed() < TIMEOUT,
                 "{:?} does not answer: {}",
                 self.kind,
                 self.log()

@@ -26,7 +26,7 @@ use tenure::node::{Node, Routing};
 pub const LONG: Duration = Duration::from_secs(120);
 
 /// Only a test that fails waits this long.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub const SLOTS: u32 = 1 << 14;
 
@@ -148,7 +148,7 @@ pub fn member(store: impl Store, address: &str) -> ClusterBuilder {
 
 #[track_caller]
 pub fn done<T>(pending: Pending<T>) -> T {
-    pending.wait_timeout(PATIENCE).unwrap()
+    pending.wait_timeout(TIMEOUT).unwrap()
 }
 
 #[track_caller]
@@ -158,7 +158,7 @@ pub fn eventually<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
         if let Some(result) = attempt() {
             return result;
         }
-        assert!(started.elapsed() < PATIENCE, "it never happened");
+        assert!(started.elapsed() < TIMEOUT, "it never happened");
         thread::sleep(Duration::from_millis(2));
     }
 }

@@ -11,7 +11,7 @@ use tenure::{AcquireError, FencingToken, HolderId, Mode};
 
 use super::ledger::Ledger;
 use super::switch::Switch;
-use super::{Fixture, LONG, PATIENCE, SLOTS, assert_held, done, eventually, loads, member, take};
+use super::{Fixture, LONG, TIMEOUT, SLOTS, assert_held, done, eventually, loads, member, take};
 
 pub fn journaled(store: impl Store, address: &str) -> ClusterBuilder {
     member(store, address).shards(4).with_journal()
@@ -215,7 +215,7 @@ fn outlast_an_outage<F: Fixture>(
             let node = a.node();
             move || {
                 node.acquire(key, 2, LONG)
-                    .wait_timeout(PATIENCE)
+                    .wait_timeout(TIMEOUT)
                     .unwrap()
                     .detach()
             }

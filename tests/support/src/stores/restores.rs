@@ -11,7 +11,7 @@ use tenure::node::Node;
 use tenure::node::cluster::{Cluster, ClusterBuilder, ClusterError, File, Status, Store};
 
 use super::journals::{assert_kept, journaled, take_and_release, take_durably};
-use super::{Fixture, LONG, PATIENCE, SLOTS, done, eventually, loads};
+use super::{Fixture, LONG, TIMEOUT, SLOTS, done, eventually, loads};
 
 /// A store that no other test uses, and its backup tool.
 pub trait Backups: Fixture {
@@ -87,7 +87,7 @@ pub fn assert_stops_rolled_back(member: &Cluster) {
 
 #[track_caller]
 pub fn assert_cannot_join(builder: ClusterBuilder) {
-    let joined = builder.join().wait_timeout(PATIENCE);
+    let joined = builder.join().wait_timeout(TIMEOUT);
     let is_refused = matches!(joined, Err(ClusterError::RolledBack { .. }));
     assert!(is_refused, "{joined:?}");
 }

@@ -4,7 +4,7 @@ use tenure::node::cluster::{Cluster, ClusterError, Status, Store};
 use tenure::node::{Node, Routing, Span};
 use tenure::{AcquireError, FencingToken};
 
-use super::{Fixture, LONG, PATIENCE, SLOTS, assert_held, done, eventually, loads, member, take};
+use super::{Fixture, LONG, TIMEOUT, SLOTS, assert_held, done, eventually, loads, member, take};
 
 /// Releases the leases of `take`, and takes the keys again (I2).
 fn assert_tokens_rise(members: &[&Cluster], tokens: &[FencingToken]) {
@@ -117,13 +117,13 @@ pub fn a_member_that_does_not_fit_is_refused(fixture: &impl Fixture) {
             .term(LONG)
             .join();
         assert!(matches!(
-            joined.wait_timeout(PATIENCE),
+            joined.wait_timeout(TIMEOUT),
             Err(ClusterError::OtherFingerprint)
         ));
     }
     let joined = member(fixture.store(), "b").term(LONG / 2).join();
     assert!(matches!(
-        joined.wait_timeout(PATIENCE),
+        joined.wait_timeout(TIMEOUT),
         Err(ClusterError::OtherTerm { term: LONG })
     ));
     assert_eq!(loads(&first), [64]);

@@ -7,7 +7,7 @@ use tenure::node::cluster::Status;
 use tenure::{AcquireError, Mode};
 
 use super::lenient::Lenient;
-use super::{Fixture, LONG, PATIENCE, done, eventually, member, take};
+use super::{Fixture, LONG, TIMEOUT, done, eventually, member, take};
 
 const TERM: Duration = Duration::from_millis(200);
 
@@ -38,7 +38,7 @@ pub fn a_member_goes_on_with_its_locks_and_waiters_after_a_late_renewal(fixture:
     thread::scope(|scope| {
         let waiter = scope.spawn(|| {
             eventually(
-                || match node.acquire(0_u64, 3, LONG).wait_timeout(PATIENCE) {
+                || match node.acquire(0_u64, 3, LONG).wait_timeout(TIMEOUT) {
                     // Only a request that is not queued yet may fail.
                     Err(AcquireError::AuthorityLost) => None,
                     granted => Some(granted.unwrap().detach()),

@@ -5,14 +5,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// Long enough for any scheduler, and reached only by a test that fails.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits for what other threads are to do.
 #[track_caller]
 pub fn eventually(what: &str, mut is_done: impl FnMut() -> bool) {
     let start = Instant::now();
     while !is_done() {
-        assert!(start.elapsed() < PATIENCE, "waited in vain for {what}");
+        assert!(start.elapsed() < TIMEOUT, "waited in vain for {what}");
         thread::sleep(Duration::from_millis(1));
     }
 }
@@ -26,7 +26,7 @@ pub fn with_enough_time(
     mut scenario: impl FnMut(Duration) -> Result<(), String>,
 ) {
     while let Err(late) = scenario(timeout) {
-        assert!(timeout < PATIENCE / 6, "even with {timeout:?}: {late}");
+        assert!(timeout < TIMEOUT / 6, "even with {timeout:?}: {late}");
         timeout *= 2;
     }
 }

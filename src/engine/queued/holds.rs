@@ -1,17 +1,17 @@
-//! How an acquisition becomes an entry of a lease that a queue holds, and how the entry is left;
-//! see `queue/entries.rs`.
+//! How an acquisition becomes a hold of a lease in a queue, and how the hold is left;
+//! see `queue/holds.rs`.
 
 use super::{LockedQueue, QueueHandler, RequestHandler};
 use crate::engine::grant::Denied;
 use crate::engine::lease_times;
 use crate::engine::seam::{Member, Op};
 use crate::error::AcquireError;
-use crate::queue::{Acquired, GuardedEntries, Holder, KeyQueue, LeaveOutcome, Request};
+use crate::queue::{Acquired, GuardedHolds, Holder, KeyQueue, LeaveOutcome, Request};
 use crate::table::{BY_TOKEN, Handle, Layout, Name};
 use crate::types::{Key, Loss, Mode, Tick, Timestamp, Token};
 
 impl<L: Layout> RequestHandler<'_, L> {
-    /// Notes that the entry has no guard any more. The entry stays, and can be left by token.
+    /// Notes that the hold has no guard any more. The hold stays, and can be left by token.
     #[inline]
     pub(crate) fn unguard(self, handle: Handle, key: Key, token: Token) {
         if !(handle.is_in_session() && self.engine.sessions().unguard(handle, key, token)) {
@@ -22,35 +22,35 @@ impl<L: Layout> RequestHandler<'_, L> {
     #[inline(never)]
     fn unguard_slow(self, handle: Handle, key: Key, token: Token) {
         if let Some(coordinator) = self.engine.coordinator()
-            && let Some(guard) = coordinator.guard(handle.entry())
+            && let Some(guard) = coordinator.guard(handle.hold())
         {
             drop(guard.call(Op::Detach));
             return;
         }
         let name = &Name {
-            entry: handle.entry(),
+            hold: handle.hold(),
             ..self.engine.name(key, token)
         };
-        self.queues().unguard_entry(name);
+        self.queues().unguard_hold(name);
         if self.engine.shards().is_exported(key) {
             self.engine
                 .forwarding()
-                .ask([(key, token)], Op::Detach, Member::Guard(name.entry));
+                .ask([(key, token)], Op::Detach, Member::Guard(name.hold));
         }
     }
 }
 
 impl<L: Layout> QueueHandler<'_, L> {
-    /// Takes back an entry that was granted to an acquisition which has been given up. It leaves no
+    /// Takes back a hold that was granted to an acquisition which has been given up. It leaves no
     /// trace, such as a lock-delay. False if the lease is not here, or is exported.
-    pub(crate) fn cancel_entry(self, name: &Name) -> bool {
+    pub(crate) fn cancel_hold(self, name: &Name) -> bool {
         let cancelled = self.change_lease(name, |queued| {
             if self.engine.shards().is_exported(name.key) {
                 return false;
             }
             let tick = queued.thread.tick;
             let token = queued.queue.holders.current(name.token);
-            let left = queued.change_holder(token, false, |holder| holder.cancel(name.entry, tick));
+            let left = queued.change_holder(token, false, |holder| holder.cancel(name.hold, tick));
             if left == Some(LeaveOutcome::Last) {
                 queued.end_holder(token, Loss::Released);
             }
@@ -59,78 +59,78 @@ impl<L: Layout> QueueHandler<'_, L> {
         cancelled == Some(true)
     }
 
-    /// Begins the lock-delay of that entry. Its holder has panicked on another node.
-    pub(in crate::engine) fn fail_entry(self, name: &Name) {
+    /// Begins the lock-delay of that hold. Its holder has panicked on another node.
+    pub(in crate::engine) fn fail_hold(self, name: &Name) {
         let time = &self.engine.time;
         self.change_lease(name, |queued| {
             let tick = queued.thread.tick;
             queued.queue.holders.change(name.token, |holder| {
-                holder.fail(name.entry, tick, |tick, length| time.after(tick, length));
+                holder.fail(name.hold, tick, |tick, length| time.after(tick, length));
             });
         });
     }
 
-    pub(crate) fn unguard_entry(self, name: &Name) {
+    pub(crate) fn unguard_hold(self, name: &Name) {
         self.change_lease(name, |queued| {
-            queued.queue.holders.unguard(name.token, name.entry);
+            queued.queue.holders.unguard(name.token, name.hold);
         });
     }
 
-    /// The deadline of that entry of a lease that a queue holds, whatever the other entries ask
+    /// The deadline of that hold of a lease in a queue, whatever the other holds ask
     /// for.
-    pub(crate) fn entry_deadline(self, name: &Name) -> Option<Tick> {
-        self.read_holder(name, |holder| holder.entry_deadline(name.entry))
+    pub(crate) fn hold_deadline(self, name: &Name) -> Option<Tick> {
+        self.read_holder(name, |holder| holder.hold_deadline(name.hold))
     }
 
-    /// Whether the lease has had a further entry.
+    /// Whether the lease has had a further hold.
     pub(crate) fn was_entered(self, name: &Name) -> bool {
         let was_entered = |queue: &KeyQueue| Some(queue.holders.get(name.token)?.was_entered());
         self.peek_at_queue(name.key, was_entered) == Some(true)
     }
 
-    /// See [`Holder::guarded_entries`].
-    pub(crate) fn guarded_entries(self, name: &Name) -> Option<GuardedEntries> {
+    /// See [`Holder::guarded_holds`].
+    pub(crate) fn guarded_holds(self, name: &Name) -> Option<GuardedHolds> {
         let tick = self.engine.time.current_tick();
         self.peek_at_queue(name.key, |queue| {
             queue
                 .holders
                 .get(name.token)?
-                .guarded_entries(name.token, tick)
+                .guarded_holds(name.token, tick)
         })
     }
 
-    /// Gives the guard's entry that mode, like [`keep_mode`](Self::keep_mode), and leaves it its
+    /// Gives the guard's hold that mode, like [`keep_mode`](Self::keep_mode), and leaves it its
     /// token. False if the lease does not cover the mode.
     pub(crate) fn share_mode(self, name: &Name, mode: Mode) -> bool {
         let shared = self.change_lease(name, |queued| {
             let tick = queued.thread.tick;
             queued.queue.holders.change(name.token, |holder| {
-                holder.mode.covers(mode) && holder.set_mode(name.entry, tick, |own| own.join(mode))
+                holder.mode.covers(mode) && holder.set_mode(name.hold, tick, |own| own.join(mode))
             })
         });
         shared.flatten() == Some(true)
     }
 
-    /// Gives the guard's entry the token of its upgrade. Its earlier token no longer names it.
+    /// Gives the guard's hold the token of its upgrade. Its earlier token no longer names it.
     pub(crate) fn adopt_token(self, name: &Name) {
         self.change_lease(name, |queued| {
             let holders = &mut queued.queue.holders;
             holders.change(name.token, |holder| {
-                holder.keep_token(name.entry, name.token);
+                holder.keep_token(name.hold, name.token);
             });
         });
     }
 
-    /// Makes the guard's entry ask for that mode, if the lease covers it now. Then the lease keeps
-    /// it when the other entries are left. Returns the token under which the lease has that mode;
+    /// Makes the guard's hold ask for that mode, if the lease covers it now. Then the lease keeps
+    /// it when the other holds are left. Returns the token under which the lease has that mode;
     /// `None` if it does not cover it.
     pub(crate) fn keep_mode(self, name: &Name, mode: Mode) -> Option<Token> {
         self.change_lease(name, |queued| {
             let tick = queued.thread.tick;
             queued.queue.holders.change(name.token, |holder| {
                 let kept = holder.mode.covers(mode)
-                    && holder.set_mode(name.entry, tick, |own| own.join(mode));
-                kept.then(|| holder.update_token(name.entry))
+                    && holder.set_mode(name.hold, tick, |own| own.join(mode));
+                kept.then(|| holder.update_token(name.hold))
             })?
         })?
     }
@@ -145,11 +145,11 @@ impl<L: Layout> LockedQueue<'_, L> {
         now: Timestamp,
         deadline: Tick,
     ) -> Holder {
-        let mut entry = lease_times::entry(&self.base.time, self.thread.tick, request, deadline);
+        let mut hold = lease_times::hold(&self.base.time, self.thread.tick, request, deadline);
         // As if it came from the table, which does not track guards. No message says that a remote
-        // guard has detached a first entry.
-        entry.unguarded |= request.fits_table() || request.is_remote;
-        let mut holder = Holder::new(token, request.plain.owner, Some(now), entry);
+        // guard has detached a first hold.
+        hold.unguarded |= request.fits_table() || request.is_remote;
+        let mut holder = Holder::new(token, request.plain.owner, Some(now), hold);
         holder.session.clone_from(&request.session);
         holder
     }
@@ -174,36 +174,36 @@ impl<L: Layout> LockedQueue<'_, L> {
             let capacity = u32::MAX as usize;
             return Err(Denied::Other(AcquireError::CapacityExceeded { capacity }));
         }
-        let mut entry = lease_times::entry(time, tick, request, deadline);
+        let mut hold = lease_times::hold(time, tick, request, deadline);
         let entered = self.change_holder(token, true, |holder| {
             if let (None, Some(session)) = (&holder.session, &request.session) {
                 // The lease has moved, and has a deadline of its own. The session's heartbeats
                 // renew it.
-                entry.deadline = entry.cap.min(session.deadline());
+                hold.deadline = hold.cap.min(session.deadline());
             }
-            let entry = (entry, request.session.is_some());
-            let number = holder.enter(entry, tick, |tick, length| time.after(tick, length));
+            let hold = (hold, request.session.is_some());
+            let number = holder.enter(hold, tick, |tick, length| time.after(tick, length));
             Acquired::queued(holder, number)
         });
         entered.ok_or(Denied::Again)
     }
 
-    /// Leaves an entry; leaving the last one frees the key. `dropped` means that the guard was
+    /// Leaves a hold; leaving the last one frees the key. `dropped` means that the guard was
     /// dropped, maybe by a panic.
-    pub(super) fn leave_entry(&mut self, name: &Name, dropped: bool) -> LeaveOutcome {
+    pub(super) fn leave_hold(&mut self, name: &Name, dropped: bool) -> LeaveOutcome {
         let time = &self.base.time;
         let tick = self.thread.tick;
-        // A former token may go with the entry.
+        // A former token may go with the hold.
         let token = self.queue.holders.current(name.token);
         let left = self.change_holder(token, false, |holder| {
             if dropped && std::thread::panicking() {
-                holder.fail(name.entry, tick, |tick, length| time.after(tick, length));
+                holder.fail(name.hold, tick, |tick, length| time.after(tick, length));
             }
-            let entry = match name.entry {
-                BY_TOKEN => holder.entry_of(name.token, tick),
-                entry => Some(entry),
+            let hold = match name.hold {
+                BY_TOKEN => holder.hold_of(name.token, tick),
+                hold => Some(hold),
             };
-            entry.map_or(LeaveOutcome::Lapsed, |entry| holder.leave(entry, tick))
+            hold.map_or(LeaveOutcome::Lapsed, |hold| holder.leave(hold, tick))
         });
         let left = left.unwrap_or(LeaveOutcome::Lapsed);
         if left == LeaveOutcome::Last {
@@ -214,7 +214,7 @@ impl<L: Layout> LockedQueue<'_, L> {
 }
 
 impl Acquired {
-    /// The entry with that number, of a lease that a queue holds.
+    /// The hold with that number, of a lease in a queue.
     pub(super) fn queued(holder: &Holder, number: u64) -> Self {
         Self {
             handle: Handle::queued(holder.mode.code(), number),

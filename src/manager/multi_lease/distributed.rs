@@ -71,7 +71,7 @@ impl Drop for CoordinatedSet<'_> {
 pub(super) fn limit_of_deadline(session: &Session<'_>) -> Timestamp {
     let time = &session.engine_ref().get().time;
     let limit = match session.ask_moved_now(Op::Check) {
-        Ok(until) if !time.is_confined() || lost_token(session).is_none() => until,
+        Ok(until) if !time.is_distributed() || lost_token(session).is_none() => until,
         _ => time.tick_of(time.now()),
     };
     time.start_of(limit.min(time.last_tick()))

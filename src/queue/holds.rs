@@ -1,17 +1,17 @@
-//! The entries of a lease.
+//! The holds of a lease.
 //!
-//! A lease that its owner enters again has one *entry* for each acquisition. The lease lasts as
-//! long as its longest entry, in the strongest mode among the entries that last, and the manager
-//! renews each entry that asks for it. When an entry is *left* (released), its deadline, mode and
+//! A lease that its owner enters again has one *hold* for each acquisition. The lease lasts as
+//! long as its longest hold, in the strongest mode among the holds that last, and the manager
+//! renews each hold that asks for it. When a hold is *left* (released), its deadline, mode and
 //! renewal no longer count. Only its minimum hold stays, which is meant to outlast a release.
 //!
-//! An entry that is past its own deadline has *lapsed*: it holds the lease no longer, and its
-//! lock-delay begins then. The guard of a lapsed entry stays *good* (usable) while the other
-//! entries hold the key in a mode that covers its own: it may still renew its entry. A caller that
+//! A hold that is past its own deadline has *lapsed*: it keeps the lease no longer, and its
+//! lock-delay begins then. The guard of a lapsed hold stays *good* (usable) while the other
+//! holds keep the key in a mode that covers its own: it may still renew its hold. A caller that
 //! has only the token can't.
 //!
-//! An upgrade gives the lease a new token. The other entries keep the token that their guards have.
-//! Such a *former* token names the lease until the last entry that has it is left.
+//! An upgrade gives the lease a new token. The other holds keep the token that their guards have.
+//! Such a *former* token names the lease until the last hold that has it is left.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::time::Duration;
@@ -19,11 +19,11 @@ use std::time::Duration;
 use crate::table::BY_TOKEN;
 use crate::types::{KINDS, Mode, Tick};
 
-/// If a lease has more entries than this, lapsed ones are forgotten one by one. That bounds the
-/// memory of entries that are never left.
+/// If a lease has more holds than this, lapsed ones are forgotten one by one. That bounds the
+/// memory of holds that are never left.
 const FEW: usize = 16;
 
-/// The automatic renewal of an entry by the manager.
+/// The automatic renewal of a hold by the manager.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AutoRenewal {
     pub(crate) ttl: Duration,
@@ -33,29 +33,29 @@ pub(crate) struct AutoRenewal {
 
 /// The mode, deadline and options of one acquisition of a lease.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Entry {
+pub(crate) struct Hold {
     pub(crate) mode: Mode,
-    /// For an entry in a session, [`Tick::ENDLESS`] or the cap.
+    /// For a hold in a session, [`Tick::ENDLESS`] or the cap.
     pub(crate) deadline: Tick,
     /// No renewal goes beyond this tick: the end of `max_hold`.
     pub(crate) cap: Tick,
     /// The lock-delay after an unclean end.
     pub(crate) lock_delay: Duration,
-    /// Until this tick the key is granted to no other owner, even if the entry is left before.
+    /// Until this tick the key is granted to no other owner, even if the hold is left before.
     pub(crate) min_until: Tick,
     pub(crate) auto_renewal: Option<AutoRenewal>,
-    /// The number of acquisitions that this entry stands for. Only a checkpoint of format 1, which
+    /// The number of acquisitions that this hold stands for. Only a checkpoint of format 1, which
     /// does not store them separately, makes more than one.
     pub(crate) times: u32,
-    /// The entry has no guard, or may have none: it is left by token.
+    /// The hold has no guard, or may have none: it is left by token.
     pub(crate) unguarded: bool,
     /// The thread was already panicking when it made the request. Then a panic that drops the guard
     /// is no unclean end.
     pub(crate) unwinding: bool,
 }
 
-impl Entry {
-    /// An exclusive entry that asks for nothing else.
+impl Hold {
+    /// An exclusive hold that asks for nothing else.
     pub(crate) fn plain(deadline: Tick) -> Self {
         Self {
             mode: Mode::Exclusive,
@@ -70,12 +70,12 @@ impl Entry {
         }
     }
 
-    /// Makes the entry last until that deadline or longer, but not beyond its cap.
+    /// Makes the hold last until that deadline or longer, but not beyond its cap.
     pub(crate) fn extend(&mut self, deadline: Tick) {
         self.deadline = self.deadline.max(deadline.min(self.cap));
     }
 
-    /// Sets the next renewal to that tick, or to an earlier one if the entry has less than its TTL
+    /// Sets the next renewal to that tick, or to an earlier one if the hold has less than its TTL
     /// left.
     pub(crate) fn renew_next(&mut self, current_tick: Tick, tick: Tick) {
         let third = (self.deadline.ticks_since(current_tick) / 3).max(1);
@@ -84,7 +84,7 @@ impl Entry {
         }
     }
 
-    /// Postpones a renewal, because no caller has taken the entry yet. Once the entry has lapsed,
+    /// Postpones a renewal, because no caller has taken the hold yet. Once the hold has lapsed,
     /// the manager does not renew it before its guard has.
     pub(crate) fn defer_renewal(&mut self, tick: Tick) {
         self.renew_next(tick, Tick::ENDLESS);
@@ -95,7 +95,7 @@ impl Entry {
         }
     }
 
-    /// The guard has renewed the entry: the manager goes on from there.
+    /// The guard has renewed the hold: the manager goes on from there.
     pub(crate) fn resume_renewal(&mut self, tick: Tick) {
         if let Some(auto_renewal) = self.auto_renewal {
             self.renew_next(tick, auto_renewal.next);
@@ -107,63 +107,63 @@ impl Entry {
     }
 }
 
-/// The mode and deadline of a lease at a tick, as its entries give them together.
+/// The mode and deadline of a lease at a tick, as its holds give them together.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Summary {
     pub(crate) mode: Mode,
     pub(crate) deadline: Tick,
-    /// The lease ends at the cap of an entry.
+    /// The lease ends at the cap of a hold.
     pub(crate) capped: bool,
-    /// The next tick at which an entry has to be renewed, or the mode gets weaker.
+    /// The next tick at which a hold has to be renewed, or the mode gets weaker.
     pub(crate) visit: Option<Tick>,
 }
 
-/// All entries of a lease. A single entry takes no list. With more, each operation takes time in
+/// All holds of a lease. A single hold takes no list. With more, each operation takes time in
 /// the logarithm of their number, if not said otherwise.
 #[derive(Debug)]
-pub(crate) enum Entries {
-    One(u64, Entry),
+pub(crate) enum Holds {
+    One(u64, Hold),
     Many(Box<Many>),
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Many {
-    by_number: BTreeMap<u64, Entry>,
-    /// Deadlines and entry numbers, for each kind of mode.
+    by_number: BTreeMap<u64, Hold>,
+    /// Deadlines and hold numbers, for each kind of mode.
     lasting: [BTreeSet<(Tick, u64)>; KINDS],
-    /// Ticks of the automatic renewals, and entry numbers.
+    /// Ticks of the automatic renewals, and hold numbers.
     renewals: BTreeSet<(Tick, u64)>,
-    /// Numbers of the entries that are left by token.
+    /// Numbers of the holds that are left by token.
     unguarded: BTreeSet<u64>,
 }
 
 impl Many {
     #[inline(never)]
-    fn insert(&mut self, number: u64, entry: Entry) {
-        self.lasting[entry.mode.kind() as usize].insert((entry.deadline, number));
-        if let Some(next) = entry.renewal() {
+    fn insert(&mut self, number: u64, hold: Hold) {
+        self.lasting[hold.mode.kind() as usize].insert((hold.deadline, number));
+        if let Some(next) = hold.renewal() {
             self.renewals.insert((next, number));
         }
-        if entry.unguarded {
+        if hold.unguarded {
             self.unguarded.insert(number);
         }
-        self.by_number.insert(number, entry);
+        self.by_number.insert(number, hold);
     }
 
     #[inline(never)]
-    fn remove(&mut self, number: u64) -> Option<Entry> {
-        let entry = self.by_number.remove(&number)?;
-        self.lasting[entry.mode.kind() as usize].remove(&(entry.deadline, number));
-        if let Some(next) = entry.renewal() {
+    fn remove(&mut self, number: u64) -> Option<Hold> {
+        let hold = self.by_number.remove(&number)?;
+        self.lasting[hold.mode.kind() as usize].remove(&(hold.deadline, number));
+        if let Some(next) = hold.renewal() {
             self.renewals.remove(&(next, number));
         }
         self.unguarded.remove(&number);
-        Some(entry)
+        Some(hold)
     }
 
     #[inline(never)]
     fn summary(&self, current_tick: Tick) -> Summary {
-        // Of each kind of mode, the entry that lasts longest.
+        // Of each kind of mode, the hold that lasts longest.
         let mut longest = [None; KINDS];
         let mut last = (Tick::ZERO, 0);
         for (kind, lasting) in self.lasting.iter().enumerate() {
@@ -175,8 +175,8 @@ impl Many {
         let (deadline, number) = last;
         let mode = mode_after(&longest, current_tick).unwrap_or_default();
         let mut visit = self.renewals.first().map(|&(next, _)| next);
-        for entry in longest.iter().flatten() {
-            let end = entry.deadline;
+        for hold in longest.iter().flatten() {
+            let end = hold.deadline;
             if current_tick < end && end < deadline && mode_after(&longest, end) != Some(mode) {
                 visit = Some(visit.map_or(end, |visit| visit.min(end)));
             }
@@ -185,12 +185,12 @@ impl Many {
         Summary {
             mode,
             deadline,
-            capped: last.is_some_and(|entry| entry.deadline >= entry.cap),
+            capped: last.is_some_and(|hold| hold.deadline >= hold.cap),
             visit,
         }
     }
 
-    /// The entry for [`Entries::by_token`].
+    /// The hold for [`Holds::by_token`].
     #[inline(never)]
     fn by_token(&self, tick: Tick) -> Option<u64> {
         for number in self.unguarded.iter().rev() {
@@ -199,50 +199,50 @@ impl Many {
             }
         }
         let mut all = self.by_number.iter();
-        let (number, _) = all.rfind(|(_, entry)| entry.deadline > tick)?;
+        let (number, _) = all.rfind(|(_, hold)| hold.deadline > tick)?;
         Some(*number)
     }
 }
 
-/// The joined mode of the entries that last beyond a tick. (Shared entries and permits exclude each
+/// The joined mode of the holds that last beyond a tick. (Shared holds and permits exclude each
 /// other. If both are left of an exclusive lease, it stays exclusive.)
 #[inline(never)]
-fn mode_after(entries: &[Option<&Entry>], tick: Tick) -> Option<Mode> {
+fn mode_after(holds: &[Option<&Hold>], tick: Tick) -> Option<Mode> {
     let mut joined: Option<Mode> = None;
-    for entry in entries.iter().flatten() {
-        if entry.deadline > tick {
-            joined = Some(joined.map_or(entry.mode, |mode| mode.join(entry.mode)));
+    for hold in holds.iter().flatten() {
+        if hold.deadline > tick {
+            joined = Some(joined.map_or(hold.mode, |mode| mode.join(hold.mode)));
         }
     }
     joined
 }
 
-/// The entries of a lease with their numbers.
+/// The holds of a lease with their numbers.
 enum Iter<'e> {
-    One(Option<(u64, &'e Entry)>),
-    Many(btree_map::Iter<'e, u64, Entry>),
+    One(Option<(u64, &'e Hold)>),
+    Many(btree_map::Iter<'e, u64, Hold>),
 }
 
 impl<'e> Iterator for Iter<'e> {
-    type Item = (u64, &'e Entry);
+    type Item = (u64, &'e Hold);
 
     #[inline(never)]
     fn next(&mut self) -> Option<Self::Item> {
         match self {
             Self::One(only) => only.take(),
-            Self::Many(many) => many.next().map(|(&number, entry)| (number, entry)),
+            Self::Many(many) => many.next().map(|(&number, hold)| (number, hold)),
         }
     }
 }
 
-impl Entries {
+impl Holds {
     pub(crate) fn summary(&self, tick: Tick) -> Summary {
         match self {
-            Self::One(_, entry) => Summary {
-                mode: entry.mode,
-                deadline: entry.deadline,
-                capped: entry.deadline >= entry.cap,
-                visit: entry.renewal(),
+            Self::One(_, hold) => Summary {
+                mode: hold.mode,
+                deadline: hold.deadline,
+                capped: hold.deadline >= hold.cap,
+                visit: hold.renewal(),
             },
             Self::Many(many) => many.summary(tick),
         }
@@ -256,19 +256,19 @@ impl Entries {
     }
 
     /// In the order in which they were made.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &Entry)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &Hold)> {
         match self {
-            Self::One(number, entry) => Iter::One(Some((*number, entry))),
+            Self::One(number, hold) => Iter::One(Some((*number, hold))),
             Self::Many(many) => Iter::Many(many.by_number.iter()),
         }
     }
 
-    /// The numbers of the entries that last beyond that tick.
+    /// The numbers of the holds that last beyond that tick.
     #[inline(never)]
     pub(crate) fn lasting(&self, tick: Tick) -> Vec<u64> {
         let mut numbers = vec![];
-        for (number, entry) in self.iter() {
-            if entry.deadline > tick {
+        for (number, hold) in self.iter() {
+            if hold.deadline > tick {
                 numbers.push(number);
             }
         }
@@ -276,54 +276,54 @@ impl Entries {
     }
 
     #[inline(never)]
-    pub(crate) fn get(&self, number: u64) -> Option<&Entry> {
+    pub(crate) fn get(&self, number: u64) -> Option<&Hold> {
         match self {
-            Self::One(only, entry) => (*only == number).then_some(entry),
+            Self::One(only, hold) => (*only == number).then_some(hold),
             Self::Many(many) => many.by_number.get(&number),
         }
     }
 
     #[inline(never)]
-    pub(crate) fn insert(&mut self, number: u64, entry: Entry) {
+    pub(crate) fn insert(&mut self, number: u64, hold: Hold) {
         if let Self::One(first, only) = self {
             let mut many = Box::<Many>::default();
             many.insert(*first, *only);
             *self = Self::Many(many);
         }
         if let Self::Many(many) = self {
-            many.insert(number, entry);
+            many.insert(number, hold);
         }
     }
 
-    /// Takes one of several entries out. The last one stays.
+    /// Takes one of several holds out. The last one stays.
     #[inline(never)]
-    pub(crate) fn remove(&mut self, number: u64) -> Option<Entry> {
+    pub(crate) fn remove(&mut self, number: u64) -> Option<Hold> {
         let Self::Many(many) = self else {
             return None;
         };
         let removed = many.remove(number)?;
         if many.by_number.len() == 1
-            && let Some((number, entry)) = many.by_number.pop_first()
+            && let Some((number, hold)) = many.by_number.pop_first()
         {
-            *self = Self::One(number, entry);
+            *self = Self::One(number, hold);
         }
         Some(removed)
     }
 
-    pub(crate) fn change<R>(&mut self, number: u64, f: impl FnOnce(&mut Entry) -> R) -> Option<R> {
+    pub(crate) fn change<R>(&mut self, number: u64, f: impl FnOnce(&mut Hold) -> R) -> Option<R> {
         match self {
-            Self::One(only, entry) => (*only == number).then(|| f(entry)),
+            Self::One(only, hold) => (*only == number).then(|| f(hold)),
             Self::Many(many) => {
-                let mut entry = many.remove(number)?;
-                let result = f(&mut entry);
-                many.insert(number, entry);
+                let mut hold = many.remove(number)?;
+                let result = f(&mut hold);
+                many.insert(number, hold);
                 Some(result)
             }
         }
     }
 
-    /// Takes out one entry that has lapsed by that tick, if there are more than a few.
-    pub(crate) fn forget_lapsed(&mut self, tick: Tick) -> Option<(u64, Entry)> {
+    /// Takes out one hold that has lapsed by that tick, if there are more than a few.
+    pub(crate) fn forget_lapsed(&mut self, tick: Tick) -> Option<(u64, Hold)> {
         let Self::Many(many) = self else {
             return None;
         };
@@ -335,10 +335,10 @@ impl Entries {
         if deadline > tick {
             return None;
         }
-        self.remove(number).map(|entry| (number, entry))
+        self.remove(number).map(|hold| (number, hold))
     }
 
-    /// The entry that is left by a caller that has only the token: the latest one without a guard,
+    /// The hold that is left by a caller that has only the token: the latest one without a guard,
     /// or else the latest one.
     pub(crate) fn by_token(&self, tick: Tick) -> Option<u64> {
         match self {
@@ -347,7 +347,7 @@ impl Entries {
         }
     }
 
-    /// Resolves `number`, which may be `BY_TOKEN`, to the number of an entry.
+    /// Resolves `number`, which may be `BY_TOKEN`, to the number of a hold.
     pub(crate) fn named(&self, number: u64, tick: Tick) -> Option<u64> {
         match number {
             BY_TOKEN => self.by_token(tick),
@@ -355,20 +355,20 @@ impl Entries {
         }
     }
 
-    /// Whether the manager renews any entry.
+    /// Whether the manager renews any hold.
     pub(crate) fn are_auto_renewed(&self) -> bool {
         match self {
-            Self::One(_, entry) => entry.auto_renewal.is_some(),
+            Self::One(_, hold) => hold.auto_renewal.is_some(),
             Self::Many(many) => !many.renewals.is_empty(),
         }
     }
 
-    /// The numbers of the entries that the manager has to renew by that tick.
+    /// The numbers of the holds that the manager has to renew by that tick.
     pub(crate) fn to_renew(&self, tick: Tick) -> Vec<u64> {
         let mut numbers = vec![];
         match self {
-            Self::One(number, entry) => {
-                if entry.renewal().is_some_and(|next| next <= tick) {
+            Self::One(number, hold) => {
+                if hold.renewal().is_some_and(|next| next <= tick) {
                     numbers.push(*number);
                 }
             }
@@ -384,18 +384,18 @@ impl Entries {
         numbers
     }
 
-    /// The number of acquisitions that hold the lease. Takes time in the number of entries.
+    /// The number of acquisitions that hold the lease. Takes time in the number of holds.
     pub(crate) fn count(&self, tick: Tick) -> u32 {
-        let lasting = self.iter().filter(|(_, entry)| entry.deadline > tick);
-        let times = lasting.map(|(_, entry)| entry.times);
+        let lasting = self.iter().filter(|(_, hold)| hold.deadline > tick);
+        let times = lasting.map(|(_, hold)| hold.times);
         times.fold(0, u32::saturating_add)
     }
 
-    /// Whether one more acquisition may enter. A checkpoint counts entries in 32 bits.
+    /// Whether one more acquisition may enter. A checkpoint counts holds in 32 bits.
     pub(crate) fn has_capacity(&self) -> bool {
         let times = match self {
-            Self::One(_, entry) => entry.times,
-            // Only the first entry can stand for several acquisitions.
+            Self::One(_, hold) => hold.times,
+            // Only the first hold can stand for several acquisitions.
             Self::Many(many) => many
                 .by_number
                 .first_key_value()

@@ -14,20 +14,20 @@ use crate::manager::durable::{Durable, Losses};
 use crate::manager::remote::{self, RemoteCall, Wait, blocking};
 use crate::queue::LockName;
 use crate::sync::Arc;
-use crate::table::{FIRST_ENTRY, Handle, Wide};
+use crate::table::{FIRST_HOLD, Handle, Wide};
 use crate::types::{FencingToken, Key, Mode, Tick, Timestamp, Token};
 
 impl Lease<'_> {
     /// Whether a coordinator has the lease. Its guard is remote from its grant on.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn is_coordinated(&self) -> bool {
-        self.engine.get().coordinator().is_some() && self.entry() >= FIRST_GUARD
+        self.engine.get().coordinator().is_some() && self.hold() >= FIRST_GUARD
     }
 
     /// What the coordinator has of the guard, if it has the lease.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::manager) fn coordinated(&self) -> Option<Arc<dyn RemoteGuard>> {
-        self.engine.get().coordinator()?.guard(self.entry())
+        self.engine.get().coordinator()?.guard(self.hold())
     }
 
     /// Runs a call on this node. `None` if the guard is remote. Then only the copy of a lease that
@@ -50,7 +50,7 @@ impl Lease<'_> {
 
     #[inline]
     pub(super) fn member(&self) -> Member {
-        Member::Guard(self.entry())
+        Member::Guard(self.hold())
     }
 
     /// Makes the call of a remote guard. Returns the tick until which the lease is safe.
@@ -155,7 +155,7 @@ impl Lease<'_> {
     /// Renews the lease on a node or under a term. Also for a TTL that is out of range.
     #[cold]
     #[inline(never)]
-    pub(super) fn renew_confined(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
+    pub(super) fn renew_distributed(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
         let until = self
             .renew_here(ttl)
             .unwrap_or_else(|| blocking(self.renew_remote(ttl, Wait::Block)));
@@ -193,7 +193,7 @@ impl Lease<'_> {
             let new = if old.covers(mode) { mode } else { old };
             self.note(
                 self.known_deadline(),
-                Handle::queued(new.code(), self.entry()),
+                Handle::queued(new.code(), self.hold()),
             );
             return self
                 .ask(Op::Weaken(mode), self.member(), wait)
@@ -300,8 +300,8 @@ impl Lease<'_> {
         let deadline = engine
             .shards()
             .for_holder(self.key(), || self.current_deadline());
-        // The journal would answer for the other entries of the lease.
-        if deadline == Some(None) && self.entry() != FIRST_ENTRY {
+        // The journal would answer for the other holds of the lease.
+        if deadline == Some(None) && self.hold() != FIRST_HOLD {
             let token = self.token();
             return Durable::of(engine, Err(DurableError::Lost { token }));
         }
@@ -376,8 +376,8 @@ pub(super) fn release_slow(
     key: Key,
     token: Token,
 ) -> Result<(), ReleaseError> {
-    let member = Member::Guard(handle.entry());
-    if engine.coordinator().is_some() && handle.entry() >= FIRST_GUARD {
+    let member = Member::Guard(handle.hold());
+    if engine.coordinator().is_some() && handle.hold() >= FIRST_GUARD {
         return unreleased(engine, (key, token), ReleaseFailure::Exported, member);
     }
     match engine.release_guarded(handle, deadline, key, token) {

@@ -20,7 +20,7 @@ use crate::types::{FencingToken, Key, Tick, Timestamp, ToKey};
 impl LockManager {
     /// Renews a lease on a node or under a term. Also for a TTL that is out of range.
     #[inline(never)]
-    pub(super) fn renew_confined(
+    pub(super) fn renew_distributed(
         &self,
         key: Key,
         named: &impl ToKey,
@@ -45,13 +45,13 @@ impl LockManager {
         match engine.renew_on_node_fast(&name, gate, named.key_bytes(), ttl) {
             Some(until) => Ok(engine.time.start_of(until)),
             // A copy: the original stays in registers.
-            None => self.renew_confined_slow(key, &{ named }, token, ttl),
+            None => self.renew_distributed_slow(key, &{ named }, token, ttl),
         }
     }
 
     #[cold]
     #[inline(never)]
-    fn renew_confined_slow(
+    fn renew_distributed_slow(
         &self,
         key: Key,
         named: &impl ToKey,
@@ -164,7 +164,7 @@ impl LockManager {
     }
 
     #[inline(never)]
-    pub(super) fn release_confined(
+    pub(super) fn release_distributed(
         &self,
         name: &Name,
         named: &impl ToKey,
@@ -253,7 +253,7 @@ impl LockManager {
     #[inline]
     pub(super) fn capped(&self, holder: Holder) -> Holder {
         let time = &self.engine.time;
-        if !time.is_confined() {
+        if !time.is_distributed() {
             return holder;
         }
         let term_end = self
