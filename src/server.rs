@@ -33,8 +33,8 @@
 // - `handle`: `Server`, its start and its graceful shutdown
 // - `storage`: `Storage`, which opens a single server, a group's node or a cluster's node
 // - `net/`: listeners, TLS, connections, metrics and probes
-// - `absence`: delays the exit of a cluster's node
-// - `dismissal`: lets the clients go when a node can't serve them
+// - `disconnect`: disconnects the clients when a node can't serve them
+// - `exit_delay`: delays the exit of a cluster's node
 // - `command/`: the command table, dispatch, and the handlers
 // - `node`: the state that all connections share
 // - `cluster/`: shards from `node::cluster`, and their logs in its store
@@ -51,7 +51,7 @@
 // - `budget`, `config`, `credentials`, `error`, `frames`, `glob`, `lifecycle`, `limits`,
 //   `refusals`, `resp`, `scheduler`, `stats`, `syntax/`, `topology`
 
-mod absence;
+mod exit_delay;
 mod budget;
 mod builder;
 mod check;
@@ -61,7 +61,7 @@ mod cluster;
 mod command;
 mod config;
 mod credentials;
-mod dismissal;
+mod disconnect;
 mod error;
 mod frames;
 #[cfg(any(fuzzing, test))]

@@ -25,7 +25,7 @@ mod introspection;
 mod keys;
 mod lists;
 mod lock;
-mod patience;
+mod shard_wait;
 mod pubsub;
 mod scan;
 mod script;

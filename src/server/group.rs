@@ -10,7 +10,7 @@
 //!    waits until a majority has confirmed the leader, in a round that began after it
 //!    (`leading.rs`).
 //! 2. A leader serves only after it has applied an entry of its own, and so all earlier ones.
-//! 3. Its batches are accepted only in the term in which it began to serve.
+//! 3. Its batches are accepted only in the Raft term in which it began to serve.
 //! 4. If it stops serving with effects that have not committed, it drops its table and reads the
 //!    log again (`machine.rs`). The log then shows the outcomes of its own clients' commands
 //!    (`proposal.rs`), and of those that other nodes have forwarded (`outcomes.rs`).
@@ -48,7 +48,7 @@ mod pipes;
 mod proposal;
 mod rejoin;
 mod resolver;
-mod sessions;
+mod tunnels;
 mod skip;
 mod start;
 mod status;
@@ -71,7 +71,7 @@ pub(super) use self::node::Group;
 pub(super) use self::options::GroupConfig;
 pub use self::options::GroupOptions;
 pub(super) use self::pipes::WINDOW;
-pub(super) use self::sessions::{Opened, next_pipe};
+pub(super) use self::tunnels::{Opened, next_pipe};
 pub(super) use self::start::open;
 pub(super) use self::status::{gauges, status};
 pub(super) use self::subscribers::subscribers;

@@ -8,12 +8,12 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
-use super::absence::absence_of;
+use super::exit_delay::exit_delay_of;
 use super::config::Config;
-use super::dismissal::{dismiss_when_unfit, drain};
+use super::disconnect::{disconnect_when_unfit, drain};
 use super::error::ServerError;
 use super::keyspace::Shards;
-use super::lifecycle::{Steps, lifecycle};
+use super::lifecycle::{Signals, lifecycle};
 use super::net::{self, Listeners};
 use super::node::Node;
 use super::sentinel::Announcer;
@@ -55,7 +55,7 @@ impl Server {
         .unzip();
         config.fit(backend.descriptors());
         let shards = Arc::new(Shards::new(config.max_memory, config.clock_tokens, stats));
-        let (steps, lifecycle) = lifecycle();
+        let (signals, lifecycle) = lifecycle();
         let (placement, work) = backend
             .open(&mut config, local_addr, Arc::clone(&shards), lifecycle)
             .await?;
@@ -77,7 +77,7 @@ impl Server {
             background,
             shutdown,
             storage: tokio::spawn(work),
-            steps,
+            signals,
         };
         Ok(Self {
             local_addr,
@@ -163,14 +163,14 @@ struct Supervisor {
     background: JoinSet<()>,
     shutdown: watch::Sender<bool>,
     storage: JoinHandle<Result<(), ServerError>>,
-    steps: Steps,
+    signals: Signals,
 }
 
 impl Supervisor {
     async fn run(mut self, stopped: oneshot::Receiver<()>) -> Result<(), ServerError> {
         let node = self.node;
         let mut connections = JoinSet::new();
-        let Steps { leave, left, stop } = self.steps;
+        let Signals { leave, left, stop } = self.signals;
         // Other nodes still connect during the hand-over.
         let handed_over = async {
             let _ = stopped.await;
@@ -181,12 +181,12 @@ impl Supervisor {
         let failed = tokio::select! {
             never = announcer.run() => match never {},
             never = self.listeners.accept(&node, self.shutdown.subscribe(), &mut connections) => match never {},
-            never = dismiss_when_unfit(&node) => match never {},
+            never = disconnect_when_unfit(&node) => match never {},
             ended = &mut self.storage => Some(ended),
             () = handed_over => None,
         };
         drop(self.listeners);
-        let absence = absence_of(&node).map(sleep);
+        let exit_delay = exit_delay_of(&node).map(sleep);
         if let Some(group) = node.router.group().filter(|_| failed.is_none()) {
             tokio::select! {
                 never = announcer.run() => match never {},
@@ -214,8 +214,8 @@ impl Supervisor {
             .await
             .map_err(ServerError::task)?;
         ended.map_err(ServerError::task)??;
-        if let Some(absence) = absence {
-            absence.await;
+        if let Some(exit_delay) = exit_delay {
+            exit_delay.await;
         }
         Ok(())
     }

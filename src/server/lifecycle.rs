@@ -15,18 +15,18 @@ pub(super) struct Lifecycle {
 
 /// The server's side.
 #[derive(Debug)]
-pub(super) struct Steps {
+pub(super) struct Signals {
     pub(super) leave: oneshot::Sender<()>,
     pub(super) left: oneshot::Receiver<()>,
     pub(super) stop: oneshot::Sender<()>,
 }
 
-pub(super) fn lifecycle() -> (Steps, Lifecycle) {
+pub(super) fn lifecycle() -> (Signals, Lifecycle) {
     let leave = oneshot::channel();
     let left = oneshot::channel();
     let stop = oneshot::channel();
     (
-        Steps {
+        Signals {
             leave: leave.0,
             left: left.1,
             stop: stop.0,

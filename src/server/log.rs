@@ -18,7 +18,7 @@ mod database;
 mod directory;
 mod disk;
 mod entry;
-mod mark;
+mod sync_point;
 mod origin;
 mod peers;
 mod reserve;
@@ -31,7 +31,7 @@ pub(super) use self::directory::{Directory, TOKENS, about};
 pub(super) use self::entry::{
     Base, Content, Entry, GroupState, Members, Position, State, Vote, index_after,
 };
-pub(super) use self::mark::Mark;
+pub(super) use self::sync_point::SyncPoint;
 pub(super) use self::origin::Origin;
 pub(super) use self::peers::Known;
 pub(super) use self::runs::{Progress, Runs};

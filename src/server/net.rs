@@ -8,7 +8,7 @@ mod listeners;
 mod metrics;
 mod output;
 mod remote;
-mod session;
+mod state;
 mod tls;
 #[cfg(unix)]
 mod unix;

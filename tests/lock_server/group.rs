@@ -554,7 +554,7 @@ fn collections_scripts_and_scans_survive_the_leader() {
 fn subscribers_at_all_nodes_are_counted_and_stay_subscribed_through_a_failover() {
     let mut group = Group::founded();
     let nodes @ [leader, one, other] = group.roles();
-    // After a slow founding, a follower may still be letting its clients go.
+    // After a slow founding, a follower may still be disconnecting its clients.
     for node in nodes {
         group.wait_until_ready(node);
     }

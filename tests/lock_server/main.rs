@@ -8,7 +8,7 @@ mod cluster;
 mod deposed;
 #[cfg(target_os = "linux")]
 mod disks;
-mod dismissal;
+mod disconnects;
 mod embedded;
 #[cfg(feature = "cluster")]
 mod failover;

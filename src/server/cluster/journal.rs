@@ -24,7 +24,7 @@ use crate::server::table::{Header, Table};
 /// The bytes of one part: etcd takes 1.5 MB.
 const MAX_PART: usize = 1 << 20;
 /// The parts that one request reads: etcd takes 128 operations.
-const READ_STEP: usize = 64;
+const READ_BATCH: usize = 64;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Head {
@@ -186,7 +186,7 @@ impl Journal {
         while !numbers.is_empty() {
             let names: Vec<_> = numbers
                 .by_ref()
-                .take(READ_STEP)
+                .take(READ_BATCH)
                 .map(|number| self.name(number))
                 .collect();
             let mut parts = self

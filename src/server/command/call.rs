@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::arguments::upper;
 use super::error::CommandError;
-use super::patience::Patience;
+use super::shard_wait::ShardWait;
 use super::subscriptions::Subscriptions;
 use crate::server::budget::Account;
 use crate::server::clients::{Activity, Profile, Usage};
@@ -355,7 +355,7 @@ pub(crate) struct Client {
     /// Another node has commands of this client that are not answered yet. No command may run here
     /// before they are.
     pub(crate) is_forwarding: bool,
-    pub(super) patience: Patience,
+    pub(super) shard_wait: ShardWait,
     pub(crate) share: Share,
     pub(crate) usage: Usage,
     last_command: Option<&'static Command>,
@@ -368,7 +368,7 @@ impl Client {
             subscriptions: Subscriptions::new(&node.shards, &profile),
             share: Share::new(Arc::clone(&node.scheduler)),
             usage: Usage::new(&node.stats, &profile.origin),
-            patience: Patience::default(),
+            shard_wait: ShardWait::default(),
             profile,
             db: 0,
             authenticated: !node.config.credentials.are_required(),

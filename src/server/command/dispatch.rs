@@ -108,7 +108,7 @@ fn try_dispatch(
             _ if transaction.is_open && command.name == "WATCH" => {}
             Ok(()) if !stays_remote => shard = route.shard,
             Ok(()) | Err(None) => return Ok(forward::command(client, replies.is_resp3, words)),
-            Err(Some(error)) if client.patience.waits_after(&error) => return Ok(Next::Pause),
+            Err(Some(error)) if client.shard_wait.waits_after(&error) => return Ok(Next::Pause),
             Err(Some(error)) => return Err(transaction.reject(name, error)),
         }
     }

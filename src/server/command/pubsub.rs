@@ -53,7 +53,7 @@ pub(super) fn subscribe(call: &mut Call<'_>) -> CommandResult {
     call.client.usage.note_subscription();
     if let Some(error) = call.node.router.group().and_then(|group| group.isolation()) {
         // Libraries that subscribe again by themselves overlook the error.
-        call.client.profile.inbox.dismiss();
+        call.client.profile.inbox.request_disconnect();
         return Err(CommandError(error));
     }
     let space = space(call);

@@ -20,8 +20,8 @@ use crate::server::table::{Cursor, Entry, Kind};
 
 /// The names that `KEYS` reads between two other commands, and the most that a page of `SCAN` aims
 /// at.
-const STEP: usize = 1000;
-const MAX_COUNT: usize = 10 * STEP;
+const SCAN_BATCH: usize = 1000;
+const MAX_COUNT: usize = 10 * SCAN_BATCH;
 /// `KEYS` builds a reply up to this size at once. It measures a larger one first.
 const SMALL_REPLY: usize = 16 << 10;
 
@@ -99,7 +99,7 @@ impl Search {
 
     /// Adds the next names that match. False if the scan is over.
     fn add_next_names(&mut self, keyspace: &Keyspace, cursor: &mut Cursor) -> bool {
-        let has_more = keyspace.scan(cursor, STEP, |entry| {
+        let has_more = keyspace.scan(cursor, SCAN_BATCH, |entry| {
             if self.matches(entry.name()) {
                 self.add(entry.name());
             }

@@ -160,7 +160,7 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
             .map(drop)
             .map_err(|cause| unserved(node, cause, route))
     }) {
-        Some(Err(Some(error))) if client.patience.waits_after(&error) => {
+        Some(Err(Some(error))) if client.shard_wait.waits_after(&error) => {
             client.transaction = transaction;
             call.next = Next::Pause;
             return Ok(());

@@ -31,7 +31,7 @@ pub(super) enum Call {
 pub(super) struct Ballot {
     pub(super) vote: VoteOf<Types>,
     pub(super) last_log_id: Option<LogIdOf<Types>>,
-    /// The leader of the previous term has handed over to the candidate.
+    /// The leader of the previous Raft term has handed over to the candidate.
     is_transfer: bool,
 }
 

@@ -89,7 +89,7 @@ pub(super) async fn campaign_when_due(group: Arc<Group>) {
     }
 }
 
-/// Whether a majority of each set of voters misses the leader of this node's term, and has no
+/// Whether a majority of each set of voters misses the leader of this node's Raft term, and has no
 /// longer log.
 fn would_win(group: &Group, metrics: &RaftMetrics<Types>) -> bool {
     let last = log_end(group.store.last());

@@ -32,9 +32,9 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::node::{Group, Leader};
-use super::outcomes::Session;
+use super::outcomes::Tunnel;
 use super::pipes::{Pipes, WINDOW};
-use super::sessions::{NOT_SERVING, Opening, Task};
+use super::tunnels::{NOT_SERVING, Opening, Task};
 use super::timing::within;
 use super::upstream::{Duplex, Request, Upstream, Watching, flush};
 use super::wire::{Purpose, encode};
@@ -52,7 +52,7 @@ const MAX_CLOSINGS: u32 = 3;
 
 const NO_LEADER: &str = "it is not the leader any more, and no other has taken over";
 const UNFINISHED: &str = "ERR the leader has failed, and the change may be unfinished: look at TENURE.GROUP STATUS, and repeat it";
-const CLOSES: &str = "it closes the client's session, as for a limit of memory: see its log";
+const CLOSES: &str = "it closes the client's connection, as for a limit of memory: see its log";
 const LEAVING: &str = "TRYAGAIN this node is shutting down: use another one";
 
 /// The outcome of a request.
@@ -175,7 +175,7 @@ struct Attempts {
 struct Route {
     leader: Leader,
     stream: Box<dyn Duplex>,
-    session: Option<(Session, Arc<Pipes>)>,
+    tunnel: Option<(Tunnel, Arc<Pipes>)>,
 }
 
 impl Relay {
@@ -322,10 +322,10 @@ impl Relay {
     async fn relay(&mut self, route: Route) -> io::Result<()> {
         let group = Arc::clone(&self.group);
         let leader = &route.leader;
-        let session = route.session.as_ref().map(|(session, _)| session);
+        let tunnel = route.tunnel.as_ref().map(|(tunnel, _)| tunnel);
         let (mut reader, mut writer) = tokio::io::split(route.stream);
-        let mut upstream = Upstream::new(session);
-        let mut replaced = replaced(&group, leader, session).boxed();
+        let mut upstream = Upstream::new(tunnel);
+        let mut replaced = replaced(&group, leader, tunnel).boxed();
         let mut is_flushed = true;
         let mut has_waited = false;
         let mut left = left(&group).boxed();
@@ -381,16 +381,16 @@ impl Relay {
         }
         let unknown =
             |cause: &dyn fmt::Display| io::Error::other(format!("{}: {cause}", leader.address));
-        match (ended, &route.session) {
+        match (ended, &route.tunnel) {
             (None, _) => {}
-            (Some(error), Some((session, pipes)))
+            (Some(error), Some((tunnel, pipes)))
                 if error.kind() == io::ErrorKind::UnexpectedEof =>
             {
                 self.attempts.closings += u32::from(!pipes.is_closed());
                 if self.attempts.closings >= MAX_CLOSINGS {
                     return Err(unknown(&CLOSES));
                 }
-                let settled = Box::pin(settle(&group, leader, session));
+                let settled = Box::pin(settle(&group, leader, tunnel));
                 let settled = within(Instant::now(), || 2 * group.timing.failover(), settled).await;
                 settled.ok_or_else(|| unknown(&NO_LEADER))?;
                 // A leader has just committed, so the wait for one begins anew.
@@ -454,25 +454,25 @@ async fn open(group: &Group, leader: Leader, client: &str) -> io::Result<Route> 
         return Ok(Route {
             leader,
             stream: Box::new(stream),
-            session: None,
+            tunnel: None,
         });
     };
     let term = leader.term;
     let task = Task::Serve(client.into());
-    let session = group.outcomes.begin_session(term);
+    let tunnel = group.outcomes.begin_tunnel(term);
     Ok(Route {
         leader,
-        stream: Box::new(pipes.open(session.number, &encode(&Opening { term, task }))),
-        session: Some((session, pipes)),
+        stream: Box::new(pipes.open(tunnel.number, &encode(&Opening { term, task }))),
+        tunnel: Some((tunnel, pipes)),
     })
 }
 
-/// Returns true when the session is settled, or false when the leader has been away for too long.
-async fn replaced(group: &Group, leader: &Leader, session: Option<&Session>) -> bool {
+/// Returns true when the tunnel is settled, or false when the leader has been away for too long.
+async fn replaced(group: &Group, leader: &Leader, tunnel: Option<&Tunnel>) -> bool {
     let mut view = group.leader.subscribe();
     let is_same =
         |current: &Option<Leader>| current.as_ref().is_some_and(|current| current.is(leader));
-    let limit = || session.map_or(LAST_ANSWERS, |_| 2 * group.timing.failover());
+    let limit = || tunnel.map_or(LAST_ANSWERS, |_| 2 * group.timing.failover());
     let away = async {
         while view.wait_for(|current| !is_same(current)).await.is_ok() {
             let back = async { view.wait_for(is_same).await.is_ok() };
@@ -482,8 +482,8 @@ async fn replaced(group: &Group, leader: &Leader, session: Option<&Session>) -> 
         }
     };
     let settled = async {
-        match session {
-            Some(session) => session.settled().await,
+        match tunnel {
+            Some(tunnel) => tunnel.settled().await,
             None => pending().await,
         }
     };
@@ -494,10 +494,10 @@ async fn replaced(group: &Group, leader: &Leader, session: Option<&Session>) -> 
     }
 }
 
-/// Returns when the session is settled. Its pipe has closed, and the leader may still be there.
-async fn settle(group: &Group, leader: &Leader, session: &Session) {
-    let term = session.term;
-    let task = Task::Settle(session.number);
+/// Returns when the tunnel is settled. Its pipe has closed, and the leader may still be there.
+async fn settle(group: &Group, leader: &Leader, tunnel: &Tunnel) {
+    let term = tunnel.term;
+    let task = Task::Settle(tunnel.number);
     let opening = encode(&Opening { term, task });
     let ask = async {
         loop {
@@ -514,7 +514,7 @@ async fn settle(group: &Group, leader: &Leader, session: &Session) {
         }
     };
     tokio::select! {
-        () = session.settled() => {}
+        () = tunnel.settled() => {}
         () = ask => {}
     }
 }

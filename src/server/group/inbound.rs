@@ -16,7 +16,7 @@ use super::call::{Appended, Call};
 use super::node::Group;
 use super::pings::carry;
 use super::pipes::Pipes;
-use super::sessions::{NOT_SERVING, wait_until_serving};
+use super::tunnels::{NOT_SERVING, wait_until_serving};
 use super::thread::adopt;
 use super::timing::within;
 use super::types::{from_vote, size, to_snapshot, to_vote};

@@ -20,7 +20,7 @@ use crate::server::stats::Task;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Commits the batches of one term.
+/// Commits the batches of one Raft term.
 struct Proposer<'g> {
     group: &'g Group,
     term: u64,
@@ -149,7 +149,7 @@ async fn lead(group: &Group, term: u64, has_led: bool) -> bool {
             // Once this is applied, so is the last batch of the earlier keyspace of this term.
             proposer.commit(vec![]).await?;
         } else {
-            // `openraft` begins a term with an entry. Once that is applied, so are all earlier
+            // `openraft` begins a Raft term with an entry. Once that is applied, so are all earlier
             // ones.
             let mut applied = group.outcomes.term.subscribe();
             let _ = applied.wait_for(|applied| *applied == term).await;

@@ -9,7 +9,7 @@
 //!
 //! - has no client that has used locks;
 //! - has ended, or is no member any more;
-//! - has been unable to serve for so long that it lets its clients go;
+//! - has been unable to serve for so long that it disconnects its clients;
 //! - was asked to yield, and its clients have paused.
 //!
 //! Nodes of earlier versions always name the leader, so all do while one of those is online. No
@@ -124,7 +124,7 @@ impl Masters {
     }
 
     /// Whether the node of that naming stays the master, although another one leads.
-    pub(super) fn stays(&self, naming: Naming, patience: Duration) -> bool {
+    pub(super) fn stays(&self, naming: Naming, timeout: Duration) -> bool {
         let Some(report) = self.reports.get(&naming.node) else {
             return false;
         };
@@ -133,7 +133,7 @@ impl Masters {
             Load::Paused => !naming.must_yield,
             Load::Busy => true,
         };
-        is_needed && report.served.elapsed() < patience
+        is_needed && report.served.elapsed() < timeout
     }
 
     /// Makes a naming as the leader of that Raft term. `None` if a later leader has made one.

@@ -1,15 +1,15 @@
 //! How a node learns the outcomes of forwarded commands when their replies are lost: from its own
 //! log.
 //!
-//! 1. A *session* is one client's pipe to the leader of one Raft term. Its commands run in one
+//! 1. A *tunnel* is one client's pipe to the leader of one Raft term. Its commands run in one
 //!    keyspace of that term, or not at all.
 //! 2. A command that changes anything commits in one batch with a receipt, which has its reply
 //!    (`keyspace/receipts.rs`).
-//! 3. A session is *settled* once no further receipt of it can commit, and this node has applied
+//! 3. A tunnel is *settled* once no further receipt of it can commit, and this node has applied
 //!    all that have:
-//!    - It has applied an entry of a later term, since the terms of a log only rise.
-//!    - Or it has applied the session's [last receipt](Receipt::last). The leader of the same term
-//!      logs that on request, after the session's pipe has closed. A new connection of a node
+//!    - It has applied an entry of a later Raft term, since the terms of a log only rise.
+//!    - Or it has applied the tunnel's [last receipt](Receipt::last). The leader of the same Raft
+//!      term logs that on request, after the tunnel's pipe has closed. A new connection of a node
 //!      closes the pipes of its old one.
 //! 4. Then a command with a receipt has run, and gets that reply. One without has had no effect,
 //!    and is sent again.
@@ -31,15 +31,15 @@ use crate::server::table::Receipt;
 
 #[derive(Debug)]
 pub(super) struct Outcomes {
-    sessions: Mutex<HashMap<u64, Arc<Mutex<Logged>>>>,
+    tunnels: Mutex<HashMap<u64, Arc<Mutex<Logged>>>>,
     /// It begins at a random value, so no other node or run has the same numbers.
-    next_session: AtomicU64,
+    next_tunnel: AtomicU64,
     /// The Raft term of the last entry that was applied. Its receivers are also notified of each
     /// last receipt.
     pub(super) term: watch::Sender<u64>,
 }
 
-/// The state of a session in the log.
+/// The state of a tunnel in the log.
 #[derive(Debug, Default)]
 struct Logged {
     /// The number of frames that have come through the pipe. Their receipts are not kept.
@@ -52,18 +52,18 @@ struct Logged {
 impl Outcomes {
     pub(super) fn new() -> Self {
         Self {
-            sessions: Mutex::default(),
-            next_session: random().into(),
+            tunnels: Mutex::default(),
+            next_tunnel: random().into(),
             term: watch::Sender::default(),
         }
     }
 
-    /// Begins a session with the leader of that Raft term.
-    pub(super) fn begin_session(self: &Arc<Self>, term: u64) -> Session {
-        let number = self.next_session.fetch_add(1, Ordering::Relaxed);
+    /// Begins a tunnel with the leader of that Raft term.
+    pub(super) fn begin_tunnel(self: &Arc<Self>, term: u64) -> Tunnel {
+        let number = self.next_tunnel.fetch_add(1, Ordering::Relaxed);
         let logged = Arc::default();
-        self.sessions.lock().insert(number, Arc::clone(&logged));
-        Session {
+        self.tunnels.lock().insert(number, Arc::clone(&logged));
+        Tunnel {
             outcomes: Arc::clone(self),
             number,
             term,
@@ -71,18 +71,18 @@ impl Outcomes {
         }
     }
 
-    /// A number for a pipe without a session.
+    /// A number for a pipe without a tunnel.
     pub(super) fn next_number(&self) -> u64 {
-        self.next_session.fetch_add(1, Ordering::Relaxed)
+        self.next_tunnel.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Records the receipts of a committed entry.
     pub(super) fn apply(&self, term: u64, batch: &[u8]) {
-        let sessions = self.sessions.lock();
+        let tunnels = self.tunnels.lock();
         let mut has_last = false;
-        let batch = if sessions.is_empty() { &[] } else { batch };
+        let batch = if tunnels.is_empty() { &[] } else { batch };
         for receipt in Receipt::all_of(batch) {
-            let Some(mut logged) = sessions.get(&receipt.session).map(|logged| logged.lock())
+            let Some(mut logged) = tunnels.get(&receipt.tunnel).map(|logged| logged.lock())
             else {
                 continue;
             };
@@ -95,14 +95,14 @@ impl Outcomes {
                     .push((receipt.numbers, receipt.frames.into()));
             }
         }
-        drop(sessions);
+        drop(tunnels);
         self.term
             .send_if_modified(|applied| std::mem::replace(applied, term) != term || has_last);
     }
 
     /// Records that a snapshot has skipped entries, up to one of that Raft term.
     pub(super) fn skip_to(&self, term: u64) {
-        for logged in self.sessions.lock().values() {
+        for logged in self.tunnels.lock().values() {
             logged.lock().has_gap = true;
         }
         self.term.send_replace(term);
@@ -110,14 +110,14 @@ impl Outcomes {
 }
 
 #[derive(Debug)]
-pub(super) struct Session {
+pub(super) struct Tunnel {
     outcomes: Arc<Outcomes>,
     pub(super) number: u64,
     pub(super) term: u64,
     logged: Arc<Mutex<Logged>>,
 }
 
-impl Session {
+impl Tunnel {
     /// Records that `received` frames have come through the pipe.
     pub(super) fn note_received(&self, received: u64) {
         let mut logged = self.logged.lock();
@@ -139,7 +139,7 @@ impl Session {
         let _ = term.wait_for(is_settled).await;
     }
 
-    /// The receipts of the missing frames of a settled session, in order. `None` if some may be
+    /// The receipts of the missing frames of a settled tunnel, in order. `None` if some may be
     /// lost.
     pub(super) fn receipts(&self) -> Option<Vec<(Range<u64>, BytesMut)>> {
         let mut logged = self.logged.lock();
@@ -147,9 +147,9 @@ impl Session {
     }
 }
 
-impl Drop for Session {
+impl Drop for Tunnel {
     fn drop(&mut self) {
-        self.outcomes.sessions.lock().remove(&self.number);
+        self.outcomes.tunnels.lock().remove(&self.number);
     }
 }
 
@@ -162,8 +162,8 @@ mod tests {
     #[test]
     fn a_snapshot_leaves_unknown_only_the_outcomes_that_were_open() {
         let outcomes = Arc::new(Outcomes::new());
-        let open = outcomes.begin_session(1);
-        let idle = outcomes.begin_session(1);
+        let open = outcomes.begin_tunnel(1);
+        let idle = outcomes.begin_tunnel(1);
         outcomes.skip_to(1);
         assert!(open.settled().now_or_never().is_none());
         idle.begin_anew();

@@ -163,8 +163,8 @@ impl Rejoin {
                 to_vote(&request.vote).term >= floor.term
             }
             Call::Snapshot(vote, _) => to_vote(vote).term >= floor.term,
-            // A pre-vote commits no node to anything, and lets a candidate with an old term find
-            // the present one.
+            // A pre-vote commits no node to anything, and lets a candidate with an old Raft term
+            // find the present one.
             Call::Vote(request) | Call::PreVote(request) => {
                 log_end(request.last_log_id.map(position)) >= floor.last
                     && (to_vote(&request.vote).term > floor.term

@@ -66,8 +66,8 @@ fn raft_config(name: &str, timing: &Timing) -> openraft::Config {
         enable_pre_vote: Some(true),
         broadcast_submitted_on_append: Some(true),
         backoff: Some("20ms 40ms ...320ms".to_owned()),
-        // A leader may have sent entries that its own disk has lost. In the same term, it would use
-        // their numbers again.
+        // A leader may have sent entries that its own disk has lost. In the same Raft term, it
+        // would use their numbers again.
         enable_leader_restore: Some(false),
         // `elections.rs` has the timer.
         enable_elect: false,

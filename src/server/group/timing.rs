@@ -122,7 +122,7 @@ impl Timing {
         self.options.leader.max(3 * self.options.election) + self.of(8, 8)
     }
 
-    /// The time without a leader after which a node lets its clients go. It is a little shorter
+    /// The time without a leader after which a node disconnects its clients. It is a little shorter
     /// than [`failover`](Self::failover), so that the first command that is refused finds it over.
     pub(super) fn isolation(&self) -> Duration {
         self.failover() * 9 / 10

@@ -1,4 +1,4 @@
-//! The bytes of one client's session with a leader: its requests, and the frames that answer them.
+//! The bytes of one client's tunnel with a leader: its requests, and the frames that answer them.
 
 use std::collections::VecDeque;
 use std::fmt::Write;
@@ -8,7 +8,7 @@ use std::time::Instant;
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
-use super::outcomes::Session;
+use super::outcomes::Tunnel;
 use crate::server::frames::{Frame, frame_size};
 
 /// A line with this word and a number of milliseconds says how long the next command has waited
@@ -28,7 +28,7 @@ pub(crate) enum Watching {
     Unrelated,
     /// The first `WATCH` of a transaction.
     Begins,
-    /// An `EXEC` after that. In another session, it fails as if a key had changed.
+    /// An `EXEC` after that. In another tunnel, it fails as if a key had changed.
     Needed,
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct Request {
 #[derive(Default)]
 pub(super) struct Upstream<'s> {
     /// `None` for a leader without pipes.
-    session: Option<&'s Session>,
+    tunnel: Option<&'s Tunnel>,
     pub(super) input: BytesMut,
     pub(super) output: BytesMut,
     /// For each request that was sent, the number of frames that are still to come.
@@ -66,9 +66,9 @@ pub(super) struct Upstream<'s> {
 }
 
 impl<'s> Upstream<'s> {
-    pub(super) fn new(session: Option<&'s Session>) -> Self {
+    pub(super) fn new(tunnel: Option<&'s Tunnel>) -> Self {
         Self {
-            session,
+            tunnel,
             ..Self::default()
         }
     }
@@ -96,9 +96,9 @@ impl<'s> Upstream<'s> {
     pub(super) fn send(&mut self, request: &Request) {
         let output = &mut self.output;
         let mut frames = request.commands;
-        if let Some(session) = self.session {
+        if let Some(tunnel) = self.tunnel {
             if self.frames.is_empty() {
-                session.begin_anew();
+                tunnel.begin_anew();
             }
             let _ = write!(
                 output,
@@ -143,16 +143,16 @@ impl<'s> Upstream<'s> {
                 _ => return false,
             }
         }
-        if let Some(session) = self.session {
-            session.note_received(self.received);
+        if let Some(tunnel) = self.tunnel {
+            tunnel.note_received(self.received);
         }
         true
     }
 
-    /// Passes on the answers that the log has, once the session is settled. Returns the number of
+    /// Passes on the answers that the log has, once the tunnel is settled. Returns the number of
     /// requests that are left, or `None` if an answer is lost.
     pub(super) fn recover(mut self, mut answer: impl FnMut(Frame)) -> Option<usize> {
-        for (numbers, mut frames) in self.session?.receipts()? {
+        for (numbers, mut frames) in self.tunnel?.receipts()? {
             for _ in 0..self.received.checked_sub(numbers.start)? {
                 Frame::take(&mut frames);
             }

@@ -150,7 +150,7 @@ impl View<'_> {
             return false;
         };
         // No node could serve before this one was elected.
-        let patience = if self.elected.elapsed() < group.timing.answer() {
+        let timeout = if self.elected.elapsed() < group.timing.answer() {
             Duration::MAX
         } else {
             group.timing.contact() + group.timing.isolation()
@@ -158,7 +158,7 @@ impl View<'_> {
         naming.node == group.node
             || group.contacts.all_know_masters()
                 && group.members().get_node(&naming.node).is_some()
-                && masters.stays(naming, patience)
+                && masters.stays(naming, timeout)
     }
 
     fn review_isolation(&mut self) {

@@ -250,7 +250,8 @@ impl Dialer {
             .with_interval(Duration::from_secs(2));
         SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
         stream.write_all(&PREAMBLE).await?;
-        // The key is checked, and no name. The name only finds the ticket that resumes a session.
+        // The key is checked, and no name. The name only finds the ticket that resumes a TLS
+        // session.
         let stream = self.tls.connect(ticket_name(address), stream);
         stream.await.map_err(explain)
     }

@@ -99,7 +99,7 @@ pub(crate) struct Inbox {
     budget: Option<Arc<budget::Budget>>,
     has_messages: AtomicBool,
     is_closed: AtomicBool,
-    is_dismissed: AtomicBool,
+    must_disconnect: AtomicBool,
     /// The limit at which it was closed, and why. The connection reports it when it ends.
     pub(crate) refusal: OnceLock<(Limit, String)>,
     waker: AtomicWaker,
@@ -184,15 +184,15 @@ impl Inbox {
     }
 
     /// Asks the connection to close, when no reply is lost by that.
-    pub(crate) fn dismiss(&self) {
-        self.is_dismissed.store(true, Ordering::Release);
+    pub(crate) fn request_disconnect(&self) {
+        self.must_disconnect.store(true, Ordering::Release);
         self.waker.wake();
     }
 
-    /// Whether the connection was dismissed since the last call.
-    pub(crate) fn take_dismissal(&self) -> bool {
-        self.is_dismissed.load(Ordering::Acquire)
-            && self.is_dismissed.swap(false, Ordering::Acquire)
+    /// Whether a disconnect was requested since the last call.
+    pub(crate) fn take_disconnect_request(&self) -> bool {
+        self.must_disconnect.load(Ordering::Acquire)
+            && self.must_disconnect.swap(false, Ordering::Acquire)
     }
 
     pub(crate) fn register(&self, waker: &Waker) {
@@ -323,8 +323,8 @@ impl Channels {
         self.for_each_subscriber(Inbox::close);
     }
 
-    pub(crate) fn dismiss_all(&self) {
-        self.for_each_subscriber(Inbox::dismiss);
+    pub(crate) fn disconnect_all(&self) {
+        self.for_each_subscriber(Inbox::request_disconnect);
     }
 
     fn for_each_subscriber(&self, act: fn(&Inbox)) {

@@ -9,7 +9,7 @@ use super::ticket::{Commits, Ticket, Verdict};
 use crate::server::table::{BatchWriter, Copied, Cursor, Header, Table};
 
 /// A rewrite adds this many bytes to a batch, or as many as clients have added if that is more.
-const REWRITE_STEP: usize = 64 << 10;
+const REWRITE_CHUNK: usize = 64 << 10;
 /// The garbage that is worth a rewrite on a disk that is nearly full, beside an eighth of the
 /// rewrite's size.
 const LOW_SLACK: usize = 256 << 10;
@@ -164,7 +164,7 @@ impl Journal {
                 } else {
                     LOW_PACE * added.min(LOW_BATCH)
                 };
-                let size = added + added.max(ahead).max(REWRITE_STEP);
+                let size = added + added.max(ahead).max(REWRITE_CHUNK);
                 header.ends_rewrite =
                     table.rewrite(cursor, self.copied.as_ref(), &mut self.batch, size);
                 self.copied.take_if(|_| header.ends_rewrite);

@@ -1,4 +1,4 @@
-//! The leader's side of a forwarded session: it logs the replies that have to outlive it.
+//! The leader's side of a tunnel: it logs the replies that have to outlive it.
 //!
 //! A command that changes anything commits together with a [`Receipt`]. That has its reply, and
 //! those before it which the client's node may lack: a read can't be repeated after a later write.
@@ -17,10 +17,10 @@ const MAX_RECEIPT: usize = 128 << 10;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Receipts {
-    session: u64,
-    /// The one keyspace in which the session's commands may run.
+    tunnel: u64,
+    /// The one keyspace in which the tunnel's commands may run.
     writer: u64,
-    /// Cleared before the session is settled. It is read under the mutex of the shards, which
+    /// Cleared before the tunnel is settled. It is read under the mutex of the shards, which
     /// settling takes afterwards.
     is_open: Arc<AtomicBool>,
     /// The frames from number `first` until `end`, which are neither logged nor known to have
@@ -31,9 +31,9 @@ pub(crate) struct Receipts {
 }
 
 impl Receipts {
-    pub(crate) fn new(session: u64, writer: u64, is_open: Arc<AtomicBool>) -> Self {
+    pub(crate) fn new(tunnel: u64, writer: u64, is_open: Arc<AtomicBool>) -> Self {
         Self {
-            session,
+            tunnel,
             writer,
             is_open,
             frames: vec![],
@@ -64,7 +64,7 @@ impl Receipts {
         }
     }
 
-    /// A copy with one more reply, for a command whose session can't log it in time.
+    /// A copy with one more reply, for a command whose tunnel can't log it in time.
     pub(crate) fn with(&self, db: u32, is_resp3: bool, write: impl FnOnce(&mut Replies)) -> Self {
         let bytes = vec![0; FRAME_HEAD];
         let mut receipts = self.clone();
@@ -97,7 +97,7 @@ impl Receipts {
     /// The receipt for the open batch.
     pub(crate) fn receipt(&self) -> Receipt<'_> {
         Receipt {
-            session: self.session,
+            tunnel: self.tunnel,
             numbers: self.first..self.end,
             frames: &self.frames,
         }

@@ -26,7 +26,7 @@ const TICK: u64 = 1000;
 /// meanwhile.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// The expired locks that are dropped in one step.
-const SWEEP_STEP: usize = 500;
+const SWEEP_BATCH: usize = 500;
 /// Locks that are not logged have tokens up to this far above the last committed one. The next
 /// keyspace skips as many.
 const UNLOGGED_TOKENS: u64 = 1 << 24;
@@ -632,7 +632,7 @@ impl Keyspace {
 
     /// Drops some of the expired locks. True if there may be more.
     pub(crate) fn sweep(&mut self) -> bool {
-        for _ in 0..SWEEP_STEP {
+        for _ in 0..SWEEP_BATCH {
             // A larger batch would use up the reserve of a full disk.
             if self.capacity != Capacity::Plenty && self.is_congested() {
                 break;

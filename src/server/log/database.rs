@@ -12,13 +12,13 @@ use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension, ffi};
 
 use super::directory::{Directory, about, create_file, in_use};
 use super::entry::{Content, Entry, Position, State, index_after, seal, unseal};
-use super::mark::{Mark, boot, uptime};
+use super::sync_point::{SyncPoint, boot, uptime};
 use super::runs::{Runs, Synced};
 use crate::server::table::{Header, Table};
 
 pub(super) const ENTRIES: &str = "entries.db";
 pub(super) const WAL: &str = "entries.db-wal";
-pub(super) const MARK: &str = "synced";
+pub(super) const SYNC_POINT: &str = "synced";
 
 /// An exclusive lock saves the file of shared memory. Automatic checkpoints are off, since they
 /// drop their errors.
@@ -40,9 +40,9 @@ const PAGE: u64 = 4096;
 pub(super) const WRITE_FAILED: io::ErrorKind = io::ErrorKind::WriteZero;
 /// The sizes of the header of `SQLite`'s log, and of one frame.
 const WAL_LAYOUT: (i64, i64) = (32, 24 + 4096);
-/// One transaction deletes purged entries of `DELETE_STEP` bytes, or twice as many as it appends.
+/// One transaction deletes purged entries of `DELETE_CHUNK` bytes, or twice as many as it appends.
 /// On a nearly full disk, it deletes `FULL_DISK_PACE` times as much.
-const DELETE_STEP: usize = 256 << 10;
+const DELETE_CHUNK: usize = 256 << 10;
 const FULL_DISK_PACE: usize = 16;
 
 #[derive(Debug)]
@@ -75,8 +75,8 @@ pub(crate) struct Database {
     deleted: u64,
     /// The disk is nearly full, so the space of purged entries is needed.
     pub(super) is_disk_low: bool,
-    mark: Mark,
-    mark_file: File,
+    sync_point: SyncPoint,
+    sync_point_file: File,
     boot: [u8; 20],
 }
 
@@ -86,7 +86,7 @@ pub(crate) struct Found {
     /// `None` if there is damage.
     pub(crate) database: Option<Database>,
     pub(crate) state: Option<State>,
-    pub(crate) mark: Option<Mark>,
+    pub(crate) sync_point: Option<SyncPoint>,
     pub(crate) damage: Vec<String>,
 }
 
@@ -141,11 +141,11 @@ impl Database {
     pub(crate) fn install(directory: &Directory, table: &Table) -> io::Result<()> {
         directory.replace_log(|folder| {
             create_file(&folder.join(ENTRIES))?;
-            create_file(&folder.join(MARK))?;
+            create_file(&folder.join(SYNC_POINT))?;
             let connection = connect(folder, SHRINKABLE).map_err(convert(folder))?;
             connection.execute_batch(TABLES).map_err(convert(folder))?;
             let mut database =
-                Self::new(connection, folder, State::default(), None, Mark::default())?;
+                Self::new(connection, folder, State::default(), None, SyncPoint::default())?;
             // The recovery wait begins with the next start.
             database.boot = [0; 20];
             database.write(&[&Write::State(State::default())])?;
@@ -166,13 +166,13 @@ impl Database {
         folder: &Path,
         state: State,
         last: Option<Position>,
-        mark: Mark,
+        sync_point: SyncPoint,
     ) -> io::Result<Self> {
         connection
             .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false)
             .map_err(convert(folder))?;
-        let path = folder.join(MARK);
-        let mark_file = OpenOptions::new()
+        let path = folder.join(SYNC_POINT);
+        let sync_point_file = OpenOptions::new()
             .write(true)
             .open(&path)
             .map_err(about(&path))?;
@@ -185,8 +185,8 @@ impl Database {
             last,
             deleted: 0,
             is_disk_low: false,
-            mark,
-            mark_file,
+            sync_point,
+            sync_point_file,
             boot,
         })
     }
@@ -199,11 +199,11 @@ impl Database {
     ) -> io::Result<Found> {
         let folder = &directory.log();
         let mut found = Found {
-            mark: Mark::read(&folder.join(MARK)).map_err(about(&folder.join(MARK)))?,
+            sync_point: SyncPoint::read(&folder.join(SYNC_POINT)).map_err(about(&folder.join(SYNC_POINT)))?,
             ..Found::default()
         };
-        if found.mark.is_none() {
-            found.report(&folder.join(MARK), "is damaged");
+        if found.sync_point.is_none() {
+            found.report(&folder.join(SYNC_POINT), "is damaged");
         }
         if !folder.join(ENTRIES).try_exists()? || fs::metadata(folder.join(ENTRIES))?.len() == 0 {
             // `SQLite` would take it for a new database, and delete its log.
@@ -242,8 +242,8 @@ impl Database {
         let next = index_after(last);
         if found.damage.is_empty()
             && found
-                .mark
-                .is_some_and(|mark| (mark.version, mark.next) > (state.version, next))
+                .sync_point
+                .is_some_and(|sync_point| (sync_point.version, sync_point.next) > (state.version, next))
         {
             let frames = connection.query_row("PRAGMA wal_checkpoint(NOOP)", [], |row| {
                 row.get::<_, i64>(1)
@@ -264,7 +264,7 @@ impl Database {
                 .damage
                 .push(format!("{} {fault}, {extent}", folder.join(WAL).display()));
         }
-        if let Some(mark) = found.mark.filter(|_| found.damage.is_empty()) {
+        if let Some(sync_point) = found.sync_point.filter(|_| found.damage.is_empty()) {
             // After a crash, the last write may be in the page cache only. This syncs it first, and
             // then writes it again.
             match connection
@@ -278,7 +278,7 @@ impl Database {
                     return Err(error);
                 }
                 _ => {
-                    let database = Self::new(connection, folder, state, last, mark)?;
+                    let database = Self::new(connection, folder, state, last, sync_point)?;
                     found.database = Some(Self { runs, ..database });
                 }
             }
@@ -301,9 +301,9 @@ impl Database {
     /// A time that the table has surely reached by now, if this machine has not rebooted since the
     /// last write.
     pub(crate) fn time_now(&self) -> Option<u64> {
-        self.mark
+        self.sync_point
             .time_now()
-            .filter(|_| self.mark.next == self.next())
+            .filter(|_| self.sync_point.next == self.next())
     }
 
     /// Whether purged entries have yet to be deleted.
@@ -315,7 +315,7 @@ impl Database {
     pub(super) fn write(&mut self, writes: &[&Write]) -> io::Result<()> {
         let mut state = self.state.clone();
         let mut last = self.last;
-        let mut mark = self.mark;
+        let mut sync_point = self.sync_point;
         let transaction = self.connection.unchecked_transaction();
         let deleted = transaction.and_then(|transaction| {
             let mut size = 0;
@@ -329,11 +329,11 @@ impl Database {
                             last = Some(entry.position);
                             size += entry.size();
                             if let Some(Ok((header, _))) = entry.batch().map(Header::read) {
-                                mark.time = header.time;
-                                mark.last_token = header.last_token;
+                                sync_point.time = header.time;
+                                sync_point.last_token = header.last_token;
                                 // Rounded up, so that the time since then is not overestimated.
-                                mark.boot = self.boot;
-                                mark.uptime =
+                                sync_point.boot = self.boot;
+                                sync_point.uptime =
                                     uptime().map_or(0, |uptime| uptime.as_millis() as u64 + 1);
                             }
                         }
@@ -364,21 +364,21 @@ impl Database {
                 transaction.execute("UPDATE state SET bytes = ?1", [seal(0, &state)])?;
             }
             let pace = if self.is_disk_low { FULL_DISK_PACE } else { 1 };
-            let deleted = self.delete_some(pace * DELETE_STEP.max(2 * size))?;
+            let deleted = self.delete_some(pace * DELETE_CHUNK.max(2 * size))?;
             transaction.commit().map(|()| deleted)
         });
         self.deleted = deleted.map_err(convert(&self.folder))?;
         self.state = state;
         self.last = last;
-        self.mark = Mark {
+        self.sync_point = SyncPoint {
             version: self.state.version,
             next: self.next(),
-            ..mark
+            ..sync_point
         };
         // Not `StorageFull`: the transaction must not be repeated.
-        self.mark
-            .write(&self.mark_file)
-            .map_err(|error| about(&self.folder.join(MARK))(io::Error::other(error)))
+        self.sync_point
+            .write(&self.sync_point_file)
+            .map_err(|error| about(&self.folder.join(SYNC_POINT))(io::Error::other(error)))
     }
 
     /// Returns the index before which all entries are deleted.
@@ -426,9 +426,9 @@ impl Database {
     }
 
     pub(super) fn close(self) -> io::Result<()> {
-        self.mark_file
+        self.sync_point_file
             .sync_all()
-            .map_err(about(&self.folder.join(MARK)))?;
+            .map_err(about(&self.folder.join(SYNC_POINT)))?;
         self.connection
             .close()
             .map_err(|(_, error)| convert(&self.folder)(error))

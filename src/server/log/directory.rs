@@ -53,7 +53,7 @@ impl Directory {
             lock,
             process: std::process::id(),
         };
-        if directory.is_marked() && directory.path.join("log.new").exists() {
+        if directory.announces_log() && directory.path.join("log.new").exists() {
             directory.finish_replacement()?;
         }
         Ok(directory)
@@ -64,11 +64,11 @@ impl Directory {
     }
 
     /// Whether the file of tokens says that there is a log.
-    pub(crate) fn is_marked(&self) -> bool {
+    pub(crate) fn announces_log(&self) -> bool {
         fs::read(self.path.join(TOKENS)).is_ok_and(|bytes| bytes == FORMAT)
     }
 
-    pub(crate) fn mark(&self) -> io::Result<()> {
+    pub(crate) fn announce_log(&self) -> io::Result<()> {
         let new = self.path.join("tokens.new");
         let mut file = create_file(&new)?;
         file.write_all(FORMAT)
@@ -91,7 +91,7 @@ impl Directory {
         build(&new).inspect_err(|_| _ = self.remove("log.tmp"))?;
         sync_directory(&new)?;
         self.rename("log.tmp", "log.new")?;
-        self.mark()?;
+        self.announce_log()?;
         self.finish_replacement()?;
         // The directory itself may be new. Its parent need not be readable.
         let _ = self.path.parent().map(sync_directory);

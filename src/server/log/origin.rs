@@ -1,8 +1,8 @@
 //! Distinguishes a copied directory from the original. Every call blocks.
 //!
-//! - **New files.** The file `origin` holds the times at which the database and its mark were
-//!   created. Their copies are created later. The mark changes with each write, so a restore of
-//!   only the changed files replaces it too.
+//! - **New files.** The file `origin` holds the times at which the database and its sync point were
+//!   created. Their copies are created later. The sync point changes with each write, so a restore
+//!   of only the changed files replaces it too.
 //! - **Files that are overwritten in place** keep those times. So each start and each shutdown
 //!   creates the file `run` anew, with its own time of creation. An older content does not match.
 //! - **A copy of the last run, which has crashed**, has the right `run`. But the [`Witness`] is
@@ -25,10 +25,10 @@ use std::time::UNIX_EPOCH;
 
 use serde::{Deserialize, Serialize};
 
-use super::database::{Database, ENTRIES, MARK};
+use super::database::{Database, ENTRIES, SYNC_POINT};
 use super::directory::{about, create_file, sync_directory};
 use super::entry::{seal, unseal};
-use super::mark::Mark;
+use super::sync_point::SyncPoint;
 use super::witness::Witness;
 
 const ORIGIN: &str = "origin";
@@ -50,8 +50,8 @@ struct Run {
     identity: u128,
     permissions: [u32; 3],
     origin_status: StatusTime,
-    /// After a shutdown: the bytes of the mark.
-    last_mark: Option<Vec<u8>>,
+    /// After a shutdown: the bytes of the sync point.
+    last_sync_point: Option<Vec<u8>>,
 }
 
 /// What has happened to the files since the last run.
@@ -139,7 +139,7 @@ impl Origin {
         origin.witness = witness.as_ref().and_then(identity_of_witness);
         let reached = match database {
             Some(database) => Some(database.synced()),
-            None => Mark::read(&folder.join(MARK))?.map(|mark| (mark.version, mark.next)),
+            None => SyncPoint::read(&folder.join(SYNC_POINT))?.map(|sync_point| (sync_point.version, sync_point.next)),
         };
         let finding = match witness.zip(reached) {
             Some((witness, reached)) if witness.synced > reached => Finding::Overwritten,
@@ -165,7 +165,7 @@ impl Origin {
 
     fn creation(&self) -> io::Result<String> {
         let of = |name| identity(&self.metadata(name)?);
-        Ok(format!("{} {}\n", of(ENTRIES)?, of(MARK)?))
+        Ok(format!("{} {}\n", of(ENTRIES)?, of(SYNC_POINT)?))
     }
 
     /// The content of the file `origin`, if that is intact.
@@ -176,7 +176,7 @@ impl Origin {
 
     /// Ends a run. Call it after the last write.
     pub(super) fn close(&self) {
-        self.write_run(fs::read(self.folder.join(MARK)).ok());
+        self.write_run(fs::read(self.folder.join(SYNC_POINT)).ok());
     }
 
     /// Whether the directory of this run is a copy.
@@ -194,8 +194,8 @@ impl Origin {
             return Ok(Finding::Original);
         };
         let file = self.metadata(RUN)?;
-        let has_shut_down = run.last_mark == Some(fs::read(self.folder.join(MARK))?);
-        let is_witnessed = witness.is_some() && run.last_mark.is_none();
+        let has_shut_down = run.last_sync_point == Some(fs::read(self.folder.join(SYNC_POINT))?);
+        let is_witnessed = witness.is_some() && run.last_sync_point.is_none();
         if run.identity != identity(&file)? || is_witnessed && witness != self.witness {
             return Ok(Finding::Overwritten);
         } else if (has_shut_down || is_witnessed) && file.created().is_ok() {
@@ -203,10 +203,10 @@ impl Origin {
         }
         let (origin_status, _) = last_change(&self.metadata(ORIGIN)?);
         let (run_status, was_run_written) = last_change(&file);
-        let (mark_status, was_mark_written) = last_change(&self.metadata(MARK)?);
+        let (sync_point_status, was_sync_point_written) = last_change(&self.metadata(SYNC_POINT)?);
         // `rsync --inplace` leaves the unchanged files alone, and sets the times of the others.
-        let is_mark_restored = was_run_written && !was_mark_written && mark_status > run_status;
-        let is_touched = origin_status != run.origin_status || is_mark_restored;
+        let is_sync_point_restored = was_run_written && !was_sync_point_written && sync_point_status > run_status;
+        let is_touched = origin_status != run.origin_status || is_sync_point_restored;
         Ok(if is_touched && permissions(&file) == run.permissions {
             Finding::Overwritten
         } else if is_touched || !has_shut_down {
@@ -217,7 +217,7 @@ impl Origin {
     }
 
     /// A failure leaves no intact file, and so no claim.
-    fn write_run(&self, last_mark: Option<Vec<u8>>) {
+    fn write_run(&self, last_sync_point: Option<Vec<u8>>) {
         let path = self.folder.join(RUN);
         let _ = fs::remove_file(&path);
         let _ = create_file(&path).and_then(|mut file| {
@@ -225,7 +225,7 @@ impl Origin {
                 identity: identity(&file.metadata()?)?,
                 permissions: permissions(&file.metadata()?),
                 origin_status: last_change(&self.metadata(ORIGIN)?).0,
-                last_mark,
+                last_sync_point,
             };
             file.write_all(&seal(0, &(run, self.witness)))?;
             file.sync_all()

@@ -193,7 +193,7 @@ fn array_length(call: &Call<'_>, table: &Table) -> Result<usize> {
 
 enum Token {
     /// One of `{}[]:,`.
-    Mark(u8),
+    Punctuation(u8),
     Scalar(Value),
     End,
     Invalid(&'static str),
@@ -212,8 +212,8 @@ impl Decoder<'_> {
     fn value(&mut self, first: Token, depth: usize) -> Result<Value> {
         let (close, separator) = match first {
             Token::Scalar(value) => return Ok(value),
-            Token::Mark(b'[') => (b']', "comma or array end"),
-            Token::Mark(b'{') => (b'}', "comma or object end"),
+            Token::Punctuation(b'[') => (b']', "comma or array end"),
+            Token::Punctuation(b'{') => (b'}', "comma or object end"),
             other => return Err(self.unexpected("value", &other)),
         };
         if depth >= self.call.run.json.get().decode_depth {
@@ -225,11 +225,11 @@ impl Decoder<'_> {
         let table = self.call.lua.create_table()?;
         for index in 1_usize.. {
             match self.token()? {
-                Token::Mark(mark) if mark == close && index == 1 => break,
+                Token::Punctuation(byte) if byte == close && index == 1 => break,
                 token if close == b']' => table.raw_set(index, self.value(token, depth + 1)?)?,
                 Token::Scalar(Value::String(key)) => {
                     let token = match self.token()? {
-                        Token::Mark(b':') => self.token()?,
+                        Token::Punctuation(b':') => self.token()?,
                         other => return Err(self.unexpected("colon", &other)),
                     };
                     table.raw_set(key, self.value(token, depth + 1)?)?;
@@ -237,8 +237,8 @@ impl Decoder<'_> {
                 other => return Err(self.unexpected("object key string", &other)),
             }
             match self.token()? {
-                Token::Mark(b',') => {}
-                Token::Mark(mark) if mark == close => break,
+                Token::Punctuation(b',') => {}
+                Token::Punctuation(byte) if byte == close => break,
                 other => return Err(self.unexpected(separator, &other)),
             }
         }
@@ -255,7 +255,7 @@ impl Decoder<'_> {
         self.start = self.at;
         let (token, length) = match &self.text[self.at..] {
             [] | [0, ..] => (Token::End, 0),
-            [mark @ (b'{' | b'}' | b'[' | b']' | b':' | b','), ..] => (Token::Mark(*mark), 1),
+            [byte @ (b'{' | b'}' | b'[' | b']' | b':' | b','), ..] => (Token::Punctuation(*byte), 1),
             [b'"', ..] => return self.string(),
             [b't', b'r', b'u', b'e', ..] => (Token::Scalar(Value::Boolean(true)), 4),
             [b'f', b'a', b'l', b's', b'e', ..] => (Token::Scalar(Value::Boolean(false)), 5),
@@ -307,12 +307,12 @@ impl Decoder<'_> {
 
     fn unexpected(&self, expected: &str, token: &Token) -> Error {
         let found = match token {
-            Token::Mark(b'{') => "T_OBJ_BEGIN",
-            Token::Mark(b'}') => "T_OBJ_END",
-            Token::Mark(b'[') => "T_ARR_BEGIN",
-            Token::Mark(b']') => "T_ARR_END",
-            Token::Mark(b':') => "T_COLON",
-            Token::Mark(_) => "T_COMMA",
+            Token::Punctuation(b'{') => "T_OBJ_BEGIN",
+            Token::Punctuation(b'}') => "T_OBJ_END",
+            Token::Punctuation(b'[') => "T_ARR_BEGIN",
+            Token::Punctuation(b']') => "T_ARR_END",
+            Token::Punctuation(b':') => "T_COLON",
+            Token::Punctuation(_) => "T_COMMA",
             Token::Scalar(Value::String(_)) => "T_STRING",
             Token::Scalar(Value::Number(_)) => "T_NUMBER",
             Token::Scalar(Value::Boolean(_)) => "T_BOOLEAN",

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep, timeout};
 
-use super::session::Session;
+use super::state::ConnectionState;
 use crate::server::clients::Origin;
 use crate::server::node::Node;
 use crate::server::refusals::Limit;
@@ -66,7 +66,7 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     let mut connection = Connection {
         stream,
         cork,
-        session: Session::new(node, origin),
+        state: ConnectionState::new(node, origin),
         is_reading: true,
         idle_timeout,
         timer: None,
@@ -79,7 +79,7 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     });
     // An error means that the client has disconnected, or that its replies are given up.
     if served.await.is_ok() {
-        drop(connection.session);
+        drop(connection.state);
         let _ = Box::pin(timeout(LINGER_TIMEOUT, linger(connection.stream))).await;
     }
 }
@@ -101,7 +101,7 @@ async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<(
 struct Connection<'n, S> {
     stream: S,
     cork: fn(&S),
-    session: Session<'n>,
+    state: ConnectionState<'n>,
     /// False after the end of the input, and at a shutdown. The commands that were read are still
     /// answered.
     is_reading: bool,
@@ -112,22 +112,22 @@ struct Connection<'n, S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     fn take_turn(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let was_dismissed = self.session.dismissal.is_on();
-        self.session.begin_turn(context);
-        if self.session.dismissal.is_on() != was_dismissed {
+        let was_disconnecting = self.state.disconnect.is_on();
+        self.state.begin_turn(context);
+        if self.state.disconnect.is_on() != was_disconnecting {
             self.timer = None;
         }
-        if !self.session.is_dropped() {
+        if !self.state.is_dropped() {
             let polled = self.poll(context);
-            self.session.charge();
-            if polled.is_ready() || !self.session.is_dropped() {
+            self.state.charge();
+            if polled.is_ready() || !self.state.is_dropped() {
                 return polled;
             }
         }
         // The memory is needed now, so nothing waits for the client.
-        if self.session.explain_drop() {
-            self.session.output.poll_send(&mut self.stream, context)?;
-            if self.session.output.is_empty() {
+        if self.state.explain_drop() {
+            self.state.output.poll_send(&mut self.stream, context)?;
+            if self.state.output.is_empty() {
                 return Poll::Ready(Ok(()));
             }
         }
@@ -135,32 +135,32 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let session = &mut self.session;
+        let state = &mut self.state;
         let mut has_read = false;
         loop {
-            session.advance(context, self.is_reading);
-            if session.is_dropped() {
+            state.advance(context, self.is_reading);
+            if state.is_dropped() {
                 return Poll::Pending;
             }
-            session.check_wait(self.is_reading);
-            let was_full = session.output.is_full();
-            let withholds = session.withholds() && self.is_reading;
-            if !withholds && session.output.poll_send(&mut self.stream, context)? {
+            state.check_wait(self.is_reading);
+            let was_full = state.output.is_full();
+            let withholds = state.withholds() && self.is_reading;
+            if !withholds && state.output.poll_send(&mut self.stream, context)? {
                 self.timer = None;
                 if was_full {
                     continue;
                 }
             }
-            if !self.is_reading || session.is_closing {
-                if session.is_idle() && session.output.is_empty() {
+            if !self.is_reading || state.is_closing {
+                if state.is_idle() && state.output.is_empty() {
                     return Poll::Ready(Ok(()));
                 }
                 break;
             }
-            if !session.can_read() {
+            if !state.can_read() {
                 break;
             }
-            match poll_read(&mut self.stream, |bytes| session.input.push(bytes), context)? {
+            match poll_read(&mut self.stream, |bytes| state.input.push(bytes), context)? {
                 Poll::Pending => break,
                 Poll::Ready(0) => self.is_reading = false,
                 // One client must not keep the others waiting.
@@ -171,7 +171,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 Poll::Ready(_) => (has_read, self.timer) = (true, None),
             }
         }
-        if session.must_yield {
+        if state.must_yield {
             // Unlike a wake, this makes the runtime poll its sockets and timers first.
             let _ = pin!(yield_now()).poll(context);
         }
@@ -179,12 +179,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     }
 
     fn poll_timer(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let output = &self.session.output;
+        let output = &self.state.output;
         let limit = match () {
             () if output.is_held() => None,
             () if output.is_full() => Some(UNREAD_TIMEOUT),
-            () if self.session.dismissal.is_on() => self.session.time_to_close(),
-            () => self.idle_timeout.filter(|_| self.session.may_time_out()),
+            () if self.state.disconnect.is_on() => self.state.time_to_close(),
+            () => self.idle_timeout.filter(|_| self.state.may_time_out()),
         };
         let Some(limit) = limit else {
             self.timer = None;
@@ -196,14 +196,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             .as_mut()
             .poll(context);
         if expired.is_ready() && output.is_full() {
-            self.session.report(
+            self.state.report(
                 Limit::Reply,
                 "closed a connection that does not read its replies",
             );
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
-        } else if expired.is_ready() && self.session.withholds() {
+        } else if expired.is_ready() && self.state.withholds() {
             (self.cork)(&self.stream);
-            self.session.is_closing = true;
+            self.state.is_closing = true;
             self.timer = None;
             return self.poll(context);
         }

@@ -8,7 +8,7 @@ use std::time::Instant;
 use super::output::LostCommand;
 use crate::server::budget::trim;
 use crate::server::command::{Client, Forward};
-use crate::server::dismissal::resends;
+use crate::server::disconnect::resends;
 use crate::server::group::{Answer, Forwarder, Group, Request};
 
 /// The requests, and their bytes, that a client may have sent to the leader.

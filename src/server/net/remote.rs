@@ -1,4 +1,4 @@
-//! The part of a session whose client is at another node of the group: replies in frames, and
+//! The part of a connection whose client is at another node of the group: replies in frames, and
 //! receipts in the log.
 
 use std::time::Duration;
@@ -53,7 +53,7 @@ impl Remote {
         true
     }
 
-    /// Call it before a command. False if the command must not run, since the session may be
+    /// Call it before a command. False if the command must not run, since the tunnel may be
     /// settled by now.
     pub(super) fn begin(&mut self, access: &Access<'_>) -> bool {
         let Some(receipts) = &self.receipts else {

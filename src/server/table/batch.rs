@@ -13,7 +13,7 @@
 //! 3. Clear a database: no bytes.
 //! 4. Delete all records of a name: name.
 //! 5. Publish, with database 1 for a shard channel and else 0: length of the channel (4), channel,
-//!    message. With database 2 it is a receipt: all bits set (4), session (8), first frame (8), end
+//!    message. With database 2 it is a receipt: all bits set (4), tunnel (8), first frame (8), end
 //!    of the frames (8), frames. With database 3 and no bytes, it says that a script has published
 //!    the next message.
 //!
@@ -97,17 +97,17 @@ impl Message {
 /// Replies to a client of another node of a group. They commit with the effects of their commands.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Receipt<'b> {
-    pub(crate) session: u64,
-    /// The numbers of its frames, among all frames of the session.
+    pub(crate) tunnel: u64,
+    /// The numbers of its frames, among all frames of the tunnel.
     pub(crate) numbers: Range<u64>,
     pub(crate) frames: &'b [u8],
 }
 
 impl<'b> Receipt<'b> {
-    /// The receipt which says that no command of the session runs any more.
-    pub(crate) fn last(session: u64) -> Self {
+    /// The receipt which says that no command of the tunnel runs any more.
+    pub(crate) fn last(tunnel: u64) -> Self {
         Self {
-            session,
+            tunnel,
             numbers: u64::MAX..u64::MAX,
             frames: &[],
         }
@@ -123,7 +123,7 @@ impl<'b> Receipt<'b> {
             ((db, take(&mut body).ok()?) == RECEIPT).then_some(())?;
             let mut number = || take(&mut body).ok().map(u64::from_le_bytes);
             Some(Self {
-                session: number()?,
+                tunnel: number()?,
                 numbers: number()?..number()?,
                 frames: body,
             })
@@ -259,7 +259,7 @@ impl BatchWriter {
     }
 
     pub(crate) fn receipt(&mut self, receipt: &Receipt<'_>) {
-        let numbers = [receipt.session, receipt.numbers.start, receipt.numbers.end];
+        let numbers = [receipt.tunnel, receipt.numbers.start, receipt.numbers.end];
         let numbers = numbers.map(u64::to_le_bytes);
         let parts = [&RECEIPT.1, numbers.as_flattened(), receipt.frames];
         self.effect(PUBLISH, RECEIPT.0, &parts);

@@ -23,7 +23,7 @@ use crate::server::clients::{Origin, Profile};
 use crate::server::command::{
     Client, Forward, Next, Repetition, Task, Waiting, dispatch, forward_wait,
 };
-use crate::server::dismissal::Dismissal;
+use crate::server::disconnect::Disconnect;
 use crate::server::frames::{FRAME_HEAD, write_frame_head};
 use crate::server::group::Answer;
 use crate::server::keyspace::{Access, Delivery, Inbox, LockError, Served, Tickets};
@@ -60,7 +60,7 @@ enum Progress {
 }
 
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-pub(super) struct Session<'n> {
+pub(super) struct ConnectionState<'n> {
     node: &'n Arc<Node>,
     client: Client,
     remote: Option<Box<Remote>>,
@@ -84,12 +84,12 @@ pub(super) struct Session<'n> {
     pause: Option<Pin<Box<Sleep>>>,
     /// No more commands run. The connection closes after the last reply.
     pub(super) is_closing: bool,
-    pub(super) dismissal: Dismissal,
+    pub(super) disconnect: Disconnect,
     /// The last field, so that the memory is free before the budget has it back.
     account: Account,
 }
 
-impl<'n> Session<'n> {
+impl<'n> ConnectionState<'n> {
     pub(super) fn new(node: &'n Arc<Node>, origin: Origin) -> Self {
         let remote = match &origin {
             Origin::Peer { receipts, .. } => {
@@ -108,10 +108,10 @@ impl<'n> Session<'n> {
         );
         if !is_peer {
             node.clients.add(&profile);
-            // The other clients may have been dismissed before this one's first byte.
+            // The other clients may have been told to disconnect before this one's first byte.
             let group = node.router.group();
             if group.is_some_and(|group| *group.has_left.borrow()) {
-                profile.inbox.dismiss();
+                profile.inbox.request_disconnect();
             }
         }
         let mut client = Client::new(profile, node);
@@ -127,7 +127,7 @@ impl<'n> Session<'n> {
             forwarding: Forwarding::default(),
             writer: None,
             awaits_scheduler: false,
-            dismissal: Dismissal::default(),
+            disconnect: Disconnect::default(),
             awaits_answers: false,
             awaits_commit: false,
             must_yield: false,
@@ -144,7 +144,7 @@ impl<'n> Session<'n> {
         self.must_yield = false;
         self.apply_back_pressure();
         if let Some(group) = self.node.router.group() {
-            self.dismissal.review(group, &self.client, self.has_input());
+            self.disconnect.review(group, &self.client, self.has_input());
         }
     }
 
@@ -152,22 +152,22 @@ impl<'n> Session<'n> {
         !self.input.is_empty()
     }
 
-    /// Whether the replies of a dismissed client wait for the close. The rest of a command may take
-    /// long to arrive, so they don't wait for that.
+    /// Whether the replies of a client that is being disconnected wait for the close. The rest of a
+    /// command may take long to arrive, so they don't wait for that.
     pub(super) fn withholds(&self) -> bool {
-        self.dismissal.withholds(&self.client)
+        self.disconnect.withholds(&self.client)
             && !self.is_closing
             && !self.output.is_full()
             && (!self.input.is_unfinished() || !self.is_idle())
     }
 
-    /// For a dismissed client whose commands have all run: the time after which it is disconnected,
+    /// During a disconnect, once all commands have run: the time after which the connection closes,
     /// unless it sends another command.
     pub(super) fn time_to_close(&self) -> Option<Duration> {
         let has_replies = !self.output.is_empty();
         let is_answered = self.is_idle() && (!has_replies || self.withholds());
         is_answered.then(|| {
-            self.dismissal
+            self.disconnect
                 .quiet_time(&self.client, self.has_input(), has_replies)
         })
     }
@@ -240,7 +240,7 @@ impl<'n> Session<'n> {
     pub(super) fn is_idle(&self) -> bool {
         self.blocked.is_none()
             && self.forwarding.is_empty()
-            && (self.is_closing || self.dismissal.is_overdue() || !self.input.may_be_complete())
+            && (self.is_closing || self.disconnect.is_overdue() || !self.input.may_be_complete())
     }
 
     /// Whether the idle timeout applies.
@@ -327,7 +327,7 @@ impl<'n> Session<'n> {
         }
         loop {
             while !self.is_closing
-                && !self.dismissal.is_overdue()
+                && !self.disconnect.is_overdue()
                 && !self.output.is_full()
                 && !self.forwarding.is_repeating()
                 && let Some(delivery) = self.client.profile.inbox.pop()
@@ -350,7 +350,7 @@ impl<'n> Session<'n> {
             let has_run = self.execute();
             if !has_run && !has_answers {
                 if self.is_idle() && !self.output.is_held() {
-                    self.dismissal.pipelined = 0;
+                    self.disconnect.pipelined = 0;
                 }
                 return;
             }
@@ -389,7 +389,7 @@ impl<'n> Session<'n> {
             || self.awaits_answers
             || self.awaits_scheduler
             || self.forwarding.is_full();
-        !must_wait && !self.is_closing && !self.dismissal.is_overdue() && !self.output.is_full()
+        !must_wait && !self.is_closing && !self.disconnect.is_overdue() && !self.output.is_full()
     }
 
     /// Runs the commands that are complete. True if there was one, there may be more, or a wait has
@@ -427,7 +427,7 @@ impl<'n> Session<'n> {
                     let progress = self.run(&words, since);
                     unheld += u64::from(progress == Progress::Answered);
                     if progress != Progress::Postponed {
-                        self.dismissal.pipelined += 1;
+                        self.disconnect.pipelined += 1;
                         done += length;
                         parser.reset();
                     }
@@ -579,7 +579,7 @@ impl<'n> Session<'n> {
         }
     }
 
-    /// Ends the session of another node's client with the empty frame.
+    /// Ends the tunnel of another node's client with the empty frame.
     fn refuse_remote(&mut self) {
         self.output.replies.bytes.extend([0; FRAME_HEAD]);
         self.is_closing = true;
@@ -655,7 +655,7 @@ impl<'n> Session<'n> {
                 Answer::Refusal(error) => {
                     let group = self.node.router.group();
                     if group.is_some_and(|group| {
-                        self.dismissal
+                        self.disconnect
                             .refuses_by_close(group, &self.client, command.is_transaction)
                     }) {
                         self.close();
@@ -769,7 +769,7 @@ impl<'n> Session<'n> {
     }
 }
 
-impl Drop for Session<'_> {
+impl Drop for ConnectionState<'_> {
     fn drop(&mut self) {
         self.node.clients.remove(self.client.profile.id);
         self.client.profile.inbox.discard();

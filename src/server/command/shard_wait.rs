@@ -18,9 +18,9 @@ const RECOVERY: Duration = Duration::from_secs(1);
 
 /// The time during which one connection has found shards moving.
 #[derive(Debug, Default)]
-pub(super) struct Patience(Option<Range<Instant>>);
+pub(super) struct ShardWait(Option<Range<Instant>>);
 
-impl Patience {
+impl ShardWait {
     /// Whether a command with this error is tried again in a moment.
     pub(super) fn waits_after(&mut self, error: &CommandError) -> bool {
         if error.0 != MOVING && error.0 != NOT_SERVED {

@@ -30,7 +30,7 @@ pub(super) struct Opening {
 pub(super) enum Task {
     /// Run the commands of the client with this address.
     Serve(Box<str>),
-    /// Log the last receipt of this session, whose pipe has closed.
+    /// Log the last receipt of this tunnel, whose pipe has closed.
     Settle(u64),
 }
 
@@ -57,13 +57,13 @@ impl Opened {
             }
             // The empty frame.
             (Task::Serve(_), None) => _ = pipe.write_all(&[0; FRAME_HEAD]).await,
-            (Task::Settle(session), Some(writer)) => {
+            (Task::Settle(tunnel), Some(writer)) => {
                 let access = group.shards.access();
                 for mut keyspace in access
                     .inspect()
                     .filter(|keyspace| keyspace.writer == writer)
                 {
-                    keyspace.log_receipt(&Receipt::last(session));
+                    keyspace.log_receipt(&Receipt::last(tunnel));
                 }
             }
             (Task::Settle(_), None) => {}

@@ -1,8 +1,9 @@
-//! Lets the clients of a group's node go when it can't serve them: it is cut off, or shuts down.
+//! Disconnects the clients of a group's node when it can't serve them: it is cut off, or shuts
+//! down.
 //!
 //! Clients look for another node only when their connection closes. But a command that crosses the
-//! close has an unknown outcome for its client. So a *dismissed* connection first gets all its
-//! replies, and closes at a moment when it is quiet.
+//! close has an unknown outcome for its client. So the disconnect is graceful: a connection first
+//! gets all its replies, and closes at a moment when it is quiet.
 //!
 //! A node that shuts down runs the commands until then, since few clients repeat a release after an
 //! error. It makes a busy connection quiet by *withholding* its replies, and then sends them with
@@ -34,13 +35,14 @@ const MASTER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A master that had clients then stays for this time, with its port closed. Redisson asks for the
 /// master once a second. If the node were back earlier, Redisson would use it again, and then leave
 /// it in the middle of a command.
-const ABSENCE: Duration = Duration::from_millis(2500);
+const EXIT_DELAY: Duration = Duration::from_millis(2500);
 
-/// A dismissed connection closes once it has been idle for `QUIET`. After `PATIENCE`, it runs no
-/// more commands, but a transaction or pipeline may go on until `MAX_PATIENCE`.
+/// A connection that is being disconnected closes once it has been idle for `QUIET`. After
+/// `GRACE_PERIOD`, it runs no more commands, but a transaction or pipeline may go on until
+/// `MAX_GRACE_PERIOD`.
 const QUIET: Duration = Duration::from_millis(100);
-const PATIENCE: Duration = Duration::from_secs(1);
-const MAX_PATIENCE: Duration = Duration::from_secs(4);
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
+const MAX_GRACE_PERIOD: Duration = Duration::from_secs(4);
 /// Replies are withheld until the client has sent nothing for this time. It is above `QUIET`, so
 /// the idle connections of a pool have closed when its threads go on.
 const WITHHOLDING: Duration = Duration::from_millis(150);
@@ -68,9 +70,9 @@ fn resends_pipelines(client: &Client) -> bool {
         .any(|name| client.profile.has_library(name))
 }
 
-/// Whether one connection is dismissed.
+/// The graceful disconnect of one connection, if one is under way.
 #[derive(Debug, Default)]
-pub(super) struct Dismissal {
+pub(super) struct Disconnect {
     since: Option<Instant>,
     /// The node shuts down.
     is_final: bool,
@@ -80,7 +82,7 @@ pub(super) struct Dismissal {
     pub(super) pipelined: u64,
 }
 
-impl Dismissal {
+impl Disconnect {
     pub(super) fn is_on(&self) -> bool {
         self.since.is_some()
     }
@@ -94,10 +96,10 @@ impl Dismissal {
         self.is_withholding && !client.is_in_transaction()
     }
 
-    /// Call it at each poll of the connection. A dismissal ends if the node recovers first.
-    /// `has_input` if commands have arrived, at least in part, and have not begun.
+    /// Call it at each poll of the connection. A disconnect is cancelled if the node recovers
+    /// first. `has_input` if commands have arrived, at least in part, and have not begun.
     pub(super) fn review(&mut self, group: &Group, client: &Client, has_input: bool) {
-        if !client.profile.inbox.take_dismissal() && !self.is_on() && !self.is_final {
+        if !client.profile.inbox.take_disconnect_request() && !self.is_on() && !self.is_final {
             return;
         }
         self.is_final = *group.has_left.borrow();
@@ -110,14 +112,14 @@ impl Dismissal {
         self.since = must_go.then(|| self.since.unwrap_or_else(Instant::now));
         let elapsed = self.elapsed();
         let is_unfinished = client.is_in_transaction() || has_input;
-        let patience = if is_unfinished && !self.is_overdue {
-            MAX_PATIENCE
+        let grace_period = if is_unfinished && !self.is_overdue {
+            MAX_GRACE_PERIOD
         } else {
-            PATIENCE
+            GRACE_PERIOD
         };
-        self.is_overdue = elapsed > patience;
+        self.is_overdue = elapsed > grace_period;
         // A long pipeline that goes on gets its replies meanwhile.
-        let closes_soon = elapsed <= PATIENCE || self.is_overdue;
+        let closes_soon = elapsed <= GRACE_PERIOD || self.is_overdue;
         self.is_withholding = self.is_final && client.usage.has_used_locks() && closes_soon;
     }
 
@@ -136,7 +138,7 @@ impl Dismissal {
         if self.is_overdue {
             Duration::ZERO
         } else if client.is_in_transaction() || has_input {
-            MAX_PATIENCE
+            MAX_GRACE_PERIOD
         } else if has_replies {
             WITHHOLDING.min(MAX_WITHHOLDING.saturating_sub(self.elapsed()))
         } else {
@@ -144,7 +146,7 @@ impl Dismissal {
         }
     }
 
-    /// Call it for a command that no leader has taken. It dismisses the connection, if another node
+    /// Call it for a command that no leader has taken. It begins a disconnect, if another node
     /// may do better. True if the command gets no error.
     pub(super) fn refuses_by_close(
         &mut self,
@@ -163,8 +165,8 @@ impl Dismissal {
     }
 }
 
-/// Dismisses the clients whenever the node is cut off, and the subscribers when it falls behind.
-pub(super) async fn dismiss_when_unfit(node: &Node) -> Infallible {
+/// Disconnects the clients whenever the node is cut off, and the subscribers when it falls behind.
+pub(super) async fn disconnect_when_unfit(node: &Node) -> Infallible {
     let Some(group) = node.router.group() else {
         return pending().await;
     };
@@ -173,18 +175,18 @@ pub(super) async fn dismiss_when_unfit(node: &Node) -> Infallible {
         sleep(POLL_INTERVAL).await;
         let is_cut_off = group.cut_off_for().is_some();
         if is_cut_off && !was_cut_off {
-            tracing::warn!("this node reaches no leader, so it lets its clients go");
-            dismiss_all(node);
+            tracing::warn!("this node reaches no leader, so it disconnects its clients");
+            disconnect_all(node);
         } else if group.isolation().is_some() {
-            node.shards.channels.dismiss_all();
+            node.shards.channels.disconnect_all();
         }
         was_cut_off = is_cut_off;
     }
 }
 
-fn dismiss_all(node: &Node) {
+fn disconnect_all(node: &Node) {
     for client in node.clients.all() {
-        client.inbox.dismiss();
+        client.inbox.request_disconnect();
     }
 }
 
@@ -193,7 +195,7 @@ fn dismiss_all(node: &Node) {
 pub(super) async fn drain(node: &Node, group: &Group) {
     let has_no_users = || node.stats.lock_users.get() == 0;
     let is_in_use = group.is_named_master() && !has_no_users();
-    dismiss_all(node);
+    disconnect_all(node);
     wait_until(DRAIN_TIMEOUT, has_no_users).await;
     let is_replaced = || {
         let roles = Roles::of(group);
@@ -201,7 +203,7 @@ pub(super) async fn drain(node: &Node, group: &Group) {
     };
     wait_until(MASTER_TIMEOUT, is_replaced).await;
     if is_in_use {
-        wait_until(ABSENCE, || !group.follows()).await;
+        wait_until(EXIT_DELAY, || !group.follows()).await;
     }
 }
 

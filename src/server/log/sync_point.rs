@@ -1,7 +1,7 @@
-//! The mark: how far the log is known to be synced.
+//! The sync point: how far the log is known to be synced.
 //!
 //! After a crash, the end of `SQLite`'s log may be torn, and `SQLite` silently stops reading at the
-//! first frame that is not whole. It does the same at a damaged frame in the middle. The mark
+//! first frame that is not whole. It does the same at a damaged frame in the middle. The sync point
 //! distinguishes the two cases. It is written after each sync and before the replies, and is not
 //! synced itself. So it never claims too much, and is behind only after a loss of power.
 
@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use super::entry::{seal, unseal};
 
-/// Its numbers have a fixed width, so that each mark overwrites the whole of the last one.
+/// Its numbers have a fixed width, so that each sync point overwrites the whole of the last one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Mark {
+pub(crate) struct SyncPoint {
     /// The version of the state, and the index after the last entry. The pair only rises.
     #[serde(with = "postcard::fixint::le")]
     pub(super) version: u64,
@@ -34,7 +34,7 @@ pub(crate) struct Mark {
     pub(super) uptime: u64,
 }
 
-impl Mark {
+impl SyncPoint {
     /// `None` if the file is missing or has another length. A loss of power may tear it, and then
     /// it claims nothing.
     pub(super) fn read(path: &Path) -> io::Result<Option<Self>> {

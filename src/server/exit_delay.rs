@@ -10,15 +10,15 @@ use std::time::Duration;
 use super::node::Node;
 
 /// By default, Redisson asks for the slots every 5 seconds.
-const ABSENCE: Duration = Duration::from_secs(6);
+const EXIT_DELAY: Duration = Duration::from_secs(6);
 
 /// For how long a node that has just handed its shards over stays, with its port closed.
-pub(super) fn absence_of(node: &Node) -> Option<Duration> {
+pub(super) fn exit_delay_of(node: &Node) -> Option<Duration> {
     if !node.router.is_cluster() {
         return None;
     }
     let members = node.router.topology()?.members;
     let has_successor = members.iter().any(|member| !member.is_myself);
     // Redisson connects to each node that has slots.
-    (has_successor && !node.clients.all().is_empty()).then_some(ABSENCE)
+    (has_successor && !node.clients.all().is_empty()).then_some(EXIT_DELAY)
 }
