@@ -152,7 +152,7 @@ pub struct Block {
 
 impl Block {
     /// The block of so many tokens that follow on `mark`, the highest token that was ever handed
-    /// out; 0 if none was. The last of them is the new mark.
+    /// out; 0 if none was. The last of them is the new high-water mark.
     ///
     /// # Errors
     ///
@@ -247,7 +247,7 @@ pub enum ReservationError {
         /// The time that the manager takes off it, its clock's resolution included.
         margin: Duration,
     },
-    /// There are not as many tokens above the mark.
+    /// There are not as many tokens above the high-water mark.
     Exhausted {
         /// The highest token that was handed out.
         mark: u64,

@@ -33,7 +33,7 @@ const STEPS: [&str; 6] = [
 ];
 
 /// The time since the start of a move, and how long the thread has waited for a processor so far.
-type Mark = (Duration, Duration);
+type Lap = (Duration, Duration);
 
 /// What the second thread does: the index of a node, plus one of these.
 type Phase = CachePadded<AtomicUsize>;
@@ -95,31 +95,31 @@ fn filled(leases: u64) -> Node {
 fn move_shard(nodes: &[Node; 2], done: usize, phase: &Phase) -> Vec<Duration> {
     let (from, to, epoch) = (done % 2, 1 - done % 2, done as u64 + 2);
     let start = Instant::now();
-    let mut marks = vec![];
-    let mut mark = || marks.push((start.elapsed(), waited()));
-    mark();
+    let mut laps = vec![];
+    let mut lap = || laps.push((start.elapsed(), waited()));
+    lap();
     phase.store(BUSY + from, Ordering::Relaxed);
     nodes[from].freeze(MOVING).expect("open");
-    mark();
+    lap();
     let export = nodes[from].export(MOVING, epoch).expect("frozen");
-    mark();
+    lap();
     let bytes = export.to_bytes();
-    mark();
+    lap();
     phase.store(BUSY + to, Ordering::Relaxed);
     let export = Export::from_bytes(&bytes).expect("intact");
-    mark();
+    lap();
     nodes[to].import(&export, epoch).expect("a new epoch");
-    mark();
+    lap();
     phase.store(BUSY + from, Ordering::Relaxed);
     nodes[from].close(MOVING).expect("frozen");
-    mark();
+    lap();
     let whole = start.elapsed();
     for node in [from, to] {
         phase.store(CALM + node, Ordering::Relaxed);
         thread::sleep(whole / 2);
     }
-    let steps = marks.iter().zip(&marks[1..]);
-    let ran = |(from, to): (&Mark, &Mark)| {
+    let steps = laps.iter().zip(&laps[1..]);
+    let ran = |(from, to): (&Lap, &Lap)| {
         to.0.saturating_sub(from.0)
             .saturating_sub(to.1.saturating_sub(from.1))
     };

@@ -20,14 +20,14 @@ pub(super) struct Schema {
     fenced: bool,
     server: String,
     name: String,
-    session: Session,
+    connection: Connection,
 }
 
 impl Schema {
     pub(super) fn create(server: &str, fenced: bool) -> Result<Self, Failure> {
         let name = format!("tenure_demo_{}", process::id());
-        let session = Session::begin(server, &name)?;
-        session.run(async |client| -> Result<(), tokio_postgres::Error> {
+        let connection = Connection::begin(server, &name)?;
+        connection.run(async |client| -> Result<(), tokio_postgres::Error> {
             // A demo that was killed may have left a schema, if its process had the same number.
             let new = format!("DROP SCHEMA IF EXISTS {name} CASCADE; CREATE SCHEMA {name}");
             client.batch_execute(&new).await?;
@@ -40,7 +40,7 @@ impl Schema {
             fenced,
             server: server.to_owned(),
             name,
-            session,
+            connection,
         })
     }
 }
@@ -50,7 +50,7 @@ impl Drop for Schema {
         let end = format!("DROP SCHEMA {} CASCADE", self.name);
         // The server may be gone, and the story has been told: an error would help no one.
         let _ = self
-            .session
+            .connection
             .run(async |client| client.batch_execute(&end).await);
     }
 }
@@ -67,22 +67,22 @@ impl Account for Schema {
     fn access(&self) -> Result<Box<dyn Access>, Failure> {
         Ok(Box::new(Row {
             fenced: self.fenced,
-            session: Session::begin(&self.server, &self.name)?,
+            connection: Connection::begin(&self.server, &self.name)?,
         }))
     }
 
     fn balance(&self) -> Result<u64, Failure> {
-        self.session.plain_read()
+        self.connection.plain_read()
     }
 }
 
-/// A session with the server, in that schema.
-struct Session {
+/// A connection to the server, in that schema.
+struct Connection {
     client: Client,
     runtime: Runtime,
 }
 
-impl Session {
+impl Connection {
     fn begin(server: &str, schema: &str) -> Result<Self, Failure> {
         let config = parse_postgres(server).map_err(|cause| format!("PostgreSQL: {cause}"))?;
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -120,17 +120,17 @@ fn describe(error: &tokio_postgres::Error) -> Failure {
     format!("PostgreSQL: {error}: {reason}").into()
 }
 
-/// The row of the account, reached by a session of its own.
+/// The row of the account, reached by a connection of its own.
 struct Row {
     fenced: bool,
-    session: Session,
+    connection: Connection,
 }
 
 impl Access for Row {
     fn read(&mut self, token: FencingToken) -> Answer<u64> {
-        let Session { client, runtime } = &self.session;
+        let Connection { client, runtime } = &self.connection;
         if !self.fenced {
-            return self.session.plain_read().map_err(failed);
+            return self.connection.plain_read().map_err(failed);
         }
         let balance: Option<String> = runtime
             .block_on(postgres::read(client, KEY, token))
@@ -141,13 +141,13 @@ impl Access for Row {
 
     fn write(&mut self, token: FencingToken, new: u64) -> Answer<()> {
         let new = new.to_string();
-        let Session { client, runtime } = &self.session;
+        let Connection { client, runtime } = &self.connection;
         if self.fenced {
             return runtime
                 .block_on(postgres::write(client, KEY, token, &new))
                 .map_err(|error| convert(error, |error| describe(&error)));
         }
-        self.session
+        self.connection
             .run(async |client| client.execute(PLAIN_WRITE, &[&KEY, &new]).await)
             .map(drop)
             .map_err(failed)

@@ -1,7 +1,7 @@
 //! Any content of a reservation's file, its lock file and its temporary file, and any sequence of
-//! opens, reservations and outside changes. A reservation continues from a valid mark. Any other
-//! content is `Corrupt`, and stays unchanged. Blocks never overlap, and each is above all earlier
-//! ones.
+//! opens, reservations and outside changes. A reservation continues from a valid high-water mark.
+//! Any other content is `Corrupt`, and stays unchanged. Blocks never overlap, and each is above all
+//! earlier ones.
 //!
 //! `RUSTC_BOOTSTRAP=1 cargo fuzz run reservation_file -- -max_total_time=60`
 
@@ -53,7 +53,7 @@ enum Step {
     EmptyLock,
 }
 
-/// The format, as the head comment of `mark.rs` describes it.
+/// The format, as the head comment of `format.rs` describes it.
 fn checked(text: &str) -> Vec<u8> {
     let mut hasher = SipHasher24::new_with_keys(0x7465_6e75_7265, 0x6d61_726b);
     hasher.write(text.as_bytes());
@@ -64,7 +64,7 @@ fn line(mark: u64) -> Vec<u8> {
     checked(&format!("tenure-reservation 1 {mark}"))
 }
 
-/// The mark, if the content is exactly the line of one.
+/// The high-water mark, if the content is exactly the line of one.
 fn mark_of(content: &[u8]) -> Option<u64> {
     let digits = content.strip_prefix(b"tenure-reservation 1 ")?;
     let digits = digits.split(|&byte| byte == b' ').next()?;
@@ -104,7 +104,7 @@ struct World {
     path: PathBuf,
     lock: PathBuf,
     temporary: PathBuf,
-    /// The open reservation, and its mark.
+    /// The open reservation, and its high-water mark.
     file: Option<(File, u64)>,
     /// The lock file was removed while the reservation was open, so its answers can't be predicted.
     unlocked: bool,

@@ -1,6 +1,6 @@
 //! Authority over a shard and its tokens from etcd.
 
-mod session;
+mod store_client;
 mod version;
 
 use std::fmt;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use etcd_client::ConnectOptions;
 
-use self::session::{Session, State};
+use self::store_client::{StoreClient, State};
 use super::remote::etcd::{Connection, Servers};
 use super::remote::{Candidate, backend, block_on, check_name, open};
 use super::{ConnectError, Reservation, ReservationError};
@@ -25,9 +25,9 @@ const SECOND: Duration = Duration::from_secs(1);
 /// [`Cluster`](crate::node::cluster::Cluster).
 ///
 /// The holder has the key `<prefix>/<shard>/leader` under an etcd lease; `<prefix>/<shard>/mark` is
-/// the highest token that was handed out, in decimal digits. A transaction raises the mark only if
-/// both keys are as its sender has read them. So blocks rise even if processes, connections and
-/// single servers fail.
+/// the *high-water mark*: the highest token that was handed out, in decimal digits. A transaction
+/// raises the high-water mark only if both keys are as its sender has read them. So blocks rise
+/// even if processes, connections and single servers fail.
 ///
 /// These keys are format 1, which all later versions use.
 ///
@@ -48,8 +48,8 @@ const SECOND: Duration = Duration::from_secs(1);
 ///   With the feature `tracing`, there is a warning for each when the shard is opened.
 /// - **etcd answers by majority.** A cluster that is restored from a backup, or started with
 ///   `--force-new-cluster`, may have forgotten the last blocks. A manager that has seen a higher
-///   mark answers [`Corrupt`](ReservationError::Corrupt); any other can't notice. Raise the mark by
-///   hand before the shard is used again.
+///   high-water mark answers [`Corrupt`](ReservationError::Corrupt); any other can't notice. Raise
+///   the high-water mark by hand before the shard is used again.
 /// - **The servers' clocks and the holder's run at nearly the same rate** for the length of a term;
 ///   the manager's safety margin covers the difference. Their time of day doesn't matter. If the
 ///   rates differ by more, two managers may grant at once, and still no token twice: the later
@@ -80,7 +80,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// ```
 pub struct Etcd {
     /// Boxed, since an etcd client takes some kilobytes.
-    session: Box<Session>,
+    client: Box<StoreClient>,
 }
 
 impl Etcd {
@@ -147,10 +147,10 @@ impl Etcd {
     }
 
     fn ask_versions(&self) -> impl Future<Output = Vec<Result<(), ConnectError>>> + Send + use<> {
-        let session = &self.session;
+        let client = &self.client;
         version::ask(
-            session.connection.servers.clone(),
-            session.candidate.timeout(),
+            client.connection.servers.clone(),
+            client.candidate.timeout(),
         )
     }
 }
@@ -235,8 +235,8 @@ impl EtcdOptions {
     /// no reservation; [`OldServer`](ConnectError::OldServer) if such are refused and there is one.
     pub fn connect(self) -> Result<Etcd, ConnectError> {
         let refuse_old_servers = self.refuse_old_servers;
-        let session = Box::new(open(self.session()?)?);
-        let etcd = Etcd { session };
+        let client = Box::new(open(self.client()?)?);
+        let etcd = Etcd { client };
         if refuse_old_servers {
             etcd.check_servers()?;
         } else {
@@ -246,12 +246,12 @@ impl EtcdOptions {
         Ok(etcd)
     }
 
-    fn session(self) -> Result<Session, ConnectError> {
+    fn client(self) -> Result<StoreClient, ConnectError> {
         let candidate = self.candidate;
         candidate.check(SHORTEST_TERM, SECOND)?;
         check_name("prefix", &self.prefix)?;
         self.servers.check()?;
-        Ok(Session {
+        Ok(StoreClient {
             connection: Connection::new(self.servers, candidate.timeout()),
             leader: format!("{}/{}/leader", self.prefix, candidate.shard),
             mark: format!("{}/{}/mark", self.prefix, candidate.shard),
@@ -274,9 +274,9 @@ backend!(
 impl fmt::Debug for Etcd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Etcd")
-            .field("endpoints", &self.session.connection.servers)
-            .field("leader", &self.session.leader)
-            .field("name", &self.session.candidate.name)
+            .field("endpoints", &self.client.connection.servers)
+            .field("leader", &self.client.leader)
+            .field("name", &self.client.candidate.name)
             .finish_non_exhaustive()
     }
 }

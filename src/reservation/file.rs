@@ -1,7 +1,7 @@
 //! Tokens from a file.
 //!
 //! ```text
-//! mark.rs    the line in the file, and its validation
+//! format.rs  the line in the file, and its validation
 //! disk.rs    how a file is replaced atomically and durably, one system call a step
 //! store.rs   when the line is replaced, and the consequences of a failure
 //! lock.rs    the lock that keeps other processes from the file
@@ -9,7 +9,7 @@
 
 pub(crate) mod disk;
 pub(crate) mod lock;
-mod mark;
+mod format;
 mod store;
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;
@@ -39,9 +39,9 @@ use crate::types::FencingToken;
 ///
 /// # Files
 ///
-/// - `path`: one line of text with the mark and a checksum. For every block, the new line is
-///   written to `path.tmp` and synced, replaces the old one, and the directory is synced. Only then
-///   is the block handed out. A `path.tmp` that was left by a crash does no harm.
+/// - `path`: one line of text with the high-water mark and a checksum. For every block, the new
+///   line is written to `path.tmp` and synced, replaces the old one, and the directory is synced.
+///   Only then is the block handed out. A `path.tmp` that was left by a crash does no harm.
 /// - `path.lock`: locked while the file is open; it names the process. **Never remove it**, except
 ///   together with `path`, to begin anew.
 ///
@@ -54,8 +54,8 @@ use crate::types::FencingToken;
 ///
 /// When the disk is full or can't be written to, the error is
 /// [`Storage`](ReservationError::Storage), and nothing has been handed out. The next try works when
-/// the cause is gone. If the system can't say whether the mark has become durable, its tokens are
-/// given up.
+/// the cause is gone. If the system can't say whether the high-water mark has become durable, its
+/// tokens are given up.
 ///
 /// # File systems
 ///
@@ -63,7 +63,7 @@ use crate::types::FencingToken;
 /// files are in the directory that they lead to. The locks of some network file systems are not
 /// reliable; there, use a backend that was made for several nodes. On systems other than Unix,
 /// directories are not synced: after a power failure (not a crash of the process), it is up to the
-/// file system that a mark is still in its place.
+/// file system that a high-water mark is still in its place.
 ///
 /// # Cost
 ///
@@ -99,8 +99,9 @@ impl File {
     /// # Errors
     ///
     /// [`Held`](ReservationError::Held) if it is open, [`Corrupt`](ReservationError::Corrupt) if it
-    /// has no mark, or is missing although it was there, and [`Storage`](ReservationError::Storage)
-    /// if the system won't let it be read, locked or created.
+    /// has no high-water mark, or is missing although it was there, and
+    /// [`Storage`](ReservationError::Storage) if the system won't let it be read, locked or
+    /// created.
     ///
     /// ```
     /// use tenure::reservation::File;
@@ -179,7 +180,7 @@ impl FileOptions {
         self
     }
 
-    /// Hands out tokens above that one only, even if the mark in the file is lower.
+    /// Hands out tokens above that one only, even if the high-water mark in the file is lower.
     ///
     /// This is for the first file of a shard that had its tokens from elsewhere, and for a restored
     /// backup.
@@ -228,7 +229,8 @@ impl FileOptions {
         };
         let mut store = Store::open(System, path.clone(), first)?;
         store.raise(self.above)?;
-        // The mark may be one that was never synced, and neither step writes if it is high enough.
+        // The high-water mark may be one that was never synced, and neither step writes if it is
+        // high enough.
         System.sync_name(&path).map_err(|error| storage(&error))?;
         lock.sign()?;
         Ok(File { store, lock })

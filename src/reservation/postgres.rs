@@ -1,6 +1,6 @@
 //! Authority over a shard and its tokens from `PostgreSQL`.
 
-mod session;
+mod store_client;
 mod statements;
 
 use std::fmt;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 use tokio_postgres::{Config, Socket};
 
-use self::session::{Session, State};
+use self::store_client::{StoreClient, State};
 use self::statements::Statements;
 use super::remote::postgres::{Connection, Purpose, Servers, quoted};
 use super::remote::{Candidate, backend, open};
@@ -46,14 +46,14 @@ const TABLE: &str = "tenure_reservations";
 ///   `remote_apply`. A commit whose wait for a synchronous standby is cancelled counts as
 ///   unanswered. With `fsync` or `full_page_writes` off, a crash of the machine may forget the last
 ///   blocks. So may a failover to a standby that was not synchronous, and a backup that is
-///   restored: *then tokens are handed out twice.* A manager that has seen a higher mark answers
-///   [`Corrupt`](ReservationError::Corrupt); any other can't notice. Raise the mark by hand before
-///   the shard is used again.
+///   restored: *then tokens are handed out twice.* A manager that has seen a higher high-water mark
+///   answers [`Corrupt`](ReservationError::Corrupt); any other can't notice. Raise the high-water
+///   mark by hand before the shard is used again.
 /// - **The server's clock doesn't jump.** If it is set forward, a holder's time is over early, and
 ///   for the rest of it two managers may grant: still no token twice, and the later holder's are
 ///   higher, so resources that check reject the earlier one. If it is set back, a dead holder keeps
-///   its shard for that much longer; one that is alive corrects it with its next keep-alive. Marks
-///   only rise, even if the clock jumps.
+///   its shard for that much longer; one that is alive corrects it with its next keep-alive.
+///   High-water marks only rise, even if the clock jumps.
 ///
 /// When several candidates wait, any of them may be next.
 ///
@@ -77,15 +77,15 @@ const TABLE: &str = "tenure_reservations";
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Postgres {
-    session: Session,
+    client: StoreClient,
 }
 
 impl Postgres {
     /// Creates the table, if it is run by hand rather than by
     /// [`connect`](PostgresOptions::connect).
     ///
-    /// A role that uses it needs `SELECT`, `INSERT` and `UPDATE`. Never delete a row: its mark
-    /// begins anew.
+    /// A role that uses it needs `SELECT`, `INSERT` and `UPDATE`. Never delete a row: its
+    /// high-water mark begins anew.
     ///
     /// ```
     /// assert!(tenure::reservation::Postgres::CREATE_TABLE.contains("mark bigint NOT NULL"));
@@ -166,8 +166,8 @@ impl PostgresOptions {
     /// [`Reservation`](ConnectError::Reservation) if the server can't be asked, or if its stored
     /// content is no reservation.
     pub fn connect(self) -> Result<Postgres, ConnectError> {
-        let session = open(self.session()?)?;
-        Ok(Postgres { session })
+        let client = open(self.client()?)?;
+        Ok(Postgres { client })
     }
 
     /// Connects as [`connect`](Self::connect) does, with TLS from a crate like
@@ -200,7 +200,7 @@ impl PostgresOptions {
         self.connect()
     }
 
-    fn session(self) -> Result<Session, ConnectError> {
+    fn client(self) -> Result<StoreClient, ConnectError> {
         self.candidate.check(SHORTEST_TERM, MILLISECOND)?;
         let table = quoted(&self.table)?;
         let statements = Statements::of(&table);
@@ -210,7 +210,7 @@ impl PostgresOptions {
             topic: self.candidate.shard.clone(),
             allows_standby: true,
         };
-        Ok(Session {
+        Ok(StoreClient {
             connection: Connection::new(self.servers, purpose, self.candidate.timeout()),
             statements,
             candidate: self.candidate,
@@ -233,8 +233,8 @@ backend!(
 impl fmt::Debug for Postgres {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Postgres")
-            .field("table", &self.session.connection.purpose.table)
-            .field("candidate", &self.session.candidate)
+            .field("table", &self.client.connection.purpose.table)
+            .field("candidate", &self.client.candidate)
             .finish_non_exhaustive()
     }
 }

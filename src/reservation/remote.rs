@@ -7,13 +7,13 @@
 //!
 //! # How to write another backend
 //!
-//! 1. **A session** is one candidate's connection and the answers that it has had. It
+//! 1. **A client** is one candidate's connection and the answers that it has had. It
 //!    implements [`Remote`]: each method makes one attempt, and [`Retry::retry`] makes the further
 //!    ones.
 //! 2. **The options** have a field `candidate`, a [`Candidate`], beside those that only this
-//!    backend has. Their `connect` calls [`Candidate::check`], makes the session, and has [`open`]
+//!    backend has. Their `connect` calls [`Candidate::check`], makes the client, and has [`open`]
 //!    connect it.
-//! 3. **The public type** has a field `session`. [`backend!`] makes a [`Reservation`] of it.
+//! 3. **The public type** has a field `client`. [`backend!`] makes a [`Reservation`] of it.
 //!    `reservation.rs` exports it with a feature of its own.
 //!
 //! The tests below have the shortest backend, a counter. [`conformance`](super::conformance) has
@@ -235,13 +235,13 @@ pub(super) trait Remote: Retry {
     async fn resign(&mut self) -> Result<(), Fault>;
 }
 
-/// Connects a session, and checks the shard.
-pub(super) fn open<R: Remote + Send>(mut session: R) -> Result<R, ReservationError> {
-    block_on(|| session.retry(R::check))?;
-    Ok(session)
+/// Connects a client, and checks the shard.
+pub(super) fn open<R: Remote + Send>(mut client: R) -> Result<R, ReservationError> {
+    block_on(|| client.retry(R::check))?;
+    Ok(client)
 }
 
-/// Implements [`Reservation`](super::Reservation) for a type with a field `session`, a [`Remote`],
+/// Implements [`Reservation`](super::Reservation) for a type with a field `client`, a [`Remote`],
 /// and the setters for its options with a field `candidate`, a [`Candidate`].
 ///
 /// The comments are added to the documentation of the two setters.
@@ -288,23 +288,23 @@ macro_rules! backend {
 
             impl Reservation for $backend {
                 fn campaign(&mut self, timeout: Duration) -> Result<(), ReservationError> {
-                    block_on(|| self.session.campaign(timeout))
+                    block_on(|| self.client.campaign(timeout))
                 }
 
                 fn keep_alive(&mut self) -> Result<Option<Duration>, ReservationError> {
-                    block_on(|| self.session.retry(Remote::keep_alive)).map(Some)
+                    block_on(|| self.client.retry(Remote::keep_alive)).map(Some)
                 }
 
                 fn reserve(&mut self, tokens: NonZeroU64) -> Result<Block, ReservationError> {
                     block_on(|| {
-                        let attempt = async |session: &mut _| Remote::reserve(session, tokens).await;
-                        self.session.retry(attempt)
+                        let attempt = async |client: &mut _| Remote::reserve(client, tokens).await;
+                        self.client.retry(attempt)
                     })
                 }
 
                 /// If no server is reached in time, the authority ends with its term.
                 fn resign(&mut self) {
-                    let _ = block_on(|| self.session.retry(Remote::resign));
+                    let _ = block_on(|| self.client.retry(Remote::resign));
                 }
             }
         };

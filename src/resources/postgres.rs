@@ -43,8 +43,9 @@
 //!
 //! # Poolers and lost clients
 //!
-//! The functions here leave nothing in the session, so they work behind a pooler. A column whose
-//! type is not built in is the exception: `tokio-postgres` prepares a statement to look it up.
+//! The functions here leave nothing in the database session, so they work behind a pooler. A column
+//! whose type is not built in is the exception: `tokio-postgres` prepares a statement to look it
+//! up.
 //!
 //! A row stays locked until the client's next message has arrived. So these functions have the
 //! server probe the connection with TCP until their transaction ends, and give it up after 10 s

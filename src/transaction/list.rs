@@ -253,20 +253,20 @@ impl LockList {
         self.holes = 0;
     }
 
-    /// Closes the holes if they are the greater part, and returns whether it has. `marks` are
+    /// Closes the holes if they are the greater part, and returns whether it has. `indices` are
     /// rising indexes, which move with their locks.
-    pub(super) fn compact<'m>(&mut self, marks: impl Iterator<Item = &'m mut usize>) -> bool {
+    pub(super) fn compact<'m>(&mut self, indices: impl Iterator<Item = &'m mut usize>) -> bool {
         if self.holes <= self.len() + FIRST {
             return false;
         }
         let mut old = 0;
         let mut new = 0;
-        for mark in marks {
-            new += self.locks[old..*mark]
+        for index in indices {
+            new += self.locks[old..*index]
                 .iter()
                 .filter(|lock| lock.token != Token::NONE)
                 .count();
-            old = std::mem::replace(mark, new);
+            old = std::mem::replace(index, new);
         }
         let locks = std::mem::take(self);
         for lock in locks.from(0) {

@@ -50,7 +50,7 @@ impl State {
     /// Called once a new token is published. If its export came first, its next node knows of no
     /// automatic renewal.
     ///
-    /// An export marks its shard, *then* reads the published locks. So it has this one, or the mark
+    /// An export flags its shard, *then* reads the published locks. So it has this one, or the flag
     /// is found here.
     #[cold]
     pub(super) fn forward_renewals_if_left(&self, engine: &Engine, lock: LockName) {
@@ -160,8 +160,8 @@ impl State {
             // First: a shard that closes later fails the wait, and one that has closed before is
             // found below.
             let commit = self.wait_for_journals(engine);
-            // An export reads the phase after it has marked its shard. So it has the new one, or
-            // this check finds the mark. Without any export, a range is remote if one of its shards
+            // An export reads the phase after it has flagged its shard. So it has the new one, or
+            // this check finds the flag. Without any export, a range is remote if one of its shards
             // has closed.
             if engine.shards().has_exported() || self.has_remote() {
                 self.check(engine)?;

@@ -33,14 +33,14 @@ impl State {
     /// so the holes have some too.
     pub(super) fn steps(&self) -> Vec<Steps> {
         let rare = self.rare.as_deref();
-        let marks = rare.map_or(&[][..], |rare| &rare.savepoints);
+        let points = rare.map_or(&[][..], |rare| &rare.savepoints);
         let strengthened = rare.map_or(&[][..], |rare| &rare.strengthened);
         let mut all = Vec::with_capacity(self.locks.with_holes().len());
         for (at, lock) in self.locks.with_holes().iter().enumerate() {
             let step = if lock.is_resumed() {
                 0
             } else {
-                marks.partition_point(|mark| mark.locks <= at) as u64
+                points.partition_point(|point| point.locks <= at) as u64
             };
             all.push(Steps::from_elem((step, lock.mode()), 1));
         }
@@ -51,7 +51,7 @@ impl State {
             };
             let steps = &mut all[index];
             let (first_step, after) = steps[0];
-            let step = marks.partition_point(|mark| mark.strengthened <= at) as u64;
+            let step = points.partition_point(|point| point.strengthened <= at) as u64;
             steps[0] = (first_step, before);
             steps.push((step.max(first_step), after));
         }
@@ -118,25 +118,25 @@ impl Transaction<'_> {
         let Some(at) = rare
             .savepoints
             .iter()
-            .rposition(|mark| mark.savepoint == savepoint)
+            .rposition(|point| point.savepoint == savepoint)
         else {
             return;
         };
-        let mark = rare.savepoints[at];
+        let point = rare.savepoints[at];
         rare.savepoints.truncate(at + 1);
         if let Some(holder) = &rare.coordinated {
             holder.roll_back(savepoint.step);
             return;
         }
-        let strengthened = rare.strengthened.split_off(mark.strengthened);
+        let strengthened = rare.strengthened.split_off(point.strengthened);
         let resumed: Vec<Lock> = state
             .locks
-            .from(mark.locks)
+            .from(point.locks)
             .filter(|lock| lock.is_resumed())
             .copied()
             .collect();
         // The caller gives up the work under these locks, in force or not.
-        let _ = state.release_from_but(engine, mark.locks, &resumed);
+        let _ = state.release_from_but(engine, point.locks, &resumed);
         let _call = state.hold_imports(engine);
         for (key, mode) in strengthened.into_iter().rev() {
             if matches!(mode, Mode::Permit { .. }) {

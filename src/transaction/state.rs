@@ -585,8 +585,8 @@ impl State {
             Some(rare) => rare.savepoints.as_mut_slice(),
             None => &mut [],
         };
-        let marks = savepoints.iter_mut().map(|mark| &mut mark.locks);
-        if self.locks.compact(marks) {
+        let points = savepoints.iter_mut().map(|point| &mut point.locks);
+        if self.locks.compact(points) {
             self.rewind(0);
             // Their indexes are no longer known, so they are published anew.
             if let Some(core) = &self.core {

@@ -226,7 +226,7 @@ fn an_early_registration_against_an_early_visit() {
 
 /// A cell that is on the early stack when its linked tick fires is not pushed on it once more.
 ///
-/// Fails, by going in circles, if `Word::in_place_of` drops the mark.
+/// Fails, by going in circles, if `Word::in_place_of` drops the flag.
 #[test]
 fn a_cell_is_on_the_early_stack_once() {
     check(|engine| {
@@ -239,7 +239,7 @@ fn a_cell_is_on_the_early_stack_once() {
 
 /// Two threads shorten one deadline while an advance takes the early stack: the shorter one counts.
 ///
-/// Fails if `Shard::register_early` publishes the tick of its own mark instead of reading the word
+/// Fails if `Shard::register_early` publishes the tick of its own flag instead of reading the word
 /// again after its push, and if an advance takes the early stack before `early_due`.
 #[test]
 fn two_early_registrations_against_the_advance_that_takes_them() {

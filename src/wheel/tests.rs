@@ -322,7 +322,7 @@ fn the_last_tick_is_reached_and_nothing_wraps() {
 }
 
 #[test]
-fn a_word_says_when_the_next_visit_is_and_keeps_its_mark() {
+fn a_word_says_when_the_next_visit_is_and_keeps_its_flag() {
     let most = SPAN - 1;
     let linked = Word::linked_at(most + 3_617);
     let early = linked.with_early(3_617).with_queued();

@@ -238,7 +238,7 @@ fn a_mark_that_makes_no_sense_is_corrupt_and_left_as_it_is() {
     assert_corrupt(&answer);
     assert_mentions(answer, &format!("is missing, and was {last}"));
     assert_eq!(raw_client.get(&mark), None);
-    // The holder continues once the mark is repaired by hand, above all tokens so far.
+    // The holder continues once the high-water mark is repaired by hand, above all tokens so far.
     raw_client.put(&mark, "200");
     assert!(holder.reserve(tokens(1)).unwrap().first() > last);
     holder.resign();

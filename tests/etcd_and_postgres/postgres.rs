@@ -192,7 +192,7 @@ fn a_mark_that_makes_no_sense_is_corrupt_and_left_as_it_is() {
     assert_corrupt(&shard.open("another"));
     assert_eq!(shard.mark(), -5);
 
-    // The holder continues once the mark is repaired by hand, above all tokens so far.
+    // The holder continues once the high-water mark is repaired by hand, above all tokens so far.
     shard.set("mark = 200");
     holder.campaign(Duration::ZERO).unwrap();
     assert!(holder.reserve(tokens(1)).unwrap().first() > last);

@@ -10,8 +10,8 @@ use tenure::node::inspect::{Ended, KeyName, Lock};
 pub(super) fn name(key: &KeyName) -> Cow<'_, [u8]> {
     match &key.name {
         Some(name) if key.is_cut => {
-            let mark = format!("...{:#034x}", key.key.as_raw());
-            [name, mark.as_bytes()].concat().into()
+            let suffix = format!("...{:#034x}", key.key.as_raw());
+            [name, suffix.as_bytes()].concat().into()
         }
         Some(name) => name.into(),
         None => key.to_string().into_bytes().into(),

@@ -84,7 +84,8 @@ impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
     ///
     /// Callers of this manager wait without a transaction. The transaction is at the level
     /// `READ COMMITTED`. Costs two round trips and a commit if the operation is done, and six more
-    /// than the operation if not. It leaves nothing in the session, so it works behind a pooler.
+    /// than the operation if not. It leaves nothing in the database session, so it works behind a
+    /// pooler.
     ///
     /// Other processes wait for the transaction. So the server probes the connection with TCP, and
     /// rolls the transaction back after 10 s without an answer from this machine.

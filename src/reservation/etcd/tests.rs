@@ -6,7 +6,7 @@ fn what_is_printed_names_the_shard_and_no_password() {
     let options = Etcd::options(["me:hunter2@127.0.0.1:2379"], "orders/7").user("me", "hunter2");
     let options = options.name("node 3").connect_options(connect);
     let etcd = Etcd {
-        session: Box::new(options.clone().session().unwrap()),
+        client: Box::new(options.clone().client().unwrap()),
     };
     for printed in [format!("{options:?}"), format!("{etcd:?}")] {
         for part in ["Etcd", "127.0.0.1:2379", "orders/7", "node 3"] {

@@ -8,14 +8,14 @@ use std::fs;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-use super::mark::LONGEST;
+use super::format::LONGEST;
 
 /// The steps. Each is atomic for a process that is killed, except for `write`.
 pub(crate) trait Disk {
     /// A file that is written to.
     type File;
 
-    /// The content of a file; of a long one, enough to see that it is no mark.
+    /// The content of a file; of a long one, enough to see that it is no high-water mark.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
 
     /// Makes a new, empty file, and removes any that was there. It gets the permissions of the file

@@ -1,8 +1,9 @@
 //! The lock that keeps other processes from a file.
 //!
-//! It is a file of its own, since the other one is replaced with every mark. It stays forever: if
-//! it were removed, one process could hold the lock on the removed file, and the next on a new one.
-//! It also shows whether there ever was a mark: it is empty until the first one is durable.
+//! It is a file of its own, since the other one is replaced with every high-water mark. It stays
+//! forever: if it were removed, one process could hold the lock on the removed file, and the next
+//! on a new one. It also shows whether there ever was a high-water mark: it is empty until the
+//! first one is durable.
 
 use std::fs::{self, TryLockError};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -56,12 +57,13 @@ impl Lock {
         Ok(lock)
     }
 
-    /// Whether there ever was a mark.
+    /// Whether there ever was a high-water mark.
     pub(crate) fn is_used(&self) -> bool {
         self.is_used
     }
 
-    /// Writes this process's number into the file, which also shows that there is a mark.
+    /// Writes this process's number into the file, which also shows that there is a high-water
+    /// mark.
     ///
     /// The text is always as long as the one before, so the file is never empty again.
     pub(crate) fn sign(&mut self) -> Result<(), ReservationError> {

@@ -1,38 +1,38 @@
-//! A mark that is durable before any token below it is granted.
+//! A high-water mark that is durable before any token below it is granted.
 //!
 //! # Rules
 //!
-//! 1. A mark is written to a file of its own, which is synced before it replaces the last one. So
-//!    there is one whole mark at any moment, whichever process is killed.
-//! 2. Tokens are handed out after the name has been synced as well: then no mark below them can
-//!    come back.
-//! 3. If a step fails after which the new mark may be in force, its tokens are given up: the next
-//!    block is above them.
-//! 4. The stored mark is read before each step up. If it is not the one that this store has left
-//!    there, another program writes to the file, and nothing is handed out.
+//! 1. A high-water mark is written to a file of its own, which is synced before it replaces the
+//!    last one. So there is one whole high-water mark at any moment, whichever process is killed.
+//! 2. Tokens are handed out after the name has been synced as well: then no high-water mark below
+//!    them can come back.
+//! 3. If a step fails after which the new high-water mark may be in force, its tokens are given up:
+//!    the next block is above them.
+//! 4. The stored high-water mark is read before each step up. If it is not the one that this store
+//!    has left there, another program writes to the file, and nothing is handed out.
 
 use std::io;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
 use super::disk::{Disk, about, beside};
-use super::mark;
+use super::format;
 use crate::reservation::{Block, ReservationError};
 
-/// The mark in a file that no other program writes to.
+/// The high-water mark in a file that no other program writes to.
 #[derive(Debug)]
 pub(super) struct Store<D> {
     disk: D,
     path: PathBuf,
-    /// The mark that is known to be durable.
+    /// The high-water mark that is known to be durable.
     durable: u64,
     /// The highest that may be stored.
     highest: u64,
 }
 
 impl<D: Disk> Store<D> {
-    /// Opens it. If there is no file, it begins with the mark `first`, or fails with the reason why
-    /// there should be one.
+    /// Opens it. If there is no file, it begins with the high-water mark `first`, or fails with the
+    /// reason why there should be one.
     pub(super) fn open(
         disk: D,
         path: PathBuf,
@@ -55,8 +55,8 @@ impl<D: Disk> Store<D> {
         Ok(store)
     }
 
-    /// Continues from the mark that another process has stored since. This process has taken its
-    /// lock over.
+    /// Continues from the high-water mark that another process has stored since. This process has
+    /// taken its lock over.
     pub(super) fn catch_up(&mut self) -> Result<(), ReservationError> {
         match self.stored()? {
             None => Err(self.corrupt("was removed while it was in use")),
@@ -89,7 +89,7 @@ impl<D: Disk> Store<D> {
         Ok(block)
     }
 
-    /// Raises the mark to at least that, durably.
+    /// Raises the high-water mark to at least that, durably.
     pub(super) fn raise(&mut self, mark: u64) -> Result<(), ReservationError> {
         if mark > self.highest {
             self.advance_to(mark)?;
@@ -101,9 +101,9 @@ impl<D: Disk> Store<D> {
         debug_assert!(mark >= self.highest, "a mark never falls");
         let new = beside(&self.path, ".tmp");
         self.disk
-            .write_new(&new, &self.path, mark::line(mark).as_bytes())
+            .write_new(&new, &self.path, format::line(mark).as_bytes())
             .map_err(|error| storage(&error))?;
-        // From here on the new mark may be in force, even if the next step fails.
+        // From here on the new high-water mark may be in force, even if the next step fails.
         self.highest = mark;
         self.disk
             .put_in_place(&new, &self.path)
@@ -112,10 +112,10 @@ impl<D: Disk> Store<D> {
         Ok(())
     }
 
-    /// The mark that is stored; `None` if there is no file.
+    /// The high-water mark that is stored; `None` if there is no file.
     fn stored(&self) -> Result<Option<u64>, ReservationError> {
         match self.disk.read(&self.path) {
-            Ok(content) => mark::parse(&content)
+            Ok(content) => format::parse(&content)
                 .map(Some)
                 .map_err(|wrong| self.corrupt(&wrong)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -1,5 +1,5 @@
-//! Every step of storing a mark fails, or is the last before a kill or a power failure: no token is
-//! handed out twice (I2), and the next process can continue.
+//! Every step of storing a high-water mark fails, or is the last before a kill or a power failure:
+//! no token is handed out twice (I2), and the next process can continue.
 
 mod model;
 
@@ -18,7 +18,7 @@ fn path() -> PathBuf {
 #[derive(Clone, Debug, Default)]
 struct Shard {
     disk: Model,
-    /// The lock file says that there was a mark.
+    /// The lock file says that there was a high-water mark.
     is_used: bool,
     /// The highest token that was handed out.
     highest: u64,
@@ -168,18 +168,18 @@ fn what_another_writes_is_noticed_before_anything_is_handed_out() {
     let mut store = shard.open().unwrap();
     shard.reserve(&mut store, 10).unwrap();
     for other in [9, 11] {
-        shard.disk.put(&path(), super::mark::line(other).as_bytes());
+        shard.disk.put(&path(), super::format::line(other).as_bytes());
         let error = shard.reserve(&mut store, 1).unwrap_err().to_string();
         assert!(error.contains("another program writes"), "{error}");
     }
-    shard.disk.put(&path(), super::mark::line(10).as_bytes());
+    shard.disk.put(&path(), super::format::line(10).as_bytes());
     shard.reserve(&mut store, 1).unwrap();
 }
 
 #[test]
 fn a_left_over_temporary_file_is_of_no_importance() {
     let temporary = Path::new("directory/tokens.tmp");
-    for content in [String::new(), super::mark::line(0), super::mark::line(77)] {
+    for content in [String::new(), super::format::line(0), super::format::line(77)] {
         let mut shard = Shard::default();
         shard.live().unwrap();
         shard.disk.put(temporary, content.as_bytes());

@@ -15,14 +15,15 @@ pub(super) struct Statements {
     pub(super) create_row: String,
     /// `$1` shard. Returns mark, holder, incarnation, and the seconds that are left.
     pub(super) read_row: String,
-    /// `$1` shard. Returns the mark, once a failover can't lower it.
+    /// `$1` shard. Returns the high-water mark, once a failover can't lower it.
     pub(super) confirm: String,
     /// `$1` shard, `$2` our incarnation, `$3` the one before, `$4` name, `$5` seconds, `$6` least
-    /// mark. Returns the mark.
+    /// high-water mark. Returns the high-water mark.
     pub(super) campaign: String,
     /// `$1` shard, `$2` our incarnation, `$3` seconds. Returns a row if it has extended.
     pub(super) keep_alive: String,
-    /// `$1` shard, `$2` our incarnation, `$3` tokens, `$4` least mark. Returns the new mark.
+    /// `$1` shard, `$2` our incarnation, `$3` tokens, `$4` least high-water mark. Returns the new
+    /// high-water mark.
     pub(super) reserve: String,
     /// `$1` shard, `$2` our incarnation, `$3` the channel.
     pub(super) resign: String,

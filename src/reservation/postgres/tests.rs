@@ -6,7 +6,7 @@ fn what_is_printed_names_the_shard_and_no_password() {
     let options = Postgres::options(config, "orders/7");
     let options = options.table("app.tokens").name("node 3");
     let postgres = Postgres {
-        session: options.clone().session().unwrap(),
+        client: options.clone().client().unwrap(),
     };
     for printed in [format!("{options:?}"), format!("{postgres:?}")] {
         for part in ["Postgres", "tokens", "orders/7", "node 3"] {

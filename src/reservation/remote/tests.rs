@@ -4,7 +4,7 @@ use crate::reservation::Reservation;
 
 /// The shortest backend: a counter that answers at every third attempt.
 struct Counter {
-    session: Session,
+    client: StoreClient,
 }
 
 struct CounterOptions {
@@ -15,26 +15,26 @@ impl CounterOptions {
     fn connect(self) -> Result<Counter, ConnectError> {
         let candidate = self.candidate;
         candidate.check(2 * SECOND, SECOND)?;
-        let session = open(Session {
+        let client = open(StoreClient {
             candidate,
             mark: 0,
             attempts: 0,
             connections: 0,
         })?;
-        Ok(Counter { session })
+        Ok(Counter { client })
     }
 }
 
 backend!(Counter, CounterOptions { term, timeout });
 
-struct Session {
+struct StoreClient {
     candidate: Candidate,
     mark: u64,
     attempts: u32,
     connections: u32,
 }
 
-impl Reconnect for Session {
+impl Reconnect for StoreClient {
     fn timeout(&self) -> Duration {
         self.candidate.timeout()
     }
@@ -44,13 +44,13 @@ impl Reconnect for Session {
     }
 }
 
-impl Retry for Session {
+impl Retry for StoreClient {
     fn connection(&mut self) -> &mut impl Reconnect {
         self
     }
 }
 
-impl Remote for Session {
+impl Remote for StoreClient {
     async fn check(&mut self) -> Result<(), Fault> {
         self.attempts += 1;
         match self.attempts % 3 {
@@ -91,8 +91,8 @@ fn options() -> CounterOptions {
 fn an_attempt_that_failed_in_passing_is_made_again_over_a_new_connection() {
     let mut counter = options().connect().unwrap();
     assert_eq!(counter.campaign(SECOND), Ok(()));
-    assert_eq!(counter.session.attempts, 6);
-    assert_eq!(counter.session.connections, 4);
+    assert_eq!(counter.client.attempts, 6);
+    assert_eq!(counter.client.connections, 4);
 }
 
 #[test]
@@ -102,16 +102,16 @@ fn a_final_answer_ends_the_attempts() {
     assert_eq!(block.unwrap().first().get(), 1);
     let exhausted = counter.reserve(NonZeroU64::MAX);
     assert_eq!(exhausted, Err(ReservationError::Exhausted { mark: 1 }));
-    assert_eq!(counter.session.attempts, 5);
+    assert_eq!(counter.client.attempts, 5);
 }
 
 #[test]
 fn silence_is_unavailable_when_the_time_is_over() {
     let mut counter = options().connect().unwrap();
-    counter.session.candidate.timeout = Some(SECOND / 50);
+    counter.client.candidate.timeout = Some(SECOND / 50);
     let silence = counter.keep_alive();
     assert!(matches!(silence, Err(ReservationError::Unavailable { .. })));
-    assert_eq!(counter.session.connections, 3);
+    assert_eq!(counter.client.connections, 3);
 }
 
 #[test]

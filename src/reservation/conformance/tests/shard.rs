@@ -85,7 +85,7 @@ pub(super) struct Shard {
 #[derive(Debug, Default)]
 struct State {
     mark: u64,
-    /// The mark when a client last resigned.
+    /// The high-water mark when a client last resigned.
     mark_at_resigning: u64,
     clients: u64,
     open: u64,

@@ -20,11 +20,11 @@ pub(crate) trait Literal: Sync {
 pub(super) fn substitute(sql: &mut String, statements: &str, parameters: &[Parameter<'_>]) {
     let mut rest = statements;
     while let Some(start) = rest.find(['$', '\'', '"']) {
-        let (mark, after) = rest[start..].split_at(1);
-        let length = if mark == "$" {
+        let (opener, after) = rest[start..].split_at(1);
+        let length = if opener == "$" {
             after.bytes().take_while(u8::is_ascii_digit).count()
         } else {
-            after.find(mark).map_or(after.len(), |end| end + 1)
+            after.find(opener).map_or(after.len(), |end| end + 1)
         };
         let number = after[..length].parse::<usize>().ok();
         let parameter = number.and_then(|number| parameters.get(number.checked_sub(1)?));

@@ -10,9 +10,9 @@
 //! request, which locks nothing. (If that answer leaves just too little room for the short one, the
 //! locks last until TCP gives up sending.)
 //!
-//! **A request needs nothing of its session, and leaves nothing in it.** Its settings end with its
-//! transaction, and it prepares no statement. So a pooler may give each request another session.
-//! `prepared.rs` has an exception for sessions that no pooler has.
+//! **A request needs nothing of its database session, and leaves nothing in it.** Its settings end
+//! with its transaction, and it prepares no statement. So a pooler may give each request another
+//! session. `prepared.rs` has an exception for sessions that no pooler has.
 //!
 //! The simple protocol has no parameters and no binary values. So bytes take twice their length on
 //! the wire.

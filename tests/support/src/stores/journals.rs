@@ -40,7 +40,7 @@ pub fn take_durably(members: &[&Cluster], count: u64) -> Vec<FencingToken> {
     tokens
 }
 
-/// Leaves records in the streams, and no lock. So the members write no time marks.
+/// Leaves records in the streams, and no lock. So the members write no time updates.
 pub fn take_and_release(members: &[&Cluster], count: u64) {
     for (key, token) in (0_u64..).zip(take_durably(members, count)) {
         let nodes = || members.iter().map(|member| member.node());

@@ -3,13 +3,14 @@
 //! ```text
 //! tenure-reservation 1 1073741824 0f1e2d3c4b5a6978
 //! |                  | |          `- SipHash-2-4 of all before it, in hexadecimal
-//! |                  | `- the mark, in decimal
+//! |                  | `- the high-water mark, in decimal
 //! |                  `- the version of this format
 //! `- the kind of file
 //! ```
 //!
-//! There is one way to write each mark, and nothing else is read: content that differs in a single
-//! bit is no mark. The checksum guards against accidents, not against forgery.
+//! There is one way to write each high-water mark, and nothing else is read: content that differs
+//! in a single bit is no high-water mark. The checksum guards against accidents, not against
+//! forgery.
 
 use std::hash::Hasher;
 
@@ -20,17 +21,17 @@ use crate::types::FencingToken;
 const MAGIC: &str = "tenure-reservation";
 const VERSION: &str = "1";
 
-/// Longer than any mark; a file that has more is not read to its end.
+/// Longer than any high-water mark; a file that has more is not read to its end.
 pub(super) const LONGEST: usize = 128;
 
-/// The line for that mark.
+/// The line for that high-water mark.
 pub(super) fn line(mark: u64) -> String {
     let text = format!("{MAGIC} {VERSION} {mark}");
     let checksum = checksum(&text);
     format!("{text} {checksum:016x}\n")
 }
 
-/// The mark in a line, or the fault in it.
+/// The high-water mark in a line, or the fault in it.
 pub(super) fn parse(content: &[u8]) -> Result<u64, String> {
     let mark = str::from_utf8(content)
         .ok()

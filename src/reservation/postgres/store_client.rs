@@ -1,9 +1,9 @@
 //! One candidate's statements for its row.
 //!
 //! Each campaign has a random incarnation, and the row has that of the last winner. A candidate may
-//! extend or resign only while the row has its incarnation, and raise the mark only within the time
-//! that the row states. Each of these is one conditional statement. So a statement may be carried
-//! out late: it finds another incarnation, and the mark only rises.
+//! extend or resign only while the row has its incarnation, and raise the high-water mark only
+//! within the time that the row states. Each of these is one conditional statement. So a statement
+//! may be carried out late: it finds another incarnation, and the high-water mark only rises.
 //!
 //! If the answer to a statement is lost, the statement is sent again. A second campaign finds its
 //! own incarnation and wins. A second block is above the first, and the first block's tokens are
@@ -34,7 +34,7 @@ const EXPIRY_SLACK: Duration = Duration::from_millis(2);
 /// a few times at most.
 const ROUNDS: u32 = 16;
 
-pub(super) struct Session {
+pub(super) struct StoreClient {
     pub(super) connection: Connection,
     pub(super) statements: Statements,
     pub(super) candidate: Candidate,
@@ -54,8 +54,8 @@ pub(super) struct State {
     unused: bool,
     /// Whether the last campaign was won, and no answer has shown since that the authority is over.
     leads: bool,
-    /// No mark may be below it any more. It is from an answered commit: a failover may undo a mark
-    /// that was only read.
+    /// No high-water mark may be below it any more. It is from an answered commit: a failover may
+    /// undo a high-water mark that was only read.
     highest: i64,
 }
 
@@ -66,13 +66,13 @@ struct Seen {
     left: Duration,
 }
 
-impl Retry for Session {
+impl Retry for StoreClient {
     fn connection(&mut self) -> &mut impl Reconnect {
         &mut self.connection
     }
 }
 
-impl Remote for Session {
+impl Remote for StoreClient {
     /// Creates the table unless there is one, and reads the row if there is one.
     async fn check(&mut self) -> Result<(), Fault> {
         let table = self.connection.purpose.table.clone();
@@ -152,7 +152,7 @@ impl Remote for Session {
         if !self.state.leads {
             return Err(self.lost());
         }
-        // More than the column holds is never sent: the row is only read for the mark.
+        // More than the column holds is never sent: the row is only read for the high-water mark.
         if let Ok(wanted) = i64::try_from(tokens.get()) {
             let parameters = [
                 text(&self.candidate.shard),
@@ -203,7 +203,7 @@ impl Remote for Session {
     }
 }
 
-impl Session {
+impl StoreClient {
     async fn create_row(&mut self) -> Result<(), Fault> {
         if self.state.highest > 0 {
             return Err(self.corrupt(&format!(
@@ -250,7 +250,7 @@ impl Session {
         row.map_or(Ok(()), |row| self.keep_mark(&row).map(drop))
     }
 
-    /// Reads the row, and checks its mark.
+    /// Reads the row, and checks its high-water mark.
     async fn read_row(&mut self) -> Result<Option<Seen>, Fault> {
         let shard = [text(&self.candidate.shard)];
         let found = self

@@ -7,9 +7,10 @@
 //!
 //! A block is one transaction: if `leader` still has our create revision, and `mark` the revision
 //! at which we read it, then `mark` becomes the block's last token. So the transaction fails after
-//! any change of holder, however late it arrives, and two blocks never start from the same mark. If
-//! its answer is lost, it is sent again in the same form. If the first one was carried out, its
-//! revision is past: the mark is read anew, and the first block's tokens are skipped.
+//! any change of holder, however late it arrives, and two blocks never start from the same
+//! high-water mark. If its answer is lost, it is sent again in the same form. If the first one was
+//! carried out, its revision is past: the high-water mark is read anew, and the first block's
+//! tokens are skipped.
 //!
 //! Every step may be cancelled where it waits, and be the last one for a long time (the process may
 //! be paused). So each answer is stored in [`State`] before the next wait.
@@ -28,11 +29,11 @@ use crate::reservation::remote::retry::{Fault, PAUSE, Reconnect, Retry, unavaila
 use crate::reservation::remote::{Candidate, Remote, deadline_after};
 use crate::reservation::{Block, ReservationError};
 
-/// How often the mark is read anew for one block. Only a program that writes the key by itself
-/// makes all rounds fail.
+/// How often the high-water mark is read anew for one block. Only a program that writes the key by
+/// itself makes all rounds fail.
 const ROUNDS: u32 = 8;
 
-pub(super) struct Session {
+pub(super) struct StoreClient {
     pub(super) connection: Connection,
     pub(super) leader: String,
     pub(super) mark: String,
@@ -47,13 +48,13 @@ pub(super) struct State {
     lease: Option<i64>,
     /// The create revision of our leader key, until an answer shows that the key is gone.
     leadership: Option<i64>,
-    mark: Option<Mark>,
-    /// No mark may be below it any more.
+    mark: Option<HighWaterMark>,
+    /// No high-water mark may be below it any more.
     highest: u64,
 }
 
 #[derive(Clone, Copy)]
-struct Mark {
+struct HighWaterMark {
     value: u64,
     /// 0 while there is no such key.
     revision: i64,
@@ -65,13 +66,13 @@ struct Leader {
     lease: i64,
 }
 
-impl Retry for Session {
+impl Retry for StoreClient {
     fn connection(&mut self) -> &mut impl Reconnect {
         &mut self.connection
     }
 }
 
-impl Remote for Session {
+impl Remote for StoreClient {
     async fn check(&mut self) -> Result<(), Fault> {
         self.read().await.map(drop)
     }
@@ -140,7 +141,7 @@ impl Remote for Session {
             let answer = self.connection.client().await?.txn(raise).await?;
             if answer.succeeded() {
                 self.state.highest = last;
-                self.state.mark = answer.header().map(|header| Mark {
+                self.state.mark = answer.header().map(|header| HighWaterMark {
                     value: last,
                     revision: header.revision(),
                 });
@@ -164,7 +165,7 @@ impl Remote for Session {
     }
 }
 
-impl Session {
+impl StoreClient {
     async fn read_leader(&mut self) -> Result<(Option<Leader>, i64), Fault> {
         let mut client = self.connection.client().await?;
         let got = client.get(self.leader.as_str(), None).await?;
@@ -172,7 +173,7 @@ impl Session {
         Ok((leader_in(&got), revision))
     }
 
-    async fn read(&mut self) -> Result<(Option<Leader>, Mark), Fault> {
+    async fn read(&mut self) -> Result<(Option<Leader>, HighWaterMark), Fault> {
         let both = Txn::new().and_then(self.both());
         let answer = self.connection.client().await?.txn(both).await?;
         self.both_in(&answer)
@@ -185,7 +186,7 @@ impl Session {
         ]
     }
 
-    fn both_in(&mut self, answer: &TxnResponse) -> Result<(Option<Leader>, Mark), Fault> {
+    fn both_in(&mut self, answer: &TxnResponse) -> Result<(Option<Leader>, HighWaterMark), Fault> {
         let [TxnOpResponse::Get(leader), TxnOpResponse::Get(mark)] = &answer.op_responses()[..]
         else {
             return Err(Fault::Transient(
@@ -195,13 +196,13 @@ impl Session {
         Ok((leader_in(leader), self.mark_in(mark)?))
     }
 
-    fn mark_in(&mut self, got: &GetResponse) -> Result<Mark, Fault> {
+    fn mark_in(&mut self, got: &GetResponse) -> Result<HighWaterMark, Fault> {
         let mark = match got.kvs().first() {
-            None => Mark {
+            None => HighWaterMark {
                 value: 0,
                 revision: 0,
             },
-            Some(stored) => Mark {
+            Some(stored) => HighWaterMark {
                 value: parse(stored.value())
                     .map_err(|what| self.corrupt(&format!("is {what}, and no token")))?,
                 revision: stored.mod_revision(),
