@@ -109,7 +109,7 @@ mod cell;
 mod chain;
 mod changes;
 mod copy;
-mod damper;
+mod hysteresis;
 mod deferred;
 mod expire;
 mod fetch;
@@ -169,7 +169,7 @@ pub(crate) use self::session::{InSession, Place, SessionLease};
 use self::slab::Slab;
 pub(crate) use self::timer::Visit;
 use self::token_limit::TokenLimit;
-pub(crate) use self::token_limit::{GROUPS_A_STEP, Steps};
+pub(crate) use self::token_limit::{GROUPS_PER_CALL, MoveProgress};
 use crate::routing::Routes;
 use crate::sync::cold_drop::ColdDrop;
 use crate::sync::{Arc, AtomicBool, AtomicU64, AtomicUsize, Mutex, SharedArc};
@@ -378,7 +378,7 @@ pub(crate) struct Table<L: Layout> {
     token_limit: TokenLimit,
     /// The last resize could not be started, for lack of memory.
     resize_failed: AtomicBool,
-    damper: damper::Damper,
+    hysteresis: hysteresis::Hysteresis,
     /// Arrays don't shrink below this many buckets.
     min_buckets: std::sync::atomic::AtomicUsize,
     /// Each grant gets exactly the token that it asks for (`restore.rs`).
@@ -426,7 +426,7 @@ impl<L: Layout> Table<L> {
             need_base: AtomicU64::new(0),
             token_limit: TokenLimit::all(),
             resize_failed: AtomicBool::new(false),
-            damper: damper::Damper::default(),
+            hysteresis: hysteresis::Hysteresis::default(),
             min_buckets: min_buckets.into(),
             exact: false,
             expired: None,

@@ -47,9 +47,9 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 pub(super) use self::handler::AuthorityHandler;
 #[cfg(feature = "tokio")]
-pub(crate) use self::keeper::step_within;
+pub(crate) use self::keeper::run_round_within;
 use self::keeper::{Hooks, KeeperHooks};
-pub(crate) use self::keeper::{Keeper, KeeperThread, end, maintain, step_in_waker};
+pub(crate) use self::keeper::{Keeper, KeeperThread, end, maintain, run_round_in_waker};
 pub(super) use self::term::TermHandler;
 use super::hooks::HookSlot;
 use crate::queue::{Request, WaitPolicy};
@@ -75,7 +75,7 @@ pub(crate) struct Authority {
     thread: OnceLock<Thread>,
     /// Its task, on a paused clock of Tokio.
     pub(super) task: TaskSlot,
-    /// [`wake`](Self::wake) was called since the keeper's thread last began a step.
+    /// [`wake`](Self::wake) was called since the keeper's thread last began a round.
     woken: AtomicBool,
     /// Half of the block is granted, and the next one is wanted.
     wants_block: AtomicBool,
@@ -213,16 +213,16 @@ impl Authority {
             return false;
         };
         let is_keeper = keeper.id() == facade::thread::current().id();
-        // In a call of the backend, the step is under way.
+        // In a call of the backend, the round is under way.
         is_keeper && *self.maintained_by.lock() != Some(thread::current().id())
     }
 
-    /// Called by the keeper's thread before each step: the step sees all earlier requests.
-    fn start_step(&self) {
+    /// Called by the keeper's thread before each round: the round sees all earlier requests.
+    fn start_round(&self) {
         self.woken.swap(false, Ordering::AcqRel);
     }
 
-    /// Whether there may be something to do that the last step has not seen.
+    /// Whether there may be something to do that the last round has not seen.
     fn is_woken(&self) -> bool {
         self.woken.load(Ordering::Acquire)
     }

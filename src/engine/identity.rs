@@ -60,13 +60,13 @@ pub(super) fn engines_gone() -> u64 {
 pub(super) fn origin(is_simulated: bool) -> u64 {
     const COUNT_BITS: u32 = 24;
     /// Ids stay distinct far beyond `COUNT_BITS`, and origins for 2^40 steps.
-    const STEP: u64 = 1 << 40 | 1 << COUNT_BITS;
+    const STRIDE: u64 = 1 << 40 | 1 << COUNT_BITS;
     static NEXT: LazyLock<AtomicU64> = LazyLock::new(|| {
         // The top bit gives all of them one length in a message. The next one leaves room to rise.
         AtomicU64::new(1 << 63 | random() >> (COUNT_BITS + 2) << COUNT_BITS)
     });
     if is_simulated {
-        NEXT.fetch_add(STEP, Ordering::Relaxed)
+        NEXT.fetch_add(STRIDE, Ordering::Relaxed)
     } else {
         random()
     }

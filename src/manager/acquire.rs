@@ -931,14 +931,14 @@ impl<'m> Acquire<'m> {
             queues.join(&self.plain, self.mode, Some(new))?
         };
         if let Joined::Granted(_) = joined {
-            self.step(State::Done);
+            self.set_state(State::Done);
         }
         Some(joined)
     }
 
     /// Leaves a state that has nothing to drop.
     #[inline]
-    fn step(&mut self, next: State) {
+    fn set_state(&mut self, next: State) {
         debug_assert!(
             !matches!(*self.state, State::Waiting(_)),
             "the waiter would leak"
@@ -1000,7 +1000,7 @@ impl<'m> Acquire<'m> {
         if !self.engine.is_closed()
             && let Some((acquired, _)) = self.grant_fast::<true>(self.engine.get())
         {
-            self.step(State::Done);
+            self.set_state(State::Done);
             return Poll::Ready(Ok(acquired));
         }
         self.poll_any(context)
@@ -1017,7 +1017,7 @@ impl<'m> Acquire<'m> {
         match &*self.state {
             State::New if self.is_coordinated() => return self.poll_coordinated(context),
             State::New if self.engine.is_closed() => {
-                self.step(State::Done);
+                self.set_state(State::Done);
                 return Poll::Ready(Err(AcquireError::Closed));
             }
             State::New => {
@@ -1148,7 +1148,7 @@ impl<'m> Future for Acquire<'m> {
             return Poll::Ready(Ok(Lease::with_engine(engine, key, owner, &acquired)));
         };
         let located = if let Some(located) = self.grant_fast::<true>(engine) {
-            self.step(State::Done);
+            self.set_state(State::Done);
             located
         } else {
             ready!(self.poll_located(engine, context))?

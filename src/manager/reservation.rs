@@ -59,7 +59,7 @@ impl LockManager {
         }
     }
 
-    /// Runs one step of the reservation: asks for authority for up to `timeout`, keeps it alive,
+    /// Runs one round of the reservation: asks for authority for up to `timeout`, keeps it alive,
     /// and reserves blocks of tokens.
     ///
     /// Returns the time after which to call it again, or `None` if there is nothing to do before a

@@ -36,7 +36,7 @@ pub(crate) struct Round(AtomicUsize);
 
 impl Round {
     /// A step ends with the stripe in which it has passed this many entries.
-    pub(crate) const STEP: usize = 4096;
+    pub(crate) const BATCH: usize = 4096;
 
     pub(crate) fn begin(&self, stripes: usize) {
         self.0.store(stripes, Ordering::Relaxed);
@@ -50,7 +50,7 @@ impl Round {
     /// has passed.
     pub(crate) fn step(&self, mut visit: impl FnMut(usize) -> usize) {
         let mut passed = 0;
-        while passed < Self::STEP
+        while passed < Self::BATCH
             && let Some(stripe) = self.take_stripe()
         {
             passed += visit(stripe);

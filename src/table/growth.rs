@@ -125,19 +125,19 @@ impl<L: Layout> Table<L> {
         }
         let cells_out = self.cells_out.load(Ordering::Relaxed);
         let buckets = newest.len();
-        self.damper.pass(local.tick);
+        self.hysteresis.pass(local.tick);
         let is_oversized = is_oversized(buckets, cells_out);
         if !is_oversized {
-            self.damper.note_use();
+            self.hysteresis.note_use();
         }
         let wanted = if buckets_for(cells_out) > buckets {
-            self.damper.note_growth(local.tick);
+            self.hysteresis.note_growth(local.tick);
             buckets * 2
         } else if is_oversized
             && buckets > self.min_buckets()
-            && self.damper.kept_until(buckets).is_none()
+            && self.hysteresis.kept_until(buckets).is_none()
         {
-            self.damper.note_shrinking(local.tick);
+            self.hysteresis.note_shrinking(local.tick);
             buckets / 2
         } else {
             return;
@@ -225,7 +225,7 @@ impl<L: Layout> Table<L> {
         let should_shrink = !self.resize_failed.load(Ordering::Relaxed)
             && is_oversized(newest.len(), cells_out)
             && newest.len() > self.min_buckets();
-        let kept_until = self.damper.kept_until(newest.len());
+        let kept_until = self.hysteresis.kept_until(newest.len());
         kept_until.or(should_shrink.then_some(Tick::ZERO))
     }
 
@@ -242,7 +242,7 @@ impl<L: Layout> Table<L> {
             // In a table that grows, the thread is about to need them.
             while !is_growing && self.spill(local) {}
         } else if is_oversized(self.newest().len(), self.cells_out.load(Ordering::Relaxed)) {
-            self.damper.note_idle_turn();
+            self.hysteresis.note_idle_turn();
         }
     }
 

@@ -328,7 +328,7 @@ impl Stripe {
 
     /// Expires some of the names that were kept until `tick` or earlier.
     fn drop_kept(&mut self, tick: Tick, has_cell: &dyn Fn(Key) -> bool) {
-        for _ in 0..Round::STEP / STRIPES {
+        for _ in 0..Round::BATCH / STRIPES {
             let key = match self.kept.peek() {
                 Some(&Reverse((until, key))) if until <= tick => key,
                 _ => break,

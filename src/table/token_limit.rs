@@ -35,11 +35,11 @@ use crate::types::Token;
 
 /// Groups of buckets that one step of a move takes: less than a tick of work for a thread that has
 /// other things to do.
-pub(crate) const GROUPS_A_STEP: usize = 2048;
+pub(crate) const GROUPS_PER_CALL: usize = 2048;
 
 /// The progress of a move of all buckets.
 #[derive(Debug, Default)]
-pub(crate) struct Steps {
+pub(crate) struct MoveProgress {
     moved: usize,
 }
 
@@ -146,9 +146,9 @@ impl<L: Layout> Table<L> {
 
     /// Shuts the table, a step at a time. `None`: call it again. True: from now on nothing is
     /// granted. False: there is no memory for it.
-    pub(crate) fn shut(&self, local: &mut Local, steps: &mut Steps) -> Option<bool> {
+    pub(crate) fn shut(&self, local: &mut Local, progress: &mut MoveProgress) -> Option<bool> {
         self.token_limit.set(Token::NONE, Token::NONE);
-        self.move_some(local, steps, true)
+        self.move_some(local, progress, true)
     }
 
     /// Whether the table is shut, and all buckets have moved: then nothing can be granted.
@@ -162,14 +162,14 @@ impl<L: Layout> Table<L> {
     pub(crate) fn open(
         &self,
         local: &mut Local,
-        steps: &mut Steps,
+        progress: &mut MoveProgress,
         (first, last): (Token, Token),
         watermark: Token,
     ) -> Option<bool> {
         // Relaxed: only this thread replaces a shut array, since `resize` refuses to. A maximum,
         // because `raise_base` may have asked for more.
         self.need_base.fetch_max((first - 1).0, Ordering::Relaxed);
-        let opened = self.move_some(local, steps, false)?;
+        let opened = self.move_some(local, progress, false)?;
         if opened {
             self.token_limit.set(last, watermark);
         }
@@ -179,18 +179,18 @@ impl<L: Layout> Table<L> {
     /// Moves some of the buckets to an array that is `shut`, or else to an open one. True if all
     /// are in one; false if none can be made.
     #[inline(never)]
-    fn move_some(&self, local: &mut Local, steps: &mut Steps, shut: bool) -> Option<bool> {
+    fn move_some(&self, local: &mut Local, progress: &mut MoveProgress, shut: bool) -> Option<bool> {
         let newest = self.newest();
         if newest.parent.is_some() {
             // After a whole round, the rest is being moved by other threads, which may have
             // stalled. So this thread moves everything that is left, without waiting for them.
-            let is_round = steps.moved >= newest.len();
-            let groups = if is_round { usize::MAX } else { GROUPS_A_STEP };
+            let is_round = progress.moved >= newest.len();
+            let groups = if is_round { usize::MAX } else { GROUPS_PER_CALL };
             self.help_resize(local, groups);
-            steps.moved = steps.moved.saturating_add(groups);
+            progress.moved = progress.moved.saturating_add(groups);
             return None;
         }
-        steps.moved = 0;
+        progress.moved = 0;
         if newest.is_shut() == shut {
             return Some(true);
         }

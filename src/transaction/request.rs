@@ -1,7 +1,7 @@
 //! One request of a transaction, from its first attempt to its answer: the state machine behind
 //! each kind of lock.
 //!
-//! | step | a poll finds | next step |
+//! | stage | a poll finds | next stage |
 //! |---|---|---|
 //! | `New` | the lock granted, or an error | `Done` |
 //! | `New` | it has to wait | `Waiting` |
@@ -117,7 +117,7 @@ pub(crate) fn enter_request(
 }
 
 #[derive(Debug)]
-enum Step {
+enum Stage {
     New,
     Waiting(Arc<Waiter>),
     Confirming(Box<Confirming>),
@@ -142,7 +142,7 @@ pub(super) struct LockRequest<'t> {
     mode: Mode,
     // Most requests have nothing to drop in these two, and so make no call for it.
     target: ManuallyDrop<Option<Target>>,
-    step: ManuallyDrop<Step>,
+    stage: ManuallyDrop<Stage>,
 }
 
 impl State {
@@ -302,21 +302,21 @@ impl<'t> LockRequest<'t> {
             key,
             mode,
             target: ManuallyDrop::new(target),
-            step: ManuallyDrop::new(Step::New),
+            stage: ManuallyDrop::new(Stage::New),
         }
     }
 
     /// The answer, if the lock needs nothing but an empty bucket.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn answer_fast(&mut self) -> Option<BoxedAnswer> {
-        let answer = match (&*self.step, &*self.target, self.mode) {
-            (Step::New, None, mode) => self.state.lock_fast(self.engine, self.key, mode)?,
-            (Step::New, Some(Target::Buffered), Mode::Exclusive) => {
+        let answer = match (&*self.stage, &*self.target, self.mode) {
+            (Stage::New, None, mode) => self.state.lock_fast(self.engine, self.key, mode)?,
+            (Stage::New, Some(Target::Buffered), Mode::Exclusive) => {
                 self.state.lock_buffered(self.engine, self.key)?
             }
             _ => return None,
         };
-        self.step = ManuallyDrop::new(Step::Done);
+        self.stage = ManuallyDrop::new(Stage::Done);
         self.target = ManuallyDrop::new(None);
         Some(answer)
     }
@@ -334,7 +334,7 @@ impl<'t> LockRequest<'t> {
         }
         slow(&mut LockRequest {
             target: ManuallyDrop::new(this.target.take()),
-            step: std::mem::replace(&mut this.step, ManuallyDrop::new(Step::Done)),
+            stage: std::mem::replace(&mut this.stage, ManuallyDrop::new(Stage::Done)),
             engine,
             state: this.state,
             key,
@@ -353,7 +353,7 @@ impl<'t> LockRequest<'t> {
     }
 
     pub(super) fn is_new(&self) -> bool {
-        matches!(*self.step, Step::New)
+        matches!(*self.stage, Stage::New)
     }
 
     #[inline(never)]
@@ -439,14 +439,14 @@ impl<'t> LockRequest<'t> {
     /// The answer, if the lock needs no wait and no request.
     #[inline(never)]
     pub(super) fn answer_plain(&mut self) -> Option<Answer> {
-        let (Step::New, None | Some(Target::Buffered)) = (&*self.step, &*self.target) else {
+        let (Stage::New, None | Some(Target::Buffered)) = (&*self.stage, &*self.target) else {
             return None;
         };
         let is_buffered = self.target.is_some();
         let answer = self
             .state
             .lock_plain(self.engine, self.key, self.mode, is_buffered)?;
-        self.step = ManuallyDrop::new(Step::Done);
+        self.stage = ManuallyDrop::new(Stage::Done);
         self.target = ManuallyDrop::new(None);
         Some(answer)
     }
@@ -456,13 +456,13 @@ impl<'t> LockRequest<'t> {
         if self.state.coordinated().is_some() {
             return self.poll_coordinated(context);
         }
-        if !matches!(*self.step, Step::Confirming(_)) {
+        if !matches!(*self.stage, Stage::Confirming(_)) {
             let old_len = self.state.locks.with_holes().len();
             let token = std::task::ready!(self.poll_here(context))?;
             let Some(asked) = self.state.ask_remote(self.engine, Op::Check) else {
                 return Poll::Ready(Ok(token));
             };
-            *self.step = Step::Confirming(Box::new(Confirming {
+            *self.stage = Stage::Confirming(Box::new(Confirming {
                 asked,
                 token,
                 old_len,
@@ -473,22 +473,22 @@ impl<'t> LockRequest<'t> {
 
     fn poll_here(&mut self, context: &Context<'_>) -> Poll<Answer> {
         loop {
-            if let Step::New = *self.step {
-                *self.step = Step::Done;
+            if let Stage::New = *self.stage {
+                *self.stage = Stage::Done;
                 if let Some(answer) = self.begin(true).transpose() {
                     return Poll::Ready(answer);
                 }
             }
-            let Step::Waiting(waiter) = &*self.step else {
+            let Stage::Waiting(waiter) = &*self.stage else {
                 return Poll::Pending;
             };
             let answer = std::task::ready!(waiter.poll(context));
             let is_upgrade = waiter.request.upgrade.is_some();
-            *self.step = Step::Done;
+            *self.stage = Stage::Done;
             match answer {
                 // Nothing was done under it, and the transaction has nothing else to lose.
                 Ok(late) if self.state.locks.len() == 0 && self.has_expired(&late) => {
-                    *self.step = Step::New;
+                    *self.stage = Stage::New;
                 }
                 Ok(acquired) => return Poll::Ready(self.take(&acquired)),
                 Err(error) => {
@@ -552,7 +552,7 @@ impl<'t> LockRequest<'t> {
         match entered {
             Ok(Entered::Granted(acquired)) => self.take(&acquired).map(Some),
             Ok(Entered::Waiting(waiter)) => {
-                *self.step = Step::Waiting(waiter);
+                *self.stage = Stage::Waiting(waiter);
                 Ok(None)
             }
             Err(error) => {
@@ -700,7 +700,7 @@ impl<'t> LockRequest<'t> {
             .field("key", &self.key)
             .field("mode", &self.mode)
             .field("owner", &self.state.owner.0)
-            .field("waiting", &matches!(*self.step, Step::Waiting(_)))
+            .field("waiting", &matches!(*self.stage, Stage::Waiting(_)))
             .finish_non_exhaustive()
     }
 
@@ -715,14 +715,14 @@ impl<'t> LockRequest<'t> {
     #[cold]
     fn give_up(&mut self) {
         let engine = self.engine;
-        let waiter = match std::mem::replace(&mut *self.step, Step::Done) {
-            Step::Waiting(waiter) => waiter,
+        let waiter = match std::mem::replace(&mut *self.stage, Stage::Done) {
+            Stage::Waiting(waiter) => waiter,
             // No caller has its token.
-            Step::Confirming(confirming) => {
+            Stage::Confirming(confirming) => {
                 let _ = self.state.release_from(engine, confirming.old_len);
                 return;
             }
-            Step::New | Step::Coordinated(_) | Step::Done => return,
+            Stage::New | Stage::Coordinated(_) | Stage::Done => return,
         };
         self.state.set_given_up(self.key, waiter.number());
         if engine.is_closed() {
@@ -753,7 +753,7 @@ impl<'t> LockRequest<'t> {
 impl Drop for LockRequest<'_> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn drop(&mut self) {
-        if !matches!((&*self.step, &*self.target), (Step::New | Step::Done, None)) {
+        if !matches!((&*self.stage, &*self.target), (Stage::New | Stage::Done, None)) {
             self.clear();
         }
     }

@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Loses the authority under a live lease. The step that wins it again ends the lease, and so has a
 /// waker to call.
-fn end_a_lease_by_a_step(
+fn end_a_lease_by_a_round(
     ledger: &Ledger,
     locks: &LockManager,
     does: impl Fn() + Send + Sync + 'static,
@@ -31,7 +31,7 @@ fn end_a_lease_by_a_step(
 /// The waker waits for what other threads do with the manager. None of them may have to wait for
 /// the step.
 #[test]
-fn a_waker_may_wait_for_another_step_of_the_reservation() {
+fn a_waker_may_wait_for_another_round_of_the_reservation() {
     type Use = fn(&LockManager);
     let uses: [(&str, Use); 5] = [
         ("a step", |locks| _ = locks.tend_reservation(Duration::ZERO)),
@@ -60,14 +60,14 @@ fn a_waker_may_wait_for_another_step_of_the_reservation() {
                 done.store(told.recv_timeout(TIMEOUT).is_ok(), Ordering::SeqCst);
             }
         };
-        end_a_lease_by_a_step(&ledger, &locks, waker);
+        end_a_lease_by_a_round(&ledger, &locks, waker);
         assert!(done.load(Ordering::SeqCst), "{name} does not return");
     }
 }
 
 /// The backend may take long, so it is called after the waker. A panic changes nothing.
 #[test]
-fn a_waker_that_panics_does_not_stop_the_step() {
+fn a_waker_that_panics_does_not_stop_the_round() {
     let (ledger, locks) = Ledger::with_manager();
     let is_first = Arc::new(AtomicBool::new(false));
     let waker = {
@@ -78,7 +78,7 @@ fn a_waker_that_panics_does_not_stop_the_step() {
             panic!("on purpose");
         }
     };
-    end_a_lease_by_a_step(&ledger, &locks, waker);
+    end_a_lease_by_a_round(&ledger, &locks, waker);
     assert!(is_first.load(Ordering::SeqCst), "it has waited for a block");
     assert!(locks.try_acquire("a", 2, TTL).is_ok());
 }

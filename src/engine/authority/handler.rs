@@ -13,7 +13,7 @@ use crate::reservation::{Block, Standing};
 use crate::routing::Span;
 use crate::sync::Ordering;
 use crate::sync::wake::{postpone, wake_before_blocking};
-use crate::table::{Layout, Steps};
+use crate::table::{Layout, MoveProgress};
 use crate::types::{Timestamp, Token};
 
 /// The operations that change what an engine may grant.
@@ -99,7 +99,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
     /// Shuts the table, so that it grants nothing. False if there is no memory for it.
     #[inline(never)]
     fn shut_table(self) -> bool {
-        self.in_steps(|thread, steps| self.engine.table.shut(thread, steps))
+        self.in_steps(|thread, progress| self.engine.table.shut(thread, progress))
     }
 
     /// Opens a table that is shut, for the tokens of `block`. False if there is no memory for it.
@@ -109,9 +109,9 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
             .wants_block
             .store(false, Ordering::Release);
         let bounds = (block.first().to_token(), block.last().to_token());
-        let opened = self.in_steps(|thread, steps| {
+        let opened = self.in_steps(|thread, progress| {
             let watermark = watermark(block);
-            self.engine.table.open(thread, steps, bounds, watermark)
+            self.engine.table.open(thread, progress, bounds, watermark)
         });
         if opened {
             self.engine.authority.add(block, true);
@@ -281,12 +281,12 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
 
     /// Runs an operation of several steps, with its deferred work after each step: some steps move
     /// many leases.
-    fn in_steps(self, step: impl Fn(&mut ThreadState, &mut Steps) -> Option<bool>) -> bool {
-        let mut steps = Steps::default();
+    fn in_steps(self, step: impl Fn(&mut ThreadState, &mut MoveProgress) -> Option<bool>) -> bool {
+        let mut progress = MoveProgress::default();
         loop {
             let done = self
                 .engine
-                .with_cold(self.engine.time.now(), |thread| step(thread, &mut steps));
+                .with_cold(self.engine.time.now(), |thread| step(thread, &mut progress));
             if let Some(done) = done {
                 return done;
             }

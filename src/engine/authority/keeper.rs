@@ -11,7 +11,7 @@
 //!   renewed every third of the term, and a block is reserved when half of the last one is granted.
 //! - *Resigning*, until no lease is held, and then *resigned* for ever. Nothing is granted.
 //!
-//! [`Keeper::maintain`] runs one step. It calls `campaign` without authority, and `keep` with it.
+//! [`Keeper::maintain`] runs one round. It calls `campaign` without authority, and `keep` with it.
 //! `keep` renews the term (`ask_term`), and then calls `open` for the first block of a term, or
 //! `keep_supplied` for the next one.
 //!
@@ -54,9 +54,9 @@ pub(crate) struct Keeper {
     limit: Timestamp,
     /// The clock reading from which the next block can be asked for again.
     next_block: Timestamp,
-    /// The last step has stopped before it called the backend; see [`pauses`](Self::pauses).
+    /// The last round has stopped before it called the backend; see [`pauses`](Self::pauses).
     paused: bool,
-    /// This step goes on where the last one has stopped.
+    /// This round goes on where the last one has stopped.
     resumes: bool,
 }
 
@@ -297,8 +297,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Whether the step has to stop here, before it calls the backend. That may take long, and the
-    /// wakers that the step has postponed must not wait for it. A step that resumes does not stop
+    /// Whether the round has to stop here, before it calls the backend. That may take long, and the
+    /// wakers that the round has postponed must not wait for it. A round that resumes does not stop
     /// again, even with postponed wakers: a busy manager may always have some.
     fn pauses(&mut self) -> bool {
         self.paused = !self.resumes && has_postponed();
@@ -385,7 +385,7 @@ impl KeeperThread {
 
 fn keep(engine: &Engine) {
     while !engine.is_closed() {
-        let next = step(engine);
+        let next = run_round(engine);
         if engine.is_closed() {
             // This must come before `park`: the backend may park too, and may have used up the
             // wake-up.
@@ -398,16 +398,16 @@ fn keep(engine: &Engine) {
 
 /// The work of the keeper's thread between two sleeps. Returns how long it may sleep; `None` for
 /// ever.
-fn step(engine: &Engine) -> Option<Duration> {
-    step_within(engine, CAMPAIGN_TIMEOUT)
+fn run_round(engine: &Engine) -> Option<Duration> {
+    run_round_within(engine, CAMPAIGN_TIMEOUT)
 }
 
-/// Runs a [`step`] in which a campaign may block for `timeout`.
-pub(crate) fn step_within(engine: &Engine, timeout: Duration) -> Option<Duration> {
+/// Runs a [`run_round`] in which a campaign may block for `timeout`.
+pub(crate) fn run_round_within(engine: &Engine, timeout: Duration) -> Option<Duration> {
     let began = Instant::now();
-    engine.authority.start_step();
+    engine.authority.start_round();
     let maintained = maintain(engine, timeout);
-    // If this runs within a waker, the step has only noted which tasks to wake.
+    // If this runs within a waker, the round has only noted which tasks to wake.
     wake_before_blocking();
     match maintained {
         // A waker may park this thread, and so use up an unpark, but not the flag.
@@ -422,7 +422,7 @@ pub(crate) fn step_within(engine: &Engine, timeout: Duration) -> Option<Duration
     }
 }
 
-/// Runs a step of the keeper, and wakes the tasks that it has answered. Returns how soon to call
+/// Runs a round of the keeper, and wakes the tasks that it has answered. Returns how soon to call
 /// this again; `None` if only when the keeper's thread is woken. The error is a panic of the
 /// backend.
 pub(crate) fn maintain(engine: &Engine, timeout: Duration) -> thread::Result<Option<Duration>> {
@@ -455,15 +455,15 @@ pub(crate) fn end(engine: &Engine) {
     }
 }
 
-/// Runs a [`step`] for the keeper's thread, while a waker blocks it.
-pub(crate) fn step_in_waker(engine: &Engine) -> Option<Duration> {
-    engine.authority.hooks.get()?.step(engine)
+/// Runs a [`run_round`] for the keeper's thread, while a waker blocks it.
+pub(crate) fn run_round_in_waker(engine: &Engine) -> Option<Duration> {
+    engine.authority.hooks.get()?.run_round(engine)
 }
 
 /// The calls into the keeper from code that every manager has (`engine/hooks.rs`).
 pub(super) trait KeeperHooks: Sync {
-    /// See [`step_in_waker`].
-    fn step(&self, engine: &Engine) -> Option<Duration>;
+    /// See [`run_round_in_waker`].
+    fn run_round(&self, engine: &Engine) -> Option<Duration>;
     /// See [`end`].
     fn end(&self, engine: &Engine);
 }
@@ -471,8 +471,8 @@ pub(super) trait KeeperHooks: Sync {
 pub(super) struct Hooks;
 
 impl KeeperHooks for Hooks {
-    fn step(&self, engine: &Engine) -> Option<Duration> {
-        step(engine)
+    fn run_round(&self, engine: &Engine) -> Option<Duration> {
+        run_round(engine)
     }
 
     fn end(&self, engine: &Engine) {

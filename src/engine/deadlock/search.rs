@@ -41,10 +41,10 @@ pub(super) enum Found {
 
 /// A waiter that the search has reached.
 #[derive(Debug)]
-struct Step {
+struct Visit {
     waiter: Arc<Waiter>,
     from: Option<usize>,
-    /// The earlier waiter through which the step before has led here.
+    /// The earlier waiter through which the visit before has led here.
     through: Option<Arc<Waiter>>,
     /// The number of waiters from the first to this one.
     depth: usize,
@@ -94,8 +94,8 @@ fn any_stuck(waiters: &[Arc<Waiter>], stuck: &Stuck) -> bool {
 
 pub(super) struct Search<'e, L: Layout> {
     waits: WaitHandler<'e, L>,
-    steps: Vec<Step>,
-    /// The numbers of the waiters in `steps`, except the first.
+    visits: Vec<Visit>,
+    /// The numbers of the waiters in `visits`, except the first.
     seen: HashSet<u64, RandomState>,
     holders: HolderCache,
     /// The rows with `deadlock_detection` apply.
@@ -107,7 +107,7 @@ pub(super) struct Search<'e, L: Layout> {
 impl<'e, L: Layout> Search<'e, L> {
     #[inline(never)]
     pub(super) fn new(waits: WaitHandler<'e, L>, start: &Arc<Waiter>) -> Self {
-        let first = Step {
+        let first = Visit {
             waiter: Arc::clone(start),
             from: None,
             through: None,
@@ -115,7 +115,7 @@ impl<'e, L: Layout> Search<'e, L> {
         };
         Self {
             waits,
-            steps: vec![first],
+            visits: vec![first],
             seen: HashSet::default(),
             holders: HolderCache::default(),
             follows_owners: waits.engine.detector.is_on(),
@@ -126,7 +126,7 @@ impl<'e, L: Layout> Search<'e, L> {
     /// Follows this many edges at most.
     pub(super) fn find_cycle(self, edges: usize) -> Found {
         let waits = self.waits;
-        let start = Arc::clone(&self.steps[0].waiter);
+        let start = Arc::clone(&self.visits[0].waiter);
         if start.request.work.is_some() || !self.follows_owners {
             return self.find_cycle_within(usize::MAX, edges);
         }
@@ -142,11 +142,11 @@ impl<'e, L: Layout> Search<'e, L> {
     }
 
     fn find_cycle_within(mut self, max_depth: usize, mut edges: usize) -> Found {
-        let start = Arc::clone(&self.steps[0].waiter);
+        let start = Arc::clone(&self.visits[0].waiter);
         let mut at = 0;
-        while let Some(step) = self.steps.get(at) {
-            let waiter = Arc::clone(&step.waiter);
-            let depth = step.depth;
+        while let Some(visit) = self.visits.get(at) {
+            let waiter = Arc::clone(&visit.waiter);
+            let depth = visit.depth;
             let blockers = self.blockers(&waiter, BlockerQuery::Cycles, edges);
             if blockers.len() >= edges {
                 return Found::TooFar;
@@ -181,7 +181,7 @@ impl<'e, L: Layout> Search<'e, L> {
     /// lease that excludes it leads to a stuck one, or if all the permits that it waits for do.
     #[inline(never)]
     pub(super) fn find_knot(mut self) -> Option<Vec<Arc<Waiter>>> {
-        let start = &self.steps[0].waiter;
+        let start = &self.visits[0].waiter;
         let time = &self.waits.engine.time;
         let lasts = time.part(time.tick_of(start.since), start.request.plain.ttl, 3);
         // Ages rule out such a cycle.
@@ -190,11 +190,11 @@ impl<'e, L: Layout> Search<'e, L> {
         let first = start.number();
         self.seen.insert(first);
         let stuck = self.stuck_waiters();
-        self.steps.truncate(1);
+        self.visits.truncate(1);
         self.seen.clear();
         let mut at = 0;
-        while let Some(step) = self.steps.get(at) {
-            let next = stuck.get(&step.waiter.number())?.to_stuck(&stuck);
+        while let Some(visit) = self.visits.get(at) {
+            let next = stuck.get(&visit.waiter.number())?.to_stuck(&stuck);
             if next.iter().any(|waiter| waiter.number() == first) {
                 return Some(self.path(at));
             }
@@ -208,8 +208,8 @@ impl<'e, L: Layout> Search<'e, L> {
     /// stuck ones are left.
     fn stuck_waiters(&mut self) -> Stuck {
         let mut stuck = Stuck::default();
-        while let Some(step) = self.steps.get(stuck.len()) {
-            let waiter = Arc::clone(&step.waiter);
+        while let Some(visit) = self.visits.get(stuck.len()) {
+            let waiter = Arc::clone(&visit.waiter);
             let edges = self.explore(&waiter);
             stuck.insert(waiter.number(), edges);
         }
@@ -229,7 +229,7 @@ impl<'e, L: Layout> Search<'e, L> {
         }
     }
 
-    /// The edges of a waiter. Adds the waiters that they lead to as further steps.
+    /// The edges of a waiter. Adds the waiters that they lead to as further visits.
     fn explore(&mut self, waiter: &Arc<Waiter>) -> Edges {
         let excluding = self.blockers(waiter, BlockerQuery::Cycles, usize::MAX);
         let all = self.blockers(waiter, BlockerQuery::Knots, usize::MAX);
@@ -259,10 +259,10 @@ impl<'e, L: Layout> Search<'e, L> {
         through: Option<&Arc<Waiter>>,
         depth: usize,
     ) {
-        debug_assert!(from < self.steps.len(), "a step follows an earlier one");
+        debug_assert!(from < self.visits.len(), "a step follows an earlier one");
         for waiter in next {
             if self.seen.insert(waiter.number()) {
-                self.steps.push(Step {
+                self.visits.push(Visit {
                     waiter,
                     from: Some(from),
                     through: through.cloned(),
@@ -339,16 +339,16 @@ impl<'e, L: Layout> Search<'e, L> {
         (behind, next)
     }
 
-    /// The waiters that have led to a step, from the first.
+    /// The waiters that have led to a visit, from the first.
     fn path(&self, to: usize) -> Vec<Arc<Waiter>> {
         let mut path = vec![];
         let mut at = Some(to);
-        while let Some(step) = at.map(|at| &self.steps[at]) {
-            path.push(Arc::clone(&step.waiter));
-            if let Some(through) = &step.through {
+        while let Some(visit) = at.map(|at| &self.visits[at]) {
+            path.push(Arc::clone(&visit.waiter));
+            if let Some(through) = &visit.through {
                 path.push(Arc::clone(through));
             }
-            at = step.from;
+            at = visit.from;
         }
         path.reverse();
         path

@@ -16,7 +16,7 @@ use scopeguard::guard;
 use crate::engine::thread_state::ThreadState;
 use crate::engine::{Engine, after_op, earlier};
 use crate::sync::Ordering;
-use crate::table::{GROUPS_A_STEP, Layout, Visit};
+use crate::table::{GROUPS_PER_CALL, Layout, Visit};
 use crate::types::Tick;
 
 /// The number of cells that a turn visits between two readings of the clock. Each visit takes some
@@ -45,7 +45,7 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
             let _under_way = guard(&self.engine.timers.advances, |advances| advances.end());
             let before = thread.counters.expired.load(Ordering::Relaxed);
             self.turn(thread);
-            self.engine.table.tend_size(thread, GROUPS_A_STEP);
+            self.engine.table.tend_size(thread, GROUPS_PER_CALL);
             // The deferred work may have registered leases that are due already.
             while thread.has_deferred_work() {
                 after_op::do_deferred_work(self.engine, thread);

@@ -28,7 +28,7 @@
 //! # In a waker
 //!
 //! A waker may block the thread that has called it. If that is the driver, the driver turns the
-//! wheel from there, and if it is the keeper of the reservation, the keeper runs its steps from
+//! wheel from there, and if it is the keeper of the reservation, the keeper runs its rounds from
 //! there. The waker may wait for a lease that expires, or for the manager's authority.
 //!
 //! # Beside a task
@@ -49,7 +49,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use super::driver::turn;
-use crate::engine::authority::step_in_waker;
+use crate::engine::authority::run_round_in_waker;
 use crate::engine::background::park;
 use crate::engine::{Engine, earlier};
 use crate::sync::facade::AtomicBool;
@@ -126,7 +126,7 @@ impl Parker {
                     self.sleep(earlier(Some(BESIDE_TASK), time_left(deadline)));
                 }
                 Some(engine) => turn(engine, &|due| self.sleep(earlier(due, time_left(deadline)))),
-                None => self.sleep(earlier(role.step_keeper(), time_left(deadline))),
+                None => self.sleep(earlier(role.run_keeper_round(), time_left(deadline))),
             }
         }
         true
@@ -242,10 +242,10 @@ impl<'e> Role<'e> {
         }
     }
 
-    /// Runs a step of the reservation, if this thread has to. Returns how long it may sleep.
-    fn step_keeper(&self) -> Option<Duration> {
+    /// Runs a round of the keeper, if this thread has to. Returns how long it may sleep.
+    fn run_keeper_round(&self) -> Option<Duration> {
         match *self {
-            Self::Keeper(engine) if !engine.is_closed() => step_in_waker(engine),
+            Self::Keeper(engine) if !engine.is_closed() => run_round_in_waker(engine),
             _ => None,
         }
     }

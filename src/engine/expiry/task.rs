@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::engine::Engine;
-use crate::engine::authority::step_within;
+use crate::engine::authority::run_round_within;
 use crate::sync::task::TaskSlot;
 
 /// After so many steps without a sleep, the task sleeps for [`SHORTEST_SLEEP`]. A paused clock
@@ -53,7 +53,7 @@ impl Duty {
         match self {
             Self::Driver => turn(engine),
             // A thread would wait within the campaign, and then ask again at once.
-            Self::Keeper => Some(step_within(engine, Duration::ZERO)?.max(SHORTEST_SLEEP)),
+            Self::Keeper => Some(run_round_within(engine, Duration::ZERO)?.max(SHORTEST_SLEEP)),
         }
     }
 

@@ -9,7 +9,7 @@
 //! first ends any resize: until then the table can't tell cheaply whether a key is in use.
 
 use super::ExpiryHandler;
-use crate::table::{GROUPS_A_STEP, Layout};
+use crate::table::{GROUPS_PER_CALL, Layout};
 use crate::types::{Tick, Timestamp};
 
 impl<L: Layout> ExpiryHandler<'_, L> {
@@ -39,7 +39,7 @@ impl<L: Layout> ExpiryHandler<'_, L> {
             return false;
         }
         engine.with_cold(now, |thread| {
-            if !engine.table.help_resize(thread, GROUPS_A_STEP) {
+            if !engine.table.help_resize(thread, GROUPS_PER_CALL) {
                 engine.table.catch_up(thread);
                 engine.table.trim_names(tick);
                 engine.table.trim_index(thread);

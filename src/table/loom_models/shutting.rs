@@ -11,15 +11,15 @@ fn found(worker: &mut Worker, raw: u128) -> Option<Token> {
 }
 
 fn shut(worker: &mut Worker) {
-    let mut steps = Steps::default();
-    let shut = std::iter::repeat_with(|| worker.table.shut(&mut worker.local, &mut steps));
+    let mut progress = MoveProgress::default();
+    let shut = std::iter::repeat_with(|| worker.table.shut(&mut worker.local, &mut progress));
     assert_eq!(shut.flatten().next(), Some(true));
 }
 
 fn open(worker: &mut Worker, first: Token, last: Token) {
-    let (mut steps, tokens) = (Steps::default(), (first, last));
+    let (mut progress, tokens) = (MoveProgress::default(), (first, last));
     let Worker { table, local, .. } = worker;
-    let open = || table.open(local, &mut steps, tokens, last);
+    let open = || table.open(local, &mut progress, tokens, last);
     assert_eq!(std::iter::repeat_with(open).flatten().next(), Some(true));
 }
 

@@ -4,14 +4,14 @@ use super::*;
 use crate::types::{Tick, Token};
 
 pub(super) fn shut(bench: &mut Bench) {
-    let mut steps = Steps::default();
-    let shut = std::iter::repeat_with(|| bench.table.shut(&mut bench.local, &mut steps));
+    let mut progress = MoveProgress::default();
+    let shut = std::iter::repeat_with(|| bench.table.shut(&mut bench.local, &mut progress));
     assert_eq!(shut.flatten().next(), Some(true));
 }
 
 pub(super) fn open(bench: &mut Bench, tokens: (Token, Token), watermark: Token) {
-    let (Bench { table, local }, mut steps) = (bench, Steps::default());
-    let open = || table.open(local, &mut steps, tokens, watermark);
+    let (Bench { table, local }, mut progress) = (bench, MoveProgress::default());
+    let open = || table.open(local, &mut progress, tokens, watermark);
     assert_eq!(std::iter::repeat_with(open).flatten().next(), Some(true));
 }
 

@@ -1,8 +1,8 @@
-//! A request on a node: the steps `Confirming` and `Coordinated` of `request.rs`.
+//! A request on a node: the stages `Confirming` and `Coordinated` of `request.rs`.
 
 use std::task::{Context, Poll};
 
-use super::{Answer, InSpace, LockRequest, Step, Target};
+use super::{Answer, InSpace, LockRequest, Stage, Target};
 use crate::engine::Engine;
 use crate::engine::seam::Op;
 use crate::engine::seam::coordination::{self, Bounds, Detail, Place};
@@ -41,7 +41,7 @@ impl LockRequest<'_> {
     /// Polls for the verdicts on the transaction's earlier locks.
     #[cold]
     pub(super) fn poll_confirming(&mut self, context: &Context<'_>) -> Poll<Answer> {
-        while let Step::Confirming(confirming) = &mut *self.step {
+        while let Stage::Confirming(confirming) = &mut *self.stage {
             let outcome = std::task::ready!(confirming.asked.sent.answers.poll(context));
             match self
                 .state
@@ -51,7 +51,7 @@ impl LockRequest<'_> {
                 confirmed => {
                     let token = confirming.token;
                     let old_len = confirming.old_len;
-                    *self.step = Step::Done;
+                    *self.stage = Stage::Done;
                     return Poll::Ready(self.confirm(confirmed.map(drop), old_len).map(|()| token));
                 }
             }
@@ -89,13 +89,13 @@ impl LockRequest<'_> {
     #[inline(never)]
     pub(super) fn poll_coordinated(&mut self, context: &Context<'_>) -> Poll<Answer> {
         if self.is_new() {
-            *self.step = Step::Coordinated(self.coordinate(true));
+            *self.stage = Stage::Coordinated(self.coordinate(true));
         }
-        let Step::Coordinated(pending) = &mut *self.step else {
+        let Stage::Coordinated(pending) = &mut *self.stage else {
             return Poll::Pending;
         };
         let answer = std::task::ready!(pending.poll(context));
-        *self.step = Step::Done;
+        *self.stage = Stage::Done;
         Poll::Ready(answer)
     }
 }

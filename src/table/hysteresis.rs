@@ -19,14 +19,14 @@ const MOST_BUCKETS: usize = 1 << 17;
 
 /// See the head of this file. Both ticks are 0 if they are not set.
 #[derive(Debug, Default)]
-pub(super) struct Damper {
+pub(super) struct Hysteresis {
     /// A growth before this tick follows a shrinking closely.
     rebounds_until: AtomicU64,
     kept_until: AtomicU64,
     idle_turns: AtomicU64,
 }
 
-impl Damper {
+impl Hysteresis {
     pub(super) fn note_shrinking(&self, now: Tick) {
         self.rebounds_until.store(now.0 + TICKS, Ordering::Relaxed);
     }
