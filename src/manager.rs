@@ -25,8 +25,8 @@
 //!
 //! A manager is *distributed* if it is a node's, or has a term: its table alone does not decide.
 //! Each guard has its code for that case in the `distributed.rs` of its folder: for terms, for
-//! leases that have moved, for journals and for the coordinator. Skip those files to read the plain
-//! path.
+//! leases that have moved, for journals and for the coordinator. Skip those files to read the path
+//! in one process.
 //!
 //! The algorithms are in `engine`. These files convert keys, owners and times, and pass on the
 //! answers.

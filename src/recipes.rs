@@ -18,8 +18,8 @@
 //!   payment services. All callers get its outcome.
 //!
 //! On a [coordinating](crate::node::NodeBuilder::coordinating) node, all but the quorum work across
-//! the cluster. Their plain calls then block for other nodes: in a task, use the forms that end in
-//! `_async`.
+//! the cluster. Their synchronous calls then block for other nodes: in a task, use the forms that
+//! end in `_async`.
 //!
 //! A leader, like the owner of a shard, may be paused for longer than its lease without noticing.
 //! So both have a fencing token. Pass it along with every write, to a resource that rejects old

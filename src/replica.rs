@@ -19,7 +19,7 @@
 //! command with an earlier time at the latest time so far.
 //!
 //! A new leader continues from the last committed time. Once it has applied all entries of earlier
-//! Raft terms, it notes [`Replica::now`] and its monotonic clock. For the rest of its term, it
+//! Raft terms, it notes [`Replica::now`] and its monotonic clock. For the rest of its Raft term, it
 //! proposes that time plus the time that has elapsed on its clock. So a failover makes leases
 //! longer, by the time from the last committed command to the takeover, and never shorter (I3).
 //!
@@ -33,9 +33,9 @@
 //! let acquire = Command::acquire(replica.key("a"), OwnerId(1), Duration::from_secs(3600));
 //! replica.apply(&acquire, Timestamp::from_nanos(500), 1)?;
 //!
-//! // Once a term, at the takeover.
+//! // Once in a Raft term, at the takeover.
 //! let (committed, takeover) = (replica.now(), Instant::now());
-//! // For each proposal of that term.
+//! // For each proposal of that Raft term.
 //! let time = committed.saturating_add(takeover.elapsed());
 //!
 //! replica.apply(&Command::Advance, time, 2)?;

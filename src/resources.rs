@@ -29,7 +29,7 @@
 //!   A, token 33              B, token 34              resource: balance 100, highest 33
 //!   reads 100
 //!   ... paused past its lease
-//!                            granted 34, reads 100    a plain read: highest is still 33
+//!                            granted 34, reads 100    an ordinary read: highest is still 33
 //!   ... wakes up
 //!   writes 110, token 33                              accepted: it has seen no higher token
 //!                            writes 125, token 34     accepted: A's 10 are lost

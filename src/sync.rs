@@ -204,10 +204,10 @@ mod modelled_backend {
 /// The model's atomics. They note whether there is a read-modify-write that [`fence_after_rmw`] can
 /// rely on.
 ///
-/// If there were only a plain store before that fence, x86-64 would let the load after it pass the
-/// store. No model would notice, since there it is a real fence. So each thread remembers whether
-/// its last write was a read-modify-write (on x86-64 one that fails is a barrier too) or a fence.
-/// Relaxed stores don't count: they publish nothing.
+/// If there were only an ordinary store before that fence, x86-64 would let the load after it pass
+/// the store. No model would notice, since there it is a real fence. So each thread remembers
+/// whether its last write was a read-modify-write (on x86-64 one that fails is a barrier too) or a
+/// fence. Relaxed stores don't count: they publish nothing.
 #[cfg(any(tenure_loom, tenure_shuttle))]
 mod noted {
     use std::cell::Cell;
@@ -428,7 +428,7 @@ pub(crate) mod exploring {
         (!over).then(|| count.load(Ordering::Relaxed))
     }
 
-    /// The models' fence distinguishes a plain store from a read-modify-write.
+    /// The models' fence distinguishes an ordinary store from a read-modify-write.
     #[test]
     #[should_panic(expected = "a plain store was the last write")]
     fn loom_a_fence_after_a_plain_store_is_noticed() {

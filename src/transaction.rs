@@ -25,7 +25,7 @@
 //!   renew or abort it at any time, it publishes each lock at its grant.
 //! - **A record** has the locks of a transaction by id in one shard. Such a transaction has no
 //!   guard to keep a list. Its locks are kept by shard, since shards split and move one by one.
-//! - **An export** has the locks in one shard as plain data. It has durations instead of deadlines,
+//! - **An export** has the locks in one shard as mere data. It has durations instead of deadlines,
 //!   since the next node has another clock. An import makes a record of it.
 //! - **An image** has the locks as far as the shard's journal has committed them. The forms in the
 //!   leader's memory may be ahead of that, so a takeover builds its records from the image.

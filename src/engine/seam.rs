@@ -4,7 +4,7 @@
 //! and calls to other nodes. It calls the core directly. The core knows it only by what is in this
 //! folder, so it compiles without `src/node`, and a program without a `Node` links none of that.
 //!
-//! | file | the core asks | on a plain manager |
+//! | file | the core asks | without a node |
 //! |---|---|---|
 //! | `gates.rs` | Is this key served here? Has its lease left? | each key is served |
 //! | `forwarding.rs`, `answers.rs` | Take this call to where the lock is now. | no lock leaves |
@@ -82,12 +82,12 @@ impl<L: Layout> Engine<L> {
         debug_assert!(is_first, "an engine has one node");
     }
 
-    /// `None` on a plain manager.
+    /// `None` on a manager without a node.
     pub(crate) fn host(&self) -> Option<&dyn Host<L>> {
         self.seam.host()
     }
 
-    /// `None` on a plain manager.
+    /// `None` on a manager without a node.
     pub(crate) fn records(&self) -> Option<&dyn Records<L>> {
         Some(&*self.seam.0.get()?.records)
     }

@@ -54,7 +54,7 @@ mod waiters;
 use std::future::Future;
 use std::io::Write;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64 as Plain, Ordering as PlainOrdering};
+use std::sync::atomic::{AtomicU64 as StdAtomicU64, Ordering as StdOrdering};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
@@ -133,12 +133,12 @@ struct World {
     visits: Arc<Visits>,
 }
 
-/// Records which holder is at work under the key's lease. These are plain atomics: shuttle does not
-/// switch threads at them, so each check belongs to the step before it.
+/// Records which holder is at work under the key's lease. These are atomics of `std`: shuttle does
+/// not switch threads at them, so each check belongs to the step before it.
 #[derive(Default)]
 struct Visits {
-    inside: Plain,
-    highest: Plain,
+    inside: StdAtomicU64,
+    highest: StdAtomicU64,
 }
 
 impl Visits {
@@ -146,21 +146,21 @@ impl Visits {
     /// and no holder with a higher token may have been (I2).
     fn work(&self, lease: &Lease<'_>) {
         let token = lease.token().get();
-        let other = self.inside.swap(token, PlainOrdering::SeqCst);
+        let other = self.inside.swap(token, StdOrdering::SeqCst);
         assert_eq!(other, 0, "I1: token {other} is at work, and so is {token}");
-        let before = self.highest.swap(token, PlainOrdering::SeqCst);
+        let before = self.highest.swap(token, StdOrdering::SeqCst);
         assert!(before < token, "I2: token {token} after {before}");
         assert!(lease.is_live(), "I3: the lease of token {token} is over");
-        let inside = self.inside.swap(0, PlainOrdering::SeqCst);
+        let inside = self.inside.swap(0, StdOrdering::SeqCst);
         assert_eq!(inside, token, "I1: token {inside} has come in");
     }
 
     /// The same under the lease of another key, which has tokens of its own.
     fn work_beside(&self, lease: Lease<'_>) {
-        let other = self.inside.swap(u64::MAX, PlainOrdering::SeqCst);
+        let other = self.inside.swap(u64::MAX, StdOrdering::SeqCst);
         assert_eq!(other, 0, "token {other} is at work, and another key's");
         assert!(lease.is_live(), "I3: the other key's lease is over");
-        self.inside.store(0, PlainOrdering::SeqCst);
+        self.inside.store(0, StdOrdering::SeqCst);
         assert_eq!(lease.release(), Ok(()), "I3: it ended early");
     }
 

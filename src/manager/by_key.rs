@@ -268,10 +268,10 @@ impl LockManager {
 
 /// # Calls by key and token in a task
 ///
-/// On a [coordinating](crate::node::NodeBuilder::coordinating) node, the plain forms block the
-/// thread until the node of the key has answered. These forms await that. With a journal, they also
-/// wait until the answer is durable, on whichever node they are made. On any other manager they are
-/// ready at once.
+/// On a [coordinating](crate::node::NodeBuilder::coordinating) node, the forms without `_async`
+/// block the thread until the node of the key has answered. These forms await that. With a journal,
+/// they also wait until the answer is durable, on whichever node they are made. On any other
+/// manager they are ready at once.
 ///
 /// All may be dropped at any time. A change that was polled continues.
 impl LockManager {

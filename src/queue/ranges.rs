@@ -1,6 +1,6 @@
 //! The locks of one space, and their waiters. A position is a range of one string.
 //!
-//! This is a plain data structure: it has no clock, grants no token and wakes no task.
+//! This is an ordinary data structure: it has no clock, grants no token and wakes no task.
 //! `engine/spaces` does that, under the lock of the space.
 //!
 //! | file | job |

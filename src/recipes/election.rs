@@ -17,11 +17,11 @@ use crate::{
 
 /// An election: one of all candidates leads at a time, in FIFO order.
 ///
-/// The leader holds a lease on the election's key. Its *term* of office ends when it resigns, when
+/// The leader holds a lease on the election's key. Its *leadership* ends when it resigns, when
 /// its lease expires because [`keep_alive`](Leadership::keep_alive) was not called in time, or when
 /// it is [deposed](Self::depose). Then the next candidate in the queue leads, with a higher fencing
-/// token. A [transfer](LockManager::transfer) of the lease ends the term too, and the new owner
-/// leads by the token.
+/// token. A [transfer](LockManager::transfer) of the lease ends the leadership too, and the new
+/// owner leads by the token.
 ///
 /// Elections of the same name on the same manager are the same election, and so are clones.
 ///
@@ -47,10 +47,10 @@ use crate::{
 /// assert!(election.campaign(2, ttl).try_now().is_err());
 ///
 /// first.keep_alive()?;
-/// let term = first.token();
+/// let token = first.token();
 /// first.resign()?;
 /// let second = election.campaign(2, ttl).wait()?;
-/// assert!(second.token() > term);
+/// assert!(second.token() > token);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug)]
@@ -68,9 +68,9 @@ pub struct Election {
 pub struct Leader {
     /// The owner that campaigned.
     pub owner: OwnerId,
-    /// The fencing token of the term, which is higher than those of all earlier terms.
+    /// The fencing token of the leadership, which is higher than those of all earlier leaderships.
     pub token: FencingToken,
-    /// When the term ends unless the leader keeps it alive, on the manager's clock.
+    /// When the leadership ends unless the leader keeps it alive, on the manager's clock.
     pub deadline: Timestamp,
     /// The time from the lookup to that deadline.
     pub remaining: Duration,
@@ -150,14 +150,15 @@ impl Election {
         Ok(self.locks.holder_async(self.key).await?.map(Leader::from))
     }
 
-    /// Ends the term of the current leader, and returns that leader, or `None` if there was none.
+    /// Ends the leadership of the current leader, and returns that leader, or `None` if there was
+    /// none.
     ///
     /// This is an unclean end: a [lock-delay](Campaign::lock_delay) of the leader begins.
     /// [`LockManager::revoke`] does the same, but observers may then learn of it up to a second
     /// later.
     ///
-    /// A coordinating node also says `None` if it gets no answer, although the term may have ended.
-    /// [`depose_async`](Self::depose_async) fails then.
+    /// A coordinating node also says `None` if it gets no answer, although the leadership may have
+    /// ended. [`depose_async`](Self::depose_async) fails then.
     pub fn depose(&self) -> Option<Leader> {
         let revoked = self.locks.revoke(self.key).ok();
         self.announce();
@@ -223,7 +224,7 @@ pub struct Campaign {
 }
 
 impl Campaign {
-    /// Sets how long there is no leader after a term that ends uncleanly; see
+    /// Sets how long there is no leader after a leadership that ends uncleanly; see
     /// [`Acquire::lock_delay`].
     pub fn lock_delay(self, delay: Duration) -> Self {
         let acquire = self.acquire.lock_delay(delay);
@@ -311,8 +312,8 @@ impl fmt::Debug for Campaign {
 
 /// The leadership, as a guard: dropping it resigns.
 ///
-/// The guard does not prove that the term is still in force. A leader that was paused for longer
-/// than its TTL has a successor, and both may be at work. So pass the fencing
+/// The guard does not prove that the leadership is still in force. A leader that was paused for
+/// longer than its TTL has a successor, and both may be at work. So pass the fencing
 /// [`token`](Self::token) along with every write, to a resource that rejects old tokens
 /// ([`Fenced`](crate::Fenced)).
 #[must_use = "dropping the leadership resigns"]
@@ -342,20 +343,21 @@ impl Leadership {
         self.lease.owner()
     }
 
-    /// Returns the fencing token of this term, which is higher than those of all earlier terms.
+    /// Returns the fencing token of this leadership, which is higher than those of all earlier
+    /// leaderships.
     #[must_use]
     pub fn token(&self) -> FencingToken {
         self.lease.token()
     }
 
-    /// Returns the deadline of the term on the manager's clock: when it ends unless it is kept
-    /// alive, or when it ended.
+    /// Returns the deadline of the leadership on the manager's clock: when it ends unless it is
+    /// kept alive, or when it ended.
     #[must_use]
     pub fn deadline(&self) -> Timestamp {
         self.lease.deadline()
     }
 
-    /// Returns how long the term still lasts, or zero if it is over.
+    /// Returns how long the leadership still lasts, or zero if it is over.
     #[must_use]
     pub fn remaining(&self) -> Duration {
         if self.is_owned() {
@@ -365,7 +367,7 @@ impl Leadership {
         }
     }
 
-    /// Returns `true` if the term is in force. The answer may be out of date as soon as it is
+    /// Returns `true` if the leadership is in force. The answer may be out of date as soon as it is
     /// returned; see [`Leadership`].
     #[must_use]
     pub fn is_leader(&self) -> bool {
@@ -377,9 +379,9 @@ impl Leadership {
         self.lease.is_coordinated() || self.lease.owned_until().is_some()
     }
 
-    /// Makes the term last for the campaign's TTL from now, and returns its deadline.
+    /// Makes the leadership last for the campaign's TTL from now, and returns its deadline.
     ///
-    /// Never shortens the term. Call it at least three times in a TTL. Costs a lookup and
+    /// Never shortens the leadership. Call it at least three times in a TTL. Costs a lookup and
     /// a [`Lease::renew`].
     ///
     /// The deadline is never beyond the manager's [authority](crate::reservation). The manager then
@@ -387,7 +389,7 @@ impl Leadership {
     ///
     /// # Errors
     ///
-    /// [`RenewError::Expired`] if the term is over. Stop leading, and campaign again.
+    /// [`RenewError::Expired`] if the leadership is over. Stop leading, and campaign again.
     pub fn keep_alive(&self) -> Result<Timestamp, RenewError> {
         self.renew(self.ttl)
     }
@@ -405,8 +407,8 @@ impl Leadership {
         self.keep_alive()
     }
 
-    /// Makes the term last for `ttl` from now, like [`keep_alive`](Self::keep_alive) with another
-    /// TTL.
+    /// Makes the leadership last for `ttl` from now, like [`keep_alive`](Self::keep_alive) with
+    /// another TTL.
     ///
     /// # Errors
     ///
@@ -419,20 +421,21 @@ impl Leadership {
         self.lease.renew(ttl)
     }
 
-    /// Returns a future that resolves when the term is over, to the way in which it ended; see
-    /// [`Lease::lost`]. A transfer counts as [`Revoked`](crate::Loss::Revoked).
+    /// Returns a future that resolves when the leadership is over, to the way in which it ended;
+    /// see [`Lease::lost`]. A transfer counts as [`Revoked`](crate::Loss::Revoked).
     pub fn lost(&self) -> Lost {
         self.lease.lost_or_transferred()
     }
 
     /// Resigns: the next candidate in the queue leads, if there is one.
     ///
-    /// Dropping the guard does the same, but does not return whether the term was still in force.
+    /// Dropping the guard does the same, but does not return whether the leadership was still in
+    /// force.
     ///
     /// # Errors
     ///
-    /// [`ReleaseError::Expired`] if the term was over before. There may have been another leader
-    /// since the deadline, so check what was done since then.
+    /// [`ReleaseError::Expired`] if the leadership was over before. There may have been another
+    /// leader since the deadline, so check what was done since then.
     pub fn resign(mut self) -> Result<(), ReleaseError> {
         self.lease.release_lock(false)
     }
@@ -450,7 +453,7 @@ impl Leadership {
 
 impl Drop for Leadership {
     fn drop(&mut self) {
-        // An error says that the term is over already.
+        // An error says that the leadership is over already.
         let _ = self.lease.release_lock(true);
     }
 }

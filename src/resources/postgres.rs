@@ -57,7 +57,7 @@
 //! has no such need: rows may also move between partitions, in an `UPDATE` that presents a token.
 //! Before PostgreSQL 13, put the triggers on each partition.
 //!
-//! A plain client needs nothing else than these statements:
+//! An ordinary client needs nothing else than these statements:
 //!
 //! ```sql
 //! -- a holder with token 34

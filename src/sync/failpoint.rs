@@ -83,7 +83,7 @@
 //! - `reservation/reserved`: a block is reserved, but not in use. Its tokens and 200 ms are lost.
 //!
 //! Two kinds of code have no points. A panic during the unwinding of another one ends the process.
-//! And a panic between an atomic operation and the plain stores that belong to it (the top of a
+//! And a panic between an atomic operation and the ordinary stores that belong to it (the top of a
 //! free list, the counts) would break the table; but nothing there can panic.
 
 /// All points.

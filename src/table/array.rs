@@ -1,7 +1,7 @@
 //! An array of buckets: one generation of the table.
 //!
-//! - Any thread may change a bucket's word, by [`Bucket::change`] only. Plain stores fill the first
-//!   array, before another thread can see it.
+//! - Any thread may change a bucket's word, by [`Bucket::change`] only. Ordinary stores fill the
+//!   first array, before another thread can see it.
 //! - `base`, `version_limit` and `shut` never change, so a thread that has the array needs no
 //!   ordering for them.
 //! - `grant_limit` is stored without a CAS. A slow thread may put an older, lower limit back: that

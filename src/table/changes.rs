@@ -4,7 +4,7 @@
 //! to a list of its own. One thread at a time, the *collector*, takes the notes of all threads, for
 //! the next *cut*: a batch of changes for the journal.
 //!
-//! - A fast grant notes its key in the thread's ring, by plain stores, before the CAS. The
+//! - A fast grant notes its key in the thread's ring, by ordinary stores, before the CAS. The
 //!   collector drops the note if the key has no lease any more.
 //! - A release by the word of its grant (rule G) notes nothing.
 //! - Any other change notes its key in the thread's list afterwards, under a mutex that only the

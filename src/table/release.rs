@@ -124,8 +124,8 @@ impl<L: Layout> Table<L> {
             return false;
         }
         let unlinked = guard(vacancy, |vacancy| {
-            // As in `retire`. A plain store will do: a lease that its queue takes over has a mark
-            // in its bucket, so the CAS above has failed.
+            // As in `retire`. An ordinary store will do: a lease that its queue takes over has a
+            // mark in its bucket, so the CAS above has failed.
             cell.set_state(state.with_tag(DEAD));
             local.counters.add_end();
             vacancy.fill(handle.cell());

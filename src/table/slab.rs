@@ -27,10 +27,10 @@
 //!   after one grant instead of 2^23, and a late renewal would change another lease.
 //!
 //! So before a page goes, no thread may be in the middle of an operation. The cheapest known way to
-//! make sure is an asymmetric barrier. Each thread says by plain stores that an operation begins
+//! make sure is an asymmetric barrier. Each thread says by ordinary stores that an operation begins
 //! and ends. The other side makes a barrier run on all processors (`membarrier(2)`, 0.5 to 6 µs),
-//! then waits for all operations that have begun. The plain stores alone cost 8 instructions for a
-//! grant and release; and a renewal through its guard, which uses no word of its thread today,
+//! then waits for all operations that have begun. The ordinary stores alone cost 8 instructions for
+//! a grant and release; and a renewal through its guard, which uses no word of its thread today,
 //! would need them too.
 //!
 //! Then there would have to be pages without a cell that is leased, in a thread's list, in the
@@ -173,7 +173,7 @@ impl<L: Layout> Slab<L> {
     /// Up to `count` cells that were never used, as a range. Empty if the table is full or memory
     /// can't be had.
     pub(crate) fn take_fresh(&self, count: u32) -> std::ops::Range<u32> {
-        // A plain fetch_add would run past the end when many callers find the table full.
+        // An ordinary fetch_add would run past the end when many callers find the table full.
         let mut first = self.fresh.load(Ordering::Relaxed);
         loop {
             let end = first.saturating_add(count).min(L::CELLS);

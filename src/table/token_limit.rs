@@ -97,9 +97,9 @@ impl<L: Layout> Table<L> {
         if within > Token(watermark.load(Ordering::Acquire)) {
             local.wants_block = true;
             // Publishes: the next block has been asked for, so grants may use the rest of this one.
-            // Races with `set` for that block: a plain store could put the older `last` over its
-            // higher watermark. Two threads may both ask, which is harmless. Partner: the acquire
-            // in `fast_limit`.
+            // Races with `set` for that block: an ordinary store could put the older `last` over
+            // its higher watermark. Two threads may both ask, which is harmless. Partner: the
+            // acquire in `fast_limit`.
             watermark.fetch_max(last.0, Ordering::AcqRel);
         }
         if wanted > last || local.array.is_shut() {

@@ -179,7 +179,7 @@ impl State {
     /// no bucket.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn lock_fast(&mut self, engine: &Engine, key: Key, mode: Mode) -> Option<BoxedAnswer> {
-        if !self.is_plain() || key.space_of_lock().is_some() || !table_can_hold(mode) {
+        if !self.is_simple() || key.space_of_lock().is_some() || !table_can_hold(mode) {
             return None;
         }
         match engine.grant_if_idle(self.plain(key), mode) {
@@ -202,14 +202,14 @@ impl State {
     /// Takes an exclusive lock on a free key, whose name is in [`State::name`].
     #[inline(never)]
     fn lock_buffered(&mut self, engine: &Engine, key: Key) -> Option<BoxedAnswer> {
-        if !self.is_plain() || key.space_of_lock().is_some() {
+        if !self.is_simple() || key.space_of_lock().is_some() {
             return None;
         }
         let granted = engine.grant_named(&self.plain(key), Given::Bytes(&self.name))?;
         self.take_short(engine, key, Mode::Exclusive, &granted.ok()?.0)
     }
 
-    /// Makes the grant of a short path a lock of a plain transaction.
+    /// Makes the grant of a short path a lock of a simple transaction.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn take_short(
         &mut self,
@@ -218,7 +218,7 @@ impl State {
         mode: Mode,
         acquired: &Acquired,
     ) -> Option<BoxedAnswer> {
-        debug_assert!(self.is_plain(), "the lock needs nothing but the check");
+        debug_assert!(self.is_simple(), "the lock needs nothing but the check");
         let lock = Lock::new(key, mode, acquired);
         if !self.push_and_check(engine, lock, acquired.deadline) {
             unlikely();
@@ -256,7 +256,7 @@ impl State {
             rare.is_prepared || !rare.remote.is_empty() || rare.coordinated.is_some()
         });
         // As in `lock_fast`, an exclusive lease is granted only if the transaction has none.
-        let is_new = mode == Mode::Exclusive && self.is_plain() && key.space_of_lock().is_none();
+        let is_new = mode == Mode::Exclusive && self.is_simple() && key.space_of_lock().is_none();
         if is_special || !table_can_hold(mode) || !is_new && self.locks.has(key) {
             return None;
         }
@@ -270,7 +270,7 @@ impl State {
             .grant_plain(&self.plain(key), mode, given)
             .ok()?;
         if self.push_and_check(engine, Lock::new(key, mode, &acquired), acquired.deadline)
-            && self.is_plain()
+            && self.is_simple()
         {
             return Some(Ok(FencingToken::granted(acquired.token)));
         }
@@ -280,7 +280,7 @@ impl State {
 
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn take_new(&mut self, engine: &Engine, lock: Lock, deadline: Tick) -> Answer {
-        if !(self.push_and_check(engine, lock, deadline) && self.is_plain()) {
+        if !(self.push_and_check(engine, lock, deadline) && self.is_simple()) {
             self.add_slow(engine)?;
         }
         Ok(FencingToken::granted(lock.token))

@@ -44,7 +44,7 @@ pub(super) struct State {
     pub(super) slot: Option<u32>,
     /// A new lock needs nothing but the check: it is not shared or prepared, has given up no wait,
     /// and has no remote lock.
-    is_plain: bool,
+    is_simple: bool,
     /// The version of its owner's interventions before all locks were last found in force.
     validated: u64,
     /// Its owner's count of resumptions, as long as there were none but its own since it began.
@@ -114,7 +114,7 @@ impl State {
             locks,
             name: _,
             slot,
-            is_plain,
+            is_simple,
             validated,
             resumptions,
             valid_until,
@@ -127,7 +127,7 @@ impl State {
         *own_ttl = ttl;
         *slot = None;
         *published = 0;
-        *is_plain = true;
+        *is_simple = true;
         *validated = engine.interventions.counter(owner).version();
         *resumptions = engine.interventions.resumptions(owner);
         *valid_until = engine.time.horizon_tick();
@@ -146,7 +146,7 @@ impl State {
             return;
         };
         self.rare().coordinated = Some(coordinator.begin(self.owner, self.ttl));
-        self.is_plain = false;
+        self.is_simple = false;
     }
 
     #[inline]
@@ -159,8 +159,8 @@ impl State {
     }
 
     #[inline]
-    pub(super) fn is_plain(&self) -> bool {
-        self.is_plain
+    pub(super) fn is_simple(&self) -> bool {
+        self.is_simple
     }
 
     pub(super) fn is_shared(&self) -> bool {
@@ -186,12 +186,12 @@ impl State {
 
     pub(super) fn set_prepared(&mut self) {
         self.rare().is_prepared = true;
-        self.is_plain = false;
+        self.is_simple = false;
     }
 
     pub(super) fn set_given_up(&mut self, key: Key, number: u64) {
         self.rare().given_up = Some(GivenUp { key, number });
-        self.is_plain = false;
+        self.is_simple = false;
     }
 
     /// The part that other threads see.
@@ -206,7 +206,7 @@ impl State {
     /// Returns the part that other threads see, with all locks published from now on.
     pub(super) fn share(&mut self, engine: &Engine) -> Arc<TransactionCore> {
         self.rare().is_shared = true;
-        self.is_plain = false;
+        self.is_simple = false;
         // The next call finds an abort again.
         let _ = self.publish(engine);
         Arc::clone(self.core(engine))
@@ -279,7 +279,7 @@ impl State {
     /// Fails if a lock is lost, or the transaction was aborted.
     pub(super) fn check(&mut self, engine: &Engine) -> Result<(), TransactionError> {
         debug_assert!(
-            !(self.is_plain && (self.is_shared() || self.is_prepared())),
+            !(self.is_simple && (self.is_shared() || self.is_prepared())),
             "a shared or prepared transaction takes no fast path"
         );
         if self.is_shared() {
@@ -359,12 +359,12 @@ impl State {
         }
         if !remote.is_empty() {
             self.rare().remote.extend(remote);
-            self.is_plain = false;
+            self.is_simple = false;
         }
         Ok(())
     }
 
-    /// Adds a lock that was just granted. If this returns false, or the transaction is not plain,
+    /// Adds a lock that was just granted. If this returns false, or the transaction is not simple,
     /// [`add_slow`](Self::add_slow) has to follow.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn push_and_check(&mut self, engine: &Engine, lock: Lock, deadline: Tick) -> bool {
@@ -424,7 +424,7 @@ impl State {
         self.settle(engine, index)
     }
 
-    /// Completes a grant, if the transaction is not plain.
+    /// Completes a grant, if the transaction is not simple.
     fn settle(&mut self, engine: &Engine, index: usize) -> Result<(), TransactionError> {
         let (key, token) = self.locks.at(index).name();
         if let Some(rare) = &mut self.rare {
@@ -830,7 +830,7 @@ impl State {
             ..Rare::default()
         };
         self.valid_until = engine.time.horizon_tick();
-        self.is_plain = !old.is_shared;
+        self.is_simple = !old.is_shared;
     }
 }
 

@@ -37,8 +37,8 @@ fn take(manager: &LockManager, key: u64, owner: u64) -> Lease<'_> {
     lease.expect("the key is free")
 }
 
-/// I1, I2: a plain read and write under a lease loses no update, and tokens rise in the order of
-/// the grants. Few keys, so that the threads meet.
+/// I1, I2: an ordinary read and write under a lease loses no update, and tokens rise in the order
+/// of the grants. Few keys, so that the threads meet.
 #[test]
 fn a_lease_excludes_and_its_tokens_rise() {
     const KEYS: usize = 3;

@@ -20,7 +20,7 @@ const OPENING_BALANCE: u64 = 100;
 pub(crate) enum Access {
     /// With the token check.
     Fenced,
-    /// A plain read and a plain write, which ignore the token.
+    /// An ordinary read and an ordinary write, which ignore the token.
     Unfenced,
 }
 

@@ -37,7 +37,8 @@ impl Shards {
     }
 }
 
-/// The checks of operations on leases against shards. On a plain manager every key is served.
+/// The checks of operations on leases against shards. On a manager without a node every key is
+/// served.
 #[derive(Clone, Copy)]
 pub(crate) struct ShardHandler<'e, L: Layout> {
     shards: &'e Shards,
@@ -50,7 +51,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         Self { shards, table }
     }
 
-    /// `None` on a plain manager.
+    /// `None` on a manager without a node.
     #[inline]
     pub(crate) fn routes(self) -> Option<Router<'e>> {
         self.table.router()

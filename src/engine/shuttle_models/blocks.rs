@@ -4,20 +4,20 @@
 //! reservation to be modelled.
 
 use std::num::NonZeroU64;
-use std::sync::Mutex as PlainMutex;
-use std::sync::atomic::AtomicBool as PlainBool;
+use std::sync::Mutex as StdMutex;
+use std::sync::atomic::AtomicBool as StdAtomicBool;
 
 use super::*;
 use crate::engine::authority::Keeper;
 use crate::reservation::{Block, Reservation, ReservationError};
 use crate::types::Timestamp;
 
-/// The record of the backend's calls. These are plain locks and atomics: shuttle does not switch
+/// The record of the backend's calls. These are locks and atomics of `std`: shuttle does not switch
 /// threads at them.
 #[derive(Default)]
 struct Ledger {
-    blocks: PlainMutex<Vec<Block>>,
-    resigned: PlainBool,
+    blocks: StdMutex<Vec<Block>>,
+    resigned: StdAtomicBool,
 }
 
 impl Ledger {
@@ -28,7 +28,7 @@ impl Ledger {
     }
 
     fn resigned(&self) -> bool {
-        self.resigned.load(PlainOrdering::SeqCst)
+        self.resigned.load(StdOrdering::SeqCst)
     }
 }
 
@@ -45,7 +45,7 @@ impl Reservation for Backend {
     }
 
     fn resign(&mut self) {
-        self.0.resigned.store(true, PlainOrdering::SeqCst);
+        self.0.resigned.store(true, StdOrdering::SeqCst);
     }
 }
 
@@ -162,12 +162,12 @@ fn shuttle_the_capacity_queue_outlives_a_loss_of_authority() {
         let (world, _) = with_reservation(World::with(64, Some(1), false), 1_000);
         let held = world.lease(KEY, LONG);
         let first = world.waiter(OTHER, 2, LONG);
-        let served = Arc::new(PlainBool::new(false));
+        let served = Arc::new(StdAtomicBool::new(false));
         let waiter = world.spawn({
             let served = Arc::clone(&served);
             move |world| {
                 let lease = shuttle::future::block_on(first).expect("its turn");
-                served.store(true, PlainOrdering::SeqCst);
+                served.store(true, StdOrdering::SeqCst);
                 world.visits.work_beside(lease);
             }
         });
@@ -188,7 +188,7 @@ fn shuttle_the_capacity_queue_outlives_a_loss_of_authority() {
         });
         let passer = world.spawn(move |world| {
             if let Ok(lease) = world.locks.try_acquire(OTHER + 1, 3, LONG) {
-                let served = served.load(PlainOrdering::SeqCst);
+                let served = served.load(StdOrdering::SeqCst);
                 assert!(served, "I7: a caller has passed the line");
                 world.visits.work_beside(lease);
             }

@@ -23,14 +23,14 @@ fn shuttle_sharers_take_a_slot_each() {
     check(|| {
         let world = World::with(64, Some(2), false);
         let writer = world.lease(KEY, LONG);
-        let out = Arc::new(Plain::new(1));
+        let out = Arc::new(StdAtomicU64::new(1));
         let permits = toss();
-        let work = |acquire: Acquire<'_>, out: &Plain| {
+        let work = |acquire: Acquire<'_>, out: &StdAtomicU64| {
             let lease = acquire.wait().expect("every waiter is given a slot");
-            let others = out.fetch_add(1, PlainOrdering::SeqCst);
+            let others = out.fetch_add(1, StdOrdering::SeqCst);
             assert!(others < 2, "I9: {others} other leases are out");
             assert!(lease.is_live(), "I3");
-            out.fetch_sub(1, PlainOrdering::SeqCst);
+            out.fetch_sub(1, StdOrdering::SeqCst);
             assert_eq!(lease.release(), Ok(()), "I3");
         };
         let sharers = [2, 3, 4].map(|owner| {
@@ -49,7 +49,7 @@ fn shuttle_sharers_take_a_slot_each() {
             let out = Arc::clone(&out);
             move |world| work(world.locks.acquire(OTHER, 5, LONG), &out)
         });
-        out.fetch_sub(1, PlainOrdering::SeqCst);
+        out.fetch_sub(1, StdOrdering::SeqCst);
         assert_eq!(writer.release(), Ok(()));
         sharers.into_iter().for_each(join);
         join(other);
@@ -132,14 +132,14 @@ fn shuttle_a_waiter_that_leaves_the_capacity_queue_passes_its_slot_on() {
 fn shuttle_the_capacity_queue_is_served_in_order() {
     check(|| {
         let (world, held) = full();
-        let served = Arc::new(Plain::new(0));
+        let served = Arc::new(StdAtomicU64::new(0));
         let waiters: [_; 2] = std::array::from_fn(|index| {
             let key = OTHER + index as u64;
             let acquire = world.waiter(key, key, LONG);
             let served = Arc::clone(&served);
             world.spawn(move |world| {
                 let lease = shuttle::future::block_on(acquire).expect("its turn");
-                let before = served.fetch_add(1, PlainOrdering::SeqCst);
+                let before = served.fetch_add(1, StdOrdering::SeqCst);
                 assert_eq!(before, index as u64, "I7: first come, first served");
                 world.visits.work_beside(lease);
             })
@@ -150,7 +150,7 @@ fn shuttle_the_capacity_queue_is_served_in_order() {
                 let Ok(lease) = world.locks.try_acquire(OTHER + 2, 4, LONG) else {
                     return;
                 };
-                let before = served.load(PlainOrdering::SeqCst);
+                let before = served.load(StdOrdering::SeqCst);
                 assert_eq!(before, 2, "I7: a caller has passed the line");
                 world.visits.work_beside(lease);
             }
@@ -165,7 +165,8 @@ fn shuttle_the_capacity_queue_is_served_in_order() {
 /// Two threads have one lease at a time, under a limit of two. So neither is refused, whichever has
 /// borrowed the slots. With one key, a grant that has its slot may lose its bucket.
 ///
-/// Has found: no recall before a refusal; a plain store on a loan; a failed grant keeps its slot.
+/// Has found: no recall before a refusal; an ordinary store on a loan; a failed grant keeps its
+/// slot.
 #[test]
 fn shuttle_a_loan_neither_hides_a_slot_nor_adds_one() {
     check(|| {

@@ -349,7 +349,7 @@ fn shuttle_a_grant_in_a_range_is_refused_or_exported() {
 /// Two slots share a limit of two leases. Grants and ends in both race with the recall of their
 /// allowances, and with a split and a merge.
 ///
-/// Has found: no recall in a full shard, or at a split; a plain store on an allowance; a failed
+/// Has found: no recall in a full shard, or at a split; an ordinary store on an allowance; a failed
 /// grant keeps its count.
 #[test]
 fn shuttle_a_shard_grants_exactly_up_to_its_limit() {

@@ -38,15 +38,15 @@ fn shuttle_a_writer_waits_for_the_leases_in_lanes() {
         let writer = world.spawn(|world| world.wait(1));
         let visit = |world: &World| {
             let lease = world.intend().expect("its turn");
-            let written = world.visits.highest.load(PlainOrdering::SeqCst);
+            let written = world.visits.highest.load(StdOrdering::SeqCst);
             assert!(lease.token().get() > written, "I2");
             thread::yield_now();
-            let later = world.visits.highest.load(PlainOrdering::SeqCst);
+            let later = world.visits.highest.load(StdOrdering::SeqCst);
             assert_eq!(later, written, "I1");
             assert_eq!(lease.release(), Ok(()));
         };
         let other = world.spawn(visit);
-        assert_eq!(world.visits.highest.load(PlainOrdering::SeqCst), 0, "I1");
+        assert_eq!(world.visits.highest.load(StdOrdering::SeqCst), 0, "I1");
         assert_eq!(first.release(), Ok(()));
         visit(&world);
         join(other);

@@ -54,18 +54,18 @@ fn shuttle_a_late_answer_is_no_lease_of_the_past() {
         let world = World::new();
         let (held, above) = world.hold(LONG);
         let [mut late] = world.queue(2 * TICK);
-        let taken = Arc::new(Plain::new(0));
+        let taken = Arc::new(StdAtomicU64::new(0));
         let next = {
             let taken = Arc::clone(&taken);
             world.spawn(move |world| {
                 world.clock.advance(2 * TICK);
                 let lease = world.locks.try_acquire(KEY, 5, LONG).ok()?.into_owned();
-                taken.store(1, PlainOrdering::SeqCst);
+                taken.store(1, StdOrdering::SeqCst);
                 Some(lease)
             })
         };
         assert_eq!(held.release(), Ok(()));
-        let was_taken = taken.load(PlainOrdering::SeqCst) == 1;
+        let was_taken = taken.load(StdOrdering::SeqCst) == 1;
         let reported = poll(&mut late).map(|answer| answer.expect("it is granted or waits"));
         assert!(reported.is_none() || !was_taken, "I1: owner 5 holds it");
         drop(join(next));

@@ -228,7 +228,7 @@ fn shuttle_acquisitions_of_the_same_keys_all_get_them() {
                 let held = shuttle::future::block_on(all).expect("in the end");
                 let token = held.token(world.locks.key(KEY)).expect("one of them");
                 let highest = &world.visits.highest;
-                let before = highest.swap(token.get(), PlainOrdering::SeqCst);
+                let before = highest.swap(token.get(), StdOrdering::SeqCst);
                 assert!(before < token.get(), "I2");
                 assert!(held.is_live());
                 assert_eq!(held.release(), Ok(()));

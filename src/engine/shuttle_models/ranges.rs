@@ -10,7 +10,7 @@ use super::*;
 fn shuttle_a_range_and_positions_exclude_each_other() {
     check(|| {
         let world = World::new();
-        let writing = Arc::new(Plain::new(0));
+        let writing = Arc::new(StdAtomicU64::new(0));
         let writers = [vec![1, 2], vec![3]].map(|positions| {
             let writing = Arc::clone(&writing);
             world.spawn(move |world| {
@@ -22,9 +22,9 @@ fn shuttle_a_range_and_positions_exclude_each_other() {
                         false => writer.try_lock_at(&space, at, Mode::Exclusive),
                     };
                     if locked.is_ok() {
-                        writing.fetch_add(1, PlainOrdering::SeqCst);
+                        writing.fetch_add(1, StdOrdering::SeqCst);
                         thread::yield_now();
-                        writing.fetch_sub(1, PlainOrdering::SeqCst);
+                        writing.fetch_sub(1, StdOrdering::SeqCst);
                     }
                 }
                 assert_eq!(writer.commit(), Ok(()));
@@ -35,7 +35,7 @@ fn shuttle_a_range_and_positions_exclude_each_other() {
             let mut reader = world.locks.transaction(3, LONG);
             if reader.lock_range(&space, 0..9, Mode::Shared).wait().is_ok() {
                 for _ in 0..3 {
-                    assert_eq!(writing.load(PlainOrdering::SeqCst), 0, "I1");
+                    assert_eq!(writing.load(StdOrdering::SeqCst), 0, "I1");
                     thread::yield_now();
                 }
             }

@@ -8,23 +8,23 @@ const SHORT: Duration = Duration::from_millis(4);
 
 /// Counts the holders that share a key. [`Visits`] has the one that does not share.
 #[derive(Clone, Default)]
-pub(super) struct Sharers(Arc<Plain>);
+pub(super) struct Sharers(Arc<StdAtomicU64>);
 
 impl Sharers {
     /// Works under a shared lease. No holder of an exclusive lease may be inside (I1).
     pub(super) fn visit(&self, world: &World, lease: Lease<'_>) -> FencingToken {
         let token = lease.token();
-        self.0.fetch_add(1, PlainOrdering::SeqCst);
+        self.0.fetch_add(1, StdOrdering::SeqCst);
         assert!(lease.is_live(), "I3: the lease of token {token} is over");
-        let other = world.visits.inside.load(PlainOrdering::SeqCst);
+        let other = world.visits.inside.load(StdOrdering::SeqCst);
         assert_eq!(other, 0, "I1: token {other} is not shared");
-        self.0.fetch_sub(1, PlainOrdering::SeqCst);
+        self.0.fetch_sub(1, StdOrdering::SeqCst);
         assert_eq!(lease.release(), Ok(()), "I3: the lease ended early");
         token
     }
 
     pub(super) fn assert_none(&self) {
-        assert_eq!(self.0.load(PlainOrdering::SeqCst), 0, "I1: it is shared");
+        assert_eq!(self.0.load(StdOrdering::SeqCst), 0, "I1: it is shared");
     }
 }
 
@@ -74,7 +74,7 @@ fn shuttle_all_at_once() {
         let token = held.token();
         let [first, leaver] = world.queue(LONG);
         let sharers = Sharers::default();
-        let waiting = Arc::new(Plain::new(3));
+        let waiting = Arc::new(StdAtomicU64::new(3));
         let session = keep_session(&world, [OTHER, 3]);
 
         let holder = world.spawn(move |_| match thread_rng().gen_range(0..3) {
@@ -91,7 +91,7 @@ fn shuttle_all_at_once() {
         });
         let served = || {
             let waiting = Arc::clone(&waiting);
-            move || _ = waiting.fetch_sub(1, PlainOrdering::SeqCst)
+            move || _ = waiting.fetch_sub(1, StdOrdering::SeqCst)
         };
         let (seen, done) = (sharers.clone(), served());
         let first = world.spawn(move |world| {
@@ -124,7 +124,7 @@ fn shuttle_all_at_once() {
                 world.clock.advance(SHORT);
                 world.locks.advance();
             }
-            while left.load(PlainOrdering::SeqCst) > 0 {
+            while left.load(StdOrdering::SeqCst) > 0 {
                 thread::yield_now();
                 world.locks.advance();
             }
@@ -166,16 +166,16 @@ fn shuttle_all_at_once_is_driven() {
         let first = world.spawn(|world| world.go_on(first));
         let leaver = thread::spawn(move || drop(leaver));
         let second = world.spawn(|world| world.wait(11));
-        let inside = Arc::new(Plain::new(0));
+        let inside = Arc::new(StdAtomicU64::new(0));
         let permits = [6, 7, 9].map(|owner| {
             let inside = Arc::clone(&inside);
             world.spawn(move |world| {
                 let permit = world.locks.acquire(OTHER, owner, LONG).permit(2);
                 let lease = permit.wait().expect("every waiter is granted a permit");
-                let others = inside.fetch_add(1, PlainOrdering::SeqCst);
+                let others = inside.fetch_add(1, StdOrdering::SeqCst);
                 assert!(others < 2, "more than there are permits");
                 assert!(lease.is_live(), "I3");
-                inside.fetch_sub(1, PlainOrdering::SeqCst);
+                inside.fetch_sub(1, StdOrdering::SeqCst);
                 assert_eq!(lease.release(), Ok(()), "I3");
             })
         });

@@ -54,9 +54,9 @@ fn shuttle_a_waiter_of_a_set_gets_all_keys() {
         let visit = |world: &World, keys: [u64; 2]| {
             drop(world.locks.try_acquire(100 + keys[1], 2, LONG));
             let all = block_on(world.locks.acquire_all(keys, 1, LONG)).expect("its turn");
-            let other = world.visits.inside.swap(1, PlainOrdering::SeqCst);
+            let other = world.visits.inside.swap(1, StdOrdering::SeqCst);
             assert!(other == 0 && all.is_live(), "I1, I3");
-            world.visits.inside.store(0, PlainOrdering::SeqCst);
+            world.visits.inside.store(0, StdOrdering::SeqCst);
             assert_eq!(all.release(), Ok(()));
         };
         let second = world.spawn(move |world| visit(world, [KEY, 0]));
@@ -89,19 +89,19 @@ fn shuttle_a_waiter_of_a_plain_lock_is_never_lost() {
         join(leaver);
         let token = other.token();
         drop(other);
-        let readers = Arc::new(Plain::new(1));
+        let readers = Arc::new(StdAtomicU64::new(1));
         let (writer, inside) = (
             locks.write_all(&[0, KEY]).into_owned(),
             Arc::clone(&readers),
         );
         let writer = thread::spawn(move || {
             let writing = writer.wait();
-            assert_eq!(inside.load(PlainOrdering::SeqCst), 0, "I1");
+            assert_eq!(inside.load(StdOrdering::SeqCst), 0, "I1");
             assert!(writing.token(&KEY) > Some(token), "I2");
         });
         // Behind another reader, the release has to kill the cell.
         let front = locks.try_read(&KEY);
-        readers.store(0, PlainOrdering::SeqCst);
+        readers.store(0, StdOrdering::SeqCst);
         drop((reading, front));
         join(writer);
         assert!(locks.is_empty() && locks.try_write(&KEY).is_some());
@@ -142,14 +142,14 @@ fn shuttle_a_writer_follows_the_last_counted_reader() {
         let mut waiting = [(); 3].map(|()| Box::pin(locks.read_owned(&KEY)));
         assert!(waiting.iter_mut().all(|reader| poll(reader).is_none()));
         let [first, second, leaver] = waiting;
-        let readers = Arc::new(Plain::new(0));
+        let readers = Arc::new(StdAtomicU64::new(0));
         let visit = |reader: Pin<Box<crate::locks::Lock<'static>>>| {
             let readers = Arc::clone(&readers);
             thread::spawn(move || {
                 let reading = block_on(reader);
-                readers.fetch_add(1, PlainOrdering::SeqCst);
+                readers.fetch_add(1, StdOrdering::SeqCst);
                 thread::yield_now();
-                readers.fetch_sub(1, PlainOrdering::SeqCst);
+                readers.fetch_sub(1, StdOrdering::SeqCst);
                 reading.token()
             })
         };
@@ -157,7 +157,7 @@ fn shuttle_a_writer_follows_the_last_counted_reader() {
         let leaver = thread::spawn(|| drop(leaver));
         drop(writing);
         let writing = locks.blocking_write(&KEY);
-        assert_eq!(readers.load(PlainOrdering::SeqCst), 0, "I1");
+        assert_eq!(readers.load(StdOrdering::SeqCst), 0, "I1");
         let token = writing.token();
         let mut next = Box::pin(locks.write(&KEY));
         assert!(poll(&mut next).is_none(), "I1");

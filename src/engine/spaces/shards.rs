@@ -334,7 +334,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         gate.map_or(Ok(()), |gate| self.base.terms().check_read(gate, term_end))
     }
 
-    /// The open gate that gives a lock on the interval its token; none on a plain manager.
+    /// The open gate that gives a lock on the interval its token; none on a manager without a node.
     pub(super) fn gate(&self, interval: &Interval) -> Result<Option<Gate>, AcquireError> {
         let Some(routes) = self.ranges() else {
             let gate = self.routes().map(|routes| routes.gate(self.space.name));

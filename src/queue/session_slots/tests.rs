@@ -1,7 +1,7 @@
 use super::*;
 use crate::types::Token;
 
-/// Against a plain list: slots are used again, and none is given twice.
+/// Against an ordinary list: slots are used again, and none is given twice.
 #[test]
 fn a_slot_belongs_to_one_lease_until_that_is_removed() {
     let (mut slots, mut plain) = (Slots::default(), vec![]);

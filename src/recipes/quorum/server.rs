@@ -16,7 +16,7 @@ use crate::sync::process::Process;
 /// A [lock server](crate::manual::server) as a node of a [`Quorum`](super::Quorum), through a
 /// connection that can be cloned.
 ///
-/// Give the connection timeouts well below the TTLs of the locks, and no retries. A plain Redis
+/// Give the connection timeouts well below the TTLs of the locks, and no retries. An ordinary Redis
 /// won't do: it has no tokens. A request that meets a broken connection is sent once more, so take
 /// a connection that reconnects.
 ///

@@ -61,7 +61,7 @@ impl Local {
 
 impl Drop for Local {
     fn drop(&mut self) {
-        // A plain drop panics inside another runtime.
+        // An ordinary drop panics inside another runtime.
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
         }

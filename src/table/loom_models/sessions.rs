@@ -60,8 +60,8 @@ impl Worker {
 /// A lease ends in the table, or goes to its queue: never both, and never neither. Alone in its
 /// bucket, and behind another one.
 ///
-/// Fails if either of the two changes the state by a plain store, or if the queue leaves the word
-/// of the grant in the bucket.
+/// Fails if either of the two changes the state by an ordinary store, or if the queue leaves the
+/// word of the grant in the bucket.
 #[test]
 fn a_lease_in_a_session_ends_or_goes_to_its_queue() {
     for neighbours in [0, 1] {

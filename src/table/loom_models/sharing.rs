@@ -26,8 +26,8 @@ impl Worker {
     /// An exclusive lease as a replacement of a shared one.
     fn upgrade(&mut self, held: &Lease) -> Option<Lease> {
         let (name, now) = (self.name(held), self.local.tick);
-        let terms = (Mode::Exclusive, held.deadline);
-        let upgraded = self.table.upgrade(&mut self.local, &name, terms, || now);
+        let wanted = (Mode::Exclusive, held.deadline);
+        let upgraded = self.table.upgrade(&mut self.local, &name, wanted, || now);
         upgraded.map(|(lease, handle)| Lease {
             raw: held.raw,
             handle,

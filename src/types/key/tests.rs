@@ -46,7 +46,7 @@ fn an_identity_of_no_known_form_prints_in_hexadecimal() {
 proptest! {
     #[test]
     fn short_names_are_exact(bytes in prop::collection::vec(any::<u8>(), 0..=SHORT)) {
-        // Against the plain definition: copy, then tag.
+        // Against the ordinary definition: copy, then tag.
         let mut raw = [0_u8; 16];
         raw[..bytes.len()].copy_from_slice(&bytes);
         raw[SHORT] = 0x40 + bytes.len() as u8;

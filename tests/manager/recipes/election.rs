@@ -98,7 +98,7 @@ fn nobody_leads_during_the_lock_delay_of_an_unclean_end() {
 }
 
 #[test]
-fn a_term_that_the_manager_keeps_alive_lasts_for_its_length() {
+fn a_leadership_that_the_manager_keeps_alive_lasts_for_its_length() {
     let (locks, clock) = manual();
     let election = Election::new(&locks, "e");
     let campaign = election.campaign(1, ms(9)).auto_renew(ms(100));
@@ -396,7 +396,7 @@ fn an_observer_reports_a_leadership_that_was_transferred() {
 }
 
 #[test]
-fn a_transfer_ends_the_term_and_outlives_its_guard() {
+fn a_transfer_ends_the_leadership_and_outlives_its_guard() {
     for resigns in [false, true] {
         let (locks, _clock) = manual();
         let election = Election::new(&locks, "leader");
