@@ -28,7 +28,7 @@ pub enum AcquireError {
     ///
     /// After a lost reply, wait for the lease to expire. If no other request has had that owner,
     /// you can release it by its token instead. Then ask again. A request of a
-    /// [transaction by id](crate::Node::transaction_by_id) needs neither: its repeat gets the lock.
+    /// [transaction by id](crate::Node::transaction_by_id) needs neither: its retry gets the lock.
     Held {
         /// The owner of that lease.
         owner: OwnerId,
@@ -451,7 +451,7 @@ pub enum ReleaseError {
     /// [journal](crate::node::Journal) still has the lease: release it there too.
     AuthorityLost,
     /// A [coordinating](crate::node::NodeBuilder::coordinating) node has had no answer in time.
-    /// The release of a guard goes on. That of a range by its token can be repeated.
+    /// The release of a guard goes on. That of a range by its token can be retried.
     Unanswered,
     /// A release by token on a coordinating node has had no answer in time. Another one could
     /// end a further hold of a reentrant lease. Without one, the lease ends by its deadline.

@@ -478,7 +478,7 @@ impl LockManager {
     /// Releases a lease by its token.
     ///
     /// A lease that was entered more than once ([`reentrant`](crate::Acquire::reentrant)) has to be
-    /// released once for each hold. So do not repeat a release if its answer was lost: the second
+    /// released once for each hold. So do not retry a release if its answer was lost: the second
     /// one would end the outer hold.
     ///
     /// # Errors

@@ -114,7 +114,7 @@ pub enum ResourceError<E> {
     /// The object store refused a put that may have been done all the same, and has seen a higher
     /// token since.
     ///
-    /// Clients repeat a put if its answer is lost. If the first one was done, the store refuses the
+    /// Clients retry a put if its answer is lost. If the first one was done, the store refuses the
     /// second. The lease is over. Acquire it again, and check the stored value before you do the
     /// work again.
     OutcomeUnknown(StaleToken),

@@ -372,7 +372,7 @@ pub(crate) struct Table<L: Layout> {
     /// The stack of free cells (`free.rs`).
     free: AtomicU64,
     /// Cells in use or in the free lists of threads. The size of the array follows from it.
-    cells_out: AtomicUsize,
+    cells_in_use: AtomicUsize,
     /// The next array's token base is at least this.
     need_base: AtomicU64,
     token_limit: TokenLimit,
@@ -422,7 +422,7 @@ impl<L: Layout> Table<L> {
             current: SharedArc::new(Some(first)),
             hasher,
             free: AtomicU64::new(0),
-            cells_out: AtomicUsize::new(0),
+            cells_in_use: AtomicUsize::new(0),
             need_base: AtomicU64::new(0),
             token_limit: TokenLimit::all(),
             resize_failed: AtomicBool::new(false),

@@ -97,7 +97,7 @@ const OPERATIONS: [(&str, Operation, u64); 28] = [
     ("growth", growth, OFTEN),
 ];
 
-/// The headline of the benchmark `node`, with the leases that are out. Each is an operation
+/// The headline of the benchmark `node`, with the leases that are held. Each is an operation
 /// `ROUTING_NAME`.
 const ROWS: [(&str, Row, u64, u64); 5] = [
     ("pair", Row::Pair, 10_000, SOMETIMES),
@@ -202,13 +202,13 @@ fn entries() -> impl Iterator<Item = Entry> {
             run: Box::new(move |times| in_crowd(case, times)),
         });
     let headline = rows::ROUTINGS.into_iter().flat_map(|(prefix, routing)| {
-        ROWS.map(|(name, row, out, repetitions)| Entry {
+        ROWS.map(|(name, row, held, repetitions)| Entry {
             name: format!("{}_{name}", prefix.to_lowercase()),
             repetitions,
             baseline: 0,
             run: Box::new(move |times| match routing {
-                Routing::Caller { .. } => on_real_node::<true>(routing, (row, out), times),
-                _ => on_real_node::<false>(routing, (row, out), times),
+                Routing::Caller { .. } => on_real_node::<true>(routing, (row, held), times),
+                _ => on_real_node::<false>(routing, (row, held), times),
             }),
         })
     });
@@ -371,11 +371,11 @@ impl Meter for Times {
 
 fn on_real_node<const BY_CALLER: bool>(
     routing: Routing,
-    (row, out): (Row, u64),
+    (row, held): (Row, u64),
     times: u64,
 ) -> Done {
     let locks = LockManager::builder().hash_seed(SEED).driver(false);
-    let real = Loaded::<_, BY_CALLER>::node(routing, locks.key_hash(KeyHash::Xxh3), out as usize);
+    let real = Loaded::<_, BY_CALLER>::node(routing, locks.key_hash(KeyHash::Xxh3), held as usize);
     wake_clock(&real.table.0);
     let all_succeeded = real.repeat(row, Times(times));
     Ok(all_succeeded.then_some(()).ok_or("a call has failed")?)
@@ -810,7 +810,7 @@ fn fill(locks: &LockManager, leases: u64) -> Result<Vec<FencingToken>, Box<dyn E
     (0..leases).map(grant).collect()
 }
 
-/// Of other keys, while [`LARGE`] leases are out.
+/// Of other keys, while [`LARGE`] leases are held.
 fn large_pair(times: u64) -> Done {
     let locks = &driverless()?;
     fill(locks, LARGE)?;

@@ -6,7 +6,7 @@ use tenure_harness::nodes::BRIEF_TTL;
 
 use crate::contenders::{HOLDER, LeaseTable};
 
-/// A table with a number of leases out, in the order of their grants.
+/// A table with a number of leases held, in the order of their grants.
 pub(crate) struct Churn<'table, T: LeaseTable> {
     table: &'table T,
     /// A ring.
@@ -16,7 +16,7 @@ pub(crate) struct Churn<'table, T: LeaseTable> {
 }
 
 impl<'table, T: LeaseTable> Churn<'table, T> {
-    /// With capacity for so many leases, and none of them out. The memory for their guards is
+    /// With capacity for so many leases, and none of them held. The memory for their guards is
     /// allocated.
     pub(crate) fn new(table: &'table T, leases: u64) -> Self {
         Self {
@@ -27,7 +27,7 @@ impl<'table, T: LeaseTable> Churn<'table, T> {
         }
     }
 
-    /// Gets all of them out.
+    /// Gets all of them held.
     pub(crate) fn fill(&mut self) {
         for _ in 0..self.leases.len() {
             self.next();

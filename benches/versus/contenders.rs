@@ -33,10 +33,10 @@ pub(crate) use table::LeaseTable;
 /// The crate.
 pub(crate) const TENURE: &str = "tenure";
 
-/// The owner of the leases that stay out.
+/// The owner of the leases that stay held.
 pub(crate) const HOLDER: u64 = 1;
 
-/// The TTL of leases that stay out while others are measured.
+/// The TTL of leases that stay held while others are measured.
 pub(crate) const HELD_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// Of the peer. A mutex is smaller than a shard of `dashmap`, so there can be more of them.
@@ -92,7 +92,7 @@ pub(crate) fn each(visit: &mut impl Visit) {
     );
 }
 
-/// A lease that stays out, of a free key.
+/// A lease that stays held, of a free key.
 pub(crate) fn granted<T: LeaseTable>(table: &T, key: u64) -> T::Lease<'_> {
     let granted = table.acquire(0, &black_box(key), HOLDER, HELD_TTL);
     granted.unwrap_or_else(|_| panic!("key {key} was refused, though it is free"))

@@ -55,7 +55,7 @@ pub(crate) enum Task {
     RenewLater,
     /// Renew one lease that way with one TTL.
     Renew,
-    /// Renew leases that stay out, by key and token.
+    /// Renew leases that stay held, by key and token.
     RenewByKey(Universe),
 }
 
@@ -68,7 +68,7 @@ impl Task {
         }
     }
 
-    /// One thread's part of a slice, with those leases out.
+    /// One thread's part of a slice, with those leases held.
     pub(crate) fn run<T: LeaseTable>(&self, table: &T, held: &Held, seat: Seat<'_>) -> Sample {
         let uniform = |universe: Universe| {
             let (first, keys) = universe.of(seat);
@@ -91,7 +91,7 @@ impl Task {
     }
 }
 
-/// A thread's number as an owner; 1 holds the leases that stay out.
+/// A thread's number as an owner; 1 holds the leases that stay held.
 fn owner(seat: Seat<'_>) -> u64 {
     black_box(seat.thread + 10)
 }

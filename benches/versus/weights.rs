@@ -17,9 +17,9 @@ pub(crate) struct Order {
 /// The state of the contender when it is weighed.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Load {
-    /// So many leases out.
+    /// So many leases held.
     Held { leases: u64 },
-    /// So many leases out, of keys that never come again, each in the place of the oldest.
+    /// So many leases held, of keys that never come again, each in the place of the oldest.
     Churn {
         leases: u64,
         /// As many keys as an hour would bring, say.
@@ -41,7 +41,7 @@ pub(crate) struct Bytes {
 /// The answer.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Weight {
-    /// With the leases out.
+    /// With the leases held.
     pub(crate) start: Bytes,
     /// In the end.
     pub(crate) end: Bytes,

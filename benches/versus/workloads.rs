@@ -19,9 +19,9 @@ type Workload = (&'static str, &'static str, fn(&mut Bench));
 
 /// The workloads, in their order.
 pub(crate) const WORKLOADS: &[Workload] = &[
-    ("pair", "acquire and release, few leases out", pair::run),
+    ("pair", "acquire and release, few leases held", pair::run),
     ("renew", "renew one lease", renew::run),
-    ("held", "a million leases out", held::run),
+    ("held", "a million leases held", held::run),
     ("batch", "16 keys at once", batches::run),
     (
         "growth",

@@ -20,7 +20,7 @@ pub(super) use self::options::{Endpoint, Options};
 /// The timeout of a request that does not wait. A group delays requests for up to 3 s during an
 /// election.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause before a request is repeated.
+/// The pause before a request is retried.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The shortest time for which a connection is tried. The server may have been started just before.
 pub(super) const CONNECT_PERIOD: Duration = Duration::from_secs(1);
@@ -92,7 +92,7 @@ impl Client {
 
     /// Like [`call`](Self::call), for a request that may wait in the server.
     ///
-    /// It has no timeout, since a repeated request would lose its position in the queue. Heartbeats
+    /// It has no timeout, since a retried request would lose its position in the queue. Heartbeats
     /// on other connections detect a node that hangs.
     pub(super) async fn call_waiting(&mut self, request: &[&[u8]]) -> Result<Frame, Failure> {
         let reply = self.follow_redirects(request, true).await;

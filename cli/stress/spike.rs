@@ -116,7 +116,7 @@ pub(super) fn run(args: &Args) -> io::Result<Report> {
     Ok(report::of(args, &stages, all))
 }
 
-/// Updates the progress bar until so many leases are out.
+/// Updates the progress bar until so many leases are held.
 fn show_progress(manager: &LockManager, aim: usize, name: &str, bar: &ProgressBar) {
     let mut last = usize::MAX;
     let mut changed = Instant::now();

@@ -568,7 +568,7 @@ impl PlainRequest {
             at_least: self.at_least,
             admitted: false,
             mode,
-            permits_out: 0,
+            permits_held: 0,
         }
     }
 }

@@ -555,7 +555,7 @@ impl<'m> Acquire<'m> {
     ///
     /// The number of permits is not stored with the key, so all callers should pass the same one.
     /// If they differ, each request is granted a permit while fewer than its own `of` permits are
-    /// out.
+    /// held.
     ///
     /// All waiters of a key are in one queue. So a request with a smaller `of` may delay later
     /// ones, even if their own `of` would admit them.
@@ -593,7 +593,7 @@ impl<'m> Acquire<'m> {
     ///
     /// Use one owner id for each thread of control, task or job: an acquisition under the same id
     /// is granted beside the holder. A token does not name a hold, so a remote holder that may
-    /// repeat its calls counts its holds as [steps](crate::TransactionPart::at_step) instead.
+    /// retry its calls counts its holds as [steps](crate::TransactionPart::at_step) instead.
     ///
     /// The result is [`Deadlock`](AcquireError::Deadlock) if the owner's own lease is in the way
     /// and can't be entered: if it is shared and this request is for an exclusive one, or if its

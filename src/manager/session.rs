@@ -436,7 +436,7 @@ impl<'m> Session<'m> {
         } else {
             self.confirm(Tick::ZERO)
         };
-        let is_repeated = self.core.was_closed();
+        let is_retried = self.core.was_closed();
         let recorded = self.record_close();
         let answers = engine.leases().end_session(&self.core, false);
         recorded?;
@@ -446,7 +446,7 @@ impl<'m> Session<'m> {
             self.wait_for(answers, false, wait).await?;
         }
         match confirmed {
-            Err(lapsed) if !is_repeated => Err(lapsed),
+            Err(lapsed) if !is_retried => Err(lapsed),
             _ => Ok(()),
         }
     }

@@ -277,7 +277,7 @@ macro_rules! backend {
                 /// How long a call may take: a third of the term unless set, and always below the
                 /// term.
                 ///
-                /// Within it, an attempt with a transient failure is repeated. A campaign may take
+                /// Within it, an attempt with a transient failure is retried. A campaign may take
                 /// that long for each of its steps, besides the time that it waits.
                 $(#[$timeout])*
                 pub fn timeout(mut self, timeout: Duration) -> Self {

@@ -21,7 +21,7 @@
 //! object stays; its content is `1`. A program that may not write that name continues without the
 //! check: allow it, or try the store with other credentials.
 //!
-//! **A client repeats a put if its answer is lost**, and is refused if the first one was done. So
+//! **A client retries a put if its answer is lost**, and is refused if the first one was done. So
 //! writers leave an id in the attribute `tenurewrites` of the object, and look for it after a
 //! refusal: a write that was done is `Ok`, and is not done twice. If the ids are missing, because
 //! another program has written the object since, the answer can be

@@ -5,12 +5,12 @@
 //! close has an unknown outcome for its client. So the disconnect is graceful: a connection first
 //! gets all its replies, and closes at a moment when it is quiet.
 //!
-//! A node that shuts down runs the commands until then, since few clients repeat a release after an
+//! A node that shuts down runs the commands until then, since few clients retry a release after an
 //! error. It makes a busy connection quiet by *withholding* its replies, and then sends them with
 //! the close. So the client learns of the close before it can send its next command.
 //!
 //! A command can't run if there is no leader, or if it would wait at a node that shuts down. It
-//! gets an error, which says that it can be repeated. Some applications stop renewing a lock after
+//! gets an error, which says that it can be retried. Some applications stop renewing a lock after
 //! one error, so a library that is known to send the command again gets the close instead.
 //!
 //! A close within a transaction would make a client send the rest elsewhere, without its `MULTI`.

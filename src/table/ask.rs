@@ -18,7 +18,7 @@ pub(crate) struct Ask {
     pub(crate) admitted: bool,
     pub(crate) mode: Mode,
     /// Permits of the key that its queue has granted: they count, like those in the table.
-    pub(crate) permits_out: usize,
+    pub(crate) permits_held: usize,
 }
 
 impl Ask {
@@ -36,7 +36,7 @@ impl Ask {
     /// Whether a permit must be refused because the key has `others` compatible leases already.
     pub(super) fn is_one_too_many(&self, others: usize) -> bool {
         match self.mode {
-            Mode::Permit { of } => others + self.permits_out >= of as usize,
+            Mode::Permit { of } => others + self.permits_held >= of as usize,
             _ => false,
         }
     }

@@ -196,7 +196,7 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn store_deferral(&self, local: &Local, deferral: &Deferral) -> bool {
         // Each such lease may take one of the cells for copies: see `stock_for_timer`.
-        if self.cells_out.load(Ordering::Relaxed) < L::MAX_LEASES / 2
+        if self.cells_in_use.load(Ordering::Relaxed) < L::MAX_LEASES / 2
             && let Some(line) = self.deferrals.line(local.free.top())
         {
             deferral.store(line);

@@ -25,7 +25,7 @@ impl<L: Layout> Table<L> {
     pub(crate) fn refill(&self, local: &mut Local) -> Option<u32> {
         let Some(first) = self.pop_batch() else {
             let fresh = self.slab.take_fresh(self.slab.batch());
-            self.cells_out.fetch_add(fresh.len(), Ordering::Relaxed);
+            self.cells_in_use.fetch_add(fresh.len(), Ordering::Relaxed);
             local.free.extend(fresh.rev());
             return local.free.pop();
         };
@@ -40,7 +40,7 @@ impl<L: Layout> Table<L> {
             count += 1;
         }
         debug_assert!(count <= BATCH, "a batch stays as it was spilled");
-        self.cells_out.fetch_add(count, Ordering::Relaxed);
+        self.cells_in_use.fetch_add(count, Ordering::Relaxed);
         Some(first)
     }
 
@@ -74,7 +74,7 @@ impl<L: Layout> Table<L> {
         let Some(&first) = cells.first() else {
             return false;
         };
-        self.cells_out.fetch_sub(count, Ordering::Relaxed);
+        self.cells_in_use.fetch_sub(count, Ordering::Relaxed);
         for (position, &cell) in cells.iter().enumerate() {
             let next = cells.get(position + 1).copied().unwrap_or(0);
             self.slab.cell(cell).set_batch(next, 0);

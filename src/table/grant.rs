@@ -613,7 +613,7 @@ impl<L: Layout> Table<L> {
         self.keep_sized(local);
         local.free.pop().or_else(|| {
             // Rule J. The other half is for copies, so that a full table can still change its size.
-            let has_cells = self.cells_out.load(Ordering::Relaxed) < L::MAX_LEASES;
+            let has_cells = self.cells_in_use.load(Ordering::Relaxed) < L::MAX_LEASES;
             if has_cells { self.refill(local) } else { None }
         })
     }

@@ -123,14 +123,14 @@ impl<L: Layout> Table<L> {
             self.help(local, &newest, HELP);
             return;
         }
-        let cells_out = self.cells_out.load(Ordering::Relaxed);
+        let cells_in_use = self.cells_in_use.load(Ordering::Relaxed);
         let buckets = newest.len();
         self.hysteresis.pass(local.tick);
-        let is_oversized = is_oversized(buckets, cells_out);
+        let is_oversized = is_oversized(buckets, cells_in_use);
         if !is_oversized {
             self.hysteresis.note_use();
         }
-        let wanted = if buckets_for(cells_out) > buckets {
+        let wanted = if buckets_for(cells_in_use) > buckets {
             self.hysteresis.note_growth(local.tick);
             buckets * 2
         } else if is_oversized
@@ -220,10 +220,10 @@ impl<L: Layout> Table<L> {
         if newest.parent.is_some() {
             return Some(Tick::ZERO);
         }
-        let cells_out = self.cells_out.load(Ordering::Relaxed);
+        let cells_in_use = self.cells_in_use.load(Ordering::Relaxed);
         // Not if the last one failed: the driver would try for ever.
         let should_shrink = !self.resize_failed.load(Ordering::Relaxed)
-            && is_oversized(newest.len(), cells_out)
+            && is_oversized(newest.len(), cells_in_use)
             && newest.len() > self.min_buckets();
         let kept_until = self.hysteresis.kept_until(newest.len());
         kept_until.or(should_shrink.then_some(Tick::ZERO))
@@ -241,7 +241,7 @@ impl<L: Layout> Table<L> {
             // The cells that it has freed would count as used, and keep the table from shrinking.
             // In a table that grows, the thread is about to need them.
             while !is_growing && self.spill(local) {}
-        } else if is_oversized(self.newest().len(), self.cells_out.load(Ordering::Relaxed)) {
+        } else if is_oversized(self.newest().len(), self.cells_in_use.load(Ordering::Relaxed)) {
             self.hysteresis.note_idle_turn();
         }
     }

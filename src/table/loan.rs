@@ -44,7 +44,7 @@ impl Loan {
         self.0.swap(0, Ordering::AcqRel).checked_sub(1)
     }
 
-    /// Only a recall makes the CAS fail, so it is not repeated.
+    /// Only a recall makes the CAS fail, so it is not retried.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn change(&self, new: impl FnOnce(u64) -> Option<u64>) -> bool {
         let word = self.0.load(Ordering::Relaxed);

@@ -181,7 +181,7 @@ impl Worker {
             at_least: Token::NONE,
             admitted,
             mode: Mode::Exclusive,
-            permits_out: 0,
+            permits_held: 0,
         }
     }
 
@@ -420,7 +420,7 @@ fn settle(workers: &mut [&mut Worker]) -> Totals {
     }
 }
 
-/// Leases out, and how many expired and were revoked.
+/// Leases held, and how many expired and were revoked.
 const fn totals(leases: i64, expired: u64, revoked: u64) -> Totals {
     Totals {
         leases,

@@ -203,7 +203,7 @@ impl<L: Layout> Table<L> {
                 Some(_) => {}
                 // Rule H. The deadline is beyond the cell's era. A rebuild copies the lease to a
                 // cell of a later one. A rebuild may lose to another change of the bucket, so it is
-                // repeated until the lease has moved. If that is not enough, the deadline is out of
+                // retried until the lease has moved. If that is not enough, the deadline is out of
                 // all bounds.
                 None => {
                     let here = (found.cell, found.state.life());

@@ -7,7 +7,7 @@
 //!
 //! For each bucket, one of three things happens:
 //!
-//! 1. The grant makes its CAS first. The sweep's CAS fails, and is repeated. The lease is in the
+//! 1. The grant makes its CAS first. The sweep's CAS fails, and is retried. The lease is in the
 //!    table when the sweep ends.
 //! 2. The grant has loaded the bucket, but the sweep's CAS comes first. The grant fails, and reads
 //!    the gate again.
@@ -155,7 +155,7 @@ impl<L: Layout> Table<L> {
         let bucket = array.at(index);
         let word = bucket.load::<L>();
         // Publishes the closed gate to every later grant in this bucket, and makes those under way
-        // fail. If any change of the bucket comes first, this fails, and is repeated.
+        // fail. If any change of the bucket comes first, this fails, and is retried.
         word.is_normal()
             && word.version() < array.version_limit
             && bucket.change(word, BucketWord::<L>::new(word.version() + 1, word.head()))

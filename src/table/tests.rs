@@ -52,7 +52,7 @@ impl Bench {
             at_least,
             admitted: false,
             mode: Mode::Exclusive,
-            permits_out: 0,
+            permits_held: 0,
         }
     }
 

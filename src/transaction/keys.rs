@@ -78,7 +78,7 @@ impl<'m> Transaction<'m> {
     ///
     /// Those of [`commit`](Self::commit), for this lock. It then counts as lost. After `Moving` or
     /// `Moved` on a node that [forwards](crate::Node::forward_with), the release continues and the
-    /// transaction no longer has the lock. A repeated call, `prepare` and `commit` report whether
+    /// transaction no longer has the lock. A retried call, `prepare` and `commit` report whether
     /// it was in force.
     ///
     /// # Examples

@@ -700,7 +700,7 @@ impl State {
                     if matches!(released, Ok(()) | Err(TransactionError::AuthorityLost)) {
                         released = Err(lost);
                     }
-                    if engine.transactions().has_rest(lock.name()) || is_repeated(engine, Err(lost))
+                    if engine.transactions().has_rest(lock.name()) || is_retried(engine, Err(lost))
                     {
                         moved.push(lock.name());
                     }
@@ -773,7 +773,7 @@ impl State {
         self.locks.clear();
         if self.rare.is_some() || !moved.is_empty() {
             let sent = self.end_rare(engine, core.as_deref(), moved);
-            if !sent.is_empty() && !is_repeated(engine, released) {
+            if !sent.is_empty() && !is_retried(engine, released) {
                 released = released.and(confirm(sent));
             }
         }
@@ -837,6 +837,6 @@ impl State {
 /// Whether a release with that result is also forwarded. It has no answer before the lapse ends, so
 /// no caller waits for one.
 #[cold]
-fn is_repeated(engine: &Engine, released: Result<(), TransactionError>) -> bool {
-    released == Err(TransactionError::AuthorityLost) && engine.forwarding().repeats_lapsed()
+fn is_retried(engine: &Engine, released: Result<(), TransactionError>) -> bool {
+    released == Err(TransactionError::AuthorityLost) && engine.forwarding().retries_lapsed()
 }

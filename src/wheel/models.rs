@@ -92,13 +92,13 @@ impl Engine {
         self.settle(now);
     }
 
-    /// The deadlines of the leases that are out.
+    /// The deadlines of the leases that are held.
     fn deadlines(&self) -> impl Iterator<Item = u64> {
         let load = |cell: &Cell| cell.deadline.load(Ordering::SeqCst);
         self.cells.iter().map(load).filter(|&state| state != FREE)
     }
 
-    /// Nothing runs any more: whatever is out must fire on its tick.
+    /// Nothing runs any more: whatever is held must fire on its tick.
     fn settle(&self, mut now: u64) {
         while let Some(first) = self.deadlines().min() {
             let Tick(due) = self.wheel.next_due().expect("a lease is registered");

@@ -397,7 +397,8 @@ proptest! {
 }
 
 /// Registrars change deadlines at random while the wheel turns as fast as it can; then all stop,
-/// and every cell that is still out must fire on its tick. Without a real clock: time is a counter.
+/// and every cell that is still pending must fire on its tick. Without a real clock: time is a
+/// counter.
 #[test]
 fn no_cell_is_missed_while_threads_register_and_the_wheel_turns() {
     const CELLS: u32 = 64;
@@ -447,7 +448,7 @@ fn no_cell_is_missed_while_threads_register_and_the_wheel_turns() {
         let mut now = clock.load(Ordering::SeqCst);
         turn(now);
         while let Some(first) = deadlines.out().min() {
-            assert!(first > now, "a cell due at {first} is still out at {now}");
+            assert!(first > now, "a cell due at {first} is still pending at {now}");
             let due = bench.next_due().expect("something is registered");
             assert!(due <= first, "next due at {due}, after {first}");
             assert!(due > now, "due at {due}, and was not visited");

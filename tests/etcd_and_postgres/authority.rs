@@ -54,7 +54,7 @@ macro_rules! backend_tests {
             a_silent_holder_keeps_the_shard_for_its_term: shared,
             a_lost_answer_skips_tokens: shared,
             a_silent_connection_is_replaced: shared,
-            a_lost_resignation_is_repeated: own,
+            a_lost_resignation_is_retried: own,
             it_works_from_inside_a_runtime: shared,
             blocks_of_four_contending_candidates_are_disjoint_and_rise: own,
         }
@@ -248,8 +248,8 @@ pub(crate) fn a_silent_connection_is_replaced(backend: &impl Backend) {
     client.resign();
 }
 
-/// A resignation that the server has not received is repeated before the next campaign.
-pub(crate) fn a_lost_resignation_is_repeated(backend: &impl Backend) {
+/// A resignation that the server has not received is retried before the next campaign.
+pub(crate) fn a_lost_resignation_is_retried(backend: &impl Backend) {
     let open = || backend.open_through(backend.port());
     let mut client = open();
     client.campaign(SLACK).unwrap();

@@ -246,7 +246,7 @@ fn the_fence_of_a_write_is_kept_if_the_wait_for_the_standby_is_cancelled() {
     });
 }
 
-/// The repeated write changes nothing, so a trigger drops it, and the value is read back.
+/// The retried write changes nothing, so a trigger drops it, and the value is read back.
 #[test]
 fn a_write_that_is_stored_already_waits_for_the_standby() {
     let servers = Replicated::start();

@@ -124,7 +124,7 @@ pub(crate) fn prefix(ops: &[Op], end: u64) -> Vec<Op> {
 ///   key is as free as it was or freer, the tokens before are as low or lower, and the clock need
 ///   not have gone as far. Nothing that is granted, renewed, ended or found to be over needs more
 ///   than that. Only a refusal does, which may name another lease: a permit is refused since all
-///   are out. So there is an order. Refusals must be left out first, unless each lease of the key
+///   are held. So there is an order. Refusals must be left out first, unless each lease of the key
 ///   is exclusive. Answers that report a deadlock must be left out before an upgrade. Answers that
 ///   the key is delayed, and lists of its holders and waiters, must be left out before any lease.
 ///   An upgrade ties two leases to each other. A revocation that ends several leases can't be left
@@ -291,8 +291,8 @@ pub(crate) fn has_an_order<S: Specification>(
 /// free or freer. The waiter leaves the queue when that lease ends by time (or when it begins, if
 /// others share it), or when the waiter goes away itself. A refusal names a lease, and if there is
 /// only this one, it names this one. So the checker need not try such grants, of which there would
-/// be many. Permits are different: one is refused since *all* are out, and the refusal names one of
-/// them.
+/// be many. Permits are different: one is refused since *all* are held, and the refusal names one
+/// of them.
 ///
 /// A waiter that was granted such a lease, and looks when that is over, joins the queue once more.
 /// If no operation has seen the lease, that is as if the waiter came then.

@@ -74,7 +74,7 @@ fn the_commands_of_lost_batches_run_at_the_next_leader_in_their_order() {
 }
 
 #[test]
-fn a_lost_command_is_not_repeated_if_it_was_watched_or_its_client_has_gone() {
+fn a_lost_command_is_not_retried_if_it_was_watched_or_its_client_has_gone() {
     let mut group = ready_group();
     let roles @ [leader, ..] = group.roles();
     let [mut watcher, mut gone] = [(); 2].map(|()| group.client(leader));

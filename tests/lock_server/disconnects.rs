@@ -82,7 +82,7 @@ fn a_node_that_shuts_down_tells_its_waiters_that_they_have_got_nothing() {
     group.assert_reply(0, "GET job", Nil);
 }
 
-/// Few libraries repeat a release after an error, so its lock would stay unused.
+/// Few libraries retry a release after an error, so its lock would stay unused.
 #[test]
 fn a_node_that_shuts_down_runs_the_commands_of_any_library_until_it_closes() {
     let mut group = Group::new().found_with(LONG_LEADER_TIMEOUT);

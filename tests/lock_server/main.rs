@@ -501,7 +501,7 @@ fn all_holders_of_a_semaphore_agree_on_its_permits() {
 }
 
 #[test]
-fn a_request_that_is_repeated_while_it_waits_gets_the_same_grant() {
+fn a_request_that_is_retried_while_it_waits_gets_the_same_grant() {
     let server = Server::temporary(&[]);
     let [mut holder, mut first, mut other, mut again] = [(); 4].map(|()| server.client());
     holder.token("TENURE.LOCK job holder PX 60000");

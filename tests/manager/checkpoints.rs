@@ -419,7 +419,7 @@ fn plain_leases_take_no_more_memory_than_before() {
 }
 
 #[test]
-fn more_leases_than_may_be_out_keep_their_slots() {
+fn more_leases_than_may_be_held_keep_their_slots() {
     // As a checkpoint has that was taken while a slot passed from one key to another.
     let (locks, _) = manual();
     for key in 0..3 {

@@ -10,7 +10,7 @@
 //! - every key can be granted again, and is handed over from a holder to a waiter;
 //! - no lease and no waiter is counted any more;
 //! - the wheel does not wake up in every tick;
-//! - no cell is lost: as many leases as cells were ever used can be out at once. With a limit on
+//! - no cell is lost: as many leases as cells were ever used can be held at once. With a limit on
 //!   the number of leases, as many as that.
 
 use std::collections::BTreeSet;

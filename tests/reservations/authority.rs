@@ -202,7 +202,7 @@ fn the_leases_of_an_authority_that_is_taken_away_end_before_there_are_new_grants
     assert!(locks.now() >= until && !lease.is_live());
     assert!(locks.try_acquire("b", 1, TTL).unwrap().token().get() > 1_000);
 
-    // Not so long if none is out.
+    // Not so long if none is held.
     ledger.shard().holder = None;
     ledger.pass(Duration::from_secs(4), &[&locks]);
     assert!(locks.try_acquire("b", 1, TTL).unwrap().token().get() > 2_000);

@@ -31,7 +31,7 @@ fn a_manager_without_leases_gives_its_authority_up_at_once() {
 }
 
 #[test]
-fn a_manager_with_leases_out_keeps_its_authority_until_they_are_gone() {
+fn a_manager_with_leases_held_keeps_its_authority_until_they_are_gone() {
     let (ledger, first) = Ledger::with_manager();
     let second = ledger.manager(Some(TERM), 1_000);
     let lease = first.try_acquire("a", 1, TTL).unwrap();

@@ -1,4 +1,4 @@
-//! Object stores that ignore conditions, and clients that repeat a put whose answer was lost.
+//! Object stores that ignore conditions, and clients that retry a put whose answer was lost.
 
 use std::fmt;
 use std::sync::Arc;
@@ -27,12 +27,12 @@ enum Fault {
     IgnoresConditions,
     /// `If-None-Match` is kept, and `If-Match` is not.
     IgnoresIfMatch,
-    /// The first answer to a put is lost: the client repeats it, and is refused because of itself.
-    RepeatsPuts,
+    /// The first answer to a put is lost: the client retries it, and is refused because of itself.
+    RetriesPuts,
     /// The same, and a later holder writes in between.
-    RepeatsPutsLate,
+    RetriesPutsLate,
     /// The same, with a later holder whose program leaves no attributes.
-    RepeatsPutsLateWithoutAttributes,
+    RetriesPutsLateWithoutAttributes,
     /// The answer to a put is lost, and the client gives up.
     LosesAnswers,
     /// Every condition fails, even if it holds.
@@ -108,19 +108,19 @@ impl ObjectStore for Faulty {
                 });
             }
             (
-                Fault::RepeatsPuts
-                | Fault::RepeatsPutsLate
-                | Fault::RepeatsPutsLateWithoutAttributes,
+                Fault::RetriesPuts
+                | Fault::RetriesPutsLate
+                | Fault::RetriesPutsLateWithoutAttributes,
                 _,
             ) if first => {
                 let (payload, options) = (payload.clone(), options.clone());
                 self.inner.put_opts(at, payload, options).await?;
                 match self.fault {
-                    Fault::RepeatsPutsLate => {
+                    Fault::RetriesPutsLate => {
                         assert!(read(&*self.inner, at, token(35)).await.is_ok());
                         assert!(write(&*self.inner, at, token(35), b"later").await.is_ok());
                     }
-                    Fault::RepeatsPutsLateWithoutAttributes => {
+                    Fault::RetriesPutsLateWithoutAttributes => {
                         self.inner.put(at, "35\nlater".into()).await?;
                     }
                     _ => {}
@@ -229,11 +229,11 @@ fn a_store_is_asked_once_whether_it_keeps_to_conditions() {
 #[test]
 fn a_write_whose_answer_was_lost_is_found_and_not_done_again() {
     for (fault, begun, content) in [
-        (Fault::RepeatsPuts, false, "34\n125"),
-        (Fault::RepeatsPuts, true, "34\n125"),
+        (Fault::RetriesPuts, false, "34\n125"),
+        (Fault::RetriesPuts, true, "34\n125"),
         (Fault::LosesAnswers, true, "34\n125"),
-        (Fault::RepeatsPutsLate, false, "35\nlater"),
-        (Fault::RepeatsPutsLate, true, "35\nlater"),
+        (Fault::RetriesPutsLate, false, "35\nlater"),
+        (Fault::RetriesPutsLate, true, "35\nlater"),
     ] {
         run(async {
             let store = Faulty::new(fault);
@@ -250,7 +250,7 @@ fn a_write_whose_answer_was_lost_is_found_and_not_done_again() {
 #[test]
 fn a_write_that_may_have_landed_is_called_neither_stale_nor_done() {
     run(async {
-        let store = Faulty::new(Fault::RepeatsPutsLateWithoutAttributes);
+        let store = Faulty::new(Fault::RetriesPutsLateWithoutAttributes);
         let unknown = write(&store, &location(), token(34), b"125").await;
         let unknown = unknown.unwrap_err();
         assert_eq!(unknown.stale(), None);

@@ -23,8 +23,8 @@ use crate::nodes::{self, Long, Name, OWNER, SHARDS, TTL, shard_of};
 pub const BATCH: usize = 64;
 /// The rows of a transaction.
 const ROWS: usize = 10;
-/// The leases that are out beside the transactions.
-const OUT: usize = 10_000;
+/// The leases that are held beside the transactions.
+const HELD: usize = 10_000;
 /// The rows repeat after so many batches.
 const BATCHES: usize = 32;
 
@@ -60,7 +60,7 @@ pub trait Table {
     fn replicate(&self) {}
 }
 
-/// `tenure`: a node with a term, 256 shards, and other leases out.
+/// `tenure`: a node with a term, 256 shards, and other leases held.
 pub struct Leader {
     /// The node.
     pub node: Node,
@@ -137,7 +137,7 @@ impl Leader {
         node.extend_term(node.now().saturating_add(TTL));
         let log = open(&node);
         let mut numbers = Numbers::new(0xFF, 0);
-        for _ in 0..OUT {
+        for _ in 0..HELD {
             let lease = node.try_acquire(Long::of(numbers.draw()).as_slice(), OWNER, TTL);
             let _ = lease.expect("a free key").detach();
         }

@@ -269,7 +269,7 @@ fn outstanding<M: Meter>(locks: &impl Locks, meter: M, count: usize) -> M::Readi
     oldest_first(meter, count, acquire, |lease| lease.release().is_ok())
 }
 
-/// Keeps so many leases out: releases the oldest, and acquires a new one.
+/// Keeps so many leases held: releases the oldest, and acquires a new one.
 #[inline(always)]
 pub fn oldest_first<M: Meter, G>(
     meter: M,

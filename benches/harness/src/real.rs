@@ -24,7 +24,7 @@ type Case = (&'static str, Row, Target);
 
 const WORST: Target = AtLeast(0.6);
 
-/// With 10,000 leases out.
+/// With 10,000 leases held.
 const CASES: [Case; 4] = [
     ("pair", Row::Pair, AtLeast(1.0)),
     ("transaction", Row::Transaction, AtLeast(1.0)),
@@ -32,7 +32,7 @@ const CASES: [Case; 4] = [
     ("renewal by token", Row::Renewal, WORST),
 ];
 
-const LARGE: [Case; 1] = [("pair, a million out", Row::Pair, WORST)];
+const LARGE: [Case; 1] = [("pair, a million held", Row::Pair, WORST)];
 
 /// Under `Ranges`. They don't count for the mean.
 const BY_DEFAULT: [Case; 2] = [
@@ -46,7 +46,7 @@ pub type Ratios = (String, Vec<(String, f64)>);
 /// One thread's part of a slice of any row. The measured loop is inside of it.
 type Rows = Box<dyn Fn(Row, Seat<'_>) -> Sample + Sync>;
 
-/// Makes a contender with that routing and so many leases out.
+/// Makes a contender with that routing and so many leases held.
 type Enter<'e> = &'e dyn Fn(Routing, usize) -> (Rows, Abilities);
 
 /// Measures `tenure` beside the tables that `new` makes, each after its check.
@@ -60,29 +60,29 @@ pub(crate) fn run<C: Contender>(plan: &Plan, name: &'static str, new: impl Fn(Ro
             Err(fault) => fail(format!("{name} is not a correct lock table: {fault}")),
         }
     }
-    tables(plan, name, &|routing, out| match routing {
-        Routing::Caller { .. } => enter::<_, true>(name, || new(routing), out),
-        _ => enter::<_, false>(name, || new(routing), out),
+    tables(plan, name, &|routing, held| match routing {
+        Routing::Caller { .. } => enter::<_, true>(name, || new(routing), held),
+        _ => enter::<_, false>(name, || new(routing), held),
     });
 }
 
 /// Measures `tenure` beside the peer.
 pub fn run_peer(plan: &Plan) -> Vec<Ratios> {
     let name = "peer";
-    tables(plan, name, &|routing, out| match routing {
-        Routing::Hashed { .. } => enter::<_, false>(name, Routed::<BY_HASH>::new, out),
-        Routing::Caller { .. } => enter::<_, true>(name, Routed::<BY_CALLER>::new, out),
-        _ => enter::<_, false>(name, Routed::<BY_RANGE>::new, out),
+    tables(plan, name, &|routing, held| match routing {
+        Routing::Hashed { .. } => enter::<_, false>(name, Routed::<BY_HASH>::new, held),
+        Routing::Caller { .. } => enter::<_, true>(name, Routed::<BY_CALLER>::new, held),
+        _ => enter::<_, false>(name, Routed::<BY_RANGE>::new, held),
     })
 }
 
 fn enter<C: Contender, const BY_CALLER: bool>(
     name: &str,
     new: impl Fn() -> C,
-    out: usize,
+    held: usize,
 ) -> (Rows, Abilities) {
     let entered = check(new(), Long::of).and_then(|abilities| {
-        let loaded = Loaded::<C, BY_CALLER>::new(new(), out);
+        let loaded = Loaded::<C, BY_CALLER>::new(new(), held);
         let loaded = loaded.ok_or("`acquire` refuses a free key when many others are held")?;
         Ok((boxed(loaded), abilities))
     });
@@ -93,11 +93,11 @@ fn boxed<C: Contender, const BY_CALLER: bool>(loaded: Loaded<C, BY_CALLER>) -> R
     Box::new(move |row, seat| loaded.repeat(row, seat))
 }
 
-fn tenure(routing: Routing, hash: KeyHash, out: usize) -> Rows {
+fn tenure(routing: Routing, hash: KeyHash, held: usize) -> Rows {
     let locks = LockManager::builder().key_hash(hash);
     match routing {
-        Routing::Caller { .. } => boxed(Loaded::<_, true>::node(routing, locks, out)),
-        _ => boxed(Loaded::<_, false>::node(routing, locks, out)),
+        Routing::Caller { .. } => boxed(Loaded::<_, true>::node(routing, locks, held)),
+        _ => boxed(Loaded::<_, false>::node(routing, locks, held)),
     }
 }
 
@@ -107,8 +107,8 @@ fn tables(plan: &Plan, name: &'static str, enter: Enter<'_>) -> Vec<Ratios> {
     let columns = ["tenure, ns", &column, "ratio"];
     for (threads, label) in [(1, "1 thread"), (2, "2 threads")] {
         let mut table = Table::new(plan, &format!("real node, {label}"), &columns);
-        // Measures and prints the cases that are wanted, on one node with so many leases `out`.
-        let mut measure = |(prefix, routing), hash, out, cases: &[Case]| {
+        // Measures and prints the cases that are wanted, on one node with so many leases `held`.
+        let mut measure = |(prefix, routing), hash, held, cases: &[Case]| {
             let (mut contenders, mut ratios) = (None, vec![]);
             for &(case, row, target) in cases {
                 let label = format!("{prefix}, {case}");
@@ -116,7 +116,7 @@ fn tables(plan: &Plan, name: &'static str, enter: Enter<'_>) -> Vec<Ratios> {
                     continue;
                 }
                 let ((other, abilities), tenure) = &*contenders
-                    .get_or_insert_with(|| (enter(routing, out), tenure(routing, hash, out)));
+                    .get_or_insert_with(|| (enter(routing, held), tenure(routing, hash, held)));
                 if let Some(method) = missing_method(row, *abilities) {
                     table.skip(&label, &format!("it has no `{method}`"));
                     continue;

@@ -2,7 +2,7 @@
 //!
 //! It answers only whether the key is locked: there is no token, no owner and no deadline, so
 //! nothing can be renewed and nothing expires, and no clock is read. All of this is in its favour.
-//! A lease that stays out is a guard that is forgotten: its own memory does not count.
+//! A lease that stays held is a guard that is forgotten: its own memory does not count.
 
 use std::time::Duration;
 

@@ -16,7 +16,7 @@ use tenure_harness::peer::HeldBy;
 
 use super::table::{Handle, LeaseTable, Tokens};
 
-/// One entry for each lease that is out.
+/// One entry for each lease that is held.
 pub(crate) struct Moka {
     entries: Cache<u64, Record, RandomState>,
     tokens: Tokens,

@@ -33,7 +33,7 @@ pub(crate) struct Redis {
     release: Script,
     renew: Script,
     idle: Mutex<Vec<Connection>>,
-    /// The keys that stay out: a server that is not ours doesn't forget them.
+    /// The keys that stay held: a server that is not ours doesn't forget them.
     kept: Mutex<Vec<u64>>,
     server: Arc<Server>,
 }

@@ -11,7 +11,7 @@ use tenure_harness::peer::HeldBy;
 
 use super::table::{Handle, LeaseTable, Record, SHARDS, Tokens};
 
-/// One entry for each lease that is out.
+/// One entry for each lease that is held.
 pub(crate) struct Removed {
     clock: CoarseClock,
     entries: DashMap<u64, Record, RandomState>,

@@ -3,7 +3,7 @@
 //! Measured once: with entries that stay, a pair cost about the same in a table of a thousand keys,
 //! and twelve times as much in one of a million, all of which it then has to reach. In its favour:
 //! it never shrinks below a few thousand entries. A map without such a least capacity shrinks and
-//! grows again with every few pairs while few leases are out, which is five times as slow.
+//! grows again with every few pairs while few leases are held, which is five times as slow.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use super::table::{Handle, LeaseTable, Record, Tokens};
 /// Entries that it always has capacity for.
 const CAPACITY: usize = 4096;
 
-/// One entry for each lease that is out.
+/// One entry for each lease that is held.
 pub(crate) struct Scc {
     clock: CoarseClock,
     entries: HashMap<u64, Record, RandomState>,

@@ -26,7 +26,7 @@ pub(crate) trait LeaseTable: Contender<u64> {
     /// Whether leases end at their deadline, and `sweep` finds those that are due.
     const CAN_EXPIRE: bool = true;
 
-    /// How many leases it can have out, or have out soon enough to wait for.
+    /// How many leases it can hold, or hold soon enough to wait for.
     const MOST_HELD: u64 = u64::MAX;
 
     /// How many keys `pairs` is to be given at once. If it is more than one, pairs of single calls

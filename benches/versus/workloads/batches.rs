@@ -16,13 +16,13 @@ use crate::keys::{Keys, Uniform};
 /// An operation is a batch of 16 here: acquired and released at once, or after so many others that
 /// the caches have forgotten it. In a small table there is nothing to gain, and guards to be moved.
 pub(crate) fn run(bench: &mut Bench) {
-    for (name, held, out) in [
+    for (name, held, in_flight) in [
         ("batch/1k held", 1_000, 1),
         ("batch/1M held", 1_000_000, 1),
-        ("batch/1M held, 64k out", 1_000_000, 4_096),
+        ("batch/1M held, 64k in flight", 1_000_000, 4_096),
     ] {
         if bench.wants(name) {
-            let batches = Batches::new(bench.options.size(held), out);
+            let batches = Batches::new(bench.options.size(held), in_flight);
             let operation = "acquire 16 keys, and release 16";
             bench.slices(name, operation, 1, &batches.lanes());
         }
@@ -35,35 +35,35 @@ const BATCH: usize = 16;
 type Granted<'m> = Vec<Result<Lease<'m>, AcquireError>>;
 type Ended = Vec<Result<(), ReleaseError>>;
 
-/// A table with many leases out, and batches of other keys.
+/// A table with many leases held, and batches of other keys.
 struct Batches {
     locks: LockManager,
     /// Held all the time, from 1 on. The others are as many, above them.
     held: u64,
-    /// How many batches are out before the oldest is released.
-    out: usize,
+    /// How many batches are held before the oldest is released.
+    in_flight: usize,
 }
 
-/// One lane's batches that are out, as a ring.
+/// One lane's batches that are held, as a ring.
 struct Ring<'m> {
     granted: Vec<Granted<'m>>,
     oldest: usize,
 }
 
 impl Batches {
-    fn new(held: u64, out: usize) -> Self {
+    fn new(held: u64, in_flight: usize) -> Self {
         let locks = LockManager::new();
         for key in 1..=held {
             granted(&locks, key).detach();
         }
-        Self { locks, held, out }
+        Self { locks, held, in_flight }
     }
 
     fn lanes(&self) -> Vec<Lane<'_>> {
         let lane = |name, kind, acquire: Acquire, release: Release| {
             // Outlives the slices: to fill it takes longer than one of them.
             let ring = Mutex::new(Ring {
-                granted: (0..self.out).map(|_| Vec::with_capacity(BATCH)).collect(),
+                granted: (0..self.in_flight).map(|_| Vec::with_capacity(BATCH)).collect(),
                 oldest: 0,
             });
             Lane::new(name, kind, move |seat| {
@@ -79,7 +79,7 @@ impl Batches {
                 release_singly,
             ),
         ];
-        if self.out == 1 {
+        if self.in_flight == 1 {
             lanes.push(Lane::new("single pairs", Kind::TenureOtherwise, |seat| {
                 self.run_pairs(seat)
             }));
@@ -104,14 +104,14 @@ impl Batches {
         let ttl = black_box(BRIEF_TTL);
         seat.measure(|| {
             let granted = &mut ring.granted[ring.oldest];
-            ring.oldest = (ring.oldest + 1) % self.out;
-            if self.out > 1 {
+            ring.oldest = (ring.oldest + 1) % self.in_flight;
+            if self.in_flight > 1 {
                 release(granted, &mut ended);
             }
             let batch: [u64; BATCH] = std::array::from_fn(|_| keys.next());
             acquire(&self.locks, &batch, ttl, granted);
             black_box(&granted);
-            if self.out == 1 {
+            if self.in_flight == 1 {
                 release(granted, &mut ended);
             }
             let all = ended.iter().all(Result::is_ok);

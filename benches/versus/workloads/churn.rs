@@ -1,4 +1,4 @@
-//! Keys that never come again, at a constant number of leases out: a table of names of requests,
+//! Keys that never come again, at a constant number of leases held: a table of names of requests,
 //! say.
 //!
 //! A table that keeps an entry for each key takes more and more memory and grows all the time.

@@ -1,4 +1,4 @@
-//! Operations while a million other leases are out, and the memory of those.
+//! Operations while a million other leases are held, and the memory of those.
 
 use super::large::row;
 use super::weighing::Weighing;
@@ -17,7 +17,7 @@ pub(crate) fn run(bench: &mut Bench) {
         spread: Spread::Uniform,
         parts: 1,
     };
-    let (out, others) = (of(1), of(held + 1));
+    let (kept, others) = (of(1), of(held + 1));
     let cases = [
         (
             "held/1M/pair",
@@ -27,12 +27,12 @@ pub(crate) fn run(bench: &mut Bench) {
         (
             "held/1M/refused",
             "ask for a key that is held",
-            Task::Refused(out),
+            Task::Refused(kept),
         ),
         (
             "held/1M/renew by key",
             "renew one of the leases by key and token",
-            Task::RenewByKey(out),
+            Task::RenewByKey(kept),
         ),
     ];
     let weighing = Weighing(Load::Held { leases: held }, |Weight { end, .. }| {
@@ -43,7 +43,7 @@ pub(crate) fn run(bench: &mut Bench) {
         let allocated = each("allocated_bytes_per_lease", end.allocated);
         resident.into_iter().chain([allocated]).collect()
     });
-    row(bench, "held/1M/memory", "a lease that is out", &weighing);
+    row(bench, "held/1M/memory", "a lease that is held", &weighing);
     if !cases.iter().any(|(name, ..)| bench.wants(name)) {
         return;
     }

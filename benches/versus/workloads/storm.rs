@@ -113,7 +113,7 @@ impl Large for Storm {
 }
 
 impl Storm {
-    /// A table with all leases out, and when the calm begins. Filled slowly, it would lose some
+    /// A table with all leases held, and when the calm begins. Filled slowly, it would lose some
     /// before the last is granted: then the filling is given more time.
     fn filled<T: LeaseTable>(&self, new: &impl Fn() -> T) -> (T, Instant) {
         let parts = self.calm + self.run_up;

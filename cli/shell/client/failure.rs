@@ -1,4 +1,4 @@
-//! Failed requests, and whether to repeat them.
+//! Failed requests, and whether to retry them.
 
 use std::io;
 

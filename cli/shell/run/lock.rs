@@ -1,6 +1,6 @@
 //! Acquires, renews and releases the lock.
 //!
-//! The lock's value is unique to this process. So each request can be repeated after a lost reply,
+//! The lock's value is unique to this process. So each request can be retried after a lost reply,
 //! on any node.
 //!
 //! No grant or renewal has a TTL below the rest of the minimum hold. So that holds even if this
@@ -163,7 +163,7 @@ impl<'a> Lock<'a> {
         }
     }
 
-    /// For how long `acquire` repeats requests that fail.
+    /// For how long `acquire` retries requests that fail.
     fn retry_period(&self) -> Duration {
         match self.args.wait() {
             Some(wait) => wait.max(CONNECT_PERIOD),

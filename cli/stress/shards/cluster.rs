@@ -58,7 +58,7 @@ impl Cluster {
             let answer = self.node(slot.load(SeqCst)).receive(call.bytes()).ok()??;
             sender.upgrade()?.receive(&answer).ok()
         };
-        // The node repeats a call that is lost.
+        // The node retries a call that is lost.
         node.forward_with(STUCK, move |call| drop(deliver(call)));
     }
 

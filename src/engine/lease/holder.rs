@@ -114,7 +114,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
             self.release_slow(handle, key, token, self.engine.time.now(), dropped)
         });
         if dropped && released == Err(ReleaseFailure::Exported)
-            || released == Err(ReleaseFailure::Lapsed) && self.engine.forwarding().repeats_lapsed()
+            || released == Err(ReleaseFailure::Lapsed) && self.engine.forwarding().retries_lapsed()
         {
             let unclean = dropped && std::thread::panicking();
             self.forward_release((key, token), handle.hold(), unclean);

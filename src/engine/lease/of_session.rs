@@ -106,7 +106,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
                 self.engine.sessions().record_at(core, key, None);
             }
         }
-        // The close of a session by id may be repeated, or have come from another node.
+        // The close of a session by id may be retried, or have come from another node.
         let has_ended = self.engine.sessions().end(core, unclean) || has_id && core.was_closed();
         if has_id {
             self.engine.sessions().note(core);

@@ -126,7 +126,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         let mut is_one_too_many = arrival == Arrival::Anew;
         let ask = Ask {
             admitted: true,
-            permits_out: self.queue.holders.permits(),
+            permits_held: self.queue.holders.permits(),
             ..plain.ask(self.hash, deadline, request.mode)
         };
         self.queue.reserved.discard();

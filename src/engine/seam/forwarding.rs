@@ -89,7 +89,7 @@ impl<L: Layout> Forwarder<'_, L> {
     /// Whether a guard's release during a lapse is also sent as a call. Another node may have taken
     /// the lock over from a journal. The call waits here until the shard closes, or finds nothing
     /// to do when the term is back.
-    pub(crate) fn repeats_lapsed(self) -> bool {
+    pub(crate) fn retries_lapsed(self) -> bool {
         self.engine.table.has_journals() && self.is_on()
     }
 

@@ -249,7 +249,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         self.routes().map_or(0, |routes| routes.generation())
     }
 
-    /// Runs a holder's operation, which may be repeated. `None` if the key's shard is exported:
+    /// Runs a holder's operation, which may be retried. `None` if the key's shard is exported:
     /// then only its copy has changed.
     #[inline]
     pub(crate) fn for_holder<T>(self, key: Key, operation: impl Fn() -> T) -> Option<T> {
@@ -310,7 +310,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         operation()
     }
 
-    /// Runs a call by token that may be repeated. Its result counts only if the key's shard has
+    /// Runs a call by token that may be retried. Its result counts only if the key's shard has
     /// been open throughout.
     #[inline]
     pub(crate) fn while_open<T, E: From<NotServed>>(

@@ -23,7 +23,7 @@ pub(crate) enum SessionEnd {
 
 /// The calls of the engine into the records of its node.
 pub(crate) trait Records<L: Layout>: Send + Sync {
-    /// Repeats an abort or a renewal for the records of a transaction. The engine has done it for
+    /// Retries an abort or a renewal for the records of a transaction. The engine has done it for
     /// the locks that are published.
     fn follow(&self, engine: &Engine<L>, core: &TransactionCore, op: Op);
     /// Aborts a transaction as its coordinator would.

@@ -84,7 +84,7 @@ fn ask(world: &World, owner: u64, resigns: bool) -> Option<Lease<'_>> {
 /// Has found: only the counts of leases are checked, or the queues before the table; the table is
 /// not shut, or not moved; a grant goes by the last version of its array.
 #[test]
-fn shuttle_an_authority_is_given_up_when_no_lease_is_out() {
+fn shuttle_an_authority_is_given_up_when_no_lease_is_held() {
     check(|| {
         let (world, ledger) = with_blocks_of(1_000);
         let holders = [1, 2].map(|owner| {
@@ -214,7 +214,7 @@ fn shuttle_a_lease_acquired_at_the_last_moment_lasts() {
             if let Some(Ok(held)) = poll(&mut all) {
                 for _ in 0..3 {
                     assert!(held.is_live(), "no thread has ended it");
-                    assert!(!ledger.resigned(), "it is out");
+                    assert!(!ledger.resigned(), "it is held");
                     shuttle::thread::yield_now();
                 }
             }

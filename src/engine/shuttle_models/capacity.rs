@@ -23,18 +23,18 @@ fn shuttle_sharers_take_a_slot_each() {
     check(|| {
         let world = World::with(64, Some(2), false);
         let writer = world.lease(KEY, LONG);
-        let out = Arc::new(StdAtomicU64::new(1));
+        let held = Arc::new(StdAtomicU64::new(1));
         let permits = toss();
-        let work = |acquire: Acquire<'_>, out: &StdAtomicU64| {
+        let work = |acquire: Acquire<'_>, held: &StdAtomicU64| {
             let lease = acquire.wait().expect("every waiter is given a slot");
-            let others = out.fetch_add(1, StdOrdering::SeqCst);
-            assert!(others < 2, "I9: {others} other leases are out");
+            let others = held.fetch_add(1, StdOrdering::SeqCst);
+            assert!(others < 2, "I9: {others} other leases are held");
             assert!(lease.is_live(), "I3");
-            out.fetch_sub(1, StdOrdering::SeqCst);
+            held.fetch_sub(1, StdOrdering::SeqCst);
             assert_eq!(lease.release(), Ok(()), "I3");
         };
         let sharers = [2, 3, 4].map(|owner| {
-            let out = Arc::clone(&out);
+            let held = Arc::clone(&held);
             world.spawn(move |world| {
                 let acquire = world.locks.acquire(KEY, owner, LONG);
                 let shared = if permits {
@@ -42,14 +42,14 @@ fn shuttle_sharers_take_a_slot_each() {
                 } else {
                     acquire.shared()
                 };
-                work(shared, &out);
+                work(shared, &held);
             })
         });
         let other = world.spawn({
-            let out = Arc::clone(&out);
-            move |world| work(world.locks.acquire(OTHER, 5, LONG), &out)
+            let held = Arc::clone(&held);
+            move |world| work(world.locks.acquire(OTHER, 5, LONG), &held)
         });
-        out.fetch_sub(1, StdOrdering::SeqCst);
+        held.fetch_sub(1, StdOrdering::SeqCst);
         assert_eq!(writer.release(), Ok(()));
         sharers.into_iter().for_each(join);
         join(other);

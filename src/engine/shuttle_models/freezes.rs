@@ -265,7 +265,7 @@ fn shuttle_a_keep_alive_is_refused_or_exported() {
     });
 }
 
-/// Has found: the call is not repeated although the gate has opened meanwhile.
+/// Has found: the call is not retried although the gate has opened meanwhile.
 #[test]
 fn shuttle_a_lease_is_never_reported_as_over_while_its_shard_thaws() {
     check(|| {

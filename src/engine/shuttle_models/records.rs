@@ -35,7 +35,7 @@ fn with_divided_range() -> ([Arc<World>; 2], [Span; 2], (Key, FencingToken)) {
     ([a, b], spans, lock)
 }
 
-/// The export has the lock or its end. So the repeat of the commit succeeds on the next node, and a
+/// The export has the lock or its end. So the retry of the commit succeeds on the next node, and a
 /// commit that has succeeded leaves no lock there.
 ///
 /// Has found: the fast path ends a record that was exported since its check.
@@ -66,15 +66,15 @@ fn shuttle_a_commit_is_in_an_export_or_says_that_the_lock_has_left() {
         }
         for (at, span) in spans.iter().enumerate() {
             let node = if at == moved { &b } else { &a };
-            let repeat = node.by_id(1).within(span).commit([locks[at]]);
-            assert_eq!(repeat.now(), Some(Ok(())));
+            let retry = node.by_id(1).within(span).commit([locks[at]]);
+            assert_eq!(retry.now(), Some(Ok(())));
         }
         assert!(a.locks.is_empty() && b.locks.is_empty());
     });
 }
 
 /// The range lies in two shards, of which one moves. No piece is lost, so each shard has to confirm
-/// the repeat of the commit.
+/// the retry of the commit.
 ///
 /// Fails if the export does not keep out the calls with ranges, or if the commit releases a range
 /// that it could not check.
@@ -96,8 +96,8 @@ fn shuttle_the_commit_of_a_divided_range_finds_no_loss_in_a_move() {
         );
         for (at, span) in spans.iter().enumerate() {
             let node = if at == moved { &b } else { &a };
-            let repeat = node.by_id(1).within(span).commit([lock]);
-            assert_eq!(repeat.now(), Some(Ok(())));
+            let retry = node.by_id(1).within(span).commit([lock]);
+            assert_eq!(retry.now(), Some(Ok(())));
         }
         assert!(a.locks.is_empty() && b.locks.is_empty());
     });
@@ -137,8 +137,8 @@ fn shuttle_the_commit_of_a_divided_range_finds_no_loss_in_a_shard_that_returns()
         close(&a);
         assert_eq!(b.shards().import(&onwards), Ok(()));
         for (node, span) in [(&a, &left), (&b, &right)] {
-            let repeat = node.by_id(1).within(span).commit([lock]);
-            assert_eq!(repeat.now(), Some(Ok(())));
+            let retry = node.by_id(1).within(span).commit([lock]);
+            assert_eq!(retry.now(), Some(Ok(())));
         }
         assert!(a.locks.is_empty() && b.locks.is_empty());
     });

@@ -95,7 +95,7 @@ impl Session<'_> {
     ///
     /// [`Over`](SessionError::Over) if the session had expired; the close is durable all the same.
     /// [`NotServed`](SessionError::NotServed) if the node does not serve the span throughout, or
-    /// its log commits nothing. Repeat the call on the node that serves the span.
+    /// its log commits nothing. Retry the call on the node that serves the span.
     ///
     /// # Cancel safety
     ///

@@ -80,7 +80,7 @@ impl Timer {
         true
     }
 
-    /// Repeats a request while the node says `NotYet`, as it does while it reserves a block of
+    /// Retries a request while the node says `NotYet`, as it does while it reserves a block of
     /// tokens.
     pub(super) async fn retry<T, F: Future<Output = Result<T, NodeError>>>(
         &self,

@@ -69,7 +69,7 @@ pub(crate) trait Reconnect {
 
 /// The owner of a connection, whose methods make one attempt each.
 ///
-/// An attempt may be cancelled at any `await`, and it may repeat one that the server carried out
+/// An attempt may be cancelled at any `await`, and it may retry one that the server carried out
 /// without its answer arriving: neither may do harm.
 pub(crate) trait Retry: Sized {
     fn connection(&mut self) -> &mut impl Reconnect;

@@ -1,6 +1,6 @@
 //! Which writes an object has taken, so that a writer recognises its own.
 //!
-//! A client repeats a put if its answer is lost. If the first one was done, the store refuses the
+//! A client retries a put if its answer is lost. If the first one was done, the store refuses the
 //! second, as if another writer had come first. So each put leaves an id in an attribute of the
 //! object, before the ids that were there already. After a refusal the writer reads the object
 //! again and looks for its id.

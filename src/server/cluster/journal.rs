@@ -39,7 +39,7 @@ pub(super) struct Head {
 
 #[derive(Debug)]
 pub(super) enum JournalError {
-    /// The store did not answer. The same call may be repeated.
+    /// The store did not answer. The same call may be retried.
     Store(io::Error),
     /// Another node has opened the shard.
     Replaced,

@@ -248,8 +248,8 @@ pub(super) fn role(call: &mut Call<'_>) -> CommandResult {
 
 /// The reply to the `WAIT 0 0` by which Redisson asks whether there is a `WAIT`.
 ///
-/// If there is, Redisson sends each script of a lock in a batch with `WAIT`, and repeats a batch
-/// whose reply is lost. A repeated release then adds a second permit to a semaphore. Without
+/// If there is, Redisson sends each script of a lock in a batch with `WAIT`, and retries a batch
+/// whose reply is lost. A retried release then adds a second permit to a semaphore. Without
 /// `WAIT`, it sends these scripts once. Here `WAIT` adds no safety.
 const NO_WAIT: &str = "ERR unknown command 'WAIT': each reply waits for a majority already, so leave it out, or give it a timeout";
 

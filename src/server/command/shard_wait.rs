@@ -1,6 +1,6 @@
 //! Decides whether a command waits for its shard instead of failing.
 //!
-//! A shard moves within a second. Many clients don't repeat a release or a renewal after an error,
+//! A shard moves within a second. Many clients don't retry a release or a renewal after an error,
 //! so a short wait keeps their locks usable through a rollout.
 
 use std::ops::Range;

@@ -11,7 +11,7 @@
 //! - If the log does not decide that in time, the request may have run: the client is disconnected.
 //!
 //! A request does not go to the next leader if its client has stopped sending: the client may have
-//! repeated it elsewhere. A node that shuts down goes on forwarding, but withdraws the requests
+//! retried it elsewhere. A node that shuts down goes on forwarding, but withdraws the requests
 //! that wait for a lock. It closes their pipe, and so learns from the log what they have got.
 //!
 //! A leader without pipes takes a connection for each client, and logs no replies.

@@ -229,7 +229,7 @@ impl Link {
             }
             let was_connected = self.stream.is_some();
             let mut answer = self.exchange(&call).await;
-            // The other node may have restarted since the last call. Any call may be repeated.
+            // The other node may have restarted since the last call. Any call may be retried.
             if was_connected
                 && answer
                     .as_ref()

@@ -79,7 +79,7 @@ async fn try_change(group: &Group, change: &Change) -> Result<(), String> {
             && let Some(voter) = voter_at(group, new).await
             && !removed.contains(&voter)
         {
-            // Either this change is repeated, or it would shrink the group.
+            // Either this change is retried, or it would shrink the group.
             return removed.is_empty().then_some(()).ok_or_else(|| {
                 format!("{new} is a member already: use TENURE.GROUP REMOVE to shrink the group")
             });

@@ -1,7 +1,7 @@
 //! The leader's side of a tunnel: it logs the replies that have to outlive it.
 //!
 //! A command that changes anything commits together with a [`Receipt`]. That has its reply, and
-//! those before it which the client's node may lack: a read can't be repeated after a later write.
+//! those before it which the client's node may lack: a read can't be retried after a later write.
 //! `group/outcomes.rs` has the protocol.
 
 use std::sync::Arc;

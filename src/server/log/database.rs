@@ -375,7 +375,7 @@ impl Database {
             next: self.next(),
             ..sync_point
         };
-        // Not `StorageFull`: the transaction must not be repeated.
+        // Not `StorageFull`: the transaction must not be retried.
         self.sync_point
             .write(&self.sync_point_file)
             .map_err(|error| about(&self.folder.join(SYNC_POINT))(io::Error::other(error)))

@@ -10,7 +10,7 @@
 //! - `Tight` for a short time after that. The log is still rewritten early, and the file shrinks.
 //! - `Scarce` if the spare space is too small for a rewrite. None begins until enough locks have
 //!   ended.
-//! - `None` if the disk is full, and the reserve is used up. The write is repeated until it
+//! - `None` if the disk is full, and the reserve is used up. The write is retried until it
 //!   succeeds.
 //!
 //! Any other failure ends the log, and so the server: after a failed sync, the content of the disk
@@ -185,7 +185,7 @@ impl Disk {
         }
     }
 
-    /// Repeats a change that finds the disk full, each time with more of the reserve. `Some` if
+    /// Retries a change that finds the disk full, each time with more of the reserve. `Some` if
     /// that is not enough.
     fn with_reserve(
         &mut self,

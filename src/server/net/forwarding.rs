@@ -52,13 +52,13 @@ impl Forwarding {
     }
 
     /// Whether it has commands whose batch was lost. The state of the connection is ahead of them.
-    pub(super) fn is_repeating(&self) -> bool {
+    pub(super) fn is_retrying(&self) -> bool {
         self.first().is_some_and(|first| first.sequel.is_some())
     }
 
     /// Whether the client's next command has to wait.
     pub(super) fn is_full(&self) -> bool {
-        !self.unsent.is_empty() || self.is_repeating() || !self.can_send()
+        !self.unsent.is_empty() || self.is_retrying() || !self.can_send()
     }
 
     fn can_send(&self) -> bool {

@@ -182,11 +182,11 @@ impl<'n> Output<'n> {
     }
 
     /// Releases the replies whose batches have committed. If the next one never will be, it drops
-    /// that one and all later ones. `can_repeat` if their commands were kept.
+    /// that one and all later ones. `can_retry` if their commands were kept.
     pub(super) fn poll_commits(
         &mut self,
         context: &Context<'_>,
-        can_repeat: bool,
+        can_retry: bool,
     ) -> Result<(), Loss> {
         while let Some(hold) = self.holds.front_mut() {
             let at = hold.at;
@@ -201,7 +201,7 @@ impl<'n> Output<'n> {
                     self.confirm_released();
                 }
                 Poll::Ready(fate) => {
-                    return Err(self.drop_from(at, can_repeat && fate == Fate::Lost));
+                    return Err(self.drop_from(at, can_retry && fate == Fate::Lost));
                 }
             }
         }
@@ -226,11 +226,11 @@ impl<'n> Output<'n> {
     }
 
     #[cold]
-    fn drop_from(&mut self, at: usize, is_repeated: bool) -> Loss {
+    fn drop_from(&mut self, at: usize, is_retried: bool) -> Loss {
         let provisional = std::mem::take(&mut self.provisional);
         self.holds.clear();
         self.kept = 0;
-        let sorted = is_repeated.then(|| sort_out(&self.replies.bytes, at, provisional));
+        let sorted = is_retried.then(|| sort_out(&self.replies.bytes, at, provisional));
         self.replies.bytes.truncate(at);
         let Some((first, commands)) = sorted.flatten() else {
             return Loss::Replies;
@@ -279,7 +279,7 @@ impl<'n> Output<'n> {
 }
 
 /// Splits the replies from `at` on into those before the first lost command, and those commands.
-/// `None` if one of them can't be repeated.
+/// `None` if one of them can't be retried.
 fn sort_out(
     replies: &[u8],
     mut at: usize,

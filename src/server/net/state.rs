@@ -264,7 +264,7 @@ impl<'n> ConnectionState<'n> {
     pub(super) fn check_wait(&mut self, is_reading: bool) {
         if !is_reading {
             self.forwarding.end_input();
-            if self.is_waiting() || self.awaits_scheduler || self.forwarding.is_repeating() {
+            if self.is_waiting() || self.awaits_scheduler || self.forwarding.is_retrying() {
                 self.close();
             }
         } else if self.is_waiting() && self.input.is_overflowing() {
@@ -329,7 +329,7 @@ impl<'n> ConnectionState<'n> {
             while !self.is_closing
                 && !self.disconnect.is_overdue()
                 && !self.output.is_full()
-                && !self.forwarding.is_repeating()
+                && !self.forwarding.is_retrying()
                 && let Some(delivery) = self.client.profile.inbox.pop()
             {
                 self.write_message(delivery);
@@ -676,7 +676,7 @@ impl<'n> ConnectionState<'n> {
     fn poll_blocked(&mut self, context: &mut Context<'_>) -> bool {
         let served = match &mut self.blocked {
             None => return false,
-            // Earlier commands are being repeated.
+            // Earlier commands are being retried.
             Some(_) if !self.forwarding.is_empty() => return false,
             Some(Blocked::Task(task, repetition)) => {
                 let Poll::Ready((reply, tickets)) = task.as_mut().poll(context) else {

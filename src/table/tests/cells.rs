@@ -15,7 +15,7 @@ fn cells_of_rounds(bench: &mut Bench, mut round: impl FnMut(&mut Bench)) -> (usi
     let mut some = |bench: &mut Bench| {
         for _ in 0..100 {
             // Else the table would grow with them, and each key have a bucket of its own.
-            bench.table.cells_out.store(0, Ordering::Relaxed);
+            bench.table.cells_in_use.store(0, Ordering::Relaxed);
             round(bench);
         }
         bench.table.cells()
@@ -149,7 +149,7 @@ fn cells_that_one_thread_frees_are_reused_by_another() {
         // Another thread, which keeps as many as any.
         while bench.table.spill(&mut bench.local) {}
         assert_eq!(bench.local.free.peek(), None);
-        assert_eq!(bench.table.cells_out.load(Ordering::Relaxed), 0);
+        assert_eq!(bench.table.cells_in_use.load(Ordering::Relaxed), 0);
         bench.local = bench.table.local(Arc::clone(&bench.local.counters));
     }
     assert_eq!(bench.table.cells(), cells);
@@ -291,11 +291,11 @@ fn a_kill_in_a_bucket_that_is_done_leaves_the_cell_to_the_thread_that_frees_the_
 }
 
 #[test]
-fn as_many_cells_as_may_be_out_are_and_no_more() {
+fn as_many_cells_as_may_be_in_use_are_and_no_more() {
     let mut bench = Bench::new(1);
     let most = Narrow::MAX_LEASES;
     while bench.table.cell_for_grant(&mut bench.local).is_some() {}
-    assert_eq!(bench.table.cells_out.load(Ordering::Relaxed), most);
+    assert_eq!(bench.table.cells_in_use.load(Ordering::Relaxed), most);
     // The other half is for copies.
     assert!(bench.table.refill(&mut bench.local).is_some());
 }

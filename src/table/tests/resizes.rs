@@ -7,13 +7,13 @@ use crate::table::bucket::REBUILD;
 use crate::types::Token;
 
 /// A table of so many buckets, which may be fewer, and cells that threads have.
-fn sized(buckets: usize, cells_out: usize) -> Bench {
+fn sized(buckets: usize, cells_in_use: usize) -> Bench {
     let mut bench = Bench::new(1);
     for bits in 1..=buckets.ilog2() {
         assert!(bench.table.resize(&bench.table.newest(), 1 << bits));
         while bench.table.help_resize(&mut bench.local, buckets) {}
     }
-    bench.table.cells_out.store(cells_out, Ordering::Relaxed);
+    bench.table.cells_in_use.store(cells_in_use, Ordering::Relaxed);
     bench
 }
 
@@ -27,26 +27,26 @@ fn a_larger_array_has_fewer_buckets_for_each_cell() {
 
 #[test]
 fn an_array_that_has_just_grown_does_not_shrink_for_a_few_ends() {
-    for (buckets, cells_out) in [(1_024, 65), (8_192, 1_025), (1 << 17, 43_691)] {
-        let mut bench = sized(buckets, cells_out);
+    for (buckets, cells_in_use) in [(1_024, 65), (8_192, 1_025), (1 << 17, 43_691)] {
+        let mut bench = sized(buckets, cells_in_use);
         bench.table.keep_sized(&mut bench.local);
         assert_eq!(bench.table.size(), (2 * buckets, true));
-        assert!(!sized(2 * buckets, cells_out * 3 / 4).table.wants_resize());
-        assert!(sized(2 * buckets, cells_out / 8).table.wants_resize());
+        assert!(!sized(2 * buckets, cells_in_use * 3 / 4).table.wants_resize());
+        assert!(sized(2 * buckets, cells_in_use / 8).table.wants_resize());
     }
 }
 
 #[test]
 fn a_small_array_has_three_to_sixteen_buckets_for_each_cell() {
-    for (cells_out, buckets) in [(0, 32), (3, 32), (4, 64), (21, 64), (22, 128), (64, 128)] {
-        let mut bench = sized(64, cells_out);
+    for (cells_in_use, buckets) in [(0, 32), (3, 32), (4, 64), (21, 64), (22, 128), (64, 128)] {
+        let mut bench = sized(64, cells_in_use);
         let wants = bench.table.wants_resize();
         // The driver starts only a resize that shrinks. An operation that needs cells starts one
         // that grows.
-        assert_eq!(wants, buckets < 64, "{cells_out} cells");
+        assert_eq!(wants, buckets < 64, "{cells_in_use} cells");
         bench.table.keep_sized(&mut bench.local);
         let started = buckets != 64;
-        assert_eq!(bench.table.size(), (buckets, started), "{cells_out} cells");
+        assert_eq!(bench.table.size(), (buckets, started), "{cells_in_use} cells");
         assert_eq!(bench.local.resized, started);
         assert_eq!(bench.table.wants_resize(), started);
         // The same call helps.

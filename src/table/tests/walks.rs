@@ -126,7 +126,7 @@ fn copies_of_a_bucket_that_another_has_rebuilt_are_thrown_away() {
 /// grown.
 fn grant_deep(bench: &mut Bench, keys: std::ops::Range<u128>) -> Vec<(u128, Granted)> {
     keys.map(|key| {
-        bench.table.cells_out.store(0, Ordering::Relaxed);
+        bench.table.cells_in_use.store(0, Ordering::Relaxed);
         (key, bench.grant(key, 400))
     })
     .collect()

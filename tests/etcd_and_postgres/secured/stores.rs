@@ -93,7 +93,7 @@ fn a_secured_etcd_serves_behind_dead_endpoints_and_makes_no_revision_at_rest() {
     // Until the tokens have expired.
     assert!(!store.wait(1, Duration::from_secs(3)));
     rest(&store, 1, 1);
-    // A repeat, and the reads.
+    // A retry, and the reads.
     journals(&store, 1);
     assert_eq!(revision(), before);
     works(&store, 2);

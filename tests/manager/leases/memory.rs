@@ -13,7 +13,7 @@ use tenure_test_support::threads::on_threads;
 const IDLE_KEYS: &str = "leases::memory::idle_keys_cost_nothing_and_their_tokens_still_rise";
 
 /// Idle keys and their queues must not leak. Ten million distinct keys are leased one after the
-/// other, some released and some left to expire; in the end nothing is out, memory is where it was
+/// other, some released and some left to expire; in the end nothing is held, memory is where it was
 /// when the first tenth was through, and each key's next token is above its last (I2, I9).
 ///
 /// It runs in a process of its own, so that resident memory is this test's alone.
@@ -65,7 +65,7 @@ fn lease_millions_of_keys() {
 }
 
 /// Leases each key once. One in 64 is left to expire, and the clock moves on by a tick every 4,096,
-/// so that about as many stay out all the time.
+/// so that about as many stay held all the time.
 fn lease_each(
     manager: &LockManager,
     clock: &ManualClock,

@@ -1,4 +1,4 @@
-//! Leases of which as many may be out as there are permits.
+//! Leases of which as many may be held as there are permits.
 
 use tenure::AcquireError;
 use tenure_test_support::setup::{assert_idle, manual, ms, pass};

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tenure::node::Routing;
 use tenure::{FencingToken, HolderId};
 
-use super::{OUT, ROWS, Rows, Table};
+use super::{HELD, ROWS, Rows, Table};
 use crate::measure::Numbers;
 use crate::nodes::{Long, Name, SHARDS, boundaries};
 use crate::peer::{self, Guard, Slot, UNLIMITED};
@@ -36,7 +36,7 @@ impl<'t> Peer<'t> {
         }
     }
 
-    /// With other leases out.
+    /// With other leases held.
     pub fn new(table: &'t peer::Peer<[u8]>, routing: Routing) -> Self {
         let peer = Self {
             table,
@@ -44,7 +44,7 @@ impl<'t> Peer<'t> {
             holders: std::array::from_fn(|_| Mutex::default()),
         };
         let mut numbers = Numbers::new(0xFF, 0);
-        for _ in 0..OUT {
+        for _ in 0..HELD {
             let row = Long::of(numbers.draw());
             let lease = table.acquire(peer.slot(&row, None), &row);
             lease.expect("a free key");

@@ -1,4 +1,4 @@
-//! The calls on a node as a database has it: 256 shards, keys of 40 bytes, and other leases out.
+//! The calls on a node as a database has it: 256 shards, keys of 40 bytes, and other leases held.
 
 use std::borrow::Borrow;
 use std::hint::black_box;
@@ -32,7 +32,7 @@ pub enum Row {
     Transaction,
     /// The acquisition of a key that is held.
     Refusal,
-    /// The renewal of a lease that is out, by its key and token.
+    /// The renewal of a lease that is held, by its key and token.
     Renewal,
 }
 
@@ -46,18 +46,18 @@ impl Borrow<[u8]> for Key {
     }
 }
 
-/// A table with leases out. If it routes `BY_CALLER`, the number of a key chooses its shard.
+/// A table with leases held. If it routes `BY_CALLER`, the number of a key chooses its shard.
 pub struct Loaded<C, const BY_CALLER: bool> {
     /// The contender.
     pub table: C,
     /// The number of each key that is held, and its token.
-    out: Box<[(u64, u64)]>,
+    held: Box<[(u64, u64)]>,
 }
 
 impl<const BY_CALLER: bool> Loaded<RealNode<BY_CALLER>, BY_CALLER> {
     /// `tenure`: a node that has a term.
-    pub fn node(routing: Routing, locks: Builder, out: usize) -> Self {
-        let loaded = Self::new(RealNode(nodes::with_term(routing, locks)), out);
+    pub fn node(routing: Routing, locks: Builder, held: usize) -> Self {
+        let loaded = Self::new(RealNode(nodes::with_term(routing, locks)), held);
         let loaded = loaded.expect("free keys");
         // A table that has just been filled is still growing.
         while loaded.table.0.stats().resizing {
@@ -69,7 +69,7 @@ impl<const BY_CALLER: bool> Loaded<RealNode<BY_CALLER>, BY_CALLER> {
 
 impl<C: Contender, const BY_CALLER: bool> Loaded<C, BY_CALLER> {
     /// Takes so many leases in an empty table. Returns `None` if one is refused.
-    pub(super) fn new(table: C, out: usize) -> Option<Self> {
+    pub(super) fn new(table: C, held: usize) -> Option<Self> {
         // No thread of a measurement has this number, and so none of these keys.
         let mut numbers = Numbers::new(0xFF, 0);
         let keep = |_| {
@@ -79,8 +79,8 @@ impl<C: Contender, const BY_CALLER: bool> Loaded<C, BY_CALLER> {
             table.keep(lease);
             Some((number, token))
         };
-        let out = (0..out).map(keep).collect::<Option<_>>()?;
-        Some(Self { table, out })
+        let held = (0..held).map(keep).collect::<Option<_>>()?;
+        Some(Self { table, held })
     }
 
     #[inline(always)]
@@ -104,8 +104,8 @@ impl<C: Contender, const BY_CALLER: bool> Loaded<C, BY_CALLER> {
 
     /// Repeats the call of a row.
     pub fn repeat<M: Meter>(&self, row: Row, meter: M) -> M::Reading {
-        let (Self { table, out }, mut numbers) = (self, meter.numbers());
-        let any = move |random| out[shard_of(random, out.len() as u32) as usize];
+        let (Self { table, held }, mut numbers) = (self, meter.numbers());
+        let any = move |random| held[shard_of(random, held.len() as u32) as usize];
         match row {
             Row::Pair => meter.repeat(move || match Self::acquire(table, numbers.draw()) {
                 Ok(lease) => table.release(lease),
